@@ -4,10 +4,11 @@
 //! [`ring`] drives it in production; the simulator drives the same object.
 #![deny(unsafe_code)]
 
-pub mod client;
+pub use forebay_client as client;
+pub use forebay_client::frame;
+
 mod clients;
 pub mod control;
-pub mod frame;
 pub mod gac;
 pub mod lane;
 pub mod link;

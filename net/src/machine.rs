@@ -24,10 +24,8 @@ use std::os::fd::OwnedFd;
 
 use forebay_core::time::Nanos;
 use forebay_storage::block::{DiskDone, DiskOp};
-use rkyv::util::AlignedVec;
 
-/// Bytes on their way to a peer. 16-byte alignment lets archives be built in place.
-pub type SendBuf = AlignedVec<16>;
+pub use crate::frame::SendBuf;
 
 /// One connection, for as long as it is open. The shell never uses a value again while the machine
 /// could still hold it: the generation differs when a slot is reused.

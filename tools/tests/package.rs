@@ -190,7 +190,8 @@ fn the_profile_for_containers_allows_rings_and_what_was_allowed_before() {
 fn applications_on_pages_are_those_that_compile() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     for (page, example) in [("README.md", "people"), ("tools/installing.md", "orders")] {
-        let example = fs::read_to_string(root.join(format!("net/examples/{example}.rs"))).unwrap();
+        let example =
+            fs::read_to_string(root.join(format!("net/client/examples/{example}.rs"))).unwrap();
         let (_, code) = example.split_once("\n\n").unwrap();
         let text = fs::read_to_string(root.join(page)).unwrap();
         assert!(text.contains(&format!("```rust\n{code}```")), "{page} shows another one");

@@ -64,30 +64,24 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tools has a parent").to_owned()
 }
 
-fn sources() -> Vec<Source> {
-    let mut found = Vec::new();
-    for (folder, _) in RANKS {
-        collect(&root().join(folder), &mut found);
-    }
-    assert!(found.len() > 40, "the sources were not found");
-    found.sort_by(|a, b| a.path.cmp(&b.path));
-    found
+/// The files that git tracks, and those that it would add.
+fn tracked() -> Vec<String> {
+    let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+    let listed = Command::new("git").args(arguments).current_dir(root()).output().unwrap();
+    assert!(listed.status.success(), "style is tested in a git checkout");
+    let listed = String::from_utf8(listed.stdout).unwrap();
+    let paths = listed.split('\0').filter(|path| root().join(path).is_file());
+    paths.map(str::to_owned).collect()
 }
 
-fn collect(folder: &Path, found: &mut Vec<Source>) {
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        if path.is_dir() {
-            // Build output, and corpora of fuzz targets.
-            if !matches!(name.as_str(), "target" | "corpus" | "artifacts") {
-                collect(&path, found);
-            }
-        } else if name.ends_with(".rs") {
-            let relative = path.strip_prefix(root()).unwrap().to_string_lossy().into_owned();
-            found.push(Source { path: relative, text: fs::read_to_string(&path).unwrap() });
-        }
-    }
+fn sources() -> Vec<Source> {
+    let read =
+        |path: String| Source { text: fs::read_to_string(root().join(&path)).unwrap(), path };
+    let found: Vec<_> =
+        tracked().into_iter().filter(|path| path.ends_with(".rs")).map(read).collect();
+    let has_all = found.iter().any(|source| source.path.starts_with("bench/src/target/"));
+    assert!(has_all, "not every folder called target is build output");
+    found
 }
 
 impl Source {
@@ -242,7 +236,7 @@ fn the_shard_knows_no_ring_and_no_runtime() {
 fn no_reader_can_end_or_delay_a_node() {
     let sources = sources();
     let speaks = |source: &&Source| {
-        let folders = ["net/src/", "storage/src/", "tools/src/"];
+        let folders = ["net/src/", "net/client/src/", "storage/src/", "tools/src/"];
         folders.iter().any(|folder| source.path.starts_with(folder))
             // For tests that are skipped.
             && source.path != "net/src/ring/testing.rs"
@@ -287,6 +281,18 @@ fn arrows_between_crates_point_down() {
         }
     }
     assert_none("tools, bench → net → storage → core", findings);
+}
+
+#[test]
+fn an_application_builds_nothing_of_the_server() {
+    let arguments =
+        "tree --offline --package forebay-client --edges no-dev --prefix none".split(' ');
+    let tree = Command::new(env!("CARGO")).args(arguments).current_dir(root()).output().unwrap();
+    let packages = String::from_utf8(tree.stdout).unwrap();
+    assert!(has_word(&packages, "rustls"), "{}", String::from_utf8_lossy(&tree.stderr));
+    let of_servers = ["forebay-storage", "forebay-net", "io-uring", "glommio", "hyper"];
+    let findings = of_servers.into_iter().filter(|name| has_word(&packages, name));
+    assert_none("what forebay-client depends on", findings.map(str::to_owned).collect());
 }
 
 #[test]

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use forebay_core::time::Nanos;
 use tokio::sync::mpsc;
 
+use super::Refusal;
 use super::layer::Layer;
 use super::lobby::{
     ARRIVALS_QUEUE, Adopted, Arrival, DIALS_QUEUE, Desk, Dial, Door, Lobby, LobbyPlan, Secured,
     Which,
 };
-use super::refusal::Refusal;
 use super::{NodeTls, TlsError};
 use crate::lane::{Receiver, Waker, channel};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};

@@ -21,9 +21,9 @@ use forebay_core::time::Nanos;
 use tokio::sync::mpsc;
 
 use super::NodeTls;
+use super::Refusal;
 use super::layer::Layer;
 use super::lobby::{Adopted, Arrival, Dial, Secured};
-use super::refusal::Refusal;
 use crate::lane::Receiver;
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::shard::{Shard, Shown};

@@ -31,9 +31,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 use tracing::Instrument;
 
-use super::records::{RecordError, ShakeError, begins_tls};
-use super::refusal::{Log, Refusal};
-use super::{NodeTls, Records, Role, TlsError, shake};
+use super::refusals::Log;
+use super::{
+    NodeTls, RecordError, Records, Refusal, Role, ShakeError, TlsError, begins_tls, shake,
+};
 use crate::frame;
 use crate::lane::{Sender, Waker};
 use crate::machine::SendBuf;

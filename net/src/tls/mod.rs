@@ -17,14 +17,7 @@
 //! ever, so the simulator drives the same code.
 //!
 //! # Certificates
-//! One authority, private to the cluster, vouches for everybody; a name says what a certificate is for
-//! (module `role`): `node.NAME` for a node, `client.NAME` for a client, `operator.NAME` for an operator. A node's NAME stands in the
-//! cluster's topology beside its id, and a link is refused (`wrong_certificate`) if the name in the
-//! certificate and the id in the greeting do not belong together. Host names and addresses in
-//! certificates are not looked at: nodes move, and the authority vouches for nobody else.
-//!
-//! TLS 1.3 only, both sides with certificates, no resumption: each connection's certificate is
-//! checked, and connections live long. A certificate that expires ends no connection that is open.
+//! [`forebay_client::tls`] has them, and the records of a connection.
 //! Files are read at the start and again on request ([`NodeTls::reload`]).
 //!
 //! # What it costs
@@ -33,42 +26,32 @@
 //!
 //! | file | idea |
 //! |---|---|
-//! | `role` | what the names in certificates mean, and who is believed |
-//! | `files` | from PEM files to rustls's configurations |
-//! | `records` | one connection: records in and out, and the handshake before them |
+//! | `node` | a node's own certificates |
 //! | `layer` | all connections of a shard, between ring and machine |
 //! | `host` | what a shard's thread takes from the lobby, and asks of it |
 //! | `covered` | the same for a router's thread, or a MemDS server's |
 //! | `lobby` | the control lane: accept, dial, handshake, hand over |
-//! | `stream` | a client's side over blocking sockets |
-//! | `validity` | when a certificate ends |
-//! | `refusal` | every refusal has a name, a counter and a line in the log |
+//! | `refusals` | every refusal has a counter and a line in the log |
 //!
 //! Left out: revocation lists (reissue the authority), rights of clients by table, kernel TLS.
 
 mod covered;
-mod error;
-mod files;
 mod host;
 mod layer;
 mod lobby;
-mod records;
-mod refusal;
-mod role;
-mod stream;
+mod node;
+mod refusals;
 #[cfg(test)]
 mod tests;
-mod validity;
 
-pub use error::TlsError;
-pub use files::{ClientTls, NodeTls, TlsFiles, describe};
-pub use refusal::{Refusal, Refusals};
-pub use role::Role;
-pub use stream::TlsStream;
+pub use forebay_client::tls::{ClientTls, Refusal, Role, TlsError, TlsFiles, TlsStream, describe};
+pub use node::NodeTls;
+pub use refusals::Refusals;
 
 pub(crate) use covered::{Cover, CoverError, Covered};
 pub(crate) use host::Host;
 pub(crate) use lobby::{
     ARRIVALS_QUEUE, Arrival, DIALS_QUEUE, Desk, Dial, Door, Lobby, LobbyPlan, Which,
 };
-pub(crate) use records::{Records, shake};
+
+use forebay_client::tls::{RecordError, Records, ShakeError, begins_tls, shake};

@@ -4,7 +4,11 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use forebay_client::tls::Credentials;
 use forebay_core::message::peer::{HelloRefusal, KeepAlive, PeerFrame, decode};
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
+use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -13,9 +17,31 @@ use crate::client::{Client, ClientConfig, ClientError};
 use crate::frame::Inbox;
 use crate::lane::{Receiver, Wakeup, channel};
 use crate::machine::SendBuf;
-use crate::tls::files::NodeTls;
+use crate::tls::NodeTls;
 use crate::tls::lobby::{Adopted, Arrival, Desk, Dial, Door, Lobby, LobbyPlan, Which};
 use crate::tls::{ClientTls, Records, Refusal, Role, TlsError, TlsFiles, shake};
+
+/// What a client with these files would dial with, right or wrong.
+fn unchecked(files: &TlsFiles) -> Arc<rustls::ClientConfig> {
+    Credentials::read(files).unwrap().client(files).unwrap()
+}
+
+/// The same, without showing a certificate.
+fn anonymous(files: &TlsFiles) -> Arc<rustls::ClientConfig> {
+    #[derive(Debug)]
+    struct NoCertificate;
+    impl ResolvesClientCert for NoCertificate {
+        fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+            None
+        }
+        fn has_certs(&self) -> bool {
+            false
+        }
+    }
+    let mut config = Arc::unwrap_or_clone(unchecked(files));
+    config.client_auth_cert_resolver = Arc::new(NoCertificate);
+    Arc::new(config)
+}
 
 /// A lobby in front of one shard that takes nothing.
 struct Front {
@@ -87,7 +113,7 @@ async fn dial(address: SocketAddr, mut records: Records) -> Result<(), String> {
 
 /// A client's certificate that nobody would read as such at home.
 fn client_of(files: &TlsFiles) -> Records {
-    let config = crate::tls::files::unchecked(files);
+    let config = unchecked(files);
     Records::dialing(config)
 }
 
@@ -160,7 +186,7 @@ async fn a_dialer_without_a_certificate_is_refused() {
     let authority = Authority::new();
     let front = Front::open(authority.node("a"));
     let files = authority.issue("client", "client.x", Time::Now);
-    let records = Records::dialing(crate::tls::files::anonymous(&files));
+    let records = Records::dialing(anonymous(&files));
     let told = dial(front.native, records).await.unwrap_err();
     assert!(told.contains("no certificate"), "{told}");
     assert_eq!(front.counted(Refusal::NoCertificate).await, 1);

@@ -6,8 +6,8 @@ use forebay_core::time::Nanos;
 
 use super::authority::Authority;
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
+use crate::tls::Records;
 use crate::tls::layer::Layer;
-use crate::tls::records::Records;
 use crate::tls::{NodeTls, Refusal};
 
 const CONN: ConnId = ConnId { slot: 3, generation: 7 };

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::authority::Authority;
 use crate::machine::SendBuf;
-use crate::tls::records::{RecordError, Records};
+use crate::tls::{RecordError, Records};
 use crate::tls::{Refusal, Role};
 
 /// Both ends of a connection, and what each has been delivered.

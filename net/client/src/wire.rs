@@ -19,8 +19,8 @@ use rkyv::ser::{Positional, Writer};
 use rkyv::{Portable, Serialize};
 
 use super::error::{ClientError, ProtocolError, UnknownCause};
+use crate::frame::SendBuf;
 use crate::frame::{self, FRAME_ALIGN, Frame, FrameSerializer, HEADER_BYTES};
-use crate::machine::SendBuf;
 
 /// A message that a client sends.
 pub(super) trait Request:

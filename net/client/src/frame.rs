@@ -33,7 +33,8 @@ use rkyv::rancor::Failure;
 use rkyv::ser::allocator::ArenaHandle;
 use rkyv::util::AlignedVec;
 
-use crate::machine::SendBuf;
+/// Bytes on their way to a peer. 16-byte alignment lets archives be built in place.
+pub type SendBuf = AlignedVec<16>;
 
 /// Bytes of the header.
 pub const HEADER_BYTES: usize = 32;
@@ -43,7 +44,7 @@ pub const FRAME_ALIGN: usize = 16;
 pub const PROTOCOL_VERSION: u16 = 1;
 
 /// Correlation of a client's question whether a node lives, and of the answer, which may come unasked.
-pub(crate) const SIGN_OF_LIFE: u64 = u32::MAX as u64;
+pub const SIGN_OF_LIFE: u64 = u32::MAX as u64;
 
 const _: () = assert!(HEADER_BYTES.is_multiple_of(FRAME_ALIGN));
 const _: () = assert!(FRAME_BYTES_MAX.is_multiple_of(FRAME_ALIGN));
@@ -289,7 +290,7 @@ pub fn overwrite(frame: &mut [u8], payload: &[u8]) {
 }
 
 /// What a client reads that finds all connections taken.
-pub(crate) fn farewell(message: &str) -> SendBuf {
+pub fn farewell(message: &str) -> SendBuf {
     let code = ErrorCode::Overloaded as u16;
     let mut out = SendBuf::new();
     append(&mut out, 0, &ErrorReply { code, retry_after_micros: 1_000_000, message, item: None });

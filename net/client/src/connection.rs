@@ -35,7 +35,7 @@ use super::error::Lost;
 use super::exchange::{self, Exchange, GivenUp, NoReply};
 use super::wire::{Call, Received};
 use crate::frame::Inbox;
-use crate::machine::SendBuf;
+use crate::frame::SendBuf;
 
 /// Bytes asked of the socket at a time.
 const READ_BYTES: usize = 64 * 1024;

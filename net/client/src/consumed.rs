@@ -1,7 +1,7 @@
 //! What operations consume, in capacity units, for applications that ask.
 //!
 //! ```no_run
-//! # use forebay_net::client::{CapacityMeter, ClientError, Item, Table};
+//! # use forebay_client::{CapacityMeter, ClientError, Item, Table};
 //! # async fn example(users: &Table) -> Result<(), ClientError> {
 //! let key = Item::new().with("user", "ada");
 //! let (_ada, consumed) = users.get(&key).send_with_consumed_capacity().await?;
@@ -140,8 +140,8 @@ macro_rules! send_with_consumed_capacity {
         /// As `send`, and says what it consumed: DynamoDB's ReturnConsumedCapacity.
         pub async fn send_with_consumed_capacity(
             self,
-        ) -> Result<($output, $crate::client::ConsumedCapacity), ClientError> {
-            let meter = $crate::client::CapacityMeter::new();
+        ) -> Result<($output, $crate::ConsumedCapacity), ClientError> {
+            let meter = $crate::CapacityMeter::new();
             let table = self.table.metered(&meter);
             let mut metered = self;
             metered.table = &table;

@@ -13,7 +13,7 @@ use forebay_core::table::{KeySchema, KeyType, TableDescription};
 
 use super::fake::{Act, Asked, FakeNode, description};
 use super::key;
-use crate::client::{BatchWrite, ClientConfig, ClientError, Resume, SortKey};
+use crate::{BatchWrite, ClientConfig, ClientError, Resume, SortKey};
 
 /// Appends an item as pages and batches carry it.
 fn push(out: &mut Vec<u8>, item: &[u8]) {

@@ -1,7 +1,8 @@
 //! An application of its own structs, as `tools/installing.md` shows it. Its cluster speaks TLS.
 
-use forebay_net::client::{Client, ClientConfig, Item, KeySchema, KeyType, from_item, to_item};
-use forebay_net::tls::ClientTls;
+use forebay_client::{
+    Client, ClientConfig, ClientTls, Item, KeySchema, KeyType, from_item, to_item,
+};
 
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
 struct Order {

@@ -11,7 +11,7 @@ use forebay_core::message::{
 
 use super::fake::{Act, Asked, FakeNode, description};
 use super::{echo_get, hasty, key, one_connection};
-use crate::client::{BatchWrite, Client, ClientConfig, ClientError, Table};
+use crate::{BatchWrite, Client, ClientConfig, ClientError, Table};
 
 /// Who leads, as all nodes know it; None while nobody does. By shard, because the fakes' groups have
 /// one each.

@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::net::TcpStream;
 
-use crate::machine::SendBuf;
+use crate::frame::SendBuf;
 use crate::tls::{ClientTls, Records, shake};
 
 #[derive(Debug)]

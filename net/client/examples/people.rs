@@ -1,6 +1,6 @@
 //! The program on the first screen of the README.
 
-use forebay_net::client::{Client, ClientConfig, Item, KeySchema, KeyType};
+use forebay_client::{Client, ClientConfig, Item, KeySchema, KeyType};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

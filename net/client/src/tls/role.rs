@@ -44,9 +44,9 @@ pub enum Role {
 
 impl Role {
     /// Who may come to the port for clients; of several names in a certificate the first here counts.
-    pub(crate) const DIALERS: &'static [Role] = &[Role::Operator, Role::Node, Role::Client];
+    pub const DIALERS: &'static [Role] = &[Role::Operator, Role::Node, Role::Client];
     /// Who may come to the port for peers.
-    pub(crate) const PEERS: &'static [Role] = &[Role::Node];
+    pub const PEERS: &'static [Role] = &[Role::Node];
 
     /// Whether it may give operators' commands.
     #[must_use]

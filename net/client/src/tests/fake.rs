@@ -22,9 +22,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::client::{Client, ClientConfig, Table};
+use crate::frame::SendBuf;
 use crate::frame::{self, FrameSerializer, Inbox};
-use crate::machine::SendBuf;
+use crate::{Client, ClientConfig, Table};
 
 /// A request as a script sees it.
 pub(super) struct Asked {

@@ -9,7 +9,7 @@ use forebay_core::message::{
 
 use super::fake::{Act, Asked, FakeNode};
 use super::{key, one_connection};
-use crate::client::{BatchWrite, CapacityMeter};
+use crate::{BatchWrite, CapacityMeter};
 
 /// Three half units for a read, eight for a write.
 fn say(asked: &Asked) -> Act {

@@ -1,18 +1,14 @@
 //! The client in one page: connect to a cluster, create a table, write, read, query, scan, delete.
 //!
 //! Start nodes with `cargo run --release -- dev`, then run
-//! `cargo run --release -p forebay-net --example quickstart [HOST:PORT,HOST:PORT,HOST:PORT]`.
+//! `cargo run --release -p forebay-client --example quickstart [HOST:PORT,HOST:PORT,HOST:PORT]`.
 
 use std::time::Duration;
 
-use forebay_core::expression::{
-    Comparison, ConditionExpression, Operand, Path, SetValue, UpdateExpression,
-};
-use forebay_core::item::{Item, Value};
-use forebay_core::message::ErrorCode;
-use forebay_core::table::{KeySchema, KeyType};
-use forebay_net::client::{
-    BatchWrite, Client, ClientConfig, ClientError, SortKey, Table, UpdateReturn,
+use forebay_client::{
+    BatchWrite, Client, ClientConfig, ClientError, Comparison, ConditionExpression, ErrorCode,
+    Item, KeySchema, KeyType, Operand, Path, SetValue, SortKey, Table, UpdateExpression,
+    UpdateReturn, Value,
 };
 
 /// Any nodes of the cluster; one that answers is enough to begin with.

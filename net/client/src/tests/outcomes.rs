@@ -11,7 +11,7 @@ use forebay_core::table::{KeySchema, KeyType};
 
 use super::fake::{Act, Asked, FakeNode};
 use super::{echo_get, key, one_connection, sent};
-use crate::client::{BatchWrite, ClientConfig, ClientError, Lost, Table, UnknownCause};
+use crate::{BatchWrite, ClientConfig, ClientError, Lost, Table, UnknownCause};
 
 /// Every kind of write; each must have the same fate.
 async fn write(table: &Table, which: usize) -> Result<(), ClientError> {

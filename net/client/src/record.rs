@@ -38,7 +38,7 @@ impl de::Error for RecordError {
 /// The item that a struct, or a map with texts as keys, makes.
 ///
 /// ```
-/// use forebay_net::client::{from_item, to_item};
+/// use forebay_client::{from_item, to_item};
 ///
 /// #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 /// struct Order {
@@ -50,7 +50,7 @@ impl de::Error for RecordError {
 /// let item = to_item(&order)?;
 /// assert_eq!(item.get("total").and_then(|total| total.as_f64()), Some(12.5));
 /// assert_eq!(from_item::<Order>(item)?, order);
-/// # Ok::<(), forebay_net::client::RecordError>(())
+/// # Ok::<(), forebay_client::RecordError>(())
 /// ```
 ///
 /// # Errors

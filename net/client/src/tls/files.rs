@@ -4,8 +4,7 @@
 //! another authority or role, one that has expired, a key that does not fit.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -20,7 +19,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-use super::refusal::{Refusals, explain};
+use super::refusal::explain;
 use super::role::{DialerVerifier, NodeVerifier, Role};
 use super::{Records, TlsError, validity};
 
@@ -55,8 +54,8 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// What the files hold.
-struct Credentials {
+/// What the files hold. Each error says which file is wrong, and how.
+pub struct Credentials {
     provider: Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
@@ -84,7 +83,8 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
 }
 
 impl Credentials {
-    fn read(files: &TlsFiles) -> Result<Credentials, TlsError> {
+    /// Reads the files; [`Credentials::name`] checks them.
+    pub fn read(files: &TlsFiles) -> Result<Credentials, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in certificates(&files.authority)? {
             roots.add(certificate).map_err(|error| TlsError::Certificate {
@@ -101,7 +101,7 @@ impl Credentials {
     }
 
     /// The name in the certificate, which everybody else will check as it is checked here.
-    fn name(&self, files: &TlsFiles, roles: &'static [Role]) -> Result<String, TlsError> {
+    pub fn name(&self, files: &TlsFiles, roles: &'static [Role]) -> Result<String, TlsError> {
         let problem = |problem: String| {
             Err(TlsError::Certificate { path: files.certificate.clone(), problem })
         };
@@ -129,12 +129,12 @@ impl Credentials {
     }
 
     /// When the first certificate of the chain ends.
-    fn ends_at(&self) -> Option<u64> {
+    pub fn ends_at(&self) -> Option<u64> {
         self.chain.iter().filter_map(|certificate| validity::ends_at(certificate)).min()
     }
 
     /// For those who dial in one of `roles`.
-    fn server(
+    pub fn server(
         &self,
         files: &TlsFiles,
         roles: &'static [Role],
@@ -154,7 +154,7 @@ impl Credentials {
     }
 
     /// For dialing nodes.
-    fn client(&self, files: &TlsFiles) -> Result<Arc<ClientConfig>, TlsError> {
+    pub fn client(&self, files: &TlsFiles) -> Result<Arc<ClientConfig>, TlsError> {
         let verifier = NodeVerifier::new(Arc::clone(&self.roots), &self.provider);
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])
@@ -171,106 +171,6 @@ impl Credentials {
 
 fn key_error(files: &TlsFiles, source: rustls::Error) -> TlsError {
     TlsError::Key { certificate: files.certificate.clone(), key: files.key.clone(), source }
-}
-
-/// A node's configurations, of one reading of its files.
-#[derive(Debug)]
-pub(super) struct Loaded {
-    name: String,
-    ends_at: Option<u64>,
-    /// For clients that dial.
-    pub(super) clients: Arc<ServerConfig>,
-    /// For peers that dial.
-    pub(super) peers: Arc<ServerConfig>,
-    /// For dialing peers.
-    pub(super) dialing: Arc<ClientConfig>,
-}
-
-impl Loaded {
-    fn read(files: &TlsFiles) -> Result<Loaded, TlsError> {
-        let credentials = Credentials::read(files)?;
-        Ok(Loaded {
-            name: credentials.name(files, Role::PEERS)?,
-            ends_at: credentials.ends_at(),
-            clients: credentials.server(files, Role::DIALERS)?,
-            peers: credentials.server(files, Role::PEERS)?,
-            dialing: credentials.client(files)?,
-        })
-    }
-}
-
-/// A node's certificates, and what it counts about those of others.
-#[derive(Debug)]
-pub struct NodeTls {
-    files: TlsFiles,
-    name: String,
-    loaded: RwLock<Arc<Loaded>>,
-    refusals: Refusals,
-    accepts_plain_text: AtomicBool,
-}
-
-impl NodeTls {
-    /// Reads a node's files.
-    ///
-    /// # Errors
-    /// A file is wrong; the error says which and how.
-    pub fn read(files: &TlsFiles) -> Result<NodeTls, TlsError> {
-        let loaded = Loaded::read(files)?;
-        Ok(NodeTls {
-            files: files.clone(),
-            name: loaded.name.clone(),
-            loaded: RwLock::new(Arc::new(loaded)),
-            refusals: Refusals::default(),
-            accepts_plain_text: AtomicBool::new(false),
-        })
-    }
-
-    /// Reads the files again, for connections from here on.
-    ///
-    /// # Errors
-    /// A file is wrong, or for another node; nothing has changed.
-    pub fn reload(&self) -> Result<(), TlsError> {
-        let loaded = Loaded::read(&self.files)?;
-        if loaded.name != self.name {
-            return Err(TlsError::OtherName { expected: self.name.clone(), found: loaded.name });
-        }
-        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
-        Ok(())
-    }
-
-    /// The node's name in its certificate, without `node.`.
-    #[must_use]
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// When the node's certificate ends, in seconds since 1970.
-    #[must_use]
-    pub fn ends_at(&self) -> Option<u64> {
-        self.loaded().ends_at
-    }
-
-    /// Whether those that have no certificate are let in as well: on a cluster's way from plain text to
-    /// certificates, until that ends.
-    #[must_use]
-    pub fn accepts_plain_text(&self) -> bool {
-        self.accepts_plain_text.load(Ordering::Relaxed)
-    }
-
-    /// Lets them in, or no longer.
-    pub fn accept_plain_text(&self, accept: bool) {
-        self.accepts_plain_text.store(accept, Ordering::Relaxed);
-    }
-
-    /// What was refused so far.
-    #[must_use]
-    pub fn refusals(&self) -> &Refusals {
-        &self.refusals
-    }
-
-    pub(super) fn loaded(&self) -> Arc<Loaded> {
-        Arc::clone(&self.loaded.read().unwrap_or_else(PoisonError::into_inner))
-    }
 }
 
 /// Whom rustls is told that it dials; nobody looks at it (see the module `role`).
@@ -326,42 +226,9 @@ impl ClientTls {
         Arc::clone(&self.config)
     }
 
-    pub(crate) fn records(&self) -> Records {
+    /// A connection's records, before its handshake.
+    #[must_use]
+    pub fn records(&self) -> Records {
         Records::dialing(Arc::clone(&self.config))
-    }
-}
-
-/// What a client with these files would dial with, right or wrong.
-#[cfg(test)]
-pub(super) fn unchecked(files: &TlsFiles) -> Arc<ClientConfig> {
-    Credentials::read(files).unwrap().client(files).unwrap()
-}
-
-/// The same, without showing a certificate.
-#[cfg(test)]
-pub(super) fn anonymous(files: &TlsFiles) -> Arc<ClientConfig> {
-    let credentials = Credentials::read(files).unwrap();
-    let verifier = NodeVerifier::new(Arc::clone(&credentials.roots), &credentials.provider);
-    let config = ClientConfig::builder_with_provider(credentials.provider)
-        .with_protocol_versions(&[&TLS13])
-        .unwrap()
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
-    Arc::new(config.with_no_client_auth())
-}
-
-#[cfg(test)]
-impl NodeTls {
-    /// Serves with these files, right or wrong.
-    pub(super) fn replace_unchecked(&self, files: &TlsFiles) {
-        let credentials = Credentials::read(files).unwrap();
-        let loaded = Loaded {
-            name: self.name.clone(),
-            ends_at: credentials.ends_at(),
-            clients: credentials.server(files, Role::DIALERS).unwrap(),
-            peers: credentials.server(files, Role::PEERS).unwrap(),
-            dialing: credentials.client(files).unwrap(),
-        };
-        *self.loaded.write().unwrap() = Arc::new(loaded);
     }
 }

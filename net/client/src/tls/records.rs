@@ -31,7 +31,7 @@ use tokio::net::TcpStream;
 use super::files::any_node;
 use super::refusal::{Refusal, explain};
 use super::role::Role;
-use crate::machine::SendBuf;
+use crate::frame::SendBuf;
 
 /// Bytes of torn records, and of a handshake message in several of them, that are kept. The largest
 /// record has 16 KiB and a little; handshake messages here have a few certificates.
@@ -46,13 +46,13 @@ const RECORD_PLAIN_BYTES_MAX: usize = 16 * 1024;
 const RECORD_TYPES: std::ops::RangeInclusive<u8> = 20..=23;
 
 /// Whether a connection that begins with this byte is one of TLS.
-pub(super) fn begins_tls(first: u8) -> bool {
+pub fn begins_tls(first: u8) -> bool {
     RECORD_TYPES.contains(&first)
 }
 
 /// The connection is of no further use. What [`Records::take_control`] has tells the other side why.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum RecordError {
+pub enum RecordError {
     /// What arrived first is no TLS.
     #[error("{}", Refusal::NotTls.words())]
     NotTls,
@@ -62,7 +62,8 @@ pub(crate) enum RecordError {
 }
 
 impl RecordError {
-    pub(crate) fn refusal(&self) -> Refusal {
+    /// Its name.
+    pub fn refusal(&self) -> Refusal {
         match self {
             RecordError::NotTls => Refusal::NotTls,
             RecordError::Tls(error) => Refusal::of(error),
@@ -118,8 +119,8 @@ enum Next {
     Rests,
 }
 
-/// See the module's docs.
-pub(crate) struct Records {
+/// One side of a connection: sealed bytes in, plain bytes out, and the reverse. It does no I/O.
+pub struct Records {
     side: Side,
     torn: Vec<u8>,
     control: Vec<u8>,
@@ -141,13 +142,13 @@ impl std::fmt::Debug for Records {
 
 impl Records {
     /// The side that dialed; it speaks first.
-    pub(crate) fn dialing(config: Arc<ClientConfig>) -> Records {
+    pub fn dialing(config: Arc<ClientConfig>) -> Records {
         let connection = UnbufferedClientConnection::new(config, any_node());
         Records::new(Side::Dialing(Box::new(connection.expect("the configuration is complete"))))
     }
 
     /// The side that was dialed.
-    pub(crate) fn serving(config: Arc<ServerConfig>) -> Records {
+    pub fn serving(config: Arc<ServerConfig>) -> Records {
         let connection = UnbufferedServerConnection::new(config);
         Records::new(Side::Serving(Box::new(connection.expect("the configuration is complete"))))
     }
@@ -165,17 +166,17 @@ impl Records {
     }
 
     /// Whether the handshake is over on this side.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.is_ready
     }
 
     /// Whether the other side has closed, or the connection has failed.
-    pub(crate) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.is_over
     }
 
     /// The first of these roles that the other side's certificate is for, and its name in that.
-    pub(crate) fn peer_name(&self, roles: &[Role]) -> Option<(Role, String)> {
+    pub fn peer_name(&self, roles: &[Role]) -> Option<(Role, String)> {
         let chain: Option<&[CertificateDer<'_>]> = match &self.side {
             Side::Dialing(connection) => connection.peer_certificates(),
             Side::Serving(connection) => connection.peer_certificates(),
@@ -184,12 +185,12 @@ impl Records {
     }
 
     /// Whether there is something to send that is nobody's plain bytes.
-    pub(crate) fn has_control(&self) -> bool {
+    pub fn has_control(&self) -> bool {
         !self.control.is_empty()
     }
 
     /// Moves that to the end of `out`.
-    pub(crate) fn take_control(&mut self, out: &mut SendBuf) {
+    pub fn take_control(&mut self, out: &mut SendBuf) {
         out.extend_from_slice(&self.control);
         self.control = Vec::new();
     }
@@ -199,7 +200,7 @@ impl Records {
     ///
     /// # Errors
     /// The connection is of no further use; what went before was delivered.
-    pub(crate) fn receive(
+    pub fn receive(
         &mut self,
         bytes: &[u8],
         scratch: &mut Vec<u8>,
@@ -246,7 +247,7 @@ impl Records {
     ///
     /// # Errors
     /// The connection is of no further use.
-    pub(crate) fn seal(&mut self, plain: &[u8], out: &mut SendBuf) -> Result<(), RecordError> {
+    pub fn seal(&mut self, plain: &[u8], out: &mut SendBuf) -> Result<(), RecordError> {
         if self.has_failed {
             return Err(RecordError::Tls(Error::HandshakeNotComplete));
         }
@@ -259,7 +260,7 @@ impl Records {
     }
 
     /// Appends the word that nothing more will be sent.
-    pub(crate) fn close(&mut self, out: &mut SendBuf) {
+    pub fn close(&mut self, out: &mut SendBuf) {
         let Records { side, torn, control, has_failed, .. } = self;
         match side {
             _ if *has_failed => {}
@@ -270,8 +271,10 @@ impl Records {
     }
 
     /// The keys for sending change with the next bytes that are sealed.
-    #[cfg(test)]
-    pub(super) fn change_keys(&mut self) {
+    ///
+    /// # Panics
+    /// Before the handshake is over, and after the connection's end.
+    pub fn change_keys(&mut self) {
         fn change<P: Process>(connection: &mut P, torn: &mut [u8]) {
             match connection.process(torn).state.unwrap() {
                 ConnectionState::WriteTraffic(traffic) => traffic.refresh_traffic_keys().unwrap(),
@@ -442,7 +445,7 @@ fn last_words<P: Process>(connection: &mut P, rest: &mut [u8], control: &mut Vec
 
 /// Why a handshake over a socket failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ShakeError {
+pub enum ShakeError {
     /// The socket failed, or the other side left.
     #[error("{words}: {0}", words = Refusal::BrokenOff.words())]
     Io(#[from] std::io::Error),
@@ -461,7 +464,7 @@ pub(crate) enum ShakeError {
 ///
 /// # Errors
 /// The connection is of no use; what this side had to say about it was sent.
-pub(crate) async fn shake(
+pub async fn shake(
     stream: &mut TcpStream,
     records: &mut Records,
     early: &mut Vec<u8>,

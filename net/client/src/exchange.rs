@@ -28,8 +28,8 @@ use tokio::time::Instant;
 
 use super::error::{Lost, ProtocolError};
 use super::wire::{Call, Received};
+use crate::frame::SendBuf;
 use crate::frame::{self, Frame, PROTOCOL_VERSION};
-use crate::machine::SendBuf;
 
 /// Correlation of what the connection asks for itself: no slot has this number.
 pub(super) const PROBE: u64 = frame::SIGN_OF_LIFE;
@@ -320,8 +320,8 @@ mod tests {
     use forebay_core::message::{GetReply, GetRequest, Kind};
 
     use super::*;
-    use crate::client::wire::append;
     use crate::frame;
+    use crate::wire::append;
 
     fn begin(exchange: &mut Exchange) -> u32 {
         let request =

@@ -20,7 +20,7 @@ use forebay_core::message::{
 
 use self::fake::{Act, Asked, FakeNode, description};
 use super::{Client, ClientConfig, ClientError, Lost, ProtocolError, UnknownCause};
-use crate::machine::SendBuf;
+use crate::frame::SendBuf;
 
 fn one_connection() -> ClientConfig {
     ClientConfig { connections_per_shard: 1, ..ClientConfig::default() }

@@ -1,7 +1,7 @@
 //! The native client: what an application links to use Forebay from Rust.
 //!
 //! ```no_run
-//! use forebay_net::client::{Client, ClientConfig, ClientError, Item, KeySchema, KeyType};
+//! use forebay_client::{Client, ClientConfig, ClientError, Item, KeySchema, KeyType};
 //!
 //! # async fn example() -> Result<(), ClientError> {
 //! let nodes = ["10.0.0.1:4700", "10.0.0.2:4700", "10.0.0.3:4700"];
@@ -61,10 +61,12 @@ mod endpoint;
 mod error;
 mod exchange;
 mod expression;
+pub mod frame;
 mod page;
 mod read;
 mod record;
 mod table;
+pub mod tls;
 mod wire;
 mod write;
 
@@ -80,13 +82,17 @@ use forebay_core::message::{
     ArchivedListTablesReply, ArchivedTableReply, CreateTableRequest, DeleteTableRequest,
     DescribeTableRequest, Kind, ListTablesRequest, asking_version,
 };
-use forebay_core::table::{NODES_ATTRIBUTE, TableDescription, validate_table_name};
+use forebay_core::table::{NODES_ATTRIBUTE, validate_table_name};
 use tokio::task::JoinSet;
 
 // What every application needs of it, so that one package to depend on is enough.
+pub use forebay_core::expression::{
+    Comparison, Condition, ConditionExpression, ExpressionError, Operand, Path, Projection,
+    SetValue, UpdateExpression, UpdateOperand, ValueType,
+};
 pub use forebay_core::item::{Item, Number, Value};
 pub use forebay_core::message::ErrorCode;
-pub use forebay_core::table::{KeySchema, KeyType};
+pub use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableDescription};
 
 pub use addresses::IntoAddresses;
 pub use batch::{BatchGet, BatchResult, BatchWrite};
@@ -98,10 +104,11 @@ pub use page::{Items, Page, Pages, Query, Resume, Scan};
 pub use read::{Get, ReadLag};
 pub use record::{RecordError, from_item, to_item};
 pub use table::Table;
+pub use tls::{ClientTls, TlsError, TlsFiles};
 pub use write::{Delete, Put, Update, UpdateReturn};
 
+use crate::frame::SendBuf;
 use crate::frame::append_asking;
-use crate::machine::SendBuf;
 use attempts::Attempts;
 use cluster::{Cluster, Place};
 use consumed::Tally;

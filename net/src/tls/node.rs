@@ -1,0 +1,125 @@
+//! A node's certificates, which it reads again while it serves.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use forebay_client::tls::Credentials;
+use rustls::{ClientConfig, ServerConfig};
+
+use super::{Refusals, Role, TlsError, TlsFiles};
+
+/// A node's configurations, of one reading of its files.
+#[derive(Debug)]
+pub(super) struct Loaded {
+    name: String,
+    ends_at: Option<u64>,
+    /// For clients that dial.
+    pub(super) clients: Arc<ServerConfig>,
+    /// For peers that dial.
+    pub(super) peers: Arc<ServerConfig>,
+    /// For dialing peers.
+    pub(super) dialing: Arc<ClientConfig>,
+}
+
+impl Loaded {
+    fn read(files: &TlsFiles) -> Result<Loaded, TlsError> {
+        let credentials = Credentials::read(files)?;
+        Ok(Loaded {
+            name: credentials.name(files, Role::PEERS)?,
+            ends_at: credentials.ends_at(),
+            clients: credentials.server(files, Role::DIALERS)?,
+            peers: credentials.server(files, Role::PEERS)?,
+            dialing: credentials.client(files)?,
+        })
+    }
+}
+
+/// A node's certificates, and what it counts about those of others.
+#[derive(Debug)]
+pub struct NodeTls {
+    files: TlsFiles,
+    name: String,
+    loaded: RwLock<Arc<Loaded>>,
+    refusals: Refusals,
+    accepts_plain_text: AtomicBool,
+}
+
+impl NodeTls {
+    /// Reads a node's files.
+    ///
+    /// # Errors
+    /// A file is wrong; the error says which and how.
+    pub fn read(files: &TlsFiles) -> Result<NodeTls, TlsError> {
+        let loaded = Loaded::read(files)?;
+        Ok(NodeTls {
+            files: files.clone(),
+            name: loaded.name.clone(),
+            loaded: RwLock::new(Arc::new(loaded)),
+            refusals: Refusals::default(),
+            accepts_plain_text: AtomicBool::new(false),
+        })
+    }
+
+    /// Reads the files again, for connections from here on.
+    ///
+    /// # Errors
+    /// A file is wrong, or for another node; nothing has changed.
+    pub fn reload(&self) -> Result<(), TlsError> {
+        let loaded = Loaded::read(&self.files)?;
+        if loaded.name != self.name {
+            return Err(TlsError::OtherName { expected: self.name.clone(), found: loaded.name });
+        }
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
+        Ok(())
+    }
+
+    /// The node's name in its certificate, without `node.`.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// When the node's certificate ends, in seconds since 1970.
+    #[must_use]
+    pub fn ends_at(&self) -> Option<u64> {
+        self.loaded().ends_at
+    }
+
+    /// Whether those that have no certificate are let in as well: on a cluster's way from plain text to
+    /// certificates, until that ends.
+    #[must_use]
+    pub fn accepts_plain_text(&self) -> bool {
+        self.accepts_plain_text.load(Ordering::Relaxed)
+    }
+
+    /// Lets them in, or no longer.
+    pub fn accept_plain_text(&self, accept: bool) {
+        self.accepts_plain_text.store(accept, Ordering::Relaxed);
+    }
+
+    /// What was refused so far.
+    #[must_use]
+    pub fn refusals(&self) -> &Refusals {
+        &self.refusals
+    }
+
+    pub(super) fn loaded(&self) -> Arc<Loaded> {
+        Arc::clone(&self.loaded.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+#[cfg(test)]
+impl NodeTls {
+    /// Serves with these files, right or wrong.
+    pub(super) fn replace_unchecked(&self, files: &TlsFiles) {
+        let credentials = Credentials::read(files).unwrap();
+        let loaded = Loaded {
+            name: self.name.clone(),
+            ends_at: credentials.ends_at(),
+            clients: credentials.server(files, Role::DIALERS).unwrap(),
+            peers: credentials.server(files, Role::PEERS).unwrap(),
+            dialing: credentials.client(files).unwrap(),
+        };
+        *self.loaded.write().unwrap() = Arc::new(loaded);
+    }
+}
