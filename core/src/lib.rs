@@ -8,8 +8,8 @@
 pub mod admission;
 pub mod calendar;
 pub mod digest;
+pub mod entry;
 pub mod expression;
-pub mod group;
 pub mod ids;
 pub mod item;
 pub mod key;

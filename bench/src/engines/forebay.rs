@@ -22,7 +22,7 @@
 use std::ops::Bound;
 use std::path::Path;
 
-use forebay_core::ids::{GroupId, ShardId};
+use forebay_core::ids::{GroupId, ShardId, Slot};
 use forebay_core::item::{ItemRef, ItemWriter, ValueRef};
 use forebay_core::key::KeyBuf;
 use forebay_core::time::Nanos;
@@ -34,7 +34,7 @@ use forebay_storage::directory::DataDirectory;
 use forebay_storage::log::LogConfig;
 use forebay_storage::store::{
     self, GroupDescriptor, GroupOrdinal, PageId, RangeEnd, Read, Refused, Store, StoreConfig,
-    Ticket, Visit,
+    Visit, sole,
 };
 
 use super::engine::{Engine, Fault, Parts, Reader, Setting};
@@ -71,7 +71,7 @@ enum Goal {
     /// One turn, and what it asked for is on its way.
     Turn,
     /// The write and all before it are durable and applied.
-    Chosen(Ticket),
+    Chosen(Slot),
     /// A write of ordinary size would be taken.
     Room,
     /// Any page has arrived.
@@ -85,7 +85,7 @@ enum Goal {
 /// The machine that the ring drives: the store, and what is waited for.
 struct Host {
     store: Store,
-    group: Option<GroupOrdinal>,
+    group: GroupOrdinal,
     goal: Goal,
     turns: u32,
     in_flight: usize,
@@ -96,17 +96,14 @@ impl Host {
     fn has_reached(&self) -> bool {
         match self.goal {
             Goal::Turn => self.turns > 1,
-            Goal::Chosen(ticket) => self.store.chosen_ticket() >= ticket,
+            Goal::Chosen(slot) => self.store.applied_slot(self.group) >= slot,
             Goal::Room => self.store.has_room(),
             Goal::Page => !self.loaded.is_empty(),
             Goal::Checkpointed => {
                 let stats = self.store.stats();
-                let is_saved = |group| {
-                    let figures = self.store.group_figures(group);
-                    figures.checkpoint_slot == figures.applied_slot
-                };
+                let figures = self.store.group_figures(self.group);
                 stats.overlay_active_bytes + stats.overlay_frozen_bytes == 0
-                    && self.group.is_none_or(is_saved)
+                    && figures.checkpoint_slot == figures.applied_slot
             }
             Goal::Closed => self.store.is_closed() && self.in_flight == 0,
         }
@@ -117,6 +114,7 @@ impl Machine for Host {
     fn disk_done(&mut self, done: DiskDone, now: Nanos) {
         self.in_flight -= 1;
         self.store.disk_done(done, now);
+        sole::advance(&mut self.store);
     }
     fn turn(&mut self, now: Nanos, fx: &mut Effects) {
         self.turns += 1;
@@ -166,15 +164,9 @@ impl Forebay {
         let mut store = opened.store;
         store.populate_memory();
         let descriptor = GroupDescriptor { id: GroupId(1), payload: b"engines" };
-        let (group, ticket) = store.create_group(descriptor)?;
-        let host = Host {
-            store,
-            group: Some(group),
-            goal: Goal::Turn,
-            turns: 0,
-            in_flight: 0,
-            loaded: Vec::new(),
-        };
+        let (group, _) = sole::create(&mut store, descriptor)?;
+        let host =
+            Host { store, group, goal: Goal::Turn, turns: 0, in_flight: 0, loaded: Vec::new() };
         let mut engine = Forebay {
             ring,
             host,
@@ -186,7 +178,7 @@ impl Forebay {
             checkpoint_millis: setting.checkpoint_millis,
             _directory: directory,
         };
-        engine.wait(Goal::Chosen(ticket))?;
+        engine.wait(Goal::Turn)?;
         Ok(engine)
     }
 
@@ -203,7 +195,7 @@ impl Forebay {
     }
 
     /// Begins a write, as often as the store asks to try later.
-    fn begin(&mut self, key: &Key, value: Option<&[u8]>) -> Result<Ticket, Fault> {
+    fn begin(&mut self, key: &Key, value: Option<&[u8]>) -> Result<Slot, Fault> {
         self.key.set(&HASH_SEED, key, b"")?;
         self.item.clear();
         if let Some(value) = value {
@@ -213,13 +205,9 @@ impl Forebay {
             writer.finish()?;
         }
         loop {
-            let store = &mut self.host.store;
-            let begun = match value {
-                Some(_) => store.put(self.group, self.key.as_bytes(), &self.item),
-                None => store.delete(self.group, self.key.as_bytes()),
-            };
-            match begun {
-                Ok(ticket) => return Ok(ticket),
+            let item = value.map(|_| &self.item[..]);
+            match sole::write(&mut self.host.store, self.group, self.key.as_bytes(), item) {
+                Ok(slot) => return Ok(slot),
                 // A refused write wants another turn even if there is room again.
                 Err(Refused::Overloaded) => {
                     self.wait(Goal::Turn)?;
@@ -242,7 +230,7 @@ impl Forebay {
                 self.wait(Goal::Turn)?;
             }
         }
-        last.map_or(Ok(()), |ticket| self.wait(Goal::Chosen(ticket)))
+        last.map_or(Ok(()), |slot| self.wait(Goal::Chosen(slot)))
     }
 }
 
@@ -289,7 +277,7 @@ impl Engine for Forebay {
                 self.wait(Goal::Turn)?;
             }
         }
-        last.map_or(Ok(()), |ticket| self.wait(Goal::Chosen(ticket)))
+        last.map_or(Ok(()), |slot| self.wait(Goal::Chosen(slot)))
     }
 
     fn put_batch(&mut self, pairs: &[Pair]) -> Result<(), Fault> {

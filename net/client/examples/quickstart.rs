@@ -121,7 +121,7 @@ async fn create(client: &Client, name: &str) -> Result<Table, ClientError> {
     }
 }
 
-async fn count(items: &mut forebay_net::client::Items<'_>) -> Result<u64, ClientError> {
+async fn count(items: &mut forebay_client::Items<'_>) -> Result<u64, ClientError> {
     let mut count = 0;
     while items.next().await?.is_some() {
         count += 1;

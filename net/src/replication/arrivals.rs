@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use forebay_core::admission::Units;
+use forebay_core::entry::{self, Write};
 use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::Entry;
@@ -28,7 +29,6 @@ use forebay_core::split::Split;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Refused, Store};
 
-use super::entry;
 use super::member::{A_MEMBER, Members, emptied};
 
 /// Looks at members with entries that wait, in a turn.
@@ -179,16 +179,13 @@ impl Members {
             };
             let mut handle = Handle::NONE;
             if arrived.kind.is_staged() && index as u64 >= known {
-                let staged = if arrived.kind == EntryKind::Split {
-                    store.stage_split(ordinal, arrived.bytes)
-                } else {
-                    let Some(bytes) = entry::decode(arrived.bytes) else { break };
-                    let staged = store.stage(ordinal, bytes.key, bytes.item);
-                    if staged.is_ok() {
-                        let item_bytes = bytes.item.map_or(0, <[u8]>::len);
-                        self.arrivals.taken_in += Units::write(0, item_bytes);
+                let staged = match entry::Entry::from_message(arrived.kind, arrived.bytes) {
+                    Some(entry::Entry::Split(split)) => store.stage_split(ordinal, split),
+                    Some(entry::Entry::Write(Write { key, item })) => {
+                        let units = Units::write(0, item.map_or(0, <[u8]>::len));
+                        store.stage(ordinal, key, item).inspect(|_| self.arrivals.taken_in += units)
                     }
-                    staged
+                    _ => break,
                 };
                 match staged {
                     Ok(staged) => handle = staged,

@@ -53,7 +53,6 @@
 mod admin;
 mod arrivals;
 mod compare;
-mod entry;
 mod flow;
 mod followers;
 mod forsaken;

@@ -19,9 +19,8 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::Route;
 use forebay_core::paxos::{EntryKind, Held, Message, Replica};
 use forebay_core::split::Lineage;
-use forebay_storage::store::{GroupOrdinal, PastEntries, PastEntry, Store};
+use forebay_storage::store::{GroupOrdinal, PastEntries, Store};
 
-use super::entry;
 use crate::link::Links;
 
 /// Encoded entries that wait in one line: what comes after them is lost, and asked for again.
@@ -155,8 +154,9 @@ impl Outbox {
             return;
         }
         // What a state that is behind has let go of is held by number only.
-        let is_here =
-            |held: &Held| !held.kind.is_staged() || store.staged_entry(held.handle).is_some();
+        let is_here = |held: &Held| {
+            !held.kind.is_staged() || store.staged_entry(held.kind, held.handle).is_some()
+        };
         if last >= first && !replica.held(first).is_some_and(is_here) {
             let at = line.unwrap_or_else(|| {
                 let (parts, has_room) = (VecDeque::new(), true);
@@ -172,14 +172,12 @@ impl Outbox {
             let at = self.bytes.len();
             match held.kind {
                 EntryKind::NoOp => {}
-                EntryKind::Data => match store.staged_entry(held.handle) {
-                    Some(bytes) => entry::encode(bytes, &mut self.bytes),
-                    None => break,
-                },
-                EntryKind::Split => match store.staged_entry(held.handle) {
-                    Some(bytes) => self.bytes.extend_from_slice(bytes.item.unwrap_or_default()),
-                    None => break,
-                },
+                EntryKind::Data | EntryKind::Split => {
+                    match store.staged_entry(held.kind, held.handle) {
+                        Some(entry) => entry.append_to_message(&mut self.bytes),
+                        None => break,
+                    }
+                }
                 EntryKind::Configuration => match replica.configuration_entry(slot) {
                     Some(configuration) => configuration.encode(&mut self.bytes),
                     None => break,
@@ -265,13 +263,7 @@ impl Outbox {
             && let (Some(entry), Some(origin)) = (past.get(slot), past.origin(slot))
         {
             let from = self.bytes.len();
-            match entry {
-                PastEntry::NoOp => {}
-                PastEntry::Data(bytes) => entry::encode(bytes, &mut self.bytes),
-                PastEntry::Configuration(bytes) | PastEntry::Split(bytes) => {
-                    self.bytes.extend_from_slice(bytes);
-                }
-            }
+            entry.append_to_message(&mut self.bytes);
             self.entries.push((entry.kind(), origin, from..self.bytes.len()));
             slot = slot.next();
         }

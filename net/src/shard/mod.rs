@@ -461,7 +461,7 @@ impl Shard {
 
     /// Sends every reply whose entries are chosen.
     fn release(&mut self, now: Nanos) {
-        let chosen = self.store.chosen_ticket();
+        let chosen = self.store.durable_ticket();
         while self.waiting.front().is_some_and(|waiting| waiting.ticket <= chosen) {
             let Waiting { asker, reply, .. } = self.waiting.pop_front().expect("just seen");
             self.release_one(asker, reply, now);

@@ -263,7 +263,7 @@ impl Shard {
     /// Whether the mark is still to come.
     pub(super) fn is_ahead(&self, mark: Mark) -> bool {
         match mark {
-            Mark::Ticket(ticket) => ticket > self.store.chosen_ticket(),
+            Mark::Ticket(ticket) => ticket > self.store.durable_ticket(),
             Mark::Slot(group, slot, _) => slot > self.store.applied_slot(group),
         }
     }

@@ -13,7 +13,7 @@ use forebay_net::replication::ReplicationIdentity;
 use forebay_net::shard::{METRIC_NAMES, Shard, ShardContext, Unreadable};
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp};
 use forebay_storage::sim_disk::SimDisk;
-use forebay_storage::store::{self, BlockingDisk, GroupDescriptor, Store};
+use forebay_storage::store::{self, BlockingDisk, GroupDescriptor, Store, sole};
 
 use crate::shell::SimConfig;
 
@@ -41,11 +41,11 @@ fn disk_with(groups: &[(GroupId, &[u8], &[u8])]) -> Blocking {
     let mut store = open(&mut disk);
     for (id, payload, item) in groups {
         let descriptor = GroupDescriptor { id: *id, payload };
-        let (group, _) = store.create_group(descriptor).expect("room");
-        store.put(group, b"0123456789", item).expect("room");
+        let (group, _) = sole::create(&mut store, descriptor).expect("room");
+        sole::write(&mut store, group, b"0123456789", Some(item)).expect("room");
     }
     let mut begun = Vec::new();
-    while store.chosen_ticket() < store.last_ticket() {
+    while store.durable_ticket() < store.last_ticket() {
         store.turn(Nanos(1), &mut begun);
         for op in begun.drain(..) {
             let done = disk.carry_out(op);

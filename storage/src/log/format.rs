@@ -56,6 +56,7 @@
 //! guard against devices, not against forgers. That a *stale* batch never counts rests on exact
 //! comparisons (log_id, lsn, incarnation) besides the chain.
 
+use forebay_core::entry;
 use forebay_core::ids::{Ballot, GroupId, Lsn, ShardId, Slot};
 
 use crate::block::BLOCK_BYTES;
@@ -138,10 +139,10 @@ impl BatchKind {
 pub struct RecordKind(pub u8);
 
 impl RecordKind {
-    /// The item under a key; payload: see [`PutPayload`].
-    pub const PUT: RecordKind = RecordKind(1);
+    /// The item under a key; payload: see [`entry`].
+    pub const PUT: RecordKind = RecordKind(entry::PUT);
     /// A key without an item from now on; payload: the key.
-    pub const DELETE: RecordKind = RecordKind(2);
+    pub const DELETE: RecordKind = RecordKind(entry::DELETE);
     /// A group begins here.
     pub const GROUP_CREATE: RecordKind = RecordKind(3);
     /// A group is gone from this shard.
@@ -152,9 +153,9 @@ impl RecordKind {
     /// Replicas freeze here and compare content digests.
     pub const DIGEST_MARK: RecordKind = RecordKind(6);
     /// An entry that changes nothing: a leader's first. No payload.
-    pub const NO_OP: RecordKind = RecordKind(7);
+    pub const NO_OP: RecordKind = RecordKind(entry::NO_OP);
     /// An entry that changes the membership; payload: the configuration.
-    pub const CONFIGURATION: RecordKind = RecordKind(8);
+    pub const CONFIGURATION: RecordKind = RecordKind(entry::CONFIGURATION);
     /// The member accepts nothing below this ballot from now on. No payload.
     pub const PROMISE: RecordKind = RecordKind(9);
     /// The member's part of the log begins after this slot; payload: the configuration in force.
@@ -162,21 +163,14 @@ impl RecordKind {
     /// A member of a replicated group begins here; payload: see [`super::member::MemberCreate`].
     pub const MEMBER_CREATE: RecordKind = RecordKind(11);
     /// An entry that divides its group's partition; payload: [`forebay_core::split::Split`].
-    pub const SPLIT: RecordKind = RecordKind(12);
+    pub const SPLIT: RecordKind = RecordKind(entry::SPLIT);
     /// A member begins as the child's of a split; payload: see [`super::member::MemberBirth`].
     pub const BIRTH: RecordKind = RecordKind(13);
 
     /// Whether records of this kind are accepted entries.
     #[must_use]
     pub fn is_entry(self) -> bool {
-        let entries = [
-            RecordKind::PUT,
-            RecordKind::DELETE,
-            RecordKind::NO_OP,
-            RecordKind::CONFIGURATION,
-            RecordKind::SPLIT,
-        ];
-        entries.contains(&self)
+        entry::kind_of(self.0).is_some()
     }
 }
 
@@ -621,37 +615,6 @@ fn next_record(bytes: &[u8]) -> Option<&[u8]> {
         }
     }
     Some(record)
-}
-
-/// The payload of [`RecordKind::PUT`].
-///
-/// | offset | bytes | field |
-/// |---|---|---|
-/// | 0 | 2 | key_bytes |
-/// | 2 | key_bytes | key, encoded |
-/// | 2 + key_bytes | the rest | item, encoded |
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PutPayload<'a> {
-    /// Encoded key.
-    pub key: &'a [u8],
-    /// Encoded item.
-    pub item: &'a [u8],
-}
-
-impl<'a> PutPayload<'a> {
-    /// The first part of a Put's payload: append `[&prefix, key, item]`.
-    #[must_use]
-    pub fn prefix(key: &[u8]) -> [u8; 2] {
-        u16::try_from(key.len()).expect("an encoded key is within the limits").to_le_bytes()
-    }
-
-    /// Finds key and item. None says that the writer was another program: refuse the log.
-    #[must_use]
-    pub fn decode(payload: &'a [u8]) -> Option<PutPayload<'a>> {
-        let (prefix, rest) = payload.split_first_chunk::<2>()?;
-        let (key, item) = rest.split_at_checked(u16::from_le_bytes(*prefix).into())?;
-        Some(PutPayload { key, item })
-    }
 }
 
 fn put<const N: usize>(to: &mut [u8], offset: usize, bytes: [u8; N]) {

@@ -303,8 +303,7 @@ impl Store {
         let bytes = self.active_single_bytes();
         let entries = self.overlay.freeze().map_or(0, |frozen| frozen.entries);
         self.begin_room(entries as u64, bytes);
-        let in_flight = self.pending.iter().map(|pending| pending.entry.runs());
-        self.space.freeze_aside(in_flight.chain(self.staged.runs()));
+        self.space.freeze_aside(self.staged.runs());
         self.freeze_history(point);
         let checkpoint = &mut self.checkpoint;
         checkpoint.run_refused = false;

@@ -1,7 +1,6 @@
 //! The shard's groups: created and dropped by records in the shard's log, checkpointed as entries
 //! of the catalog tree.
 
-use forebay_core::group::Group;
 use forebay_core::ids::{Ballot, GroupId, IdMap, Slot};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::split::Lineage;
@@ -28,14 +27,15 @@ pub struct GroupDescriptor<'a> {
     pub payload: &'a [u8],
 }
 
-/// Ballot of a group of one: nobody competes for it.
+/// Ballot of a group without a member: nobody competes for it.
 const SOLE_BALLOT: Ballot = Ballot(1);
 
 #[derive(Debug)]
 pub(super) struct GroupState {
-    /// Of a group of one; of a member of a replicated group only the id counts.
-    pub(super) progress: Group,
-    /// Of a member of a replicated group.
+    pub(super) id: GroupId,
+    /// The last slot that recovery has found of a group without a member.
+    pub(super) lone_slot: Slot,
+    /// None in a directory before format 4, until [`Store::begin_members`].
     pub(super) member: Option<Box<MemberState>>,
     pub(super) payload: Vec<u8>,
     /// The state at the slot of the last finished merge.
@@ -126,7 +126,7 @@ impl Groups {
 
     pub(super) fn remove(&mut self, group: GroupOrdinal) {
         let state = self.states[group.0 as usize].take().expect("removed once");
-        let id = state.progress.id();
+        let id = state.id;
         if self.find(id) == Some(group) {
             self.by_id.remove(&id);
         }
@@ -154,7 +154,8 @@ impl Groups {
 impl GroupState {
     pub(super) fn new(id: GroupId, payload: Vec<u8>) -> GroupState {
         GroupState {
-            progress: Group::new(id, SOLE_BALLOT, 1, Slot(0)),
+            id,
+            lone_slot: Slot(0),
             member: None,
             payload,
             tree: TreeRef::EMPTY,
@@ -175,15 +176,15 @@ impl GroupState {
     }
 
     pub(super) fn from_catalog(id: GroupId, entry: CatalogEntry) -> GroupState {
-        let CatalogEntry { members, ballot, chosen_slot, .. } = entry;
+        let CatalogEntry { ballot, chosen_slot, .. } = entry;
         let member = entry.member.map(|member| {
             Box::new(MemberState::restored(member, ballot, chosen_slot, entry.applied_slot))
         });
-        let members = if member.is_some() { 1 } else { members };
         let lineage = entry.lineage.map(Box::new);
         GroupState {
             // The tree holds the slots up to `applied_slot`; the log's later ones follow by replay.
-            progress: Group::new(id, ballot, members.into(), entry.applied_slot),
+            lone_slot: entry.applied_slot,
+            id,
             member,
             payload: entry.payload,
             tree: entry.tree,
@@ -217,48 +218,21 @@ impl GroupState {
 
     /// The state contains every slot up to here.
     pub(super) fn applied_slot(&self) -> Slot {
-        self.member.as_ref().map_or(self.progress.applied_slot(), |member| member.applied())
+        self.member.as_ref().map_or(self.lone_slot, |member| member.applied())
     }
 
     /// Everything up to here is known to be chosen, and in the log or in the state.
     pub(super) fn chosen_slot(&self) -> Slot {
-        self.member.as_ref().map_or(self.progress.chosen_slot(), |member| member.released())
+        self.member.as_ref().map_or(self.lone_slot, |member| member.released())
     }
 
     /// The ballot that its leader won with, or the highest promised.
     pub(super) fn ballot(&self) -> Ballot {
-        self.member.as_ref().map_or(self.progress.ballot(), |member| member.promised)
+        self.member.as_ref().map_or(SOLE_BALLOT, |member| member.promised)
     }
 }
 
 impl Store {
-    /// Creates a group of one on this shard. It takes writes at once; they are answered behind it.
-    ///
-    /// # Errors
-    /// Nothing was begun; see [`Refused`].
-    ///
-    /// # Panics
-    /// If the group exists.
-    pub fn create_group(
-        &mut self,
-        descriptor: GroupDescriptor<'_>,
-    ) -> Result<(GroupOrdinal, Ticket), Refused> {
-        self.admit(descriptor.payload.len(), Runs::default(), false)?;
-        assert!(self.groups.find(descriptor.id).is_none(), "group {} exists", descriptor.id);
-        let header = RecordHeader {
-            kind: RecordKind::GROUP_CREATE,
-            group: descriptor.id,
-            slot: Slot(0),
-            ballot: SOLE_BALLOT,
-            origin: SOLE_BALLOT,
-        };
-        let appended = self.log.append(&header, &[descriptor.payload]);
-        let position = appended.map_err(|error| self.log_refused(error))?;
-        let state = GroupState::new(descriptor.id, descriptor.payload.to_vec());
-        let group = self.groups.insert(descriptor.id, state);
-        Ok((group, self.enqueue(position, group, Slot(0), PendingEntry::GroupCreate)))
-    }
-
     /// Drops a group, or this shard's member of one: no reads or writes from now on; its space is
     /// free after the checkpoint after next.
     ///
@@ -278,29 +252,29 @@ impl Store {
         assert!(!state.dropped, "a group is dropped once");
         let header = RecordHeader {
             kind: RecordKind::GROUP_DROP,
-            group: state.progress.id(),
+            group: state.id,
             slot: Slot(0),
-            ballot: state.progress.ballot(),
-            origin: state.progress.ballot(),
+            ballot: SOLE_BALLOT,
+            origin: SOLE_BALLOT,
         };
         let appended = self.log.append(&header, &[]);
         let position = appended.map_err(|error| self.log_refused(error))?;
         self.groups.get_mut(group).dropped = true;
         self.drop_member(group);
-        Ok(self.enqueue(position, group, Slot(0), PendingEntry::GroupDrop))
+        Ok(self.enqueue(position, group, PendingEntry::GroupDrop))
     }
 
     /// Every group that has not been dropped, or lost with its log, with the shard's description of it.
     pub fn groups(&self) -> impl Iterator<Item = (GroupOrdinal, GroupDescriptor<'_>)> {
         self.groups.iter().filter(|(_, state)| state.is_here()).map(|(group, state)| {
-            (group, GroupDescriptor { id: state.progress.id(), payload: &state.payload })
+            (group, GroupDescriptor { id: state.id, payload: &state.payload })
         })
     }
 
     /// A group's id.
     #[must_use]
     pub fn group_id(&self, group: GroupOrdinal) -> GroupId {
-        self.groups.get(group).progress.id()
+        self.groups.get(group).id
     }
 
     /// The group's state contains every slot up to here.

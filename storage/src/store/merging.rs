@@ -114,7 +114,7 @@ fn catalog_entry(state: &GroupState) -> CatalogEntry {
     let Some(member) = &state.member else {
         return CatalogEntry {
             members: 1,
-            ballot: state.progress.ballot(),
+            ballot: state.ballot(),
             chosen_slot: applied_slot,
             applied_slot,
             tree,
@@ -360,7 +360,7 @@ impl Store {
     fn list_catalog_changes(&mut self) {
         for part in &self.checkpoint.parts {
             let state = self.groups.get(part.group);
-            let key = catalog_key(state.progress.id());
+            let key = catalog_key(state.id);
             let entry = (!part.drop).then(|| match self.commits_install(part.group) {
                 true => self.installed_entry(state).encode(),
                 false => catalog_entry(state).encode(),

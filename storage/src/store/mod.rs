@@ -14,7 +14,7 @@
 //! [`Store::turn`] once per turn of its loop.
 //!
 //! Invariants, asserted where the state changes:
-//! * entries are applied in log order and only below `durable_lsn`;
+//! * entries are applied in the order of their slots, and only when they are chosen;
 //! * a group's tree is exactly the state at the slot that the freeze before its merge fixed;
 //! * the log keeps everything from the *older* valid superblock's `checkpoint_lsn` on;
 //! * after a failed log write or flush nothing is served and nothing more is written.
@@ -34,6 +34,7 @@ mod room;
 mod scrub;
 mod sealed;
 mod snapshot;
+pub mod sole;
 mod split;
 mod stats;
 
@@ -49,20 +50,17 @@ use forebay_core::time::Nanos;
 
 use crate::block::{DiskDone, DiskError, DiskOp, OpId};
 use crate::cache::PageCache;
-use crate::log::format::PutPayload;
 use crate::log::reader::SpareBufs;
-use crate::log::{AppendError, LogConfig, LogFailed, LogWriter, RecordHeader, RecordKind};
+use crate::log::{AppendError, LogConfig, LogFailed, LogWriter};
 use crate::marks::Seen;
-use crate::overlay::{InFlight, KeyHash, Overlay, Staged};
+use crate::overlay::{InFlight, Overlay};
 use crate::space::{Runs, SpaceMap};
 use crate::superblock::Superblock;
 use crate::tree::{PageRef, TreeRef};
 
 pub use digest_mark::DigestAt;
 pub use groups::{GroupDescriptor, GroupOrdinal};
-pub use members::{
-    AcceptedEntry, ChosenEntry, EntryBytes, MemberDescriptor, PastEntries, PastEntry,
-};
+pub use members::{AcceptedEntry, ChosenEntry, MemberDescriptor, PastEntries};
 pub use read::{Current, PageId, RangeEnd, Read, TOGETHER_MAX, Visit};
 pub use recovery::{
     BlockingDisk, GroupRemains, INCARNATION_STEP_MAX, NewIdentity, OpenError, Opened,
@@ -114,7 +112,7 @@ pub struct StoreConfig {
     pub marker_nanos: u64,
 }
 
-/// Names a write by its place among the shard's writes; larger is later.
+/// Names a group's creation or drop by its place in the shard's log; larger is later. Entries have slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(u64);
 
@@ -196,35 +194,21 @@ impl Work {
     }
 }
 
-/// A proposed entry on its way to being chosen, in log order.
+/// A record on its way to the disk, in log order.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     /// Its record's position: durable when `durable_lsn` is above.
     position: Lsn,
     group: GroupOrdinal,
-    slot: Slot,
     entry: PendingEntry,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum PendingEntry {
-    Write(Staged, KeyHash, Runs),
     GroupCreate,
     GroupDrop,
     /// A member's records up to here.
     Persisted(PersistId),
-}
-
-impl PendingEntry {
-    /// What is set aside for its merge.
-    fn runs(&self) -> Runs {
-        match self {
-            PendingEntry::Write(_, _, runs) => *runs,
-            PendingEntry::GroupCreate | PendingEntry::GroupDrop | PendingEntry::Persisted(_) => {
-                Runs::default()
-            }
-        }
-    }
 }
 
 /// What [`Store::has_room`] asks for: a key and an item of about a kibibyte.
@@ -248,7 +232,7 @@ pub struct Store {
     in_flight: InFlight,
     pending: VecDeque<Pending>,
     last_ticket: Ticket,
-    chosen_ticket: Ticket,
+    durable_ticket: Ticket,
     groups: Groups,
     /// Members of replicated groups on this shard.
     members: usize,
@@ -324,29 +308,13 @@ impl Store {
         self.cache.populate();
     }
 
-    /// Begins a Put of `item` under the encoded `key`.
-    ///
-    /// # Errors
-    /// Nothing was begun; see [`Refused`].
-    pub fn put(&mut self, group: GroupOrdinal, key: &[u8], item: &[u8]) -> Result<Ticket, Refused> {
-        self.write(group, key, Some(item))
-    }
-
-    /// Begins a Delete of the encoded `key`.
-    ///
-    /// # Errors
-    /// Nothing was begun; see [`Refused`].
-    pub fn delete(&mut self, group: GroupOrdinal, key: &[u8]) -> Result<Ticket, Refused> {
-        self.write(group, key, None)
-    }
-
-    /// The newest write whose entry, with all before it, is chosen and applied.
+    /// The newest ticket whose record is durable, with all before it.
     #[must_use]
-    pub fn chosen_ticket(&self) -> Ticket {
-        self.chosen_ticket
+    pub fn durable_ticket(&self) -> Ticket {
+        self.durable_ticket
     }
 
-    /// The newest write begun.
+    /// The newest ticket given.
     #[must_use]
     pub fn last_ticket(&self) -> Ticket {
         self.last_ticket
@@ -404,59 +372,8 @@ impl Store {
                 && self.is_marked())
     }
 
-    fn write(
-        &mut self,
-        group: GroupOrdinal,
-        key: &[u8],
-        item: Option<&[u8]>,
-    ) -> Result<Ticket, Refused> {
-        let bytes = key.len() + item.map_or(0, <[u8]>::len);
-        let runs = Runs::of(key, item);
-        self.admit(bytes, runs, item.is_none())?;
-        // Asked first, so that a refused write leaves nothing behind in memory.
-        let payload_bytes = if item.is_some() { bytes + 2 } else { bytes };
-        if let Err(error) = self.log.check_room(payload_bytes) {
-            return Err(self.log_refused(error));
-        }
-        self.set_aside(runs, item.is_none())?;
-        let state = self.groups.get_mut(group);
-        assert!(!state.dropped, "nobody writes to a dropped group");
-        debug_assert!(state.member.is_none(), "a member's entries are staged");
-        let slot = state.progress.last_slot().next();
-        let header = RecordHeader {
-            kind: if item.is_some() { RecordKind::PUT } else { RecordKind::DELETE },
-            group: state.progress.id(),
-            slot,
-            ballot: state.progress.ballot(),
-            origin: state.progress.ballot(),
-        };
-        let number = self.groups.in_overlay(group);
-        let Ok(staged) = self.overlay.stage(number, slot, key, item) else {
-            self.space.give_back(runs);
-            self.checkpoint.hasten();
-            return Err(Refused::Overloaded);
-        };
-        let prefix = PutPayload::prefix(key);
-        let appended = match item {
-            Some(item) => self.log.append(&header, &[&prefix, key, item]),
-            None => self.log.append(&header, &[key]),
-        };
-        let position = appended.expect("the log was asked for room");
-        let proposed = self.groups.get_mut(group).progress.propose();
-        debug_assert_eq!(proposed, slot);
-        let hash = KeyHash::of(number, key);
-        self.in_flight.insert(&self.overlay, staged, hash);
-        Ok(self.enqueue(position, group, slot, PendingEntry::Write(staged, hash, runs)))
-    }
-
-    fn enqueue(
-        &mut self,
-        position: Lsn,
-        group: GroupOrdinal,
-        slot: Slot,
-        entry: PendingEntry,
-    ) -> Ticket {
-        self.pending.push_back(Pending { position, group, slot, entry });
+    fn enqueue(&mut self, position: Lsn, group: GroupOrdinal, entry: PendingEntry) -> Ticket {
+        self.pending.push_back(Pending { position, group, entry });
         self.last_ticket.0 += 1;
         self.last_ticket
     }
@@ -521,30 +438,12 @@ impl Store {
         self.disk.clear();
     }
 
-    /// Applies every pending entry that the log holds durably: in a group of one, durable is chosen.
+    /// Takes note of every pending record that the log holds durably.
     fn apply_durable(&mut self) {
         let durable_lsn = self.log.durable_lsn();
-        let mut near = 0;
-        while let Some(pending) = self.pending.front().copied() {
-            if pending.position >= durable_lsn {
-                break;
-            }
-            if near == 0 {
-                near = self.touch_pending();
-            }
-            near -= 1;
-            self.pending.pop_front();
-            self.chosen_ticket.0 += 1;
+        while let Some(pending) = self.pending.pop_front_if(|next| next.position < durable_lsn) {
+            self.durable_ticket.0 += 1;
             match pending.entry {
-                PendingEntry::Write(staged, hash, _) => {
-                    let state = self.groups.get_mut(pending.group);
-                    state.progress.durable(0, pending.slot);
-                    state.progress.apply(pending.slot);
-                    state.changed = true;
-                    self.in_flight.remove(&self.overlay, staged, hash);
-                    // Also if the group's drop was proposed: until that is chosen it may be lost.
-                    self.overlay.apply(staged, hash);
-                }
                 PendingEntry::GroupCreate => self.groups.get_mut(pending.group).changed = true,
                 PendingEntry::Persisted(id) => self.note_persisted(pending.group, id),
                 PendingEntry::GroupDrop => self.group_dropped(pending.group),
@@ -562,21 +461,6 @@ impl Store {
     /// Writes begun so far, for the pace of merges.
     pub(super) fn writes_begun(&self) -> u64 {
         self.last_ticket.0 + self.staged_count
-    }
-
-    /// Brings near what the next entries will be applied to; says how many of them.
-    fn touch_pending(&self) -> usize {
-        let mut writes: [(Staged, KeyHash); TOGETHER_MAX] = Default::default();
-        let (mut near, mut len) = (0, 0);
-        for pending in self.pending.iter().take(TOGETHER_MAX) {
-            near += 1;
-            if let PendingEntry::Write(staged, hash, _) = pending.entry {
-                writes[len] = (staged, hash);
-                len += 1;
-            }
-        }
-        self.overlay.touch_for_apply(&writes[..len]);
-        near
     }
 
     /// Does a turn's worth of background work and hands out the operations asked for.

@@ -7,9 +7,8 @@
 //! ```
 //!
 //! Trees are not read: their pages come into the cache when somebody asks. The time is that of one
-//! pass over the log ring, whose size bounds it. In a group of one, durable is chosen, so every
-//! entry that the scan delivers is applied; entries that the group's tree already has are skipped
-//! by their slot.
+//! pass over the log ring, whose size bounds it. Entries that the log says are chosen are applied, and all
+//! those of groups without a member (before format 4); what a tree has already is skipped by its slot.
 //!
 //! A log that is damaged where it is needed ends the opening in groups of one; members of replicated
 //! groups are given up with it, and replaced ([`super::repair`]).
@@ -23,8 +22,8 @@ mod remains;
 
 use std::collections::{HashMap, VecDeque};
 
+use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::{Lsn, Slot};
-use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 use forebay_core::time::Nanos;
 
 use super::catalog::{CatalogEntry, catalog_group};
@@ -39,7 +38,6 @@ use super::snapshot::Snapshots;
 use super::{Store, StoreConfig, Ticket, ops};
 use crate::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskError, DiskOp, OpId, ShardFile};
 use crate::cache::{PageCache, ReadStart};
-use crate::log::format::PutPayload;
 use crate::log::reader::SpareBufs;
 use crate::log::{
     KnownBy, LogPoint, LogRecord, LogScan, LogWriter, RecordKind, RecoveredLog, ScanError,
@@ -435,16 +433,15 @@ impl Opening {
                 };
                 let state = self.groups.get_mut(group);
                 // Dropped, or the tree has the entry.
-                if state.dropped || header.slot <= state.progress.applied_slot() {
+                if state.dropped || header.slot <= state.lone_slot {
                     return Ok(false);
                 }
-                let expected = state.progress.propose();
+                let expected = state.lone_slot.next();
                 if header.slot != expected {
                     let (group, found) = (header.group, header.slot);
                     return Err(OpenError::Gap { group, expected, found });
                 }
-                state.progress.durable(0, expected);
-                state.progress.apply(expected);
+                state.lone_slot = expected;
                 state.changed = true;
                 let number = self.groups.in_overlay(group);
                 let staged =
@@ -515,7 +512,7 @@ impl Opening {
             in_flight: InFlight::with_capacity(WRITES_IN_FLIGHT),
             pending: VecDeque::with_capacity(WRITES_IN_FLIGHT),
             last_ticket: Ticket::default(),
-            chosen_ticket: Ticket::default(),
+            durable_ticket: Ticket::default(),
             groups: self.groups,
             members: self.members,
             staged: self.staged,
@@ -561,16 +558,10 @@ impl Opening {
 
 /// Key and item of a Put's or a Delete's payload, if it is one.
 pub(super) fn entry_of<'a>(record: &LogRecord<'a>) -> Option<(&'a [u8], Option<&'a [u8]>)> {
-    let (key, item) = match record.header.kind {
-        RecordKind::PUT => {
-            let put = PutPayload::decode(record.payload)?;
-            (put.key, Some(put.item))
-        }
-        _ => (record.payload, None),
-    };
-    let fits = key.len() <= ENCODED_KEY_BYTES_MAX
-        && item.is_none_or(|item| item.len() <= ENCODED_ITEM_BYTES_MAX);
-    fits.then_some((key, item))
+    match Entry::decode(record.header.kind.0, record.payload)? {
+        Entry::Write(Write { key, item }) => Some((key, item)),
+        _ => None,
+    }
 }
 
 pub(super) fn undecodable(record: &LogRecord<'_>) -> OpenError {

@@ -379,7 +379,7 @@ impl Store {
             self.repair.damaged.push(group);
         }
         (state.payload, state.changed) = (payload.to_vec(), true);
-        Ok((group, self.enqueue(position, group, Slot(0), PendingEntry::GroupCreate)))
+        Ok((group, self.enqueue(position, group, PendingEntry::GroupCreate)))
     }
 
     /// A sealed part of the log is damaged, and was still needed when that was found: the next

@@ -204,7 +204,7 @@ impl Store {
         }
         let Scrub { group, key, .. } = &self.scrub;
         let (from, begun) = (*group, !key.is_empty());
-        let mut groups = self.groups.iter().map(|(group, state)| (group, state.progress.id()));
+        let mut groups = self.groups.iter().map(|(group, state)| (group, state.id));
         let next = groups.find(|(group, id)| *group >= from && self.is_scrubbed(*group, *id));
         drop(groups);
         let Some((group, id)) = next else {

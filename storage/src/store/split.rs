@@ -116,7 +116,7 @@ impl Groups {
     /// to there.
     fn divide(&mut self, parent: GroupOrdinal, slot: Slot, split: &Split, follows: bool) -> Upper {
         let state = self.get_mut(parent);
-        let group = state.progress.id();
+        let group = state.id;
         let member = state.member.as_deref_mut().expect(A_MEMBER);
         // **Rule S2 (conditional entry).**
         let is_meant = member.restate(slot, split)
@@ -148,7 +148,7 @@ impl Groups {
             (child_state.tree, child_state.tree_of) = (tree, Some(tree_of));
             child_state.division = Division::Shared;
         }
-        let id = child_state.progress.id();
+        let id = child_state.id;
         let child = self.insert_nameless(child_state, follows.then_some(parent));
         self.name(id, child);
         Upper::Child(child)
@@ -163,7 +163,7 @@ impl Groups {
         split: &Split,
     ) -> Option<GroupOrdinal> {
         let state = self.get_mut(parent);
-        let id = state.progress.id();
+        let id = state.id;
         let child = split.child(id)?.group;
         let before = state.lineage.as_deref();
         if before.is_some_and(|before| !before.is_meant(split) || before.divided_at() >= slot) {
@@ -297,7 +297,7 @@ impl Store {
         };
         let is_settled = |slot| state.member.as_ref().is_some_and(|m| m.is_settled(slot));
         let lineage = state.lineage.as_deref().into_iter();
-        let children = lineage.flat_map(|lineage| lineage.children(state.progress.id()));
+        let children = lineage.flat_map(|lineage| lineage.children(state.id));
         children.filter(move |(slot, child)| !is_settled(*slot) && !has_root(*child))
     }
 
@@ -343,7 +343,7 @@ impl Store {
     /// this one again, without all that it has promised.
     pub(super) fn may_forget(&mut self, group: GroupOrdinal) -> bool {
         let state = self.groups.get(group);
-        let (id, own) = (state.progress.id(), state.member.as_ref().map(|member| member.id));
+        let (id, own) = (state.id, state.member.as_ref().map(|member| member.id));
         let Some(origin) = state.lineage.as_ref().and_then(|lineage| lineage.origin()) else {
             return true;
         };
@@ -363,7 +363,7 @@ impl Store {
     ) -> Vec<GroupOrdinal> {
         let state = self.groups.get(group);
         let member = state.member.as_deref().expect(A_MEMBER);
-        let (id, payload) = (state.progress.id(), state.payload.clone());
+        let (id, payload) = (state.id, state.payload.clone());
         let (own, passed) = (member.id, member.released());
         let mut made = Vec::new();
         let makes = !planted::has(Flaw::PassWithoutChild);
@@ -371,7 +371,7 @@ impl Store {
         {
             let birth = self.groups.give_birth(id, own, (*slot, split), &payload, false);
             if let Some(state) = birth {
-                let id = state.progress.id();
+                let id = state.id;
                 let child = self.groups.insert_nameless(state, None);
                 self.groups.name(id, child);
                 self.members += 1;

@@ -125,7 +125,7 @@ impl Store {
         let state = self.groups.get(group);
         let totals = state.tree.totals();
         GroupFigures {
-            id: state.progress.id(),
+            id: state.id,
             items: totals.items,
             bytes: totals.bytes,
             ballot: state.ballot().0,

@@ -9,10 +9,11 @@
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
+use forebay_core::entry::{self, Entry};
 use forebay_core::paxos::Configuration;
 use forebay_core::split::Split;
 use forebay_storage::block::BLOCK_BYTES;
-use forebay_storage::log::format::{BadBatch, Batch, BatchHeader, MAGIC, PutPayload};
+use forebay_storage::log::format::{BadBatch, Batch, BatchHeader, MAGIC};
 use forebay_storage::log::{BatchKind, LogRecord, MemberBirth, MemberCreate, RecordKind};
 
 use super::Verdict;
@@ -174,9 +175,11 @@ fn show_records(shard: &ShardDir, batch: &Found, out: &mut dyn Write) -> io::Res
 fn show_record(record: &LogRecord<'_>, out: &mut dyn Write) -> io::Result<()> {
     let header = &record.header;
     let what = match header.kind {
-        RecordKind::PUT => match PutPayload::decode(record.payload) {
-            Some(put) => format!("put {} ({} bytes)", key(put.key), put.item.len()),
-            None => "put with an unreadable payload".to_owned(),
+        RecordKind::PUT => match Entry::decode(entry::PUT, record.payload) {
+            Some(Entry::Write(entry::Write { key: put, item: Some(item) })) => {
+                format!("put {} ({} bytes)", key(put), item.len())
+            }
+            _ => "put with an unreadable payload".to_owned(),
         },
         RecordKind::DELETE => format!("delete {}", key(record.payload)),
         RecordKind::GROUP_CREATE => format!("group create \"{}\"", escape(record.payload)),

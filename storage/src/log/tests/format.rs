@@ -2,6 +2,8 @@
 
 use proptest::prelude::*;
 
+use forebay_core::entry::{Entry, Write};
+
 use super::super::format::*;
 use super::*;
 
@@ -56,8 +58,8 @@ fn golden_bytes_of_a_batch() {
         ballot: Ballot(0x33),
         origin: Ballot(0x33),
     };
-    let prefix = PutPayload::prefix(b"key");
-    let payload = [&prefix[..], b"key", b"item"].concat();
+    let put = Entry::Write(Write { key: b"key", item: Some(b"item") });
+    let payload = put.encode(|_, parts| parts.concat());
     let bytes = batch(&[(record, &payload)]);
     let golden = concat!(
         "46424c4f4742415490230bbe01000102010203040506070807000000000000000200000000000000",
@@ -70,8 +72,7 @@ fn golden_bytes_of_a_batch() {
     let parsed = Batch::parse(&bytes).expect("just written");
     let found: Vec<_> = parsed.records().collect();
     assert_eq!(found, [LogRecord { lsn: Lsn(0x9050), header: record, payload: &payload }]);
-    let put = PutPayload::decode(found[0].payload);
-    assert_eq!(put, Some(PutPayload { key: b"key", item: b"item" }));
+    assert_eq!(Entry::decode(record.kind.0, found[0].payload), Some(put));
 }
 
 #[test]
@@ -151,7 +152,7 @@ proptest! {
         small in 0u32..4000,
     ) {
         let _ = Batch::parse(&bytes);
-        let _ = PutPayload::decode(&bytes);
+        let _ = Entry::decode(RecordKind::PUT.0, &bytes);
         if bytes.len() < BATCH_HEADER_BYTES {
             return Ok(());
         }

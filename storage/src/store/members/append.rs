@@ -1,13 +1,14 @@
 //! Records of members on their way into the log, in the order in which they were asked for.
 
+use forebay_core::entry::Entry;
 use forebay_core::ids::{Ballot, Lsn, Slot};
 use forebay_core::paxos::{Configuration, ConfigurationAt, EntryKind, Handle, PersistId};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::split::Lineage;
 
 use super::super::{GroupOrdinal, PendingEntry, Store};
-use super::{A_MEMBER, AcceptedEntry, check_base, held};
-use crate::log::format::{ORIGIN_BYTES, PutPayload, record_bytes};
+use super::{A_MEMBER, AcceptedEntry, check_base, entry_at, held};
+use crate::log::format::{ORIGIN_BYTES, record_bytes};
 use crate::log::{AppendError, RecordHeader, RecordKind};
 
 /// A record to be appended, or what is durable after it.
@@ -155,7 +156,7 @@ impl Store {
     /// Appends a record; false if there is no room for it now.
     fn append(&mut self, group: GroupOrdinal, append: &Append) -> bool {
         let state = self.groups.get(group);
-        let id = state.progress.id();
+        let id = state.id;
         let header =
             |kind, slot, ballot| RecordHeader { kind, group: id, slot, ballot, origin: ballot };
         let (none, kept) = (Ballot(0), self.config.log.reserve_bytes / 2);
@@ -166,7 +167,7 @@ impl Store {
             }
             Append::Id(persist) => {
                 let entry = PendingEntry::Persisted(*persist);
-                self.enqueue(self.appended_lsn, group, Slot(0), entry);
+                self.enqueue(self.appended_lsn, group, entry);
                 return true;
             }
             Append::Promise(ballot) => {
@@ -189,40 +190,23 @@ impl Store {
             }
             Append::Entry { slot, ballot, origin, kind, handle, configuration } => {
                 let (slot, ballot, origin) = (*slot, *ballot, *origin);
-                let header = |kind| RecordHeader { kind, group: id, slot, ballot, origin };
-                match kind {
-                    EntryKind::NoOp => {
-                        let header = header(RecordKind::NO_OP);
-                        self.log.append_keeping(kept, &header, &[])
-                    }
+                let mut bytes = Vec::new();
+                let entry = match kind {
+                    EntryKind::NoOp => Entry::NoOp,
                     EntryKind::Configuration => {
-                        let configuration = configuration.as_deref().expect("it has one");
-                        let mut bytes = Vec::new();
-                        configuration.encode(&mut bytes);
-                        let header = header(RecordKind::CONFIGURATION);
-                        self.log.append_keeping(kept, &header, &[&bytes])
+                        configuration.as_deref().expect("it has one").encode(&mut bytes);
+                        Entry::Configuration(&bytes)
                     }
-                    EntryKind::Data => {
-                        let entry = self.overlay.staged(self.staged.get(*handle).staged);
-                        match entry.item {
-                            Some(item) => {
-                                let header = header(RecordKind::PUT);
-                                let prefix = PutPayload::prefix(entry.key);
-                                self.log.append_keeping(kept, &header, &[&prefix, entry.key, item])
-                            }
-                            None => {
-                                let header = header(RecordKind::DELETE);
-                                self.log.append_keeping(kept, &header, &[entry.key])
-                            }
-                        }
-                    }
-                    EntryKind::Split => {
-                        let entry = self.overlay.staged(self.staged.get(*handle).staged);
-                        let split = entry.item.expect("a split has bytes");
-                        self.log.append_keeping(kept, &header(RecordKind::SPLIT), &[split])
+                    EntryKind::Data | EntryKind::Split => {
+                        entry_at(&self.overlay, *kind, self.staged.bytes_at(*handle))
                     }
                     EntryKind::Unknown => unreachable!("nobody accepts what nobody knows"),
-                }
+                };
+                entry.encode(|kind, payload| {
+                    let header =
+                        RecordHeader { kind: RecordKind(kind), group: id, slot, ballot, origin };
+                    self.log.append_keeping(kept, &header, payload)
+                })
             }
         };
         match appended {

@@ -33,7 +33,7 @@ impl GroupState {
         lsn: Lsn,
     ) {
         assert!(self.member.is_none(), "a group has one member here");
-        let at = ConfigurationAt { slot: self.progress.applied_slot().next(), configuration };
+        let at = ConfigurationAt { slot: self.lone_slot.next(), configuration };
         let promised = Ballot::of(1, MemberNumber(1));
         self.member = Some(Box::new(MemberState::sole(id, promised, at, lsn)));
         self.changed = true;
@@ -74,7 +74,7 @@ impl Store {
                 self.append_alone(group, (kind, slot), &create.prefix(), disk, &mut now)?;
             self.groups.get_mut(group).begin_member(member, configuration, position);
             self.members += 1;
-            self.enqueue(position, group, slot, PendingEntry::GroupCreate);
+            self.enqueue(position, group, PendingEntry::GroupCreate);
             last = Some(position);
         }
         let stands_elsewhere = |(group, state): (GroupOrdinal, &GroupState)| {

@@ -47,6 +47,7 @@ mod staged;
 mod state;
 mod watch;
 
+use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::{Ballot, GroupId, Slot};
 use forebay_core::paxos::{
     Configuration, ConfigurationAt, EntryKind, Handle, Held, MemberId, MemberRole, PersistId,
@@ -60,14 +61,14 @@ use super::split::staged_split;
 use super::{GroupOrdinal, PendingEntry, Refused, Store, TOGETHER_MAX, Ticket};
 use crate::log::format::record_bytes;
 use crate::log::{MemberCreate, RecordHeader, RecordKind};
-use crate::overlay::{KeyHash, Staged};
+use crate::overlay::{KeyHash, Overlay, Staged};
 use crate::space::Runs;
 
 pub(super) use append::Append;
 pub(super) use carry::Carrier;
 pub(super) use read_back::OWN_TOKEN;
+pub use read_back::PastEntries;
 pub(super) use read_back::ReadBack;
-pub use read_back::{PastEntries, PastEntry};
 pub(super) use staged::StagedEntries;
 pub(super) use state::MemberState;
 pub use watch::ChosenEntry;
@@ -101,15 +102,6 @@ pub struct AcceptedEntry<'a> {
     pub configuration: Option<&'a Configuration>,
     /// Under which it was proposed for the first time.
     pub origin: Ballot,
-}
-
-/// Bytes of an entry, in place.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EntryBytes<'a> {
-    /// The encoded key.
-    pub key: &'a [u8],
-    /// The encoded item; None deletes the key.
-    pub item: Option<&'a [u8]>,
 }
 
 const A_MEMBER: &str = "the group has a member of a replicated group here";
@@ -147,7 +139,7 @@ impl Store {
         state.member = Some(Box::new(MemberState::new(member, role, position, create.first())));
         let ordinal = self.groups.insert(group, state);
         self.members += 1;
-        let ticket = self.enqueue(position, ordinal, Slot(0), PendingEntry::GroupCreate);
+        let ticket = self.enqueue(position, ordinal, PendingEntry::GroupCreate);
         Ok((ordinal, ticket))
     }
 
@@ -197,7 +189,7 @@ impl Store {
             self.checkpoint.hasten();
             return Err(Refused::Overloaded);
         }
-        let unlogged_bytes = record_bytes(bytes + if item.is_some() { 2 } else { 0 });
+        let unlogged_bytes = record_bytes(Entry::Write(Write { key, item }).payload_bytes());
         if !self.log_takes(unlogged_bytes) {
             self.checkpoint.hasten();
             return Err(Refused::Overloaded);
@@ -281,11 +273,10 @@ impl Store {
         }
     }
 
-    /// The bytes of a staged entry; None once it is applied, though its replica may not know yet.
+    /// A staged entry of this kind; None once it is applied, though its replica may not know yet.
     #[must_use]
-    pub fn staged_entry(&self, handle: Handle) -> Option<EntryBytes<'_>> {
-        let entry = self.overlay.staged(self.staged.find(handle)?.staged);
-        Some(EntryBytes { key: entry.key, item: entry.item })
+    pub fn staged_entry(&self, kind: EntryKind, handle: Handle) -> Option<Entry<'_>> {
+        Some(entry_at(&self.overlay, kind, self.staged.find(handle)?.staged))
     }
 
     /// The entry will not be held any more: it was not taken, or was replaced or cut off.
@@ -339,7 +330,7 @@ impl Store {
         let state = self.groups.get_mut(group);
         let member = state.member.as_deref_mut().expect(A_MEMBER);
         let (before, applied_before) = (member.released(), member.applied());
-        let id = state.progress.id();
+        let id = state.id;
         let (mut near, mut split) = (0, None);
         while split.is_none() && !(is_replaced && member.splits_next()) {
             if near == 0 && member.keeps_state() {
@@ -358,7 +349,7 @@ impl Store {
             if let Some(watched) = &mut self.watched {
                 let staged = self.staged.find(accepted.handle).map(|entry| entry.staged);
                 let bytes = staged.map(|staged| self.overlay.staged(staged));
-                let bytes = bytes.map(|entry| EntryBytes { key: entry.key, item: entry.item });
+                let bytes = bytes.map(|entry| Write { key: entry.key, item: entry.item });
                 watched.push(ChosenEntry::of(id, slot, accepted.kind, bytes));
             }
             if accepted.handle == Handle::NONE {
@@ -504,6 +495,16 @@ impl Store {
             (entry.queued, entry.discarded) = (0, false);
             self.discard(handle);
         }
+    }
+}
+
+/// The entry whose bytes are staged there. A split's stand in the place of an item.
+#[inline]
+fn entry_at(overlay: &Overlay, kind: EntryKind, staged: Staged) -> Entry<'_> {
+    let staged = overlay.staged(staged);
+    match kind {
+        EntryKind::Split => Entry::Split(staged.item.expect("a split has bytes")),
+        _ => Entry::Write(Write { key: staged.key, item: staged.item }),
     }
 }
 

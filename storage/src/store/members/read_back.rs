@@ -20,13 +20,11 @@
 
 use std::ops::Range;
 
+use forebay_core::entry::Entry;
 use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
-use forebay_core::paxos::EntryKind;
 
 use super::super::{GroupOrdinal, Store};
-use super::EntryBytes;
 use crate::block::{DiskDone, OpId};
-use crate::log::format::PutPayload;
 use crate::log::reader::{ChainStep, LogFrom};
 use crate::log::{LogRecord, RecordKind};
 use crate::notice;
@@ -37,36 +35,6 @@ const READS_MAX: usize = 4;
 pub(in crate::store) const OWN_TOKEN: u64 = u64::MAX;
 /// A read ends when it has found so much.
 const ENTRIES_BYTES_MAX: usize = 1 << 20;
-
-/// An entry that was read again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PastEntry<'a> {
-    /// Nothing.
-    NoOp,
-    /// A put or a delete.
-    Data(EntryBytes<'a>),
-    /// A membership change; the bytes are [`Configuration::encode`]'s.
-    ///
-    /// [`Configuration::encode`]: forebay_core::paxos::Configuration::encode
-    Configuration(&'a [u8]),
-    /// A split; the bytes are [`Split::to_bytes`]'.
-    ///
-    /// [`Split::to_bytes`]: forebay_core::split::Split::to_bytes
-    Split(&'a [u8]),
-}
-
-impl PastEntry<'_> {
-    /// What it is.
-    #[must_use]
-    pub fn kind(&self) -> EntryKind {
-        match self {
-            PastEntry::NoOp => EntryKind::NoOp,
-            PastEntry::Data(_) => EntryKind::Data,
-            PastEntry::Configuration(_) => EntryKind::Configuration,
-            PastEntry::Split(_) => EntryKind::Split,
-        }
-    }
-}
 
 /// What [`Store::read_entries`] found.
 #[derive(Debug)]
@@ -85,20 +53,10 @@ pub struct PastEntries {
 impl PastEntries {
     /// The entry of a slot, if it was found.
     #[must_use]
-    pub fn get(&self, slot: Slot) -> Option<PastEntry<'_>> {
+    pub fn get(&self, slot: Slot) -> Option<Entry<'_>> {
         let index = slot.0.checked_sub(self.first.0)?;
         let (kind, _, at) = self.found.get(usize::try_from(index).ok()?)?;
-        let payload = &self.bytes[at.clone()];
-        Some(match *kind {
-            RecordKind::NO_OP => PastEntry::NoOp,
-            RecordKind::CONFIGURATION => PastEntry::Configuration(payload),
-            RecordKind::SPLIT => PastEntry::Split(payload),
-            RecordKind::DELETE => PastEntry::Data(EntryBytes { key: payload, item: None }),
-            _ => {
-                let PutPayload { key, item } = PutPayload::decode(payload)?;
-                PastEntry::Data(EntryBytes { key, item: Some(item) })
-            }
-        })
+        Entry::decode(kind.0, &self.bytes[at.clone()])
     }
 
     /// Under which the entry of a slot that was found was proposed for the first time.

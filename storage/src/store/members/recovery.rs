@@ -22,6 +22,7 @@
 //! of a slot so far is what the member held at that place, or nothing: a checkpoint copies only the
 //! entry that counts. So a note never meets an entry that was overwritten later.
 
+use forebay_core::entry;
 use forebay_core::ids::{Lsn, Slot};
 use forebay_core::paxos::{Configuration, ConfigurationAt, EntryKind, Handle};
 use forebay_core::split::{Lineage, Split};
@@ -211,13 +212,8 @@ impl Opening {
         history: bool,
     ) -> Result<bool, OpenError> {
         let header = record.header;
-        let kind = match header.kind {
-            RecordKind::PUT | RecordKind::DELETE => EntryKind::Data,
-            RecordKind::NO_OP => EntryKind::NoOp,
-            RecordKind::CONFIGURATION => EntryKind::Configuration,
-            RecordKind::SPLIT => EntryKind::Split,
-            _ if history => return Ok(false),
-            _ => return Err(undecodable(record)),
+        let Some(kind) = entry::kind_of(header.kind.0) else {
+            return if history { Ok(false) } else { Err(undecodable(record)) };
         };
         let Some(group) = self.groups.find(header.group) else { return Ok(false) };
         let state = self.groups.get_mut(group);
@@ -329,7 +325,7 @@ impl Opening {
         self.restate_members();
         let mut lost = Vec::new();
         for (_, state) in self.groups.iter_mut() {
-            let id = state.progress.id();
+            let id = state.id;
             let Some(member) = state.member.as_deref_mut() else { continue };
             if state.dropped {
                 continue;

@@ -249,7 +249,7 @@ impl MemberState {
     }
 
     /// The last slot in memory.
-    pub(super) fn last(&self) -> Slot {
+    pub(in crate::store) fn last(&self) -> Slot {
         Slot(self.released.0 + self.accepted.len() as u64)
     }
 

@@ -3,12 +3,12 @@
 //!
 //! Nobody watches in production: then it costs one branch an entry.
 
+use forebay_core::entry::Write;
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::paxos::EntryKind;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::super::Store;
-use super::EntryBytes;
 
 /// An entry that a member holds to be chosen, in brief.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,12 +28,12 @@ impl ChosenEntry {
         group: GroupId,
         slot: Slot,
         kind: EntryKind,
-        bytes: Option<EntryBytes<'_>>,
+        bytes: Option<Write<'_>>,
     ) -> ChosenEntry {
         let stores = bytes.is_some_and(|bytes| bytes.item.is_some());
         let mut hash = Xxh3::new();
         hash.update(&[kind as u8]);
-        if let Some(EntryBytes { key, item }) = bytes {
+        if let Some(Write { key, item }) = bytes {
             hash.update(&(key.len() as u64).to_le_bytes());
             hash.update(key);
             hash.update(&[u8::from(item.is_some())]);

@@ -35,7 +35,6 @@ mod pages;
 
 use std::collections::BTreeMap;
 
-use forebay_core::group::Group;
 use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId, MemberNumber};
@@ -168,7 +167,7 @@ impl Remains {
         let found = opening
             .groups
             .iter()
-            .map(|(ordinal, state)| (state.progress.id(), Found::in_catalog(ordinal, state)));
+            .map(|(ordinal, state)| (state.id, Found::in_catalog(ordinal, state)));
         let mut remains = Remains {
             found: found.collect(),
             log_end: opening.superblock.durable_lsn,
@@ -338,7 +337,7 @@ impl Remains {
                 continue;
             }
             if !found.replicated {
-                state.progress = Group::new(*group, state.progress.ballot(), 1, found.last);
+                state.lone_slot = found.last;
                 continue;
             }
             let id = (identity.member)(*group);

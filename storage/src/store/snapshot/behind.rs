@@ -15,12 +15,13 @@
 //! If the log has lost what is needed (damage, or it was trimmed), the state cannot go on:
 //! [`Store::take_lost_states`] tells, and the member needs another snapshot.
 
+use forebay_core::entry::Entry;
 use forebay_core::ids::Slot;
 use forebay_core::time::Nanos;
 
 use super::super::digest_mark;
 use super::super::members::OWN_TOKEN;
-use super::super::{GroupOrdinal, PastEntries, PastEntry, Refused, Store, Work};
+use super::super::{GroupOrdinal, PastEntries, Refused, Store, Work};
 use crate::overlay::KeyHash;
 use crate::space::Runs;
 
@@ -154,11 +155,11 @@ impl Store {
                 break;
             }
             let Some(entry) = past.get(slot) else { break };
-            if let PastEntry::Split(_) = entry {
+            if let Entry::Split(_) = entry {
                 // It has been passed: the next look finds that this state is of no use.
                 return self.snapshots.behind.next();
             }
-            if let PastEntry::Data(bytes) = entry
+            if let Entry::Write(bytes) = entry
                 && self.apply_again(group, slot, bytes.key, bytes.item).is_err()
             {
                 waits = true;

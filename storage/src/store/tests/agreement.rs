@@ -41,7 +41,7 @@ fn a_node_that_is_down_for_long_does_not_pin_the_logs_of_the_others() {
     let mut three = Three::new(7, [MemberRole::Storage; NODES]);
     for node in &mut three.nodes {
         let descriptor = GroupDescriptor { id: BUSY, payload: b"busy" };
-        node.store.create_group(descriptor).expect("room");
+        sole::create(&mut node.store, descriptor).expect("room");
     }
     three.run(1000, false);
     three.writes_one_in = 80;

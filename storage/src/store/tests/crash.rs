@@ -376,7 +376,7 @@ fn a_superblock_from_a_volatile_cache_stays_once_it_was_built_upon() {
                 let done = rig.disk.complete(op).expect("in flight");
                 rig.store.disk_done(done, rig.now);
             }
-            rig.model.advance(rig.store.chosen_ticket());
+            rig.advance();
         }
         let options = CrashOptions { images_max: 4, sector_bytes: 4096, seed };
         let lost = rig.disk.crash_images(options).next().expect("everything lost");

@@ -31,7 +31,7 @@ fn fill_the_log(rig: &mut Rig, group: u64) {
             let done = rig.disk.complete(op).expect("in flight");
             rig.store.disk_done(done, rig.now);
         }
-        rig.model.advance(rig.store.chosen_ticket());
+        rig.advance();
         if idle && put == Err(Refused::Overloaded) {
             let full = rig.store.log.check_room(60);
             assert!(matches!(full, Err(AppendError::Full { .. })), "{full:?}");

@@ -350,7 +350,7 @@ fn what_was_admitted_while_the_file_could_grow_is_merged_when_it_no_longer_can()
                 let done = rig.disk.complete(op).expect("in flight");
                 rig.store.disk_done(done, rig.now);
             }
-            rig.model.advance(rig.store.chosen_ticket());
+            rig.advance();
         }
         assert!(number > 100, "{number}");
         // Now the file system is full, before the growth that was asked for.
@@ -381,7 +381,7 @@ fn a_disk_that_is_full_before_the_first_write_is_refused_at_the_opening_or_serve
         // What serves has room for its first groups, and says what it has none for.
         for group in 0..3 {
             let descriptor = GroupDescriptor { id: GroupId(group), payload: &[1; 300] };
-            store.create_group(descriptor).expect("room for a group");
+            sole::create(&mut store, descriptor).expect("room for a group");
         }
     }
     assert!(refusals > 5 && served > 5, "{refusals} {served}");

@@ -1,7 +1,6 @@
 //! Slots of groups in the log, and ordinals of groups in memory.
 
 use super::*;
-use crate::log::format::PutPayload;
 use crate::log::{LogPoint, LogWriter, RecoveredLog};
 use forebay_core::ids::Ballot;
 use forebay_core::limits::ENCODED_KEY_BYTES_MAX;
@@ -43,19 +42,24 @@ fn forge_payloads(rig: &mut Rig, records: &[(RecordKind, u64, u64, Vec<u8>)]) {
 fn forge(rig: &mut Rig, records: &[(RecordKind, u64, u64)]) {
     let forged = records.iter().map(|(kind, group, slot)| {
         let key = key(*slot as usize);
-        let payload = [&PutPayload::prefix(&key)[..], &key, b"forged"].concat();
+        let payload = put(&key);
         (*kind, *group, *slot, payload)
     });
     forge_payloads(rig, &forged.collect::<Vec<_>>());
 }
 
+fn put(key: &[u8]) -> Vec<u8> {
+    Entry::Write(Write { key, item: Some(b"forged") }).encode(|_, parts| parts.concat())
+}
+
+/// A group without a member, in which durable is chosen.
 fn with_three_items() -> (Rig, u64) {
-    let mut rig = Rig::new(smallest(), 1);
-    let group = rig.create();
+    let (mut rig, group) = (Rig::new(smallest(), 1), 1);
+    rig.log_lone(&Change::Create(group), 0);
     for number in 0..3 {
-        rig.put(group, &key(number), 10).expect("room");
+        rig.log_lone(&Change::Put(group, key(number as usize), item(number, 10)), number + 1);
     }
-    rig.settle();
+    rig.replay();
     rig.close();
     (rig, group)
 }
@@ -85,7 +89,7 @@ fn records_with_a_right_checksum_that_cannot_be_decoded_are_refused_by_name() {
         (RecordKind::PUT, vec![]),
         (RecordKind::PUT, vec![9]),
         (RecordKind::PUT, vec![9, 0, 1, 2]),
-        (RecordKind::PUT, [&PutPayload::prefix(&long)[..], &long].concat()),
+        (RecordKind::PUT, put(&long)),
         (RecordKind::DELETE, long),
         (RecordKind(0x77), vec![1, 2, 3]),
     ];
@@ -175,7 +179,7 @@ fn acknowledged_writes_of_a_group_whose_drop_is_lost_are_there() {
     assert_eq!(writes.len(), 2);
     let done = rig.disk.complete(writes[0]).expect("in flight");
     rig.store.disk_done(done, rig.now);
-    rig.model.advance(rig.store.chosen_ticket());
+    rig.advance();
     assert_eq!(rig.model.pending.len(), 1, "the put is acknowledged");
     rig.now.0 += 2 * rig.config.checkpoint_interval_nanos;
     let before = rig.store.checkpoint.number();

@@ -1,6 +1,7 @@
 //! Groups of a node that stood alone, as programs before format 4 wrote them, get their members, whatever is cut
 //! short on the way.
 
+use forebay_core::ids::Ballot;
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, MemberId};
 
@@ -42,20 +43,49 @@ fn begin(
     store.begin_members(&member_of, (PEER, Az(az)), disk, now)
 }
 
+impl Rig {
+    /// Logs a change as those programs did. The store knows of it after its next start.
+    pub(super) fn log_lone(&mut self, next: &Change, slot: u64) {
+        let write = |key, item| {
+            Entry::Write(Write { key, item })
+                .encode(|kind, parts| (RecordKind(kind), parts.concat()))
+        };
+        let (group, (kind, payload)) = match next {
+            Change::Create(group) => (group, (RecordKind::GROUP_CREATE, item(*group, 50))),
+            Change::Drop(group) => (group, (RecordKind::GROUP_DROP, Vec::new())),
+            Change::Put(group, key, item) => (group, write(key, Some(&item[..]))),
+            Change::Delete(group, key) => (group, write(key, None)),
+        };
+        let (group, slot, ballot) = (GroupId(*group), Slot(slot), Ballot(1));
+        let header = RecordHeader { kind, group, slot, ballot, origin: ballot };
+        self.store.log.append(&header, &[&payload]).expect("room");
+        change(&mut self.model.chosen, next);
+    }
+
+    /// Starts again with all that was logged.
+    pub(super) fn replay(&mut self) {
+        self.settle();
+        self.cold_start();
+    }
+}
+
 /// Groups with items in trees and log, one of them dropped.
-fn lone(seed: u64) -> Rig {
-    let mut rig = Rig::new(smallest(), seed);
-    let groups = [rig.create(), rig.create(), rig.create()];
-    for round in 0..3 {
-        for number in 0..12 {
-            rig.put_patiently(groups[number % 3], &key(number + round), 200);
-        }
-        if round == 1 {
-            rig.settle();
+pub(super) fn lone(seed: u64) -> Rig {
+    let mut rig = Rig::new(tiny(), seed);
+    (1..=3).for_each(|group| rig.log_lone(&Change::Create(group), 0));
+    for count in 0..36 {
+        let (group, key) = (1 + count % 3, key((count % 12 + count / 12) as usize));
+        let change = match count % 7 {
+            6 => Change::Delete(group, key),
+            _ => Change::Put(group, key, item(count, 200)),
+        };
+        rig.log_lone(&change, 1 + count / 3);
+        if count == 23 {
+            rig.replay();
             rig.checkpoint();
         }
     }
-    rig.drop_group(groups[2]);
+    rig.log_lone(&Change::Drop(3), 0);
     rig.settle();
     rig
 }

@@ -36,12 +36,15 @@ mod three;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
+use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::{GroupId, Lsn, ShardId, Slot};
+use forebay_core::paxos::{EntryKind, Handle};
 use forebay_core::time::Nanos;
 
 use super::*;
 use crate::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, ShardFile};
-use crate::log::LogConfig;
+use crate::log::format::record_bytes;
+use crate::log::{LogConfig, RecordHeader, RecordKind};
 use crate::sim_disk::{SimDisk, SimRandom};
 
 const NODE: u128 = 0xfeed;
@@ -104,7 +107,10 @@ fn buffers(config: &StoreConfig) -> Vec<BlockBuf> {
 }
 
 fn open_on(config: &StoreConfig, disk: &mut SimDisk, now: Nanos) -> Result<Opened, OpenError> {
-    open(*config, NODE, buffers(config), &mut Blocking(disk), now, 1, &mut |_| {})
+    let mut opened =
+        open(*config, NODE, buffers(config), &mut Blocking(disk), now, 1, &mut |_| {})?;
+    sole::resume(&mut opened.store);
+    Ok(opened)
 }
 
 /// A key that its number determines: some share their hash, some are as long as keys get.
@@ -232,6 +238,12 @@ impl Model {
     }
 }
 
+/// The bytes that are staged under a handle.
+fn staged(store: &Store, handle: Handle) -> Option<Write<'_>> {
+    let Entry::Write(write) = store.staged_entry(EntryKind::Data, handle)? else { unreachable!() };
+    Some(write)
+}
+
 /// Some page on the way is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Damaged;
@@ -249,6 +261,7 @@ fn load(store: &mut Store, disk: &mut SimDisk, page: crate::tree::PageRef, now: 
         ops.drain(..).for_each(|op| disk.submit(op));
         if let Some(done) = disk.complete_next() {
             store.disk_done(done, now);
+            sole::advance(store);
         }
     }
     panic!("page {page:?} never arrives: {store:?}");
@@ -323,7 +336,7 @@ impl Rig {
         self.next_group += 1;
         let payload = item(id, 50);
         let descriptor = GroupDescriptor { id: GroupId(id), payload: &payload };
-        let (_, ticket) = self.store.create_group(descriptor).expect("room for a group");
+        let (_, ticket) = sole::create(&mut self.store, descriptor).expect("room for a group");
         self.model.pending.push_back((ticket, Change::Create(id)));
         id
     }
@@ -336,15 +349,34 @@ impl Rig {
     fn put(&mut self, group: u64, key: &[u8], bytes: usize) -> Result<Ticket, Refused> {
         let item = item(self.next_item, bytes);
         self.next_item += 1;
-        let ticket = self.store.put(self.ordinal(group), key, &item)?;
+        let ticket = self.write(group, key, Some(&item))?;
         self.model.pending.push_back((ticket, Change::Put(group, key.to_vec(), item)));
         Ok(ticket)
     }
 
     fn delete(&mut self, group: u64, key: &[u8]) -> Result<Ticket, Refused> {
-        let ticket = self.store.delete(self.ordinal(group), key)?;
+        let ticket = self.write(group, key, None)?;
         self.model.pending.push_back((ticket, Change::Delete(group, key.to_vec())));
         Ok(ticket)
+    }
+
+    /// The model needs the order of the log, so no record is left to wait for a buffer.
+    fn write(&mut self, group: u64, key: &[u8], item: Option<&[u8]>) -> Result<Ticket, Refused> {
+        // A note of what is chosen may go before it.
+        let bytes = record_bytes(Entry::Write(Write { key, item }).payload_bytes());
+        if let Err(AppendError::Busy { .. }) = self.store.log.check_room(bytes) {
+            return Err(Refused::Overloaded);
+        }
+        let group = self.ordinal(group);
+        sole::write(&mut self.store, group, key, item)?;
+        assert!(self.store.appends.is_empty());
+        Ok(self.store.last_ticket())
+    }
+
+    /// What is durable is chosen, in store and model.
+    fn advance(&mut self) {
+        sole::advance(&mut self.store);
+        self.model.advance(self.store.durable_ticket());
     }
 
     fn turn(&mut self) -> Work {
@@ -360,7 +392,7 @@ impl Rig {
     fn complete(&mut self) -> bool {
         let Some(done) = self.disk.complete_one(&mut self.random) else { return false };
         self.store.disk_done(done, self.now);
-        self.model.advance(self.store.chosen_ticket());
+        self.advance();
         true
     }
 

@@ -76,7 +76,7 @@ impl Client {
             self.in_flight.pop_front();
             let done = rig.disk.complete(op).expect("in flight");
             rig.store.disk_done(done, rig.now);
-            rig.model.advance(rig.store.chosen_ticket());
+            rig.advance();
         }
         rig.store.turn(rig.now, &mut rig.ops);
         for op in rig.ops.drain(..) {

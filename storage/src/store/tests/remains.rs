@@ -190,10 +190,19 @@ fn what_lies_around_a_damaged_part_of_the_log_is_kept_and_the_rest_is_counted() 
         assert!(lost <= found.missing, "{lost} items differ, {} writes are missing", found.missing);
         // It takes writes.
         let group = store.group(GroupId(1)).unwrap();
-        store.put(group, &key(1), &item(1, 100)).unwrap();
+        sole::write(&mut store, group, &key(1), Some(&item(1, 100))).unwrap();
     }
     eprintln!("{damaged} logs damaged, of {partly} few writes are missing");
     assert!(damaged > 5 && partly > 5);
+}
+
+#[test]
+fn groups_without_a_member_are_founded_anew_whole() {
+    let rig = super::lone::lone(1);
+    let mut disk = copy(&rig.disk);
+    read(&rig.config, &mut disk).found_anew(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+    let found = contents(&mut open_new(&rig.config, &mut disk), &mut disk, NOW).unwrap();
+    assert!(found == rig.model.chosen, "{}", rig.model.explain(&found));
 }
 
 #[test]

@@ -377,7 +377,7 @@ fn a_lost_member_that_is_replaced_elsewhere_is_dropped_when_nobody_needs_it() {
 fn a_group_of_one_on_the_shard_keeps_its_log_from_being_given_up() {
     let mut three = Three::new(13, [MemberRole::Storage; NODES]);
     let descriptor = GroupDescriptor { id: GroupId(78), payload: b"alone" };
-    three.nodes[0].store.create_group(descriptor).expect("room");
+    sole::create(&mut three.nodes[0].store, descriptor).expect("room");
     three.run(2300, false);
     let config = three.config;
     let mut disk = three.nodes[0].disk.after_process_crash(&mut SimRandom::new(0));

@@ -195,14 +195,14 @@ impl Node {
         Some(match held.kind {
             EntryKind::NoOp => Wire::NoOp,
             EntryKind::Data => {
-                let EntryBytes { key, item } = self.store.staged_entry(held.handle)?;
+                let Write { key, item } = staged(&self.store, held.handle)?;
                 Wire::Data(key.to_vec(), item.map(<[u8]>::to_vec))
             }
             EntryKind::Configuration => {
                 Wire::Configuration(*self.replica.configuration_entry(slot).expect("it has one"))
             }
             EntryKind::Split => {
-                let item = self.store.staged_entry(held.handle)?.item;
+                let item = staged(&self.store, held.handle)?.item;
                 Wire::Split(Split::from_bytes(item.expect("it has bytes")).expect("a split"))
             }
             EntryKind::Unknown => return None,
@@ -459,6 +459,7 @@ impl Three {
         ops.drain(..).for_each(|op| node.disk.submit(op));
         assert_eq!(node.store.failure(), None);
         let (mut persisted, mut applied, mut checkpointed) = (Vec::new(), Vec::new(), Vec::new());
+        sole::advance(&mut node.store);
         node.store.take_persisted(&mut persisted);
         node.store.take_applied(&mut applied);
         node.store.take_checkpointed(&mut checkpointed);
@@ -549,7 +550,7 @@ impl Three {
             let Some(busy) = node.store.group(BUSY) else { continue };
             self.next_item += 1;
             let item = item(self.next_item, 3000);
-            match node.store.put(busy, &key(self.random.below(KEYS)), &item) {
+            match sole::write(&mut node.store, busy, &key(self.random.below(KEYS)), Some(&item)) {
                 Ok(_) | Err(Refused::Overloaded) => {}
                 Err(other) => panic!("{other}"),
             }
@@ -601,7 +602,7 @@ impl Three {
             let entry = entry.unwrap_or_else(|| panic!("slot {slot} was lost"));
             assert!(entry.ballot >= *ballot, "slot {slot} is of an older ballot");
             if let (Wire::Data(key, item), true) = (wire, entry.ballot == *ballot) {
-                let bytes = store.staged_entry(entry.handle).expect("recovered");
+                let bytes = staged(&store, entry.handle).expect("recovered");
                 assert_eq!((bytes.key, bytes.item), (&key[..], item.as_deref()), "slot {slot}");
             }
         }

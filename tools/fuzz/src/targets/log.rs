@@ -1,9 +1,11 @@
 //! A batch of the log with its records and their payloads. Input: a batch.
 
+use forebay_core::entry::{self, Entry};
 use forebay_core::ids::{Ballot, GroupId, Lsn, ShardId, Slot};
+use forebay_core::paxos::EntryKind;
 use forebay_storage::log::format::{
-    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, PutPayload, RECORD_HEADER_BYTES,
-    batch_bytes_for, record_bytes,
+    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, RECORD_HEADER_BYTES, batch_bytes_for,
+    record_bytes,
 };
 use forebay_storage::log::{RecordHeader, RecordKind};
 
@@ -16,9 +18,13 @@ pub fn run(data: &[u8]) {
     check(&batch);
     seal(&mut batch);
     check(&batch);
-    if let Some(payload) = PutPayload::decode(data) {
-        let prefix = PutPayload::prefix(payload.key);
-        assert_eq!([&prefix, payload.key, payload.item].concat(), data);
+    if let Some(put) = Entry::decode(entry::PUT, data) {
+        assert_eq!(put.encode(|_, parts| parts.concat()), data);
+    }
+    if let Some(write) = Entry::from_message(EntryKind::Data, data) {
+        let mut again = Vec::new();
+        write.append_to_message(&mut again);
+        assert_eq!(again, data);
     }
 }
 
@@ -137,7 +143,7 @@ fn batch(kind: BatchKind, payloads: &[&[u8]]) -> Vec<u8> {
 
 /// One batch of each kind, and a Put's payload.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let put = [&PutPayload::prefix(b"key")[..], b"key", b"item"].concat();
+    let put = b"\x03\x00keyitem".to_vec();
     vec![
         batch(BatchKind::Data, &[&put, b"a key", b""]),
         batch(BatchKind::Data, &[&put, b"originalkey"]),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use forebay_core::ids::{GroupId, Lsn};
 use forebay_core::time::Nanos;
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskOp, Durability, OpId, ShardFile};
-use forebay_storage::store::{BlockingDisk, GroupDescriptor, Read, Store};
+use forebay_storage::store::{BlockingDisk, GroupDescriptor, Read, Store, sole};
 
 use super::sim::{self, Disk};
 use super::{Input, put};
@@ -73,6 +73,7 @@ fn read(disk: &mut Disk, file: ShardFile, block: usize) -> Vec<u8> {
 }
 
 fn check(mut store: Store, disk: &mut Disk, image: &Image, changed: usize) {
+    sole::resume(&mut store);
     let Some(group) = store.group(GROUP) else {
         assert!(changed > 1, "one damage hides no group");
         return;
@@ -112,6 +113,7 @@ fn drive(store: &mut Store, disk: &mut Disk, now: Nanos) {
         ops.drain(..).for_each(|op| disk.0.submit(op));
         while let Some(done) = disk.0.complete_next() {
             store.disk_done(done, now);
+            sole::advance(store);
         }
     }
 }
@@ -132,7 +134,7 @@ fn image() -> Image {
     let mut disk = Disk::blank();
     let mut store = sim::open(&mut disk).expect("a new shard").store;
     let descriptor = GroupDescriptor { id: GROUP, payload: b"a group" };
-    let (group, _) = store.create_group(descriptor).expect("a new shard has room");
+    let (group, _) = sole::create(&mut store, descriptor).expect("a new shard has room");
     let mut history = Vec::new();
     let mut now = Nanos(0);
     let mut items = BTreeMap::new();
@@ -140,13 +142,13 @@ fn image() -> Image {
         for key in 0..20u8 {
             let name = [b"key 0123", &[key][..]].concat();
             if round > 0 && key % 7 == round {
-                store.delete(group, &name).expect("room");
+                sole::write(&mut store, group, &name, None).expect("room");
                 items.insert(name, None);
             } else if round == 0 || key % 2 == 0 {
                 // Small items, and two that need extents of their own.
                 let bytes = if key % 9 == 5 { 3000 } else { 20 + usize::from(key) };
                 let item = vec![key ^ round; bytes];
-                store.put(group, &name, &item).expect("room");
+                sole::write(&mut store, group, &name, Some(&item)).expect("room");
                 history.push((name.clone(), item.clone()));
                 items.insert(name, Some(item));
             }

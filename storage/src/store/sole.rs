@@ -1,0 +1,90 @@
+//! Leads groups of one member for those who drive a store without a shard: benchmarks of the engine, tests and
+//! fuzz targets.
+//!
+//! It makes the calls that a shard's replica makes (stage, propose, persist, choose, trim), and so takes the one
+//! write path. With one member there is nothing to elect, and durable is chosen.
+
+use forebay_core::ids::{Ballot, Slot};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, Configuration, EntryKind, MemberId, MemberRole, PersistId};
+
+use super::{
+    AcceptedEntry, GroupDescriptor, GroupOrdinal, MemberDescriptor, Refused, Store, Ticket,
+};
+
+/// Of the members that are made here.
+const MEMBER: MemberId = MemberId(u64::MAX);
+
+/// Creates a group of one member. It takes writes at once.
+///
+/// # Errors
+/// Nothing was begun; see [`Refused`].
+pub fn create(
+    store: &mut Store,
+    descriptor: GroupDescriptor<'_>,
+) -> Result<(GroupOrdinal, Ticket), Refused> {
+    let configuration = Configuration::bootstrap(&[(MEMBER, Peer(0), Az(0))], 1);
+    store.create_member(MemberDescriptor {
+        group: descriptor.id,
+        member: MEMBER,
+        role: MemberRole::Storage,
+        configuration: Some(configuration.expect("it keeps state")),
+        payload: descriptor.payload,
+    })
+}
+
+/// Begins a put, or a delete. It is done when [`Store::applied_slot`] has reached its slot.
+///
+/// # Errors
+/// Nothing was begun; see [`Refused`].
+pub fn write(
+    store: &mut Store,
+    group: GroupOrdinal,
+    key: &[u8],
+    item: Option<&[u8]>,
+) -> Result<Slot, Refused> {
+    let handle = store.stage(group, key, item)?;
+    let member = store.member(group);
+    let (slot, ballot) = (member.last().next(), member.promised.max(Ballot(1)));
+    store.propose(handle, slot);
+    let entry =
+        AcceptedEntry { kind: EntryKind::Data, handle, configuration: None, origin: ballot };
+    store.persist_entries(group, PersistId(slot.0), ballot, (slot, slot), |_| entry);
+    Ok(slot)
+}
+
+/// Chooses what is durable, and trims what checkpoints have: after [`Store::disk_done`]. What the store
+/// reports of other groups is left for their replicas.
+pub fn advance(store: &mut Store) {
+    for (group, persisted) in std::mem::take(&mut store.persisted) {
+        match leads(store, group) {
+            true if store.groups.get(group).dropped => {}
+            true => store.choose(group, Slot(persisted.0)),
+            false => store.persisted.push((group, persisted)),
+        }
+    }
+    for (group, slot) in std::mem::take(&mut store.checkpointed) {
+        match leads(store, group) {
+            true if store.groups.get(group).dropped || slot <= store.trimmed_slot(group) => {}
+            true => store.trim(group, slot),
+            false => store.checkpointed.push((group, slot)),
+        }
+    }
+    let mut applied = std::mem::take(&mut store.applied);
+    applied.retain(|(group, _)| !leads(store, *group));
+    store.applied = applied;
+}
+
+/// Chooses what recovery has found: after [`super::open`].
+pub fn resume(store: &mut Store) {
+    let groups: Vec<_> = store.members().filter(|(_, id, _)| *id == MEMBER).collect();
+    for (group, ..) in groups {
+        store.choose(group, store.member(group).last());
+        store.checkpointed.push((group, store.groups.get(group).checkpoint_slot));
+    }
+    advance(store);
+}
+
+fn leads(store: &Store, group: GroupOrdinal) -> bool {
+    store.member(group).id == MEMBER
+}
