@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use forebay_core::admission::{Capacity, CapacityError};
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{AdminReply, ArchivedAdminRequest, ErrorCode};
@@ -11,13 +12,18 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Refused};
 
+use super::Asker;
+use super::control::Control;
 use super::dividing::Unplaced;
+use super::groups::Groups;
+use super::metering::Metering;
 use super::refusal::Refusal;
 use super::request::Outcome;
-use super::{Asker, Shard};
+use super::requests::Requests;
+use super::waiting::Wait;
 use crate::replication::{
     ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, GroupDescription, Joined, MemberState,
-    MemberStatus, NodeDescription, NodeSeen, NotDivided, Topology,
+    MemberStatus, NodeDescription, NodeSeen, NotDivided, TableCapacity, Topology,
 };
 
 fn keeps(role: MemberRole) -> String {
@@ -66,13 +72,16 @@ fn advice(reason: &NotDivided) -> &'static str {
     }
 }
 
-impl Shard {
+impl Control {
     pub(super) fn admin(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        metering: &Metering,
         asker: Asker,
         request: &ArchivedAdminRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        if !self.connections.takes_commands(asker.conn) {
+        if !requests.connections.takes_commands(asker.conn) {
             return Err(Refusal::constant(
                 ErrorCode::AccessDenied,
                 "operators' commands want an operator's certificate; `forebay certs` makes one",
@@ -86,96 +95,139 @@ impl Shard {
             .map_err(|error| invalid(format!("no command of this version: {error}")))?;
         let answer = match command {
             AdminCommand::Table { name, capacity } => {
-                return self.table_capacity(asker, &name, capacity);
+                return self.table_capacity(groups, requests, metering, asker, &name, capacity);
             }
-            AdminCommand::Load => AdminAnswer::Load(self.load()),
-            AdminCommand::Heat { table } => AdminAnswer::Heat(self.table_heat(&table)),
-            AdminCommand::Describe => AdminAnswer::Node(Box::new(self.describe())),
-            AdminCommand::Init(topology) => self.join(Joined { topology, founded: true }),
-            AdminCommand::Joined(topology) => self.join(Joined { topology, founded: false }),
-            AdminCommand::Join { node, replaces } => accepted(self.grow(node, replaces)),
-            AdminCommand::FinishUpgrade => accepted(self.finish_upgrade()),
-            AdminCommand::EndPlainText => accepted(self.end_plain_text()),
-            AdminCommand::Forget { node_id } => accepted(self.strike_out(&node_id)),
-            AdminCommand::Groups => AdminAnswer::Groups(self.describe_groups()),
-            AdminCommand::Routes { table, behind } => {
-                AdminAnswer::Routes(self.describe_routes(table.as_deref(), behind.as_deref()))
+            AdminCommand::Load => AdminAnswer::Load(metering.load(groups)),
+            AdminCommand::Heat { table } => AdminAnswer::Heat(metering.table_heat(groups, &table)),
+            AdminCommand::Describe => AdminAnswer::Node(Box::new(self.describe(groups))),
+            AdminCommand::Init(topology) => self.join(groups, Joined { topology, founded: true }),
+            AdminCommand::Joined(topology) => {
+                self.join(groups, Joined { topology, founded: false })
             }
+            AdminCommand::Join { node, replaces } => {
+                accepted(self.grow(groups, requests, node, replaces))
+            }
+            AdminCommand::FinishUpgrade => accepted(self.finish_upgrade(groups, requests)),
+            AdminCommand::EndPlainText => accepted(self.end_plain_text(groups, requests)),
+            AdminCommand::Forget { node_id } => {
+                accepted(self.strike_out(groups, requests, &node_id))
+            }
+            AdminCommand::Groups => AdminAnswer::Groups(self.describe_groups(groups)),
+            AdminCommand::Routes { table, behind } => AdminAnswer::Routes(self.describe_routes(
+                groups,
+                table.as_deref(),
+                behind.as_deref(),
+            )),
             AdminCommand::Gone(shards) => {
-                if let Some(replication) = self.replication.as_deref_mut() {
+                if let Some(replication) = groups.replication.as_deref_mut() {
                     replication.set_gone(shards.into_iter().map(Peer).collect());
                 }
                 AdminAnswer::Accepted
             }
             AdminCommand::MoveLeader { group, to } => {
-                accepted(self.hand_over(GroupId(group), Peer(to), self.now))
+                accepted(groups.hand_over(GroupId(group), Peer(to), groups.now))
             }
             AdminCommand::Split { group, epoch, cut } => {
-                accepted(self.divide(GroupId(group), epoch, cut.as_deref()))
+                accepted(groups.divide(GroupId(group), epoch, cut.as_deref()))
             }
         };
-        let answer = serde_json::to_vec(&answer).expect("plain data serializes");
-        self.connections.reply(asker.conn, asker.correlation, &AdminReply { answer: &answer });
-        self.answered(asker);
-        Ok(Outcome::Done)
+        Ok(requests.answer_admin(asker, &answer))
     }
 
-    fn describe(&self) -> NodeDescription {
-        let cluster = self.context.cluster.as_ref();
-        let replication = self.replication.as_deref();
+    /// An operator asks for a table's capacity, or sets it.
+    pub(super) fn table_capacity(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        metering: &Metering,
+        asker: Asker,
+        name: &str,
+        wanted: Option<Capacity>,
+    ) -> Result<Outcome, Refusal> {
+        let (caps, is_clustered) = (*metering.admission.caps(), groups.is_clustered());
+        let (lead, behind) = self.leads_system(groups, requests)?;
+        if let Some(behind) = behind {
+            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+        }
+        let table = lead.named(name).map(|table| table.id).ok_or_else(|| {
+            Refusal::new(ErrorCode::UnknownTable, format!("there is no table {name}"))
+        })?;
+        let known = lead.capacity(table);
+        let partitions = known.map_or(0, |(_, partitions)| partitions);
+        // A node that stands alone divides them as they are used.
+        let enough = if is_clustered { partitions } else { usize::MAX };
+        let checked = wanted.map_or(Ok(()), |wanted| wanted.check(enough, &caps));
+        if let (Err(CapacityError::Partitions { needed, .. }), Some((capacity, _))) =
+            (checked, known)
+        {
+            let needed = Some(needed);
+            let answer = AdminAnswer::Table(TableCapacity { capacity, partitions, needed });
+            return Ok(requests.answer_admin(asker, &answer));
+        }
+        let set = match (wanted, checked) {
+            (None, _) => Ok(false),
+            (Some(_), Err(error)) => Err(error.to_string()),
+            (Some(wanted), Ok(())) => lead.set_capacity(table, wanted),
+        };
+        let answer = match (set, known) {
+            // It is said once it is chosen.
+            (Ok(true), _) => {
+                self.run_system(groups, requests, groups.now);
+                return self.table_capacity(groups, requests, metering, asker, name, wanted);
+            }
+            (Err(words), _) => AdminAnswer::Refused(words),
+            (Ok(false), known) => {
+                let (capacity, partitions) = known.expect("the table is known");
+                AdminAnswer::Table(TableCapacity { capacity, partitions, needed: None })
+            }
+        };
+        Ok(requests.answer_admin(asker, &answer))
+    }
+
+    fn describe(&self, groups: &Groups) -> NodeDescription {
+        let cluster = groups.context.cluster.as_ref();
+        let replication = groups.replication.as_deref();
         NodeDescription {
-            node_id: self.context.node_id,
+            node_id: groups.context.node_id,
             clustered: cluster.is_some(),
             az: cluster.map_or(0, |cluster| cluster.az),
             certified: self.certified.clone(),
-            native_ports: self.context.ports.clone(),
+            native_ports: groups.context.ports.clone(),
             peer: cluster.map_or_else(Vec::new, |cluster| cluster.peer.clone()),
             topology: replication
                 .and_then(|replication| replication.topology())
                 .map(|topology| Topology::clone(topology)),
-            system_leader: self.system_leader().map(|peer| peer.0),
+            system_leader: self.system_leader(groups).map(|peer| peer.0),
             missed: replication.map_or_else(Vec::new, |replication| {
                 let topology = replication.topology().into_iter();
                 let peers = topology.flat_map(|topology| topology.peers());
                 let peers = peers.map(|(info, _)| Peer(info.expected.peer));
-                let missed = peers.filter(|peer| replication.missed_nanos(*peer, self.now) > 0);
+                let missed = peers.filter(|peer| replication.missed_nanos(*peer, groups.now) > 0);
                 missed.map(|peer| peer.0).collect()
             }),
             knows: ClusterVersion::NEWEST,
-            seen: self.describe_seen(),
-            began_alone: self.began_alone(),
+            seen: groups.describe_seen(),
+            began_alone: groups.began_alone(),
         }
     }
 
-    fn describe_seen(&self) -> Vec<NodeSeen> {
-        let Some(replication) = self.replication.as_deref() else { return Vec::new() };
-        let places = replication.topology().map_or(0, |topology| topology.nodes.len());
-        let seen = |place| {
-            let shards = replication.topology().into_iter().flat_map(|list| list.peers_of(place));
-            let missed = shards.map(|peer| replication.missed_nanos(peer, self.now)).max();
-            let missed_millis = missed.unwrap_or(0) / Nanos::PER_MILLI;
-            NodeSeen { shown: replication.shown(place), missed_millis }
-        };
-        (0..places).map(seen).collect()
-    }
-
     /// The shard that leads the system group, as far as this one knows.
-    pub(super) fn system_leader(&self) -> Option<Peer> {
-        let replication = self.replication.as_deref()?;
-        let leader = self.system.group.and_then(|group| replication.leader(group, self.now));
+    pub(super) fn system_leader(&self, groups: &Groups) -> Option<Peer> {
+        let replication = groups.replication.as_deref()?;
+        let leader = self.system.group.and_then(|group| replication.leader(group, groups.now));
         leader.or_else(|| replication.watcher())
     }
 
     /// The node takes it from here: it writes it down, and tells every shard.
-    fn join(&mut self, joined: Joined) -> AdminAnswer {
+    fn join(&mut self, groups: &Groups, joined: Joined) -> AdminAnswer {
         let refused = |words: &str| AdminAnswer::Refused(words.to_owned());
-        if !self.is_clustered() {
+        if !groups.is_clustered() {
             return refused(
                 "this node stands alone; to make it one of a cluster, give it a [cluster] section \
                  in its configuration, and start it again",
             );
         }
-        let known = self.replication.as_deref().and_then(|replication| replication.topology());
+        let known = groups.replication.as_deref().and_then(|replication| replication.topology());
         if let Some(known) = known {
             let [here, there] = [&**known, &joined.topology];
             if here.cluster_id == there.cluster_id && !joined.founded {
@@ -188,7 +240,7 @@ impl Shard {
         if self.joins.is_some() {
             return refused("this node is in a cluster already");
         }
-        let belongs = self.context.cluster.as_ref().and_then(|cluster| cluster.belongs_to);
+        let belongs = groups.context.cluster.as_ref().and_then(|cluster| cluster.belongs_to);
         if let Some(own) = belongs.filter(|own| *own != joined.topology.cluster_id) {
             let [here, there] = [own, joined.topology.cluster_id].map(u128::from_be_bytes);
             return AdminAnswer::Refused(format!(
@@ -197,13 +249,13 @@ impl Shard {
             ));
         }
         let is_only = joined.founded && joined.topology.nodes.len() == 1;
-        if self.began_alone() && !is_only {
+        if groups.began_alone() && !is_only {
             return refused(
                 "this node's data directory holds data that it began to keep alone, which a cluster of others \
                  has not: begin a cluster with it (`forebay admin init`), or give it an empty directory",
             );
         }
-        let has_groups = self.store.groups().next().is_some() && !self.began_alone();
+        let has_groups = groups.store.groups().next().is_some() && !groups.began_alone();
         if joined.founded && (belongs.is_some() || has_groups) {
             return refused(
                 "this node's data directory holds data of another cluster; give it an empty one",
@@ -212,28 +264,22 @@ impl Shard {
         if joined.topology.version > ClusterVersion::NEWEST {
             return refused("this node's program is older than what is in force in that cluster");
         }
-        if joined.topology.place_of(&self.context.node_id).is_none() {
+        if joined.topology.place_of(&groups.context.node_id).is_none() {
             return refused("this node is not in the list; describe it again");
         }
         self.joins = Some(joined);
         AdminAnswer::Accepted
     }
 
-    /// The cluster that an operator has put this node in, or how it has grown, for the node to write
-    /// down.
-    pub fn take_joined(&mut self) -> Option<Joined> {
-        self.joins.take()
-    }
-
-    fn describe_groups(&self) -> Vec<GroupDescription> {
-        let Some(replication) = self.replication.as_deref() else { return Vec::new() };
+    fn describe_groups(&self, groups: &Groups) -> Vec<GroupDescription> {
+        let Some(replication) = groups.replication.as_deref() else { return Vec::new() };
         let spares: HashMap<GroupId, u32> =
             self.system.leader().map_or_else(HashMap::new, |lead| {
                 lead.placement.spares().map(|(group, spare)| (group, spare.peer.0)).collect()
             });
         let describe = |status: MemberStatus| GroupDescription {
             group: status.group.0,
-            table: self.tables.name_of(status.ordinal).map(str::to_owned),
+            table: groups.tables.name_of(status.ordinal).map(str::to_owned),
             member: status.id.0,
             keeps: keeps(status.role),
             role: match status.state {
@@ -245,7 +291,7 @@ impl Shard {
             },
             changing: status.changing,
             spare: spares.get(&status.group).copied(),
-            lease: replication.holds_lease(status.ordinal, self.now),
+            lease: replication.holds_lease(status.ordinal, groups.now),
             leader: status.leader.map(|peer| peer.0),
             members: replication
                 .members_of(status.ordinal)
@@ -258,18 +304,39 @@ impl Shard {
             trimmed_slot: status.figures.trimmed_slot.0,
             needs_snapshot: status.needs_snapshot,
             damaged: status.damaged,
-            forsaken: !status.serves && replication.is_forsaken(status.ordinal, self.now),
+            forsaken: !status.serves && replication.is_forsaken(status.ordinal, groups.now),
             snapshot_bytes: status.snapshot.map(|of| (of.bytes, of.bytes_total)),
-            compared: status.comparison.map(|comparison| comparison.status(self.now)),
+            compared: status.comparison.map(|comparison| comparison.status(groups.now)),
         };
         replication.statuses().map(describe).collect()
+    }
+}
+
+impl Requests {
+    fn answer_admin(&mut self, asker: Asker, answer: &AdminAnswer) -> Outcome {
+        let answer = serde_json::to_vec(answer).expect("plain data serializes");
+        self.connections.reply(asker.conn, asker.correlation, &AdminReply { answer: &answer });
+        self.answered(asker);
+        Outcome::Done
+    }
+}
+
+impl Groups {
+    fn describe_seen(&self) -> Vec<NodeSeen> {
+        let Some(replication) = self.replication.as_deref() else { return Vec::new() };
+        let places = replication.topology().map_or(0, |topology| topology.nodes.len());
+        let seen = |place| {
+            let shards = replication.topology().into_iter().flat_map(|list| list.peers_of(place));
+            let missed = shards.map(|peer| replication.missed_nanos(peer, self.now)).max();
+            let missed_millis = missed.unwrap_or(0) / Nanos::PER_MILLI;
+            NodeSeen { shown: replication.shown(place), missed_millis }
+        };
+        (0..places).map(seen).collect()
     }
 
     /// Makes two of a partition that is led here, as an operator asks.
     fn divide(&mut self, group: GroupId, epoch: u64, cut: Option<&str>) -> Result<(), String> {
-        let leads = |here: &GroupOrdinal| {
-            self.replication.as_deref().is_some_and(|replication| replication.leads(*here))
-        };
+        let leads = |here: &GroupOrdinal| self.leads(*here);
         let here = self.store.group(group).filter(leads);
         let known = here.and_then(|here| Some((here, self.tables.partition_of(here)?)));
         let Some((here, (_, _, own))) = known else {
@@ -297,11 +364,8 @@ impl Shard {
         self.split(group, cut, self.now).map_err(|reason| in_words(&reason))
     }
 
-    /// Has the group's leader, which must be here, hand over to its member on shard `to`.
-    ///
-    /// # Errors
-    /// In words: it is not begun.
-    pub fn hand_over(&mut self, group: GroupId, to: Peer, now: Nanos) -> Result<(), String> {
+    /// See [`Shard::hand_over`](super::Shard::hand_over).
+    pub(super) fn hand_over(&mut self, group: GroupId, to: Peer, now: Nanos) -> Result<(), String> {
         let Some(ordinal) = self.store.group(group) else {
             return Err(format!("group {group} has no member on this shard"));
         };

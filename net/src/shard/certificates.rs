@@ -1,14 +1,18 @@
 //! The way of a cluster from plain text to certificates, as the leader of the system group writes it down: see
 //! [`crate::replication`]'s `names`.
 
-use super::Shard;
+use super::control::Control;
+use super::groups::Groups;
+use super::requests::Requests;
 use crate::replication::{Topology, TopologyNode};
 use crate::system::name_of;
 
-impl Shard {
+impl Control {
     /// Lists the name in the certificate of a node that is in the cluster, where that is news.
     pub(super) fn name_node(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         known: &Topology,
         node: &TopologyNode,
     ) -> Result<(), String> {
@@ -24,23 +28,27 @@ impl Shard {
                         finish-upgrade`)"
                 .to_owned());
         }
-        self.write_nodes(list)
+        self.write_nodes(groups, requests, list)
     }
 
     /// Ends plain text in the cluster, for good, if every node has shown a certificate.
     ///
     /// # Errors
     /// Nothing was begun, for this reason, for people: a line for each node that is to be looked after.
-    pub(super) fn end_plain_text(&mut self) -> Result<(), String> {
-        let known = self.nodes_to_change()?;
+    pub(super) fn end_plain_text(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+    ) -> Result<(), String> {
+        let known = self.nodes_to_change(groups)?;
         if known.secured {
             return Ok(());
         }
         if known.version.is_released() {
             return Err("finish the upgrade first: `forebay admin finish-upgrade`".to_owned());
         }
-        let replication = self.replication.as_deref().expect("it knows its cluster");
-        let me = known.place_of(&self.context.node_id);
+        let replication = groups.replication.as_deref().expect("it knows its cluster");
+        let me = known.place_of(&groups.context.node_id);
         let mut lines = String::new();
         for (place, node) in known.nodes.iter().enumerate().filter(|(_, node)| !node.is_gone()) {
             let is_plain = match Some(place) == me {
@@ -60,6 +68,6 @@ impl Shard {
                  true`, or strike out those that are gone for good (`forebay admin forget`):{lines}"
             ));
         }
-        self.write_nodes(Topology { secured: true, ..known })
+        self.write_nodes(groups, requests, Topology { secured: true, ..known })
     }
 }

@@ -10,9 +10,13 @@ use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_storage::store::Refused;
 
+use super::Asker;
+use super::control::Control;
+use super::groups::Groups;
+use super::groups::Mark;
 use super::mail::ShardMail;
-use super::replicated::Mark;
-use super::{Asker, Shard, WaitingReply};
+use super::requests::Requests;
+use super::waiting::{Request, Then, Wait};
 use crate::metrics::LeaveNote;
 use crate::system::Chosen;
 
@@ -48,14 +52,22 @@ fn payload_of(description: &TableDescription, group: GroupId) -> Vec<u8> {
     alone.to_item().to_bytes().expect("a description of three ranges is a valid item")
 }
 
-impl Shard {
-    /// Mail from a shard of this node arrived.
-    pub fn mail(&mut self, message: ShardMail, now: Nanos) {
+impl Control {
+    /// See [`Shard::mail`](super::Shard::mail).
+    pub(super) fn mail(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        message: ShardMail,
+        now: Nanos,
+    ) {
         match message {
             ShardMail::CreatePartitions { description, from } => {
-                self.create_partitions(description, from);
+                self.create_partitions(groups, requests, description, from);
             }
-            ShardMail::DropPartitions { table, from } => self.drop_partitions(table, from),
+            ShardMail::DropPartitions { table, from } => {
+                self.drop_partitions(groups, requests, table, from)
+            }
             ShardMail::PartitionsCreated { table, part, from } => {
                 if let Some(lead) = self.system.leader_mut() {
                     lead.answered(table, part, from, false);
@@ -67,39 +79,50 @@ impl Shard {
                 }
             }
             ShardMail::Capacity { table, capacity, partitions } => {
-                self.capacity_told(table, capacity, partitions);
+                self.capacities.push((table, capacity, partitions));
             }
             ShardMail::Topology { topology, bootstrap } => {
-                self.learn_topology(topology, bootstrap, now);
+                self.learn_topology(groups, topology, bootstrap, now);
             }
-            ShardMail::Leave => match self.cluster_mut() {
+            ShardMail::Leave => match groups.cluster_mut() {
                 Some(replication) => replication.leave(now),
-                None => self.context.metrics.publish_leave(LeaveNote::Free),
+                None => groups.context.metrics.publish_leave(LeaveNote::Free),
             },
         }
     }
 
     /// Tries again what the store had no room for.
-    pub(super) fn resume_system(&mut self, now: Nanos) {
+    pub(super) fn resume_system(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) {
         self.system.dropping_waits = false;
         for _ in 0..self.system.again.len() {
             let mail = self.system.again.pop_front().expect("counted");
-            self.mail(mail, now);
+            self.mail(groups, requests, mail, now);
         }
     }
 
-    fn create_partitions(&mut self, description: Box<TableDescription>, from: Peer) {
-        let mut ticket = self.store.last_ticket();
+    fn create_partitions(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        description: Box<TableDescription>,
+        from: Peer,
+    ) {
+        let mut ticket = groups.store.last_ticket();
         for partition in description.partitions.iter().filter(|range| !range.is_of_nobody()) {
             let id = partition.group;
-            if partition.shard != self.context.shard || self.store.group(id).is_some() {
+            if partition.shard != groups.context.shard || groups.store.group(id).is_some() {
                 continue;
             }
             let payload = payload_of(&description, id);
-            let Some(created) = self.create_founder(partition, &payload) else { continue };
+            let Some(created) = groups.create_founder(partition, &payload) else { continue };
             match created {
                 Ok((group, created)) => {
-                    self.adopt(group, id, &payload);
+                    self.adopt(groups, group, id, &payload);
                     ticket = created;
                 }
                 Err(Refused::Overloaded | Refused::DiskFull { .. }) => {
@@ -113,41 +136,48 @@ impl Shard {
         let is_part = description.partitions.iter().any(|range| range.is_of_nobody());
         let mut meant = description.partitions.iter().filter(|range| !range.is_of_nobody());
         let part = meant.next().map(|range| range.group).filter(|_| is_part);
-        self.step_later(Mark::Ticket(ticket), Step::PartitionsCreated(description.id, part, from));
+        requests
+            .step_later(Mark::Ticket(ticket), Step::PartitionsCreated(description.id, part, from));
     }
 
-    fn drop_partitions(&mut self, table: TableId, from: Peer) {
-        let groups = self.tables.remove(table);
+    fn drop_partitions(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        table: TableId,
+        from: Peer,
+    ) {
+        let held = groups.tables.remove(table);
         // The last one goes first: a parent before its children, which its member here could make again.
-        groups.iter().for_each(|group| self.store.expect_drop(*group));
-        let groups: Vec<GroupId> =
-            groups.into_iter().rev().map(|group| self.store.group_id(group)).collect();
+        held.iter().for_each(|group| groups.store.expect_drop(*group));
+        let ids: Vec<GroupId> =
+            held.into_iter().rev().map(|group| groups.store.group_id(group)).collect();
         let dropping = self.system.dropping.entry(table).or_default();
-        dropping.groups.extend(groups);
+        dropping.groups.extend(ids);
         if !dropping.asked_by.contains(&from) {
             dropping.asked_by.push(from);
         }
-        self.drop_some();
+        self.drop_some(groups, requests);
     }
 
     /// Drops some groups of tables that are deleted.
-    pub(super) fn drop_some(&mut self) {
+    pub(super) fn drop_some(&mut self, groups: &mut Groups, requests: &mut Requests) {
         let Some(mut entry) = self.system.dropping.first_entry() else { return };
         let dropping = entry.get_mut();
         for _ in 0..DROPPED_AT_ONCE {
             let Some(id) = dropping.groups.last().copied() else { break };
-            if let Some(group) = self.store.group(id) {
-                if self.store.drop_group(group).is_err() {
+            if let Some(group) = groups.store.group(id) {
+                if groups.store.drop_group(group).is_err() {
                     // No room for the moment, or the shard ends. Or a checkpoint comes first, and waits for pages of
                     // the table that will not come: it waits for them no more.
-                    if let Some(replication) = self.replication.as_deref_mut() {
-                        let groups = &dropping.groups;
-                        replication.stop_unneeded(&mut self.store, |group| groups.contains(&group));
+                    if let Some(replication) = groups.replication.as_deref_mut() {
+                        let ids = &dropping.groups;
+                        replication.stop_unneeded(&mut groups.store, |group| ids.contains(&group));
                     }
                     self.system.dropping_waits = true;
                     return;
                 }
-                if let Some(replication) = self.replication.as_deref_mut() {
+                if let Some(replication) = groups.replication.as_deref_mut() {
                     replication.remove(group);
                 }
             }
@@ -155,20 +185,22 @@ impl Shard {
         }
         if dropping.groups.is_empty() {
             let (table, dropping) = entry.remove_entry();
-            let mark = Mark::Ticket(self.store.last_ticket());
+            let mark = Mark::Ticket(groups.store.last_ticket());
             for from in dropping.asked_by {
-                self.step_later(mark, Step::PartitionsDropped(table, from));
+                requests.step_later(mark, Step::PartitionsDropped(table, from));
             }
         }
     }
 
-    pub(super) fn step_later(&mut self, mark: Mark, step: Step) {
-        self.answer_later(Asker::nobody(), mark, WaitingReply::System(step));
-    }
-
     /// The entries of a step are chosen.
-    pub(super) fn system_chosen(&mut self, step: Step, now: Nanos) {
-        let from = self.me();
+    pub(super) fn system_chosen(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        step: Step,
+        now: Nanos,
+    ) {
+        let from = groups.me();
         match step {
             Step::Chosen(chosen) => {
                 if let Some(lead) = self.system.leader_mut() {
@@ -177,13 +209,34 @@ impl Shard {
                 self.table_changed(chosen);
             }
             Step::PartitionsCreated(table, part, asked) => {
-                self.post(asked, ShardMail::PartitionsCreated { table, part, from }, now);
+                self.post(
+                    groups,
+                    requests,
+                    asked,
+                    ShardMail::PartitionsCreated { table, part, from },
+                    now,
+                );
             }
             Step::PartitionsDropped(table, asked) => {
-                self.post(asked, ShardMail::PartitionsDropped { table, from }, now);
+                self.post(
+                    groups,
+                    requests,
+                    asked,
+                    ShardMail::PartitionsDropped { table, from },
+                    now,
+                );
             }
-            Step::SpareCreated(group, member, asked) => self.spare_created(group, member, asked),
-            Step::NodesWritten => self.nodes_written(),
+            Step::SpareCreated(group, member, asked) => {
+                self.spare_created(groups, requests, group, member, asked)
+            }
+            Step::NodesWritten => self.nodes_written(groups),
         }
+    }
+}
+
+impl Requests {
+    pub(super) fn step_later(&mut self, mark: Mark, step: Step) {
+        self.waiting
+            .push(Wait::Chosen(mark), Request { asker: Asker::nobody(), then: Then::Step(step) });
     }
 }

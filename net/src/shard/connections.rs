@@ -4,7 +4,6 @@
 //! each is paused sooner: see [`OUTBOXES_BYTES_MAX`]. And a large request waits until there is room for all of it: see
 //! [`super::room`].
 
-use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 
 use forebay_core::admission::Units;
@@ -15,7 +14,7 @@ use super::Asker;
 use super::room::{Room, SMALL_BYTES};
 use crate::clients::{Clients, Kept};
 use crate::frame::{self, FrameSerializer, Inbox, Template};
-use crate::machine::{ConnId, SendBuf};
+use crate::machine::ConnId;
 
 /// Reply bytes that may wait for one connection before it is paused.
 const OUTBOX_PAUSE_BYTES: usize = 1024 * 1024;
@@ -28,7 +27,7 @@ const STALLED_PAUSE: u32 = 64;
 
 /// What a shard keeps of a connection.
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
+pub(super) struct Connection {
     /// Its certificate is no operator's.
     denies_commands: bool,
     /// Writes that wait for room in the store.
@@ -38,12 +37,9 @@ pub(super) struct Waiting {
     /// The same, while it waits for that.
     wants_bytes: usize,
     heard_at: Nanos,
-    /// Requests that were taken off the inbox before it was known how large the replies before
-    /// theirs would be. They go first when the connection goes on.
-    deferred: VecDeque<(Asker, SendBuf)>,
 }
 
-impl Kept for Waiting {
+impl Kept for Connection {
     const UNANSWERED_PAUSE: u32 = 4096;
     /// Those that wait for room have sent something before they were paused; beyond this one that sends a large frame
     /// is closed.
@@ -67,22 +63,22 @@ impl Kept for Waiting {
 /// Every connection of a shard.
 #[derive(Debug, Default)]
 pub(super) struct Connections {
-    clients: Clients<Waiting>,
+    clients: Clients<Connection>,
     room: Room,
 }
 
 impl Deref for Connections {
-    type Target = Clients<Waiting>;
+    type Target = Clients<Connection>;
 
     #[inline]
-    fn deref(&self) -> &Clients<Waiting> {
+    fn deref(&self) -> &Clients<Connection> {
         &self.clients
     }
 }
 
 impl DerefMut for Connections {
     #[inline]
-    fn deref_mut(&mut self) -> &mut Clients<Waiting> {
+    fn deref_mut(&mut self) -> &mut Clients<Connection> {
         &mut self.clients
     }
 }
@@ -154,18 +150,6 @@ impl Connections {
     pub(super) fn idle_in_room(&self, now: Nanos, idle_nanos: u64) -> Option<ConnId> {
         self.clients
             .find(|waiting| waiting.room_bytes > 0 && now.since(waiting.heard_at) >= idle_nanos)
-    }
-
-    /// A request will be handled when its connection goes on; it is paused.
-    pub(super) fn defer(&mut self, asker: Asker, payload: SendBuf) {
-        if let Some(waiting) = self.clients.kept_mut(asker.conn) {
-            waiting.deferred.push_back((asker, payload));
-        }
-    }
-
-    /// The next deferred request of a connection that wants requests.
-    pub(super) fn next_deferred(&mut self, conn: ConnId) -> Option<(Asker, SendBuf)> {
-        self.clients.kept_mut(conn)?.deferred.pop_front()
     }
 
     /// One of the connection's writes waits for room.

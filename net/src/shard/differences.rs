@@ -8,10 +8,10 @@ use forebay_core::ids::{GroupId, Slot};
 use forebay_core::liveness::Peer;
 use forebay_storage::store::GroupOrdinal;
 
-use super::Shard;
+use super::groups::Groups;
 use crate::replication::Difference;
 
-impl Shard {
+impl Groups {
     /// The group, and what it is for.
     fn describe_group(&self, group: GroupOrdinal) -> String {
         let id = self.store.group_id(group);

@@ -20,7 +20,8 @@ use forebay_storage::store::GroupOrdinal;
 use forebay_storage::tree::PageRef;
 use forebay_storage::tree::halve::Middle;
 
-use super::Shard;
+use super::control::Control;
+use super::groups::Groups;
 use crate::replication::{MEMBERS_WANTED, NotDivided, SplitOrder};
 
 /// Between two looks at the sizes.
@@ -34,7 +35,7 @@ const LOOKED_AT_ONCE: u32 = 1_024;
 #[derive(Debug, Default)]
 pub(super) struct Dividing {
     /// A partition of more bytes is divided. None: no one is by itself.
-    bytes_max: Option<u64>,
+    pub(super) bytes_max: Option<u64>,
     look_at: Nanos,
     /// Where the next look begins.
     next: u32,
@@ -58,25 +59,19 @@ fn middle_hash(range: &KeyRange) -> Option<Separator> {
     (first < last).then(|| Separator::before_hash(first + (last - first).div_ceil(2)))
 }
 
-impl Shard {
-    /// Partitions of more bytes than this are divided; None: only where an operator asks.
-    pub fn set_split_bytes(&mut self, bytes_max: Option<u64>) {
-        self.dividing.bytes_max = bytes_max;
-    }
-
-    /// Divides the partition of a group that is led here: the keys from `cut` on go to another group, beside which
-    /// they are served within moments. A cut inside a partition key is made by [`Separator::behind_key`].
-    ///
-    /// # Errors
-    /// Nothing was begun; see [`NotDivided`].
-    pub fn split(&mut self, group: GroupId, cut: Separator, now: Nanos) -> Result<(), NotDivided> {
+impl Groups {
+    /// See [`Shard::split`](super::Shard::split).
+    pub(super) fn split(
+        &mut self,
+        group: GroupId,
+        cut: Separator,
+        now: Nanos,
+    ) -> Result<(), NotDivided> {
         if cut.divides_hash() && cut.key_before().is_none() {
             return Err(NotDivided::BehindNoKey);
         }
         let group = self.store.group(group).ok_or(NotDivided::NotHere)?;
         let (_, founded, epoch) = self.tables.partition_of(group).ok_or(NotDivided::NotHere)?;
-        // What was read before it is answered before it.
-        self.read_together();
         let replication = self.replication.as_deref_mut().ok_or(NotDivided::NotHere)?;
         let nodes = match replication.topology() {
             // **Rule S13 (least version).**
@@ -108,10 +103,12 @@ impl Shard {
             }
         }
     }
+}
 
+impl Control {
     /// How far a split of the group's partition is, or why a partition that is too large is not divided.
-    pub(super) fn describe_split(&self, group: GroupOrdinal) -> Option<String> {
-        let step = self.split_step(group).map(str::to_owned);
+    pub(super) fn describe_split(&self, groups: &Groups, group: GroupOrdinal) -> Option<String> {
+        let step = self.split_step(groups, group).map(str::to_owned);
         step.or_else(|| Some(format!("waits: {}", self.dividing.undivided.get(&group)?)))
     }
 
@@ -121,14 +118,14 @@ impl Shard {
     }
 
     /// Divides partitions that have grown too large. When to come back.
-    pub(super) fn divide_large(&mut self, now: Nanos) -> Option<Nanos> {
-        let bytes_max = self.dividing.bytes_max.filter(|_| !self.stopping)?;
+    pub(super) fn divide_large(&mut self, groups: &mut Groups, now: Nanos) -> Option<Nanos> {
+        let bytes_max = self.dividing.bytes_max.filter(|_| !groups.stopping)?;
         if now < self.dividing.look_at {
             return Some(self.dividing.look_at);
         }
         self.dividing.look_at = now + LOOK_NANOS;
-        let checkpoint = self.store.stats().checkpoint_number;
-        let places = self.replication.as_deref().map_or(0, |replication| replication.places());
+        let checkpoint = groups.store.stats().checkpoint_number;
+        let places = groups.replication.as_deref().map_or(0, |replication| replication.places());
         let is_news = checkpoint != self.dividing.checkpoint || !self.dividing.undivided.is_empty();
         if self.dividing.next == 0 && !is_news {
             // Idle: the next turn looks again.
@@ -143,19 +140,19 @@ impl Shard {
         for place in first..end {
             let group = GroupOrdinal(place);
             let leads =
-                self.replication.as_deref().is_some_and(|known| known.lead(group).is_some());
+                groups.replication.as_deref().is_some_and(|known| known.lead(group).is_some());
             let is_large = leads
-                && self.store.group_figures(group).bytes > bytes_max
-                && self.tables.partition_of(group).is_some();
+                && groups.store.group_figures(group).bytes > bytes_max
+                && groups.tables.partition_of(group).is_some();
             if !is_large {
                 self.dividing.undivided.remove(&group);
                 continue;
             }
-            let split = match self.middle(group) {
-                Ok(cut) => self.split(self.store.group_id(group), cut, now),
+            let split = match groups.middle(group) {
+                Ok(cut) => groups.split(groups.store.group_id(group), cut, now),
                 Err(Unplaced::Nowhere(reason)) => Err(reason),
                 Err(Unplaced::Wait(page)) => {
-                    self.store.fetch(page);
+                    groups.store.fetch(page);
                     self.dividing.next = place;
                     self.dividing.look_at = now + PAGE_NANOS;
                     break;

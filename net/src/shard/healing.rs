@@ -19,9 +19,11 @@ use forebay_core::paxos::{Change, MemberId};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, LostMember, Refused};
 
-use super::Shard;
 use super::changes::Step;
-use super::replicated::Mark;
+use super::control::Control;
+use super::groups::Groups;
+use super::groups::Mark;
+use super::requests::Requests;
 use crate::replication::Promotion;
 
 /// How often reports are looked for, and orders given.
@@ -49,32 +51,37 @@ pub(super) struct Healing {
     lost_at: Nanos,
 }
 
-impl Shard {
+impl Control {
     /// Does what is due for the groups' members. When to come back.
-    pub(super) fn heal(&mut self, now: Nanos) -> Option<Nanos> {
-        self.cluster()?;
-        self.greet_links();
-        if now < self.healing.tick_at || self.stopping {
-            return (!self.stopping).then_some(self.healing.tick_at);
+    pub(super) fn heal(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Option<Nanos> {
+        groups.cluster()?;
+        self.greet_links(groups);
+        if now < self.healing.tick_at || groups.stopping {
+            return (!groups.stopping).then_some(self.healing.tick_at);
         }
         self.healing.tick_at = now + TICK_NANOS;
-        if self.heals(now) {
-            self.watch(now);
-            self.place_members(now);
+        if self.heals(groups, now) {
+            self.watch(groups, now);
+            self.place_members(groups, requests, now);
         }
-        if let Some(replication) = self.replication.as_deref_mut() {
-            replication.yield_leads(&mut self.store, now);
+        if let Some(replication) = groups.replication.as_deref_mut() {
+            replication.yield_leads(&mut groups.store, now);
             replication.tell_of_forsaken(now);
         }
-        self.report_groups(now);
-        self.ask_about_relics(now);
-        self.tell_of_lost(now);
+        self.report_groups(groups, requests, now);
+        self.ask_about_relics(groups, requests, now);
+        self.tell_of_lost(groups, now);
         Some(self.healing.tick_at)
     }
 
     /// Whether this shard leads the system group with a lease, and knows all tables.
-    fn heals(&mut self, now: Nanos) -> bool {
-        let (Some(group), Some(replication)) = (self.system.group, self.replication.as_deref())
+    fn heals(&mut self, groups: &Groups, now: Nanos) -> bool {
+        let (Some(group), Some(replication)) = (self.system.group, groups.replication.as_deref())
         else {
             return false;
         };
@@ -94,12 +101,12 @@ impl Shard {
     }
 
     /// Tells all shards whom to report to, and how many nodes there are.
-    fn watch(&mut self, now: Nanos) {
+    fn watch(&mut self, groups: &mut Groups, now: Nanos) {
         if now < self.healing.watch_at {
             return;
         }
         self.healing.watch_at = now + WATCH_NANOS;
-        let Some(replication) = self.replication.as_deref_mut() else { return };
+        let Some(replication) = groups.replication.as_deref_mut() else { return };
         let ballot = replication.ballot(self.system.group.expect("it is led here"));
         let me = replication.me().peer;
         replication.watched_by(me, ballot);
@@ -107,107 +114,121 @@ impl Shard {
         for peer in linked {
             replication.send_member(peer, &MemberStep::Watch { ballot });
         }
-        self.tell_mark(None);
+        groups.tell_mark(None);
     }
 
-    fn place_members(&mut self, now: Nanos) {
+    fn place_members(&mut self, groups: &mut Groups, requests: &mut Requests, now: Nanos) {
         let Some(lead) = self.system.leader_mut() else { return };
-        let replication = self.replication.as_deref().expect("it leads");
+        let replication = groups.replication.as_deref().expect("it leads");
         let reached = replication.reached(now);
         let (orders, goes_on) = lead.heal(now, |peer| replication.see(peer, &reached, now));
         if goes_on {
             self.healing.tick_at = now + TICK_NANOS_BUSY;
         }
         for (to, order) in orders {
-            self.tell(to, order, now);
+            self.tell(groups, requests, to, order, now);
         }
     }
 
     /// Sends a step, or takes it if it is for this shard.
-    pub(super) fn tell(&mut self, to: Peer, step: MemberStep, now: Nanos) {
-        if to == self.me() {
-            return self.member_step(to, step, now);
+    pub(super) fn tell(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        to: Peer,
+        step: MemberStep,
+        now: Nanos,
+    ) {
+        if to == groups.me() {
+            return self.member_step(groups, requests, to, step, now);
         }
-        if let Some(replication) = self.replication.as_deref_mut() {
+        if let Some(replication) = groups.replication.as_deref_mut() {
             replication.send_member(to, &step);
         }
     }
 
-    fn report_groups(&mut self, now: Nanos) {
+    fn report_groups(&mut self, groups: &mut Groups, requests: &mut Requests, now: Nanos) {
         let mut reports = Vec::new();
-        let Some(replication) = self.replication.as_deref_mut() else { return };
+        let Some(replication) = groups.replication.as_deref_mut() else { return };
         replication.reports(now, &mut reports);
         let split = Slot(0);
         for (from, group, member) in replication.take_absent() {
             replication.send_member(from, &MemberStep::Absent { group, member, split });
         }
         for (to, report) in reports {
-            self.tell(to, MemberStep::Report(report), now);
+            self.tell(groups, requests, to, MemberStep::Report(report), now);
         }
     }
 
-    fn ask_about_relics(&mut self, now: Nanos) {
+    fn ask_about_relics(&mut self, groups: &mut Groups, requests: &mut Requests, now: Nanos) {
         if now < self.healing.holds_at {
             return;
         }
         self.healing.holds_at = now + HOLDS_NANOS;
-        let Some(replication) = self.replication.as_deref_mut() else { return };
+        let Some(replication) = groups.replication.as_deref_mut() else { return };
         let mut relics = replication.relics(now);
         // **Rule S3 (nobody is unknown).** Who is yet to be written down is not asked about.
-        let is_open = |id| self.store.group(id).is_some_and(|group| self.recording.is_open(group));
+        let is_open =
+            |id| groups.store.group(id).is_some_and(|group| self.recording.is_open(group));
         relics.retain(|(group, ..)| !is_open(*group));
-        relics.extend(self.store.lost_members().map(|lost| {
+        relics.extend(groups.store.lost_members().map(|lost| {
             let slot = lost.configuration.map_or(Slot(0), |known| known.slot);
             (lost.group, lost.member, slot)
         }));
         let Some(watcher) = replication.watcher() else { return };
-        let mut unsettled = replication.unsettled(&self.store);
+        let mut unsettled = replication.unsettled(&groups.store);
         unsettled.truncate(HOLDS_MAX);
         let holds = |(group, member, slot)| MemberStep::Holds { group, member, slot };
         let holds = relics.into_iter().map(holds);
         let steps: Vec<MemberStep> = holds.take(HOLDS_MAX).chain(unsettled).collect();
         for step in steps {
-            self.tell(watcher, step, now);
+            self.tell(groups, requests, watcher, step, now);
         }
     }
 
     /// A shard asks whether enough replicas have what left a group of it. Who leads the system group knows the
     /// child's leader.
-    fn unsettled(&mut self, split: (GroupId, Slot), child: GroupId, asker: Peer, now: Nanos) {
+    fn unsettled(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        split: (GroupId, Slot),
+        child: GroupId,
+        asker: Peer,
+        now: Nanos,
+    ) {
         let (group, slot) = split;
-        let replication = self.replication.as_deref().expect("the step came to it");
-        if let Some(here) = self.store.group(child) {
-            if replication.has_roots(&self.store, here) {
-                self.tell(asker, MemberStep::Settled { group, slot }, now);
+        let replication = groups.replication.as_deref().expect("the step came to it");
+        if let Some(here) = groups.store.group(child) {
+            if replication.has_roots(&groups.store, here) {
+                self.tell(groups, requests, asker, MemberStep::Settled { group, slot }, now);
             }
             return;
         }
         let leader = self.system.leader().and_then(|lead| lead.placement.leader(child));
-        if let Some(leader) = leader.filter(|leader| *leader != self.me()) {
-            self.tell(leader, MemberStep::Unsettled { group, slot, child, asker }, now);
-        }
-    }
-
-    /// Lets a shard lead the group that leads less than this one.
-    fn relieve(&mut self, group: GroupId, slot: Slot, to: Peer, now: Nanos) {
-        let Some(group) = self.store.group(group) else { return };
-        let Some(replication) = self.replication.as_deref_mut() else { return };
-        let known = replication.lead(group).is_some_and(|(_, _, members)| members.slot == slot);
-        if known {
-            // Who cannot now is asked for again.
-            let _ = replication.hand_over(&mut self.store, group, to, now);
+        if let Some(leader) = leader.filter(|leader| *leader != groups.me()) {
+            self.tell(
+                groups,
+                requests,
+                leader,
+                MemberStep::Unsettled { group, slot, child, asker },
+                now,
+            );
         }
     }
 
     /// Tells the groups of members that were lost with this shard's log, or have stopped for good.
-    fn tell_of_lost(&mut self, now: Nanos) {
+    fn tell_of_lost(&mut self, groups: &mut Groups, now: Nanos) {
         if now < self.healing.lost_at {
             return;
         }
         self.healing.lost_at = now + LOST_NANOS;
-        let (me, Some(replication)) = (self.me(), self.replication.as_deref_mut()) else { return };
+        let (me, Some(replication)) = (groups.me(), groups.replication.as_deref_mut()) else {
+            return;
+        };
         let split = Slot(0);
-        for LostMember { group, member, configuration } in self.store.lost_members().take(LOST_MAX)
+        for LostMember { group, member, configuration } in
+            groups.store.lost_members().take(LOST_MAX)
         {
             let known = configuration.iter().flat_map(|known| known.configuration.members());
             for peer in known.map(|other| other.peer).filter(|peer| *peer != me) {
@@ -223,17 +244,24 @@ impl Shard {
     }
 
     /// A step arrived; see [`MemberStep`].
-    pub(super) fn member_step(&mut self, from: Peer, step: MemberStep, now: Nanos) {
-        let Some(replication) = self.replication.as_deref_mut() else { return };
-        let group_here = |group| self.store.group(group);
+    pub(super) fn member_step(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        from: Peer,
+        step: MemberStep,
+        now: Nanos,
+    ) {
+        let Some(replication) = groups.replication.as_deref_mut() else { return };
+        let group_here = |group| groups.store.group(group);
         match step {
             MemberStep::Watch { ballot } => replication.watched_by(from, ballot),
-            MemberStep::Report(report) => self.reported(from, report, now),
+            MemberStep::Report(report) => self.reported(groups, requests, from, report, now),
             MemberStep::Noted { group, ballot, slot, marks } => {
                 replication.noted(from, group, ballot, slot, marks);
             }
             MemberStep::Create { group, member, payload } => {
-                self.create_spare(from, (group, member), &payload, now);
+                self.create_spare(groups, requests, from, (group, member), &payload, now);
             }
             MemberStep::Created { group, member } => {
                 if let Some(lead) = self.system.leader_mut() {
@@ -249,50 +277,59 @@ impl Shard {
             }
             MemberStep::Add { group, slot, member: id, peer, az } => {
                 if let Some(ordinal) = group_here(group) {
-                    self.change(ordinal, slot, Change::AddLogReplica { id, peer, az }, now);
+                    self.change(groups, ordinal, slot, Change::AddLogReplica { id, peer, az }, now);
                 }
             }
             MemberStep::Remove { group, slot, member: id } => {
                 if let Some(ordinal) = group_here(group) {
-                    self.change(ordinal, slot, Change::Remove { id }, now);
+                    self.change(groups, ordinal, slot, Change::Remove { id }, now);
                 }
             }
             MemberStep::Promote { group, slot, member: id } => {
                 if let Some(ordinal) = group_here(group) {
-                    self.change(ordinal, slot, Change::Promote { id }, now);
+                    self.change(groups, ordinal, slot, Change::Promote { id }, now);
                 }
             }
             MemberStep::Holds { group, member, slot } => {
-                if self.may_drop(group, member, slot) {
-                    self.tell(from, MemberStep::Drop { group, member }, now);
+                if self.may_drop(groups, group, member, slot) {
+                    self.tell(groups, requests, from, MemberStep::Drop { group, member }, now);
                 }
             }
-            MemberStep::Drop { group, member } => self.drop_relic(group, member),
+            MemberStep::Drop { group, member } => self.drop_relic(groups, group, member),
             MemberStep::Absent { group, member, split } => {
-                replication.absent(&self.store, from, (group, member), split, now);
+                replication.absent(&groups.store, from, (group, member), split, now);
             }
             MemberStep::Unborn { group, member, origin } => {
-                if let Some(answer) = replication.unborn(&self.store, (group, member), origin) {
-                    self.tell(from, answer, now);
+                if let Some(answer) = replication.unborn(&groups.store, (group, member), origin) {
+                    self.tell(groups, requests, from, answer, now);
                 }
             }
             MemberStep::Unsettled { group, slot, child, asker } => {
-                self.unsettled((group, slot), child, asker, now);
+                self.unsettled(groups, requests, (group, slot), child, asker, now);
             }
             MemberStep::Settled { group, slot } => {
-                replication.settled(&mut self.store, group, slot);
+                replication.settled(&mut groups.store, group, slot);
             }
-            MemberStep::HandOver { group, slot, to } => self.relieve(group, slot, to, now),
+            MemberStep::HandOver { group, slot, to } => groups.relieve(group, slot, to, now),
             MemberStep::Topology { nodes, mark, json } => {
-                self.hear_of_nodes(from, (nodes, mark), &json);
+                self.hear_of_nodes(groups, from, (nodes, mark), &json);
             }
-            MemberStep::Partition(record) => self.hear_divided(from, *record, now),
-            MemberStep::Recorded { group, epoch } => self.recorded(group, epoch),
+            MemberStep::Partition(record) => {
+                self.hear_divided(groups, requests, from, *record, now)
+            }
+            MemberStep::Recorded { group, epoch } => self.recorded(groups, group, epoch),
         }
     }
 
-    fn change(&mut self, group: GroupOrdinal, slot: Slot, change: Change, now: Nanos) {
-        let Some(replication) = self.replication.as_deref_mut() else { return };
+    fn change(
+        &mut self,
+        groups: &mut Groups,
+        group: GroupOrdinal,
+        slot: Slot,
+        change: Change,
+        now: Nanos,
+    ) {
+        let Some(replication) = groups.replication.as_deref_mut() else { return };
         if let Change::Promote { id } = change {
             if replication.promotion(group, id) != Promotion::Ready {
                 // It is offered a snapshot from now on. Without a lead here, another leader is asked.
@@ -302,64 +339,91 @@ impl Shard {
             replication.end_promotion(group, id);
         }
         // What was not begun is ordered again, if it is still wanted then.
-        let begun = replication.change(&mut self.store, group, slot, change, now);
+        let begun = replication.change(&mut groups.store, group, slot, change, now);
         if begun.is_ok() {
             self.healing.tick_at = now;
         }
     }
 
-    fn reported(&mut self, from: Peer, report: GroupReport, now: Nanos) {
+    fn reported(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        from: Peer,
+        report: GroupReport,
+        now: Nanos,
+    ) {
         let GroupReport { group, ballot, at, marks } = report;
         if self.system.leader_mut().is_some_and(|lead| lead.reported(from, report)) {
-            self.tell(from, MemberStep::Noted { group, ballot, slot: at.slot, marks }, now);
+            self.tell(
+                groups,
+                requests,
+                from,
+                MemberStep::Noted { group, ballot, slot: at.slot, marks },
+                now,
+            );
         }
     }
 
     /// Whether nobody needs the member any more.
-    fn may_drop(&self, group: GroupId, member: MemberId, slot: Slot) -> bool {
-        let (Some(lead), Some(replication)) = (self.system.leader(), &self.replication) else {
+    fn may_drop(&self, groups: &Groups, group: GroupId, member: MemberId, slot: Slot) -> bool {
+        let (Some(lead), Some(replication)) = (self.system.leader(), &groups.replication) else {
             return false;
         };
         // Without the lease, another one may lead by now and have given it to the group.
-        let leads = |system| replication.holds_lease(system, self.now);
+        let leads = |system| replication.holds_lease(system, groups.now);
         self.system.group.is_some_and(leads) && lead.may_drop(group, member, slot)
     }
 
     /// Creates an empty log replica, or says why not.
-    fn create_spare(&mut self, from: Peer, id: (GroupId, MemberId), payload: &[u8], now: Nanos) {
+    fn create_spare(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        from: Peer,
+        id: (GroupId, MemberId),
+        payload: &[u8],
+        now: Nanos,
+    ) {
         let (group, member) = id;
-        let replication = self.replication.as_deref_mut().expect("the step came to it");
-        if let Some(ordinal) = self.store.group(group) {
+        let replication = groups.replication.as_deref_mut().expect("the step came to it");
+        if let Some(ordinal) = groups.store.group(group) {
             let (earlier, _) = replication.member(ordinal);
             if earlier == member {
-                let mark = Mark::Ticket(self.store.last_ticket());
-                return self.step_later(mark, Step::SpareCreated(group, member, from));
+                let mark = Mark::Ticket(groups.store.last_ticket());
+                return requests.step_later(mark, Step::SpareCreated(group, member, from));
             }
-            if replication.is_stray(&self.store, ordinal, now) {
+            if replication.is_stray(&groups.store, ordinal, now) {
                 // It would be in the way for good where no other shard is free: who is not needed is
                 // dropped when the group is whole, and the group is whole only with the new one.
-                return self.drop_relic(group, earlier);
+                return self.drop_relic(groups, group, earlier);
             }
-            if self.store.logs_lost() > 0 && self.store.may_be_reborn(ordinal) {
+            if groups.store.logs_lost() > 0 && groups.store.may_be_reborn(ordinal) {
                 // The same, with a state that was here before: the new one has it.
                 replication.remove(ordinal);
-                self.store.forsake(ordinal);
-                self.group_gone(ordinal);
-                return self.create_spare(from, id, payload, now);
+                groups.store.forsake(ordinal);
+                self.group_gone(groups, ordinal);
+                return self.create_spare(groups, requests, from, id, payload, now);
             }
-            return self.tell(from, MemberStep::Occupied { group, member: earlier }, now);
+            return self.tell(
+                groups,
+                requests,
+                from,
+                MemberStep::Occupied { group, member: earlier },
+                now,
+            );
         }
-        let created = replication.create_joining(&mut self.store, group, member, payload);
+        let created = replication.create_joining(&mut groups.store, group, member, payload);
         match created {
             Ok((ordinal, ticket)) => {
                 if group == GroupId::SYSTEM {
                     self.system.group = Some(ordinal);
-                } else if self.adopt(ordinal, group, payload).is_none() {
+                } else if self.adopt(groups, ordinal, group, payload).is_none() {
                     // Of a peer of another version: it may ask for something else.
-                    return self.drop_relic(group, member);
+                    return self.drop_relic(groups, group, member);
                 }
                 let mark = Mark::Ticket(ticket);
-                self.step_later(mark, Step::SpareCreated(group, member, from));
+                requests.step_later(mark, Step::SpareCreated(group, member, from));
             }
             // It is asked for again.
             Err(Refused::Overloaded | Refused::DiskFull { .. } | Refused::TooLarge { .. }) => {}
@@ -368,38 +432,58 @@ impl Shard {
     }
 
     /// The spare is durable.
-    pub(super) fn spare_created(&mut self, group: GroupId, member: MemberId, asked: Peer) {
-        let now = self.now;
-        self.tell(asked, MemberStep::Created { group, member }, now);
+    pub(super) fn spare_created(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        group: GroupId,
+        member: MemberId,
+        asked: Peer,
+    ) {
+        let now = groups.now;
+        self.tell(groups, requests, asked, MemberStep::Created { group, member }, now);
     }
 
     /// Nobody needs this member any more, or it never had anything.
-    fn drop_relic(&mut self, group: GroupId, member: MemberId) {
-        let Some(ordinal) = self.store.group(group) else {
+    fn drop_relic(&mut self, groups: &mut Groups, group: GroupId, member: MemberId) {
+        let Some(ordinal) = groups.store.group(group) else {
             // Refused for the moment, it is asked for again.
-            let _ = self.store.drop_lost(group, member);
+            let _ = groups.store.drop_lost(group, member);
             return;
         };
-        let Some(replication) = self.replication.as_deref_mut() else { return };
+        let Some(replication) = groups.replication.as_deref_mut() else { return };
         if replication.member(ordinal).0 != member || replication.leads(ordinal) {
             return;
         }
-        if self.store.drop_group(ordinal).is_ok() {
+        if groups.store.drop_group(ordinal).is_ok() {
             replication.remove(ordinal);
-            self.group_gone(ordinal);
+            self.group_gone(groups, ordinal);
         } else {
             // It is asked for again. The log may be full behind a checkpoint that waits for a page of
             // this state, which will not come: it waits for it no more.
-            replication.stop_unneeded(&mut self.store, |unneeded| unneeded == group);
+            replication.stop_unneeded(&mut groups.store, |unneeded| unneeded == group);
         }
     }
 
     /// This shard serves the group no more.
-    fn group_gone(&mut self, ordinal: GroupOrdinal) {
-        self.tables.remove_group(ordinal);
+    fn group_gone(&mut self, groups: &mut Groups, ordinal: GroupOrdinal) {
+        groups.tables.remove_group(ordinal);
         if self.system.group == Some(ordinal) {
             self.system.group = None;
             self.system.forget();
+        }
+    }
+}
+
+impl Groups {
+    /// Lets a shard lead the group that leads less than this one.
+    fn relieve(&mut self, group: GroupId, slot: Slot, to: Peer, now: Nanos) {
+        let Some(group) = self.store.group(group) else { return };
+        let Some(replication) = self.replication.as_deref_mut() else { return };
+        let known = replication.lead(group).is_some_and(|(_, _, members)| members.slot == slot);
+        if known {
+            // Who cannot now is asked for again.
+            let _ = replication.hand_over(&mut self.store, group, to, now);
         }
     }
 }

@@ -9,7 +9,8 @@ use forebay_core::item::ValueRef;
 use forebay_core::routing::KeyRange;
 use forebay_storage::store::GroupOrdinal;
 
-use super::Shard;
+use super::groups::Groups;
+use super::metering::Metering;
 use super::tables::Table;
 use crate::replication::{HEAT_MAX, PartitionHeat, ShardLoad, TableHeat, TableLoad};
 
@@ -41,24 +42,25 @@ fn shown(value: ValueRef<'_>) -> String {
     }
 }
 
-impl Shard {
+impl Metering {
     /// The partition keys that most requests of the last second were for, and how many of a hundred.
-    fn top_keys(&self, group: GroupOrdinal) -> impl Iterator<Item = (String, u8)> {
-        let table = self.tables.partition_of(group).and_then(|(id, ..)| self.tables.get(id.0).ok());
+    fn top_keys(&self, groups: &Groups, group: GroupOrdinal) -> impl Iterator<Item = (String, u8)> {
+        let table =
+            groups.tables.partition_of(group).and_then(|(id, ..)| groups.tables.get(id.0).ok());
         let key_type = table.map(|table| table.description.schema.partition.key_type);
-        self.metering.sample.top(group).iter().filter_map(move |(key, percent)| {
+        self.sample.top(group).iter().filter_map(move |(key, percent)| {
             Some((shown(key_type?.value_of(key).ok()?), *percent))
         })
     }
 
     /// The first of them, if it stands out.
-    pub(super) fn hottest_key(&self, group: GroupOrdinal) -> Option<(String, u8)> {
-        self.top_keys(group).next().filter(|(_, percent)| *percent >= PERCENT_MIN)
+    pub(super) fn hottest_key(&self, groups: &Groups, group: GroupOrdinal) -> Option<(String, u8)> {
+        self.top_keys(groups, group).next().filter(|(_, percent)| *percent >= PERCENT_MIN)
     }
 
     /// For operators: what there is to do here.
-    pub(super) fn load(&self) -> ShardLoad {
-        let metrics = &self.context.metrics;
+    pub(super) fn load(&self, groups: &Groups) -> ShardLoad {
+        let metrics = &groups.context.metrics;
         let mut answered: Vec<u64> = Vec::new();
         for latency in &metrics.latency {
             for (at, (_, count)) in latency.export().into_iter().enumerate() {
@@ -68,7 +70,7 @@ impl Shard {
                 }
             }
         }
-        let tables = self.tables.iter().map(|table| self.table_load(table));
+        let tables = groups.tables.iter().map(|table| self.table_load(groups, table));
         let is_shown = |load: &TableLoad| {
             load.capacity != Capacity::Unmetered || load.read_half_units + load.write_units > 0
         };
@@ -84,22 +86,22 @@ impl Shard {
                 + metrics.waiting_writes.get(),
             answered,
             tables,
-            splits: self.split_notes(None),
+            splits: self.split_notes(groups, None),
         }
     }
 
-    fn table_load(&self, table: &Table) -> TableLoad {
+    fn table_load(&self, groups: &Groups, table: &Table) -> TableLoad {
         let (id, name) = (table.description.id, table.description.name.clone());
-        let capacity = self.metering.admission.capacity(id).unwrap_or_default();
+        let capacity = self.admission.capacity(id).unwrap_or_default();
         let mut load = TableLoad { name, capacity, ..TableLoad::default() };
         for (group, _) in table.partitions() {
-            let consumed = self.metering.admission.in_last_second(group.0);
+            let consumed = self.admission.in_last_second(group.0);
             load.read_half_units += consumed.units[0].halves;
             load.write_units += consumed.units[1].halves / 2;
             let by_partition: u64 = consumed.throttled_by_partition.iter().sum();
             load.throttled.0 += consumed.throttled.iter().sum::<u64>() - by_partition;
             load.throttled.1 += by_partition;
-            let hottest = self.hottest_key(group);
+            let hottest = self.hottest_key(groups, group);
             if hottest.as_ref().map(|(_, percent)| percent) > load.hottest.as_ref().map(|(_, p)| p)
             {
                 load.hottest = hottest;
@@ -109,46 +111,51 @@ impl Shard {
     }
 
     /// For operators: what was used here of a table during the last second.
-    pub(super) fn table_heat(&self, name: &str) -> TableHeat {
-        let Some(table) = self.tables.iter().find(|table| table.description.name == name) else {
+    pub(super) fn table_heat(&self, groups: &Groups, name: &str) -> TableHeat {
+        let Some(table) = groups.tables.iter().find(|table| table.description.name == name) else {
             return TableHeat::default();
         };
         let mut partitions: Vec<(GroupOrdinal, &KeyRange)> = table.partitions().collect();
-        partitions.sort_by_key(|(group, _)| rank(&self.metering.admission.in_last_second(group.0)));
+        partitions.sort_by_key(|(group, _)| rank(&self.admission.in_last_second(group.0)));
         partitions.truncate(HEAT_MAX);
         TableHeat {
             table: name.to_owned(),
-            capacity: self.metering.admission.capacity(table.description.id).unwrap_or_default(),
+            capacity: self.admission.capacity(table.description.id).unwrap_or_default(),
             partitions: partitions
                 .into_iter()
-                .map(|(group, range)| self.partition_heat(group, range))
+                .map(|(group, range)| self.partition_heat(groups, group, range))
                 .collect(),
-            splits: self.split_notes(Some(name)),
+            splits: self.split_notes(groups, Some(name)),
         }
     }
 
-    fn partition_heat(&self, group: GroupOrdinal, range: &KeyRange) -> PartitionHeat {
-        let consumed = self.metering.admission.in_last_second(group.0);
+    fn partition_heat(
+        &self,
+        groups: &Groups,
+        group: GroupOrdinal,
+        range: &KeyRange,
+    ) -> PartitionHeat {
+        let consumed = self.admission.in_last_second(group.0);
         PartitionHeat {
-            group: self.store.group_id(group).0,
+            group: groups.store.group_id(group).0,
             first: format!("{:?}", range.first()),
             end: range.end().map(|end| format!("{end:?}")),
-            leads: self.replication.as_deref().is_some_and(|members| members.leads(group)),
+            leads: groups.leads(group),
             read_half_units: consumed.units[0].halves,
             write_units: consumed.units[1].halves / 2,
             reads_throttled: consumed.throttled[0],
             writes_throttled: consumed.throttled[1],
             causes: consumed.by_cause().map(|(name, count)| (name.to_owned(), count)).collect(),
-            top_keys: self.top_keys(group).collect(),
+            top_keys: self.top_keys(groups, group).collect(),
         }
     }
 
     /// Puts the hottest partitions of the last second, and what became of hot ones, where the control lane reads them.
-    pub(super) fn publish_heat(&self) {
+    pub(super) fn publish_heat(&self, groups: &Groups) {
         let mut used: Vec<(Consumed, &Table, GroupOrdinal, &KeyRange)> = Vec::new();
-        for table in self.tables.iter() {
+        for table in groups.tables.iter() {
             let partitions = table.partitions().map(|(group, range)| {
-                (self.metering.admission.in_last_second(group.0), table, group, range)
+                (self.admission.in_last_second(group.0), table, group, range)
             });
             used.extend(partitions.filter(|(consumed, ..)| *consumed != Consumed::default()));
         }
@@ -156,18 +163,17 @@ impl Shard {
         let mut tables: BTreeMap<&str, TableHeat> = BTreeMap::new();
         for (_, table, group, range) in used.into_iter().take(PUBLISHED_MAX) {
             let heat = tables.entry(&table.description.name).or_default();
-            heat.partitions.push(self.partition_heat(group, range));
+            heat.partitions.push(self.partition_heat(groups, group, range));
         }
-        let notes = self.split_notes(None);
+        let notes = self.split_notes(groups, None);
         for note in &notes {
             tables.entry(&note.table).or_default().splits.push(note.clone());
         }
         let whole = |(name, heat): (&str, TableHeat)| {
-            let table = self.tables.iter().find(|table| table.description.name == name);
-            let capacity =
-                table.and_then(|table| self.metering.admission.capacity(table.description.id));
+            let table = groups.tables.iter().find(|table| table.description.name == name);
+            let capacity = table.and_then(|table| self.admission.capacity(table.description.id));
             TableHeat { table: name.to_owned(), capacity: capacity.unwrap_or_default(), ..heat }
         };
-        self.context.metrics.publish_heat(tables.into_iter().map(whole).collect());
+        groups.context.metrics.publish_heat(tables.into_iter().map(whole).collect());
     }
 }

@@ -15,7 +15,8 @@ use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
-use super::Shard;
+use super::groups::Groups;
+use super::metering::Metering;
 use super::sample::{Drawn, Sampled};
 use crate::replication::SplitNote;
 
@@ -33,7 +34,7 @@ struct Note {
 #[derive(Debug, Default)]
 pub(super) struct Hot {
     /// Partitions divide by themselves.
-    divides: bool,
+    pub(super) divides: bool,
     watched: BTreeMap<GroupOrdinal, Watch>,
     /// To be divided in the next turn: where, and how many of a hundred units stay.
     due: Vec<(GroupOrdinal, Separator, u8)>,
@@ -57,23 +58,18 @@ impl Hot {
     }
 }
 
-impl Shard {
-    /// Partitions that use more than their part are divided; otherwise it is only said that they should be.
-    pub fn set_split_by_load(&mut self, divides: bool) {
-        self.hot.divides = divides;
-    }
-
+impl Metering {
     /// A second is over, in which these requests came.
-    pub(super) fn watch_hot(&mut self, drawn: &Drawn) {
+    pub(super) fn watch_hot(&mut self, groups: &Groups, drawn: &Drawn) {
         // Otherwise the halves would share what the whole has, and nobody need look at requests for it.
-        let spreads = self.hot.divides && self.has_neighbours();
-        let admission = &self.metering.admission;
+        let spreads = self.hot.divides && groups.has_neighbours();
+        let admission = &self.admission;
         let used = |group: GroupOrdinal| {
             let used = admission.used(group.0);
             Used { of_shard: if spreads { used.of_shard } else { 0 }, ..used }
         };
-        let leads = |group| self.replication.as_deref().is_some_and(|members| members.leads(group));
-        let is_partition = |group| self.tables.partition_of(group).is_some();
+        let leads = |group| groups.leads(group);
+        let is_partition = |group| groups.tables.partition_of(group).is_some();
         for group in admission.hot().map(GroupOrdinal) {
             if used(group).is_hot() && leads(group) && is_partition(group) {
                 self.hot.watched.entry(group).or_default();
@@ -102,53 +98,55 @@ impl Shard {
         });
         for (group, percent) in whole {
             let key = self
-                .hottest_key(group)
+                .hottest_key(groups, group)
                 .map_or_else(String::new, |(key, _)| format!(", of key {key}"));
             let words = format!("one item has {percent} of 100 units{key}: no division helps it");
-            self.note_split(group, false, words);
+            self.note_split(groups, group, false, words);
         }
     }
 
     /// Divides what is to be divided because of its load.
-    pub(super) fn divide_hot(&mut self, now: Nanos) {
+    pub(super) fn divide_hot(&mut self, groups: &mut Groups, now: Nanos) {
         for (group, cut, below) in std::mem::take(&mut self.hot.due) {
             let half = format!("where its load halves: {below} of 100 units stay below {cut:?}");
             if !self.hot.divides {
                 let words = format!("split_by_load is off; it would be divided {half}");
-                self.note_split(group, false, words);
+                self.note_split(groups, group, false, words);
                 continue;
             }
-            match self.split(self.store.group_id(group), cut, now) {
+            match groups.split(groups.store.group_id(group), cut, now) {
                 Ok(()) => {
                     self.hot.watched.remove(&group);
-                    self.note_split(group, true, format!("divided {half}"));
+                    self.note_split(groups, group, true, format!("divided {half}"));
                 }
-                Err(reason) => self.note_split(group, false, format!("not yet: {reason}")),
+                Err(reason) => self.note_split(groups, group, false, format!("not yet: {reason}")),
             }
         }
     }
 
+    fn note_split(&mut self, groups: &Groups, group: GroupOrdinal, divided: bool, words: String) {
+        let table = groups.tables.name_of(group).unwrap_or_default().to_owned();
+        let id = groups.store.group_id(group).0;
+        let note = SplitNote { seconds_ago: 0, table, group: id, divided, words };
+        self.hot.note(groups.now, group, note);
+    }
+
+    /// What became of partitions that were hot, the newest first; of all tables, or of this one.
+    pub(super) fn split_notes(&self, groups: &Groups, table: Option<&str>) -> Vec<SplitNote> {
+        let notes = self.hot.notes.iter().rev();
+        let notes = notes.filter(|known| table.is_none_or(|table| known.note.table == table));
+        let aged = |known: &Note| {
+            let seconds_ago = groups.now.since(known.at) / Nanos::PER_SECOND;
+            SplitNote { seconds_ago, ..known.note.clone() }
+        };
+        notes.map(aged).collect()
+    }
+}
+
+impl Groups {
     /// Whether another node could lead a half.
     fn has_neighbours(&self) -> bool {
         let topology = self.replication.as_deref().and_then(|replication| replication.topology());
         topology.is_some_and(|list| list.nodes.iter().filter(|node| !node.is_gone()).count() > 1)
-    }
-
-    fn note_split(&mut self, group: GroupOrdinal, divided: bool, words: String) {
-        let table = self.tables.name_of(group).unwrap_or_default().to_owned();
-        let id = self.store.group_id(group).0;
-        let note = SplitNote { seconds_ago: 0, table, group: id, divided, words };
-        self.hot.note(self.now, group, note);
-    }
-
-    /// What became of partitions that were hot, the newest first; of all tables, or of this one.
-    pub(super) fn split_notes(&self, table: Option<&str>) -> Vec<SplitNote> {
-        let notes = self.hot.notes.iter().rev();
-        let notes = notes.filter(|known| table.is_none_or(|table| known.note.table == table));
-        let aged = |known: &Note| {
-            let seconds_ago = self.now.since(known.at) / Nanos::PER_SECOND;
-            SplitNote { seconds_ago, ..known.note.clone() }
-        };
-        notes.map(aged).collect()
     }
 }

@@ -15,27 +15,31 @@
 use std::collections::BTreeMap;
 
 use forebay_core::admission::{
-    Admission, Capacity, CapacityError, Caps, Cause, Entry, Operation, Throttle, Units,
+    Admission, Capacity, Caps, Cause, Entry, Operation, Throttle, Units,
 };
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyRef;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
-    AdminReply, ArchivedBatchGetRequest, ArchivedBatchWriteRequest, ArchivedDeleteRequest,
-    ArchivedEventual, ArchivedGetRequest, ArchivedGrantsRequest, ArchivedPutRequest,
-    ArchivedQueryRequest, ArchivedScanRequest, ArchivedUpdateRequest, BatchGetRequest, ErrorCode,
-    GetRequest, GrantsReply, Kind, QueryRequest, ScanRequest,
+    ArchivedBatchGetRequest, ArchivedBatchWriteRequest, ArchivedDeleteRequest, ArchivedEventual,
+    ArchivedGetRequest, ArchivedGrantsRequest, ArchivedPutRequest, ArchivedQueryRequest,
+    ArchivedScanRequest, ArchivedUpdateRequest, BatchGetRequest, ErrorCode, GetRequest,
+    GrantsReply, Kind, QueryRequest, ScanRequest,
 };
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Read};
 
+use super::Asker;
+use super::groups::Groups;
+use super::hot::Hot;
+use super::items::Items;
 use super::refusal::Refusal;
 use super::request::{Outcome, message};
+use super::requests::Requests;
 use super::sample::Sample;
-use super::{Asker, Shard};
-use crate::replication::{AdminAnswer, Replication, TableCapacity};
+use crate::replication::Replication;
 
 /// Between two looks at which partitions are led here.
 const LOOK_NANOS: u64 = Nanos::PER_SECOND / 4;
@@ -48,12 +52,13 @@ pub(super) struct Metering {
     told: BTreeMap<TableId, (Capacity, u64)>,
     look_at: Nanos,
     pub(super) sample: Sample,
+    pub(super) hot: Hot,
 }
 
 impl Metering {
     pub(super) fn new(now: Nanos) -> Metering {
         let (admission, sample) = (Admission::new(Caps::default(), now), Sample::new(now));
-        Metering { admission, told: BTreeMap::new(), look_at: now, sample }
+        Metering { admission, told: BTreeMap::new(), look_at: now, sample, hot: Hot::default() }
     }
 
     /// An item of so many bytes was read, or as many as have that together.
@@ -123,207 +128,31 @@ fn writes(part: Part, items: usize) -> Asked {
     Asked { part, operation: Operation::Write, items, new_bytes: 0, needs_leader: true }
 }
 
-impl Shard {
-    /// What partitions and this shard give. Before anything is served.
-    pub fn set_caps(&mut self, caps: Caps) {
-        self.metering.admission = Admission::new(caps, self.now);
-    }
-
+impl Metering {
     /// Whether requests are to be looked at when they enter.
     #[inline]
     pub(super) fn looks_at_requests(&self) -> bool {
-        self.metering.admission.is_metered() || self.hot.is_watching()
-    }
-
-    /// What a request comes to, as far as that is at hand, in halves of a unit. Leaves the key in `self.key`.
-    fn cost_of(&self, asked: &Asked) -> u64 {
-        let Asked { part, operation, items, new_bytes, needs_leader } = *asked;
-        // A scan begins at a hash, and at no item.
-        if items != 1 || KeyRef::validate(self.key.as_bytes()).is_err() {
-            return asked.least().halves;
-        }
-        let bytes = self.bytes_at_hand(part.group);
-        let units = match (operation, needs_leader) {
-            (Operation::Write, _) => Units::write(bytes, new_bytes),
-            (Operation::Read, true) => Units::strong_read(bytes),
-            (Operation::Read, false) => Units::eventual_read(bytes),
-        };
-        units.halves
-    }
-
-    /// Lets a request in, as far as its table's capacity goes. What it is for, if that was looked at.
-    pub(super) fn enter(&mut self, asker: Asker, payload: &[u8]) -> Result<Option<Part>, Refusal> {
-        let is_drawn = self.metering.sample.draws();
-        if !is_drawn && !self.metering.admission.is_metered() {
-            return Ok(None);
-        }
-        // What cannot be located, or is led elsewhere, is refused by whoever handles it.
-        let Some(asked) = self.asked(asker, payload) else { return Ok(None) };
-        let Asked { part, operation, needs_leader, .. } = asked;
-        let Part { table, group } = part;
-        let leads = self.replication.as_deref().is_some_and(|members| members.leads(group));
-        if needs_leader && !leads {
-            return Ok(Some(part));
-        }
-        let cost = is_drawn.then(|| self.cost_of(&asked));
-        let key = self.key.as_bytes();
-        let hash = key.first_chunk().map_or(0, |hash| u64::from_be_bytes(*hash));
-        let who = (hash >> 32) as u32 ^ hash as u32 ^ asker.conn.slot.wrapping_mul(0x9e37_79b9);
-        let others_have_room = operation == Operation::Read || !self.has_crowded_member(group);
-        let least = asked.least();
-        let entry = Entry { table, group: group.0, operation, least, others_have_room, who };
-        let entered = self.metering.admission.enter(&entry, self.now);
-        if let Some(cost) = cost {
-            let cost = if entered.is_ok() { cost } else { 0 };
-            self.metering.sample.take(group, key, cost);
-        }
-        entered.map(|_| Some(part)).map_err(|throttle| self.throttled(group, &throttle))
+        self.admission.is_metered() || self.hot.is_watching()
     }
 
     /// Whether a member of the group is on a shard that has no room for more than is due.
-    fn has_crowded_member(&self, group: GroupOrdinal) -> bool {
-        let crowded = self.metering.admission.crowded(self.now);
+    fn has_crowded_member(&self, groups: &Groups, group: GroupOrdinal) -> bool {
+        let crowded = self.admission.crowded(groups.now);
         let is_crowded = |members: &Replication| {
             members.members_of(group).any(|member| crowded.contains(&member.peer))
         };
-        !crowded.is_empty() && self.replication.as_deref().is_some_and(is_crowded)
+        !crowded.is_empty() && groups.replication.as_deref().is_some_and(is_crowded)
     }
 
-    /// What a request about data is for, if that is here.
-    pub(super) fn part_asked(&mut self, asker: Asker, payload: &[u8]) -> Option<Part> {
-        self.asked(asker, payload).map(|asked| asked.part)
-    }
-
-    /// Which partition the request is for, and what it asks of it. Leaves its key in `self.key`.
-    fn asked(&mut self, asker: Asker, payload: &[u8]) -> Option<Asked> {
-        match asker.kind {
-            Kind::Put => {
-                let put = message::<ArchivedPutRequest<'_>>(payload).ok()?;
-                let table = put.table.to_native();
-                let new_bytes = put.item.len();
-                let asked = |part| Asked { new_bytes, ..writes(part, 1) };
-                self.find_item(table, &put.item).map(asked)
-            }
-            Kind::Delete => {
-                let delete = message::<ArchivedDeleteRequest<'_>>(payload).ok()?;
-                let table = delete.table.to_native();
-                self.find_key(table, &delete.key).map(|part| writes(part, 1))
-            }
-            Kind::Update => {
-                let update = message::<ArchivedUpdateRequest<'_>>(payload).ok()?;
-                let table = update.table.to_native();
-                self.find_key(table, &update.key).map(|part| writes(part, 1))
-            }
-            Kind::BatchWrite => {
-                let batch = message::<ArchivedBatchWriteRequest<'_>>(payload).ok()?;
-                let (first, table) = (batch.operations.first()?, batch.table.to_native());
-                let part = match first.delete {
-                    true => self.find_key(table, &first.bytes),
-                    false => self.find_item(table, &first.bytes),
-                };
-                part.map(|part| writes(part, batch.operations.len()))
-            }
-            _ if asker.eventual => self.asked_eventually(asker.kind, payload),
-            Kind::Get => {
-                let get = message::<ArchivedGetRequest<'_>>(payload).ok()?;
-                self.asked_item(get, get.consistent)
-            }
-            Kind::BatchGet => {
-                let batch = message::<ArchivedBatchGetRequest<'_>>(payload).ok()?;
-                self.asked_items(batch, true)
-            }
-            Kind::Query => {
-                let query = message::<ArchivedQueryRequest<'_>>(payload).ok()?;
-                self.asked_query(query, query.consistent)
-            }
-            Kind::Scan => self.asked_scan(message::<ArchivedScanRequest<'_>>(payload).ok()?, true),
-            _ => None,
-        }
-    }
-
-    /// The same of reads that any storage replica may answer.
-    fn asked_eventually(&mut self, kind: Kind, payload: &[u8]) -> Option<Asked> {
-        match kind {
-            Kind::Get => {
-                let asked = message::<ArchivedEventual<GetRequest<'_>>>(payload).ok()?;
-                self.asked_item(&asked.read, false)
-            }
-            Kind::BatchGet => {
-                let asked = message::<ArchivedEventual<BatchGetRequest<'_>>>(payload).ok()?;
-                self.asked_items(&asked.read, false)
-            }
-            Kind::Query => {
-                let asked = message::<ArchivedEventual<QueryRequest<'_>>>(payload).ok()?;
-                self.asked_query(&asked.read, false)
-            }
-            Kind::Scan => {
-                let asked = message::<ArchivedEventual<ScanRequest<'_>>>(payload).ok()?;
-                self.asked_scan(&asked.read, false)
-            }
-            _ => None,
-        }
-    }
-
-    fn asked_item(&mut self, get: &ArchivedGetRequest<'_>, is_strong: bool) -> Option<Asked> {
-        let table = get.table.to_native();
-        self.find_key(table, &get.key).map(|part| reads(part, 1, is_strong))
-    }
-
-    fn asked_items(
-        &mut self,
-        batch: &ArchivedBatchGetRequest<'_>,
-        is_strong: bool,
-    ) -> Option<Asked> {
-        let (table, items) = (batch.table.to_native(), batch.keys.len());
-        self.find_key(table, batch.keys.first()?).map(|part| reads(part, items, is_strong))
-    }
-
-    fn asked_query(&mut self, query: &ArchivedQueryRequest<'_>, is_strong: bool) -> Option<Asked> {
-        let table = query.table.to_native();
-        let seed = &self.tables.get(table).ok()?.description.hash_seed;
-        self.key.set_partition(seed, &query.partition_key).ok()?;
-        self.find(table).map(|part| reads(part, 1, is_strong))
-    }
-
-    fn asked_scan(&mut self, scan: &ArchivedScanRequest<'_>, is_strong: bool) -> Option<Asked> {
-        let table = scan.table.to_native();
-        match scan.resume.as_ref() {
-            Some(key) => self.key.set_encoded(key.get()),
-            None => self.key.set_hash_bound(scan.hash_first.to_native()),
-        }
-        self.find(table).map(|part| reads(part, 1, is_strong))
-    }
-
-    fn find_key(&mut self, table: u64, key: &[u8]) -> Option<Part> {
-        let description = &self.tables.get(table).ok()?.description;
-        let (seed, key) = (&description.hash_seed, ItemRef::validate(key).ok()?);
-        description.schema.extract_from_key(seed, key, &mut self.key).ok()?;
-        self.find(table)
-    }
-
-    fn find_item(&mut self, table: u64, item: &[u8]) -> Option<Part> {
-        let description = &self.tables.get(table).ok()?.description;
-        let (seed, item) = (&description.hash_seed, ItemRef::validate_new(item).ok()?);
-        description.schema.extract_from_item(seed, item, &mut self.key).ok()?;
-        self.find(table)
-    }
-
-    /// The partition that `self.key` belongs to.
-    fn find(&self, table: u64) -> Option<Part> {
-        let known = self.tables.get(table).ok()?;
-        let group = known.group_for(&self.store, self.key.as_bytes(), 0).ok()?;
-        Some(Part { table: TableId(table), group })
-    }
-
-    fn throttled(&mut self, group: GroupOrdinal, throttle: &Throttle) -> Refusal {
+    fn throttled(&mut self, groups: &Groups, group: GroupOrdinal, throttle: &Throttle) -> Refusal {
         let Throttle { cause, operation, limit, retry_after_nanos } = *throttle;
-        let table = self.tables.name_of(group).unwrap_or_default();
+        let table = groups.tables.name_of(group).unwrap_or_default();
         let units = match operation {
             Operation::Read => "read units",
             Operation::Write => "write units",
         };
         let name = cause.name(operation);
-        let range = self.tables.partition_of(group).map_or(KeyRange::ALL, |(_, range, _)| range);
+        let range = groups.tables.partition_of(group).map_or(KeyRange::ALL, |(_, range, _)| range);
         let border = |at: Option<&Separator>, none: &str| match at {
             Some(at) if !at.as_bytes().is_empty() => format!("{at:?}"),
             _ => none.to_owned(),
@@ -338,7 +167,7 @@ impl Shard {
                 "the partition of table {table} from {first} to {end} gives {limit} {units} a second"
             ),
         };
-        let hottest = self.hottest_key(group).map_or_else(String::new, |(key, percent)| {
+        let hottest = self.hottest_key(groups, group).map_or_else(String::new, |(key, percent)| {
             format!("; {percent} of 100 requests there are for key {key}")
         });
         let millis = retry_after_nanos.div_ceil(Nanos::PER_MILLI);
@@ -346,71 +175,66 @@ impl Shard {
         Refusal::new(ErrorCode::Overloaded, words).retry_after(retry_after_nanos)
     }
 
-    /// The size of the item under `self.key`, if a table's capacity or the asker makes it matter and it is at hand.
-    #[inline]
-    pub(super) fn old_bytes(&self, asker: Asker, group: GroupOrdinal) -> usize {
-        if !self.metering.admission.is_metered() && !asker.says_consumed {
-            return 0;
-        }
-        self.bytes_at_hand(group)
-    }
-
-    fn bytes_at_hand(&self, group: GroupOrdinal) -> usize {
-        match self.store.get(group, self.key.as_bytes()) {
-            Read::Item(item) => ItemRef::trusted(item).size_bytes(),
-            Read::Absent | Read::Wait(_) | Read::Damaged => 0,
-        }
-    }
-
     /// The leader of the system group says how much of a table may be used.
-    pub(super) fn capacity_told(&mut self, table: TableId, capacity: Capacity, partitions: u64) {
+    pub(super) fn capacity_told(
+        &mut self,
+        groups: &Groups,
+        table: TableId,
+        capacity: Capacity,
+        partitions: u64,
+    ) {
         if capacity == Capacity::Unmetered {
-            self.metering.told.remove(&table);
+            self.told.remove(&table);
         } else {
-            self.metering.told.insert(table, (capacity, partitions));
+            self.told.insert(table, (capacity, partitions));
         }
-        self.apply_capacity(table, capacity, partitions);
+        self.apply_capacity(groups, table, capacity, partitions);
     }
 
-    fn apply_capacity(&mut self, table: TableId, capacity: Capacity, partitions: u64) {
-        let here = self.tables.get(table.0).ok();
-        let groups = here.into_iter().flat_map(|table| table.partitions().map(|(group, _)| group));
+    fn apply_capacity(
+        &mut self,
+        groups: &Groups,
+        table: TableId,
+        capacity: Capacity,
+        partitions: u64,
+    ) {
+        let here = groups.tables.get(table.0).ok();
+        let here = here.into_iter().flat_map(|table| table.partitions().map(|(group, _)| group));
         // Where a node stands alone, the halves of a partition stay on its shard, and are told of as one.
-        let is_upper = |group| self.store.lineage(group).is_some_and(|it| it.origin().is_some());
-        let groups = groups.filter(|group| self.is_clustered() || !is_upper(*group));
+        let is_upper = |group| groups.store.lineage(group).is_some_and(|it| it.origin().is_some());
+        let here = here.filter(|group| groups.is_clustered() || !is_upper(*group));
         let (mut held, mut led) = (0, 0);
-        for group in groups {
+        for group in here {
             held += 1;
-            led +=
-                u64::from(self.replication.as_deref().is_some_and(|members| members.leads(group)));
+            led += u64::from(groups.leads(group));
         }
         // Any of three replicas may answer eventual reads.
         let parts = [(held.max(3 * led), 3 * partitions), (led, partitions)];
-        self.metering.admission.set_capacity(table, capacity, parts, self.now);
+        self.admission.set_capacity(table, capacity, parts, groups.now);
     }
 
     /// Leads come and go: so do the parts of tables' capacity that belong to them.
-    pub(super) fn look_at_capacities(&mut self) {
-        if let Some(drawn) = self.metering.sample.end_second(self.now) {
-            self.metering.admission.end_second();
-            self.watch_hot(&drawn);
-            self.metering.sample.reuse(drawn);
-            self.publish_heat();
-            let active = self.metering.admission.active().map(GroupOrdinal);
-            let mut tables = active.filter_map(|group| self.tables.table_of(group));
+    pub(super) fn look_at_capacities(&mut self, groups: &Groups, requests: &mut Requests) {
+        if let Some(drawn) = self.sample.end_second(groups.now) {
+            self.admission.end_second();
+            self.watch_hot(groups, &drawn);
+            self.sample.reuse(drawn);
+            self.publish_heat(groups);
+            let active = self.admission.active().map(GroupOrdinal);
+            let mut tables = active.filter_map(|group| groups.tables.table_of(group));
             let first = tables.next();
             let is_shared = tables.any(|table| Some(table) != first);
-            self.fair.set_shared(is_shared);
+            requests.fair.set_shared(is_shared);
         }
-        if self.metering.told.is_empty() || self.now < self.metering.look_at {
+        if self.told.is_empty() || groups.now < self.look_at {
             return;
         }
-        self.metering.look_at = self.now + LOOK_NANOS;
-        for (table, (capacity, partitions)) in self.metering.told.clone() {
-            match self.tables.get(table.0) {
-                Ok(_) => self.apply_capacity(table, capacity, partitions),
+        self.look_at = groups.now + LOOK_NANOS;
+        for (table, (capacity, partitions)) in self.told.clone() {
+            match groups.tables.get(table.0) {
+                Ok(_) => self.apply_capacity(groups, table, capacity, partitions),
                 // It is deleted, or has moved away.
-                Err(_) => self.capacity_told(table, Capacity::Unmetered, 0),
+                Err(_) => self.capacity_told(groups, table, Capacity::Unmetered, 0),
             }
         }
     }
@@ -418,81 +242,249 @@ impl Shard {
     /// A GAC server says what this shard may spend, and asks what is wanted.
     pub(super) fn grants_asked(
         &mut self,
+        groups: &Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedGrantsRequest,
     ) -> Result<Outcome, Refusal> {
-        if !self.connections.takes_commands(asker.conn) {
+        if !requests.connections.takes_commands(asker.conn) {
             let words =
                 "tables' capacity is divided by GAC servers, which show a node's certificate";
             return Err(Refusal::constant(ErrorCode::AccessDenied, words));
         }
         let server = request.server.to_native();
         for grant in request.grants.iter() {
-            self.metering.admission.hear(server, &grant.to_grant(), self.now);
+            self.admission.hear(server, &grant.to_grant(), groups.now);
         }
         let crowded = request.crowded.iter().map(|peer| Peer(peer.to_native()));
-        self.metering.admission.hear_crowded(crowded, self.now);
-        let reports = self.metering.admission.reports(self.now);
-        let has_room = self.metering.admission.has_room(self.now);
-        let (cluster, nodes, shards) = self.shard_places(request.nodes.to_native());
+        self.admission.hear_crowded(crowded, groups.now);
+        let reports = self.admission.reports(groups.now);
+        let has_room = self.admission.has_room(groups.now);
+        let (cluster, nodes, shards) = groups.shard_places(request.nodes.to_native());
         let reports = reports.iter().map(Into::into).collect();
-        let reply = GrantsReply { cluster, nodes, peer: self.me().0, reports, shards, has_room };
-        self.connections.reply(asker.conn, asker.correlation, &reply);
-        self.answered(asker);
+        let reply = GrantsReply { cluster, nodes, peer: groups.me().0, reports, shards, has_room };
+        requests.connections.reply(asker.conn, asker.correlation, &reply);
+        requests.answered(asker);
         Ok(Outcome::Done)
     }
+}
 
-    /// An operator asks for a table's capacity, or sets it.
-    pub(super) fn table_capacity(
-        &mut self,
-        asker: Asker,
-        name: &str,
-        wanted: Option<Capacity>,
-    ) -> Result<Outcome, Refusal> {
-        let (caps, is_clustered) = (*self.metering.admission.caps(), self.is_clustered());
-        let (lead, behind) = self.leads_system()?;
-        if let Some(behind) = behind {
-            return Ok(Outcome::Behind(behind));
+impl Items {
+    /// What a request comes to, as far as that is at hand, in halves of a unit. Leaves the key in `self.key`.
+    fn cost_of(&self, groups: &Groups, asked: &Asked) -> u64 {
+        let Asked { part, operation, items, new_bytes, needs_leader } = *asked;
+        // A scan begins at a hash, and at no item.
+        if items != 1 || KeyRef::validate(self.key.as_bytes()).is_err() {
+            return asked.least().halves;
         }
-        let table = lead.named(name).map(|table| table.id).ok_or_else(|| {
-            Refusal::new(ErrorCode::UnknownTable, format!("there is no table {name}"))
-        })?;
-        let known = lead.capacity(table);
-        let partitions = known.map_or(0, |(_, partitions)| partitions);
-        // A node that stands alone divides them as they are used.
-        let enough = if is_clustered { partitions } else { usize::MAX };
-        let checked = wanted.map_or(Ok(()), |wanted| wanted.check(enough, &caps));
-        if let (Err(CapacityError::Partitions { needed, .. }), Some((capacity, _))) =
-            (checked, known)
-        {
-            let needed = Some(needed);
-            let answer = AdminAnswer::Table(TableCapacity { capacity, partitions, needed });
-            return Ok(self.answer_admin(asker, &answer));
-        }
-        let set = match (wanted, checked) {
-            (None, _) => Ok(false),
-            (Some(_), Err(error)) => Err(error.to_string()),
-            (Some(wanted), Ok(())) => lead.set_capacity(table, wanted),
+        let bytes = self.bytes_at_hand(groups, part.group);
+        let units = match (operation, needs_leader) {
+            (Operation::Write, _) => Units::write(bytes, new_bytes),
+            (Operation::Read, true) => Units::strong_read(bytes),
+            (Operation::Read, false) => Units::eventual_read(bytes),
         };
-        let answer = match (set, known) {
-            // It is said once it is chosen.
-            (Ok(true), _) => {
-                self.run_system(self.now);
-                return self.table_capacity(asker, name, wanted);
-            }
-            (Err(words), _) => AdminAnswer::Refused(words),
-            (Ok(false), known) => {
-                let (capacity, partitions) = known.expect("the table is known");
-                AdminAnswer::Table(TableCapacity { capacity, partitions, needed: None })
-            }
-        };
-        Ok(self.answer_admin(asker, &answer))
+        units.halves
     }
 
-    fn answer_admin(&mut self, asker: Asker, answer: &AdminAnswer) -> Outcome {
-        let answer = serde_json::to_vec(answer).expect("plain data serializes");
-        self.connections.reply(asker.conn, asker.correlation, &AdminReply { answer: &answer });
-        self.answered(asker);
-        Outcome::Done
+    /// Lets a request in, as far as its table's capacity goes. What it is for, if that was looked at.
+    pub(super) fn enter(
+        &mut self,
+        groups: &Groups,
+        asker: Asker,
+        payload: &[u8],
+    ) -> Result<Option<Part>, Refusal> {
+        let is_drawn = self.metering.sample.draws();
+        if !is_drawn && !self.metering.admission.is_metered() {
+            return Ok(None);
+        }
+        // What cannot be located, or is led elsewhere, is refused by whoever handles it.
+        let Some(asked) = self.asked(groups, asker, payload) else { return Ok(None) };
+        let Asked { part, operation, needs_leader, .. } = asked;
+        let Part { table, group } = part;
+        let leads = groups.leads(group);
+        if needs_leader && !leads {
+            return Ok(Some(part));
+        }
+        let cost = is_drawn.then(|| self.cost_of(groups, &asked));
+        let key = self.key.as_bytes();
+        let hash = key.first_chunk().map_or(0, |hash| u64::from_be_bytes(*hash));
+        let who = (hash >> 32) as u32 ^ hash as u32 ^ asker.conn.slot.wrapping_mul(0x9e37_79b9);
+        let others_have_room =
+            operation == Operation::Read || !self.metering.has_crowded_member(groups, group);
+        let least = asked.least();
+        let entry = Entry { table, group: group.0, operation, least, others_have_room, who };
+        let entered = self.metering.admission.enter(&entry, groups.now);
+        if let Some(cost) = cost {
+            let cost = if entered.is_ok() { cost } else { 0 };
+            self.metering.sample.take(group, key, cost);
+        }
+        entered
+            .map(|_| Some(part))
+            .map_err(|throttle| self.metering.throttled(groups, group, &throttle))
+    }
+
+    /// What a request about data is for, if that is here.
+    pub(super) fn part_asked(
+        &mut self,
+        groups: &Groups,
+        asker: Asker,
+        payload: &[u8],
+    ) -> Option<Part> {
+        self.asked(groups, asker, payload).map(|asked| asked.part)
+    }
+
+    /// Which partition the request is for, and what it asks of it. Leaves its key in `self.key`.
+    fn asked(&mut self, groups: &Groups, asker: Asker, payload: &[u8]) -> Option<Asked> {
+        match asker.kind {
+            Kind::Put => {
+                let put = message::<ArchivedPutRequest<'_>>(payload).ok()?;
+                let table = put.table.to_native();
+                let new_bytes = put.item.len();
+                let asked = |part| Asked { new_bytes, ..writes(part, 1) };
+                self.find_item(groups, table, &put.item).map(asked)
+            }
+            Kind::Delete => {
+                let delete = message::<ArchivedDeleteRequest<'_>>(payload).ok()?;
+                let table = delete.table.to_native();
+                self.find_key(groups, table, &delete.key).map(|part| writes(part, 1))
+            }
+            Kind::Update => {
+                let update = message::<ArchivedUpdateRequest<'_>>(payload).ok()?;
+                let table = update.table.to_native();
+                self.find_key(groups, table, &update.key).map(|part| writes(part, 1))
+            }
+            Kind::BatchWrite => {
+                let batch = message::<ArchivedBatchWriteRequest<'_>>(payload).ok()?;
+                let (first, table) = (batch.operations.first()?, batch.table.to_native());
+                let part = match first.delete {
+                    true => self.find_key(groups, table, &first.bytes),
+                    false => self.find_item(groups, table, &first.bytes),
+                };
+                part.map(|part| writes(part, batch.operations.len()))
+            }
+            _ if asker.eventual => self.asked_eventually(groups, asker.kind, payload),
+            Kind::Get => {
+                let get = message::<ArchivedGetRequest<'_>>(payload).ok()?;
+                self.asked_item(groups, get, get.consistent)
+            }
+            Kind::BatchGet => {
+                let batch = message::<ArchivedBatchGetRequest<'_>>(payload).ok()?;
+                self.asked_items(groups, batch, true)
+            }
+            Kind::Query => {
+                let query = message::<ArchivedQueryRequest<'_>>(payload).ok()?;
+                self.asked_query(groups, query, query.consistent)
+            }
+            Kind::Scan => {
+                self.asked_scan(groups, message::<ArchivedScanRequest<'_>>(payload).ok()?, true)
+            }
+            _ => None,
+        }
+    }
+
+    /// The same of reads that any storage replica may answer.
+    fn asked_eventually(&mut self, groups: &Groups, kind: Kind, payload: &[u8]) -> Option<Asked> {
+        match kind {
+            Kind::Get => {
+                let asked = message::<ArchivedEventual<GetRequest<'_>>>(payload).ok()?;
+                self.asked_item(groups, &asked.read, false)
+            }
+            Kind::BatchGet => {
+                let asked = message::<ArchivedEventual<BatchGetRequest<'_>>>(payload).ok()?;
+                self.asked_items(groups, &asked.read, false)
+            }
+            Kind::Query => {
+                let asked = message::<ArchivedEventual<QueryRequest<'_>>>(payload).ok()?;
+                self.asked_query(groups, &asked.read, false)
+            }
+            Kind::Scan => {
+                let asked = message::<ArchivedEventual<ScanRequest<'_>>>(payload).ok()?;
+                self.asked_scan(groups, &asked.read, false)
+            }
+            _ => None,
+        }
+    }
+
+    fn asked_item(
+        &mut self,
+        groups: &Groups,
+        get: &ArchivedGetRequest<'_>,
+        is_strong: bool,
+    ) -> Option<Asked> {
+        let table = get.table.to_native();
+        self.find_key(groups, table, &get.key).map(|part| reads(part, 1, is_strong))
+    }
+
+    fn asked_items(
+        &mut self,
+        groups: &Groups,
+        batch: &ArchivedBatchGetRequest<'_>,
+        is_strong: bool,
+    ) -> Option<Asked> {
+        let (table, items) = (batch.table.to_native(), batch.keys.len());
+        self.find_key(groups, table, batch.keys.first()?).map(|part| reads(part, items, is_strong))
+    }
+
+    fn asked_query(
+        &mut self,
+        groups: &Groups,
+        query: &ArchivedQueryRequest<'_>,
+        is_strong: bool,
+    ) -> Option<Asked> {
+        let table = query.table.to_native();
+        let seed = &groups.tables.get(table).ok()?.description.hash_seed;
+        self.key.set_partition(seed, &query.partition_key).ok()?;
+        self.find(groups, table).map(|part| reads(part, 1, is_strong))
+    }
+
+    fn asked_scan(
+        &mut self,
+        groups: &Groups,
+        scan: &ArchivedScanRequest<'_>,
+        is_strong: bool,
+    ) -> Option<Asked> {
+        let table = scan.table.to_native();
+        match scan.resume.as_ref() {
+            Some(key) => self.key.set_encoded(key.get()),
+            None => self.key.set_hash_bound(scan.hash_first.to_native()),
+        }
+        self.find(groups, table).map(|part| reads(part, 1, is_strong))
+    }
+
+    fn find_key(&mut self, groups: &Groups, table: u64, key: &[u8]) -> Option<Part> {
+        let description = &groups.tables.get(table).ok()?.description;
+        let (seed, key) = (&description.hash_seed, ItemRef::validate(key).ok()?);
+        description.schema.extract_from_key(seed, key, &mut self.key).ok()?;
+        self.find(groups, table)
+    }
+
+    fn find_item(&mut self, groups: &Groups, table: u64, item: &[u8]) -> Option<Part> {
+        let description = &groups.tables.get(table).ok()?.description;
+        let (seed, item) = (&description.hash_seed, ItemRef::validate_new(item).ok()?);
+        description.schema.extract_from_item(seed, item, &mut self.key).ok()?;
+        self.find(groups, table)
+    }
+
+    /// The partition that `self.key` belongs to.
+    fn find(&self, groups: &Groups, table: u64) -> Option<Part> {
+        let known = groups.tables.get(table).ok()?;
+        let group = known.group_for(&groups.store, self.key.as_bytes(), 0).ok()?;
+        Some(Part { table: TableId(table), group })
+    }
+
+    /// The size of the item under `self.key`, if a table's capacity or the asker makes it matter and it is at hand.
+    #[inline]
+    pub(super) fn old_bytes(&self, groups: &Groups, asker: Asker, group: GroupOrdinal) -> usize {
+        if !self.metering.admission.is_metered() && !asker.says_consumed {
+            return 0;
+        }
+        self.bytes_at_hand(groups, group)
+    }
+
+    fn bytes_at_hand(&self, groups: &Groups, group: GroupOrdinal) -> usize {
+        match groups.store.get(group, self.key.as_bytes()) {
+            Read::Item(item) => ItemRef::trusted(item).size_bytes(),
+            Read::Absent | Read::Wait(_) | Read::Damaged => 0,
+        }
     }
 }

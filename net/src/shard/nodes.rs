@@ -17,12 +17,15 @@
 //! the next one, and a node writes it down before it tells its shards: so nothing that an older program
 //! does not know lies in a directory that it would open.
 
+use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
 use forebay_core::message::ErrorCode;
 use forebay_core::message::peer::MemberStep;
 
 use super::changes::Step;
-use super::{Asker, Shard};
+use super::control::Control;
+use super::groups::Groups;
+use super::requests::Requests;
 use crate::system::{
     Joined, NODES_KEY, Topology, TopologyNode, nodes_item, system_key, with_newest_version,
     with_node,
@@ -30,27 +33,10 @@ use crate::system::{
 
 const NO_LEADER: &str = "this shard does not lead the system group";
 
-impl Shard {
+impl Groups {
     /// Whether this shard tells others of the list: `dev` tells its nodes itself.
     fn tells_nodes(&self) -> bool {
         self.me().is_first_shard() && self.grows()
-    }
-
-    /// Links that came up begin with the list's mark.
-    pub(super) fn greet_links(&mut self) {
-        let Some(replication) = self.replication.as_deref_mut() else { return };
-        let greeted = replication.take_greeted();
-        if replication.take_former()
-            && let Some(known) = replication.topology()
-            && let Some(place) = known.place_of(&self.context.node_id)
-            && let Ok(topology) = known.struck_out(place)
-        {
-            // The node writes that down as well, and ends.
-            self.joins = Some(Joined { topology, founded: false });
-        }
-        if !greeted.is_empty() {
-            self.tell_mark(Some(greeted));
-        }
     }
 
     /// Tells first shards of other nodes which list is known here: these, or all that are linked.
@@ -68,12 +54,41 @@ impl Shard {
         }
     }
 
+    fn grows(&self) -> bool {
+        self.context.cluster.as_ref().is_some_and(|cluster| cluster.grows)
+    }
+}
+
+impl Control {
+    /// Links that came up begin with the list's mark.
+    pub(super) fn greet_links(&mut self, groups: &mut Groups) {
+        let Some(replication) = groups.replication.as_deref_mut() else { return };
+        let greeted = replication.take_greeted();
+        if replication.take_former()
+            && let Some(known) = replication.topology()
+            && let Some(place) = known.place_of(&groups.context.node_id)
+            && let Ok(topology) = known.struck_out(place)
+        {
+            // The node writes that down as well, and ends.
+            self.joins = Some(Joined { topology, founded: false });
+        }
+        if !greeted.is_empty() {
+            groups.tell_mark(Some(greeted));
+        }
+    }
+
     /// Another node says which list it has, or sends it.
-    pub(super) fn hear_of_nodes(&mut self, from: Peer, told: (u64, u64), json: &[u8]) {
-        if !self.tells_nodes() {
+    pub(super) fn hear_of_nodes(
+        &mut self,
+        groups: &mut Groups,
+        from: Peer,
+        told: (u64, u64),
+        json: &[u8],
+    ) {
+        if !groups.tells_nodes() {
             return;
         }
-        let Some(known) = self.replication.as_deref().and_then(|r| r.topology()).cloned() else {
+        let Some(known) = groups.replication.as_deref().and_then(|r| r.topology()).cloned() else {
             return;
         };
         let (nodes, mark) = told;
@@ -92,21 +107,21 @@ impl Shard {
                 _ => (mark != known.mark()).then(|| list(&known)),
             }
         } else if let Ok(heard) = serde_json::from_slice::<Topology>(json) {
-            self.adopt_nodes(&heard);
+            self.adopt_nodes(groups, &heard);
             let all = known.merged(&heard).ok().filter(|all| mark != 0 && *all != heard);
             all.map(|all| list(&all))
         } else {
             // What a peer of another version says is left alone.
             None
         };
-        if let (Some(answer), Some(replication)) = (answer, self.replication.as_deref_mut()) {
+        if let (Some(answer), Some(replication)) = (answer, groups.replication.as_deref_mut()) {
             replication.send_member(from, &answer);
         }
     }
 
     /// If another list has news, the node writes them down, and tells its shards.
-    pub(super) fn adopt_nodes(&mut self, heard: &Topology) {
-        let Some(known) = self.replication.as_deref().and_then(|r| r.topology()) else { return };
+    pub(super) fn adopt_nodes(&mut self, groups: &Groups, heard: &Topology) {
+        let Some(known) = groups.replication.as_deref().and_then(|r| r.topology()) else { return };
         let before = self.joins.as_ref().map_or(&**known, |joins| &joins.topology);
         match before.merged(heard) {
             Ok(all) if all == *before => {}
@@ -120,18 +135,18 @@ impl Shard {
     }
 
     /// The shard's list of nodes is another one now.
-    pub(super) fn nodes_changed(&mut self) {
-        let Some(replication) = self.replication.as_deref() else { return };
+    pub(super) fn nodes_changed(&mut self, groups: &mut Groups) {
+        let Some(replication) = groups.replication.as_deref() else { return };
         let Some(topology) = replication.topology() else { return };
         if let Some(lead) = self.system.lead_mut() {
             lead.set_nodes(topology.clone());
         }
-        self.tell_mark(None);
+        groups.tell_mark(None);
     }
 
     /// The list to be changed: as it is known here, and as the system group has it.
-    pub(super) fn nodes_to_change(&self) -> Result<Topology, String> {
-        let known = self.replication.as_deref().and_then(|replication| replication.topology());
+    pub(super) fn nodes_to_change(&self, groups: &Groups) -> Result<Topology, String> {
+        let known = groups.replication.as_deref().and_then(|replication| replication.topology());
         let known = known.ok_or("this node is in no cluster")?;
         if self.system.leader().is_none() {
             return Err(NO_LEADER.to_owned());
@@ -144,14 +159,20 @@ impl Shard {
     }
 
     /// Begins to write the list down: it is in force when that is chosen.
-    pub(super) fn write_nodes(&mut self, list: Topology) -> Result<(), String> {
+    pub(super) fn write_nodes(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        list: Topology,
+    ) -> Result<(), String> {
         let bytes = nodes_item(&list)?;
-        system_key(NODES_KEY, &mut self.key);
+        let mut key = KeyBuf::default();
+        system_key(NODES_KEY, &mut key);
         let group = self.system.group.ok_or(NO_LEADER)?;
-        match self.begin_write(Asker::nobody(), group, Some(&bytes)) {
-            Ok(Some((mark, _))) => {
+        match groups.propose(group, key.as_bytes(), Some(&bytes)) {
+            Ok(Some(mark)) => {
                 self.system.writing_nodes = Some(list);
-                self.step_later(mark, Step::NodesWritten);
+                requests.step_later(mark, Step::NodesWritten);
                 Ok(())
             }
             Ok(None) => Err("there is no room for the moment; try again".to_owned()),
@@ -161,60 +182,67 @@ impl Shard {
     }
 
     /// The list is chosen.
-    pub(super) fn nodes_written(&mut self) {
+    pub(super) fn nodes_written(&mut self, groups: &Groups) {
         if let Some(list) = self.system.writing_nodes.take() {
-            self.adopt_nodes(&list);
+            self.adopt_nodes(groups, &list);
             self.system.nodes = Some(list);
         }
     }
 
     /// Writes down a list that was decided on, if it is another one.
-    fn change_nodes(&mut self, list: Result<Option<Topology>, String>) -> Result<(), String> {
-        list?.map_or(Ok(()), |list| self.write_nodes(list))
+    fn change_nodes(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        list: Result<Option<Topology>, String>,
+    ) -> Result<(), String> {
+        list?.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
     }
 
-    fn grows(&self) -> bool {
-        self.context.cluster.as_ref().is_some_and(|cluster| cluster.grows)
-    }
-
-    /// Adds a node to the cluster: it is one when the system group has written it down.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason, for people.
-    pub fn grow(&mut self, node: TopologyNode, replaces: Option<[u8; 16]>) -> Result<(), String> {
-        let known = self.nodes_to_change()?;
+    /// See [`Shard::grow`](super::Shard::grow).
+    pub(super) fn grow(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        node: TopologyNode,
+        replaces: Option<[u8; 16]>,
+    ) -> Result<(), String> {
+        let known = self.nodes_to_change(groups)?;
         let listed = known.place_of(&node.node_id).map(|place| &known.nodes[place]);
         if listed.is_some_and(|listed| listed.is_where(&node)) {
-            return self.name_node(&known, &node);
+            return self.name_node(groups, requests, &known, &node);
         }
-        let list = with_node(&known, node, replaces, self.grows())?;
-        self.write_nodes(list)
+        let list = with_node(&known, node, replaces, groups.grows())?;
+        self.write_nodes(groups, requests, list)
     }
 
-    /// Puts the newest version in force that this program knows, if every node has shown that it knows it.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason, for people: a line for each node that is to be looked after.
-    pub fn finish_upgrade(&mut self) -> Result<(), String> {
-        let known = self.nodes_to_change()?;
-        let replication = self.replication.as_deref().expect("it knows its cluster");
-        let missed = |peer| replication.missed_nanos(peer, self.now);
+    /// See [`Shard::finish_upgrade`](super::Shard::finish_upgrade).
+    pub(super) fn finish_upgrade(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+    ) -> Result<(), String> {
+        let known = self.nodes_to_change(groups)?;
+        let replication = groups.replication.as_deref().expect("it knows its cluster");
+        let missed = |peer| replication.missed_nanos(peer, groups.now);
         let list = with_newest_version(&known, |place| replication.shown(place), missed);
-        self.change_nodes(list)
+        self.change_nodes(groups, requests, list)
     }
 
-    /// Strikes a node out that is gone for good, and holds no member of any group.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason, for people.
-    pub fn strike_out(&mut self, node_id: &[u8; 16]) -> Result<(), String> {
-        let known = self.nodes_to_change()?;
-        let replication = self.replication.as_deref().expect("it knows its cluster");
+    /// See [`Shard::strike_out`](super::Shard::strike_out).
+    pub(super) fn strike_out(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        node_id: &[u8; 16],
+    ) -> Result<(), String> {
+        let known = self.nodes_to_change(groups)?;
+        let replication = groups.replication.as_deref().expect("it knows its cluster");
         let lead = self.system.leader().expect("it leads the system group");
-        let reached = replication.reached(self.now);
-        let see = |peer| replication.see(peer, &reached, self.now);
-        let me = known.place_of(&self.context.node_id);
-        let list = lead.without_node(&known, node_id, me, self.grows(), see);
-        self.change_nodes(list)
+        let reached = replication.reached(groups.now);
+        let see = |peer| replication.see(peer, &reached, groups.now);
+        let me = known.place_of(&groups.context.node_id);
+        let list = lead.without_node(&known, node_id, me, groups.grows(), see);
+        self.change_nodes(groups, requests, list)
     }
 }

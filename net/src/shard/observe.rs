@@ -5,13 +5,15 @@ use forebay_core::message::{ErrorCode, Kind};
 use forebay_core::paxos::{MemberRole, RoleName};
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
-use forebay_storage::store::{GroupOrdinal, StoreStats};
+use forebay_storage::store::{GroupOrdinal, StoreFailure, StoreStats};
 
-use super::unserved::is_leaderless;
-use super::{Asker, Shard};
+use super::Shard;
+use super::groups::Groups;
+use super::unserved::{Unserved, is_leaderless};
 use crate::control::status::PartitionStatus;
 use crate::link::Links;
 use crate::metrics::{LeaveNote, MetricNames, RiskNote, ShardMetrics, ShardPhase};
+use crate::refusals::Words;
 use crate::replication::{Cause, ComparisonStatus, Leave, Replication, Topology};
 
 /// How often the gauges that cost something are brought up to date.
@@ -67,81 +69,69 @@ pub const METRIC_NAMES: MetricNames = MetricNames {
     refusals: &["length", "checksum", "version", "header", "memory"],
 };
 
-fn request_index(kind: Kind) -> usize {
+pub(super) fn request_index(kind: Kind) -> usize {
     let index = (kind as u16 as usize).wrapping_sub(1);
     index.min(METRIC_NAMES.requests.len() - 1)
 }
 
-fn reply_index(code: ErrorCode) -> usize {
+pub(super) fn reply_index(code: ErrorCode) -> usize {
     let at = ErrorCode::ALL.iter().position(|other| *other == code);
     1 + at.expect("every code is listed")
 }
 
+/// What a shard remembers of what it has told operators.
+#[derive(Debug, Default)]
+pub(super) struct Observer {
+    /// Details of what was refused, on their way to the log.
+    refusal_words: Words,
+    /// Why groups could not outlive another loss, as far as the log has it.
+    risks_told: Vec<(Cause, Option<Peer>)>,
+    failed_reported: bool,
+    pub(super) unserved: Unserved,
+    /// When the gauges are next brought up to date.
+    pub(super) publish_at: Nanos,
+}
+
 impl Shard {
-    pub(super) fn count_request(&self, kind: Kind) {
-        self.context.metrics.requests[request_index(kind)].add(1);
-    }
-
-    /// A successful reply was handed over.
-    pub(super) fn answered(&self, asker: Asker) {
-        let latency_nanos = self.now.since(asker.asked_at);
-        self.context.metrics.replied(request_index(asker.kind), 0, latency_nanos);
-    }
-
-    /// A named error was handed over.
-    pub(super) fn count_refusal(&self, asker: Asker, code: ErrorCode) {
-        let metrics = &self.context.metrics;
-        if code == ErrorCode::NotLeader {
-            // Who is sent elsewhere was not served here: no time of it is a latency.
-            return metrics.replies[reply_index(code)].add(1);
-        }
-        let latency_nanos = self.now.since(asker.asked_at);
-        metrics.replied(request_index(asker.kind), reply_index(code), latency_nanos);
-    }
-
-    pub(super) fn count_bad_frame(&self, reason: &str) {
-        let at = METRIC_NAMES.refusals.iter().position(|name| *name == reason);
-        self.context.metrics.refusals[at.expect("every reason is listed")].add(1);
-    }
-
     /// Whether the gauges were brought up to date in the turn at `now`.
     #[must_use]
     pub fn published_at(&self, now: Nanos) -> bool {
-        self.publish_at == now + PUBLISH_NANOS
+        self.observer.publish_at == now + PUBLISH_NANOS
     }
 
     /// Puts the gauges where the control lane reads them, a few times a second.
     pub(super) fn observe(&mut self) {
-        let metrics = &self.context.metrics;
+        let metrics = &self.groups.context.metrics;
         let is_ready = metrics.phase() == ShardPhase::Recovering && self.is_ready();
-        if self.now < self.publish_at && !is_ready {
+        if self.groups.now < self.observer.publish_at && !is_ready {
             return;
         }
-        self.publish_at = self.now + PUBLISH_NANOS;
-        metrics.connections_open.set(self.connections.open_count() as u64);
-        let cluster = self.replication.as_deref_mut().filter(|known| known.topology().is_some());
+        self.observer.publish_at = self.groups.now + PUBLISH_NANOS;
+        metrics.connections_open.set(self.requests.connections.open_count() as u64);
+        let cluster =
+            self.groups.replication.as_deref_mut().filter(|known| known.topology().is_some());
         if let Some(replication) = cluster {
-            observe_members(metrics, replication, self.now);
+            observe_members(metrics, replication, self.groups.now);
             observe_links(metrics, replication.links());
-            observe_risks(metrics, replication, &mut self.risks_told, self.now);
-            replication.take_refusals(&mut self.refusal_words);
-            metrics.publish_refusals(&mut self.refusal_words);
+            observe_risks(metrics, replication, &mut self.observer.risks_told, self.groups.now);
+            replication.take_refusals(&mut self.observer.refusal_words);
+            metrics.publish_refusals(&mut self.observer.refusal_words);
         }
-        metrics.connections_paused.set(self.connections.paused_count() as u64);
-        let consumed = self.metering.admission.consumed_by_all();
+        metrics.connections_paused.set(self.requests.connections.paused_count() as u64);
+        let consumed = self.items.metering.admission.consumed_by_all();
         metrics.consumed_read_half_units.set_total(consumed.units[0].halves);
         metrics.consumed_write_units.set_total(consumed.units[1].halves / 2);
         metrics.reads_throttled.set_total(consumed.throttled[0]);
         metrics.writes_throttled.set_total(consumed.throttled[1]);
-        metrics.pending_replies.set(self.waiting.len() as u64);
-        metrics.waiting_writes.set(self.parking.stalled() as u64);
-        metrics.partitions_undivided.set(self.undivided_count());
-        metrics.waiting_reads.set(self.parking.parked() as u64);
-        metrics.waiting_page_reads.set(self.parking.pages() as u64);
-        self.observe_store(&self.store.stats());
-        let phase = if self.store.failure().is_some() {
+        metrics.pending_replies.set(self.requests.waiting.counts().chosen as u64);
+        metrics.waiting_writes.set(self.requests.waiting.counts().room as u64);
+        metrics.partitions_undivided.set(self.control.undivided_count());
+        metrics.waiting_reads.set(self.requests.waiting.counts().page as u64);
+        metrics.waiting_page_reads.set(self.requests.waiting.pages() as u64);
+        self.groups.observe_store(&self.groups.store.stats());
+        let phase = if self.groups.store.failure().is_some() {
             ShardPhase::Failed
-        } else if self.stopping {
+        } else if self.groups.stopping {
             ShardPhase::Stopping
         } else if self.is_ready() {
             ShardPhase::Serving
@@ -149,13 +139,75 @@ impl Shard {
             ShardPhase::Recovering
         };
         metrics.set_phase(phase);
-        self.observe_unserved();
-        self.look_at_capacities();
+        self.observer.observe_unserved(&self.groups, &self.control);
+        self.items.metering.look_at_capacities(&self.groups, &mut self.requests);
         let partitions = self.partition_status();
         // A reader holds the list at this moment: it is published again in a quarter of a second.
-        let _ = self.context.metrics.publish_partitions(partitions);
+        let _ = self.groups.context.metrics.publish_partitions(partitions);
     }
 
+    fn partition_status(&self) -> Vec<PartitionStatus> {
+        let mut list = Vec::with_capacity(self.groups.tables.partition_count());
+        for table in self.groups.tables.iter() {
+            for (group, range) in table.partitions() {
+                let (first_hash, last_hash) = range.hashes();
+                let figures = self.groups.store.group_figures(group);
+                let TableDescription { id, name, .. } = &table.description;
+                let consumed = self.items.metering.admission.consumed(group.0);
+                list.push(PartitionStatus {
+                    group: figures.id.0,
+                    table: id.0,
+                    table_name: name.clone(),
+                    first_hash,
+                    last_hash,
+                    items: figures.items,
+                    bytes: figures.bytes,
+                    read_half_units: consumed.units[0].halves,
+                    write_units: consumed.units[1].halves / 2,
+                    reads_throttled: consumed.throttled[0],
+                    writes_throttled: consumed.throttled[1],
+                    ballot: figures.ballot,
+                    chosen_slot: figures.chosen_slot.0,
+                    applied_slot: figures.applied_slot.0,
+                    checkpoint_slot: figures.checkpoint_slot.0,
+                    compared: self.groups.comparison(group),
+                    leads: self.groups.leads(group),
+                    split: self.control.describe_split(&self.groups, group),
+                });
+            }
+        }
+        list
+    }
+}
+
+impl Observer {
+    /// Says once why the store has failed.
+    pub(super) fn report_failure(&mut self, groups: &Groups) {
+        if !self.failed_reported {
+            self.failed_reported = true;
+            let reason = groups.store.failure().map_or_else(String::new, |error| error.to_string());
+            if let Some(StoreFailure::Forgotten { by, .. }) = groups.store.failure()
+                && let Some(replication) = &groups.replication
+            {
+                tracing::error!(
+                    "shard {} has forgotten some of what it wrote: {} remembers more of it. The data directory \
+                     was put back from an older copy, or the device has lost the end of the log. Its members \
+                     are given up, and replaced by new ones, which get their state from the other nodes",
+                    groups.context.shard,
+                    replication.name_of(by),
+                );
+                return;
+            }
+            tracing::error!(
+                "shard {} stopped serving: {reason}. Restart the node to recover from what is \
+                 durable.",
+                groups.context.shard
+            );
+        }
+    }
+}
+
+impl Groups {
     fn observe_store(&self, stats: &StoreStats) {
         let metrics = &self.context.metrics;
         metrics.log_written_bytes.set_total(stats.log.written_bytes);
@@ -207,39 +259,6 @@ impl Shard {
     fn comparison(&self, group: GroupOrdinal) -> Option<ComparisonStatus> {
         let last = self.replication.as_deref()?.comparison(group)?;
         Some(last.status(self.now))
-    }
-
-    fn partition_status(&self) -> Vec<PartitionStatus> {
-        let mut list = Vec::with_capacity(self.tables.partition_count());
-        for table in self.tables.iter() {
-            for (group, range) in table.partitions() {
-                let (first_hash, last_hash) = range.hashes();
-                let figures = self.store.group_figures(group);
-                let TableDescription { id, name, .. } = &table.description;
-                let consumed = self.metering.admission.consumed(group.0);
-                list.push(PartitionStatus {
-                    group: figures.id.0,
-                    table: id.0,
-                    table_name: name.clone(),
-                    first_hash,
-                    last_hash,
-                    items: figures.items,
-                    bytes: figures.bytes,
-                    read_half_units: consumed.units[0].halves,
-                    write_units: consumed.units[1].halves / 2,
-                    reads_throttled: consumed.throttled[0],
-                    writes_throttled: consumed.throttled[1],
-                    ballot: figures.ballot,
-                    chosen_slot: figures.chosen_slot.0,
-                    applied_slot: figures.applied_slot.0,
-                    checkpoint_slot: figures.checkpoint_slot.0,
-                    compared: self.comparison(group),
-                    leads: self.replication.as_deref().is_some_and(|known| known.leads(group)),
-                    split: self.describe_split(group),
-                });
-            }
-        }
-        list
     }
 }
 

@@ -29,11 +29,14 @@ use forebay_core::table::KeyType;
 use forebay_storage::store::{GroupOrdinal, RangeEnd, Visit};
 use rkyv::option::ArchivedOption;
 
+use super::Asker;
+use super::groups::Groups;
+use super::items::Items;
 use super::read::{Consistency, check_projection, damaged};
 use super::refusal::Refusal;
 use super::request::{Outcome, Progress};
+use super::requests::Requests;
 use super::tables::Place;
-use super::{Asker, Shard};
 
 /// Builders kept for the next Query or Scan.
 const PAGES_KEPT: usize = 16;
@@ -148,9 +151,11 @@ fn option<T>(archived: &ArchivedOption<T>) -> Option<&T> {
     archived.as_ref()
 }
 
-impl Shard {
+impl Items {
     pub(super) fn query(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedQueryRequest<'_>,
         consistency: Consistency,
@@ -160,7 +165,7 @@ impl Shard {
         if let Some(filter) = option(&request.filter) {
             filter.check()?;
         }
-        let table = self.tables.get(request.table.to_native())?;
+        let table = groups.tables.get(request.table.to_native())?;
         let description = &table.description;
         description.schema.partition.key_type.value_of(&request.partition_key)?;
         let mut prefix = KeyBuf::default();
@@ -207,11 +212,13 @@ impl Shard {
             filter: option(&request.filter),
             projection: option(&request.projection),
         };
-        self.walk(asker, &walk, progress)
+        self.walk(groups, requests, asker, &walk, progress)
     }
 
     pub(super) fn scan(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedScanRequest<'_>,
         consistency: Consistency,
@@ -234,7 +241,7 @@ impl Shard {
                 "the resume key is not in the segment; use the one of the page before",
             ));
         }
-        self.tables.get(request.table.to_native())?;
+        groups.tables.get(request.table.to_native())?;
         // As short as the borders that they may be equal to.
         let from = Separator::before_hash(hash_first);
         let to = hash_last.checked_add(1).map(Separator::before_hash);
@@ -250,11 +257,13 @@ impl Shard {
             filter: option(&request.filter),
             projection: option(&request.projection),
         };
-        self.walk(asker, &walk, progress)
+        self.walk(groups, requests, asker, &walk, progress)
     }
 
     fn walk(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         walk: &Walk<'_>,
         progress: Option<Box<Progress>>,
@@ -267,17 +276,17 @@ impl Shard {
         let behind = if page.is_started() { Some(&page.last[..]) } else { walk.resume };
         let (mut from, mut to) = walk.left_behind(behind);
         if to.as_ref().is_some_and(|to| *to <= from) {
-            self.reply_page(asker, page, GoesOn::No);
+            self.reply_page(requests, asker, page, GoesOn::No);
             return Ok(Outcome::Done);
         }
         let place = if walk.descending { Place::Before(to.as_deref()) } else { Place::At(&from) };
-        let table = self.tables.get(walk.table)?;
-        let (group, range) = table.partition_at(&self.store, place, walk.epoch)?;
+        let table = groups.tables.get(walk.table)?;
+        let (group, range) = table.partition_at(&groups.store, place, walk.epoch)?;
         let (first, mut end) = (range.first().clone(), range.end().cloned());
-        page.lag = page.lag.max(self.readable_as(group, walk.consistency)?);
+        page.lag = page.lag.max(groups.readable_as(group, walk.consistency)?);
         page.read_from = Some((group, walk.consistency == Consistency::Strong));
-        if self.is_strong(walk.consistency)
-            && let Some(cut) = self.replication.as_deref().and_then(|known| known.fence(group))
+        if groups.is_strong(walk.consistency)
+            && let Some(cut) = groups.replication.as_deref().and_then(|known| known.fence(group))
         {
             // **Rule S1 (fence).** Also for what was gathered before the read had to wait.
             let is_behind = |to: &Option<Vec<u8>>| to.as_ref().is_none_or(|to| cut < &to[..]);
@@ -303,7 +312,7 @@ impl Shard {
         }
         let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let from = Bound::Included(&from[..]);
-        let ended = self.store.range(group, from, to, walk.descending, &mut |key, item| {
+        let ended = groups.store.range(group, from, to, walk.descending, &mut |key, item| {
             page.take(key, item, walk.limit, walk.filter, walk.projection)
         });
         if let Some(error) = page.error.take() {
@@ -311,19 +320,25 @@ impl Shard {
         }
         let goes_on = match (ended, border) {
             (RangeEnd::Wait(absent), _) => {
-                return Ok(Outcome::Wait(absent, Some(Box::new(Progress::Page(page)))));
+                return Ok(Outcome::Fetch(absent, Some(Box::new(Progress::Page(page)))));
             }
             (RangeEnd::Damaged, _) => return Err(damaged()),
             (RangeEnd::Stopped, _) => GoesOn::BehindLast,
             (RangeEnd::Exhausted, None) => GoesOn::No,
             (RangeEnd::Exhausted, Some(border)) => beyond(&border, walk.descending)?,
         };
-        self.reply_page(asker, page, goes_on);
+        self.reply_page(requests, asker, page, goes_on);
         Ok(Outcome::Done)
     }
 
     /// Answers with what was gathered.
-    pub(super) fn reply_page(&mut self, asker: Asker, mut page: PageBuilder, goes_on: GoesOn) {
+    pub(super) fn reply_page(
+        &mut self,
+        requests: &mut Requests,
+        asker: Asker,
+        mut page: PageBuilder,
+        goes_on: GoesOn,
+    ) {
         let (resume, next_hash) = match &goes_on {
             GoesOn::No => (None, None),
             GoesOn::BehindLast => (Some(&page.last[..]), None),
@@ -342,11 +357,11 @@ impl Shard {
             next_hash,
         };
         if asker.eventual {
-            self.connections.answer(asker, &Lagging { reply, lag: page.lag });
+            requests.connections.answer(asker, &Lagging { reply, lag: page.lag });
         } else {
-            self.connections.answer(asker, &reply);
+            requests.connections.answer(asker, &reply);
         }
-        self.answered(asker);
+        requests.answered(asker);
         page.clear();
         if self.pages.len() < PAGES_KEPT {
             self.pages.push(page);

@@ -12,9 +12,13 @@ use forebay_storage::tree::PageRef;
 use rkyv::option::ArchivedOption;
 use rkyv::rend::u32_le;
 
+use super::Asker;
+use super::groups::Groups;
+use super::items::Items;
 use super::refusal::Refusal;
 use super::request::{Outcome, Progress};
-use super::{Asker, Shard};
+use super::requests::Requests;
+use super::waiting::Wait;
 
 /// Item bytes in one BatchGet reply: DynamoDB's 16 MB, held within a frame.
 const BATCH_GET_BYTES_MAX: usize = FRAME_BYTES_MAX - 64 * 1024;
@@ -91,35 +95,42 @@ pub(super) fn check_projection(
     }
 }
 
-impl Shard {
+impl Items {
     /// Leaves the encoded key in `self.key` and finds its group.
     pub(super) fn locate_key(
         &mut self,
+        groups: &Groups,
         table: u64,
         epoch: u64,
         key: &[u8],
     ) -> Result<GroupOrdinal, Refusal> {
         let key = ItemRef::validate(key)?;
-        let table = self.tables.get(table)?;
+        let table = groups.tables.get(table)?;
         let description = &table.description;
         description.schema.extract_from_key(&description.hash_seed, key, &mut self.key)?;
-        table.group_for(&self.store, self.key.as_bytes(), epoch)
+        table.group_for(&groups.store, self.key.as_bytes(), epoch)
     }
 
     pub(super) fn get(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedGetRequest<'_>,
         consistency: Consistency,
     ) -> Result<Outcome, Refusal> {
         check_projection(&request.projection)?;
-        let group =
-            self.locate_key(request.table.to_native(), request.epoch.to_native(), &request.key)?;
-        let lag = self.readable_key_as(group, consistency)?;
-        let item = match self.store.get(group, self.key.as_bytes()) {
+        let group = self.locate_key(
+            groups,
+            request.table.to_native(),
+            request.epoch.to_native(),
+            &request.key,
+        )?;
+        let lag = groups.readable_key_as(group, self.key.as_bytes(), consistency)?;
+        let item = match groups.store.get(group, self.key.as_bytes()) {
             Read::Item(item) => Some(item),
             Read::Absent => None,
-            Read::Wait(page) => return Ok(Outcome::Wait(page, None)),
+            Read::Wait(page) => return Ok(Outcome::Fetch(page, None)),
             Read::Damaged => return Err(damaged()),
         };
         let size_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
@@ -131,22 +142,24 @@ impl Shard {
                 projection.apply_into(ItemRef::trusted(item), &mut self.scratch)?;
                 let reply = GetReply { item: Some(&self.scratch) };
                 if asker.eventual {
-                    self.connections.answer(asker, &Lagging { reply, lag });
+                    requests.connections.answer(asker, &Lagging { reply, lag });
                 } else {
-                    self.connections.answer(asker, &reply);
+                    requests.connections.answer(asker, &reply);
                 }
             }
             (_, item) if asker.eventual => {
-                self.connections.answer(asker, &Lagging { reply: GetReply { item }, lag });
+                requests.connections.answer(asker, &Lagging { reply: GetReply { item }, lag });
             }
-            (_, item) => self.connections.answer(asker, &GetReply { item }),
+            (_, item) => requests.connections.answer(asker, &GetReply { item }),
         }
-        self.answered(asker);
+        requests.answered(asker);
         Ok(Outcome::Done)
     }
 
     pub(super) fn batch_get(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedBatchGetRequest<'_>,
         consistency: Consistency,
@@ -164,14 +177,17 @@ impl Shard {
             Some(Progress::Gets(gets)) => gets,
             _ => Gets::begin(std::mem::take(&mut self.scratch)),
         };
-        if has_waited && self.is_strong(consistency) && self.is_any_fenced(request, gets.next) {
+        if has_waited
+            && groups.is_strong(consistency)
+            && self.is_any_fenced(groups, request, gets.next)
+        {
             // **Rule S1 (fence).** What was read before it had to wait is not said any more.
             gets = Gets::begin(gets.items);
         }
-        match self.gather(request, consistency, &mut gets)? {
-            Gathered::Wait(page) => Ok(Outcome::Wait(page, Some(Box::new(Progress::Gets(gets))))),
+        match self.gather(groups, request, consistency, &mut gets)? {
+            Gathered::Wait(page) => Ok(Outcome::Fetch(page, Some(Box::new(Progress::Gets(gets))))),
             Gathered::Fence(group) => {
-                Ok(Outcome::Fence(group, Some(Box::new(Progress::Gets(gets)))))
+                Ok(Outcome::Wait(Wait::Fence(group), Some(Box::new(Progress::Gets(gets)))))
             }
             // **Rule S11 (what waited).** Two shards could pass it back and forth if one of its keys were enough.
             Gathered::All if !gets.serves => {
@@ -182,11 +198,11 @@ impl Shard {
                 let (lag, reply) = (gets.lag, BatchGetReply { items: &gets.items });
                 let asker = asker.consumed(gets.consumed);
                 if asker.eventual {
-                    self.connections.answer(asker, &Lagging { reply, lag });
+                    requests.connections.answer(asker, &Lagging { reply, lag });
                 } else {
-                    self.connections.answer(asker, &reply);
+                    requests.connections.answer(asker, &reply);
                 }
-                self.answered(asker);
+                requests.answered(asker);
                 self.scratch = gets.items;
                 Ok(Outcome::Done)
             }
@@ -194,26 +210,33 @@ impl Shard {
     }
 
     /// Whether one of the first `count` keys changes groups.
-    fn is_any_fenced(&mut self, request: &ArchivedBatchGetRequest<'_>, count: usize) -> bool {
+    fn is_any_fenced(
+        &mut self,
+        groups: &Groups,
+        request: &ArchivedBatchGetRequest<'_>,
+        count: usize,
+    ) -> bool {
         let table = request.table.to_native();
         request.keys.iter().take(count).any(|key| {
-            let group = self.locate_key(table, 0, key);
-            group.is_ok_and(|group| self.is_fenced(group))
+            let group = self.locate_key(groups, table, 0, key);
+            group.is_ok_and(|group| groups.is_fenced(group, self.key.as_bytes()))
         })
     }
 
     /// Adds the items of the keys from `gets.next` on, as far as that goes.
     fn gather(
         &mut self,
+        groups: &mut Groups,
         request: &ArchivedBatchGetRequest<'_>,
         consistency: Consistency,
         gets: &mut Gets,
     ) -> Result<Gathered, Refusal> {
         let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
         while let Some(key) = request.keys.get(gets.next) {
-            let located = self.locate_key(table, epoch, key);
-            let readable =
-                located.and_then(|group| Ok((group, self.readable_key_as(group, consistency)?)));
+            let located = self.locate_key(groups, table, epoch, key);
+            let readable = located.and_then(|group| {
+                Ok((group, groups.readable_key_as(group, self.key.as_bytes(), consistency)?))
+            });
             let items = &mut gets.items;
             let (group, lag) = match readable {
                 Ok(readable) => readable,
@@ -228,7 +251,7 @@ impl Shard {
             };
             gets.lag = gets.lag.max(lag);
             gets.serves = true;
-            let read = self.store.get(group, self.key.as_bytes());
+            let read = groups.store.get(group, self.key.as_bytes());
             let size_bytes = match read {
                 Read::Item(item) if items.len() + 4 + item.len() <= BATCH_GET_BYTES_MAX => {
                     Some(ItemRef::trusted(item).size_bytes())
@@ -256,8 +279,8 @@ impl Shard {
                 Read::Item(_) => items.extend_from_slice(&NOT_READ.to_le_bytes()),
                 Read::Absent => items.extend_from_slice(&[0; 4]),
                 Read::Wait(page) => {
-                    self.store.fetch(page);
-                    self.fetch_ahead(request, gets.next + 1);
+                    groups.store.fetch(page);
+                    self.fetch_ahead(groups, request, gets.next + 1);
                     return Ok(Gathered::Wait(page));
                 }
                 Read::Damaged => return Err(damaged()),
@@ -268,12 +291,17 @@ impl Shard {
     }
 
     /// Has the pages of the next few keys read while the batch waits for one.
-    fn fetch_ahead(&mut self, request: &ArchivedBatchGetRequest<'_>, from: usize) {
+    fn fetch_ahead(
+        &mut self,
+        groups: &mut Groups,
+        request: &ArchivedBatchGetRequest<'_>,
+        from: usize,
+    ) {
         let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
         for key in request.keys.iter().skip(from).take(BATCH_GET_AHEAD) {
-            let Ok(group) = self.locate_key(table, epoch, key) else { return };
-            if let Read::Wait(page) = self.store.get(group, self.key.as_bytes()) {
-                self.store.fetch(page);
+            let Ok(group) = self.locate_key(groups, table, epoch, key) else { return };
+            if let Read::Wait(page) = groups.store.get(group, self.key.as_bytes()) {
+                groups.store.fetch(page);
             }
         }
     }

@@ -22,8 +22,10 @@ use forebay_core::routing::PartitionRecord;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
-use super::Shard;
+use super::control::Control;
+use super::groups::Groups;
 use super::mail::ShardMail;
+use super::requests::Requests;
 use crate::system::Heard;
 
 /// What was not answered is told again after this.
@@ -57,19 +59,24 @@ impl Recording {
     }
 }
 
-impl Shard {
+impl Control {
     /// A member here has passed a split of its group; `child` is the one of the upper half, if there is one here.
-    pub(super) fn passed_split(&mut self, parent: GroupOrdinal, child: Option<GroupOrdinal>) {
-        if self.tables.partition_of(parent).is_some() {
-            self.tables.divide(&self.store, parent, child);
+    pub(super) fn passed_split(
+        &mut self,
+        groups: &mut Groups,
+        parent: GroupOrdinal,
+        child: Option<GroupOrdinal>,
+    ) {
+        if groups.tables.partition_of(parent).is_some() {
+            groups.tables.divide(&groups.store, parent, child);
             self.recording.add(parent);
             self.lead_changed(parent);
         } else if let Some(child) = child {
             // The parent is gone from here, perhaps with its table: then the answer to the child's record says so.
-            let descriptor = self.store.groups().find(|(group, _)| *group == child);
+            let descriptor = groups.store.groups().find(|(group, _)| *group == child);
             let payload = descriptor.map(|(_, descriptor)| descriptor.payload.to_vec());
-            let (id, payload) = (self.store.group_id(child), payload.unwrap_or_default());
-            let _ = self.adopt(child, id, &payload);
+            let (id, payload) = (groups.store.group_id(child), payload.unwrap_or_default());
+            let _ = self.adopt(groups, child, id, &payload);
         }
         if let Some(child) = child {
             self.recording.add(child);
@@ -77,39 +84,49 @@ impl Shard {
     }
 
     /// How far a split of the group's partition is, for operators; None: there was none, or it is at its end.
-    pub(super) fn split_step(&self, group: GroupOrdinal) -> Option<&'static str> {
-        let replication = self.replication.as_deref()?;
+    pub(super) fn split_step(&self, groups: &Groups, group: GroupOrdinal) -> Option<&'static str> {
+        let replication = groups.replication.as_deref()?;
         if replication.leads(group) && replication.is_dividing(group) {
             return Some("proposed");
         }
-        if self.store.is_dividing(group) {
+        if groups.store.is_dividing(group) {
             return Some("cutting");
         }
-        (self.is_clustered() && self.recording.is_open(group)).then_some("recording")
+        (groups.is_clustered() && self.recording.is_open(group)).then_some("recording")
     }
 
     /// Tells of some partitions, and from now on clients of some of their descriptions. When to come back.
-    pub(super) fn tell_divided(&mut self, now: Nanos) -> Option<Nanos> {
+    pub(super) fn tell_divided(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Option<Nanos> {
         let is_due = |(_, _, at): &mut (GroupId, u64, Nanos)| *at <= now;
         while let Some((group, epoch, _)) = self.recording.described.pop_front_if(is_due) {
-            if let Some(group) = self.store.group(group) {
-                self.tables.described(group, epoch);
+            if let Some(group) = groups.store.group(group) {
+                groups.tables.described(group, epoch);
             }
         }
         let described = self.recording.described.front().map(|(_, _, at)| *at);
-        [self.tell_recorder(now), described].into_iter().flatten().min()
+        [self.tell_recorder(groups, requests, now), described].into_iter().flatten().min()
     }
 
-    fn tell_recorder(&mut self, now: Nanos) -> Option<Nanos> {
+    fn tell_recorder(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Option<Nanos> {
         // Where a node stands alone, halves stay on the shard that has the whole, which serves by the key.
-        if self.recording.open.is_empty() || self.stopping || !self.is_clustered() {
+        if self.recording.open.is_empty() || groups.stopping || !groups.is_clustered() {
             return None;
         }
         if now < self.recording.tell_at {
             return Some(self.recording.tell_at);
         }
         self.recording.tell_at = now + AGAIN_NANOS;
-        let to = self.replication.as_deref().and_then(|replication| replication.watcher());
+        let to = groups.replication.as_deref().and_then(|replication| replication.watcher());
         let Some(to) = to else { return Some(self.recording.tell_at) };
         let Recording { open, last, .. } = &self.recording;
         let behind = last.map_or(Bound::Unbounded, Bound::Excluded);
@@ -117,9 +134,9 @@ impl Shard {
         let some: Vec<GroupOrdinal> = in_turn.take(AT_ONCE.min(open.len())).copied().collect();
         self.recording.last = some.last().copied();
         for group in some {
-            match self.partition_record(group) {
+            match groups.partition_record(group) {
                 Some(record) => {
-                    self.tell(to, MemberStep::Partition(Box::new(record)), now);
+                    self.tell(groups, requests, to, MemberStep::Partition(Box::new(record)), now);
                 }
                 // It went with its table.
                 None => _ = self.recording.open.remove(&group),
@@ -128,41 +145,58 @@ impl Shard {
         Some(self.recording.tell_at)
     }
 
-    /// What the member here knows of its partition.
-    fn partition_record(&self, group: GroupOrdinal) -> Option<PartitionRecord> {
-        let (table, range, epoch) = self.tables.partition_of(group)?;
-        let (id, ballot, members) = self.replication.as_deref()?.known(group)?;
-        let addresses = Vec::new();
-        Some(PartitionRecord { table, range, epoch, group: id, ballot, members, addresses })
-    }
-
     /// Another shard tells of a partition.
-    pub(super) fn hear_divided(&mut self, from: Peer, record: PartitionRecord, now: Nanos) {
+    pub(super) fn hear_divided(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        from: Peer,
+        record: PartitionRecord,
+        now: Nanos,
+    ) {
         let (table, group) = (record.table, record.group);
         let Some(lead) = self.system.leader_mut() else { return };
         match lead.divided(record) {
             Heard::Later => {}
-            Heard::Recorded(epoch) => self.tell(from, MemberStep::Recorded { group, epoch }, now),
+            Heard::Recorded(epoch) => {
+                self.tell(groups, requests, from, MemberStep::Recorded { group, epoch }, now)
+            }
             Heard::Gone => {
                 // Without the lease, another one may lead by now, and know the table.
-                let replication = self.replication.as_deref();
+                let replication = groups.replication.as_deref();
                 let holds =
                     |system| replication.is_some_and(|known| known.holds_lease(system, now));
                 if self.system.group.is_some_and(holds) {
-                    let from_me = self.me();
-                    self.post(from, ShardMail::DropPartitions { table, from: from_me }, now);
+                    let from_me = groups.me();
+                    self.post(
+                        groups,
+                        requests,
+                        from,
+                        ShardMail::DropPartitions { table, from: from_me },
+                        now,
+                    );
                 }
             }
         }
     }
 
     /// The system group has the partition as it was in this epoch.
-    pub(super) fn recorded(&mut self, group: GroupId, epoch: u64) {
-        self.recording.described.push_back((group, epoch, self.now + DESCRIBED_NANOS));
-        let Some(group) = self.store.group(group) else { return };
-        let known = self.tables.partition_of(group);
+    pub(super) fn recorded(&mut self, groups: &Groups, group: GroupId, epoch: u64) {
+        self.recording.described.push_back((group, epoch, groups.now + DESCRIBED_NANOS));
+        let Some(group) = groups.store.group(group) else { return };
+        let known = groups.tables.partition_of(group);
         if known.is_none_or(|(_, _, own)| own <= epoch) {
             self.recording.open.remove(&group);
         }
+    }
+}
+
+impl Groups {
+    /// What the member here knows of its partition.
+    fn partition_record(&self, group: GroupOrdinal) -> Option<PartitionRecord> {
+        let (table, range, epoch) = self.tables.partition_of(group)?;
+        let (id, ballot, members) = self.replication.as_deref()?.known(group)?;
+        let addresses = Vec::new();
+        Some(PartitionRecord { table, range, epoch, group: id, ballot, members, addresses })
     }
 }

@@ -96,6 +96,13 @@ impl Refusal {
         self
     }
 
+    pub(super) fn lost() -> Refusal {
+        Refusal::constant(
+            ErrorCode::LeadershipLost,
+            "this member stopped leading before the write was chosen; its outcome is not known",
+        )
+    }
+
     pub(super) fn malformed() -> Refusal {
         Refusal::constant(ErrorCode::MalformedMessage, "the payload is not a valid message")
     }

@@ -21,7 +21,8 @@ use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{ErrorCode, ErrorReply};
 use forebay_core::time::Nanos;
 
-use super::Shard;
+use super::groups::Groups;
+use super::requests::Requests;
 use crate::frame::SIGN_OF_LIFE;
 use crate::machine::ConnId;
 
@@ -96,7 +97,7 @@ impl Room {
     }
 }
 
-impl Shard {
+impl Requests {
     /// Ends a connection whose large request is begun, and for which there is no memory.
     pub(super) fn refuse_for_room(&mut self, conn: ConnId) {
         self.count_bad_frame("memory");
@@ -107,10 +108,10 @@ impl Shard {
     }
 
     /// Lets those go on that have waited for room. To be called at the end of a turn; says when to come again.
-    pub(super) fn make_room(&mut self, now: Nanos) -> Option<Nanos> {
-        self.connections.make_room(self.parking.held_bytes());
+    pub(super) fn make_room(&mut self, groups: &Groups, now: Nanos) -> Option<Nanos> {
+        self.connections.make_room(self.waiting.counts().held_bytes);
         for conn in self.connections.room().signs_due(now) {
-            let reply = self.description();
+            let reply = groups.description();
             self.connections.tell(conn, SIGN_OF_LIFE, &reply);
             if let Some(idle) = self.connections.idle_in_room(now, IDLE_NANOS) {
                 self.refuse_for_room(idle);

@@ -22,9 +22,12 @@ use forebay_core::table::TableRecord;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
+use super::Asker;
+use super::control::Control;
+use super::groups::Groups;
 use super::refusal::Refusal;
 use super::request::Outcome;
-use super::{Asker, Shard};
+use super::requests::Requests;
 use crate::machine::Effects;
 use crate::replication::{ROUTES_PAGE, RouteDescription, RoutesPage, peer_of};
 use crate::system::Chosen;
@@ -128,23 +131,59 @@ fn place_of(group: GroupOrdinal) -> u64 {
     u64::from(group.0) + 1
 }
 
-impl Shard {
+impl Groups {
     /// A name for a list that no other one has.
     fn name_list(&self) -> u64 {
         let salt = self.now.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (self.context.random_seed.rotate_left(23) ^ salt) | 1
     }
 
+    /// The partition in this place, if it is led here.
+    fn partition_at(&self, place: u64) -> Option<(u64, Vec<u8>)> {
+        let group = GroupOrdinal(place as u32 - 1);
+        let (id, ballot, members) = self.replication.as_deref()?.lead(group)?;
+        let (table, range, epoch) = match id {
+            GroupId::SYSTEM => (TableId(0), KeyRange::ALL, 0),
+            _ => self.tables.partition_of(group)?,
+        };
+        let addresses = Vec::new();
+        let record = PartitionRecord { table, range, epoch, group: id, ballot, members, addresses };
+        Some((id.0, record.to_bare_bytes()))
+    }
+
+    /// The cluster, the number of its list of nodes, and every shard, unless `known` is that number.
+    pub(super) fn shard_places(&self, known: u64) -> ([u8; 16], u64, Vec<ShardPlace>) {
+        let topology = self.cluster().and_then(|cluster| cluster.topology());
+        let Some(topology) = topology else {
+            let here = |port: &u16| SocketAddr::from((Ipv4Addr::UNSPECIFIED, *port));
+            let ports = self.context.ports.iter().enumerate().filter(|_| known != ALONE);
+            let place =
+                |(shard, port)| ShardPlace::new(peer_of(0, ShardId(shard as u16)), here(port));
+            return ([0; 16], ALONE, ports.map(place).collect());
+        };
+        let age = topology.age();
+        let nodes = topology.nodes.iter().enumerate().filter(|_| known != age);
+        let shards = nodes.flat_map(|(place, node)| {
+            let shards = node.native.iter().enumerate();
+            shards
+                .map(move |(shard, at)| ShardPlace::new(peer_of(place, ShardId(shard as u16)), *at))
+        });
+        (topology.cluster_id, age, shards.collect())
+    }
+}
+
+impl Control {
     /// A MemDS server asks for what is new; it is answered at the end of a turn.
     pub(super) fn routes_asked(
         &mut self,
+        groups: &Groups,
         asker: Asker,
         request: &ArchivedRoutesRequest,
     ) -> Result<Outcome, Refusal> {
         if request.tables {
-            self.lists_tables()?;
+            self.lists_tables(groups)?;
         }
-        let name = self.name_list();
+        let name = groups.name_list();
         let routes = self.routes.get_or_insert_with(|| {
             Box::new(Routes {
                 partitions: List::new(name),
@@ -172,8 +211,8 @@ impl Shard {
     }
 
     /// Whether this shard knows all tables.
-    fn lists_tables(&self) -> Result<(), Refusal> {
-        if self.leads_tables().is_some() {
+    fn lists_tables(&self, groups: &Groups) -> Result<(), Refusal> {
+        if self.leads_tables(groups).is_some() {
             return Ok(());
         }
         let words = "this shard does not lead the system group, or is yet to load its tables";
@@ -181,8 +220,8 @@ impl Shard {
     }
 
     /// The ballot of its lead of the system group, once it knows all tables.
-    fn leads_tables(&self) -> Option<u64> {
-        let (group, replication) = (self.system.group?, self.replication.as_deref()?);
+    fn leads_tables(&self, groups: &Groups) -> Option<u64> {
+        let (group, replication) = (self.system.group?, groups.replication.as_deref()?);
         let lead = self.system.leader().filter(|_| replication.leads(group))?;
         Some(lead.ballot.0)
     }
@@ -207,41 +246,33 @@ impl Shard {
         }
     }
 
-    /// The partition in this place, if it is led here.
-    fn partition_at(&self, place: u64) -> Option<(u64, Vec<u8>)> {
-        let group = GroupOrdinal(place as u32 - 1);
-        let (id, ballot, members) = self.replication.as_deref()?.lead(group)?;
-        let (table, range, epoch) = match id {
-            GroupId::SYSTEM => (TableId(0), KeyRange::ALL, 0),
-            _ => self.tables.partition_of(group)?,
-        };
-        let addresses = Vec::new();
-        let record = PartitionRecord { table, range, epoch, group: id, ballot, members, addresses };
-        Some((id.0, record.to_bare_bytes()))
-    }
-
     /// For operators: some of what is led here, from the place behind this one on.
-    pub(super) fn describe_routes(&self, table: Option<&str>, behind: Option<&str>) -> RoutesPage {
-        let places = self.replication.as_deref().map_or(0, |known| u64::from(known.places()));
+    pub(super) fn describe_routes(
+        &self,
+        groups: &Groups,
+        table: Option<&str>,
+        behind: Option<&str>,
+    ) -> RoutesPage {
+        let places = groups.replication.as_deref().map_or(0, |known| u64::from(known.places()));
         let from = behind.and_then(|behind| behind.parse().ok()).unwrap_or(0_u64).min(places);
         let upto = places.min(from + ROUTES_PAGE as u64);
         let me = SocketAddr::from((
             Ipv4Addr::UNSPECIFIED,
-            self.context.ports[usize::from(self.context.shard.0)],
+            groups.context.ports[usize::from(groups.context.shard.0)],
         ));
-        let native = self.cluster().and_then(|cluster| cluster.topology()?.native(self.me()));
+        let native = groups.cluster().and_then(|cluster| cluster.topology()?.native(groups.me()));
         let describe = |place: u64| {
             let group = GroupOrdinal(place as u32 - 1);
-            let name = self.tables.name_of(group);
+            let name = groups.tables.name_of(group);
             let (_, record) =
-                self.partition_at(place).filter(|_| table.is_none() || name == table)?;
+                groups.partition_at(place).filter(|_| table.is_none() || name == table)?;
             let record = PartitionRecord::from_bare_bytes(&record)?;
-            let figures = self.store.group_figures(group);
+            let figures = groups.store.group_figures(group);
             let route = RouteDescription::of(&record, name.map(str::to_owned), native.or(Some(me)));
             Some(RouteDescription {
                 items: Some(figures.items),
                 bytes: Some(figures.bytes),
-                split: self.describe_split(group),
+                split: self.describe_split(groups, group),
                 ..route
             })
         };
@@ -260,24 +291,31 @@ impl Shard {
     }
 
     /// Looks at what may have changed, and answers those who wait for it.
-    pub(super) fn tell_routes(&mut self, now: Nanos, fx: &mut Effects) {
+    pub(super) fn tell_routes(
+        &mut self,
+        groups: &Groups,
+        requests: &mut Requests,
+        now: Nanos,
+        fx: &mut Effects,
+    ) {
         let Some(mut routes) = self.routes.take() else { return };
         if routes.waiting.is_empty() && now.since(routes.asked_at) >= KEEP_NANOS {
             return;
         }
-        let places = self.replication.as_deref().map_or(0, |known| u64::from(known.places()));
+        let places = groups.replication.as_deref().map_or(0, |known| u64::from(known.places()));
         let next = |behind| (behind < places).then_some(behind + 1);
-        fx.run_again |= routes.partitions.look(now, next, |place| self.partition_at(place));
-        let lead = self.leads_tables();
+        fx.run_again |= routes.partitions.look(now, next, |place| groups.partition_at(place));
+        let lead = self.leads_tables(groups);
         if routes.tables.as_ref().map(|(ballot, _)| *ballot) != lead {
-            routes.tables = lead.map(|ballot| (ballot, List::new(self.name_list())));
+            routes.tables = lead.map(|ballot| (ballot, List::new(groups.name_list())));
         }
         if let (Some((_, tables)), Some(lead)) = (&mut routes.tables, self.system.leader()) {
             let next = |behind| lead.table_after(TableId(behind)).map(|table| table.0);
             fx.run_again |= tables.look(now, next, |place| self.table_at(place));
         }
         let mut waiting = std::mem::take(&mut routes.waiting);
-        waiting.retain(|question| !self.answer_routes(&mut routes, question, now));
+        waiting
+            .retain(|question| !self.answer_routes(groups, requests, &mut routes, question, now));
         let due = waiting.iter().map(|question| question.asker.asked_at + ANSWER_NANOS).min();
         let look_at = routes.partitions.look_at;
         fx.wake_at = [fx.wake_at, due, Some(look_at)].into_iter().flatten().min();
@@ -286,14 +324,21 @@ impl Shard {
     }
 
     /// Answers if there is news, or if it is time. Whether it did.
-    fn answer_routes(&mut self, routes: &mut Routes, question: &Question, now: Nanos) -> bool {
+    fn answer_routes(
+        &mut self,
+        groups: &Groups,
+        requests: &mut Requests,
+        routes: &mut Routes,
+        question: &Question,
+        now: Nanos,
+    ) -> bool {
         let asker = question.asker;
         let list = match (question.tables, &mut routes.tables) {
             (false, _) => &mut routes.partitions,
             (true, Some((_, tables))) => tables,
             (true, None) => {
-                let refused = self.lists_tables().expect_err("it has none");
-                self.refuse(asker, &refused);
+                let refused = self.lists_tables(groups).expect_err("it has none");
+                requests.refuse(asker, &refused);
                 return true;
             }
         };
@@ -311,14 +356,14 @@ impl Shard {
                 continue;
             }
             let entry =
-                if question.tables { self.table_at(place) } else { self.partition_at(place) };
+                if question.tables { self.table_at(place) } else { groups.partition_at(place) };
             let last = list.journal.last;
             list.journal.set(place, entry.as_ref().map(|(id, record)| (*id, &record[..])));
             // What has changed just now comes with the next answer.
             changes.extend(entry.filter(|_| list.journal.last == last));
         }
         let is_all = list.journal.after(upto).next().is_none();
-        let (cluster, nodes, shards) = self.shard_places(question.nodes);
+        let (cluster, nodes, shards) = groups.shard_places(question.nodes);
         let reply = RoutesReply {
             list: list.journal.list,
             after,
@@ -327,34 +372,14 @@ impl Shard {
             digest: list.journal.digest,
             nodes,
             cluster,
-            peer: self.me().0,
+            peer: groups.me().0,
             is_all,
             changes: changes.iter().map(|(id, record)| RouteChange { id: *id, record }).collect(),
             shards,
         };
-        self.connections.reply(asker.conn, asker.correlation, &reply);
+        requests.connections.reply(asker.conn, asker.correlation, &reply);
         // It waited for news: that is no latency.
-        self.context.metrics.replies[0].add(1);
+        groups.context.metrics.replies[0].add(1);
         true
-    }
-
-    /// The cluster, the number of its list of nodes, and every shard, unless `known` is that number.
-    pub(super) fn shard_places(&self, known: u64) -> ([u8; 16], u64, Vec<ShardPlace>) {
-        let topology = self.cluster().and_then(|cluster| cluster.topology());
-        let Some(topology) = topology else {
-            let here = |port: &u16| SocketAddr::from((Ipv4Addr::UNSPECIFIED, *port));
-            let ports = self.context.ports.iter().enumerate().filter(|_| known != ALONE);
-            let place =
-                |(shard, port)| ShardPlace::new(peer_of(0, ShardId(shard as u16)), here(port));
-            return ([0; 16], ALONE, ports.map(place).collect());
-        };
-        let age = topology.age();
-        let nodes = topology.nodes.iter().enumerate().filter(|_| known != age);
-        let shards = nodes.flat_map(|(place, node)| {
-            let shards = node.native.iter().enumerate();
-            shards
-                .map(move |(shard, at)| ShardPlace::new(peer_of(place, ShardId(shard as u16)), *at))
-        });
-        (topology.cluster_id, age, shards.collect())
     }
 }

@@ -35,11 +35,15 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, PageId, RangeEnd, Visit};
 
 use super::changes::{Dropping, Step};
+use super::control::Control;
+use super::groups::Groups;
+use super::groups::Mark;
 use super::mail::ShardMail;
 use super::refusal::{NO_CLUSTER, Refusal};
-use super::replicated::Mark;
 use super::request::Outcome;
-use super::{Asker, Shard, Unreadable};
+use super::requests::Requests;
+use super::waiting::{Request, Then, Wait};
+use super::{Asker, Unreadable};
 use crate::system::{
     Answer, Begin, DEAD_AFTER_NANOS, Malformed, NewTable, Order, SystemState, Topology,
 };
@@ -66,8 +70,6 @@ pub(super) struct System {
     load_waits: Option<PageId>,
     /// What is to be read is damaged: not before then.
     read_at: Nanos,
-    /// Who waits for a table's creation or deletion.
-    askers: BTreeMap<TableId, Asker>,
     /// The last table written: what tables are known depends on it.
     last_write: Option<Mark>,
     /// What the store had no room for; tried again in every turn.
@@ -80,7 +82,7 @@ pub(super) struct System {
     /// The one that is on its way there.
     pub(super) writing_nodes: Option<Topology>,
     /// After how long a silent node's members are replaced.
-    replace_after_nanos: u64,
+    pub(super) replace_after_nanos: u64,
     random_seed: u64,
 }
 
@@ -94,7 +96,6 @@ impl System {
             is_read: false,
             load_waits: None,
             read_at: Nanos(0),
-            askers: BTreeMap::new(),
             last_write: None,
             again: VecDeque::new(),
             dropping: BTreeMap::new(),
@@ -148,21 +149,25 @@ fn key_type(letter: u8) -> Result<KeyType, Refusal> {
     }
 }
 
-impl Shard {
+impl Control {
     /// Whether this shard can answer for tables: behind which ticket, if what it knows of them is
     /// not chosen yet.
-    pub(super) fn leads_system(&mut self) -> Result<(&mut SystemState, Option<Mark>), Refusal> {
-        if !self.is_clustered() && self.context.shard != ShardId(0) {
+    pub(super) fn leads_system(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+    ) -> Result<(&mut SystemState, Option<Mark>), Refusal> {
+        if !groups.is_clustered() && groups.context.shard != ShardId(0) {
             return Err(Refusal::constant(
                 ErrorCode::WrongPartition,
                 "table operations go to shard 0 of the node",
             ));
         }
-        let Some(group) = self.system.group else { return Err(self.no_system_member()) };
-        self.readable(group)?;
+        let Some(group) = self.system.group else { return Err(groups.no_system_member()) };
+        groups.readable(group)?;
         // What was decided in this turn is logged before anybody is told.
-        self.write_system();
-        let behind = self.system.last_write.filter(|last| self.is_ahead(*last));
+        self.write_system(groups, requests);
+        let behind = self.system.last_write.filter(|last| groups.is_ahead(*last));
         let Some(lead) = self.system.leader_mut() else {
             return Err(Refusal::constant(ErrorCode::Overloaded, "tables are being loaded")
                 .retry_after(50 * Nanos::PER_MILLI));
@@ -177,17 +182,11 @@ impl Shard {
         Ok((lead, behind))
     }
 
-    /// How long a node may be silent before its members are replaced, where this shard decides that. To be
-    /// said before the shard's first turn.
-    pub fn set_replace_after(&mut self, nanos: u64) {
-        self.system.replace_after_nanos = nanos;
-    }
-
     /// Takes over the groups that recovery found, and creates the system group where it belongs
     /// but does not exist yet.
-    pub(super) fn adopt_groups(&mut self, _now: Nanos) {
+    pub(super) fn adopt_groups(&mut self, groups: &mut Groups) {
         let mut found = Vec::new();
-        for (group, descriptor) in self.store.groups() {
+        for (group, descriptor) in groups.store.groups() {
             if descriptor.id == GroupId::SYSTEM {
                 self.system.group = Some(group);
             } else {
@@ -195,90 +194,78 @@ impl Shard {
             }
         }
         for (group, id, payload) in found {
-            if self.adopt(group, id, &payload).is_none() {
-                return self.give_up(Unreadable::Group { group: id });
+            if self.adopt(groups, group, id, &payload).is_none() {
+                return self.give_up(groups, Unreadable::Group { group: id });
             }
         }
-        if !self.is_clustered() && self.context.shard == ShardId(0) && self.system.group.is_none() {
-            match self.create_alone(GroupId::SYSTEM, &[]) {
+        if !groups.is_clustered()
+            && groups.context.shard == ShardId(0)
+            && self.system.group.is_none()
+        {
+            match groups.create_alone(GroupId::SYSTEM, &[]) {
                 Ok((group, _)) => self.system.group = Some(group),
                 // A fresh store refuses only when it has failed; requests then say so.
-                Err(_) => assert!(self.store.failure().is_some(), "a fresh store has room"),
+                Err(_) => assert!(groups.store.failure().is_some(), "a fresh store has room"),
             }
         }
-    }
-
-    /// "The leader is …", as far as it has said so.
-    fn no_system_member(&self) -> Refusal {
-        let replication = self.replication.as_deref();
-        let leader = replication
-            .and_then(|replication| replication.topology()?.native(replication.watcher()?));
-        let words = match self.is_clustered() && self.cluster().is_none() {
-            true => NO_CLUSTER,
-            false => "this shard has no member of the system group",
-        };
-        let mut refusal = Refusal::constant(ErrorCode::NotLeader, words);
-        refusal.leader = leader;
-        if leader.is_none() { refusal.retry_after(50 * Nanos::PER_MILLI) } else { refusal }
-    }
-
-    /// Whether the shard can serve everything it has.
-    #[must_use]
-    pub fn is_ready(&self) -> bool {
-        let has_tables = self.context.shard != ShardId(0) || self.system.leader().is_some();
-        self.is_clustered() || (has_tables && self.leads_all())
     }
 
     /// None, if the group's own description says nothing of it.
-    pub(super) fn adopt(&mut self, group: GroupOrdinal, id: GroupId, payload: &[u8]) -> Option<()> {
+    pub(super) fn adopt(
+        &mut self,
+        groups: &mut Groups,
+        group: GroupOrdinal,
+        id: GroupId,
+        payload: &[u8],
+    ) -> Option<()> {
         let description = read_description(payload)?;
         // What was ever divided says itself what it holds: its description is that of the undivided one.
-        let (range, epoch) = match self.store.lineage(group) {
+        let (range, epoch) = match groups.store.lineage(group) {
             Some(lineage) => (lineage.range().clone(), lineage.epoch()),
             None => {
                 let own = description.partitions.iter().find(|partition| partition.group == id)?;
                 (KeyRange::of_hashes(own.hash_first, own.hash_last), own.epoch)
             }
         };
-        if self.store.lineage(group).is_some() {
+        if groups.store.lineage(group).is_some() {
             self.recording.add(group);
         }
-        self.tables.add(&description, range, epoch, group);
+        groups.tables.add(&description, range, epoch, group);
         Some(())
     }
 
     /// Reads what the system group knows, some a turn, when this shard begins to lead it.
-    pub(super) fn load_system(&mut self, now: Nanos) {
+    pub(super) fn load_system(&mut self, groups: &mut Groups, arrived: &[PageId], now: Nanos) {
         let Some(group) = self.system.group else { return };
-        let elsewhere = match self.replication.as_deref() {
+        let elsewhere = match groups.replication.as_deref() {
             Some(replication) => !replication.leads(group),
-            None => self.is_clustered() || self.context.shard != ShardId(0),
+            None => groups.is_clustered() || groups.context.shard != ShardId(0),
         };
-        let fails = self.stopping || self.store.failure().is_some();
+        let fails = groups.stopping || groups.store.failure().is_some();
         if elsewhere || fails || self.system.leader().is_some() || now < self.system.read_at {
             return;
         }
         // A page on its way is named when it arrives; in between there is nothing to do.
-        if self.system.load_waits.is_some_and(|page| !self.arrived.contains(&page)) {
+        if self.system.load_waits.is_some_and(|page| !arrived.contains(&page)) {
             return;
         }
         self.system.load_waits = None;
         // Out of the way of the store, which is read for it.
         let lead = self.system.lead.take();
-        let mut lead = lead.unwrap_or_else(|| Box::new(self.begin_lead(group)));
-        let loaded = self.load_some(group, &mut lead, now);
+        let mut lead = lead.unwrap_or_else(|| Box::new(self.begin_lead(groups, group)));
+        let loaded = self.load_some(groups, group, &mut lead, now);
         self.system.lead = Some(lead);
         if let Err(Malformed { item }) = loaded {
-            self.give_up(Unreadable::Table { number: item });
+            self.give_up(groups, Unreadable::Table { number: item });
         }
     }
 
-    fn begin_lead(&mut self, group: GroupOrdinal) -> SystemState {
-        let replication = self.replication.as_deref();
+    fn begin_lead(&mut self, groups: &Groups, group: GroupOrdinal) -> SystemState {
+        let replication = groups.replication.as_deref();
         let begin = Begin {
             ballot: replication.map(|replication| replication.ballot(group)).unwrap_or_default(),
             random_seed: self.system.random_seed,
-            shards: self.context.ports.len(),
+            shards: groups.context.ports.len(),
             topology: replication.and_then(|replication| replication.topology()).cloned(),
             replace_after_nanos: self.system.replace_after_nanos,
         };
@@ -294,6 +281,7 @@ impl Shard {
 
     fn load_some(
         &mut self,
+        groups: &mut Groups,
         group: GroupOrdinal,
         lead: &mut SystemState,
         now: Nanos,
@@ -305,7 +293,7 @@ impl Shard {
         let mut upto = std::mem::take(&mut self.system.read_upto);
         let from = upto.clone();
         let from = if from.is_empty() { Bound::Unbounded } else { Bound::Excluded(&from[..]) };
-        let ended = self.store.range(group, from, Bound::Unbounded, false, &mut |key, item| {
+        let ended = groups.store.range(group, from, Bound::Unbounded, false, &mut |key, item| {
             match lead.load(key, item) {
                 Ok((partitions, list)) => {
                     read += partitions;
@@ -323,11 +311,11 @@ impl Shard {
             return Err(malformed);
         }
         if let Some(nodes) = nodes {
-            self.adopt_nodes(&nodes);
+            self.adopt_nodes(groups, &nodes);
             self.system.nodes = Some(nodes);
         }
         match ended {
-            RangeEnd::Wait(page) => self.system.load_waits = Some(self.store.fetch(page)),
+            RangeEnd::Wait(page) => self.system.load_waits = Some(groups.store.fetch(page)),
             RangeEnd::Damaged => {
                 if self.system.read_at == Nanos(0) {
                     tracing::error!(
@@ -350,59 +338,75 @@ impl Shard {
     }
 
     /// Carries out what the state machine decides. When to come back.
-    pub(super) fn run_system(&mut self, now: Nanos) -> Option<Nanos> {
-        if self.stopping || self.store.failure().is_some() {
+    pub(super) fn run_system(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Option<Nanos> {
+        if groups.stopping || groups.store.failure().is_some() {
             return None;
         }
-        self.drop_some();
+        self.drop_some(groups, requests);
         if self.system.former.last_mut().is_some_and(|former| !former.shed()) {
             self.system.former.pop();
         }
         self.system.leader_mut()?.work(now);
-        self.write_system();
+        self.write_system(groups, requests);
         let lead = self.system.leader_mut()?;
         let (orders, answers, wake_at) = (lead.take_orders(), lead.take_answers(), lead.wake_at());
-        let from = self.me();
+        let from = groups.me();
         for order in orders {
             match order {
                 Order::Found { to, part: description } => {
-                    self.post(to, ShardMail::CreatePartitions { description, from }, now);
+                    self.post(
+                        groups,
+                        requests,
+                        to,
+                        ShardMail::CreatePartitions { description, from },
+                        now,
+                    );
                 }
                 Order::Drop { to, table } => {
-                    self.post(to, ShardMail::DropPartitions { table, from }, now);
+                    self.post(groups, requests, to, ShardMail::DropPartitions { table, from }, now);
                 }
                 Order::Capacity { to, table, capacity, partitions } => {
-                    self.post(to, ShardMail::Capacity { table, capacity, partitions }, now);
+                    self.post(
+                        groups,
+                        requests,
+                        to,
+                        ShardMail::Capacity { table, capacity, partitions },
+                        now,
+                    );
                 }
             }
         }
         for Answer { table, description } in answers {
-            if let Some(asker) = self.system.askers.remove(&table) {
-                self.reply_description(asker, &description);
+            if let Some(Request { asker, .. }) = requests.waiting.pop(Wait::Table(table)) {
+                requests.reply_description(groups, asker, &description);
             }
         }
         wake_at
     }
 
     /// Whether there is more to do at once for the system group.
-    pub(super) fn is_system_busy(&self, now: Nanos) -> bool {
-        !self.stopping && self.store.failure().is_none() && self.system.is_busy(now)
+    pub(super) fn is_system_busy(&self, groups: &Groups, now: Nanos) -> bool {
+        !groups.stopping && groups.store.failure().is_none() && self.system.is_busy(now)
     }
 
     /// Logs the items that the state machine wants written, as far as there is room.
-    fn write_system(&mut self) {
+    fn write_system(&mut self, groups: &mut Groups, requests: &mut Requests) {
         let Some(group) = self.system.group else { return };
         while let Some(write) = self.system.leader_mut().and_then(SystemState::next_write) {
-            self.key.set_encoded(write.key.as_bytes());
-            let begun = self.begin_write(Asker::nobody(), group, write.item.as_deref());
+            let begun = groups.propose(group, write.key.as_bytes(), write.item.as_deref());
             let Some(lead) = self.system.leader_mut() else { return };
             let refusal = match begun {
-                Ok(Some((mark, _))) => {
+                Ok(Some(mark)) => {
                     if write.shows {
                         self.system.last_write = Some(mark);
                     }
                     if let Some(then) = write.then {
-                        self.step_later(mark, Step::Chosen(then));
+                        requests.step_later(mark, Step::Chosen(then));
                     }
                     continue;
                 }
@@ -411,29 +415,22 @@ impl Shard {
                 Ok(None) | Err(_) => return lead.write_later(write),
             };
             let Some(table) = lead.no_room(write) else { return };
-            if let Some(asker) = self.system.askers.remove(&table) {
-                self.refuse(asker, &refusal);
-            }
-        }
-    }
-
-    /// Refuses everybody who waits for a table to be created or deleted.
-    pub(super) fn refuse_changes(&mut self, refusal: &Refusal) {
-        for asker in std::mem::take(&mut self.system.askers).into_values() {
-            self.refuse(asker, refusal);
+            requests.fail_queue(Wait::Table(table), &refusal, &refusal);
         }
     }
 
     pub(super) fn create_table(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedCreateTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         let created_unix_millis =
-            self.context.unix_millis_at_zero + asker.asked_at.0 / Nanos::PER_MILLI;
-        let (lead, behind) = self.leads_system()?;
+            groups.context.unix_millis_at_zero + asker.asked_at.0 / Nanos::PER_MILLI;
+        let (lead, behind) = self.leads_system(groups, requests)?;
         if let Some(behind) = behind {
-            return Ok(Outcome::Behind(behind));
+            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
         let name = request.name.get();
         validate_table_name(name)?;
@@ -453,34 +450,38 @@ impl Shard {
         }
         let name = name.to_owned();
         let table = lead.create(NewTable { name, schema, partitions, created_unix_millis });
-        self.system.askers.insert(table, asker);
-        self.run_system(self.now);
+        requests.waiting.push(Wait::Table(table), Request { asker, then: Then::Describe });
+        self.run_system(groups, requests, groups.now);
         Ok(Outcome::Done)
     }
 
     pub(super) fn describe_table(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedDescribeTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let (lead, behind) = self.leads_system()?;
+        let (lead, behind) = self.leads_system(groups, requests)?;
         if let Some(behind) = behind {
-            return Ok(Outcome::Behind(behind));
+            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
         let (table, _) = named(lead, request.name.get())?;
         let description = lead.describe(table).expect("it was just found");
-        self.reply_description(asker, &description);
+        requests.reply_description(groups, asker, &description);
         Ok(Outcome::Done)
     }
 
     pub(super) fn list_tables(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedListTablesRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let (lead, behind) = self.leads_system()?;
+        let (lead, behind) = self.leads_system(groups, requests)?;
         if let Some(behind) = behind {
-            return Ok(Outcome::Behind(behind));
+            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
         let limit = match request.limit.to_native() {
             0 => LIST_TABLES_MAX,
@@ -491,19 +492,21 @@ impl Shard {
         let more = names.len() > limit;
         names.truncate(limit);
         let reply = ListTablesReply { names, more };
-        self.connections.reply(asker.conn, asker.correlation, &reply);
-        self.answered(asker);
+        requests.connections.reply(asker.conn, asker.correlation, &reply);
+        requests.answered(asker);
         Ok(Outcome::Done)
     }
 
     pub(super) fn delete_table(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedDeleteTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let (lead, behind) = self.leads_system()?;
+        let (lead, behind) = self.leads_system(groups, requests)?;
         if let Some(behind) = behind {
-            return Ok(Outcome::Behind(behind));
+            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
         let (table, status) = named(lead, request.name.get())?;
         if status != TableStatus::Active {
@@ -514,14 +517,32 @@ impl Shard {
             .retry_after(100 * Nanos::PER_MILLI));
         }
         lead.delete(table);
-        self.system.askers.insert(table, asker);
-        self.run_system(self.now);
+        requests.waiting.push(Wait::Table(table), Request { asker, then: Then::Describe });
+        self.run_system(groups, requests, groups.now);
         Ok(Outcome::Done)
     }
+}
 
-    fn reply_description(&mut self, asker: Asker, description: &TableDescription) {
+impl Groups {
+    /// "The leader is …", as far as it has said so.
+    fn no_system_member(&self) -> Refusal {
+        let replication = self.replication.as_deref();
+        let leader = replication
+            .and_then(|replication| replication.topology()?.native(replication.watcher()?));
+        let words = match self.is_clustered() && self.cluster().is_none() {
+            true => NO_CLUSTER,
+            false => "this shard has no member of the system group",
+        };
+        let mut refusal = Refusal::constant(ErrorCode::NotLeader, words);
+        refusal.leader = leader;
+        if leader.is_none() { refusal.retry_after(50 * Nanos::PER_MILLI) } else { refusal }
+    }
+}
+
+impl Requests {
+    fn reply_description(&mut self, groups: &Groups, asker: Asker, description: &TableDescription) {
         let mut item = description.to_item();
-        let topology = self.replication.as_deref().and_then(|replication| replication.topology());
+        let topology = groups.replication.as_deref().and_then(|replication| replication.topology());
         if let Some(topology) = topology {
             let nodes = topology.nodes.iter().filter_map(|node| node.native.first());
             let nodes = nodes.map(|address| Value::S(address.to_string()));

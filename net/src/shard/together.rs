@@ -17,9 +17,13 @@ use forebay_core::message::{ArchivedGetRequest, GetReply};
 use forebay_storage::store::{GroupOrdinal, Read, TOGETHER_MAX};
 use forebay_storage::tree::PageRef;
 
+use super::groups::Groups;
+use super::items::Items;
 use super::read::{Consistency, damaged};
 use super::refusal::Refusal;
 use super::request::{Outcome, Payload, message};
+use super::requests::Requests;
+use super::waiting::Wait;
 use super::{Asker, Shard};
 use crate::machine::SendBuf;
 
@@ -43,6 +47,13 @@ pub(super) struct Together {
     keys: Vec<u8>,
 }
 
+impl Together {
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.gets.len() == TOGETHER_MAX
+    }
+}
+
 /// What became of a Get.
 #[derive(Clone, Copy)]
 enum End {
@@ -53,35 +64,44 @@ enum End {
     Deferred,
 }
 
-impl Shard {
+impl Items {
     /// Queues a Get that has just arrived.
-    pub(super) fn get_soon(&mut self, asker: Asker, payload: &[u8]) -> Result<Outcome, Refusal> {
+    pub(super) fn get_soon(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        asker: Asker,
+        payload: &[u8],
+    ) -> Result<Outcome, Refusal> {
         let request = message::<ArchivedGetRequest<'_>>(payload)?;
         // On a shard that stands alone every read is answered in the same way.
-        let consistent = request.consistent || !self.is_clustered();
+        let consistent = request.consistent || !groups.is_clustered();
         if request.projection.is_some() || !consistent {
-            return self.get(asker, request, Consistency::asked(consistent));
+            return self.get(groups, requests, asker, request, Consistency::asked(consistent));
         }
-        let group =
-            self.locate_key(request.table.to_native(), request.epoch.to_native(), &request.key)?;
-        self.readable_key(group)?;
+        let group = self.locate_key(
+            groups,
+            request.table.to_native(),
+            request.epoch.to_native(),
+            &request.key,
+        )?;
+        groups.readable_key(group, self.key.as_bytes())?;
         self.together.keys.extend_from_slice(self.key.as_bytes());
         let key_end = self.together.keys.len();
-        let payload = self.parking.copy(payload);
+        let payload = requests.waiting.copy(payload);
         let is_strong = request.consistent;
         self.together.gets.push(Located { asker, group, is_strong, key_end, payload });
-        if self.together.gets.len() == TOGETHER_MAX {
-            self.read_together();
-        }
         Ok(Outcome::Done)
     }
+}
 
+impl Shard {
     /// Answers, or parks, the Gets in the queue.
     pub(super) fn read_together(&mut self) {
-        if self.together.gets.is_empty() {
+        if self.items.together.gets.is_empty() {
             return;
         }
-        let mut together = std::mem::take(&mut self.together);
+        let mut together = std::mem::take(&mut self.items.together);
         let mut wanted = [(GroupOrdinal::default(), &[][..]); TOGETHER_MAX];
         let mut reads = [Read::Absent; TOGETHER_MAX];
         let mut key_start = 0;
@@ -90,12 +110,12 @@ impl Shard {
             key_start = get.key_end;
         }
         let reads = &mut reads[..together.gets.len()];
-        self.store.get_together(&wanted[..reads.len()], reads);
+        self.groups.store.get_together(&wanted[..reads.len()], reads);
         let mut ends = [End::Answered; TOGETHER_MAX];
         for ((get, read), end) in together.gets.iter().zip(reads).zip(&mut ends) {
             let Asker { conn, correlation, .. } = get.asker;
             let item = match *read {
-                _ if !self.connections.wants_requests(conn) => {
+                _ if !self.requests.connections.wants_requests(conn) => {
                     *end = End::Deferred;
                     continue;
                 }
@@ -111,22 +131,26 @@ impl Shard {
                 }
             };
             let size_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
-            self.metering.read(get.group, size_bytes, get.is_strong);
-            self.connections.reply(conn, correlation, &GetReply { item });
-            self.answered(get.asker);
+            self.items.metering.read(get.group, size_bytes, get.is_strong);
+            self.requests.connections.reply(conn, correlation, &GetReply { item });
+            self.requests.answered(get.asker);
         }
         for (Located { asker, payload, .. }, end) in together.gets.drain(..).zip(ends) {
-            match end {
-                End::Answered => self.parking.reuse(payload),
-                End::Wait(page) => self.park(asker, Payload::Copied(payload), page, None),
-                End::Deferred => self.connections.defer(asker, payload),
-                End::Damaged => {
-                    self.refuse(asker, &damaged());
-                    self.parking.reuse(payload);
+            let outcome = match end {
+                End::Answered => {
+                    self.requests.waiting.reuse(payload);
+                    continue;
                 }
-            }
+                End::Wait(page) => Ok(Outcome::Fetch(page, None)),
+                End::Deferred if self.requests.connections.kept(asker.conn).is_none() => {
+                    Ok(Outcome::Done)
+                }
+                End::Deferred => Ok(Outcome::Wait(Wait::Outbox(asker.conn), None)),
+                End::Damaged => Err(damaged()),
+            };
+            self.settle(asker, Payload::Copied(payload), outcome);
         }
         together.keys.clear();
-        self.together = together;
+        self.items.together = together;
     }
 }

@@ -11,7 +11,9 @@
 use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
 
-use super::Shard;
+use super::control::Control;
+use super::groups::Groups;
+use super::observe::Observer;
 use crate::metrics::{Gauge, ShardMetrics};
 use crate::replication::{MemberState, MemberStatus, Replication};
 
@@ -49,17 +51,18 @@ pub(super) struct Unserved {
     refused_by_peers: u64,
 }
 
-impl Shard {
+impl Observer {
     /// To be called after the other gauges were brought up to date.
-    pub(super) fn observe_unserved(&mut self) {
-        let (metrics, now) = (&*self.context.metrics, self.now);
-        let replication = self.cluster();
+    pub(super) fn observe_unserved(&mut self, groups: &Groups, control: &Control) {
+        let (metrics, now) = (&*groups.context.metrics, groups.now);
+        let replication = groups.cluster();
         // Without a member of any group it still knows where tables are, if it hears the system group.
         let is_lost = metrics.members.get() == 0
-            && replication.is_some_and(|known| is_silent(known, self.system_leader(), now));
-        let takes_writes = !self.is_clustered() || metrics.groups_led.get() > 0;
-        let is_full = takes_writes && self.store.refuses_puts();
-        let is_clusterless = self.is_clustered() && replication.is_none();
+            && replication
+                .is_some_and(|known| is_silent(known, control.system_leader(groups), now));
+        let takes_writes = !groups.is_clustered() || metrics.groups_led.get() > 0;
+        let is_full = takes_writes && groups.store.refuses_puts();
+        let is_clusterless = groups.is_clustered() && replication.is_none();
 
         let seen = &mut self.unserved;
         seen.full.look(is_full, now, &metrics.puts_refused_since_boottime_nanoseconds);

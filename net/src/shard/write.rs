@@ -18,11 +18,15 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Refused, Ticket};
 use rkyv::option::ArchivedOption;
 
+use super::Asker;
+use super::groups::Groups;
+use super::groups::Mark;
+use super::items::Items;
 use super::read::damaged;
 use super::refusal::Refusal;
-use super::replicated::Mark;
 use super::request::{Outcome, Progress};
-use super::{Asker, Derived, Shard, WaitingReply};
+use super::requests::Requests;
+use super::waiting::{Derived, Request, Then, Wait};
 
 fn check_condition(condition: &ArchivedOption<ArchivedCondition>) -> Result<(), Refusal> {
     match condition {
@@ -111,15 +115,22 @@ impl BatchProgress {
         !self.marks.is_empty()
     }
 
+    /// The rest of it will not be begun, because of `code`.
+    pub(super) fn cut_short(mut self, code: ErrorCode) -> BatchProgress {
+        self.outcomes.resize(self.operations, code as u16);
+        self
+    }
+
+    /// Its answer, and the first mark that this waits for.
+    pub(super) fn answer(self, asker: Asker) -> (Mark, Request) {
+        // Nothing was read: a batch of which nothing was begun depends on nothing.
+        let BatchProgress { outcomes, mut marks, consumed, .. } = self;
+        let first = marks.pop().unwrap_or(Mark::Ticket(Ticket::default()));
+        (first, Request { asker: asker.consumed(consumed), then: Then::Batch(outcomes, marks) })
+    }
+
     fn waits_for(&mut self, mark: Mark) {
-        let same = |other: &Mark| match (mark, *other) {
-            (Mark::Ticket(_), Mark::Ticket(_)) => true,
-            (Mark::Slot(group, _, reign), Mark::Slot(other, _, its)) => {
-                group == other && reign == its
-            }
-            _ => false,
-        };
-        match self.marks.iter_mut().find(|other| same(other)) {
+        match self.marks.iter_mut().find(|earlier| earlier.is_within(mark)) {
             Some(earlier) => *earlier = mark,
             None => self.marks.push(mark),
         }
@@ -141,20 +152,24 @@ enum Evaluated {
     Stop(Outcome),
 }
 
-impl Shard {
+impl Items {
     pub(super) fn put(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedPutRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         refuse_return_values(request.return_values)?;
         check_condition(&request.condition)?;
         let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
-        let group = self.locate_item(table, epoch, &request.item)?;
+        let group = self.locate_item(groups, table, epoch, &request.item)?;
         let wants_old = request.return_values == ArchivedReturnValues::AllOld;
         let mut old_exists = false;
         if wants_old || request.condition.is_some() {
             let current = match self.evaluate(
+                groups,
+                requests,
                 asker,
                 group,
                 &request.condition,
@@ -165,26 +180,32 @@ impl Shard {
             };
             old_exists = current.exists;
         }
-        let Some((mark, consumed)) = self.begin_write(asker, group, Some(&request.item))? else {
-            return Ok(Outcome::Stall(None));
-        };
-        self.answer_write(asker.consumed(consumed), mark, wants_old && old_exists);
-        Ok(Outcome::Done)
+        self.write(
+            groups,
+            asker,
+            group,
+            Some(&request.item),
+            self.acknowledgement(wants_old && old_exists),
+        )
     }
 
     pub(super) fn delete(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedDeleteRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         refuse_return_values(request.return_values)?;
         check_condition(&request.condition)?;
         let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
-        let group = self.locate_key(table, epoch, &request.key)?;
+        let group = self.locate_key(groups, table, epoch, &request.key)?;
         let wants_old = request.return_values == ArchivedReturnValues::AllOld;
         let mut old_exists = false;
         if wants_old || request.condition.is_some() {
             let current = match self.evaluate(
+                groups,
+                requests,
                 asker,
                 group,
                 &request.condition,
@@ -195,75 +216,81 @@ impl Shard {
             };
             old_exists = current.exists;
         }
-        let Some((mark, consumed)) = self.begin_write(asker, group, None)? else {
-            return Ok(Outcome::Stall(None));
-        };
-        self.answer_write(asker.consumed(consumed), mark, wants_old && old_exists);
-        Ok(Outcome::Done)
+        self.write(groups, asker, group, None, self.acknowledgement(wants_old && old_exists))
     }
 
     pub(super) fn update(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         request: &ArchivedUpdateRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         check_condition(&request.condition)?;
         let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
-        let group = self.locate_key(table, epoch, &request.key)?;
-        let schema = &self.tables.get(table)?.description.schema;
+        let group = self.locate_key(groups, table, epoch, &request.key)?;
+        let schema = &groups.tables.get(table)?.description.schema;
         let names = [Some(&schema.partition), schema.sort.as_ref()];
         let names = names.map(|key| key.map_or("", |key| key.name.as_str()));
         request.update.check(&names[..schema.attributes()])?;
-        let current =
-            match self.evaluate(asker, group, &request.condition, request.return_old_on_failure)? {
-                Evaluated::Holds(current) => current,
-                Evaluated::Stop(outcome) => return Ok(outcome),
-            };
+        let current = match self.evaluate(
+            groups,
+            requests,
+            asker,
+            group,
+            &request.condition,
+            request.return_old_on_failure,
+        )? {
+            Evaluated::Holds(current) => current,
+            Evaluated::Stop(outcome) => return Ok(outcome),
+        };
         let old = current.exists.then(|| ItemRef::trusted(&self.old));
         let mut new = std::mem::take(&mut self.scratch);
         new.clear();
         let applied = request.update.apply_into(old, ItemRef::trusted(&request.key), &mut new);
         let done = match applied {
-            Ok(Some(_)) => self.write_updated(asker, request, group, &current, &new),
+            Ok(Some(_)) => match returned(request, old, &new) {
+                Ok(attributes) => {
+                    let then = attributes.map_or(Then::Written, Then::Attributes);
+                    self.write(groups, asker, group, Some(&new), then)
+                }
+                // What is too large now was made of the current item, which may be in flight.
+                Err(refusal) => Ok(self.refuse_derived(
+                    groups,
+                    requests,
+                    asker,
+                    group,
+                    current.in_flight,
+                    refusal,
+                )),
+            },
             // Nothing to remove from an item that is not there.
             Ok(None) => {
                 let consumed = self.metering.wrote(group, 0, 0);
-                self.answer_derived(asker.consumed(consumed), group, current.in_flight);
-                Ok(Outcome::Done)
+                Ok(self.answer_derived(
+                    groups,
+                    requests,
+                    asker.consumed(consumed),
+                    group,
+                    current.in_flight,
+                ))
             }
-            Err(error) => Ok(self.refuse_derived(asker, group, current.in_flight, error.into())),
+            Err(error) => Ok(self.refuse_derived(
+                groups,
+                requests,
+                asker,
+                group,
+                current.in_flight,
+                error.into(),
+            )),
         };
         self.scratch = new;
         done
     }
 
-    /// Logs what an update made of the item, and queues the reply that was asked for.
-    fn write_updated(
-        &mut self,
-        asker: Asker,
-        request: &ArchivedUpdateRequest<'_>,
-        group: GroupOrdinal,
-        current: &CurrentItem,
-        new: &[u8],
-    ) -> Result<Outcome, Refusal> {
-        let old = current.exists.then(|| ItemRef::trusted(&self.old));
-        let attributes = match returned(request, old, new) {
-            Ok(attributes) => attributes,
-            // What is too large now was made of the current item, which may be in flight.
-            Err(refusal) => {
-                return Ok(self.refuse_derived(asker, group, current.in_flight, refusal));
-            }
-        };
-        let Some((mark, consumed)) = self.begin_write(asker, group, Some(new))? else {
-            return Ok(Outcome::Stall(None));
-        };
-        let reply = attributes.map_or(WaitingReply::Written, WaitingReply::Attributes);
-        self.answer_later(asker.consumed(consumed), mark, reply);
-        Ok(Outcome::Done)
-    }
-
     pub(super) fn batch_write(
         &mut self,
+        groups: &mut Groups,
         asker: Asker,
         request: &ArchivedBatchWriteRequest<'_>,
         progress: Option<Box<Progress>>,
@@ -272,14 +299,15 @@ impl Shard {
         let table = request.table.to_native();
         let mut batch = match progress.map(|progress| *progress) {
             Some(Progress::Writes(batch)) => batch,
-            _ => self.check_batch(request)?,
+            _ => self.check_batch(groups, request)?,
         };
         for operation in operations.iter().skip(batch.outcomes.len()) {
             let item = (!operation.delete).then_some(&operation.bytes[..]);
-            self.key_of(table, operation)?;
+            self.key_of(groups, table, operation)?;
             // The sender's epoch counts only before anything is begun.
-            let located = self.tables.get(table)?.group_for(&self.store, self.key.as_bytes(), 0);
-            match located.and_then(|group| self.begin_write(asker, group, item)) {
+            let located =
+                groups.tables.get(table)?.group_for(&groups.store, self.key.as_bytes(), 0);
+            match located.and_then(|group| self.begin_write(groups, asker, group, item)) {
                 Ok(Some((mark, consumed))) => {
                     batch.waits_for(mark);
                     batch.consumed += consumed;
@@ -288,11 +316,11 @@ impl Shard {
                 }
                 Ok(None) => {
                     let progress = Box::new(Progress::Writes(batch));
-                    return Ok(Outcome::Stall(Some(progress)));
+                    return Ok(Outcome::Wait(Wait::Room, Some(progress)));
                 }
                 Err(Refusal { fence: Some(group), .. }) => {
                     let progress = Box::new(Progress::Writes(batch));
-                    return Ok(Outcome::Fence(group, Some(progress)));
+                    return Ok(Outcome::Wait(Wait::Fence(group), Some(progress)));
                 }
                 Err(refusal) => batch.refused(refusal),
             }
@@ -301,8 +329,8 @@ impl Shard {
             // **Rule S11 (what waited).** Two shards could pass it back and forth if one of its keys were enough.
             Some(refusal) => Err(*refusal),
             None => {
-                self.answer_batch(asker, batch);
-                Ok(Outcome::Done)
+                let (mark, request) = batch.answer(asker);
+                Ok(Outcome::Answer(mark, request))
             }
         }
     }
@@ -310,6 +338,7 @@ impl Shard {
     /// All are checked before any is begun: a bad batch writes nothing.
     fn check_batch(
         &mut self,
+        groups: &Groups,
         request: &ArchivedBatchWriteRequest<'_>,
     ) -> Result<BatchProgress, Refusal> {
         let operations = &request.operations;
@@ -322,9 +351,9 @@ impl Shard {
         let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
         let mut keys: Vec<Vec<u8>> = Vec::with_capacity(operations.len());
         for operation in operations.iter() {
-            self.key_of(table, operation)?;
+            self.key_of(groups, table, operation)?;
             let key = self.key.as_bytes();
-            if let Err(refusal) = self.tables.get(table)?.group_for(&self.store, key, epoch)
+            if let Err(refusal) = groups.tables.get(table)?.group_for(&groups.store, key, epoch)
                 && !refusal.is_elsewhere()
                 && refusal.fence.is_none()
             {
@@ -349,26 +378,14 @@ impl Shard {
         })
     }
 
-    /// Answers a batch whose rest will not be begun, because of `code`.
-    pub(super) fn end_batch(&mut self, asker: Asker, mut batch: BatchProgress, code: ErrorCode) {
-        batch.outcomes.resize(batch.operations, code as u16);
-        self.answer_batch(asker, batch);
-    }
-
-    fn answer_batch(&mut self, asker: Asker, batch: BatchProgress) {
-        // Nothing was read: a batch of which nothing was begun depends on nothing.
-        let BatchProgress { outcomes, mut marks, consumed, .. } = batch;
-        let first = marks.pop().unwrap_or(Mark::Ticket(Ticket::default()));
-        self.answer_later(asker.consumed(consumed), first, WaitingReply::Batch(outcomes, marks));
-    }
-
     /// Validates what is to be written or deleted, and leaves its encoded key in `self.key`.
     fn key_of(
         &mut self,
+        groups: &Groups,
         table: u64,
         operation: &ArchivedBatchOperation<'_>,
     ) -> Result<(), Refusal> {
-        let description = &self.tables.get(table)?.description;
+        let description = &groups.tables.get(table)?.description;
         let (schema, seed) = (&description.schema, &description.hash_seed);
         if operation.delete {
             let key = ItemRef::validate(&operation.bytes)?;
@@ -383,31 +400,34 @@ impl Shard {
     /// Validates the item, leaves its encoded key in `self.key` and finds its group.
     fn locate_item(
         &mut self,
+        groups: &Groups,
         table: u64,
         epoch: u64,
         item: &[u8],
     ) -> Result<GroupOrdinal, Refusal> {
         let item = ItemRef::validate_new(item)?;
-        let table = self.tables.get(table)?;
+        let table = groups.tables.get(table)?;
         let description = &table.description;
         description.schema.extract_from_item(&description.hash_seed, item, &mut self.key)?;
-        table.group_for(&self.store, self.key.as_bytes(), epoch)
+        table.group_for(&groups.store, self.key.as_bytes(), epoch)
     }
 
     /// Reads the current item of `self.key` into `self.old` and evaluates `condition` on it.
     fn evaluate(
         &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
         asker: Asker,
         group: GroupOrdinal,
         condition: &ArchivedOption<ArchivedCondition>,
         return_old_on_failure: bool,
     ) -> Result<Evaluated, Refusal> {
-        self.readable_key(group)?;
+        groups.readable_key(group, self.key.as_bytes())?;
         self.old.clear();
-        let current = match self.store.current(group, self.key.as_bytes(), &mut self.old) {
+        let current = match groups.store.current(group, self.key.as_bytes(), &mut self.old) {
             Current::Item { in_flight } => CurrentItem { exists: true, in_flight },
             Current::Absent { in_flight } => CurrentItem { exists: false, in_flight },
-            Current::Wait(page) => return Ok(Evaluated::Stop(Outcome::Wait(page, None))),
+            Current::Wait(page) => return Ok(Evaluated::Stop(Outcome::Fetch(page, None))),
             Current::Damaged => return Err(damaged()),
         };
         let ArchivedOption::Some(condition) = condition else {
@@ -425,54 +445,99 @@ impl Shard {
             }
             Err(error) => error.into(),
         };
-        Ok(Evaluated::Stop(self.refuse_derived(asker, group, current.in_flight, refusal)))
+        Ok(Evaluated::Stop(self.refuse_derived(
+            groups,
+            requests,
+            asker,
+            group,
+            current.in_flight,
+            refusal,
+        )))
     }
 
     /// Refuses for a reason that was read from the current item: at once if all of it is chosen,
     /// otherwise when it is.
     fn refuse_derived(
         &mut self,
+        groups: &Groups,
+        requests: &mut Requests,
         asker: Asker,
         group: GroupOrdinal,
         in_flight: bool,
         refusal: Refusal,
     ) -> Outcome {
         if in_flight && !planted::has(Flaw::AnswerFromInFlight) {
-            self.answer_derived_later(asker, group, Some(refusal));
-        } else {
-            self.refuse(asker, &refusal);
+            return self.answer_derived_later(groups, asker, group, Some(refusal));
         }
+        requests.refuse(asker, &refusal);
         Outcome::Done
     }
 
     /// What was found out of the entries in flight under `self.key` is said when they are chosen.
     fn answer_derived_later(
-        &mut self,
+        &self,
+        groups: &Groups,
         asker: Asker,
         group: GroupOrdinal,
         refusal: Option<Refusal>,
-    ) {
-        let (mark, key) = (self.last_mark(group), self.key.as_bytes().into());
-        let derived = Box::new(Derived { group, key, refusal });
-        self.answer_later(asker, mark, WaitingReply::Derived(derived));
+    ) -> Outcome {
+        let then =
+            Then::Derived(Box::new(Derived { group, key: self.key.as_bytes().into(), refusal }));
+        Outcome::Answer(groups.last_mark(group), Request { asker, then })
     }
 
     /// Says that nothing was to be done, as soon as what that was derived from is chosen.
-    fn answer_derived(&mut self, asker: Asker, group: GroupOrdinal, in_flight: bool) {
+    fn answer_derived(
+        &mut self,
+        groups: &Groups,
+        requests: &mut Requests,
+        asker: Asker,
+        group: GroupOrdinal,
+        in_flight: bool,
+    ) -> Outcome {
         if in_flight {
-            self.answer_derived_later(asker, group, None);
-        } else {
-            self.say_written(asker);
-            self.answered(asker);
+            return self.answer_derived_later(groups, asker, group, None);
         }
+        requests.say_written(asker);
+        requests.answered(asker);
+        Outcome::Done
     }
 
-    fn answer_write(&mut self, asker: Asker, mark: Mark, with_old: bool) {
-        let reply = if with_old {
-            WaitingReply::Attributes(self.old.clone())
-        } else {
-            WaitingReply::Written
-        };
-        self.answer_later(asker, mark, reply);
+    #[inline]
+    fn acknowledgement(&self, with_old: bool) -> Then {
+        if with_old { Then::Attributes(self.old.clone()) } else { Then::Written }
+    }
+
+    /// Begins a request's only write, which is answered so when it is chosen.
+    #[inline]
+    fn write(
+        &mut self,
+        groups: &mut Groups,
+        asker: Asker,
+        group: GroupOrdinal,
+        item: Option<&[u8]>,
+        then: Then,
+    ) -> Result<Outcome, Refusal> {
+        Ok(match self.begin_write(groups, asker, group, item)? {
+            Some((mark, consumed)) => {
+                Outcome::Answer(mark, Request { asker: asker.consumed(consumed), then })
+            }
+            None => Outcome::Wait(Wait::Room, None),
+        })
+    }
+
+    /// Proposes a put of `self.key`, or a delete, and says what it consumes; None if it has to wait for room.
+    #[inline]
+    fn begin_write(
+        &mut self,
+        groups: &mut Groups,
+        asker: Asker,
+        group: GroupOrdinal,
+        item: Option<&[u8]>,
+    ) -> Result<Option<(Mark, Units)>, Refusal> {
+        let old_bytes = self.old_bytes(groups, asker, group);
+        let Some(mark) = groups.propose(group, self.key.as_bytes(), item)? else { return Ok(None) };
+        let new_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
+        Ok(Some((mark, self.metering.wrote(group, old_bytes, new_bytes))))
     }
 }

@@ -113,7 +113,7 @@ pub struct StoreConfig {
 }
 
 /// Names a group's creation or drop by its place in the shard's log; larger is later. Entries have slots.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Ticket(u64);
 
 /// Why a write was not begun. Nothing happened.

@@ -223,7 +223,7 @@ impl Watch {
         for (index, entry) in recovered.entries.iter().enumerate() {
             let slot = Slot(recovered.chosen.0 + 1 + index as u64);
             assert_eq!(entry.kind, EntryKind::Data, "{context}: slot {slot}");
-            let Write { key, item } = staged(&store, entry.handle).expect("recovered");
+            let Write { key, item } = staged(store, entry.handle).expect("recovered");
             let (known, value) = &self.versions[&(slot, entry.ballot)];
             assert!(key == known && item == value.as_deref(), "{context}: slot {slot} differs");
         }

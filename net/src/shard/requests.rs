@@ -1,0 +1,178 @@
+//! The requests of a shard between arrival and reply: their connections, those that wait, and the ways in which
+//! one ends.
+
+use std::sync::Arc;
+
+use forebay_core::message::{
+    BatchWriteReply, ErrorCode, ErrorReply, Kind, NotLeaderReply, WriteReply,
+};
+use forebay_core::time::Nanos;
+
+use super::Asker;
+use super::connections::Connections;
+use super::fair::Fair;
+use super::observe::{METRIC_NAMES, reply_index, request_index};
+use super::refusal::Refusal;
+use super::request::Payload;
+use super::waiting::Waiting;
+use super::waiting::{Request, Then, Wait};
+use crate::frame::{FrameError, Template};
+use crate::machine::{ConnId, SendBuf};
+use crate::metrics::ShardMetrics;
+
+/// See the module's docs.
+#[derive(Debug)]
+pub(super) struct Requests {
+    pub(super) connections: Connections,
+    pub(super) waiting: Waiting,
+    pub(super) fair: Fair,
+    /// The reply to a write that returns nothing.
+    written: Template,
+    metrics: Arc<ShardMetrics>,
+    /// Time of the event being handled, where latencies end.
+    pub(super) now: Nanos,
+}
+
+impl Requests {
+    pub(super) fn new(metrics: Arc<ShardMetrics>, now: Nanos) -> Requests {
+        let (connections, waiting, fair) = Default::default();
+        let written = Template::of(&WriteReply { attributes: None });
+        Requests { connections, waiting, fair, written, metrics, now }
+    }
+
+    /// Says that a write is done, and returns nothing else.
+    #[inline]
+    pub(super) fn say_written(&mut self, asker: Asker) {
+        match asker.says_consumed {
+            true => self.connections.answer(asker, &WriteReply { attributes: None }),
+            false => {
+                self.connections.reply_alike(asker.conn, asker.correlation, &self.written);
+            }
+        }
+    }
+
+    pub(super) fn refuse(&mut self, asker: Asker, refusal: &Refusal) {
+        self.count_refusal(asker, refusal.code);
+        if refusal.is_about_leader() {
+            let reply = refusal.leader.map_or_else(
+                || NotLeaderReply::unknown(refusal.retry_after_micros),
+                NotLeaderReply::leader_is,
+            );
+            return self.connections.reply(asker.conn, asker.correlation, &reply);
+        }
+        self.connections.reply(asker.conn, asker.correlation, &refusal.reply());
+    }
+
+    pub(super) fn refuse_stream(&mut self, conn: ConnId, error: FrameError) {
+        self.count_bad_frame(error.name());
+        let code = match error {
+            FrameError::Version { .. } => ErrorCode::UnsupportedVersion,
+            _ => ErrorCode::MalformedMessage,
+        };
+        let message = error.to_string();
+        let reply =
+            ErrorReply { code: code as u16, retry_after_micros: 0, message: &message, item: None };
+        self.connections.refuse(conn, &reply);
+    }
+
+    /// Ends a request that waited in vain: with `unknown` if some of it may take effect, otherwise with `not_begun`.
+    pub(super) fn fail(&mut self, request: Request, unknown: &Refusal, not_begun: &Refusal) {
+        let Request { asker, then } = request;
+        match then {
+            Then::Step(_) => {}
+            Then::Run(_, Some(progress)) if progress.has_written() => self.refuse(asker, unknown),
+            Then::Run(..) | Then::Derived(_) => self.refuse(asker, not_begun),
+            // **Rule S11 (what waited).** Only a failed shard says so of the whole batch, and its client leaves it.
+            Then::Batch(mut outcomes, _) if unknown.code != ErrorCode::ShardFailed => {
+                let begun = outcomes.iter_mut().filter(|outcome| **outcome == 0);
+                begun.for_each(|outcome| *outcome = unknown.code as u16);
+                self.connections.answer(asker, &BatchWriteReply { outcomes });
+                self.answered(asker);
+            }
+            Then::Written | Then::Attributes(_) | Then::Batch(..) | Then::Describe => {
+                self.refuse(asker, unknown)
+            }
+        }
+    }
+
+    /// Ends all that wait for this in vain.
+    pub(super) fn fail_queue(&mut self, wait: Wait, unknown: &Refusal, not_begun: &Refusal) {
+        let mut queue = self.waiting.take(wait);
+        while let Some(request) = self.waiting.next(&mut queue) {
+            self.fail(request, unknown, not_begun);
+        }
+    }
+
+    /// The store failed: nothing that is waited for will come.
+    pub(super) fn fail_all(&mut self, not_begun: &Refusal) {
+        let unknown = Refusal::constant(
+            ErrorCode::ShardFailed,
+            "the shard's disk failed while this write was in flight; its outcome is not known",
+        );
+        for request in self.waiting.drain() {
+            self.fail(request, &unknown, not_begun);
+        }
+        self.fair = Fair::default();
+        self.connections.unstall_all();
+    }
+
+    /// Refuses everybody who waits for a table to be created or deleted.
+    pub(super) fn refuse_changes(&mut self, refusal: &Refusal) {
+        let table = |wait| if let Wait::Table(table) = wait { Some(table) } else { None };
+        for table in self.waiting.awaited(table) {
+            self.fail_queue(Wait::Table(table), refusal, refusal);
+        }
+    }
+
+    /// The next request that was taken off the connection's inbox before it was known how large the replies before
+    /// its own would be.
+    #[inline]
+    pub(super) fn next_deferred(&mut self, conn: ConnId) -> Option<Request> {
+        if self.waiting.counts().outbox == 0 { None } else { self.waiting.pop(Wait::Outbox(conn)) }
+    }
+
+    /// A client is gone.
+    pub(super) fn forget_connection(&mut self, conn: ConnId) {
+        while self.next_deferred(conn).is_some() {}
+        self.connections.closed(conn);
+    }
+
+    pub(super) fn keep(&mut self, payload: Payload<'_>) -> SendBuf {
+        match payload {
+            Payload::Arrived(bytes) => self.waiting.copy(bytes),
+            Payload::Copied(copy) => copy,
+        }
+    }
+
+    pub(super) fn done_with(&mut self, payload: Payload<'_>) {
+        if let Payload::Copied(copy) = payload {
+            self.waiting.reuse(copy);
+        }
+    }
+
+    pub(super) fn count_request(&self, kind: Kind) {
+        self.metrics.requests[request_index(kind)].add(1);
+    }
+
+    /// A successful reply was handed over.
+    pub(super) fn answered(&self, asker: Asker) {
+        let latency_nanos = self.now.since(asker.asked_at);
+        self.metrics.replied(request_index(asker.kind), 0, latency_nanos);
+    }
+
+    /// A named error was handed over.
+    pub(super) fn count_refusal(&self, asker: Asker, code: ErrorCode) {
+        let metrics = &self.metrics;
+        if code == ErrorCode::NotLeader {
+            // Who is sent elsewhere was not served here: no time of it is a latency.
+            return metrics.replies[reply_index(code)].add(1);
+        }
+        let latency_nanos = self.now.since(asker.asked_at);
+        metrics.replied(request_index(asker.kind), reply_index(code), latency_nanos);
+    }
+
+    pub(super) fn count_bad_frame(&self, reason: &str) {
+        let at = METRIC_NAMES.refusals.iter().position(|name| *name == reason);
+        self.metrics.refusals[at.expect("every reason is listed")].add(1);
+    }
+}

@@ -1,0 +1,263 @@
+//! How a request begins to wait, and how it goes on.
+//!
+//! A request that meets an absent page is parked with a copy of its payload; when the page
+//! arrives it runs again from the start against the state of that moment (a Query, Scan or BatchGet
+//! goes on behind the last key that it took). It stays correct without knowing what changed in
+//! between, because nothing was decided before.
+//!
+//! A write for which the store has no room for the moment is not refused: it waits in a queue and
+//! runs again when there is room, and while the queue is not empty every later write goes behind
+//! it. So admission slows down smoothly, and refuses only when the queue itself is full.
+//!
+//! **Rule S1 (fence).** A request for a key that changes groups is not tried before the fence ends. Who finds no
+//! place there is told that nobody leads at the moment, and when to come back: clients of every version go on for as
+//! long as their time lasts then.
+
+use forebay_core::ids::Slot;
+use forebay_core::message::{BatchWriteReply, ErrorCode, WriteReply};
+use forebay_core::planted::{self, Flaw};
+use forebay_core::time::Nanos;
+use forebay_storage::store::GroupOrdinal;
+
+use super::groups::Mark;
+use super::page::GoesOn;
+use super::refusal::Refusal;
+use super::request::{Outcome, Payload, Progress};
+use super::waiting::{Request, Then, Wait};
+use super::{Asker, Shard};
+
+fn overloaded(words: &'static str, retry_millis: u64) -> Refusal {
+    Refusal::constant(ErrorCode::Overloaded, words).retry_after(retry_millis * Nanos::PER_MILLI)
+}
+
+impl Shard {
+    /// Does what a handler came to.
+    #[inline]
+    pub(super) fn settle(
+        &mut self,
+        asker: Asker,
+        payload: Payload<'_>,
+        outcome: Result<Outcome, Refusal>,
+    ) {
+        match outcome.or_else(Outcome::waiting_out) {
+            Ok(Outcome::Done) => {}
+            Ok(Outcome::Answer(mark, request)) => self.wait(Wait::Chosen(mark), request),
+            Ok(Outcome::Wait(wait, progress)) => {
+                return self.suspend(wait, asker, payload, progress);
+            }
+            Ok(Outcome::Fetch(page, progress)) if self.requests.waiting.may_stall() => {
+                let page = self.groups.store.fetch(page);
+                return self.suspend(Wait::Page(page), asker, payload, progress);
+            }
+            Ok(Outcome::Fetch(_, progress)) => {
+                self.cut_short(asker, progress, &overloaded("too many reads wait for pages", 10));
+            }
+            Err(refusal) => self.requests.refuse(asker, &refusal),
+        }
+        self.requests.done_with(payload);
+    }
+
+    /// Keeps a request to run it again, if there is a place for it.
+    pub(super) fn suspend(
+        &mut self,
+        wait: Wait,
+        asker: Asker,
+        payload: Payload<'_>,
+        progress: Option<Box<Progress>>,
+    ) {
+        let bytes = payload.len() + progress.as_deref().map_or(0, Progress::bytes);
+        if !self.requests.waiting.has_place(wait, bytes) {
+            let refusal = match wait {
+                Wait::Fence(group) => Refusal::at_fence(group),
+                Wait::Share(_) => overloaded(
+                    "the shard has more to do than it can, and most of what waits is for this table",
+                    20,
+                ),
+                _ => overloaded(
+                    "for the moment the log or memory is full, or groups change, and the queue of \
+                     waiting writes is full too",
+                    20,
+                ),
+            };
+            self.cut_short(asker, progress, &refusal);
+            return self.requests.done_with(payload);
+        }
+        if wait == Wait::Room {
+            self.requests.connections.stalled(asker.conn);
+            self.groups.context.metrics.writes_stalled.add(1);
+        }
+        let then = Then::Run(self.requests.keep(payload), progress);
+        self.wait(wait, Request { asker, then });
+    }
+
+    /// Ends a request that cannot wait, with what it has done so far.
+    fn cut_short(&mut self, asker: Asker, progress: Option<Box<Progress>>, refusal: &Refusal) {
+        match progress.map(|progress| *progress) {
+            // A page may end early: what was gathered is an answer.
+            Some(Progress::Page(page)) if page.is_started() => {
+                self.items.reply_page(&mut self.requests, asker, page, GoesOn::BehindLast)
+            }
+            // **Rule S11 (what waited).** Each write has its own answer.
+            Some(Progress::Writes(batch)) if batch.has_begun() || refusal.fence.is_none() => {
+                let (mark, request) = batch.cut_short(refusal.code).answer(asker);
+                self.wait(Wait::Chosen(mark), request);
+            }
+            _ => self.requests.refuse(asker, refusal),
+        }
+    }
+
+    /// Puts a request into the table; unless it would wait for a slot of a lead that is over.
+    #[inline]
+    fn wait(&mut self, wait: Wait, request: Request) {
+        if let Wait::Chosen(Mark::Slot(group, _, reign)) = wait {
+            if planted::has(Flaw::ReplyUnchosen) && !matches!(request.then, Then::Run(..)) {
+                return self.resume(request);
+            }
+            if self.groups.reign(group) != reign {
+                return self.requests.fail(
+                    request,
+                    &Refusal::lost(),
+                    &self.groups.not_leader(group),
+                );
+            }
+        }
+        self.requests.waiting.push(wait, request);
+    }
+
+    /// What the request waited for has come.
+    #[inline]
+    pub(super) fn resume(&mut self, request: Request) {
+        let Request { asker, then } = request;
+        match then {
+            Then::Run(payload, progress) => {
+                return self.run(asker, Payload::Copied(payload), progress);
+            }
+            Then::Written => self.requests.say_written(asker),
+            Then::Attributes(bytes) => {
+                self.requests.connections.answer(asker, &WriteReply { attributes: Some(&bytes) });
+            }
+            Then::Batch(outcomes, mut marks) => {
+                // Another group's entries may have been applied before this one's.
+                while marks.pop_if(|mark| self.groups.is_settled(*mark)).is_some() {}
+                if let Some(next) = marks.pop() {
+                    let then = Then::Batch(outcomes, marks);
+                    return self.wait(Wait::Chosen(next), Request { asker, then });
+                }
+                self.requests.connections.answer(asker, &BatchWriteReply { outcomes });
+            }
+            // **Rule S1 (fence).** It is asked again, at the group that has the key then.
+            Then::Derived(derived) if self.groups.is_fenced(derived.group, &derived.key) => {
+                return self.requests.refuse(asker, &Refusal::at_fence(derived.group));
+            }
+            Then::Derived(derived) => match derived.refusal {
+                Some(refusal) => return self.requests.refuse(asker, &refusal),
+                None => self.requests.say_written(asker),
+            },
+            Then::Step(step) => {
+                let now = self.groups.now;
+                return self.control.system_chosen(&mut self.groups, &mut self.requests, step, now);
+            }
+            Then::Describe => unreachable!("who has the description answers"),
+        }
+        self.requests.answered(asker);
+    }
+
+    /// Resumes all that waited for this.
+    #[inline]
+    pub(super) fn resume_all(&mut self, over: Wait) {
+        if let Wait::Chosen(_) = over {
+            while let Some(request) = self.requests.waiting.pop(over) {
+                self.resume(request);
+            }
+            return;
+        }
+        let mut queue = self.requests.waiting.take(over);
+        while let Some(request) = self.requests.waiting.next(&mut queue) {
+            self.resume(request);
+        }
+    }
+
+    /// Runs the requests whose pages have arrived (or turned out damaged, or could not be read).
+    pub(super) fn resume_parked(&mut self) {
+        let mut arrived = std::mem::take(&mut self.arrived);
+        arrived.drain(..).for_each(|page| self.resume_all(Wait::Page(page)));
+        self.arrived = arrived;
+    }
+
+    /// Runs the requests whose keys have changed hands, or will not. When to come again at the latest.
+    pub(super) fn resume_fenced(&mut self) -> Option<Nanos> {
+        let overdue_at = self.groups.expire_births();
+        if self.requests.waiting.counts().fence == 0 {
+            return None;
+        }
+        let fenced = |wait| if let Wait::Fence(group) = wait { Some(group) } else { None };
+        for group in self.requests.waiting.awaited(fenced) {
+            let is_dividing =
+                self.groups.replication.as_deref().is_some_and(|r| r.is_dividing(group));
+            if is_dividing || self.groups.expects_lead(group) {
+                continue;
+            }
+            self.groups.tables.follow(&self.groups.store, group);
+            if planted::has(Flaw::WaitedIsLost) && !self.groups.leads(group) {
+                self.requests.fail_queue(Wait::Fence(group), &Refusal::lost(), &Refusal::lost());
+            }
+            self.resume_all(Wait::Fence(group));
+        }
+        overdue_at.filter(|_| self.requests.waiting.counts().fence > 0)
+    }
+
+    /// Runs the writes that waited, as far as there is room. One whose group changes its members or its
+    /// leader goes on waiting, and keeps its place; those behind it do not wait for it.
+    pub(super) fn resume_stalled(&mut self) {
+        if self.requests.waiting.counts().room == 0 {
+            return;
+        }
+        let mut queue = self.requests.waiting.take(Wait::Room);
+        while self.groups.has_room()
+            && let Some(Request { asker, then }) = self.requests.waiting.next(&mut queue)
+        {
+            let Then::Run(payload, progress) = then else { unreachable!("no reply needs room") };
+            match self.dispatch(asker, &payload, progress).or_else(Outcome::waiting_out) {
+                Ok(Outcome::Wait(Wait::Room, progress)) => {
+                    let then = Then::Run(payload, progress);
+                    self.requests.waiting.push(Wait::Room, Request { asker, then });
+                    continue;
+                }
+                outcome => self.settle(asker, Payload::Copied(payload), outcome),
+            }
+            self.requests.connections.unstalled(asker.conn);
+            // A write that arrives stalls in the same turn, or as soon as its page is here.
+            let waited = self.groups.now.since(asker.asked_at);
+            self.groups.context.metrics.writes_stalled_nanoseconds.add(waited);
+        }
+        self.requests.waiting.put_back(Wait::Room, queue);
+    }
+
+    /// Runs those that wait for their table's share, as far as this turn goes.
+    pub(super) fn resume_lines(&mut self) {
+        let mut served = self.items.metering.admission.served_halves();
+        while let Some(part) = self.requests.fair.next(served) {
+            let request = self.requests.waiting.pop(Wait::Share(part.group));
+            self.resume(request.expect("it was counted when it came"));
+            let before =
+                std::mem::replace(&mut served, self.items.metering.admission.served_halves());
+            self.requests.fair.had(part.table, served - before);
+        }
+    }
+
+    /// This member does not lead the group any more.
+    pub(super) fn lose(&mut self, group: GroupOrdinal) {
+        if planted::has(Flaw::KeepWaitingAfterLead) {
+            return;
+        }
+        let (not_leader, lost) = (self.groups.not_leader(group), Refusal::lost());
+        let lost = if planted::has(Flaw::LostIsRefused) { &not_leader } else { &lost };
+        let slots = Mark::Slot(group, Slot(u64::MAX), self.groups.reign(group));
+        self.requests.fail_queue(Wait::Chosen(slots), lost, &not_leader);
+        self.groups.end_reign(group);
+        if self.control.system.group == Some(group) {
+            self.requests.refuse_changes(lost);
+            self.control.system.forget();
+        }
+    }
+}

@@ -1,0 +1,411 @@
+//! The one table of requests that cannot go on yet: what each waits for, and what is done with it then.
+//!
+//! ```text
+//!   Wait::Page(7)         ─► request ─► request       a queue for each thing that is waited for,
+//!   Wait::Room            ─► request                  linked through one array of places
+//!   Wait::Chosen(group 3) ─► reply ─► reply ─► reply
+//! ```
+//!
+//! A request that is to run again keeps a copy of its payload, because the frame's bytes belong to the connection.
+//! Places and copies are used again, so a warm shard allocates nothing here. [`Waiting::has_place`] has the bounds.
+//!
+//! **Rule S11 (what waited).** Requests at a fence have bounds of their own, and take no place from others: a leader
+//! whose disk hangs keeps its fence for as long, and serves the lower half meanwhile.
+
+use std::collections::HashMap;
+
+use forebay_core::ids::TableId;
+use forebay_storage::store::{GroupOrdinal, PageId};
+
+use super::Asker;
+use super::changes::Step;
+use super::groups::Mark;
+use super::refusal::Refusal;
+use super::request::Progress;
+use crate::machine::{ConnId, SendBuf};
+
+/// Requests that may wait for pages or room, over all connections.
+const STALLED_MAX: usize = 8_192;
+/// Requests that may wait for their table's share.
+const SHARING_MAX: usize = 32_768;
+/// Requests that may wait at fences.
+const FENCED_MAX: usize = 2_048;
+/// Bytes of requests that may wait at fences.
+const FENCED_BYTES_MAX: usize = 8 << 20;
+/// Replies that may wait for entries to be chosen before new requests are refused.
+pub(super) const CHOSEN_MAX: usize = 65_536;
+/// Bytes of payloads and gathered replies that may be held, over all connections. With what waits
+/// to be sent it is the larger part of a shard's constant memory.
+pub(super) const HELD_BYTES_MAX: usize = 32 << 20;
+/// Payload copies up to this size come from the pool.
+const POOLED_BYTES_MAX: usize = 4 << 10;
+/// Copies that the pool keeps.
+const POOL_MAX: usize = 1_024;
+
+/// What a request waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Wait {
+    /// This partition's turn on a full shard.
+    Share(GroupOrdinal),
+    /// A page from the disk.
+    Page(PageId),
+    /// Room in the store, or the end of a change of members or leaders.
+    Room,
+    /// The end of this group's split, or its first leader.
+    Fence(GroupOrdinal),
+    /// Entries in flight.
+    Chosen(Mark),
+    /// Room among this connection's replies.
+    Outbox(ConnId),
+    /// The end of this table's creation or deletion.
+    Table(TableId),
+}
+
+/// A request that waits.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) asker: Asker,
+    pub(super) then: Then,
+}
+
+/// What is done when the wait is over.
+#[derive(Debug)]
+pub(super) enum Then {
+    /// The request with this payload runs again.
+    Run(SendBuf, Option<Box<Progress>>),
+    /// A write is acknowledged.
+    Written,
+    /// A write is acknowledged with these attributes.
+    Attributes(Vec<u8>),
+    /// A batch gets these outcomes, once these marks are reached too.
+    Batch(Vec<u16>, Vec<Mark>),
+    /// What was read from entries in flight is said.
+    Derived(Box<Derived>),
+    /// A table is described as its change has left it.
+    Describe,
+    /// The control plane goes on; no client waits.
+    Step(Step),
+}
+
+/// What was found out of an item that was not chosen yet: nothing was begun for it.
+#[derive(Debug)]
+pub(super) struct Derived {
+    pub(super) group: GroupOrdinal,
+    pub(super) key: Box<[u8]>,
+    /// None: there was nothing to do.
+    pub(super) refusal: Option<Refusal>,
+}
+
+impl Then {
+    /// Bytes that it holds.
+    #[inline]
+    fn bytes(&self) -> usize {
+        match self {
+            Then::Written | Then::Describe | Then::Step(_) => 0,
+            Then::Run(payload, progress) => {
+                payload.len() + progress.as_deref().map_or(0, Progress::bytes)
+            }
+            Then::Attributes(bytes) => bytes.len(),
+            Then::Batch(outcomes, _) => 2 * outcomes.len(),
+            Then::Derived(derived) => {
+                let item = derived.refusal.as_ref().and_then(|refusal| refusal.item.as_ref());
+                derived.key.len() + item.map_or(0, Vec::len)
+            }
+        }
+    }
+}
+
+/// How many requests have each kind of [`Wait`], and the bytes that they hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Counts {
+    pub(super) share: usize,
+    pub(super) page: usize,
+    pub(super) room: usize,
+    pub(super) fence: usize,
+    pub(super) chosen: usize,
+    pub(super) outbox: usize,
+    pub(super) table: usize,
+    /// Bytes that count against [`HELD_BYTES_MAX`].
+    pub(super) held_bytes: usize,
+    fence_bytes: usize,
+    /// Kept apart, so that a client who reads nothing takes no memory from others: it is paused.
+    outbox_bytes: usize,
+}
+
+impl Counts {
+    #[inline]
+    fn of(&mut self, wait: Wait) -> (&mut usize, &mut usize) {
+        match wait {
+            Wait::Share(_) => (&mut self.share, &mut self.held_bytes),
+            Wait::Page(_) => (&mut self.page, &mut self.held_bytes),
+            Wait::Room => (&mut self.room, &mut self.held_bytes),
+            Wait::Fence(_) => (&mut self.fence, &mut self.fence_bytes),
+            Wait::Chosen(_) => (&mut self.chosen, &mut self.held_bytes),
+            Wait::Outbox(_) => (&mut self.outbox, &mut self.outbox_bytes),
+            Wait::Table(_) => (&mut self.table, &mut self.held_bytes),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Place {
+    wait: Wait,
+    request: Option<Request>,
+    /// The place behind it in its queue.
+    next: u32,
+}
+
+/// Requests that wait for the same, in the order in which they began to.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    first: u32,
+    last: u32,
+    len: u32,
+}
+
+impl Queue {
+    #[inline]
+    fn append(&mut self, more: Queue, places: &mut [Place]) {
+        match (self.len, more.len) {
+            (_, 0) => {}
+            (0, _) => *self = more,
+            _ => {
+                places[self.last as usize].next = more.first;
+                (self.last, self.len) = (more.last, self.len + more.len);
+            }
+        }
+    }
+}
+
+/// The queues. Those on the way of every write are found without hashing.
+#[derive(Debug, Default)]
+struct Queues {
+    room: Queue,
+    tickets: Queue,
+    /// By group.
+    slots: Vec<Queue>,
+    others: HashMap<Wait, Queue>,
+}
+
+impl Queues {
+    #[inline]
+    fn of(&mut self, wait: Wait) -> &mut Queue {
+        match wait {
+            Wait::Room => &mut self.room,
+            Wait::Chosen(Mark::Ticket(_)) => &mut self.tickets,
+            Wait::Chosen(Mark::Slot(group, ..)) => {
+                let index = group.0 as usize;
+                if self.slots.len() <= index {
+                    self.slots.resize_with(index + 1, Queue::default);
+                }
+                &mut self.slots[index]
+            }
+            _ => self.others.entry(wait).or_default(),
+        }
+    }
+}
+
+/// See the module's docs.
+#[derive(Debug, Default)]
+pub(super) struct Waiting {
+    places: Vec<Place>,
+    free: Vec<u32>,
+    queues: Queues,
+    counts: Counts,
+    pool: Vec<SendBuf>,
+}
+
+impl Waiting {
+    #[inline]
+    pub(super) fn counts(&self) -> &Counts {
+        &self.counts
+    }
+
+    /// Pages that requests wait for.
+    pub(super) fn pages(&self) -> usize {
+        self.queues.others.keys().filter(|wait| matches!(wait, Wait::Page(_))).count()
+    }
+
+    /// The things that are waited for and that `pick` takes, in their order.
+    pub(super) fn awaited<T: Ord>(&self, pick: impl Fn(Wait) -> Option<T>) -> Vec<T> {
+        let mut found: Vec<T> = self.queues.others.keys().copied().filter_map(pick).collect();
+        found.sort_unstable();
+        found
+    }
+
+    /// Whether nothing waits that this shard will finish by itself. Outboxes and tables depend on others.
+    pub(super) fn is_drained(&self) -> bool {
+        self.places.len() - self.free.len() == self.counts.outbox + self.counts.table
+    }
+
+    /// Whether one more request may wait for a page, or for room.
+    pub(super) fn may_stall(&self) -> bool {
+        self.counts.page + self.counts.room < STALLED_MAX && self.counts.held_bytes < HELD_BYTES_MAX
+    }
+
+    /// Whether one more request of so many bytes may wait.
+    pub(super) fn has_place(&self, wait: Wait, bytes: usize) -> bool {
+        let counts = &self.counts;
+        match wait {
+            Wait::Share(_) => counts.share < SHARING_MAX && self.may_stall(),
+            Wait::Page(_) | Wait::Room => self.may_stall(),
+            Wait::Fence(_) => {
+                counts.fence < FENCED_MAX && counts.fence_bytes + bytes <= FENCED_BYTES_MAX
+            }
+            // These are bounded where requests arrive.
+            Wait::Chosen(_) | Wait::Outbox(_) | Wait::Table(_) => true,
+        }
+    }
+
+    /// Puts a request behind the others that wait for the same.
+    #[inline]
+    pub(super) fn push(&mut self, wait: Wait, request: Request) {
+        let (count, bytes) = self.counts.of(wait);
+        *count += 1;
+        *bytes += request.then.bytes();
+        let place = Place { wait, request: Some(request), next: 0 };
+        let at = match self.free.pop() {
+            Some(at) => {
+                self.places[at as usize] = place;
+                at
+            }
+            None => {
+                self.places.push(place);
+                (self.places.len() - 1) as u32
+            }
+        };
+        self.put_back(wait, Queue { first: at, last: at, len: 1 });
+    }
+
+    /// Takes the first request that waits for this. Of [`Wait::Chosen`], only if its mark is no later than this one:
+    /// what depends on an older entry stays behind the queue all the same.
+    #[inline]
+    pub(super) fn pop(&mut self, over: Wait) -> Option<Request> {
+        let mut queue = self.take(over);
+        let is_due = queue.len > 0
+            && match (self.places[queue.first as usize].wait, over) {
+                (Wait::Chosen(mark), Wait::Chosen(reached)) => mark.is_within(reached),
+                _ => true,
+            };
+        let request = if is_due { self.next(&mut queue) } else { None };
+        self.put_back(over, queue);
+        request
+    }
+
+    /// Takes a whole queue, for [`Waiting::next`]: who has to wait for the same again begins a new one.
+    #[inline]
+    pub(super) fn take(&mut self, wait: Wait) -> Queue {
+        match wait {
+            Wait::Room | Wait::Chosen(_) => std::mem::take(self.queues.of(wait)),
+            _ => self.queues.others.remove(&wait).unwrap_or_default(),
+        }
+    }
+
+    /// Takes the first request of a queue that was taken.
+    #[inline]
+    pub(super) fn next(&mut self, queue: &mut Queue) -> Option<Request> {
+        queue.len = queue.len.checked_sub(1)?;
+        self.free.push(queue.first);
+        let place = &mut self.places[queue.first as usize];
+        queue.first = place.next;
+        let request = place.request.take().expect("a queue names requests that wait");
+        let (count, bytes) = self.counts.of(place.wait);
+        *count -= 1;
+        *bytes -= request.then.bytes();
+        Some(request)
+    }
+
+    /// The rest of a queue that was taken goes on waiting, behind those who do again.
+    #[inline]
+    pub(super) fn put_back(&mut self, wait: Wait, rest: Queue) {
+        if rest.len > 0 {
+            self.queues.of(wait).append(rest, &mut self.places);
+        }
+    }
+
+    /// Takes every request.
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = Request> + use<> {
+        std::mem::take(self).places.into_iter().filter_map(|place| place.request)
+    }
+
+    /// A copy that outlives the frame.
+    pub(super) fn copy(&mut self, payload: &[u8]) -> SendBuf {
+        let mut copy = match self.pool.pop() {
+            Some(pooled) if payload.len() <= POOLED_BYTES_MAX => pooled,
+            other => {
+                self.pool.extend(other);
+                let room = payload.len().next_power_of_two().clamp(256, POOLED_BYTES_MAX);
+                SendBuf::with_capacity(room.max(payload.len()))
+            }
+        };
+        copy.extend_from_slice(payload);
+        copy
+    }
+
+    /// Takes a copy back when its request is done.
+    pub(super) fn reuse(&mut self, mut copy: SendBuf) {
+        if copy.capacity() <= POOLED_BYTES_MAX && self.pool.len() < POOL_MAX {
+            copy.clear();
+            self.pool.push(copy);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::ids::Slot;
+
+    use super::super::groups::Reign;
+    use super::*;
+
+    fn push(waiting: &mut Waiting, wait: Wait, correlation: u64) {
+        let then = Then::Run(waiting.copy(&[7; 100]), None);
+        waiting.push(wait, Request { asker: Asker { correlation, ..Asker::nobody() }, then });
+    }
+
+    fn popped(waiting: &mut Waiting, over: Wait) -> Vec<u64> {
+        std::iter::from_fn(|| waiting.pop(over)).map(|request| request.asker.correlation).collect()
+    }
+
+    #[test]
+    fn no_reply_leaves_before_its_slot_or_before_those_ahead_of_it() {
+        let slot = |group, slot| {
+            Wait::Chosen(Mark::Slot(GroupOrdinal(group), Slot(slot), Reign::default()))
+        };
+        let mut waiting = Waiting::default();
+        for (number, wait) in (0..).zip([slot(0, 4), slot(1, 1), slot(0, 6), slot(0, 5)]) {
+            push(&mut waiting, wait, number);
+        }
+        assert!(popped(&mut waiting, slot(0, 3)).is_empty());
+        assert_eq!(popped(&mut waiting, slot(0, 5)), [0]);
+        assert_eq!(popped(&mut waiting, slot(0, 6)), [2, 3]);
+        assert!(!waiting.is_drained());
+        assert_eq!(popped(&mut waiting, slot(1, 6)), [1]);
+        assert_eq!(*waiting.counts(), Counts::default());
+    }
+
+    #[test]
+    fn who_has_to_wait_again_keeps_its_place() {
+        let mut waiting = Waiting::default();
+        (0..4).for_each(|number| push(&mut waiting, Wait::Room, number));
+        let mut queue = waiting.take(Wait::Room);
+        let first = waiting.next(&mut queue).unwrap();
+        waiting.push(Wait::Room, first);
+        waiting.next(&mut queue).unwrap();
+        waiting.put_back(Wait::Room, queue);
+        assert_eq!(popped(&mut waiting, Wait::Room), [0, 2, 3]);
+        assert_eq!(waiting.places.len(), 4, "places are used again");
+    }
+
+    #[test]
+    fn a_full_fence_takes_no_place_from_others() {
+        let (mut waiting, fence) = (Waiting::default(), Wait::Fence(GroupOrdinal(2)));
+        while waiting.has_place(fence, 100) {
+            push(&mut waiting, fence, 0);
+        }
+        assert!(waiting.has_place(Wait::Room, 100));
+        assert_eq!(waiting.counts().held_bytes, 0);
+        assert_eq!(waiting.drain().count(), FENCED_MAX);
+        assert!(waiting.is_drained() && waiting.pop(fence).is_none());
+    }
+}
