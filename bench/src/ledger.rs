@@ -168,7 +168,7 @@ fn parse_header(line: &str) -> Option<LedgerHeader> {
 pub(crate) struct Verdict {
     /// Keys read back.
     pub(crate) keys: u64,
-    /// Of them, those that hold a later put than the last acknowledged one.
+    /// Keys that hold a later put than the last acknowledged one.
     pub(crate) newer: u64,
     /// Not there.
     pub(crate) missing: u64,

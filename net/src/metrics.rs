@@ -27,7 +27,7 @@ pub use histogram::LatencyHistogram;
 use crate::control::status::PartitionStatus;
 use crate::link::greet::REFUSED_BY_PEER;
 use crate::link::{hello_refusal_names, link_refusal_names};
-use crate::refusals::Words;
+use crate::refusals::RefusalDetails;
 use crate::replication::TableHeat;
 
 /// Groups led by a shard that could not outlive the loss of another member, for one reason.
@@ -194,7 +194,7 @@ macro_rules! shard_metrics {
             /// Greetings of this shard that peers refused, by the index of
             /// [`hello_refusal_names`](crate::link::hello_refusal_names).
             pub refused_by_peers: Box<[Counter]>,
-            refusal_words: Mutex<Words>,
+            refusal_details: Mutex<RefusalDetails>,
             partitions: Mutex<Vec<PartitionStatus>>,
             risks: Mutex<Vec<RiskNote>>,
             heat: Mutex<Vec<TableHeat>>,
@@ -216,7 +216,7 @@ macro_rules! shard_metrics {
                     latency: names.requests.iter().map(|_| LatencyHistogram::new()).collect(),
                     link_refusals: link_refusal_names().map(|_| Counter::default()).collect(),
                     refused_by_peers: hello_refusal_names().map(|_| Counter::default()).collect(),
-                    refusal_words: Mutex::default(),
+                    refusal_details: Mutex::default(),
                     partitions: Mutex::new(Vec::new()),
                     risks: Mutex::new(Vec::new()),
                     heat: Mutex::default(),
@@ -545,16 +545,16 @@ impl ShardMetrics {
 
     /// Leaves the newest words about what was refused. Never blocks: while a reader holds them, they
     /// stay where they are.
-    pub(crate) fn publish_refusals(&self, words: &mut Words) {
+    pub(crate) fn publish_refusals(&self, words: &mut RefusalDetails) {
         if !words.is_empty()
-            && let Ok(mut held) = self.refusal_words.try_lock()
+            && let Ok(mut held) = self.refusal_details.try_lock()
         {
             held.append(words);
         }
     }
 
-    pub(crate) fn take_refusal_words(&self, name: &str) -> Option<String> {
-        self.refusal_words.lock().unwrap_or_else(PoisonError::into_inner).take(name)
+    pub(crate) fn take_refusal_details(&self, name: &str) -> Option<String> {
+        self.refusal_details.lock().unwrap_or_else(PoisonError::into_inner).take(name)
     }
 
     /// Publishes why groups that are led here could not outlive another loss. Never blocks: when a reader

@@ -1,7 +1,7 @@
 //! What was refused, in words: counters say how often, the log says now and then who and what.
 //!
 //! ```text
-//!   links, members ── note ─► Words ── a few times a second ─► ShardMetrics ─┐  words of each name
+//!   links, members ── note ─► RefusalDetails ── a few times a second ─► ShardMetrics ─┐  words of each name
 //!                             (the newest of each name)                      ▼
 //!   counters ─────────────────────────────────────────────────────────────► Log ─► a line for a name
 //!                                                                                  and interval
@@ -24,11 +24,11 @@ pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Who and what was refused last, by the names that are counted.
 #[derive(Debug, Default)]
-pub struct Words {
+pub struct RefusalDetails {
     kept: Vec<(&'static str, String)>,
 }
 
-impl Words {
+impl RefusalDetails {
     /// Something was refused. The words are made if there are none of this name yet.
     pub(crate) fn note(&mut self, name: &'static str, words: impl FnOnce() -> String) {
         if !self.kept.iter().any(|(kept, _)| *kept == name) {
@@ -41,7 +41,7 @@ impl Words {
     }
 
     /// Takes over what `newer` has.
-    pub(crate) fn append(&mut self, newer: &mut Words) {
+    pub(crate) fn append(&mut self, newer: &mut RefusalDetails) {
         for (name, words) in newer.kept.drain(..) {
             match self.kept.iter_mut().find(|(kept, _)| *kept == name) {
                 Some((_, kept)) => *kept = words,
@@ -126,7 +126,7 @@ impl ShardsLog {
                 if count == 0 || is_unspoken(name) {
                     continue;
                 }
-                let words = || metrics.take_refusal_words(name);
+                let words = || metrics.take_refusal_details(name);
                 let line = self.log.due((place, name), name, count, now, words);
                 let is_ordinary = LATE.contains(&name);
                 let shard = metrics.shard();
@@ -168,7 +168,7 @@ mod tests {
         assert!(log.due(&shards, start).is_empty());
         let refuse = |count: u64, who: &str| {
             metrics.messages_misdirected.set_total(count);
-            let mut words = Words::default();
+            let mut words = RefusalDetails::default();
             words.note("misdirected", || format!("from {who}"));
             words.note("misdirected", || unreachable!("there are words"));
             metrics.publish_refusals(&mut words);

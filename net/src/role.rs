@@ -21,7 +21,7 @@ use crate::metrics::Sample;
 use crate::node::speaker;
 use crate::ring::{Ring, RingConfig, RingError};
 use crate::sources::ShardReport;
-use crate::tls::{Cover, CoverError, Covered, Lobby, NodeTls, TlsError, TlsFiles};
+use crate::tls::{Cover, CoverError, Covered, Handshaker, NodeTls, TlsError, TlsFiles};
 
 /// What such a server is made with.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ pub struct RoleServer<M> {
     control: Option<ControlServer>,
     tls: Option<Arc<NodeTls>>,
     /// Where connections wait until their certificates are checked.
-    lobby: Option<Lobby>,
+    handshaker: Option<Handshaker>,
 }
 
 static FAREWELL: LazyLock<SendBuf> = LazyLock::new(|| {
@@ -122,10 +122,10 @@ impl<M: RoleMetrics> RoleServer<M> {
         let waker = wakeup.waker();
         let tls = config.tls.as_ref().map(NodeTls::read).transpose().map_err(CoverError::Tls)?;
         let tls = tls.map(Arc::new);
-        let (mut lobby, mut cover) = (None, None);
+        let (mut handshaker, mut cover) = (None, None);
         if let Some(tls) = &tls {
             let (opened, mut covers) = Cover::open(tls, vec![(config.listen, waker.clone())])?;
-            (lobby, cover) = (Some(opened), covers.pop());
+            (handshaker, cover) = (Some(opened), covers.pop());
         }
         let (covered_at, cover) = cover.unzip();
         let covered = Covered { machine, cover };
@@ -152,7 +152,7 @@ impl<M: RoleMetrics> RoleServer<M> {
             join: Some(join.map_err(RoleError::Thread)?),
             control: None,
             tls,
-            lobby,
+            handshaker,
         };
         match listens.recv() {
             Ok(addr) => server.addr = addr,
@@ -221,7 +221,7 @@ impl<M: RoleMetrics> RoleServer<M> {
 
     fn join(&mut self) -> Result<(), RoleError> {
         // Nobody comes in any more.
-        self.lobby = None;
+        self.handshaker = None;
         let join = self.join.take().ok_or(RoleError::Ended)?;
         join.join().unwrap_or(Err(RoleError::Ended))
     }

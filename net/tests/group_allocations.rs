@@ -30,7 +30,7 @@ use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::replication::{Topology, TopologyNode};
 use forebay_net::shard::{
-    Clock, ClusterContext, METRIC_NAMES, PEER_LISTENER, Shard, ShardContext, ShardMail,
+    Clock, ClusterContext, METRIC_NAMES, PEER_LISTENER, Shard, ShardContext, ShardMessage,
 };
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, ShardFile};
 use forebay_storage::log::LogConfig;
@@ -159,7 +159,7 @@ impl Node {
         };
         let mut shard = Shard::new(context, opened.expect("opens").store, now);
         let topology = Arc::clone(topology);
-        shard.mail(ShardMail::Topology { topology, bootstrap: true }, now);
+        shard.deliver(ShardMessage::Topology { topology, bootstrap: true }, now);
         let (fx, ops) = (Effects::default(), Vec::with_capacity(1024));
         Node { shard, disk, fx, ops, slots: CONNECTIONS }
     }

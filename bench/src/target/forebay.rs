@@ -373,7 +373,7 @@ fn outcome_of<'a>(frame: &Frame<'a>, is_replicated: bool) -> Result<Outcome<'a>,
     }
 }
 
-/// Why a node has no answer. It wishes to be asked again after so long; 0: as the asker likes.
+/// Why a node has no answer. It wishes to be asked again after so long; 0: as the caller likes.
 fn refusal(code: ErrorCode, wish_micros: u64, leader: Option<SocketAddr>) -> Refusal<SocketAddr> {
     let nanos = wish_micros.saturating_mul(Nanos::PER_MICRO);
     Refusal { code, retry_after_nanos: Some(nanos).filter(|nanos| *nanos > 0), leader }

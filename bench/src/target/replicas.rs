@@ -17,7 +17,7 @@ pub(crate) struct Replicas<'a, T, F> {
     target: &'a T,
     key: &'a [u8],
     is_up: F,
-    /// Whom the target has taken for the leader since this asker's last one proved to be none.
+    /// Whom the target has taken for the leader since this caller's last one proved to be none.
     guess: Option<usize>,
 }
 

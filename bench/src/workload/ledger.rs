@@ -31,7 +31,7 @@ pub(crate) struct LedgerKeys {
     lanes: Vec<(Vec<LedgerKey>, usize)>,
     next_seq: u64,
     value: Vec<u8>,
-    /// And not noted yet.
+    /// Puts that were acknowledged, and are not noted yet.
     acknowledged: Vec<LedgerPut>,
 }
 

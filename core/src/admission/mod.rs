@@ -40,9 +40,9 @@ pub use units::{READ_UNIT_BYTES, Units, WRITE_UNIT_BYTES};
 /// What partitions and shards give a second, at most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caps {
-    /// One partition of a table that has a limit.
+    /// Read units a second of one partition of a table that has a limit.
     pub partition_read_units: u64,
-    /// Likewise.
+    /// Write units a second of one partition of a table that has a limit.
     pub partition_write_units: u64,
     /// All partitions of a shard together, in read units; a write counts as three. While they use less, one that
     /// has saved something may use more than its own.

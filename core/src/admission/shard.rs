@@ -92,7 +92,7 @@ pub struct Consumed {
     pub units: [Units; 2],
     /// Requests that were throttled, likewise.
     pub throttled: [u64; 2],
-    /// Of those, because the partition gives no more.
+    /// Requests that were throttled because their partition gives no more.
     pub throttled_by_partition: [u64; 2],
 }
 

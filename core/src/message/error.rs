@@ -124,7 +124,7 @@ pub struct ErrorReply<'a> {
 ///
 /// | offset | bytes | field | meaning |
 /// |---|---|---|---|
-/// | 0 | 8 | `retry_after_micros` | when to ask again where nobody is known to lead; 0: as the asker likes |
+/// | 0 | 8 | `retry_after_micros` | when to ask again where nobody is known to lead; 0: as the caller likes |
 /// | 8 | 16 | `leader_ip` | IPv6, or IPv4 mapped into it; all zero: where this node was reached |
 /// | 24 | 2 | `leader_port` | of the shard whose member leads; 0: no leader is known |
 /// | 26 | 6 | | zero |
@@ -157,7 +157,7 @@ impl NotLeaderReply {
     }
 
     /// The leader's shard serves clients at `leader`; an unspecified address (`0.0.0.0`, `::`) stands
-    /// for the one at which the asker reached this node.
+    /// for the one at which the caller reached this node.
     #[must_use]
     pub fn leader_is(leader: SocketAddr) -> NotLeaderReply {
         let leader_ip = match leader.ip() {

@@ -43,7 +43,7 @@ pub struct GrantsReply {
     pub peer: u32,
     /// Of every table that has a limit.
     pub reports: Vec<ReportEntry>,
-    /// Every shard of the cluster, if the asker has another list of nodes.
+    /// Every shard of the cluster, if the caller has another list of nodes.
     pub shards: Vec<ShardPlace>,
     /// Whether this one has room for what partitions saved.
     pub has_room: bool,

@@ -22,9 +22,9 @@ use crate::liveness::Peer;
 /// Ask a shard for what is new in one of its lists. It is answered when there is something, or after a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize)]
 pub struct RoutesRequest {
-    /// The name of the list that the asker has; 0: none.
+    /// The name of the list that the caller has; 0: none.
     pub list: u64,
-    /// The last of its changes that the asker has.
+    /// The last of its changes that the caller has.
     pub after: u64,
     /// The number of the list of nodes that it has; 0: none.
     pub nodes: u64,
@@ -55,7 +55,7 @@ pub struct RoutesReply<'a> {
     pub is_all: bool,
     /// In order.
     pub changes: Vec<RouteChange<'a>>,
-    /// Every shard of the cluster, if the asker has another list of nodes.
+    /// Every shard of the cluster, if the caller has another list of nodes.
     pub shards: Vec<ShardPlace>,
 }
 

@@ -28,7 +28,7 @@ fn jitter(nanos: u64, random: u64) -> u64 {
 /// learned any more.
 const ANSWER_NANOS_MIN: u64 = 5 * Nanos::PER_MILLI;
 
-/// How patient an asker is.
+/// How patient a caller is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// How often a request is sent again that a node refused because it was busy.

@@ -78,11 +78,11 @@ pub enum State {
     Due,
 }
 
-/// Those who may have a member of the group that a request is for, as the asker knows them: one place
+/// Those who may have a member of the group that a request is for, as the caller knows them: one place
 /// on each node. What is remembered here is a guess and is never trusted: a shard that does not lead does
 /// not begin the request, whoever sends it there.
 pub trait Candidates {
-    /// How the asker names a place.
+    /// How the caller names a place.
     type At: Clone + PartialEq;
 
     /// Who leads the group, as far as it is known.

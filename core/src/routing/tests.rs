@@ -23,7 +23,7 @@ impl Random {
     }
 }
 
-/// Nodes 0, 1, …, as an asker knows them.
+/// Nodes 0, 1, …, as a caller knows them.
 #[derive(Default)]
 struct Known {
     leader: Option<usize>,

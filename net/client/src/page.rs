@@ -72,7 +72,7 @@ enum Start<'a> {
 /// A page of items.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Page {
-    /// Those that passed the filter.
+    /// The items that passed the filter.
     pub items: Vec<Item>,
     /// How many were read, before the filter.
     pub scanned_count: u32,

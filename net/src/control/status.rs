@@ -271,7 +271,7 @@ pub struct DamageStatus {
     pub found: u64,
     /// Damaged pages of members' states.
     pub pages_found: u64,
-    /// Of them, in states that were replaced by another member's.
+    /// Damaged pages in states that were replaced by another member's.
     pub pages_repaired: u64,
     /// Members whose state waits to be replaced.
     pub members: u64,

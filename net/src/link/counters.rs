@@ -44,7 +44,7 @@ pub struct LinkCounters {
     pub dials_failed: u64,
     /// Connections greeted on both sides, dialed or accepted.
     pub established: u64,
-    /// Of those, all but the first with each peer.
+    /// Links established with a peer after the first one.
     pub reconnects: u64,
     /// Connections that gave way to a newer one of the same peer.
     pub replaced: u64,

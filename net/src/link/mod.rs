@@ -91,7 +91,7 @@ use forebay_core::version::ClusterVersion;
 
 use crate::frame::{Frame, FrameError, FrameSerializer, HEADER_BYTES, Inbox};
 use crate::machine::{CloseReason, ConnId, Effects, SendBuf};
-use crate::refusals::Words;
+use crate::refusals::RefusalDetails;
 use names::Names;
 use outbox::Outbox;
 use waiting::Waiting;
@@ -261,7 +261,7 @@ pub struct Links {
     /// Connections with batches that wait.
     behind: VecDeque<ConnId>,
     counters: LinkCounters,
-    words: Words,
+    words: RefusalDetails,
     /// Nodes that were in the cluster, and are so no more.
     former: Vec<[u8; 16]>,
     /// A peer says that this node is one of them.
@@ -289,7 +289,7 @@ impl Links {
             turn_messages: 0,
             behind: VecDeque::new(),
             counters: LinkCounters::default(),
-            words: Words::default(),
+            words: RefusalDetails::default(),
             former: Vec::new(),
             is_former: false,
             names: Names::default(),
@@ -453,7 +453,7 @@ impl Links {
     }
 
     /// Who and what was refused, in words.
-    pub(crate) fn words(&mut self) -> &mut Words {
+    pub(crate) fn words(&mut self) -> &mut RefusalDetails {
         &mut self.words
     }
 

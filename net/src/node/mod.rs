@@ -38,16 +38,16 @@ use crate::lane::{Receiver, Sender, Waker, Wakeup, channel as lane};
 use crate::metrics::ShardMetrics;
 use crate::replication::{Joined, Topology, TopologyNode};
 use crate::ring::{RingConfig, RingError, listen};
-use crate::shard::{METRIC_NAMES, ShardMail, Unreadable};
+use crate::shard::{METRIC_NAMES, ShardMessage, Unreadable};
 use crate::tls::{
-    ARRIVALS_QUEUE, Arrival, DIALS_QUEUE, Desk, Dial, Door, Lobby, LobbyPlan, NodeTls, TlsError,
-    Which,
+    ARRIVALS_QUEUE, Arrival, DIALS_QUEUE, Desk, Dial, Door, Handshaker, HandshakerPlan, NodeTls,
+    TlsError, Which,
 };
 use config::{ClusterPlace, NodeConfig};
 use shard_thread::{Hello, Ports, Secure, ShardPlan};
 
 /// Messages on their way from one shard to another at most; more wait at the sender.
-const MAIL_QUEUE: usize = 1024;
+const MESSAGES_QUEUE: usize = 1024;
 /// A shard that has not opened its files and its port by then is stuck.
 const START_MAX: Duration = Duration::from_secs(30);
 /// For the other shards' threads to end when one is stuck.
@@ -126,7 +126,7 @@ struct ShardHandle {
     metrics: Arc<ShardMetrics>,
     waker: Waker,
     /// What the node tells it.
-    told: Sender<ShardMail>,
+    told: Sender<ShardMessage>,
 }
 
 /// A running node. Dropping it without [`Node::stop`] leaves its threads running.
@@ -137,7 +137,7 @@ pub struct Node {
     control: Option<ControlServer>,
     tls: Option<Arc<NodeTls>>,
     /// Where clients and peers wait until their certificates are checked.
-    lobby: Option<Lobby>,
+    handshaker: Option<Handshaker>,
     directory: Arc<DataDirectory>,
     /// Says so when the directory is gone.
     gone: mpsc::Receiver<DirectoryError>,
@@ -180,7 +180,7 @@ impl Node {
             stop,
             control: None,
             tls,
-            lobby: None,
+            handshaker: None,
             directory,
             gone,
             cluster: config.cluster,
@@ -189,7 +189,7 @@ impl Node {
         let unopened = Arc::new(alone::Unopened::new(count));
         let mut go = Vec::new();
         for (index, wakeup) in wakeups.into_iter().enumerate() {
-            let (told, hears) = lane(MAIL_QUEUE);
+            let (told, hears) = lane(MESSAGES_QUEUE);
             incoming[index].push(hears);
             let shard = ShardId(index as u16);
             let metrics = Arc::new(ShardMetrics::new(shard, METRIC_NAMES));
@@ -281,8 +281,8 @@ impl Node {
             let desk = |(arrivals, waker): (_, &Waker)| Desk { arrivals, waker: waker.clone() };
             let desks = desks.map(desk).collect();
             let _speaks = speaker(node.shards[0].native).entered();
-            match Lobby::start(LobbyPlan { tls, core, doors, desks, dials }) {
-                Ok(lobby) => node.lobby = Some(lobby),
+            match Handshaker::start(HandshakerPlan { tls, core, doors, desks, dials }) {
+                Ok(handshaker) => node.handshaker = Some(handshaker),
                 Err(error) => {
                     let _ = node.stop();
                     return Err(error.into());
@@ -364,7 +364,7 @@ impl Node {
         for shard in &mut self.shards {
             let topology = Arc::clone(topology);
             // A shard that takes no mail has ended, and says why when it is joined.
-            let _ = shard.told.try_send(ShardMail::Topology { topology, bootstrap });
+            let _ = shard.told.try_send(ShardMessage::Topology { topology, bootstrap });
             shard.waker.wake();
         }
         Ok(())
@@ -423,7 +423,7 @@ impl Node {
     /// go on without it: then call [`Node::stop`].
     pub fn leave(&mut self) {
         for shard in &mut self.shards {
-            let _ = shard.told.try_send(ShardMail::Leave);
+            let _ = shard.told.try_send(ShardMessage::Leave);
             shard.waker.wake();
         }
     }
@@ -462,7 +462,7 @@ impl Node {
             first = first.or(result.err());
         }
         self.control = None;
-        self.lobby = None;
+        self.handshaker = None;
         first
     }
 }
@@ -507,7 +507,7 @@ fn listeners(config: &NodeConfig, shard: ShardId) -> Vec<SocketAddr> {
     std::iter::once(config.native_addr(shard.0)).chain(peer).collect()
 }
 
-/// The ports of a node that speaks TLS, and the ways between its lobby and its shards.
+/// The ports of a node that speaks TLS, and the ways between its handshaker and its shards.
 struct Doors {
     doors: Vec<Door>,
     desks: Vec<Sender<Arrival>>,
@@ -548,8 +548,8 @@ fn plan_cores(pin: bool, shards: usize) -> Option<Vec<usize>> {
     (pin && cores.len() > shards).then(|| cores[..=shards].to_vec())
 }
 
-type Outgoing = Vec<Option<Sender<ShardMail>>>;
-type Incoming = Vec<Receiver<ShardMail>>;
+type Outgoing = Vec<Option<Sender<ShardMessage>>>;
+type Incoming = Vec<Receiver<ShardMessage>>;
 
 /// A queue from every shard to every other.
 fn mail_routes(count: usize) -> (Vec<Outgoing>, Vec<Incoming>) {
@@ -557,7 +557,7 @@ fn mail_routes(count: usize) -> (Vec<Outgoing>, Vec<Incoming>) {
     let routes_from = |from: usize, incoming: &mut [Incoming]| {
         let route = |(to, queue): (usize, &mut Incoming)| {
             (from != to).then(|| {
-                let (sender, receiver) = lane(MAIL_QUEUE);
+                let (sender, receiver) = lane(MESSAGES_QUEUE);
                 queue.push(receiver);
                 sender
             })

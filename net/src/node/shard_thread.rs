@@ -30,7 +30,9 @@ use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::metrics::{ShardMetrics, ShardPhase};
 use crate::replication::Joined;
 use crate::ring::{self, Ring, RingConfig, RingError};
-use crate::shard::{Clock, ClusterContext, Mail, PEER_LISTENER, Shard, ShardContext, ShardMail};
+use crate::shard::{
+    Clock, ClusterContext, Envelope, PEER_LISTENER, Shard, ShardContext, ShardMessage,
+};
 use crate::tls::{Arrival, Dial, Host, NodeTls};
 
 /// An idle log gets its marker after this long.
@@ -197,8 +199,8 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         let Some(shard) = open_shard(&mut plan, &ports, &mut ring)? else { return Ok(()) };
         machine.shard = shard;
         if let Some(topology) = topology {
-            let told = ShardMail::Topology { topology, bootstrap: false };
-            machine.shard.mail(told, Nanos(boottime_nanos()));
+            let told = ShardMessage::Topology { topology, bootstrap: false };
+            machine.shard.deliver(told, Nanos(boottime_nanos()));
         }
         machine.begin_again(ring.counters());
     }
@@ -396,7 +398,7 @@ struct Hosted {
     incoming: Incoming,
     wakers: Vec<Waker>,
     /// Mail for which a queue had no room.
-    unsent: VecDeque<Mail>,
+    unsent: VecDeque<Envelope>,
     stop: Arc<AtomicBool>,
     counters: Arc<ring::RingCounters>,
     metrics: Arc<ShardMetrics>,
@@ -413,23 +415,23 @@ impl Hosted {
         }
     }
 
-    fn receive_mail(&mut self, now: Nanos) {
+    fn receive_messages(&mut self, now: Nanos) {
         for queue in &mut self.incoming {
             while let Ok(message) = queue.try_recv() {
-                self.shard.mail(message, now);
+                self.shard.deliver(message, now);
             }
         }
     }
 
-    fn send_mail(&mut self, fx: &mut Effects) {
-        self.unsent.extend(self.shard.take_mail());
-        while let Some(Mail { to, message }) = self.unsent.pop_front() {
+    fn send_messages(&mut self, fx: &mut Effects) {
+        self.unsent.extend(self.shard.take_messages());
+        while let Some(Envelope { to, message }) = self.unsent.pop_front() {
             let index = usize::from(to.0);
             let queue = self.outgoing[index].as_mut().expect("no shard writes to itself");
             match queue.try_send(message) {
                 Ok(()) => self.wakers[index].wake(),
                 Err(full) => {
-                    self.unsent.push_front(Mail { to, message: full.0 });
+                    self.unsent.push_front(Envelope { to, message: full.0 });
                     fx.run_again = true;
                     break;
                 }
@@ -485,7 +487,7 @@ impl Machine for Hosted {
     fn turn(&mut self, now: Nanos, fx: &mut Effects) {
         // Armed before the queues are drained: whoever sends after this rings.
         self.wakeup.arm();
-        self.receive_mail(now);
+        self.receive_messages(now);
         if self.stop.load(Ordering::Acquire) {
             self.shard.stop();
         }
@@ -496,7 +498,7 @@ impl Machine for Hosted {
         if let Some(tls) = &mut self.tls {
             tls.after_turn(&mut self.shard, now, fx);
         }
-        self.send_mail(fx);
+        self.send_messages(fx);
         if let Some(joined) = self.shard.take_joined() {
             // The node is gone only when it is stopping.
             let _ = self.joined.send(joined);

@@ -108,14 +108,14 @@ impl Replication {
     /// then.
     #[must_use]
     pub fn unsettled(&self, store: &Store) -> Vec<MemberStep> {
-        let asker = self.me.peer;
+        let caller = self.me.peer;
         let storage = store.members().filter(|(_, _, role)| *role == MemberRole::Storage);
         let splits = storage.flat_map(|(group, ..)| {
             let id = store.group_id(group);
             store.open_splits(group).map(move |(slot, child)| (id, slot, child))
         });
         let elsewhere = splits.filter(|(_, _, child)| store.group(*child).is_none());
-        let ask = |(group, slot, child)| MemberStep::Unsettled { group, slot, child, asker };
+        let ask = |(group, slot, child)| MemberStep::Unsettled { group, slot, child, caller };
         elsewhere.map(ask).collect()
     }
 

@@ -25,8 +25,8 @@ use super::outbox::Outbox;
 use super::risks::Risk;
 use super::snapshot::SnapshotStatus;
 
-use super::unheard::Unheard;
-use super::wanting::Want;
+use super::ignored::IgnoredMessages;
+use super::snapshot_needs::Want;
 use super::witness::Witnesses;
 use super::{Event, TURN_STEPS_MAX};
 
@@ -128,7 +128,7 @@ pub(super) struct Members {
     pub(super) list: Vec<Option<Box<Member>>>,
     pub(super) by_group: IdMap<GroupId, GroupOrdinal>,
     /// Members that need snapshots, since the last look.
-    pub(super) wanting: Vec<GroupOrdinal>,
+    pub(super) snapshot_needs: Vec<GroupOrdinal>,
     /// Members whose damaged state is to be stopped.
     pub(super) damaged: Vec<GroupOrdinal>,
     /// Leaders that may have something to report.
@@ -159,7 +159,7 @@ pub(super) struct Members {
     /// Of reports, in this turn.
     steps: usize,
     trims: bool,
-    pub(super) unheard: Unheard,
+    pub(super) ignored: IgnoredMessages,
     pub(super) witnesses: Witnesses,
     /// How often members here have begun to serve.
     pub(super) reigns: u64,
@@ -190,7 +190,7 @@ impl Members {
             events: Vec::new(),
             list: Vec::new(),
             by_group: IdMap::default(),
-            wanting: Vec::new(),
+            snapshot_needs: Vec::new(),
             damaged: Vec::new(),
             news: Vec::new(),
             touched: Vec::new(),
@@ -211,7 +211,7 @@ impl Members {
             reported: Reported::default(),
             steps: 0,
             trims: false,
-            unheard: Unheard::default(),
+            ignored: IgnoredMessages::default(),
             witnesses: Witnesses::default(),
             reigns: 0,
             absent: Vec::new(),
@@ -609,7 +609,7 @@ impl Members {
         };
         let lives_on = member.replica.peer_of(route.from);
         if lives_on.is_some_and(|peer| peer != from) {
-            return self.unheard.note_misdirected(from, route.group, route.to);
+            return self.ignored.note_misdirected(from, route.group, route.to);
         }
         member.watched.heard(route.from);
         if lives_on.is_none() {
@@ -755,7 +755,7 @@ impl Members {
             }
             Effect::Send { to, message, last } => {
                 if let Message::Refused { ballot, reason: Refusal::Promised, .. } = message {
-                    self.unheard.note_stale_ballot(member.group, to, ballot);
+                    self.ignored.note_stale_ballot(member.group, to, ballot);
                 }
                 let Some(peer) = member.peer_of(to).filter(|peer| witnesses.knows(*peer)) else {
                     return;

@@ -228,7 +228,7 @@ impl Members {
 
     /// Somebody wrote to a member that is not here.
     pub(super) fn note_misdirected(&mut self, from: Peer, group: GroupId, member: MemberId) {
-        self.unheard.note_misdirected(from, group, member);
+        self.ignored.note_misdirected(from, group, member);
         let absent = (from, group, member);
         if self.absent.len() < ABSENT_MAX && !self.absent.contains(&absent) {
             self.absent.push(absent);

@@ -59,6 +59,7 @@ mod forsaken;
 mod fresh;
 mod halves;
 mod identity;
+mod ignored;
 mod leaving;
 mod member;
 mod membership;
@@ -67,12 +68,11 @@ mod outbox;
 mod repair;
 mod risks;
 pub mod snapshot;
+mod snapshot_needs;
 mod splitting;
 #[cfg(test)]
 mod tests;
 mod trim;
-mod unheard;
-mod wanting;
 mod witness;
 
 use std::sync::Arc;
@@ -98,7 +98,7 @@ use forebay_storage::store::{
 
 use crate::link::{LinkCounters, LinkEvent, LinkSettings, Links, NOBODY, Sink};
 use crate::machine::{CloseReason, ConnId, Effects, SendBuf};
-use crate::refusals::Words;
+use crate::refusals::RefusalDetails;
 use crate::system::node_of;
 use arrivals::Arrivals;
 use compare::{Comparisons, SPOKEN_SINCE};
@@ -114,6 +114,7 @@ pub use admin::{
 };
 pub use compare::{CompareSettings, Comparison, ComparisonStatus, Difference};
 pub use identity::ReplicationIdentity;
+pub use ignored::IgnoredMessages;
 pub use leaving::Leave;
 pub use member::{MemberStatus, NotProposed};
 pub use membership::MemberState;
@@ -121,7 +122,6 @@ pub use names::NameError;
 pub use risks::{Cause, Risk};
 pub use snapshot::{Promotion, SnapshotSettings, SnapshotStatus};
 pub use splitting::{NotDivided, SplitOrder};
-pub use unheard::Unheard;
 
 // Who is in the cluster: what operators and nodes say to each other is made of it.
 pub use crate::system::{
@@ -179,7 +179,7 @@ pub struct Replication {
     forsaken: forsaken::Forsaken,
     /// Links that came up.
     greeted: Vec<Peer>,
-    /// Those that are yet to be told what was heard of their logs.
+    /// Linked peers that are yet to be told what was heard of their logs.
     untold: Vec<Peer>,
     scratch: Vec<u8>,
     snapshots: Snapshots,
@@ -530,14 +530,14 @@ impl Replication {
 
     /// Messages of peers that came to nothing.
     #[must_use]
-    pub fn unheard(&self) -> &Unheard {
-        &self.members.unheard
+    pub fn ignored(&self) -> &IgnoredMessages {
+        &self.members.ignored
     }
 
     /// Takes what links and members have to say of what they refused.
-    pub(crate) fn take_refusals(&mut self, words: &mut Words) {
+    pub(crate) fn take_refusals(&mut self, words: &mut RefusalDetails) {
         words.append(self.links.words());
-        words.append(self.members.unheard.words());
+        words.append(self.members.ignored.words());
     }
 
     /// What the shard should know, in order.
@@ -738,8 +738,8 @@ struct Arrival<'a> {
 
 impl Sink for Arrival<'_> {
     fn pair(&mut self, from: Peer, message: &PairMessage) {
-        let Members { liveness, pair_effects, unheard, .. } = &mut *self.members;
-        unheard.look_at(liveness, from, message);
+        let Members { liveness, pair_effects, ignored, .. } = &mut *self.members;
+        ignored.look_at(liveness, from, message);
         liveness.receive(from, message, self.now, pair_effects);
     }
 

@@ -22,7 +22,7 @@ use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::Replication;
 use super::member::Members;
-use super::wanting::Want;
+use super::snapshot_needs::Want;
 
 /// A member that cannot be stopped yet is looked at again after this.
 const AGAIN_NANOS: u64 = 100 * Nanos::PER_MILLI;

@@ -50,7 +50,7 @@ use forebay_storage::store::{
 
 use super::Event;
 use super::member::Members;
-use super::wanting::Want;
+use super::snapshot_needs::Want;
 use crate::link::Links;
 
 /// Asked so often in vain, a source is given up.
@@ -107,11 +107,11 @@ pub enum Promotion {
 pub struct SnapshotStatus {
     /// Items that have arrived.
     pub items: u64,
-    /// Of so many.
+    /// Items in the whole snapshot.
     pub items_total: u64,
     /// Bytes of keys and items that have arrived.
     pub bytes: u64,
-    /// Of so many.
+    /// Bytes of keys and items in the whole snapshot.
     pub bytes_total: u64,
 }
 
@@ -517,7 +517,7 @@ impl Snapshots {
         if let Some(again) = members.repair(store, now) {
             self.wake_by(again);
         }
-        members.take_wanting(&mut self.wanted);
+        members.take_snapshot_needs(&mut self.wanted);
         if self.fetch.is_none() && !self.wanted.is_empty() && now < self.fetch_at {
             self.wake_by(self.fetch_at);
         }

@@ -13,7 +13,7 @@ use super::batch::Batch;
 use super::keys::{self, Keys};
 use super::lookups::{Asked, What};
 use super::refusal::Refusal;
-use super::requests::{Asker, Search, Stage};
+use super::requests::{Caller, Search, Stage};
 use super::routes::Route;
 use super::{Router, describe};
 use crate::frame::Frame;
@@ -39,22 +39,22 @@ impl Router {
     pub(super) fn request(&mut self, conn: ConnId, frame: &Frame<'_>) {
         self.clients.asked(conn);
         let kind = Kind::from_wire(frame.kind).filter(|kind| kind.is_request());
-        let asker = Asker {
+        let caller = Caller {
             conn,
             correlation: frame.correlation,
             kind: kind.unwrap_or(Kind::ErrorReply),
             version: frame.message_version,
             asked_at: self.now,
         };
-        self.context.metrics.asked(asker.kind);
-        if let Err(refusal) = self.take_in(asker, frame) {
+        self.context.metrics.asked(caller.kind);
+        if let Err(refusal) = self.take_in(caller, frame) {
             self.context.metrics.refused(refusal.code);
             self.clients.reply(conn, frame.correlation, &refusal.reply());
         }
     }
 
-    fn take_in(&mut self, asker: Asker, frame: &Frame<'_>) -> Result<(), Refusal> {
-        let kind = match asker.kind {
+    fn take_in(&mut self, caller: Caller, frame: &Frame<'_>) -> Result<(), Refusal> {
+        let kind = match caller.kind {
             Kind::ErrorReply | Kind::Lookup => {
                 let words = format!("{} is not a kind of request that a router takes", frame.kind);
                 return Err(Refusal::new(ErrorCode::UnknownKind, words));
@@ -65,10 +65,10 @@ impl Router {
             }
             kind => kind,
         };
-        if !versions_of(kind).contains(&asker.version) {
+        if !versions_of(kind).contains(&caller.version) {
             let words = format!(
                 "{kind:?} version {}, this program reads {:?}",
-                asker.version,
+                caller.version,
                 versions_of(kind)
             );
             return Err(Refusal::new(ErrorCode::UnsupportedVersion, words));
@@ -78,12 +78,12 @@ impl Router {
         }
         if kind == Kind::DescribeNode {
             let description = self.description();
-            self.clients.reply(asker.conn, asker.correlation, &description);
+            self.clients.reply(caller.conn, caller.correlation, &description);
             self.context.metrics.answered();
             return Ok(());
         }
         let patience = if is_about_tables(kind) { TABLE_NANOS } else { REQUEST_NANOS };
-        let slot = self.requests.begin(asker, frame.payload, self.now + patience);
+        let slot = self.requests.begin(caller, frame.payload, self.now + patience);
         let slot = slot.ok_or_else(|| {
             Refusal::constant(ErrorCode::Overloaded, "too many requests are under way here")
                 .retry_after(10 * Nanos::PER_MILLI)
@@ -95,9 +95,9 @@ impl Router {
     /// Finds out which keys the request names, asks MemDS servers for each, and goes on if all are known.
     fn locate(&mut self, slot: u32) {
         let request = self.requests.at(slot);
-        let asker = request.asker;
+        let caller = request.caller;
         let (payload, key) = (&request.payload, &mut request.key);
-        let subject = keys::read(asker.kind, asker.is_eventual(), payload, &self.routes, key);
+        let subject = keys::read(caller.kind, caller.is_eventual(), payload, &self.routes, key);
         let subject = match subject {
             Ok(subject) => subject,
             Err(refusal) => return self.refuse(slot, &refusal),
@@ -306,7 +306,7 @@ impl Router {
             let words = "the cluster describes the table in words that are newer than this router";
             return self.refuse(slot, &Refusal::constant(ErrorCode::UnsupportedVersion, words));
         };
-        let (id, kind) = (table.id.0, self.requests.at(slot).asker.kind);
+        let (id, kind) = (table.id.0, self.requests.at(slot).caller.kind);
         let is_new = self.routes.table(id).is_none();
         if kind == Kind::DeleteTable {
             self.routes.forget_table(id);

@@ -14,7 +14,7 @@ use super::Router;
 use super::batch::{self, Part};
 use super::dials::{At, Dials, Ended};
 use super::refusal::Refusal;
-use super::requests::{Asker, Stage};
+use super::requests::{Caller, Stage};
 use super::routes::Route;
 use crate::frame::{self, Frame, SIGN_OF_LIFE};
 use crate::machine::SendBuf;
@@ -104,7 +104,7 @@ impl Router {
         let now = self.now;
         let request = self.requests.at(slot);
         let route = request.route.as_ref().expect("its route is known");
-        let kind = routing::Request::new(request.asker.kind, request.needs_leader);
+        let kind = routing::Request::new(request.caller.kind, request.needs_leader);
         let turn = match request.needs_leader || route.is_near() {
             true => 0,
             false => {
@@ -168,9 +168,9 @@ impl Router {
             Step::GiveUp(reason) => self.give_up(slot, &reason),
             Step::Send { to, until } => {
                 let correlation = request.next_correlation(slot);
-                let (asker, payload) = (request.asker, &request.payload);
+                let (caller, payload) = (request.caller, &request.payload);
                 let number = self.dials.append(to, now, |out| {
-                    append(out, asker.kind as u16, asker.version, correlation, payload);
+                    append(out, caller.kind as u16, caller.version, correlation, payload);
                 });
                 match number {
                     Some(number) => {
@@ -306,7 +306,7 @@ impl Router {
         let request = self.requests.at(slot);
         let Some(batch) = &mut request.batch else { return };
         let Some(parts) = batch.parts() else { return };
-        let (asker, deadline) = (request.asker, request.deadline);
+        let (caller, deadline) = (request.caller, request.deadline);
         let (table, ticket, needs_leader) = (request.table, request.ticket, request.needs_leader);
         if let [_all] = &parts[..] {
             let first = &batch.wanted[0];
@@ -320,7 +320,7 @@ impl Router {
             let first = &batch.wanted[usize::from(numbers[0])];
             let place = (first.route.clone(), first.key.clone());
             let payload =
-                batch::part_of(asker.kind, asker.is_eventual(), &request.payload, &numbers);
+                batch::part_of(caller.kind, caller.is_eventual(), &request.payload, &numbers);
             (numbers, place, payload)
         };
         let parts: Vec<_> = parts.into_iter().map(cut).collect();
@@ -334,7 +334,7 @@ impl Router {
                     continue;
                 }
             };
-            let Some(own) = self.requests.begin(asker, &payload, deadline) else {
+            let Some(own) = self.requests.begin(caller, &payload, deadline) else {
                 let words = "too many requests are under way here";
                 self.part_refused(&part, &Refusal::constant(ErrorCode::Overloaded, words));
                 continue;
@@ -375,7 +375,7 @@ impl Router {
 
     fn part_over(&mut self, slot: u32) {
         let request = self.requests.at(slot);
-        let Asker { kind, version, .. } = request.asker;
+        let Caller { kind, version, .. } = request.caller;
         let batch = request.batch.as_mut().expect("it has parts");
         if batch.left > 0 {
             return;
@@ -404,7 +404,7 @@ impl Router {
         if kind == Kind::TableReply as u16 {
             return self.described(slot, payload);
         }
-        let reads = !routing::Request::new(request.asker.kind, true).writes;
+        let reads = !routing::Request::new(request.caller.kind, true).writes;
         if reads && !self.clients.has_room(payload.len()) {
             let words = "replies that clients do not take fill the router's memory for them";
             let refusal = Refusal::constant(ErrorCode::Overloaded, words);
@@ -415,7 +415,7 @@ impl Router {
     }
 
     fn answered(&mut self, slot: u32, kind: u16, version: u16, payload: &[u8]) {
-        let Asker { conn, correlation, asked_at, .. } = self.requests.at(slot).asker;
+        let Caller { conn, correlation, asked_at, .. } = self.requests.at(slot).caller;
         self.context.metrics.answer_nanoseconds.add(self.now.since(asked_at));
         self.clients.reply_by(conn, |out| append(out, kind, version, correlation, payload));
         match kind == Kind::ErrorReply as u16 {
@@ -432,7 +432,7 @@ impl Router {
     /// Answers a request with a named error.
     pub(super) fn refuse(&mut self, slot: u32, refusal: &Refusal) {
         let request = self.requests.at(slot);
-        let Asker { conn, correlation, .. } = request.asker;
+        let Caller { conn, correlation, .. } = request.caller;
         let part = request.part.take();
         self.requests.end(slot);
         match part {

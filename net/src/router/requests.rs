@@ -27,7 +27,7 @@ const KEEP_BYTES: usize = 16 * 1024;
 
 /// Who asked, and what.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asker {
+pub(super) struct Caller {
     pub(super) conn: ConnId,
     pub(super) correlation: u64,
     pub(super) kind: Kind,
@@ -36,7 +36,7 @@ pub(super) struct Asker {
     pub(super) asked_at: Nanos,
 }
 
-impl Asker {
+impl Caller {
     /// Whether any replica may answer, and says how old its state is.
     pub(super) fn is_eventual(&self) -> bool {
         layout_of(self.version).0 == EVENTUAL_VERSION
@@ -90,7 +90,7 @@ pub(super) struct Request {
     pub(super) ticket: u32,
     /// Tells the times apart that the slot's requests were sent.
     tag: u32,
-    pub(super) asker: Asker,
+    pub(super) caller: Caller,
     pub(super) stage: Stage,
     pub(super) payload: SendBuf,
     pub(super) table: u64,
@@ -135,7 +135,7 @@ impl Requests {
     }
 
     /// Takes in a request; None if there are too many.
-    pub(super) fn begin(&mut self, asker: Asker, payload: &[u8], deadline: Nanos) -> Option<u32> {
+    pub(super) fn begin(&mut self, caller: Caller, payload: &[u8], deadline: Nanos) -> Option<u32> {
         if self.count() >= REQUESTS_MAX || self.bytes + payload.len() > REQUEST_BYTES_MAX {
             return None;
         }
@@ -143,7 +143,7 @@ impl Requests {
             self.slots.push(Request {
                 ticket: 0,
                 tag: 0,
-                asker,
+                caller,
                 stage: Stage::Free,
                 payload: SendBuf::new(),
                 table: 0,
@@ -161,7 +161,7 @@ impl Requests {
         });
         let request = &mut self.slots[slot as usize];
         request.ticket = request.ticket.wrapping_add(1);
-        (request.asker, request.stage) = (asker, Stage::Route);
+        (request.caller, request.stage) = (caller, Stage::Route);
         (request.deadline, request.until) = (deadline, deadline);
         request.payload.extend_from_slice(payload);
         self.bytes += payload.len();

@@ -18,7 +18,7 @@ use crate::machine::SendBuf;
 use crate::node::speaker;
 use crate::ring::{Ring, RingConfig, RingError};
 use crate::role::Hosted;
-use crate::tls::{Cover, CoverError, Covered, Lobby, NodeTls, TlsError, TlsFiles};
+use crate::tls::{Cover, CoverError, Covered, Handshaker, NodeTls, TlsError, TlsFiles};
 
 /// Threads of one router, at most.
 pub const THREADS_MAX: u16 = 64;
@@ -119,7 +119,7 @@ pub struct RouterServer {
     control: Option<ControlServer>,
     tls: Option<Arc<NodeTls>>,
     /// Where connections wait until their certificates are checked.
-    lobby: Option<Lobby>,
+    handshaker: Option<Handshaker>,
 }
 
 static FAREWELL: LazyLock<SendBuf> = LazyLock::new(|| {
@@ -132,7 +132,7 @@ static FAREWELL: LazyLock<SendBuf> = LazyLock::new(|| {
 /// What a thread is made with.
 struct Plan {
     ring: RingConfig,
-    /// Where it listens, if the lobby does that for it.
+    /// Where it listens, if the handshaker does that for it.
     cover: Option<(SocketAddr, Cover)>,
     wakeup: Wakeup,
     stop: Arc<AtomicBool>,
@@ -171,11 +171,11 @@ impl RouterServer {
         };
         let tls = config.tls.as_ref().map(NodeTls::read).transpose().map_err(CoverError::Tls)?;
         let tls = tls.map(Arc::new);
-        let (mut lobby, mut covers) = (None, Vec::new());
+        let (mut handshaker, mut covers) = (None, Vec::new());
         if let Some(tls) = &tls {
             let threads = wakeups.iter().zip(0..).map(|(wakeup, n)| (place(n), wakeup.waker()));
             let opened = Cover::open(tls, threads.collect())?;
-            (lobby, covers) = (Some(opened.0), opened.1);
+            (handshaker, covers) = (Some(opened.0), opened.1);
         }
         let mut covers = covers.into_iter();
         let mut server = RouterServer {
@@ -185,7 +185,7 @@ impl RouterServer {
             metrics: Vec::new(),
             control: None,
             tls,
-            lobby,
+            handshaker,
         };
         let mut go = Vec::new();
         for (number, wakeup) in wakeups.into_iter().enumerate() {
@@ -311,7 +311,7 @@ impl RouterServer {
 
     fn join(&mut self) -> Result<(), RouterError> {
         // Nobody comes in any more.
-        self.lobby = None;
+        self.handshaker = None;
         self.stop.store(true, Ordering::Release);
         self.threads.iter().for_each(|thread| thread.waker.wake());
         let joins = self.threads.iter_mut().filter_map(|thread| thread.join.take());

@@ -12,7 +12,7 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Refused};
 
-use super::Asker;
+use super::Caller;
 use super::control::Control;
 use super::dividing::Unplaced;
 use super::groups::Groups;
@@ -78,10 +78,10 @@ impl Control {
         groups: &mut Groups,
         requests: &mut Requests,
         metering: &Metering,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedAdminRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        if !requests.connections.takes_commands(asker.conn) {
+        if !requests.connections.takes_commands(caller.conn) {
             return Err(Refusal::constant(
                 ErrorCode::AccessDenied,
                 "operators' commands want an operator's certificate; `forebay certs` makes one",
@@ -95,7 +95,7 @@ impl Control {
             .map_err(|error| invalid(format!("no command of this version: {error}")))?;
         let answer = match command {
             AdminCommand::Table { name, capacity } => {
-                return self.table_capacity(groups, requests, metering, asker, &name, capacity);
+                return self.table_capacity(groups, requests, metering, caller, &name, capacity);
             }
             AdminCommand::Load => AdminAnswer::Load(metering.load(groups)),
             AdminCommand::Heat { table } => AdminAnswer::Heat(metering.table_heat(groups, &table)),
@@ -131,7 +131,7 @@ impl Control {
                 accepted(groups.divide(GroupId(group), epoch, cut.as_deref()))
             }
         };
-        Ok(requests.answer_admin(asker, &answer))
+        Ok(requests.answer_admin(caller, &answer))
     }
 
     /// An operator asks for a table's capacity, or sets it.
@@ -140,7 +140,7 @@ impl Control {
         groups: &mut Groups,
         requests: &mut Requests,
         metering: &Metering,
-        asker: Asker,
+        caller: Caller,
         name: &str,
         wanted: Option<Capacity>,
     ) -> Result<Outcome, Refusal> {
@@ -162,7 +162,7 @@ impl Control {
         {
             let needed = Some(needed);
             let answer = AdminAnswer::Table(TableCapacity { capacity, partitions, needed });
-            return Ok(requests.answer_admin(asker, &answer));
+            return Ok(requests.answer_admin(caller, &answer));
         }
         let set = match (wanted, checked) {
             (None, _) => Ok(false),
@@ -173,7 +173,7 @@ impl Control {
             // It is said once it is chosen.
             (Ok(true), _) => {
                 self.run_system(groups, requests, groups.now);
-                return self.table_capacity(groups, requests, metering, asker, name, wanted);
+                return self.table_capacity(groups, requests, metering, caller, name, wanted);
             }
             (Err(words), _) => AdminAnswer::Refused(words),
             (Ok(false), known) => {
@@ -181,7 +181,7 @@ impl Control {
                 AdminAnswer::Table(TableCapacity { capacity, partitions, needed: None })
             }
         };
-        Ok(requests.answer_admin(asker, &answer))
+        Ok(requests.answer_admin(caller, &answer))
     }
 
     fn describe(&self, groups: &Groups) -> NodeDescription {
@@ -313,10 +313,10 @@ impl Control {
 }
 
 impl Requests {
-    fn answer_admin(&mut self, asker: Asker, answer: &AdminAnswer) -> Outcome {
+    fn answer_admin(&mut self, caller: Caller, answer: &AdminAnswer) -> Outcome {
         let answer = serde_json::to_vec(answer).expect("plain data serializes");
-        self.connections.reply(asker.conn, asker.correlation, &AdminReply { answer: &answer });
-        self.answered(asker);
+        self.connections.reply(caller.conn, caller.correlation, &AdminReply { answer: &answer });
+        self.answered(caller);
         Outcome::Done
     }
 }

@@ -10,11 +10,11 @@ use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_storage::store::Refused;
 
-use super::Asker;
+use super::Caller;
 use super::control::Control;
 use super::groups::Groups;
 use super::groups::Mark;
-use super::mail::ShardMail;
+use super::message::ShardMessage;
 use super::requests::Requests;
 use super::waiting::{Request, Then, Wait};
 use crate::metrics::LeaveNote;
@@ -53,38 +53,38 @@ fn payload_of(description: &TableDescription, group: GroupId) -> Vec<u8> {
 }
 
 impl Control {
-    /// See [`Shard::mail`](super::Shard::mail).
-    pub(super) fn mail(
+    /// See [`Shard::deliver`](super::Shard::deliver).
+    pub(super) fn deliver(
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        message: ShardMail,
+        message: ShardMessage,
         now: Nanos,
     ) {
         match message {
-            ShardMail::CreatePartitions { description, from } => {
+            ShardMessage::CreatePartitions { description, from } => {
                 self.create_partitions(groups, requests, description, from);
             }
-            ShardMail::DropPartitions { table, from } => {
+            ShardMessage::DropPartitions { table, from } => {
                 self.drop_partitions(groups, requests, table, from)
             }
-            ShardMail::PartitionsCreated { table, part, from } => {
+            ShardMessage::PartitionsCreated { table, part, from } => {
                 if let Some(lead) = self.system.leader_mut() {
                     lead.answered(table, part, from, false);
                 }
             }
-            ShardMail::PartitionsDropped { table, from } => {
+            ShardMessage::PartitionsDropped { table, from } => {
                 if let Some(lead) = self.system.leader_mut() {
                     lead.answered(table, None, from, true);
                 }
             }
-            ShardMail::Capacity { table, capacity, partitions } => {
+            ShardMessage::Capacity { table, capacity, partitions } => {
                 self.capacities.push((table, capacity, partitions));
             }
-            ShardMail::Topology { topology, bootstrap } => {
+            ShardMessage::Topology { topology, bootstrap } => {
                 self.learn_topology(groups, topology, bootstrap, now);
             }
-            ShardMail::Leave => match groups.cluster_mut() {
+            ShardMessage::Leave => match groups.cluster_mut() {
                 Some(replication) => replication.leave(now),
                 None => groups.context.metrics.publish_leave(LeaveNote::Free),
             },
@@ -101,7 +101,7 @@ impl Control {
         self.system.dropping_waits = false;
         for _ in 0..self.system.again.len() {
             let mail = self.system.again.pop_front().expect("counted");
-            self.mail(groups, requests, mail, now);
+            self.deliver(groups, requests, mail, now);
         }
     }
 
@@ -126,7 +126,7 @@ impl Control {
                     ticket = created;
                 }
                 Err(Refused::Overloaded | Refused::DiskFull { .. }) => {
-                    let mail = ShardMail::CreatePartitions { description, from };
+                    let mail = ShardMessage::CreatePartitions { description, from };
                     return self.system.again.push_back(mail);
                 }
                 // The shard ends; whoever leads the system group asks again.
@@ -213,7 +213,7 @@ impl Control {
                     groups,
                     requests,
                     asked,
-                    ShardMail::PartitionsCreated { table, part, from },
+                    ShardMessage::PartitionsCreated { table, part, from },
                     now,
                 );
             }
@@ -222,7 +222,7 @@ impl Control {
                     groups,
                     requests,
                     asked,
-                    ShardMail::PartitionsDropped { table, from },
+                    ShardMessage::PartitionsDropped { table, from },
                     now,
                 );
             }
@@ -237,6 +237,6 @@ impl Control {
 impl Requests {
     pub(super) fn step_later(&mut self, mark: Mark, step: Step) {
         self.waiting
-            .push(Wait::Chosen(mark), Request { asker: Asker::nobody(), then: Then::Step(step) });
+            .push(Wait::Chosen(mark), Request { caller: Caller::nobody(), then: Then::Step(step) });
     }
 }

@@ -8,7 +8,7 @@ use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{ChosenEntry, GroupOrdinal, Store};
 
-use super::{Mail, Shard, ShardMail, Unreadable};
+use super::{Envelope, Shard, ShardMessage, Unreadable};
 use crate::machine::ConnId;
 use crate::replication::{Joined, NotDivided, Replication, TopologyNode};
 
@@ -21,9 +21,9 @@ impl Shard {
         self.groups.hand_over(group, to, now)
     }
 
-    /// Mail from a shard of this node arrived.
-    pub fn mail(&mut self, message: ShardMail, now: Nanos) {
-        self.control.mail(&mut self.groups, &mut self.requests, message, now);
+    /// A message from a shard of this node arrived.
+    pub fn deliver(&mut self, message: ShardMessage, now: Nanos) {
+        self.control.deliver(&mut self.groups, &mut self.requests, message, now);
         self.apply_capacities();
     }
 
@@ -34,7 +34,7 @@ impl Shard {
     /// Nothing was begun; see [`NotDivided`].
     pub fn split(&mut self, group: GroupId, cut: Separator, now: Nanos) -> Result<(), NotDivided> {
         // What was read before it is answered before it.
-        self.read_together();
+        self.read_coalesced();
         self.groups.split(group, cut, now)
     }
 
@@ -161,7 +161,7 @@ impl Shard {
     }
 
     /// Messages for other shards of the node, in order.
-    pub fn take_mail(&mut self) -> std::vec::Drain<'_, Mail> {
+    pub fn take_messages(&mut self) -> std::vec::Drain<'_, Envelope> {
         self.control.outbox.drain(..)
     }
 

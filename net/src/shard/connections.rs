@@ -10,7 +10,7 @@ use forebay_core::admission::Units;
 use forebay_core::message::Message;
 use forebay_core::time::Nanos;
 
-use super::Asker;
+use super::Caller;
 use super::room::{Room, SMALL_BYTES};
 use crate::clients::{Clients, Kept};
 use crate::frame::{self, FrameSerializer, Inbox, Template};
@@ -32,9 +32,9 @@ pub(super) struct Connection {
     denies_commands: bool,
     /// Writes that wait for room in the store.
     stalled: u32,
-    /// For the large frame that it sends.
+    /// Room that it has for the large frame that it sends.
     room_bytes: usize,
-    /// The same, while it waits for that.
+    /// Room that it waits for, to send a large frame.
     wants_bytes: usize,
     heard_at: Nanos,
 }
@@ -180,15 +180,15 @@ impl Connections {
     }
 
     /// Answers a request about data, with what was consumed if that was asked.
-    pub(super) fn answer<M>(&mut self, asker: Asker, message: &M)
+    pub(super) fn answer<M>(&mut self, caller: Caller, message: &M)
     where
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
-        let Asker { conn, correlation, .. } = asker;
-        if !asker.says_consumed {
+        let Caller { conn, correlation, .. } = caller;
+        if !caller.says_consumed {
             return self.reply(conn, correlation, message);
         }
-        let consumed = Units { halves: asker.consumed_halves.into() };
+        let consumed = Units { halves: caller.consumed_halves.into() };
         self.reply_by(conn, |outbox| {
             frame::append_consumed(outbox, correlation, message, consumed)
         });

@@ -8,13 +8,13 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::StepKind;
 use forebay_core::time::Nanos;
 
-use super::Mail;
+use super::Envelope;
 use super::Unreadable;
 use super::dividing::Dividing;
 use super::groups::Groups;
 use super::groups::create;
 use super::healing::Healing;
-use super::mail::ShardMail;
+use super::message::ShardMessage;
 use super::recording::Recording;
 use super::requests::Requests;
 use super::routes::Routes;
@@ -36,7 +36,7 @@ pub(super) struct Control {
     /// The cluster that an operator has put this node in, or how it has grown.
     pub(super) joins: Option<Joined>,
     /// Messages for other shards of the node.
-    pub(super) outbox: Vec<Mail>,
+    pub(super) outbox: Vec<Envelope>,
     /// Tables' capacities and numbers of partitions that admission has yet to hear of.
     pub(super) capacities: Vec<(TableId, Capacity, u64)>,
     pub(super) snapshots: SnapshotSettings,
@@ -132,37 +132,37 @@ impl Control {
         groups: &mut Groups,
         requests: &mut Requests,
         to: Peer,
-        message: ShardMail,
+        message: ShardMessage,
         now: Nanos,
     ) {
         let me = groups.me();
         if to == me {
-            return self.mail(groups, requests, message, now);
+            return self.deliver(groups, requests, message, now);
         }
         let Some(replication) = groups.cluster_mut() else {
             let to = ShardId(to.0 as u16);
-            return self.outbox.push(Mail { to, message });
+            return self.outbox.push(Envelope { to, message });
         };
         match message {
-            ShardMail::CreatePartitions { description, .. } => {
+            ShardMessage::CreatePartitions { description, .. } => {
                 let bytes = description.to_item().to_bytes();
                 let bytes = bytes.expect("a description has a bounded number of ranges");
                 replication.send_table(to, StepKind::Create, description.id, &bytes);
             }
-            ShardMail::PartitionsCreated { table, part, .. } => {
+            ShardMessage::PartitionsCreated { table, part, .. } => {
                 replication.send_table(to, StepKind::Created, table, &part_bytes(part));
             }
-            ShardMail::DropPartitions { table, .. } => {
+            ShardMessage::DropPartitions { table, .. } => {
                 replication.send_table(to, StepKind::Drop, table, &[]);
             }
-            ShardMail::PartitionsDropped { table, .. } => {
+            ShardMessage::PartitionsDropped { table, .. } => {
                 replication.send_table(to, StepKind::Dropped, table, &[]);
             }
-            ShardMail::Capacity { table, capacity, partitions } => {
+            ShardMessage::Capacity { table, capacity, partitions } => {
                 let bytes = capacity_bytes(capacity, partitions);
                 replication.send_table(to, StepKind::Capacity, table, &bytes);
             }
-            ShardMail::Topology { .. } | ShardMail::Leave => {
+            ShardMessage::Topology { .. } | ShardMessage::Leave => {
                 unreachable!("the node tells its shards itself")
             }
         }
@@ -183,19 +183,19 @@ impl Control {
                 let Some(description) = super::system::read_description(description) else {
                     return;
                 };
-                ShardMail::CreatePartitions { description: Box::new(description), from }
+                ShardMessage::CreatePartitions { description: Box::new(description), from }
             }
             StepKind::Created => {
-                ShardMail::PartitionsCreated { table, part: read_part(description), from }
+                ShardMessage::PartitionsCreated { table, part: read_part(description), from }
             }
-            StepKind::Drop => ShardMail::DropPartitions { table, from },
-            StepKind::Dropped => ShardMail::PartitionsDropped { table, from },
+            StepKind::Drop => ShardMessage::DropPartitions { table, from },
+            StepKind::Dropped => ShardMessage::PartitionsDropped { table, from },
             StepKind::Capacity => {
                 let Some((capacity, partitions)) = read_capacity(description) else { return };
-                ShardMail::Capacity { table, capacity, partitions }
+                ShardMessage::Capacity { table, capacity, partitions }
             }
         };
-        self.mail(groups, requests, message, now);
+        self.deliver(groups, requests, message, now);
     }
 
     /// Serves nothing, and stops.

@@ -35,12 +35,12 @@ pub(super) enum Mark {
     Ticket(Ticket),
     /// Everything up to this slot of a replicated group is applied, and this member has led it ever
     /// since: the same slot under another leader is another entry.
-    Slot(GroupOrdinal, Slot, Reign),
+    Slot(GroupOrdinal, Slot, Term),
 }
 
 /// One unbroken lead of a group by this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Reign(u32);
+pub(super) struct Term(u32);
 
 impl Mark {
     /// Whether it is reached when `later` is.
@@ -48,8 +48,8 @@ impl Mark {
     pub(super) fn is_within(self, later: Mark) -> bool {
         match (self, later) {
             (Mark::Ticket(own), Mark::Ticket(later)) => own <= later,
-            (Mark::Slot(group, own, reign), Mark::Slot(other, later, its)) => {
-                (group, reign) == (other, its) && own <= later
+            (Mark::Slot(group, own, term), Mark::Slot(other, later, its)) => {
+                (group, term) == (other, its) && own <= later
             }
             _ => false,
         }
@@ -65,7 +65,7 @@ pub(super) struct Groups {
     pub(super) replication: Option<Box<Replication>>,
     pub(super) tables: Tables,
     /// The present lead of each group, by ordinal.
-    reigns: Vec<Reign>,
+    terms: Vec<Term>,
     /// Groups that have begun beside a leader here, and until when their first lead is waited for.
     born: Vec<(GroupOrdinal, Nanos)>,
     pub(super) stopping: bool,
@@ -79,8 +79,8 @@ impl Groups {
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });
-        let (tables, reigns, born) = Default::default();
-        Groups { context, store, replication, tables, reigns, born, stopping: false, now }
+        let (tables, terms, born) = Default::default();
+        Groups { context, store, replication, tables, terms, born, stopping: false, now }
     }
 
     /// Whether this node is one of a cluster.
@@ -138,7 +138,7 @@ impl Groups {
             return if is_fenced(replication) { Err(Refusal::at_fence(group)) } else { Ok(None) };
         }
         match replication.propose(&mut self.store, group, key, item) {
-            Ok(slot) => Ok(Some(Mark::Slot(group, slot, self.reign(group)))),
+            Ok(slot) => Ok(Some(Mark::Slot(group, slot, self.term(group)))),
             Err(NotProposed::Changing) if is_fenced(replication) => Err(Refusal::at_fence(group)),
             Err(NotProposed::Refused(Refused::Overloaded) | NotProposed::Changing) => Ok(None),
             Err(NotProposed::Refused(Refused::Failed)) => Err(self.not_begun()),
@@ -163,17 +163,17 @@ impl Groups {
 
     /// The lead that the group is under, or will be next.
     #[inline]
-    pub(super) fn reign(&self, group: GroupOrdinal) -> Reign {
-        self.reigns.get(group.0 as usize).copied().unwrap_or_default()
+    pub(super) fn term(&self, group: GroupOrdinal) -> Term {
+        self.terms.get(group.0 as usize).copied().unwrap_or_default()
     }
 
     /// The lead is over: its marks are never reached.
-    pub(super) fn end_reign(&mut self, group: GroupOrdinal) {
+    pub(super) fn end_term(&mut self, group: GroupOrdinal) {
         let index = group.0 as usize;
-        if self.reigns.len() <= index {
-            self.reigns.resize(index + 1, Reign::default());
+        if self.terms.len() <= index {
+            self.terms.resize(index + 1, Term::default());
         }
-        self.reigns[index].0 = self.reigns[index].0.wrapping_add(1);
+        self.terms[index].0 = self.terms[index].0.wrapping_add(1);
     }
 
     /// What whoever asks a failed shard is told, if nothing of the request was begun.
@@ -196,7 +196,7 @@ impl Groups {
     /// Everything that has been begun in the group: what was read of it depends on no more.
     pub(super) fn last_mark(&self, group: GroupOrdinal) -> Mark {
         match &self.replication {
-            Some(replication) => Mark::Slot(group, replication.last_slot(group), self.reign(group)),
+            Some(replication) => Mark::Slot(group, replication.last_slot(group), self.term(group)),
             None => Mark::Ticket(self.store.last_ticket()),
         }
     }
@@ -213,7 +213,7 @@ impl Groups {
     pub(super) fn is_settled(&self, mark: Mark) -> bool {
         let is_of_this_lead = match mark {
             Mark::Ticket(_) => true,
-            Mark::Slot(group, _, reign) => self.reign(group) == reign,
+            Mark::Slot(group, _, term) => self.term(group) == term,
         };
         is_of_this_lead && !self.is_ahead(mark)
     }

@@ -194,14 +194,14 @@ impl Control {
         requests: &mut Requests,
         split: (GroupId, Slot),
         child: GroupId,
-        asker: Peer,
+        caller: Peer,
         now: Nanos,
     ) {
         let (group, slot) = split;
         let replication = groups.replication.as_deref().expect("the step came to it");
         if let Some(here) = groups.store.group(child) {
             if replication.has_roots(&groups.store, here) {
-                self.tell(groups, requests, asker, MemberStep::Settled { group, slot }, now);
+                self.tell(groups, requests, caller, MemberStep::Settled { group, slot }, now);
             }
             return;
         }
@@ -211,7 +211,7 @@ impl Control {
                 groups,
                 requests,
                 leader,
-                MemberStep::Unsettled { group, slot, child, asker },
+                MemberStep::Unsettled { group, slot, child, caller },
                 now,
             );
         }
@@ -304,8 +304,8 @@ impl Control {
                     self.tell(groups, requests, from, answer, now);
                 }
             }
-            MemberStep::Unsettled { group, slot, child, asker } => {
-                self.unsettled(groups, requests, (group, slot), child, asker, now);
+            MemberStep::Unsettled { group, slot, child, caller } => {
+                self.unsettled(groups, requests, (group, slot), child, caller, now);
             }
             MemberStep::Settled { group, slot } => {
                 replication.settled(&mut groups.store, group, slot);

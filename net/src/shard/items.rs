@@ -1,4 +1,4 @@
-//! What reads and writes of items work with. The handlers are in `write`, `read`, `page` and `together`; each
+//! What reads and writes of items work with. The handlers are in `write`, `read`, `page` and `coalesce`; each
 //! finds the key's group, does what can be done at once, and says what is left as an [`Outcome`].
 //!
 //! [`Outcome`]: super::request::Outcome
@@ -6,15 +6,15 @@
 use forebay_core::key::KeyBuf;
 use forebay_core::time::Nanos;
 
+use super::coalesce::CoalescedGets;
 use super::metering::Metering;
 use super::page::PageBuilder;
-use super::together::Together;
 
 /// See the module's docs. The buffers stay, so that a warm shard allocates none.
 #[derive(Debug)]
 pub(super) struct Items {
     pub(super) metering: Metering,
-    pub(super) together: Together,
+    pub(super) coalesced: CoalescedGets,
     /// The encoded key of the request at hand.
     pub(super) key: KeyBuf,
     /// The item that a write has read.
@@ -27,8 +27,8 @@ pub(super) struct Items {
 
 impl Items {
     pub(super) fn new(now: Nanos) -> Items {
-        let (together, old, scratch, pages) = Default::default();
+        let (coalesced, old, scratch, pages) = Default::default();
         let (metering, key) = (Metering::new(now), KeyBuf::with_room_for_any_key());
-        Items { metering, together, key, old, scratch, pages }
+        Items { metering, coalesced, key, old, scratch, pages }
     }
 }

@@ -31,7 +31,7 @@ use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Read};
 
-use super::Asker;
+use super::Caller;
 use super::groups::Groups;
 use super::hot::Hot;
 use super::items::Items;
@@ -244,10 +244,10 @@ impl Metering {
         &mut self,
         groups: &Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedGrantsRequest,
     ) -> Result<Outcome, Refusal> {
-        if !requests.connections.takes_commands(asker.conn) {
+        if !requests.connections.takes_commands(caller.conn) {
             let words =
                 "tables' capacity is divided by GAC servers, which show a node's certificate";
             return Err(Refusal::constant(ErrorCode::AccessDenied, words));
@@ -263,8 +263,8 @@ impl Metering {
         let (cluster, nodes, shards) = groups.shard_places(request.nodes.to_native());
         let reports = reports.iter().map(Into::into).collect();
         let reply = GrantsReply { cluster, nodes, peer: groups.me().0, reports, shards, has_room };
-        requests.connections.reply(asker.conn, asker.correlation, &reply);
-        requests.answered(asker);
+        requests.connections.reply(caller.conn, caller.correlation, &reply);
+        requests.answered(caller);
         Ok(Outcome::Done)
     }
 }
@@ -290,7 +290,7 @@ impl Items {
     pub(super) fn enter(
         &mut self,
         groups: &Groups,
-        asker: Asker,
+        caller: Caller,
         payload: &[u8],
     ) -> Result<Option<Part>, Refusal> {
         let is_drawn = self.metering.sample.draws();
@@ -298,7 +298,7 @@ impl Items {
             return Ok(None);
         }
         // What cannot be located, or is led elsewhere, is refused by whoever handles it.
-        let Some(asked) = self.asked(groups, asker, payload) else { return Ok(None) };
+        let Some(asked) = self.asked(groups, caller, payload) else { return Ok(None) };
         let Asked { part, operation, needs_leader, .. } = asked;
         let Part { table, group } = part;
         let leads = groups.leads(group);
@@ -308,7 +308,7 @@ impl Items {
         let cost = is_drawn.then(|| self.cost_of(groups, &asked));
         let key = self.key.as_bytes();
         let hash = key.first_chunk().map_or(0, |hash| u64::from_be_bytes(*hash));
-        let who = (hash >> 32) as u32 ^ hash as u32 ^ asker.conn.slot.wrapping_mul(0x9e37_79b9);
+        let who = (hash >> 32) as u32 ^ hash as u32 ^ caller.conn.slot.wrapping_mul(0x9e37_79b9);
         let others_have_room =
             operation == Operation::Read || !self.metering.has_crowded_member(groups, group);
         let least = asked.least();
@@ -327,15 +327,15 @@ impl Items {
     pub(super) fn part_asked(
         &mut self,
         groups: &Groups,
-        asker: Asker,
+        caller: Caller,
         payload: &[u8],
     ) -> Option<Part> {
-        self.asked(groups, asker, payload).map(|asked| asked.part)
+        self.asked(groups, caller, payload).map(|asked| asked.part)
     }
 
     /// Which partition the request is for, and what it asks of it. Leaves its key in `self.key`.
-    fn asked(&mut self, groups: &Groups, asker: Asker, payload: &[u8]) -> Option<Asked> {
-        match asker.kind {
+    fn asked(&mut self, groups: &Groups, caller: Caller, payload: &[u8]) -> Option<Asked> {
+        match caller.kind {
             Kind::Put => {
                 let put = message::<ArchivedPutRequest<'_>>(payload).ok()?;
                 let table = put.table.to_native();
@@ -362,7 +362,7 @@ impl Items {
                 };
                 part.map(|part| writes(part, batch.operations.len()))
             }
-            _ if asker.eventual => self.asked_eventually(groups, asker.kind, payload),
+            _ if caller.eventual => self.asked_eventually(groups, caller.kind, payload),
             Kind::Get => {
                 let get = message::<ArchivedGetRequest<'_>>(payload).ok()?;
                 self.asked_item(groups, get, get.consistent)
@@ -472,10 +472,10 @@ impl Items {
         Some(Part { table: TableId(table), group })
     }
 
-    /// The size of the item under `self.key`, if a table's capacity or the asker makes it matter and it is at hand.
+    /// The size of the item under `self.key`, if a table's capacity or the caller makes it matter and it is at hand.
     #[inline]
-    pub(super) fn old_bytes(&self, groups: &Groups, asker: Asker, group: GroupOrdinal) -> usize {
-        if !self.metering.admission.is_metered() && !asker.says_consumed {
+    pub(super) fn old_bytes(&self, groups: &Groups, caller: Caller, group: GroupOrdinal) -> usize {
+        if !self.metering.admission.is_metered() && !caller.says_consumed {
             return 0;
         }
         self.bytes_at_hand(groups, group)

@@ -18,25 +18,26 @@
 //! | `Shard` | `request`, `resume` | from frame to handler; how a request begins to wait, and goes on |
 //! | | `replicated` | what members report, at both ends of a turn |
 //! | | `commands` | what the node and the simulator ask of it |
-//! | `Requests` | `requests`, `asker`, `refusal` | replies and named errors, and whom they go to |
+//! | `Requests` | `requests`, `caller`, `refusal` | replies and named errors, and whom they go to |
 //! | | `waiting` | the one table of requests that wait |
 //! | | `connections`, `room` | inboxes, outboxes and back-pressure; memory for large requests |
 //! | | `fair` | what each table gets of a full shard |
 //! | `Items` | `write` | Put, Delete, Update, BatchWrite |
-//! | | `read`, `together`, `page` | Get, BatchGet; Gets that arrive at once; Query, Scan |
+//! | | `read`, `coalesce`, `page` | Get, BatchGet; Gets that arrive at once; Query, Scan |
 //! | | `metering`, `heat`, `sample`, `hot` | capacity units, counted and limited; where they are used; splits for load |
 //! | `Groups` | `groups`, `tables` | store and members: proposals, leases, fences; which partitions are here |
 //! | | `differences` | what is said when members contradict each other |
 //! | `Control` | `system`, `changes` | requests about tables; groups that are made and dropped with them |
 //! | | `healing`, `nodes`, `certificates` | members that are replaced; the list of nodes; the way to TLS |
 //! | | `dividing`, `recording` | partitions become two, and the system group hears of it |
-//! | | `routes`, `admin`, `mail` | MemDS servers, operators, the node's other shards |
+//! | | `routes`, `admin`, `message` | MemDS servers, operators, the node's other shards |
 //! | `Observer` | `observe`, `unserved` | gauges; what clients are refused at the moment |
 
 mod admin;
-mod asker;
+mod caller;
 mod certificates;
 mod changes;
+mod coalesce;
 mod commands;
 mod connections;
 mod control;
@@ -48,7 +49,7 @@ mod healing;
 mod heat;
 mod hot;
 mod items;
-mod mail;
+mod message;
 mod metering;
 mod nodes;
 mod observe;
@@ -65,7 +66,6 @@ mod routes;
 mod sample;
 mod system;
 mod tables;
-mod together;
 mod unserved;
 mod waiting;
 mod write;
@@ -78,14 +78,14 @@ use forebay_core::time::Nanos;
 use forebay_storage::block::DiskDone;
 use forebay_storage::store::{PageId, Store, StoreFailure};
 
-pub use mail::{Mail, ShardMail};
+pub use message::{Envelope, ShardMessage};
 pub use observe::METRIC_NAMES;
 pub use replicated::{Clock, ClusterContext};
 
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::metrics::ShardMetrics;
 use crate::replication::Event;
-use asker::Asker;
+use caller::Caller;
 use control::Control;
 use groups::{Groups, Mark};
 use items::Items;
@@ -243,7 +243,7 @@ impl Machine for Shard {
 
     fn turn(&mut self, now: Nanos, fx: &mut Effects) {
         (self.groups.now, self.requests.now) = (now, now);
-        self.read_together();
+        self.read_coalesced();
         self.groups.store.take_loaded(&mut self.arrived);
         let mut fence_at = None;
         if self.groups.store.failure().is_some() {
@@ -282,7 +282,7 @@ impl Machine for Shard {
         while let Some(conn) = self.requests.connections.next_resumed() {
             self.take_requests(conn, &[], now);
         }
-        self.read_together();
+        self.read_coalesced();
         self.groups.propose_all(now);
         let work = self.groups.store.turn(now, &mut fx.disk);
         fx.run_again |= work.run_again || self.control.is_system_busy(&self.groups, now);

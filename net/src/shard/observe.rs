@@ -13,7 +13,7 @@ use super::unserved::{Unserved, is_leaderless};
 use crate::control::status::PartitionStatus;
 use crate::link::Links;
 use crate::metrics::{LeaveNote, MetricNames, RiskNote, ShardMetrics, ShardPhase};
-use crate::refusals::Words;
+use crate::refusals::RefusalDetails;
 use crate::replication::{Cause, ComparisonStatus, Leave, Replication, Topology};
 
 /// How often the gauges that cost something are brought up to date.
@@ -83,7 +83,7 @@ pub(super) fn reply_index(code: ErrorCode) -> usize {
 #[derive(Debug, Default)]
 pub(super) struct Observer {
     /// Details of what was refused, on their way to the log.
-    refusal_words: Words,
+    refusal_details: RefusalDetails,
     /// Why groups could not outlive another loss, as far as the log has it.
     risks_told: Vec<(Cause, Option<Peer>)>,
     failed_reported: bool,
@@ -114,8 +114,8 @@ impl Shard {
             observe_members(metrics, replication, self.groups.now);
             observe_links(metrics, replication.links());
             observe_risks(metrics, replication, &mut self.observer.risks_told, self.groups.now);
-            replication.take_refusals(&mut self.observer.refusal_words);
-            metrics.publish_refusals(&mut self.observer.refusal_words);
+            replication.take_refusals(&mut self.observer.refusal_details);
+            metrics.publish_refusals(&mut self.observer.refusal_details);
         }
         metrics.connections_paused.set(self.requests.connections.paused_count() as u64);
         let consumed = self.items.metering.admission.consumed_by_all();
@@ -304,10 +304,10 @@ fn observe_members(metrics: &ShardMetrics, replication: &Replication, now: Nanos
     let (compared, different) = replication.compared();
     metrics.digests_compared.set_total(compared);
     metrics.digests_different.set_total(different);
-    let unheard = replication.unheard();
-    metrics.messages_misdirected.set_total(unheard.misdirected());
-    metrics.messages_stale_ballot.set_total(unheard.stale_ballots());
-    metrics.messages_stale_epoch.set_total(unheard.stale_epochs());
+    let ignored = replication.ignored();
+    metrics.messages_misdirected.set_total(ignored.misdirected());
+    metrics.messages_stale_ballot.set_total(ignored.stale_ballots());
+    metrics.messages_stale_epoch.set_total(ignored.stale_epochs());
 }
 
 /// A shard as operators know it.

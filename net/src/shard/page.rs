@@ -29,7 +29,7 @@ use forebay_core::table::KeyType;
 use forebay_storage::store::{GroupOrdinal, RangeEnd, Visit};
 use rkyv::option::ArchivedOption;
 
-use super::Asker;
+use super::Caller;
 use super::groups::Groups;
 use super::items::Items;
 use super::read::{Consistency, check_projection, damaged};
@@ -156,7 +156,7 @@ impl Items {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedQueryRequest<'_>,
         consistency: Consistency,
         progress: Option<Box<Progress>>,
@@ -212,14 +212,14 @@ impl Items {
             filter: option(&request.filter),
             projection: option(&request.projection),
         };
-        self.walk(groups, requests, asker, &walk, progress)
+        self.walk(groups, requests, caller, &walk, progress)
     }
 
     pub(super) fn scan(
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedScanRequest<'_>,
         consistency: Consistency,
         progress: Option<Box<Progress>>,
@@ -257,14 +257,14 @@ impl Items {
             filter: option(&request.filter),
             projection: option(&request.projection),
         };
-        self.walk(groups, requests, asker, &walk, progress)
+        self.walk(groups, requests, caller, &walk, progress)
     }
 
     fn walk(
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         walk: &Walk<'_>,
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
@@ -276,7 +276,7 @@ impl Items {
         let behind = if page.is_started() { Some(&page.last[..]) } else { walk.resume };
         let (mut from, mut to) = walk.left_behind(behind);
         if to.as_ref().is_some_and(|to| *to <= from) {
-            self.reply_page(requests, asker, page, GoesOn::No);
+            self.reply_page(requests, caller, page, GoesOn::No);
             return Ok(Outcome::Done);
         }
         let place = if walk.descending { Place::Before(to.as_deref()) } else { Place::At(&from) };
@@ -327,7 +327,7 @@ impl Items {
             (RangeEnd::Exhausted, None) => GoesOn::No,
             (RangeEnd::Exhausted, Some(border)) => beyond(&border, walk.descending)?,
         };
-        self.reply_page(requests, asker, page, goes_on);
+        self.reply_page(requests, caller, page, goes_on);
         Ok(Outcome::Done)
     }
 
@@ -335,7 +335,7 @@ impl Items {
     pub(super) fn reply_page(
         &mut self,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         mut page: PageBuilder,
         goes_on: GoesOn,
     ) {
@@ -348,7 +348,7 @@ impl Items {
         let consumed = page.read_from.map_or(Units::ZERO, |(group, is_strong)| {
             self.metering.read(group, page.item_bytes, is_strong)
         });
-        let asker = asker.consumed(consumed);
+        let caller = caller.consumed(consumed);
         let reply = PageReply {
             items: &page.items,
             count: page.count,
@@ -356,12 +356,12 @@ impl Items {
             resume,
             next_hash,
         };
-        if asker.eventual {
-            requests.connections.answer(asker, &Lagging { reply, lag: page.lag });
+        if caller.eventual {
+            requests.connections.answer(caller, &Lagging { reply, lag: page.lag });
         } else {
-            requests.connections.answer(asker, &reply);
+            requests.connections.answer(caller, &reply);
         }
-        requests.answered(asker);
+        requests.answered(caller);
         page.clear();
         if self.pages.len() < PAGES_KEPT {
             self.pages.push(page);

@@ -12,7 +12,7 @@ use forebay_storage::tree::PageRef;
 use rkyv::option::ArchivedOption;
 use rkyv::rend::u32_le;
 
-use super::Asker;
+use super::Caller;
 use super::groups::Groups;
 use super::items::Items;
 use super::refusal::Refusal;
@@ -115,7 +115,7 @@ impl Items {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedGetRequest<'_>,
         consistency: Consistency,
     ) -> Result<Outcome, Refusal> {
@@ -135,24 +135,24 @@ impl Items {
         };
         let size_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
         let is_strong = consistency == Consistency::Strong;
-        let asker = asker.consumed(self.metering.read(group, size_bytes, is_strong));
+        let caller = caller.consumed(self.metering.read(group, size_bytes, is_strong));
         match (&request.projection, item) {
             (ArchivedOption::Some(projection), Some(item)) => {
                 self.scratch.clear();
                 projection.apply_into(ItemRef::trusted(item), &mut self.scratch)?;
                 let reply = GetReply { item: Some(&self.scratch) };
-                if asker.eventual {
-                    requests.connections.answer(asker, &Lagging { reply, lag });
+                if caller.eventual {
+                    requests.connections.answer(caller, &Lagging { reply, lag });
                 } else {
-                    requests.connections.answer(asker, &reply);
+                    requests.connections.answer(caller, &reply);
                 }
             }
-            (_, item) if asker.eventual => {
-                requests.connections.answer(asker, &Lagging { reply: GetReply { item }, lag });
+            (_, item) if caller.eventual => {
+                requests.connections.answer(caller, &Lagging { reply: GetReply { item }, lag });
             }
-            (_, item) => requests.connections.answer(asker, &GetReply { item }),
+            (_, item) => requests.connections.answer(caller, &GetReply { item }),
         }
-        requests.answered(asker);
+        requests.answered(caller);
         Ok(Outcome::Done)
     }
 
@@ -160,7 +160,7 @@ impl Items {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedBatchGetRequest<'_>,
         consistency: Consistency,
         progress: Option<Box<Progress>>,
@@ -196,13 +196,13 @@ impl Items {
             }
             Gathered::All => {
                 let (lag, reply) = (gets.lag, BatchGetReply { items: &gets.items });
-                let asker = asker.consumed(gets.consumed);
-                if asker.eventual {
-                    requests.connections.answer(asker, &Lagging { reply, lag });
+                let caller = caller.consumed(gets.consumed);
+                if caller.eventual {
+                    requests.connections.answer(caller, &Lagging { reply, lag });
                 } else {
-                    requests.connections.answer(asker, &reply);
+                    requests.connections.answer(caller, &reply);
                 }
-                requests.answered(asker);
+                requests.answered(caller);
                 self.scratch = gets.items;
                 Ok(Outcome::Done)
             }

@@ -24,7 +24,7 @@ use forebay_storage::store::GroupOrdinal;
 
 use super::control::Control;
 use super::groups::Groups;
-use super::mail::ShardMail;
+use super::message::ShardMessage;
 use super::requests::Requests;
 use crate::system::Heard;
 
@@ -172,7 +172,7 @@ impl Control {
                         groups,
                         requests,
                         from,
-                        ShardMail::DropPartitions { table, from: from_me },
+                        ShardMessage::DropPartitions { table, from: from_me },
                         now,
                     );
                 }

@@ -16,7 +16,7 @@ use crate::replication::Event;
 const HAND_OVER_NANOS_MAX: u64 = 500 * Nanos::PER_MILLI;
 
 /// What a shard of a cluster is told at its start. Who is in the cluster, and who it is itself there, it
-/// hears later ([`ShardMail::Topology`]); until then it refuses everything as if it led nothing.
+/// hears later ([`ShardMessage::Topology`]); until then it refuses everything as if it led nothing.
 #[derive(Clone, Debug)]
 pub struct ClusterContext {
     /// Where the node stands.
@@ -64,11 +64,7 @@ impl Shard {
         for event in events.drain(..) {
             match event {
                 Event::Applied(group, slot) => {
-                    self.resume_all(Wait::Chosen(Mark::Slot(
-                        group,
-                        slot,
-                        self.groups.reign(group),
-                    )));
+                    self.resume_all(Wait::Chosen(Mark::Slot(group, slot, self.groups.term(group))));
                 }
                 Event::Leads(group) => {
                     self.groups.tables.follow(&self.groups.store, group);

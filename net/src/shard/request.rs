@@ -27,7 +27,7 @@ use super::refusal::Refusal;
 use super::waiting::{CHOSEN_MAX, HELD_BYTES_MAX};
 use super::waiting::{Request, Wait};
 use super::write::BatchProgress;
-use super::{Asker, Shard};
+use super::{Caller, Shard};
 use crate::frame::Frame;
 use crate::machine::{ConnId, SendBuf};
 
@@ -136,7 +136,7 @@ impl Shard {
         self.requests.connections.asked(conn);
         let kind = Kind::from_wire(frame.kind).filter(|kind| kind.is_request());
         let (layout, says_consumed) = layout_of(frame.message_version);
-        let asker = Asker {
+        let caller = Caller {
             conn,
             correlation: frame.correlation,
             kind: kind.unwrap_or(Kind::ErrorReply),
@@ -145,10 +145,10 @@ impl Shard {
             consumed_halves: 0,
             asked_at: now,
         };
-        self.requests.count_request(asker.kind);
+        self.requests.count_request(caller.kind);
         let Some(kind) = kind else {
             let words = format!("{} is not a kind of request", frame.kind);
-            return self.requests.refuse(asker, &Refusal::new(ErrorCode::UnknownKind, words));
+            return self.requests.refuse(caller, &Refusal::new(ErrorCode::UnknownKind, words));
         };
         if !versions_of(kind).contains(&frame.message_version) {
             let words = format!(
@@ -158,21 +158,21 @@ impl Shard {
             );
             return self
                 .requests
-                .refuse(asker, &Refusal::new(ErrorCode::UnsupportedVersion, words));
+                .refuse(caller, &Refusal::new(ErrorCode::UnsupportedVersion, words));
         }
         if let Err(refusal) = self.admit(kind) {
-            return self.requests.refuse(asker, &refusal);
+            return self.requests.refuse(caller, &refusal);
         }
         let mut part = None;
         if self.items.metering.looks_at_requests() {
-            match self.items.enter(&self.groups, asker, frame.payload) {
+            match self.items.enter(&self.groups, caller, frame.payload) {
                 Ok(found) => part = found,
-                Err(refusal) => return self.requests.refuse(asker, &refusal),
+                Err(refusal) => return self.requests.refuse(caller, &refusal),
             }
         }
         if self.requests.fair.is_crowded(self.items.metering.admission.served_halves())
             && let Some(part) =
-                part.or_else(|| self.items.part_asked(&self.groups, asker, frame.payload))
+                part.or_else(|| self.items.part_asked(&self.groups, caller, frame.payload))
         {
             let wait = Wait::Share(part.group);
             let has_place = self.requests.waiting.has_place(wait, frame.payload.len());
@@ -181,18 +181,18 @@ impl Shard {
             }
             // Where all places are taken, a table with fewer than its part of them is served at once.
             if has_place || self.requests.fair.has_its_part(part.table) {
-                return self.suspend(wait, asker, Payload::Arrived(frame.payload), None);
+                return self.suspend(wait, caller, Payload::Arrived(frame.payload), None);
             }
         }
-        if kind == Kind::Get && !asker.eventual && !asker.says_consumed {
+        if kind == Kind::Get && !caller.eventual && !caller.says_consumed {
             let outcome =
-                self.items.get_soon(&mut self.groups, &mut self.requests, asker, frame.payload);
-            if self.items.together.is_full() {
-                self.read_together();
+                self.items.get_soon(&mut self.groups, &mut self.requests, caller, frame.payload);
+            if self.items.coalesced.is_full() {
+                self.read_coalesced();
             }
-            return self.settle(asker, Payload::Arrived(frame.payload), outcome);
+            return self.settle(caller, Payload::Arrived(frame.payload), outcome);
         }
-        self.run(asker, Payload::Arrived(frame.payload), None);
+        self.run(caller, Payload::Arrived(frame.payload), None);
     }
 
     /// What every request needs before anything else is looked at.
@@ -223,35 +223,35 @@ impl Shard {
 
     pub(super) fn run(
         &mut self,
-        asker: Asker,
+        caller: Caller,
         payload: Payload<'_>,
         progress: Option<Box<Progress>>,
     ) {
-        if is_write(asker.kind) && self.requests.waiting.counts().room > 0 {
-            return self.suspend(Wait::Room, asker, payload, progress);
+        if is_write(caller.kind) && self.requests.waiting.counts().room > 0 {
+            return self.suspend(Wait::Room, caller, payload, progress);
         }
         let bytes = match &payload {
             Payload::Arrived(bytes) => bytes,
             Payload::Copied(copy) => &copy[..],
         };
-        let outcome = self.dispatch(asker, bytes, progress);
-        self.settle(asker, payload, outcome);
+        let outcome = self.dispatch(caller, bytes, progress);
+        self.settle(caller, payload, outcome);
     }
 
     pub(super) fn dispatch(
         &mut self,
-        asker: Asker,
+        caller: Caller,
         payload: &[u8],
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
-        if asker.eventual {
-            return self.dispatch_eventual(asker, payload, progress);
+        if caller.eventual {
+            return self.dispatch_eventual(caller, payload, progress);
         }
-        match asker.kind {
+        match caller.kind {
             Kind::Put => self.items.put(
                 &mut self.groups,
                 &mut self.requests,
-                asker,
+                caller,
                 message::<ArchivedPutRequest<'_>>(payload)?,
             ),
             Kind::Get => {
@@ -259,7 +259,7 @@ impl Shard {
                 self.items.get(
                     &mut self.groups,
                     &mut self.requests,
-                    asker,
+                    caller,
                     request,
                     Consistency::asked(request.consistent),
                 )
@@ -267,13 +267,13 @@ impl Shard {
             Kind::Delete => self.items.delete(
                 &mut self.groups,
                 &mut self.requests,
-                asker,
+                caller,
                 message::<ArchivedDeleteRequest<'_>>(payload)?,
             ),
             Kind::Update => self.items.update(
                 &mut self.groups,
                 &mut self.requests,
-                asker,
+                caller,
                 message::<ArchivedUpdateRequest<'_>>(payload)?,
             ),
             Kind::Query => {
@@ -281,7 +281,7 @@ impl Shard {
                 self.items.query(
                     &mut self.groups,
                     &mut self.requests,
-                    asker,
+                    caller,
                     request,
                     Consistency::asked(request.consistent),
                     progress,
@@ -292,7 +292,7 @@ impl Shard {
                 self.items.scan(
                     &mut self.groups,
                     &mut self.requests,
-                    asker,
+                    caller,
                     request,
                     Consistency::Strong,
                     progress,
@@ -303,7 +303,7 @@ impl Shard {
                 self.items.batch_get(
                     &mut self.groups,
                     &mut self.requests,
-                    asker,
+                    caller,
                     request,
                     Consistency::Strong,
                     progress,
@@ -311,57 +311,57 @@ impl Shard {
             }
             Kind::BatchWrite => self.items.batch_write(
                 &mut self.groups,
-                asker,
+                caller,
                 message::<ArchivedBatchWriteRequest<'_>>(payload)?,
                 progress,
             ),
             Kind::CreateTable => self.control.create_table(
                 &mut self.groups,
                 &mut self.requests,
-                asker,
+                caller,
                 message::<ArchivedCreateTableRequest<'_>>(payload)?,
             ),
             Kind::DescribeTable => self.control.describe_table(
                 &mut self.groups,
                 &mut self.requests,
-                asker,
+                caller,
                 message::<ArchivedDescribeTableRequest<'_>>(payload)?,
             ),
             Kind::ListTables => self.control.list_tables(
                 &mut self.groups,
                 &mut self.requests,
-                asker,
+                caller,
                 message::<ArchivedListTablesRequest<'_>>(payload)?,
             ),
             Kind::DeleteTable => self.control.delete_table(
                 &mut self.groups,
                 &mut self.requests,
-                asker,
+                caller,
                 message::<ArchivedDeleteTableRequest<'_>>(payload)?,
             ),
             Kind::Admin => {
                 // What was read before a split is answered before it.
-                self.read_together();
+                self.read_coalesced();
                 self.control.admin(
                     &mut self.groups,
                     &mut self.requests,
                     &self.items.metering,
-                    asker,
+                    caller,
                     message::<ArchivedAdminRequest<'_>>(payload)?,
                 )
             }
             Kind::DescribeNode => {
                 message::<ArchivedDescribeNodeRequest>(payload)?;
-                self.describe_node(asker);
+                self.describe_node(caller);
                 Ok(Outcome::Done)
             }
             Kind::Routes => {
                 let request = message::<ArchivedRoutesRequest>(payload)?;
-                self.control.routes_asked(&self.groups, asker, request)
+                self.control.routes_asked(&self.groups, caller, request)
             }
             Kind::Grants => {
                 let request = message::<ArchivedGrantsRequest>(payload)?;
-                self.items.metering.grants_asked(&self.groups, &mut self.requests, asker, request)
+                self.items.metering.grants_asked(&self.groups, &mut self.requests, caller, request)
             }
             Kind::Lookup => Err(Refusal::constant(
                 ErrorCode::UnknownKind,
@@ -374,17 +374,17 @@ impl Shard {
     /// Reads that any storage replica may answer.
     fn dispatch_eventual(
         &mut self,
-        asker: Asker,
+        caller: Caller,
         payload: &[u8],
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
-        match asker.kind {
+        match caller.kind {
             Kind::Get => {
                 let asked = message::<ArchivedEventual<GetRequest<'_>>>(payload)?;
                 self.items.get(
                     &mut self.groups,
                     &mut self.requests,
-                    asker,
+                    caller,
                     &asked.read,
                     Consistency::within(asked.staleness_max_millis),
                 )
@@ -395,7 +395,7 @@ impl Shard {
                 self.items.query(
                     &mut self.groups,
                     &mut self.requests,
-                    asker,
+                    caller,
                     &asked.read,
                     consistency,
                     progress,
@@ -407,7 +407,7 @@ impl Shard {
                 self.items.scan(
                     &mut self.groups,
                     &mut self.requests,
-                    asker,
+                    caller,
                     &asked.read,
                     consistency,
                     progress,
@@ -419,7 +419,7 @@ impl Shard {
                 self.items.batch_get(
                     &mut self.groups,
                     &mut self.requests,
-                    asker,
+                    caller,
                     &asked.read,
                     consistency,
                     progress,
@@ -429,9 +429,9 @@ impl Shard {
         }
     }
 
-    fn describe_node(&mut self, asker: Asker) {
+    fn describe_node(&mut self, caller: Caller) {
         let reply = self.groups.description();
-        self.requests.connections.reply(asker.conn, asker.correlation, &reply);
-        self.requests.answered(asker);
+        self.requests.connections.reply(caller.conn, caller.correlation, &reply);
+        self.requests.answered(caller);
     }
 }

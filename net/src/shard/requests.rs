@@ -8,7 +8,7 @@ use forebay_core::message::{
 };
 use forebay_core::time::Nanos;
 
-use super::Asker;
+use super::Caller;
 use super::connections::Connections;
 use super::fair::Fair;
 use super::observe::{METRIC_NAMES, reply_index, request_index};
@@ -42,25 +42,25 @@ impl Requests {
 
     /// Says that a write is done, and returns nothing else.
     #[inline]
-    pub(super) fn say_written(&mut self, asker: Asker) {
-        match asker.says_consumed {
-            true => self.connections.answer(asker, &WriteReply { attributes: None }),
+    pub(super) fn say_written(&mut self, caller: Caller) {
+        match caller.says_consumed {
+            true => self.connections.answer(caller, &WriteReply { attributes: None }),
             false => {
-                self.connections.reply_alike(asker.conn, asker.correlation, &self.written);
+                self.connections.reply_alike(caller.conn, caller.correlation, &self.written);
             }
         }
     }
 
-    pub(super) fn refuse(&mut self, asker: Asker, refusal: &Refusal) {
-        self.count_refusal(asker, refusal.code);
+    pub(super) fn refuse(&mut self, caller: Caller, refusal: &Refusal) {
+        self.count_refusal(caller, refusal.code);
         if refusal.is_about_leader() {
             let reply = refusal.leader.map_or_else(
                 || NotLeaderReply::unknown(refusal.retry_after_micros),
                 NotLeaderReply::leader_is,
             );
-            return self.connections.reply(asker.conn, asker.correlation, &reply);
+            return self.connections.reply(caller.conn, caller.correlation, &reply);
         }
-        self.connections.reply(asker.conn, asker.correlation, &refusal.reply());
+        self.connections.reply(caller.conn, caller.correlation, &refusal.reply());
     }
 
     pub(super) fn refuse_stream(&mut self, conn: ConnId, error: FrameError) {
@@ -77,20 +77,20 @@ impl Requests {
 
     /// Ends a request that waited in vain: with `unknown` if some of it may take effect, otherwise with `not_begun`.
     pub(super) fn fail(&mut self, request: Request, unknown: &Refusal, not_begun: &Refusal) {
-        let Request { asker, then } = request;
+        let Request { caller, then } = request;
         match then {
             Then::Step(_) => {}
-            Then::Run(_, Some(progress)) if progress.has_written() => self.refuse(asker, unknown),
-            Then::Run(..) | Then::Derived(_) => self.refuse(asker, not_begun),
+            Then::Run(_, Some(progress)) if progress.has_written() => self.refuse(caller, unknown),
+            Then::Run(..) | Then::Derived(_) => self.refuse(caller, not_begun),
             // **Rule S11 (what waited).** Only a failed shard says so of the whole batch, and its client leaves it.
             Then::Batch(mut outcomes, _) if unknown.code != ErrorCode::ShardFailed => {
                 let begun = outcomes.iter_mut().filter(|outcome| **outcome == 0);
                 begun.for_each(|outcome| *outcome = unknown.code as u16);
-                self.connections.answer(asker, &BatchWriteReply { outcomes });
-                self.answered(asker);
+                self.connections.answer(caller, &BatchWriteReply { outcomes });
+                self.answered(caller);
             }
             Then::Written | Then::Attributes(_) | Then::Batch(..) | Then::Describe => {
-                self.refuse(asker, unknown)
+                self.refuse(caller, unknown)
             }
         }
     }
@@ -155,20 +155,20 @@ impl Requests {
     }
 
     /// A successful reply was handed over.
-    pub(super) fn answered(&self, asker: Asker) {
-        let latency_nanos = self.now.since(asker.asked_at);
-        self.metrics.replied(request_index(asker.kind), 0, latency_nanos);
+    pub(super) fn answered(&self, caller: Caller) {
+        let latency_nanos = self.now.since(caller.asked_at);
+        self.metrics.replied(request_index(caller.kind), 0, latency_nanos);
     }
 
     /// A named error was handed over.
-    pub(super) fn count_refusal(&self, asker: Asker, code: ErrorCode) {
+    pub(super) fn count_refusal(&self, caller: Caller, code: ErrorCode) {
         let metrics = &self.metrics;
         if code == ErrorCode::NotLeader {
             // Who is sent elsewhere was not served here: no time of it is a latency.
             return metrics.replies[reply_index(code)].add(1);
         }
-        let latency_nanos = self.now.since(asker.asked_at);
-        metrics.replied(request_index(asker.kind), reply_index(code), latency_nanos);
+        let latency_nanos = self.now.since(caller.asked_at);
+        metrics.replied(request_index(caller.kind), reply_index(code), latency_nanos);
     }
 
     pub(super) fn count_bad_frame(&self, reason: &str) {

@@ -24,7 +24,7 @@ use super::page::GoesOn;
 use super::refusal::Refusal;
 use super::request::{Outcome, Payload, Progress};
 use super::waiting::{Request, Then, Wait};
-use super::{Asker, Shard};
+use super::{Caller, Shard};
 
 fn overloaded(words: &'static str, retry_millis: u64) -> Refusal {
     Refusal::constant(ErrorCode::Overloaded, words).retry_after(retry_millis * Nanos::PER_MILLI)
@@ -35,7 +35,7 @@ impl Shard {
     #[inline]
     pub(super) fn settle(
         &mut self,
-        asker: Asker,
+        caller: Caller,
         payload: Payload<'_>,
         outcome: Result<Outcome, Refusal>,
     ) {
@@ -43,16 +43,16 @@ impl Shard {
             Ok(Outcome::Done) => {}
             Ok(Outcome::Answer(mark, request)) => self.wait(Wait::Chosen(mark), request),
             Ok(Outcome::Wait(wait, progress)) => {
-                return self.suspend(wait, asker, payload, progress);
+                return self.suspend(wait, caller, payload, progress);
             }
             Ok(Outcome::Fetch(page, progress)) if self.requests.waiting.may_stall() => {
                 let page = self.groups.store.fetch(page);
-                return self.suspend(Wait::Page(page), asker, payload, progress);
+                return self.suspend(Wait::Page(page), caller, payload, progress);
             }
             Ok(Outcome::Fetch(_, progress)) => {
-                self.cut_short(asker, progress, &overloaded("too many reads wait for pages", 10));
+                self.cut_short(caller, progress, &overloaded("too many reads wait for pages", 10));
             }
-            Err(refusal) => self.requests.refuse(asker, &refusal),
+            Err(refusal) => self.requests.refuse(caller, &refusal),
         }
         self.requests.done_with(payload);
     }
@@ -61,7 +61,7 @@ impl Shard {
     pub(super) fn suspend(
         &mut self,
         wait: Wait,
-        asker: Asker,
+        caller: Caller,
         payload: Payload<'_>,
         progress: Option<Box<Progress>>,
     ) {
@@ -79,41 +79,41 @@ impl Shard {
                     20,
                 ),
             };
-            self.cut_short(asker, progress, &refusal);
+            self.cut_short(caller, progress, &refusal);
             return self.requests.done_with(payload);
         }
         if wait == Wait::Room {
-            self.requests.connections.stalled(asker.conn);
+            self.requests.connections.stalled(caller.conn);
             self.groups.context.metrics.writes_stalled.add(1);
         }
         let then = Then::Run(self.requests.keep(payload), progress);
-        self.wait(wait, Request { asker, then });
+        self.wait(wait, Request { caller, then });
     }
 
     /// Ends a request that cannot wait, with what it has done so far.
-    fn cut_short(&mut self, asker: Asker, progress: Option<Box<Progress>>, refusal: &Refusal) {
+    fn cut_short(&mut self, caller: Caller, progress: Option<Box<Progress>>, refusal: &Refusal) {
         match progress.map(|progress| *progress) {
             // A page may end early: what was gathered is an answer.
             Some(Progress::Page(page)) if page.is_started() => {
-                self.items.reply_page(&mut self.requests, asker, page, GoesOn::BehindLast)
+                self.items.reply_page(&mut self.requests, caller, page, GoesOn::BehindLast)
             }
             // **Rule S11 (what waited).** Each write has its own answer.
             Some(Progress::Writes(batch)) if batch.has_begun() || refusal.fence.is_none() => {
-                let (mark, request) = batch.cut_short(refusal.code).answer(asker);
+                let (mark, request) = batch.cut_short(refusal.code).answer(caller);
                 self.wait(Wait::Chosen(mark), request);
             }
-            _ => self.requests.refuse(asker, refusal),
+            _ => self.requests.refuse(caller, refusal),
         }
     }
 
     /// Puts a request into the table; unless it would wait for a slot of a lead that is over.
     #[inline]
     fn wait(&mut self, wait: Wait, request: Request) {
-        if let Wait::Chosen(Mark::Slot(group, _, reign)) = wait {
+        if let Wait::Chosen(Mark::Slot(group, _, term)) = wait {
             if planted::has(Flaw::ReplyUnchosen) && !matches!(request.then, Then::Run(..)) {
                 return self.resume(request);
             }
-            if self.groups.reign(group) != reign {
+            if self.groups.term(group) != term {
                 return self.requests.fail(
                     request,
                     &Refusal::lost(),
@@ -127,31 +127,31 @@ impl Shard {
     /// What the request waited for has come.
     #[inline]
     pub(super) fn resume(&mut self, request: Request) {
-        let Request { asker, then } = request;
+        let Request { caller, then } = request;
         match then {
             Then::Run(payload, progress) => {
-                return self.run(asker, Payload::Copied(payload), progress);
+                return self.run(caller, Payload::Copied(payload), progress);
             }
-            Then::Written => self.requests.say_written(asker),
+            Then::Written => self.requests.say_written(caller),
             Then::Attributes(bytes) => {
-                self.requests.connections.answer(asker, &WriteReply { attributes: Some(&bytes) });
+                self.requests.connections.answer(caller, &WriteReply { attributes: Some(&bytes) });
             }
             Then::Batch(outcomes, mut marks) => {
                 // Another group's entries may have been applied before this one's.
                 while marks.pop_if(|mark| self.groups.is_settled(*mark)).is_some() {}
                 if let Some(next) = marks.pop() {
                     let then = Then::Batch(outcomes, marks);
-                    return self.wait(Wait::Chosen(next), Request { asker, then });
+                    return self.wait(Wait::Chosen(next), Request { caller, then });
                 }
-                self.requests.connections.answer(asker, &BatchWriteReply { outcomes });
+                self.requests.connections.answer(caller, &BatchWriteReply { outcomes });
             }
             // **Rule S1 (fence).** It is asked again, at the group that has the key then.
             Then::Derived(derived) if self.groups.is_fenced(derived.group, &derived.key) => {
-                return self.requests.refuse(asker, &Refusal::at_fence(derived.group));
+                return self.requests.refuse(caller, &Refusal::at_fence(derived.group));
             }
             Then::Derived(derived) => match derived.refusal {
-                Some(refusal) => return self.requests.refuse(asker, &refusal),
-                None => self.requests.say_written(asker),
+                Some(refusal) => return self.requests.refuse(caller, &refusal),
+                None => self.requests.say_written(caller),
             },
             Then::Step(step) => {
                 let now = self.groups.now;
@@ -159,7 +159,7 @@ impl Shard {
             }
             Then::Describe => unreachable!("who has the description answers"),
         }
-        self.requests.answered(asker);
+        self.requests.answered(caller);
     }
 
     /// Resumes all that waited for this.
@@ -214,20 +214,20 @@ impl Shard {
         }
         let mut queue = self.requests.waiting.take(Wait::Room);
         while self.groups.has_room()
-            && let Some(Request { asker, then }) = self.requests.waiting.next(&mut queue)
+            && let Some(Request { caller, then }) = self.requests.waiting.next(&mut queue)
         {
             let Then::Run(payload, progress) = then else { unreachable!("no reply needs room") };
-            match self.dispatch(asker, &payload, progress).or_else(Outcome::waiting_out) {
+            match self.dispatch(caller, &payload, progress).or_else(Outcome::waiting_out) {
                 Ok(Outcome::Wait(Wait::Room, progress)) => {
                     let then = Then::Run(payload, progress);
-                    self.requests.waiting.push(Wait::Room, Request { asker, then });
+                    self.requests.waiting.push(Wait::Room, Request { caller, then });
                     continue;
                 }
-                outcome => self.settle(asker, Payload::Copied(payload), outcome),
+                outcome => self.settle(caller, Payload::Copied(payload), outcome),
             }
-            self.requests.connections.unstalled(asker.conn);
+            self.requests.connections.unstalled(caller.conn);
             // A write that arrives stalls in the same turn, or as soon as its page is here.
-            let waited = self.groups.now.since(asker.asked_at);
+            let waited = self.groups.now.since(caller.asked_at);
             self.groups.context.metrics.writes_stalled_nanoseconds.add(waited);
         }
         self.requests.waiting.put_back(Wait::Room, queue);
@@ -252,9 +252,9 @@ impl Shard {
         }
         let (not_leader, lost) = (self.groups.not_leader(group), Refusal::lost());
         let lost = if planted::has(Flaw::LostIsRefused) { &not_leader } else { &lost };
-        let slots = Mark::Slot(group, Slot(u64::MAX), self.groups.reign(group));
+        let slots = Mark::Slot(group, Slot(u64::MAX), self.groups.term(group));
         self.requests.fail_queue(Wait::Chosen(slots), lost, &not_leader);
-        self.groups.end_reign(group);
+        self.groups.end_term(group);
         if self.control.system.group == Some(group) {
             self.requests.refuse_changes(lost);
             self.control.system.forget();

@@ -22,7 +22,7 @@ use forebay_core::table::TableRecord;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
-use super::Asker;
+use super::Caller;
 use super::control::Control;
 use super::groups::Groups;
 use super::refusal::Refusal;
@@ -49,7 +49,7 @@ const ALONE: u64 = 1;
 /// A question that waits for its answer.
 #[derive(Clone, Copy, Debug)]
 struct Question {
-    asker: Asker,
+    caller: Caller,
     list: u64,
     after: u64,
     nodes: u64,
@@ -177,7 +177,7 @@ impl Control {
     pub(super) fn routes_asked(
         &mut self,
         groups: &Groups,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedRoutesRequest,
     ) -> Result<Outcome, Refusal> {
         if request.tables {
@@ -189,23 +189,23 @@ impl Control {
                 partitions: List::new(name),
                 tables: None,
                 waiting: Vec::new(),
-                asked_at: asker.asked_at,
+                asked_at: caller.asked_at,
             })
         });
         let question = Question {
-            asker,
+            caller,
             list: request.list.to_native(),
             after: request.after.to_native(),
             nodes: request.nodes.to_native(),
             tables: request.tables,
         };
         let same =
-            |other: &Question| (other.asker.conn, other.tables) == (asker.conn, question.tables);
+            |other: &Question| (other.caller.conn, other.tables) == (caller.conn, question.tables);
         if routes.waiting.iter().any(same) || routes.waiting.len() >= WAITING_MAX {
             let words = "as many questions for routes wait as may: one a connection and list, and 64 in all";
             return Err(Refusal::constant(ErrorCode::Overloaded, words).retry_after(ANSWER_NANOS));
         }
-        routes.asked_at = asker.asked_at;
+        routes.asked_at = caller.asked_at;
         routes.waiting.push(question);
         Ok(Outcome::Done)
     }
@@ -316,7 +316,7 @@ impl Control {
         let mut waiting = std::mem::take(&mut routes.waiting);
         waiting
             .retain(|question| !self.answer_routes(groups, requests, &mut routes, question, now));
-        let due = waiting.iter().map(|question| question.asker.asked_at + ANSWER_NANOS).min();
+        let due = waiting.iter().map(|question| question.caller.asked_at + ANSWER_NANOS).min();
         let look_at = routes.partitions.look_at;
         fx.wake_at = [fx.wake_at, due, Some(look_at)].into_iter().flatten().min();
         routes.waiting = waiting;
@@ -332,19 +332,19 @@ impl Control {
         question: &Question,
         now: Nanos,
     ) -> bool {
-        let asker = question.asker;
+        let caller = question.caller;
         let list = match (question.tables, &mut routes.tables) {
             (false, _) => &mut routes.partitions,
             (true, Some((_, tables))) => tables,
             (true, None) => {
                 let refused = self.lists_tables(groups).expect_err("it has none");
-                requests.refuse(asker, &refused);
+                requests.refuse(caller, &refused);
                 return true;
             }
         };
         let after = list.journal.resume(question.list, question.after);
         let is_news = question.list != list.journal.list || after < list.journal.last;
-        if !list.is_whole || !(is_news || now >= asker.asked_at + ANSWER_NANOS) {
+        if !list.is_whole || !(is_news || now >= caller.asked_at + ANSWER_NANOS) {
             return false;
         }
         let (mut upto, mut changes) = (after, Vec::new());
@@ -377,7 +377,7 @@ impl Control {
             changes: changes.iter().map(|(id, record)| RouteChange { id: *id, record }).collect(),
             shards,
         };
-        requests.connections.reply(asker.conn, asker.correlation, &reply);
+        requests.connections.reply(caller.conn, caller.correlation, &reply);
         // It waited for news: that is no latency.
         groups.context.metrics.replies[0].add(1);
         true

@@ -38,12 +38,12 @@ use super::changes::{Dropping, Step};
 use super::control::Control;
 use super::groups::Groups;
 use super::groups::Mark;
-use super::mail::ShardMail;
+use super::message::ShardMessage;
 use super::refusal::{NO_CLUSTER, Refusal};
 use super::request::Outcome;
 use super::requests::Requests;
 use super::waiting::{Request, Then, Wait};
-use super::{Asker, Unreadable};
+use super::{Caller, Unreadable};
 use crate::system::{
     Answer, Begin, DEAD_AFTER_NANOS, Malformed, NewTable, Order, SystemState, Topology,
 };
@@ -73,7 +73,7 @@ pub(super) struct System {
     /// The last table written: what tables are known depends on it.
     last_write: Option<Mark>,
     /// What the store had no room for; tried again in every turn.
-    pub(super) again: VecDeque<ShardMail>,
+    pub(super) again: VecDeque<ShardMessage>,
     /// Tables whose groups here are being dropped, and whether the store has no room for that.
     pub(super) dropping: BTreeMap<TableId, Dropping>,
     pub(super) dropping_waits: bool,
@@ -363,27 +363,33 @@ impl Control {
                         groups,
                         requests,
                         to,
-                        ShardMail::CreatePartitions { description, from },
+                        ShardMessage::CreatePartitions { description, from },
                         now,
                     );
                 }
                 Order::Drop { to, table } => {
-                    self.post(groups, requests, to, ShardMail::DropPartitions { table, from }, now);
+                    self.post(
+                        groups,
+                        requests,
+                        to,
+                        ShardMessage::DropPartitions { table, from },
+                        now,
+                    );
                 }
                 Order::Capacity { to, table, capacity, partitions } => {
                     self.post(
                         groups,
                         requests,
                         to,
-                        ShardMail::Capacity { table, capacity, partitions },
+                        ShardMessage::Capacity { table, capacity, partitions },
                         now,
                     );
                 }
             }
         }
         for Answer { table, description } in answers {
-            if let Some(Request { asker, .. }) = requests.waiting.pop(Wait::Table(table)) {
-                requests.reply_description(groups, asker, &description);
+            if let Some(Request { caller, .. }) = requests.waiting.pop(Wait::Table(table)) {
+                requests.reply_description(groups, caller, &description);
             }
         }
         wake_at
@@ -423,11 +429,11 @@ impl Control {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedCreateTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         let created_unix_millis =
-            groups.context.unix_millis_at_zero + asker.asked_at.0 / Nanos::PER_MILLI;
+            groups.context.unix_millis_at_zero + caller.asked_at.0 / Nanos::PER_MILLI;
         let (lead, behind) = self.leads_system(groups, requests)?;
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
@@ -450,7 +456,7 @@ impl Control {
         }
         let name = name.to_owned();
         let table = lead.create(NewTable { name, schema, partitions, created_unix_millis });
-        requests.waiting.push(Wait::Table(table), Request { asker, then: Then::Describe });
+        requests.waiting.push(Wait::Table(table), Request { caller, then: Then::Describe });
         self.run_system(groups, requests, groups.now);
         Ok(Outcome::Done)
     }
@@ -459,7 +465,7 @@ impl Control {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedDescribeTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         let (lead, behind) = self.leads_system(groups, requests)?;
@@ -468,7 +474,7 @@ impl Control {
         }
         let (table, _) = named(lead, request.name.get())?;
         let description = lead.describe(table).expect("it was just found");
-        requests.reply_description(groups, asker, &description);
+        requests.reply_description(groups, caller, &description);
         Ok(Outcome::Done)
     }
 
@@ -476,7 +482,7 @@ impl Control {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedListTablesRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         let (lead, behind) = self.leads_system(groups, requests)?;
@@ -492,8 +498,8 @@ impl Control {
         let more = names.len() > limit;
         names.truncate(limit);
         let reply = ListTablesReply { names, more };
-        requests.connections.reply(asker.conn, asker.correlation, &reply);
-        requests.answered(asker);
+        requests.connections.reply(caller.conn, caller.correlation, &reply);
+        requests.answered(caller);
         Ok(Outcome::Done)
     }
 
@@ -501,7 +507,7 @@ impl Control {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedDeleteTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         let (lead, behind) = self.leads_system(groups, requests)?;
@@ -517,7 +523,7 @@ impl Control {
             .retry_after(100 * Nanos::PER_MILLI));
         }
         lead.delete(table);
-        requests.waiting.push(Wait::Table(table), Request { asker, then: Then::Describe });
+        requests.waiting.push(Wait::Table(table), Request { caller, then: Then::Describe });
         self.run_system(groups, requests, groups.now);
         Ok(Outcome::Done)
     }
@@ -540,7 +546,12 @@ impl Groups {
 }
 
 impl Requests {
-    fn reply_description(&mut self, groups: &Groups, asker: Asker, description: &TableDescription) {
+    fn reply_description(
+        &mut self,
+        groups: &Groups,
+        caller: Caller,
+        description: &TableDescription,
+    ) {
         let mut item = description.to_item();
         let topology = groups.replication.as_deref().and_then(|replication| replication.topology());
         if let Some(topology) = topology {
@@ -552,8 +563,8 @@ impl Requests {
         let bytes = item.to_bytes().or_else(|_| description.to_item().to_bytes());
         let bytes = bytes.expect("a description has a bounded number of ranges");
         let reply = TableReply { description: &bytes };
-        self.connections.reply(asker.conn, asker.correlation, &reply);
-        self.answered(asker);
+        self.connections.reply(caller.conn, caller.correlation, &reply);
+        self.answered(caller);
     }
 }
 

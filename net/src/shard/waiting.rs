@@ -17,7 +17,7 @@ use std::collections::HashMap;
 use forebay_core::ids::TableId;
 use forebay_storage::store::{GroupOrdinal, PageId};
 
-use super::Asker;
+use super::Caller;
 use super::changes::Step;
 use super::groups::Mark;
 use super::refusal::Refusal;
@@ -64,7 +64,7 @@ pub(super) enum Wait {
 /// A request that waits.
 #[derive(Debug)]
 pub(super) struct Request {
-    pub(super) asker: Asker,
+    pub(super) caller: Caller,
     pub(super) then: Then,
 }
 
@@ -355,22 +355,22 @@ impl Waiting {
 mod tests {
     use forebay_core::ids::Slot;
 
-    use super::super::groups::Reign;
+    use super::super::groups::Term;
     use super::*;
 
     fn push(waiting: &mut Waiting, wait: Wait, correlation: u64) {
         let then = Then::Run(waiting.copy(&[7; 100]), None);
-        waiting.push(wait, Request { asker: Asker { correlation, ..Asker::nobody() }, then });
+        waiting.push(wait, Request { caller: Caller { correlation, ..Caller::nobody() }, then });
     }
 
     fn popped(waiting: &mut Waiting, over: Wait) -> Vec<u64> {
-        std::iter::from_fn(|| waiting.pop(over)).map(|request| request.asker.correlation).collect()
+        std::iter::from_fn(|| waiting.pop(over)).map(|request| request.caller.correlation).collect()
     }
 
     #[test]
     fn no_reply_leaves_before_its_slot_or_before_those_ahead_of_it() {
         let slot = |group, slot| {
-            Wait::Chosen(Mark::Slot(GroupOrdinal(group), Slot(slot), Reign::default()))
+            Wait::Chosen(Mark::Slot(GroupOrdinal(group), Slot(slot), Term::default()))
         };
         let mut waiting = Waiting::default();
         for (number, wait) in (0..).zip([slot(0, 4), slot(1, 1), slot(0, 6), slot(0, 5)]) {

@@ -18,7 +18,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Refused, Ticket};
 use rkyv::option::ArchivedOption;
 
-use super::Asker;
+use super::Caller;
 use super::groups::Groups;
 use super::groups::Mark;
 use super::items::Items;
@@ -122,11 +122,11 @@ impl BatchProgress {
     }
 
     /// Its answer, and the first mark that this waits for.
-    pub(super) fn answer(self, asker: Asker) -> (Mark, Request) {
+    pub(super) fn answer(self, caller: Caller) -> (Mark, Request) {
         // Nothing was read: a batch of which nothing was begun depends on nothing.
         let BatchProgress { outcomes, mut marks, consumed, .. } = self;
         let first = marks.pop().unwrap_or(Mark::Ticket(Ticket::default()));
-        (first, Request { asker: asker.consumed(consumed), then: Then::Batch(outcomes, marks) })
+        (first, Request { caller: caller.consumed(consumed), then: Then::Batch(outcomes, marks) })
     }
 
     fn waits_for(&mut self, mark: Mark) {
@@ -157,7 +157,7 @@ impl Items {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedPutRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         refuse_return_values(request.return_values)?;
@@ -170,7 +170,7 @@ impl Items {
             let current = match self.evaluate(
                 groups,
                 requests,
-                asker,
+                caller,
                 group,
                 &request.condition,
                 request.return_old_on_failure,
@@ -182,7 +182,7 @@ impl Items {
         }
         self.write(
             groups,
-            asker,
+            caller,
             group,
             Some(&request.item),
             self.acknowledgement(wants_old && old_exists),
@@ -193,7 +193,7 @@ impl Items {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedDeleteRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         refuse_return_values(request.return_values)?;
@@ -206,7 +206,7 @@ impl Items {
             let current = match self.evaluate(
                 groups,
                 requests,
-                asker,
+                caller,
                 group,
                 &request.condition,
                 request.return_old_on_failure,
@@ -216,14 +216,14 @@ impl Items {
             };
             old_exists = current.exists;
         }
-        self.write(groups, asker, group, None, self.acknowledgement(wants_old && old_exists))
+        self.write(groups, caller, group, None, self.acknowledgement(wants_old && old_exists))
     }
 
     pub(super) fn update(
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedUpdateRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         check_condition(&request.condition)?;
@@ -236,7 +236,7 @@ impl Items {
         let current = match self.evaluate(
             groups,
             requests,
-            asker,
+            caller,
             group,
             &request.condition,
             request.return_old_on_failure,
@@ -252,13 +252,13 @@ impl Items {
             Ok(Some(_)) => match returned(request, old, &new) {
                 Ok(attributes) => {
                     let then = attributes.map_or(Then::Written, Then::Attributes);
-                    self.write(groups, asker, group, Some(&new), then)
+                    self.write(groups, caller, group, Some(&new), then)
                 }
                 // What is too large now was made of the current item, which may be in flight.
                 Err(refusal) => Ok(self.refuse_derived(
                     groups,
                     requests,
-                    asker,
+                    caller,
                     group,
                     current.in_flight,
                     refusal,
@@ -270,7 +270,7 @@ impl Items {
                 Ok(self.answer_derived(
                     groups,
                     requests,
-                    asker.consumed(consumed),
+                    caller.consumed(consumed),
                     group,
                     current.in_flight,
                 ))
@@ -278,7 +278,7 @@ impl Items {
             Err(error) => Ok(self.refuse_derived(
                 groups,
                 requests,
-                asker,
+                caller,
                 group,
                 current.in_flight,
                 error.into(),
@@ -291,7 +291,7 @@ impl Items {
     pub(super) fn batch_write(
         &mut self,
         groups: &mut Groups,
-        asker: Asker,
+        caller: Caller,
         request: &ArchivedBatchWriteRequest<'_>,
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
@@ -307,7 +307,7 @@ impl Items {
             // The sender's epoch counts only before anything is begun.
             let located =
                 groups.tables.get(table)?.group_for(&groups.store, self.key.as_bytes(), 0);
-            match located.and_then(|group| self.begin_write(groups, asker, group, item)) {
+            match located.and_then(|group| self.begin_write(groups, caller, group, item)) {
                 Ok(Some((mark, consumed))) => {
                     batch.waits_for(mark);
                     batch.consumed += consumed;
@@ -329,7 +329,7 @@ impl Items {
             // **Rule S11 (what waited).** Two shards could pass it back and forth if one of its keys were enough.
             Some(refusal) => Err(*refusal),
             None => {
-                let (mark, request) = batch.answer(asker);
+                let (mark, request) = batch.answer(caller);
                 Ok(Outcome::Answer(mark, request))
             }
         }
@@ -417,7 +417,7 @@ impl Items {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         group: GroupOrdinal,
         condition: &ArchivedOption<ArchivedCondition>,
         return_old_on_failure: bool,
@@ -448,7 +448,7 @@ impl Items {
         Ok(Evaluated::Stop(self.refuse_derived(
             groups,
             requests,
-            asker,
+            caller,
             group,
             current.in_flight,
             refusal,
@@ -461,15 +461,15 @@ impl Items {
         &mut self,
         groups: &Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         group: GroupOrdinal,
         in_flight: bool,
         refusal: Refusal,
     ) -> Outcome {
         if in_flight && !planted::has(Flaw::AnswerFromInFlight) {
-            return self.answer_derived_later(groups, asker, group, Some(refusal));
+            return self.answer_derived_later(groups, caller, group, Some(refusal));
         }
-        requests.refuse(asker, &refusal);
+        requests.refuse(caller, &refusal);
         Outcome::Done
     }
 
@@ -477,13 +477,13 @@ impl Items {
     fn answer_derived_later(
         &self,
         groups: &Groups,
-        asker: Asker,
+        caller: Caller,
         group: GroupOrdinal,
         refusal: Option<Refusal>,
     ) -> Outcome {
         let then =
             Then::Derived(Box::new(Derived { group, key: self.key.as_bytes().into(), refusal }));
-        Outcome::Answer(groups.last_mark(group), Request { asker, then })
+        Outcome::Answer(groups.last_mark(group), Request { caller, then })
     }
 
     /// Says that nothing was to be done, as soon as what that was derived from is chosen.
@@ -491,15 +491,15 @@ impl Items {
         &mut self,
         groups: &Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         group: GroupOrdinal,
         in_flight: bool,
     ) -> Outcome {
         if in_flight {
-            return self.answer_derived_later(groups, asker, group, None);
+            return self.answer_derived_later(groups, caller, group, None);
         }
-        requests.say_written(asker);
-        requests.answered(asker);
+        requests.say_written(caller);
+        requests.answered(caller);
         Outcome::Done
     }
 
@@ -513,14 +513,14 @@ impl Items {
     fn write(
         &mut self,
         groups: &mut Groups,
-        asker: Asker,
+        caller: Caller,
         group: GroupOrdinal,
         item: Option<&[u8]>,
         then: Then,
     ) -> Result<Outcome, Refusal> {
-        Ok(match self.begin_write(groups, asker, group, item)? {
+        Ok(match self.begin_write(groups, caller, group, item)? {
             Some((mark, consumed)) => {
-                Outcome::Answer(mark, Request { asker: asker.consumed(consumed), then })
+                Outcome::Answer(mark, Request { caller: caller.consumed(consumed), then })
             }
             None => Outcome::Wait(Wait::Room, None),
         })
@@ -531,11 +531,11 @@ impl Items {
     fn begin_write(
         &mut self,
         groups: &mut Groups,
-        asker: Asker,
+        caller: Caller,
         group: GroupOrdinal,
         item: Option<&[u8]>,
     ) -> Result<Option<(Mark, Units)>, Refusal> {
-        let old_bytes = self.old_bytes(groups, asker, group);
+        let old_bytes = self.old_bytes(groups, caller, group);
         let Some(mark) = groups.propose(group, self.key.as_bytes(), item)? else { return Ok(None) };
         let new_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
         Ok(Some((mark, self.metering.wrote(group, old_bytes, new_bytes))))

@@ -212,7 +212,7 @@ impl SystemState {
     }
 
     /// The disk has no room for the item. If it begins a change, that is given up, and the table is returned,
-    /// whose asker is to be refused. Otherwise it is logged later.
+    /// whose caller is to be refused. Otherwise it is logged later.
     pub(crate) fn no_room(&mut self, write: Write) -> Option<TableId> {
         let id = write.table;
         match write.then {

@@ -138,7 +138,7 @@ pub(crate) struct Placement {
     dead: BTreeSet<Peer>,
     /// Which shard has not reached which other one, as far as is known, and since when.
     cuts: BTreeMap<(Peer, Peer), Nanos>,
-    /// Those that have lasted as long as it takes to be lost.
+    /// Broken links that have lasted as long as it takes to be lost.
     apart: BTreeSet<(Peer, Peer)>,
     /// When it has taken a look.
     looked_at: Option<Nanos>,

@@ -1,9 +1,9 @@
 //! A machine all of whose connections are TLS, if it has certificates: a router's thread, or a MemDS server's. It
-//! believes it talks to the ring, and needs nobody's name: who comes in was checked in the lobby.
+//! believes it talks to the ring, and needs nobody's name: who comes in was checked in the handshaker.
 //!
 //! ```text
-//!   lobby ─ Arrival ─► adopting ── fx.adopt, token ─► ring ── connected(token) ─► Layer, machine
-//!   lobby ◄─ Dial ──── fx.connect of the machine
+//!   handshaker ─ Arrival ─► adopting ── fx.adopt, token ─► ring ── connected(token) ─► Layer, machine
+//!   handshaker ◄─ Dial ──── fx.connect of the machine
 //! ```
 //!
 //! Shards have [`super::Host`], which also tells them who it is.
@@ -16,11 +16,11 @@ use forebay_core::time::Nanos;
 use tokio::sync::mpsc;
 
 use super::Refusal;
-use super::layer::Layer;
-use super::lobby::{
-    ARRIVALS_QUEUE, Adopted, Arrival, DIALS_QUEUE, Desk, Dial, Door, Lobby, LobbyPlan, Secured,
-    Which,
+use super::handshaker::{
+    ARRIVALS_QUEUE, Adopted, Arrival, DIALS_QUEUE, Desk, Dial, Door, Handshaker, HandshakerPlan,
+    Secured, Which,
 };
+use super::layer::Layer;
 use super::{NodeTls, TlsError};
 use crate::lane::{Receiver, Waker, channel};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
@@ -51,12 +51,12 @@ pub(crate) enum CoverError {
 }
 
 impl Cover {
-    /// Opens a port for each thread, which the waker wakes. Connections wait in the lobby until their certificates
+    /// Opens a port for each thread, which the waker wakes. Connections wait in the handshaker until their certificates
     /// are checked, as long as it is kept.
     pub(crate) fn open(
         tls: &Arc<NodeTls>,
         threads: Vec<(SocketAddr, Waker)>,
-    ) -> Result<(Lobby, Vec<(SocketAddr, Cover)>), CoverError> {
+    ) -> Result<(Handshaker, Vec<(SocketAddr, Cover)>), CoverError> {
         let (dial, dials) = mpsc::channel(DIALS_QUEUE);
         let (mut doors, mut desks, mut covers) = (Vec::new(), Vec::new(), Vec::new());
         for (thread, (at, waker)) in threads.into_iter().enumerate() {
@@ -77,11 +77,11 @@ impl Cover {
             };
             covers.push((addr, cover));
         }
-        let plan = LobbyPlan { tls: Arc::clone(tls), core: None, doors, desks, dials };
-        Ok((Lobby::start(plan)?, covers))
+        let plan = HandshakerPlan { tls: Arc::clone(tls), core: None, doors, desks, dials };
+        Ok((Handshaker::start(plan)?, covers))
     }
 
-    /// Takes in what the lobby has handed over.
+    /// Takes in what the handshaker has handed over.
     fn take_arrivals<M: Machine>(&mut self, machine: &mut M, now: Nanos, fx: &mut Effects) {
         while let Ok(arrival) = self.arrivals.try_recv() {
             match arrival {
@@ -98,12 +98,12 @@ impl Cover {
         }
     }
 
-    /// Has the lobby dial what the machine wants to reach.
+    /// Has the handshaker dial what the machine wants to reach.
     fn dial<M: Machine>(&mut self, machine: &mut M, now: Nanos, fx: &mut Effects) {
         for (token, address) in fx.connect.drain(..) {
             let dial = Dial { shard: self.thread, token, address, is_plain: false };
             if self.dials.try_send(dial).is_err() {
-                // The lobby is gone or drowned: the machine tries again after its pause.
+                // The handshaker is gone or drowned: the machine tries again after its pause.
                 machine.connect_failed(token, libc::EAGAIN, now);
                 fx.run_again = true;
             }
@@ -126,7 +126,7 @@ impl<M: Machine> Machine for Covered<M> {
         };
         let (dialed, secured) =
             cover.adopting.remove(&token).expect("the ring returns each token once");
-        let Secured { records, early, .. } = secured.expect("the lobby lets in no plain text");
+        let Secured { records, early, .. } = secured.expect("the handshaker lets in no plain text");
         cover.layer.opened(conn, records, early);
         self.machine.connected(conn, 0, dialed, now);
     }

@@ -1,9 +1,9 @@
-//! What a shard's thread does for TLS: it takes in what the lobby hands over, asks the lobby to dial,
+//! What a shard's thread does for TLS: it takes in what the handshaker hands over, asks the handshaker to dial,
 //! and keeps the [`Layer`] between its ring and its shard.
 //!
 //! ```text
-//!   lobby ─ Arrival ─► adopting ── fx.adopt, token ─► ring ── connected(token) ─► Layer, Shard
-//!   lobby ◄─ Dial ──── fx.connect of the links
+//!   handshaker ─ Arrival ─► adopting ── fx.adopt, token ─► ring ── connected(token) ─► Layer, Shard
+//!   handshaker ◄─ Dial ──── fx.connect of the links
 //! ```
 //!
 //! The ring makes the descriptor a fixed file of its own; the process's descriptor is closed then. A
@@ -22,8 +22,8 @@ use tokio::sync::mpsc;
 
 use super::NodeTls;
 use super::Refusal;
+use super::handshaker::{Adopted, Arrival, Dial, Secured};
 use super::layer::Layer;
-use super::lobby::{Adopted, Arrival, Dial, Secured};
 use crate::lane::Receiver;
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::shard::{Shard, Shown};
@@ -141,7 +141,7 @@ impl Host {
         shard.closed(conn, reason, now);
     }
 
-    /// Takes in what the lobby has handed over. Before the shard's turn.
+    /// Takes in what the handshaker has handed over. Before the shard's turn.
     pub(crate) fn before_turn(&mut self, shard: &mut Shard, now: Nanos, fx: &mut Effects) {
         while let Ok(arrival) = self.arrivals.try_recv() {
             match arrival {
@@ -177,13 +177,13 @@ impl Host {
         self.wrong_nodes = wrong;
     }
 
-    /// Seals what the shard sends, and lets the lobby dial. After the shard's turn.
+    /// Seals what the shard sends, and lets the handshaker dial. After the shard's turn.
     pub(crate) fn after_turn(&mut self, shard: &mut Shard, now: Nanos, fx: &mut Effects) {
         for (token, address) in fx.connect.drain(..) {
             let is_plain = self.tls.accepts_plain_text() && is_unnamed(shard, address);
             let dial = Dial { shard: self.shard, token, address, is_plain };
             if self.dials.try_send(dial).is_err() {
-                // The lobby is gone or drowned: the link tries again after its pause.
+                // The handshaker is gone or drowned: the link tries again after its pause.
                 shard.connect_failed(token, libc::EAGAIN, now);
                 fx.run_again = true;
             }

@@ -1,7 +1,7 @@
 //! TLS of links and clients: who may connect, by certificate, and everything sealed on the way.
 //!
 //! ```text
-//!   client, peer ══ TCP ══► Lobby (control lane): accept or dial, handshake, certificate ── refused by
+//!   client, peer ══ TCP ══► Handshaker (control lane): accept or dial, handshake, certificate ── refused by
 //!                             │                                                              name
 //!                             │ Arrival: descriptor, record keys, bytes that came early
 //!                             ▼ mailbox, eventfd
@@ -28,17 +28,17 @@
 //! |---|---|
 //! | `node` | a node's own certificates |
 //! | `layer` | all connections of a shard, between ring and machine |
-//! | `host` | what a shard's thread takes from the lobby, and asks of it |
+//! | `host` | what a shard's thread takes from the handshaker, and asks of it |
 //! | `covered` | the same for a router's thread, or a MemDS server's |
-//! | `lobby` | the control lane: accept, dial, handshake, hand over |
+//! | `handshaker` | the control lane: accept, dial, handshake, hand over |
 //! | `refusals` | every refusal has a counter and a line in the log |
 //!
 //! Left out: revocation lists (reissue the authority), rights of clients by table, kernel TLS.
 
 mod covered;
+mod handshaker;
 mod host;
 mod layer;
-mod lobby;
 mod node;
 mod refusals;
 #[cfg(test)]
@@ -49,9 +49,9 @@ pub use node::NodeTls;
 pub use refusals::Refusals;
 
 pub(crate) use covered::{Cover, CoverError, Covered};
-pub(crate) use host::Host;
-pub(crate) use lobby::{
-    ARRIVALS_QUEUE, Arrival, DIALS_QUEUE, Desk, Dial, Door, Lobby, LobbyPlan, Which,
+pub(crate) use handshaker::{
+    ARRIVALS_QUEUE, Arrival, DIALS_QUEUE, Desk, Dial, Door, Handshaker, HandshakerPlan, Which,
 };
+pub(crate) use host::Host;
 
 use forebay_client::tls::{RecordError, Records, ShakeError, begins_tls, shake};

@@ -2,7 +2,7 @@
 //! now and then.
 //!
 //! ```text
-//!   lobby, shards ── count ──► counts ◄── load ── metrics
+//!   handshaker, shards ── count ──► counts ◄── load ── metrics
 //!                          └─► last words of each ──► log: once a name and interval
 //! ```
 //!

@@ -20,7 +20,7 @@ use forebay_net::replication::{
     AdminAnswer, AdminCommand, GroupDescription, Topology, TopologyNode,
 };
 use forebay_net::shard::{
-    Clock, ClusterContext, METRIC_NAMES, PEER_LISTENER, Shard, ShardContext, ShardMail,
+    Clock, ClusterContext, METRIC_NAMES, PEER_LISTENER, Shard, ShardContext, ShardMessage,
 };
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, OpId, ShardFile};
 use forebay_storage::sim_disk::{Fault, SimDisk, SimRandom};
@@ -197,7 +197,7 @@ impl Cluster {
         let mut shard = Shard::new(context, opened.expect("the store opens").store, now);
         if let Some(topology) = node.known.clone() {
             let (topology, bootstrap) = (Arc::new(topology), node.incarnations == 0);
-            shard.mail(ShardMail::Topology { topology, bootstrap }, now);
+            shard.deliver(ShardMessage::Topology { topology, bootstrap }, now);
         }
         node.incarnations += 1;
         node.shard = Some(shard);
@@ -295,7 +295,7 @@ impl Cluster {
         if let Some(joined) = shard.take_joined() {
             let topology = Arc::new(joined.topology.clone());
             node.known = Some(joined.topology);
-            shard.mail(ShardMail::Topology { topology, bootstrap: joined.founded }, now);
+            shard.deliver(ShardMessage::Topology { topology, bootstrap: joined.founded }, now);
         }
         let mut fx = std::mem::take(&mut node.fx);
         fx.disk.drain(..).for_each(|op| node.disk.submit(op));

@@ -267,7 +267,7 @@ fn shards_hold_their_partitions_and_refuse_the_others() {
 }
 
 #[test]
-fn a_stop_in_the_middle_of_a_change_answers_its_asker() {
+fn a_stop_in_the_middle_of_a_change_answers_its_caller() {
     let mut sim = Sim::new(shards(2), 111);
     let admin = sim.connect(0);
     sim.hold_mail = true;

@@ -239,7 +239,7 @@ pub(crate) struct Peer {
     pub(crate) replies: HashMap<u64, Reply>,
     /// Correlation ids in the order of the replies.
     pub(crate) order: Vec<u64>,
-    /// Of those that say it.
+    /// What was consumed, of the replies that say it.
     consumed: HashMap<u64, Units>,
     pub(crate) taken_bytes: usize,
     pub(crate) takes_replies: bool,
@@ -283,7 +283,7 @@ pub(crate) struct Sim {
     next_generation: u32,
     /// Mail between shards is held back.
     pub(crate) hold_mail: bool,
-    mail: Vec<forebay_net::shard::Mail>,
+    mail: Vec<forebay_net::shard::Envelope>,
 }
 
 /// Sizes of a simulated shard.
@@ -641,11 +641,11 @@ impl Sim {
             host.complete(&mut self.random, most, now);
             host.take_sent(&mut self.random, now);
             host.turn(now);
-            self.mail.extend(host.shard.take_mail());
+            self.mail.extend(host.shard.take_messages());
         }
         if !self.hold_mail {
             for mail in std::mem::take(&mut self.mail) {
-                self.hosts[usize::from(mail.to.0)].shard.mail(mail.message, now);
+                self.hosts[usize::from(mail.to.0)].shard.deliver(mail.message, now);
             }
         }
     }

@@ -90,7 +90,7 @@ pub struct LogStats {
     pub payload_bytes: u64,
     /// Batches submitted, markers and seals included.
     pub batches: u64,
-    /// Of those batches on the device; over `payload_bytes`, the log's write amplification.
+    /// Bytes of all batches on the device; over `payload_bytes`, the log's write amplification.
     pub written_bytes: u64,
     /// Appends refused because no buffer was free.
     pub busy: u64,

@@ -135,7 +135,7 @@ pub(super) struct Checkpoint {
     pub(super) grow_refused_at: Option<Nanos>,
     /// The longest run that a write did not find since the file last grew, or could not.
     pub(super) run_wanted: u64,
-    /// The same since the last checkpoint began, which may free one.
+    /// The longest run that a write did not find since the last checkpoint began, which may free one.
     pub(super) run_refused: bool,
     pub(super) begun_at: Nanos,
     pub(super) finished_at: Nanos,

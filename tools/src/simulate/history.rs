@@ -53,7 +53,7 @@ pub(super) struct Op {
     pub(super) begin: u64,
     /// The tick after which it has none any more; `u64::MAX` where the outcome is unknown.
     pub(super) end: u64,
-    /// The same in nanoseconds of the run, for people.
+    /// When it began, in nanoseconds of the run, for people.
     pub(super) began_at: u64,
     pub(super) ended_at: u64,
 }

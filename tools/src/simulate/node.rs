@@ -21,7 +21,7 @@ use forebay_net::metrics::ShardMetrics;
 use forebay_net::replication::{Topology, TopologyNode};
 use forebay_net::shard::{
     Clock as ShardClock, ClusterContext, METRIC_NAMES, PEER_LISTENER, Shard, ShardContext,
-    ShardMail,
+    ShardMessage,
 };
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, ShardFile};
 use forebay_storage::log::LogConfig;
@@ -230,7 +230,7 @@ pub(super) struct Node {
     /// Which of its node's shards it is.
     pub(super) part: ShardId,
     /// What others of the node's shards have written to it.
-    pub(super) inbox: Vec<ShardMail>,
+    pub(super) inbox: Vec<ShardMessage>,
     pub(super) shard: Option<Shard>,
     pub(super) down: Option<Down>,
     pub(super) disk: Disk,
@@ -374,10 +374,10 @@ impl Node {
             let topology = Arc::clone(topology);
             // A founder may end before it has written down that the cluster exists.
             let bootstrap = self.life == 0 && now < FOUNDED_NANOS;
-            shard.mail(ShardMail::Topology { topology, bootstrap }, local);
+            shard.deliver(ShardMessage::Topology { topology, bootstrap }, local);
         }
         for message in self.inbox.drain(..) {
-            shard.mail(message, local);
+            shard.deliver(message, local);
         }
         self.shard = Some(shard);
         (self.down, self.shell.runs) = (None, true);
@@ -399,7 +399,7 @@ impl Node {
         self.topology = Some(Arc::clone(&topology));
         let local = self.shell.clock.local(now);
         if let Some(shard) = self.shard.as_mut() {
-            shard.mail(ShardMail::Topology { topology, bootstrap: false }, local);
+            shard.deliver(ShardMessage::Topology { topology, bootstrap: false }, local);
         }
     }
 

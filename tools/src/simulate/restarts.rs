@@ -14,7 +14,7 @@
 //! script goes on beside whatever happens.
 
 use forebay_net::metrics::LeaveNote;
-use forebay_net::shard::ShardMail;
+use forebay_net::shard::ShardMessage;
 use forebay_storage::sim_disk::SimRandom;
 
 use super::divisions::add_calm_splits;
@@ -146,7 +146,7 @@ impl World {
             match next {
                 Phase::Leaves => {
                     node.metrics.publish_leave(LeaveNote::Unknown);
-                    shard.mail(ShardMail::Leave, local);
+                    shard.deliver(ShardMessage::Leave, local);
                 }
                 Phase::Stops => shard.stop(),
                 Phase::Runs | Phase::Away => {}

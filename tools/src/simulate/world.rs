@@ -18,7 +18,7 @@ use forebay_core::ids::GroupId;
 use forebay_core::paxos::{MemberId, MemberRole};
 use forebay_core::version::ClusterVersion;
 use forebay_net::machine::{CloseReason, Machine};
-use forebay_net::shard::Mail;
+use forebay_net::shard::Envelope;
 use forebay_storage::notice;
 use forebay_storage::sim_disk::SimRandom;
 
@@ -496,7 +496,7 @@ impl World {
         let end = node.begin_turn(now);
         let Some(shard) = node.shard.as_mut() else { return };
         shard.turn(local, &mut node.shell.fx);
-        let mail: Vec<Mail> = shard.take_mail().collect();
+        let mail: Vec<Envelope> = shard.take_messages().collect();
         let (mut differs, mut repeats) = (None, None);
         for entry in shard.take_watched() {
             differs = differs.or(self.agreement.applied(number, &entry).err());
@@ -549,12 +549,12 @@ impl World {
     }
 
     /// A shard writes to another one of its node.
-    fn post(&mut self, number: usize, mail: Mail) {
+    fn post(&mut self, number: usize, mail: Envelope) {
         let to = self.beside(number).nth(mail.to.0.into()).expect("shards know how many there are");
         let (now, node) = (self.now, &mut self.nodes[to]);
         let local = node.shell.clock.local(now);
         match &mut node.shard {
-            Some(shard) => shard.mail(mail.message, local),
+            Some(shard) => shard.deliver(mail.message, local),
             None => node.inbox.push(mail.message),
         }
         self.turn_soon(to);

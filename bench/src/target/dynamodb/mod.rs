@@ -126,9 +126,9 @@ impl DynamoDb {
             .and_then(|()| stream.set_nodelay(true))
             .map_err(|source| BenchError::connection(address, source))?;
         let codec = DynamoDbCodec::new(endpoint.clone());
-        let mut asker = Asker { stream: open(stream)?, address, codec, server: None };
-        let mut facts = find_or_create(&mut asker, &endpoint, setup.table)?;
-        let server = asker.server.unwrap_or_else(|| "does not say".to_owned());
+        let mut caller = Caller { stream: open(stream)?, address, codec, server: None };
+        let mut facts = find_or_create(&mut caller, &endpoint, setup.table)?;
+        let server = caller.server.unwrap_or_else(|| "does not say".to_owned());
         facts.push(("server".to_owned(), server));
         facts.push(("region".to_owned(), endpoint.credentials.region.clone()));
         facts.push(("credentials".to_owned(), whose.to_owned()));
@@ -435,7 +435,7 @@ pub(super) trait Stream: Read + Write {}
 impl<S: Read + Write> Stream for S {}
 
 /// One question at a time over a blocking connection, for setup.
-struct Asker {
+struct Caller {
     stream: Box<dyn Stream>,
     address: SocketAddr,
     codec: DynamoDbCodec,
@@ -443,7 +443,7 @@ struct Asker {
     server: Option<String>,
 }
 
-impl Asker {
+impl Caller {
     /// The answer's status and body.
     fn ask(&mut self, operation: Operation, body: &str) -> Result<(u16, Vec<u8>), BenchError> {
         let failed = |source| BenchError::connection(self.address, source);
@@ -496,7 +496,7 @@ struct BillingMode {
 
 /// Waits until the table is there, creating it if need be; the facts about it.
 fn find_or_create(
-    asker: &mut Asker,
+    caller: &mut Caller,
     endpoint: &Endpoint,
     name: &str,
 ) -> Result<Vec<(String, String)>, BenchError> {
@@ -515,7 +515,7 @@ fn find_or_create(
     let mut created = false;
     while began.elapsed() < TABLE_READY {
         let describe = format!("{{\"TableName\":{}}}", endpoint.table);
-        match asker.ask(Operation::DescribeTable, &describe)? {
+        match caller.ask(Operation::DescribeTable, &describe)? {
             (200, body) => {
                 let Described { table } = serde_json::from_slice(&body)
                     .map_err(|_| ProtocolError::Damaged { what: "the JSON of DescribeTable" })?;
@@ -534,7 +534,7 @@ fn find_or_create(
             }
             (400, body) if !created && is_error(&body, "ResourceNotFoundException") => {
                 created = true;
-                match asker.ask(Operation::CreateTable, &create_body(endpoint, keys))? {
+                match caller.ask(Operation::CreateTable, &create_body(endpoint, keys))? {
                     (200, _) => {}
                     // Another client was faster: its table is as good.
                     (_, body) if is_error(&body, "ResourceInUseException") => {}

@@ -152,7 +152,7 @@ fn describe_node(
     address: SocketAddr,
     reach: Reach<'_>,
 ) -> Result<Node, BenchError> {
-    let mut node = Asker::connect(address, reach)
+    let mut node = Caller::connect(address, reach)
         .map_err(|source| BenchError::unreachable(url, address, source))?;
     let request = DescribeNodeRequest { protocol_version: PROTOCOL_VERSION };
     node.ask(&request, "to describe itself", |frame| {
@@ -217,7 +217,7 @@ impl Candidates for Nodes {
 struct System<'a> {
     nodes: Nodes,
     /// The connection to the node that was asked last.
-    asker: Option<(usize, Asker)>,
+    caller: Option<(usize, Caller)>,
     reach: Reach<'a>,
     began: Instant,
 }
@@ -226,7 +226,7 @@ impl System<'_> {
     fn new(addresses: impl Iterator<Item = SocketAddr>, reach: Reach<'_>) -> System<'_> {
         let addresses = addresses.map(|address| (address, None)).collect();
         let nodes = Nodes { addresses, leader: None };
-        System { nodes, asker: None, reach, began: Instant::now() }
+        System { nodes, caller: None, reach, began: Instant::now() }
     }
 
     fn now(&self) -> Nanos {
@@ -237,7 +237,7 @@ impl System<'_> {
         self.began.elapsed() > TABLE_READY
     }
 
-    /// As [`Asker::ask`], of one node after the other until one answers that leads.
+    /// As [`Caller::ask`], of one node after the other until one answers that leads.
     fn ask<M, R>(
         &mut self,
         request: &M,
@@ -271,7 +271,8 @@ impl System<'_> {
                             return Ok(answer);
                         }
                     };
-                    let refusal = self.asker.as_mut().and_then(|(_, asker)| asker.refusal.take());
+                    let refusal =
+                        self.caller.as_mut().and_then(|(_, caller)| caller.refusal.take());
                     let event = match (&error, refusal) {
                         (BenchError::Refused { .. }, Some(refusal)) => {
                             let leader = refusal.leader.map(|leader| self.nodes.at(leader));
@@ -279,7 +280,7 @@ impl System<'_> {
                             Event::Refused(Refusal { code, retry_after_nanos, leader })
                         }
                         (BenchError::Connection { .. }, _) if self.nodes.count() > 1 => {
-                            self.asker = None;
+                            self.caller = None;
                             self.nodes.addresses[to].1 = Some(Instant::now() + TABLE_POLL);
                             Event::Unreachable
                         }
@@ -304,15 +305,15 @@ impl System<'_> {
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
         let address = self.nodes.addresses[to].0;
-        let (_, asker) = match self.asker.take().filter(|(at, _)| *at == to) {
-            Some(connected) => self.asker.insert(connected),
+        let (_, caller) = match self.caller.take().filter(|(at, _)| *at == to) {
+            Some(connected) => self.caller.insert(connected),
             None => {
-                let asker = Asker::connect(address, self.reach)
+                let caller = Caller::connect(address, self.reach)
                     .map_err(|source| BenchError::connection(address, source))?;
-                self.asker.insert((to, asker))
+                self.caller.insert((to, caller))
             }
         };
-        asker.ask(request, what, read)
+        caller.ask(request, what, read)
     }
 }
 
@@ -396,7 +397,7 @@ fn read_table(frame: Frame<'_>) -> Option<(TableDescription, Vec<SocketAddr>)> {
 }
 
 /// One question at a time over a blocking socket, for setup.
-struct Asker {
+struct Caller {
     stream: Box<dyn Stream>,
     address: SocketAddr,
     out: SendBuf,
@@ -404,14 +405,14 @@ struct Asker {
     refusal: Option<Refusal<SocketAddr>>,
 }
 
-impl Asker {
-    fn connect(address: SocketAddr, reach: Reach<'_>) -> std::io::Result<Asker> {
+impl Caller {
+    fn connect(address: SocketAddr, reach: Reach<'_>) -> std::io::Result<Caller> {
         let stream = dial(address, reach.timeout)?;
         let stream: Box<dyn Stream> = match reach.tls {
             Some(tls) => Box::new(tls.wrap(stream)?),
             None => Box::new(stream),
         };
-        Ok(Asker { stream, address, out: SendBuf::new(), refusal: None })
+        Ok(Caller { stream, address, out: SendBuf::new(), refusal: None })
     }
 
     /// Sends `request` and reads its reply with `read`. An error reply becomes

@@ -44,7 +44,7 @@ pub struct LeaveAnswer {
     pub groups: u32,
     /// What is wrong with another member of most of them: a number that the senders agree on.
     pub why: u8,
-    /// And where that is.
+    /// Where the member is with which something is wrong.
     pub of: Peer,
     /// Whether the answering shard wants to go, too.
     pub leaves: Leaves,

@@ -252,7 +252,7 @@ pub enum MemberStep {
         /// What left it there.
         child: GroupId,
         /// To whom the answer goes.
-        asker: Peer,
+        caller: Peer,
     },
     /// They have.
     Settled {
@@ -364,9 +364,9 @@ impl MemberStep {
                 (frame.slot, frame.ballot) = (origin.slot.0, origin.epoch);
                 frame.body = group_bytes(origin.parent, scratch);
             }
-            MemberStep::Unsettled { group, slot, child, asker } => {
+            MemberStep::Unsettled { group, slot, child, caller } => {
                 of(15, group, &MemberId(0));
-                (frame.slot, frame.peer) = (slot.0, asker.0);
+                (frame.slot, frame.peer) = (slot.0, caller.0);
                 frame.body = group_bytes(*child, scratch);
             }
             MemberStep::Settled { group, slot } => {
@@ -449,8 +449,8 @@ impl ArchivedMemberFrame<'_> {
                 MemberStep::Unborn { group, member, origin }
             }
             15 => {
-                let (child, asker) = (self.other_group()?, Peer(self.peer.to_native()));
-                MemberStep::Unsettled { group, slot, child, asker }
+                let (child, caller) = (self.other_group()?, Peer(self.peer.to_native()));
+                MemberStep::Unsettled { group, slot, child, caller }
             }
             16 => MemberStep::Settled { group, slot },
             17 => MemberStep::HandOver { group, slot, to: Peer(self.peer.to_native()) },
@@ -527,7 +527,7 @@ mod tests {
                 member,
                 origin: Origin { parent: GroupId(8), slot, epoch: 9 },
             },
-            MemberStep::Unsettled { group, slot, child: GroupId(8), asker: Peer(7) },
+            MemberStep::Unsettled { group, slot, child: GroupId(8), caller: Peer(7) },
             MemberStep::Settled { group, slot },
             MemberStep::HandOver { group, slot, to: Peer(7) },
             MemberStep::Partition(Box::new(partition())),

@@ -1,4 +1,4 @@
-//! Who is refused, and under which name, by a lobby with real sockets.
+//! Who is refused, and under which name, by a handshaker with real sockets.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -18,7 +18,9 @@ use crate::frame::Inbox;
 use crate::lane::{Receiver, Wakeup, channel};
 use crate::machine::SendBuf;
 use crate::tls::NodeTls;
-use crate::tls::lobby::{Adopted, Arrival, Desk, Dial, Door, Lobby, LobbyPlan, Which};
+use crate::tls::handshaker::{
+    Adopted, Arrival, Desk, Dial, Door, Handshaker, HandshakerPlan, Which,
+};
 use crate::tls::{ClientTls, Records, Refusal, Role, TlsError, TlsFiles, shake};
 
 /// What a client with these files would dial with, right or wrong.
@@ -43,14 +45,14 @@ fn anonymous(files: &TlsFiles) -> Arc<rustls::ClientConfig> {
     Arc::new(config)
 }
 
-/// A lobby in front of one shard that takes nothing.
+/// A handshaker in front of one shard that takes nothing.
 struct Front {
     tls: Arc<NodeTls>,
     native: SocketAddr,
     peer: SocketAddr,
     arrivals: Receiver<Arrival>,
     dials: tokio::sync::mpsc::Sender<Dial>,
-    _lobby: Lobby,
+    _handshaker: Handshaker,
     _wakeup: Wakeup,
 }
 
@@ -65,9 +67,9 @@ impl Front {
         let wakeup = Wakeup::new().unwrap();
         let desks = vec![Desk { arrivals: sender, waker: wakeup.waker() }];
         let (dials, to_dial) = tokio::sync::mpsc::channel(16);
-        let plan = LobbyPlan { tls: tls.clone(), core: None, doors, desks, dials: to_dial };
-        let lobby = Lobby::start(plan).unwrap();
-        Front { tls, native, peer, arrivals, dials, _lobby: lobby, _wakeup: wakeup }
+        let plan = HandshakerPlan { tls: tls.clone(), core: None, doors, desks, dials: to_dial };
+        let handshaker = Handshaker::start(plan).unwrap();
+        Front { tls, native, peer, arrivals, dials, _handshaker: handshaker, _wakeup: wakeup }
     }
 
     fn arrival(&mut self) -> Arrival {

@@ -87,11 +87,11 @@ pub enum InstallError {
          {expected_bytes} with {expected_digest} were announced"
     )]
     Content {
-        /// Arrived.
+        /// Items that have arrived.
         items: u64,
-        /// Of them.
+        /// Bytes of the keys and items that have arrived.
         bytes: u64,
-        /// Of them.
+        /// Digest of the items that have arrived.
         digest: Digest,
         /// Announced.
         expected_items: u64,
@@ -128,11 +128,11 @@ pub struct InstallProgress {
     pub stage: InstallStage,
     /// Items so far.
     pub items: u64,
-    /// Of so many.
+    /// Items in the whole snapshot.
     pub items_total: u64,
     /// Bytes of keys and items so far.
     pub bytes: u64,
-    /// Of so many.
+    /// Bytes of keys and items in the whole snapshot.
     pub bytes_total: u64,
 }
 

@@ -12,7 +12,7 @@ use crate::notice;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Asked {
     known: u64,
-    /// Of them, at a slot at which no checkpoint stood.
+    /// Digests of a slot at which no checkpoint stood.
     between: u64,
     too_late: u64,
 }

@@ -134,7 +134,7 @@ impl Host {
     fn turn(&mut self) -> bool {
         self.now = self.now + 1000;
         self.machine.turn(self.now, &mut self.fx);
-        assert!(self.machine.take_mail().next().is_none(), "one shard writes to nobody");
+        assert!(self.machine.take_messages().next().is_none(), "one shard writes to nobody");
         let fx = std::mem::take(&mut self.fx);
         let mut busy = fx.run_again || !fx.send.is_empty() || !fx.close.is_empty();
         assert!(fx.connect.is_empty());

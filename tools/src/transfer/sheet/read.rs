@@ -46,7 +46,7 @@ pub(super) struct Column {
     /// Nobody named its type, so it is text.
     is_untyped: bool,
     cells: u64,
-    /// Of those, cells that are as a number is written.
+    /// Cells without a type that are written as a number is.
     numbers: u64,
 }
 

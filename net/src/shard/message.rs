@@ -11,16 +11,16 @@ use crate::system::Topology;
 
 /// A message to another shard of the node.
 #[derive(Debug)]
-pub struct Mail {
+pub struct Envelope {
     /// Who gets it.
     pub to: ShardId,
     /// What it says.
-    pub message: ShardMail,
+    pub message: ShardMessage,
 }
 
 /// What shards tell each other, and the node its shards.
 #[derive(Debug)]
-pub enum ShardMail {
+pub enum ShardMessage {
     /// Create the partitions of this table that are yours.
     CreatePartitions {
         /// The table, or a part of it.

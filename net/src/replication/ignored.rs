@@ -13,18 +13,18 @@ use forebay_core::ids::{Ballot, GroupId};
 use forebay_core::liveness::{Liveness, PairMessage, Peer};
 use forebay_core::paxos::MemberId;
 
-use crate::refusals::Words;
+use crate::refusals::RefusalDetails;
 
 /// See the module's docs.
 #[derive(Debug, Default)]
-pub struct Unheard {
+pub struct IgnoredMessages {
     misdirected: u64,
     stale_ballots: u64,
     stale_epochs: u64,
-    words: Words,
+    words: RefusalDetails,
 }
 
-impl Unheard {
+impl IgnoredMessages {
     /// Messages for groups or members that are not here, or not from where they say.
     #[must_use]
     pub fn misdirected(&self) -> u64 {
@@ -43,7 +43,7 @@ impl Unheard {
         self.stale_epochs
     }
 
-    pub(super) fn words(&mut self) -> &mut Words {
+    pub(super) fn words(&mut self) -> &mut RefusalDetails {
         &mut self.words
     }
 
@@ -101,11 +101,11 @@ mod tests {
         let (settings, now) = (LivenessSettings::DEFAULT, Nanos(1_000_000_000));
         let mut liveness = Liveness::new(Peer(0), 5, settings, true, now);
         liveness.add_peer(Peer(1), now);
-        let mut unheard = Unheard::default();
+        let mut ignored = IgnoredMessages::default();
         let mut hear = |message: PairMessage| {
-            unheard.look_at(&liveness, Peer(1), &message);
+            ignored.look_at(&liveness, Peer(1), &message);
             liveness.receive(Peer(1), &message, now, &mut Vec::new());
-            unheard.stale_epochs()
+            ignored.stale_epochs()
         };
         let heartbeat =
             |incarnation| PairMessage::Heartbeat { incarnation, sent_at: now, claims: vec![] };

@@ -121,9 +121,9 @@ pub(crate) struct Secured {
     pub(crate) early: Vec<u8>,
 }
 
-/// What a lobby is for.
+/// What a handshaker is for.
 #[derive(Debug)]
-pub(crate) struct LobbyPlan {
+pub(crate) struct HandshakerPlan {
     pub(crate) tls: Arc<NodeTls>,
     pub(crate) core: Option<usize>,
     pub(crate) doors: Vec<Door>,
@@ -138,13 +138,13 @@ struct Shared {
     desks: Vec<Mutex<Desk>>,
 }
 
-/// A running lobby. Dropping it ends it.
+/// A running handshaker. Dropping it ends it.
 #[derive(Debug)]
-pub(crate) struct Lobby {
+pub(crate) struct Handshaker {
     runtime: Option<Runtime>,
 }
 
-impl Drop for Lobby {
+impl Drop for Handshaker {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -152,13 +152,13 @@ impl Drop for Lobby {
     }
 }
 
-impl Lobby {
-    pub(crate) fn start(plan: LobbyPlan) -> Result<Lobby, TlsError> {
+impl Handshaker {
+    pub(crate) fn start(plan: HandshakerPlan) -> Result<Handshaker, TlsError> {
         let core = plan.core;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .max_blocking_threads(1)
-            .thread_name("lobby")
+            .thread_name("handshaker")
             .on_thread_start(move || {
                 if let Some(id) = core {
                     // Failure leaves the thread where it is: slower perhaps, never wrong.
@@ -179,7 +179,7 @@ impl Lobby {
         runtime.spawn(dial_all(Arc::clone(&shared), plan.dials));
         runtime.spawn(log(shared).in_current_span());
         drop(inside);
-        Ok(Lobby { runtime: Some(runtime) })
+        Ok(Handshaker { runtime: Some(runtime) })
     }
 }
 

@@ -8,7 +8,7 @@ use crate::machine::ConnId;
 
 /// Whom a reply goes to.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asker {
+pub(super) struct Caller {
     pub(super) conn: ConnId,
     pub(super) correlation: u64,
     pub(super) kind: Kind,
@@ -20,10 +20,10 @@ pub(super) struct Asker {
     pub(super) asked_at: Nanos,
 }
 
-impl Asker {
+impl Caller {
     /// For steps that no client waits for.
-    pub(super) fn nobody() -> Asker {
-        Asker {
+    pub(super) fn nobody() -> Caller {
+        Caller {
             conn: ConnId { slot: u32::MAX, generation: u32::MAX },
             correlation: 0,
             kind: Kind::ErrorReply,
@@ -36,7 +36,7 @@ impl Asker {
 
     /// With what was consumed for it.
     #[inline]
-    pub(super) fn consumed(self, units: Units) -> Asker {
-        Asker { consumed_halves: u32::try_from(units.halves).unwrap_or(u32::MAX), ..self }
+    pub(super) fn consumed(self, units: Units) -> Caller {
+        Caller { consumed_halves: u32::try_from(units.halves).unwrap_or(u32::MAX), ..self }
     }
 }

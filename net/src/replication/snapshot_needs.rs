@@ -38,7 +38,7 @@ impl Members {
             member.id == route.to && member.peer_of(route.from) == Some(from)
         });
         if !fits {
-            self.unheard.note_misdirected(from, route.group, route.to);
+            self.ignored.note_misdirected(from, route.group, route.to);
         }
         group.filter(|_| fits)
     }
@@ -61,7 +61,7 @@ impl Members {
         let at_least = member.want.map_or(want.at_least, |known| known.at_least.max(want.at_least));
         member.want = Some(Want { from: want.from, at_least });
         if fresh {
-            self.wanting.push(group);
+            self.snapshot_needs.push(group);
         }
     }
 
@@ -72,8 +72,11 @@ impl Members {
         }
     }
 
-    pub(super) fn take_wanting(&mut self, wanted: &mut VecDeque<(GroupOrdinal, Option<MemberId>)>) {
-        wanted.extend(self.wanting.drain(..).map(|group| (group, None)));
+    pub(super) fn take_snapshot_needs(
+        &mut self,
+        wanted: &mut VecDeque<(GroupOrdinal, Option<MemberId>)>,
+    ) {
+        wanted.extend(self.snapshot_needs.drain(..).map(|group| (group, None)));
     }
 
     pub(super) fn installed(&mut self, group: GroupOrdinal) {

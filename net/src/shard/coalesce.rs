@@ -24,17 +24,17 @@ use super::refusal::Refusal;
 use super::request::{Outcome, Payload, message};
 use super::requests::Requests;
 use super::waiting::Wait;
-use super::{Asker, Shard};
+use super::{Caller, Shard};
 use crate::machine::SendBuf;
 
 /// A Get whose item is to be read.
 #[derive(Debug)]
 struct Located {
-    asker: Asker,
+    caller: Caller,
     group: GroupOrdinal,
     /// It may not be a moment behind, which costs twice as much.
     is_strong: bool,
-    /// End of its key in [`Together::keys`]; it begins where the one before ends.
+    /// End of its key in [`CoalescedGets::keys`]; it begins where the one before ends.
     key_end: usize,
     /// In case it has to be parked.
     payload: SendBuf,
@@ -42,12 +42,12 @@ struct Located {
 
 /// The queue; see the module's docs.
 #[derive(Debug, Default)]
-pub(super) struct Together {
+pub(super) struct CoalescedGets {
     gets: Vec<Located>,
     keys: Vec<u8>,
 }
 
-impl Together {
+impl CoalescedGets {
     #[inline]
     pub(super) fn is_full(&self) -> bool {
         self.gets.len() == TOGETHER_MAX
@@ -70,14 +70,14 @@ impl Items {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
-        asker: Asker,
+        caller: Caller,
         payload: &[u8],
     ) -> Result<Outcome, Refusal> {
         let request = message::<ArchivedGetRequest<'_>>(payload)?;
         // On a shard that stands alone every read is answered in the same way.
         let consistent = request.consistent || !groups.is_clustered();
         if request.projection.is_some() || !consistent {
-            return self.get(groups, requests, asker, request, Consistency::asked(consistent));
+            return self.get(groups, requests, caller, request, Consistency::asked(consistent));
         }
         let group = self.locate_key(
             groups,
@@ -86,34 +86,34 @@ impl Items {
             &request.key,
         )?;
         groups.readable_key(group, self.key.as_bytes())?;
-        self.together.keys.extend_from_slice(self.key.as_bytes());
-        let key_end = self.together.keys.len();
+        self.coalesced.keys.extend_from_slice(self.key.as_bytes());
+        let key_end = self.coalesced.keys.len();
         let payload = requests.waiting.copy(payload);
         let is_strong = request.consistent;
-        self.together.gets.push(Located { asker, group, is_strong, key_end, payload });
+        self.coalesced.gets.push(Located { caller, group, is_strong, key_end, payload });
         Ok(Outcome::Done)
     }
 }
 
 impl Shard {
     /// Answers, or parks, the Gets in the queue.
-    pub(super) fn read_together(&mut self) {
-        if self.items.together.gets.is_empty() {
+    pub(super) fn read_coalesced(&mut self) {
+        if self.items.coalesced.gets.is_empty() {
             return;
         }
-        let mut together = std::mem::take(&mut self.items.together);
+        let mut coalesced = std::mem::take(&mut self.items.coalesced);
         let mut wanted = [(GroupOrdinal::default(), &[][..]); TOGETHER_MAX];
         let mut reads = [Read::Absent; TOGETHER_MAX];
         let mut key_start = 0;
-        for (wanted, get) in wanted.iter_mut().zip(&together.gets) {
-            *wanted = (get.group, &together.keys[key_start..get.key_end]);
+        for (wanted, get) in wanted.iter_mut().zip(&coalesced.gets) {
+            *wanted = (get.group, &coalesced.keys[key_start..get.key_end]);
             key_start = get.key_end;
         }
-        let reads = &mut reads[..together.gets.len()];
+        let reads = &mut reads[..coalesced.gets.len()];
         self.groups.store.get_together(&wanted[..reads.len()], reads);
         let mut ends = [End::Answered; TOGETHER_MAX];
-        for ((get, read), end) in together.gets.iter().zip(reads).zip(&mut ends) {
-            let Asker { conn, correlation, .. } = get.asker;
+        for ((get, read), end) in coalesced.gets.iter().zip(reads).zip(&mut ends) {
+            let Caller { conn, correlation, .. } = get.caller;
             let item = match *read {
                 _ if !self.requests.connections.wants_requests(conn) => {
                     *end = End::Deferred;
@@ -133,24 +133,24 @@ impl Shard {
             let size_bytes = item.map_or(0, |item| ItemRef::trusted(item).size_bytes());
             self.items.metering.read(get.group, size_bytes, get.is_strong);
             self.requests.connections.reply(conn, correlation, &GetReply { item });
-            self.requests.answered(get.asker);
+            self.requests.answered(get.caller);
         }
-        for (Located { asker, payload, .. }, end) in together.gets.drain(..).zip(ends) {
+        for (Located { caller, payload, .. }, end) in coalesced.gets.drain(..).zip(ends) {
             let outcome = match end {
                 End::Answered => {
                     self.requests.waiting.reuse(payload);
                     continue;
                 }
                 End::Wait(page) => Ok(Outcome::Fetch(page, None)),
-                End::Deferred if self.requests.connections.kept(asker.conn).is_none() => {
+                End::Deferred if self.requests.connections.kept(caller.conn).is_none() => {
                     Ok(Outcome::Done)
                 }
-                End::Deferred => Ok(Outcome::Wait(Wait::Outbox(asker.conn), None)),
+                End::Deferred => Ok(Outcome::Wait(Wait::Outbox(caller.conn), None)),
                 End::Damaged => Err(damaged()),
             };
-            self.settle(asker, Payload::Copied(payload), outcome);
+            self.settle(caller, Payload::Copied(payload), outcome);
         }
-        together.keys.clear();
-        self.items.together = together;
+        coalesced.keys.clear();
+        self.items.coalesced = coalesced;
     }
 }
