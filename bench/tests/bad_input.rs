@@ -2,15 +2,14 @@
 //! and none keeps the tool waiting for long. (Scenario files that are wrong are in `scenarios`, a full
 //! disk and a target that dies in a run in `report`, workers in `workers`.)
 
-mod support;
-
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use forebay_net::ring::testing::require_io_uring;
-use support::{Server, said, tool};
+
+use crate::support::{Server, said, tool};
 
 /// Every protocol, and what is expected there.
 const SCHEMES: [(&str, &str); 7] = [

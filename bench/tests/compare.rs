@@ -1,11 +1,9 @@
 //! `compare` with real stores of this project: a floor, and the `forebay` beside the tool. Where
 //! that was not built (`cargo test -p forebay-bench` alone), the test says so and passes.
 
-mod support;
-
 use std::process::{Command, Stdio};
 
-use support::{bench, durable_dir, fails, forebay, succeeds, tool};
+use crate::support::{bench, durable_dir, fails, forebay, succeeds, tool};
 
 #[test]
 fn a_short_comparison_gives_ratios_and_leaves_nothing_behind() {

@@ -1,8 +1,6 @@
 //! The whole tool against a small endpoint that speaks DynamoDB's API and believes no signature that
 //! it has not recomputed, from AWS's description, by code of its own.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -16,7 +14,8 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use support::{
+
+use crate::support::{
     Hits, Owned, bench, conditions_and_queries, conditions_and_queries_succeeded, fails, report,
     succeeds, tool,
 };

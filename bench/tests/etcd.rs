@@ -1,13 +1,11 @@
 //! The whole tool against a real etcd, where one is installed: gRPC over the tool's own HTTP/2.
 //! Without `etcd` the tests say so and pass.
 
-mod support;
-
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use support::stores::{ETCD, Store};
-use support::{
+use crate::support::stores::{ETCD, Store};
+use crate::support::{
     Hits, bench, conditions_and_queries, conditions_and_queries_succeeded, durable_dir, fails,
     report, succeeds,
 };

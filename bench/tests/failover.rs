@@ -1,9 +1,7 @@
 //! `failover` with three real nodes. Where `forebay` was not built (`cargo test -p forebay-bench`
 //! alone), the test says so and passes.
 
-mod support;
-
-use support::{bench, durable_dir, fails, forebay, succeeds};
+use crate::support::{bench, durable_dir, fails, forebay, succeeds};
 
 #[test]
 fn a_leader_killed_stopped_and_moved_loses_nothing_and_leaves_nothing_behind() {

@@ -2,14 +2,13 @@
 //! port of the Java original. Where it cannot be had (no Python, no network), the test says so on
 //! the terminal and passes.
 
-mod support;
-
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use forebay_net::ring::testing::require_io_uring;
-use support::{Server, bench, report, said, succeeds};
+
+use crate::support::{Server, bench, report, said, succeeds};
 
 /// Reads a log and prints what it sums up to; then, for each line of the percentile file, what the
 /// tool finds at that percentile and how many samples at most as large it counts.

@@ -1,13 +1,12 @@
 //! A partition that is asked for more than it gives, as its operator sees it: throttles with their reason, the
 //! division, and what follows.
 
-mod support;
-
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use support::{Owned, Server, durable_dir, forebay, report, succeeds, tool};
+use crate::support;
+use crate::support::{Owned, Server, durable_dir, forebay, report, succeeds, tool};
 
 /// What a partition gives here: little, so that any machine asks for more.
 const WRITE_UNITS: u64 = 40;

@@ -1,12 +1,11 @@
 //! Signals during a run: the first ends it early, with its report; the second ends at once.
 
-mod support;
-
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use forebay_net::ring::testing::require_io_uring;
-use support::{Server, report, said, signal, tool};
+
+use crate::support::{Server, report, said, signal, tool};
 
 fn begin(args: &str, dir: &std::path::Path) -> Child {
     tool(args, dir).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()

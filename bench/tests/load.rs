@@ -1,9 +1,8 @@
 //! Loads that prove afterwards that everything is there.
 
-mod support;
-
 use forebay_net::ring::testing::require_io_uring;
-use support::{Server, bench, durable_dir, fails, forebay, succeeds};
+
+use crate::support::{Server, bench, durable_dir, fails, forebay, succeeds};
 
 #[test]
 fn a_load_keeps_a_ledger_reads_it_back_and_says_how_long_nothing_succeeded() {

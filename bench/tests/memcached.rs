@@ -1,10 +1,8 @@
 //! The whole tool against a real memcached, where one is installed. Without `memcached` the tests
 //! say so and pass.
 
-mod support;
-
-use support::stores::{MEMCACHED, Store};
-use support::{Hits, fails};
+use crate::support::stores::{MEMCACHED, Store};
+use crate::support::{Hits, fails};
 
 #[test]
 fn load_then_run_gives_a_report_of_hits() {

@@ -1,16 +1,14 @@
 //! The whole tool against a real redis, where one is installed: load, closed and open loop, report,
 //! ledger. Without `redis-server` the tests say so and pass.
 
-mod support;
-
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use support::stores::{REDIS, Store, free_port};
-use support::{Hits, bench, fails, report, succeeds, tool};
+use crate::support::stores::{REDIS, Store, free_port};
+use crate::support::{Hits, bench, fails, report, succeeds, tool};
 
 #[test]
 fn load_then_run_gives_a_report_of_hits() {

@@ -1,12 +1,11 @@
 //! Reports of real runs against a bare echo server: what is in them, and what bad days leave.
 
-mod support;
-
 use std::fs;
 use std::time::Duration;
 
 use forebay_net::ring::testing::require_io_uring;
-use support::{Server, bench, durable_dir, fails, forebay, report, said, succeeds, tool};
+
+use crate::support::{Server, bench, durable_dir, fails, forebay, report, said, succeeds, tool};
 
 #[test]
 fn a_report_has_its_page_its_picture_its_numbers_and_its_raw_histograms() {

@@ -1,11 +1,9 @@
 //! Figures of routers and MemDS servers, tried for a second each with real processes. Where `forebay` was not built
 //! (`cargo test -p forebay-bench` alone), the tests say so and pass.
 
-mod support;
-
 use std::path::Path;
 
-use support::{bench, durable_dir, forebay, succeeds};
+use crate::support::{bench, durable_dir, forebay, succeeds};
 
 const SHORT: &str = "--duration 1 --warmup 0 --rounds 1 --records 1000 --connections 4 --depths 1";
 

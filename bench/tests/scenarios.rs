@@ -1,11 +1,9 @@
 //! Every example in `bench/scenarios`, for a moment: against the bare echo, and against the `forebay`
 //! beside the tool where that was built. And the search for a rate, and files that are wrong.
 
-mod support;
-
 use std::path::{Path, PathBuf};
 
-use support::{Server, bench, durable_dir, fails, forebay, report, succeeds};
+use crate::support::{Server, bench, durable_dir, fails, forebay, report, succeeds};
 
 /// The example at `path` with phases of a second, few records and a rate that any machine takes.
 fn shortened(path: &Path, dir: &Path) -> PathBuf {

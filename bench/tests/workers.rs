@@ -1,15 +1,14 @@
 //! Coordinated runs: workers as processes on loopback, one report, and what bad days leave.
 
-mod support;
-
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use forebay_net::ring::testing::require_io_uring;
-use support::relay::Relay;
-use support::{Server, report, said, signal, tool};
+
+use crate::support::relay::Relay;
+use crate::support::{Server, report, said, signal, tool};
 
 /// A worker on a port that the kernel chooses, gone with its owner.
 struct Worker {

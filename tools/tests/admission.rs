@@ -1,8 +1,6 @@
 //! Tables' limits in a real cluster, with routers and GAC servers: they hold whichever way clients come, and operators
 //! see where the load is.
 
-mod support;
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -11,10 +9,11 @@ use std::time::{Duration, Instant};
 use forebay_core::expression::UpdateExpression;
 use forebay_core::item::Item;
 use forebay_net::client::{BatchWrite, CapacityMeter, Client, ClientConfig, Table};
-use support::nodes::PATIENCE;
-use support::process::{Node, command, forebay, piped, refused, stderr, stdout};
-use support::scratch;
-use support::writers::create;
+
+use crate::support::nodes::PATIENCE;
+use crate::support::process::{Node, command, forebay, piped, refused, stderr, stdout};
+use crate::support::scratch;
+use crate::support::writers::create;
 
 fn addresses(node: &Node, name: &str) -> Vec<SocketAddr> {
     node.value(name).split(',').map(|at| at.parse().unwrap()).collect()

@@ -1,8 +1,6 @@
 //! Bad bytes on live sockets: each gets its named error or a closed connection, is counted, and a
 //! well-behaved connection beside all of it sees only right answers.
 
-mod support;
-
 use std::io::Write;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -19,9 +17,10 @@ use forebay_net::frame::{self, HEADER_BYTES};
 use forebay_net::machine::SendBuf;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
-use support::client::{self, Answer, Client};
-use support::process::Node;
-use support::scratch;
+
+use crate::support::client::{self, Answer, Client};
+use crate::support::process::Node;
+use crate::support::scratch;
 
 /// For the node to close a connection that it refuses.
 const CLOSE: Duration = Duration::from_secs(10);

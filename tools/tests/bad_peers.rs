@@ -1,8 +1,6 @@
 //! Peers that have no business here, on the real sockets of a real cluster: each is refused by name,
 //! counted, spoken of in the log, and disturbs nobody.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -18,10 +16,11 @@ use forebay_core::paxos::{MemberId, Message};
 use forebay_net::frame::{self, FrameSerializer};
 use forebay_net::machine::SendBuf;
 use forebay_net::replication::Topology;
-use support::nodes::{Nodes, PATIENCE, wait_for};
-use support::process::{code, forebay, stdout};
-use support::writers::{Load, check, create, longest_gap};
-use support::{http, scratch};
+
+use crate::support::nodes::{Nodes, PATIENCE, wait_for};
+use crate::support::process::{code, forebay, stdout};
+use crate::support::writers::{Load, check, create, longest_gap};
+use crate::support::{http, scratch};
 
 /// A start of a node that no real one comes to.
 const LATE: u64 = 1 << 40;

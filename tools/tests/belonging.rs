@@ -1,13 +1,12 @@
 //! A data directory that belongs to a cluster serves nothing alone, however it is started.
 
-mod support;
-
 use std::path::Path;
 
 use forebay_core::version::ClusterVersion;
-use support::nodes::Nodes;
-use support::process::{Node, command, piped, refused};
-use support::{scratch, text};
+
+use crate::support::nodes::Nodes;
+use crate::support::process::{Node, command, piped, refused};
+use crate::support::{scratch, text};
 
 /// `node` without a [cluster] section, on this directory.
 fn alone(dir: &Path, data: &Path) -> String {

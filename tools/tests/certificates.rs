@@ -1,15 +1,14 @@
 //! A cluster that was begun in plain text gets certificates, node by node, under writes and strong reads.
 
-mod support;
-
 use std::time::Duration;
 
 use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig};
-use support::nodes::{Layout, Nodes, Speaks, certificate_name, make_certificates, wait_for};
-use support::process::{code, stderr, stdout};
-use support::scratch;
-use support::writers::{Load, check, create, put_patiently};
+
+use crate::support::nodes::{Layout, Nodes, Speaks, certificate_name, make_certificates, wait_for};
+use crate::support::process::{code, stderr, stdout};
+use crate::support::scratch;
+use crate::support::writers::{Load, check, create, put_patiently};
 
 /// What the node has written down of the cluster.
 fn known(nodes: &Nodes, place: usize) -> serde_json::Value {

@@ -1,7 +1,5 @@
 //! The binary from outside: exit codes, messages, and what is left behind.
 
-mod support;
-
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -16,12 +14,13 @@ use forebay_storage::log::format::{BATCH_HEADER_BYTES, BatchHeader};
 use forebay_storage::log::{LogConfig, LogPoint};
 use forebay_storage::superblock::{LogGeometry, Superblock};
 use forebay_storage::tree::TreeRef;
-use support::disk::SmallDisk;
-use support::process::{
+use tempfile::TempDir;
+
+use crate::support::disk::SmallDisk;
+use crate::support::process::{
     Node, code, command, forebay, ordinary_user, piped, refused, stderr, stdout,
 };
-use support::{http, scratch, skip, text};
-use tempfile::TempDir;
+use crate::support::{http, scratch, skip, text};
 
 fn create(path: &Path) -> DataDirectory {
     let geometry = Geometry { shards: 1, log_segment_bytes: 64 << 10, log_segments: 4 };

@@ -1,18 +1,19 @@
 //! Clusters of the real binary: made by an operator, written to by the real client, and deprived of
 //! their leader.
 
-mod support;
-
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_core::message::ErrorCode;
 use forebay_net::client::{Client, ClientConfig};
-use support::nodes::{Layout, Members, Nodes, PATIENCE, leads};
-use support::process::{Node, code, command, forebay, free_addresses, piped, refused, stderr};
-use support::writers::{Load, check, create, put_patiently};
-use support::{scratch, text};
+
+use crate::support::nodes::{Layout, Members, Nodes, PATIENCE, leads};
+use crate::support::process::{
+    Node, code, command, forebay, free_addresses, piped, refused, stderr,
+};
+use crate::support::writers::{Load, check, create, put_patiently};
+use crate::support::{scratch, text};
 
 async fn connect(addresses: &[SocketAddr]) -> Client {
     Client::connect(addresses, ClientConfig::default()).await.expect("a node answers")

@@ -9,8 +9,6 @@
 //! the log's ring come round many times. A kill leaves what the kernel has: power loss, where
 //! unflushed sectors go, is the business of the crash images in storage.
 
-mod support;
-
 use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,10 +16,12 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use support::client::Client;
-use support::ledger::{Tally, Writer, write_until};
-use support::process::{Node, log_path, smallest_config};
-use support::scratch;
+
+use crate::support;
+use crate::support::client::Client;
+use crate::support::ledger::{Tally, Writer, write_until};
+use crate::support::process::{Node, log_path, smallest_config};
+use crate::support::scratch;
 
 /// Longest time of load before a kill.
 const LOAD_MILLIS_MAX: u64 = 700;

@@ -1,12 +1,10 @@
 //! Tables and items by hand, as a person at a terminal reads and writes them.
 
-mod support;
-
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-use support::process::{Node, code, command, stderr, stdout};
-use support::scratch;
+use crate::support::process::{Node, code, command, stderr, stdout};
+use crate::support::scratch;
 
 /// A node, and the commands that a person gives it.
 struct Shell {

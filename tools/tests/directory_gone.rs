@@ -1,16 +1,15 @@
 //! A node whose data directory goes away while it runs: it ends by itself, and acknowledges nothing that its
 //! next start would not find.
 
-mod support;
-
 use std::fs;
 use std::path::Path;
 
 use forebay_core::item::Item;
 use forebay_core::message::ErrorCode;
-use support::client::{Answer, Client, put};
-use support::process::{Node, smallest_config};
-use support::{scratch, text};
+
+use crate::support::client::{Answer, Client, put};
+use crate::support::process::{Node, smallest_config};
+use crate::support::{scratch, text};
 
 /// The exit code, as `forebay --help` has it.
 const DIRECTORY_GONE: i32 = 21;

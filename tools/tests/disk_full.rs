@@ -8,8 +8,6 @@
 //!   └──────────┴────────────────────────────┴────────────┘
 //! ```
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
@@ -17,11 +15,12 @@ use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_core::message::ErrorCode;
-use support::client::{self, Answer, Client};
-use support::disk::SmallDisk;
-use support::nodes::wait_for;
-use support::process::{Node, bench, code, forebay, smallest_config, stderr, stdout};
-use support::{http, scratch};
+
+use crate::support::client::{self, Answer, Client};
+use crate::support::disk::SmallDisk;
+use crate::support::nodes::wait_for;
+use crate::support::process::{Node, bench, code, forebay, smallest_config, stderr, stdout};
+use crate::support::{http, scratch};
 
 const DISK_BYTES: u64 = 144 << 20;
 const FILLER_BYTES: usize = 24 << 20;

@@ -1,8 +1,6 @@
 //! Followers stay close however much is written, so that a loss at any moment stops nothing; and a leader whose
 //! disk is full or hangs makes way for another one.
 
-mod support;
-
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
@@ -12,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_net::client::Table;
-use support::disk::SmallDisk;
-use support::nodes::{Layout, Nodes, PATIENCE, metric};
-use support::scratch;
-use support::writers::{Load, Written, check, create, put_patiently};
 use tokio::task::JoinHandle;
+
+use crate::support::disk::SmallDisk;
+use crate::support::nodes::{Layout, Nodes, PATIENCE, metric};
+use crate::support::scratch;
+use crate::support::writers::{Load, Written, check, create, put_patiently};
 
 /// A log that the writers here go round in seconds: who is far behind needs a copy of everything.
 const SMALL_LOG: &str = "log_segment_bytes = \"16MiB\"\nlog_segments = 4\ncheckpoint_seconds = 1\n";

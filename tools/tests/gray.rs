@@ -4,17 +4,17 @@
 //! A machine that lets a process wait for longer than a lease causes elections of its own. What a broken
 //! link causes, it causes each time: so a case that was disturbed is tried again, and must go well once.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
 use forebay_core::liveness::LivenessSettings;
 use forebay_net::client::Table;
 use forebay_net::relay::Way;
-use support::nodes::{Layout, Nodes, members_of};
-use support::process::{code, stderr};
-use support::scratch;
-use support::writers::{Load, Written, check, create, longest_gap};
+
+use crate::support;
+use crate::support::nodes::{Layout, Nodes, members_of};
+use crate::support::process::{code, stderr};
+use crate::support::scratch;
+use crate::support::writers::{Load, Written, check, create, longest_gap};
 
 /// Long enough for every lease to run out, for the suspicion after it, and for a link to be given up as
 /// silent.

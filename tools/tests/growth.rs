@@ -1,15 +1,14 @@
 //! A store that one node began grows into a cluster with the data where they are.
 
-mod support;
-
 use std::path::Path;
 
 use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig, Table};
-use support::nodes::{Nodes, wait_for};
-use support::process::{Node, code, command, forebay, piped, refused, stderr, stdout};
-use support::writers::{create, put_patiently};
-use support::{scratch, text};
+
+use crate::support::nodes::{Nodes, wait_for};
+use crate::support::process::{Node, code, command, forebay, piped, refused, stderr, stdout};
+use crate::support::writers::{create, put_patiently};
+use crate::support::{scratch, text};
 
 const ITEMS: u64 = 500;
 

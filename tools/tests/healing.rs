@@ -1,18 +1,17 @@
 //! Clusters of the real binary that lose nodes for good, and become whole again: under load, with
 //! SIGKILL, with deleted data directories, and with nodes that join.
 
-mod support;
-
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig};
 use forebay_net::replication::DEAD_AFTER_NANOS;
-use support::nodes::{Layout, Nodes, PATIENCE, members_of};
-use support::process::{Node, code, command, forebay, piped, refused, stderr, stdout};
-use support::scratch;
-use support::writers::{Load, check, create, put_patiently};
+
+use crate::support::nodes::{Layout, Nodes, PATIENCE, members_of};
+use crate::support::process::{Node, code, command, forebay, piped, refused, stderr, stdout};
+use crate::support::scratch;
+use crate::support::writers::{Load, check, create, put_patiently};
 
 /// From the last heartbeat of a node to the moment that it counts as dead.
 const DETECTION: Duration = Duration::from_nanos(DEAD_AFTER_NANOS + 400_000_000);

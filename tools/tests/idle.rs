@@ -1,14 +1,12 @@
 //! Nodes with nothing to do sleep: before there is a cluster, in one, alone in one whose other nodes are gone,
 //! and where the operator gave the process a real-time policy.
 
-mod support;
-
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use support::nodes::Nodes;
-use support::process::{Node, command, cpu_seconds, piped, smallest_config};
-use support::scratch;
+use crate::support::nodes::Nodes;
+use crate::support::process::{Node, command, cpu_seconds, piped, smallest_config};
+use crate::support::scratch;
 
 /// Looked at for so long.
 const WATCHED: Duration = Duration::from_millis(1500);

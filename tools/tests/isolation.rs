@@ -2,17 +2,16 @@
 //!
 //! Answers only; what a flood does to latencies is measured with `forebay-bench`.
 
-mod support;
-
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
-use support::client::Client;
-use support::process::{Node, code, command, stderr, stdout};
-use support::{http, scratch};
+
+use crate::support::client::Client;
+use crate::support::process::{Node, code, command, stderr, stdout};
+use crate::support::{http, scratch};
 
 /// More connections than the control lane serves at once.
 const STALLED: usize = 100;

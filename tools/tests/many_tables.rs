@@ -1,17 +1,16 @@
 //! What ten thousands of tables cost a node that starts, and a table of more partitions than clients are told
 //! of.
 
-mod support;
-
 use std::time::Duration;
 
 use forebay_core::item::Item;
 use forebay_core::table::RANGES_MAX;
-use support::client::{Answer, Client, create_table};
-use support::nodes::Nodes;
-use support::process::{Node, cpu_seconds};
-use support::scratch;
-use support::writers::{create as create_one, put_patiently};
+
+use crate::support::client::{Answer, Client, create_table};
+use crate::support::nodes::Nodes;
+use crate::support::process::{Node, cpu_seconds};
+use crate::support::scratch;
+use crate::support::writers::{create as create_one, put_patiently};
 
 /// Requests on their way at a time.
 const PIPELINED: usize = 32;

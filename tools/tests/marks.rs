@@ -1,8 +1,6 @@
 //! The real binary on directories that have lost something although every checksum is right: the end of a
 //! log, and everything since an older copy.
 
-mod support;
-
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -10,10 +8,11 @@ use std::time::Duration;
 
 use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig, Table};
-use support::nodes::{Layout, Nodes, metric, wait_for};
-use support::process::{Node, code, command, forebay, log_path, piped, stderr, stdout};
-use support::writers::{create, put_patiently};
-use support::{scratch, text};
+
+use crate::support::nodes::{Layout, Nodes, metric, wait_for};
+use crate::support::process::{Node, code, command, forebay, log_path, piped, stderr, stdout};
+use crate::support::writers::{create, put_patiently};
+use crate::support::{scratch, text};
 
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// So many items of this size go into the second segment.

@@ -1,7 +1,5 @@
 //! MemDS servers in front of real nodes: complete by themselves, right about every key, and not to be confused.
 
-mod support;
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Instant;
@@ -16,11 +14,12 @@ use forebay_net::client::Table;
 use forebay_net::frame::{self, Frame, FrameSerializer, Inbox};
 use forebay_net::machine::SendBuf;
 use forebay_net::memds::{MemdsConfig, MemdsServer};
-use support::http::get;
-use support::nodes::{Nodes, PATIENCE, wait_for};
-use support::process::{Node, code, forebay, refused, stderr, stdout};
-use support::scratch;
-use support::writers::create;
+
+use crate::support::http::get;
+use crate::support::nodes::{Nodes, PATIENCE, wait_for};
+use crate::support::process::{Node, code, forebay, refused, stderr, stdout};
+use crate::support::scratch;
+use crate::support::writers::create;
 
 /// Where a key is, as a server says.
 #[derive(Clone, Debug, PartialEq)]

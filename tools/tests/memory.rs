@@ -1,7 +1,5 @@
 //! Memory stays within what the configuration says, whatever clients send.
 
-mod support;
-
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -9,11 +7,12 @@ use std::time::Duration;
 use forebay_core::item::Item;
 use forebay_core::message::{BatchOperation, BatchWriteRequest, DescribeTableRequest, ErrorCode};
 use forebay_net::client::{BatchWrite, Client, ClientConfig};
-use support::client::{Answer, Client as RawClient};
-use support::nodes::Nodes;
-use support::process::{Node, smallest_config};
-use support::scratch;
-use support::writers::create;
+
+use crate::support::client::{Answer, Client as RawClient};
+use crate::support::nodes::Nodes;
+use crate::support::process::{Node, smallest_config};
+use crate::support::scratch;
+use crate::support::writers::create;
 
 const MIB: u64 = 1 << 20;
 /// What a shard may use beside its configured memory.

@@ -1,8 +1,6 @@
 //! What `forebay generate` writes for Prometheus and Grafana, against real ones: a node's metrics, promtool, and
 //! a Prometheus that scrapes the node. Debian's package prometheus has both programs.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
@@ -10,8 +8,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use support::process::{Node, code, command, forebay, free_addresses, stderr, stdout};
-use support::{http, scratch, skip, text};
+use crate::support::process::{Node, code, command, forebay, free_addresses, stderr, stdout};
+use crate::support::{http, scratch, skip, text};
 
 fn generated(what: &[&str]) -> String {
     let output = forebay(&[&["generate"], what].concat());

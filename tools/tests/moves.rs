@@ -1,13 +1,12 @@
 //! A node that comes back at other addresses is found there.
 
-mod support;
-
 use forebay_core::item::Item;
 use forebay_net::replication::{AdminAnswer, AdminCommand};
-use support::nodes::{Nodes, ask, wait_for};
-use support::process::stdout;
-use support::scratch;
-use support::writers::{create, put_patiently};
+
+use crate::support::nodes::{Nodes, ask, wait_for};
+use crate::support::process::stdout;
+use crate::support::scratch;
+use crate::support::writers::{create, put_patiently};
 
 /// Where the cluster says that its nodes are, as the node in this place knows it.
 fn listed(nodes: &Nodes, place: usize) -> Vec<std::net::SocketAddr> {

@@ -1,7 +1,5 @@
 //! Nothing that a process prints, and no reader of its output, can end or delay it.
 
-mod support;
-
 use std::fs::File;
 use std::io::{Write, pipe};
 use std::process::{Child, Stdio};
@@ -9,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig};
-use support::nodes::{Layout, PATIENCE, wait_for};
-use support::process::{Node, command, free_addresses};
-use support::writers::{create, put_patiently};
-use support::{http, scratch, text};
+
+use crate::support::nodes::{Layout, PATIENCE, wait_for};
+use crate::support::process::{Node, command, free_addresses};
+use crate::support::writers::{create, put_patiently};
+use crate::support::{http, scratch, text};
 
 /// As a log file on a full disk.
 fn full() -> Stdio {

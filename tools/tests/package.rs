@@ -1,7 +1,5 @@
 //! The Debian package: what is in it, and whether its service starts as its user.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use support::process::{Node, ordinary_user, piped};
-use support::{scratch, skip, text};
+use crate::support;
+use crate::support::process::{Node, ordinary_user, piped};
+use crate::support::{scratch, skip, text};
 
 const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/package");
 

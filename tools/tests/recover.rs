@@ -1,18 +1,19 @@
 //! `forebay recover` on what real nodes leave behind: the last of three, whose data are served again by one
 //! node and then by three; and a lone node whose log is damaged.
 
-mod support;
-
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
 use forebay_core::item::Item;
-use support::nodes::{Nodes, members_of, wait_for};
-use support::process::{Node, code, command, forebay, log_path, piped, refused, stderr, stdout};
-use support::writers::{Load, check, create, put_patiently};
-use support::{scratch, text};
+
+use crate::support::nodes::{Nodes, members_of, wait_for};
+use crate::support::process::{
+    Node, code, command, forebay, log_path, piped, refused, stderr, stdout,
+};
+use crate::support::writers::{Load, check, create, put_patiently};
+use crate::support::{scratch, text};
 
 /// `forebay recover`, which must end well; what it says.
 fn recover(args: &[&str]) -> String {

@@ -1,8 +1,6 @@
 //! Clusters of the real binary whose disks change bytes at rest: the nodes become whole again from each
 //! other, and nothing that was acknowledged is lost.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -12,10 +10,11 @@ use std::time::Duration;
 use forebay_core::item::Item;
 use forebay_net::client::Table;
 use forebay_storage::block::BLOCK_BYTES;
-use support::nodes::{Layout, Nodes, metric, wait_for};
-use support::process::{code, forebay, log_path, stdout};
-use support::writers::{Load, check, create, put_patiently};
-use support::{scratch, text};
+
+use crate::support::nodes::{Layout, Nodes, metric, wait_for};
+use crate::support::process::{code, forebay, log_path, stdout};
+use crate::support::writers::{Load, check, create, put_patiently};
+use crate::support::{scratch, text};
 
 /// A tree in a directory at rest, as `forebay inspect` shows it.
 #[derive(Debug)]

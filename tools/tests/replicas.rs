@@ -1,8 +1,6 @@
 //! A real cluster in which one member's state differs from the others', under checksums that are all right:
 //! it is found while the nodes serve, named, and made good.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -14,10 +12,11 @@ use forebay_storage::block::{BLOCK_BYTES, BlockBuf};
 use forebay_storage::directory::{DataDirectory, Request};
 use forebay_storage::log::LogConfig;
 use forebay_storage::store::{self, BlockingDisk, Opened, StoreConfig};
-use support::nodes::{Layout, Nodes, metric, wait_for};
-use support::process::{forebay, stdout};
-use support::writers::{create, put_patiently};
-use support::{scratch, text};
+
+use crate::support::nodes::{Layout, Nodes, metric, wait_for};
+use crate::support::process::{forebay, stdout};
+use crate::support::writers::{create, put_patiently};
+use crate::support::{scratch, text};
 
 /// Puts an item that nobody has written into the largest state of a node that does not run. Everything on
 /// its disk is as if it belonged there.

@@ -1,8 +1,6 @@
 //! Routers and MemDS servers as processes of their own, in front of real nodes: clients see no difference, and what
 //! was acknowledged stays, whichever process is killed.
 
-mod support;
-
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -12,12 +10,14 @@ use forebay_core::item::Item;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{KeySchema, KeyType};
 use forebay_net::client::{BatchWrite, Client, ClientConfig, ClientError, Table};
-use support::front::{Front, MEMDS, ROUTERS};
-use support::http;
-use support::nodes::{Layout, Nodes, PATIENCE, client_secured};
-use support::process::{Node, code, command, refused, stderr, stdout};
-use support::writers::{Load, check, create, put_patiently};
-use support::{scratch, text};
+
+use crate::support;
+use crate::support::front::{Front, MEMDS, ROUTERS};
+use crate::support::http;
+use crate::support::nodes::{Layout, Nodes, PATIENCE, client_secured};
+use crate::support::process::{Node, code, command, refused, stderr, stdout};
+use crate::support::writers::{Load, check, create, put_patiently};
+use crate::support::{scratch, text};
 
 fn user(id: &str, n: u64) -> Item {
     Item::new().with("id", id).with("n", n)

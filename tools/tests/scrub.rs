@@ -1,18 +1,17 @@
 //! A real cluster with a page that a follower's disk has changed, and that nobody reads: the scrub finds it,
 //! and the follower becomes whole again from the others.
 
-mod support;
-
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
 use forebay_core::item::Item;
 use forebay_storage::block::BLOCK_BYTES;
-use support::nodes::{Layout, leads, metric, wait_for};
-use support::process::{code, forebay, stdout};
-use support::writers::{create, put_patiently};
-use support::{scratch, text};
+
+use crate::support::nodes::{Layout, leads, metric, wait_for};
+use crate::support::process::{code, forebay, stdout};
+use crate::support::writers::{create, put_patiently};
+use crate::support::{scratch, text};
 
 const ITEMS: u64 = 400;
 

@@ -1,12 +1,10 @@
 //! The real process: it says when it serves, answers its operator, stops in order, starts again.
 
-mod support;
-
 use std::net::TcpListener;
 use std::time::Duration;
 
-use support::process::{Node, command, stderr};
-use support::scratch;
+use crate::support::process::{Node, command, stderr};
+use crate::support::scratch;
 
 fn status(http: &str, more: &[&str]) -> String {
     let mut command = command();

@@ -1,8 +1,6 @@
 //! Partitions of a cluster's tables divide, as an operator asks, and whoever uses them notices nothing: directly and
 //! through routers, with the present client and with the released one.
 
-mod support;
-
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -12,11 +10,12 @@ use forebay_core::expression::ConditionExpression;
 use forebay_core::item::Item;
 use forebay_core::table::{KeySchema, KeyType};
 use forebay_net::client::{Resume, SortKey, Table};
-use support::front::{Front, MEMDS, ROUTERS};
-use support::nodes::{Nodes, wait_for};
-use support::process::{code, stderr, stdout};
-use support::writers::{Load, check, create, put_patiently};
-use support::{scratch, steady};
+
+use crate::support::front::{Front, MEMDS, ROUTERS};
+use crate::support::nodes::{Nodes, wait_for};
+use crate::support::process::{code, stderr, stdout};
+use crate::support::writers::{Load, check, create, put_patiently};
+use crate::support::{scratch, steady};
 
 /// An operator divides a partition of the table; both halves are shown. None: no keys are on one side of the cut. Each
 /// table has its own order of partition keys, so a key may be the first of its partition by chance.

@@ -1,8 +1,6 @@
 //! Partitions divide while the processes around them are killed: nothing acknowledged is lost, and every group has
 //! three whole members again.
 
-mod support;
-
 use std::net::SocketAddr;
 use std::process::Output;
 use std::time::Duration;
@@ -12,10 +10,12 @@ use forebay_net::client::{Client, ClientConfig, Table};
 use forebay_net::replication::DEAD_AFTER_NANOS;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use support::nodes::{Layout, Nodes, metric, wait_for};
-use support::process::{Node, code, forebay, stderr, stdout};
-use support::writers::{Load, Written, check, create, put_patiently};
-use support::{scratch, text};
+
+use crate::support;
+use crate::support::nodes::{Layout, Nodes, metric, wait_for};
+use crate::support::process::{Node, code, forebay, stderr, stdout};
+use crate::support::writers::{Load, Written, check, create, put_patiently};
+use crate::support::{scratch, text};
 
 /// Logs so small that they do not reach back far.
 const SMALL_LOGS: &str = "log_segment_bytes = \"16MiB\"\nlog_segments = 4\ncheckpoint_seconds = 1\noverlay_bytes = \"8MiB\"\n";

@@ -133,6 +133,27 @@ fn every_file_begins_with_its_documentation() {
 }
 
 #[test]
+fn every_file_of_tests_is_part_of_a_test_program() {
+    let mut findings = Vec::new();
+    for package in ["bench", "tools"] {
+        let read = |file| fs::read_to_string(root().join(package).join(file)).unwrap();
+        let (manifest, modules) = (read("Cargo.toml"), read("tests/end_to_end.rs"));
+        let is_forgotten = |name: &str| {
+            !name.contains('/')
+                && !manifest.contains(&format!("name = \"{name}\""))
+                && !modules.contains(&format!("mod {name};"))
+        };
+        let folder = format!("{package}/tests/");
+        findings.extend(tracked().into_iter().filter(|path| {
+            path.strip_prefix(&folder)
+                .and_then(|name| name.strip_suffix(".rs"))
+                .is_some_and(is_forgotten)
+        }));
+    }
+    assert_none("files that tests/end_to_end.rs does not name", findings);
+}
+
+#[test]
 fn no_file_outgrows_its_idea() {
     let mut findings = Vec::new();
     for source in sources() {

@@ -1,8 +1,6 @@
 //! Certificates on real processes: clusters whose links and clients speak TLS, nodes and clients that
 //! show the wrong certificate, and the words that each is told.
 
-mod support;
-
 use std::io::Read as _;
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -11,12 +9,15 @@ use std::time::{Duration, Instant};
 use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig, ClientError};
 use forebay_net::tls::ClientTls;
-use support::nodes::{Layout, PATIENCE, certificate_name, client_secured, make_certificates};
-use support::process::{
+
+use crate::support::nodes::{
+    Layout, PATIENCE, certificate_name, client_secured, make_certificates,
+};
+use crate::support::process::{
     Node, code, command, forebay, free_addresses, piped, refused, stderr, stdout,
 };
-use support::writers::{create, put_patiently};
-use support::{scratch, text};
+use crate::support::writers::{create, put_patiently};
+use crate::support::{scratch, text};
 
 fn refusals(node: &Node, reason: &str) -> u64 {
     node.metric(&format!("forebay_tls_refusals_total{{reason=\"{reason}\"}}"))

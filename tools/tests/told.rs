@@ -1,7 +1,5 @@
 //! What operators are told agrees with what clients meet, and says what to do.
 
-mod support;
-
 use std::fs;
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt as _;
@@ -9,11 +7,12 @@ use std::process::Stdio;
 
 use forebay_net::client::{Client, ClientConfig};
 use forebay_net::replication::{AdminAnswer, AdminCommand};
-use support::nodes::{Nodes, ask, wait_for};
-use support::process::{
+
+use crate::support::nodes::{Nodes, ask, wait_for};
+use crate::support::process::{
     Node, code, command, forebay, piped, refused, smallest_config, stderr, stdout,
 };
-use support::{http, scratch, text};
+use crate::support::{http, scratch, text};
 
 fn health(nodes: &Nodes, place: usize) -> (u16, Vec<String>) {
     http::health(nodes.node(place).http())

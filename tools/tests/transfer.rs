@@ -1,15 +1,13 @@
 //! Whole tables as files: out of a real node and into it again, also after a kill.
 
-mod support;
-
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use support::nodes::Nodes;
-use support::process::{Node, code, command, forebay, stderr, stdout};
-use support::{scratch, text};
+use crate::support::nodes::Nodes;
+use crate::support::process::{Node, code, command, forebay, stderr, stdout};
+use crate::support::{scratch, text};
 
 struct Place {
     node: Node,

@@ -1,13 +1,12 @@
 //! A cluster that version 1 is in force in, as commit 3cbff81 makes them: the next version begins when every
 //! listed node has shown that it knows it, and a node that is gone for good is struck out first.
 
-mod support;
-
 use forebay_core::version::ClusterVersion;
-use support::nodes::{Nodes, wait_for};
-use support::process::{code, stderr, stdout};
-use support::scratch;
-use support::writers::{Load, check, create};
+
+use crate::support::nodes::{Nodes, wait_for};
+use crate::support::process::{code, stderr, stdout};
+use crate::support::scratch;
+use crate::support::writers::{Load, check, create};
 
 fn node_file(nodes: &Nodes, place: usize) -> String {
     std::fs::read_to_string(nodes.data_dir(place).join("node.toml")).unwrap()

@@ -1,17 +1,15 @@
 //! What the pages say: every command on them is one, names of tests are those of tests, and three nodes do what a
 //! reader is told to look at. `.ci/walk` runs the commands.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use support::nodes::Layout;
-use support::process::{bench, code, command, forebay, stderr, stdout};
-use support::scratch;
+use crate::support::nodes::Layout;
+use crate::support::process::{bench, code, command, forebay, stderr, stdout};
+use crate::support::scratch;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tools has a parent")

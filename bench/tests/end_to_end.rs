@@ -1,0 +1,19 @@
+//! The tests of the real program. They are one test program, because each one more compiles `support` and the
+//! client again: `cargo test --workspace --test end_to_end compare::` runs those of one file.
+
+mod bad_input;
+mod compare;
+mod dynamodb;
+mod etcd;
+mod failover;
+mod hdrhistogram;
+mod hot_partition;
+mod interrupt;
+mod load;
+mod memcached;
+mod redis;
+mod report;
+mod router_figures;
+mod scenarios;
+mod support;
+mod workers;

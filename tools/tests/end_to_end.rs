@@ -1,0 +1,42 @@
+//! The tests of the real program. They are one test program, because each one more compiles `support` and the
+//! client again: `cargo test --workspace --test end_to_end bad_input::` runs those of one file.
+
+mod admission;
+mod bad_input;
+mod bad_peers;
+mod belonging;
+mod certificates;
+mod cli;
+mod cluster;
+mod crash;
+mod data;
+mod directory_gone;
+mod disk_full;
+mod flow;
+mod gray;
+mod growth;
+mod healing;
+mod idle;
+mod isolation;
+mod many_tables;
+mod marks;
+mod memds;
+mod memory;
+mod monitoring;
+mod moves;
+mod output;
+mod package;
+mod recover;
+mod repair;
+mod replicas;
+mod router;
+mod scrub;
+mod serve;
+mod split;
+mod split_faults;
+mod support;
+mod tls;
+mod told;
+mod transfer;
+mod versions;
+mod walk;
