@@ -1,10 +1,9 @@
 //! What was refused, in words: counters say how often, the log says now and then who and what.
 //!
 //! ```text
-//!   links, members ── note ─► RefusalDetails ── a few times a second ─► ShardMetrics ─┐  words of each name
-//!                             (the newest of each name)                      ▼
-//!   counters ─────────────────────────────────────────────────────────────► Log ─► a line for a name
-//!                                                                                  and interval
+//!   links, members ── note ─► RefusalDetails ── a few times a second ─► ShardMetrics ─┐
+//!                             (the newest of each name)                               ▼
+//!   counters ──────────────────────────────────────────────────────────────────────► Log ─► a line
 //! ```
 //!
 //! A flood of bad input costs a few counted numbers: words are made for one of each name between two

@@ -20,7 +20,7 @@ use forebay_core::size::ByteSize;
 /// A file with every value, its default and its meaning.
 pub(crate) const SAMPLE: &str = r#"# Configuration of `forebay node`. Values that are commented out show their defaults.
 
-# What runs here. Routers, MemDS and GAC servers have files of their own; see tools/routers.md.
+# What runs here. Routers, MemDS and GAC servers have files of their own; see tools/docs/routers.md.
 # role = "node"
 
 # Where the data is: ext4 or xfs on a local disk. Required.

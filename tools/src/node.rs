@@ -17,7 +17,7 @@ const EXAMPLES: &str = "Examples:
 The smallest file is one line:
   data = \"/var/lib/forebay\"
 
-A file that says role = \"router\", \"memds\" or \"gac\" runs that; tools/routers.md has examples.";
+A file that says role = \"router\", \"memds\" or \"gac\" runs that; tools/docs/routers.md has examples.";
 
 /// What a file describes.
 pub(crate) enum Configured {

@@ -17,7 +17,7 @@ fn root() -> &'static Path {
 
 /// Every page beside the code, with its text.
 fn pages() -> Vec<(PathBuf, String)> {
-    let folders = [".", "core", "storage", "net", "bench", "tools", "tools/tests"];
+    let folders = [".", "core", "storage", "net", "net/client", "bench", "tools", "tools/docs"];
     let files = folders.iter().flat_map(|folder| fs::read_dir(root().join(folder)).unwrap());
     let paths = files.map(|file| file.unwrap().path());
     let pages = paths.filter(|path| path.extension().is_some_and(|end| end == "md"));

@@ -57,7 +57,7 @@ enum State {
     },
     /// Told to come back.
     Throttled {
-        /// Likewise.
+        /// It is a read-modify-write's read.
         reading: bool,
     },
 }

@@ -1,7 +1,7 @@
 //! TLS of links and clients: who may connect, by certificate, and everything sealed on the way.
 //!
 //! ```text
-//!   client, peer ══ TCP ══► Handshaker (control lane): accept or dial, handshake, certificate ── refused by
+//!   client, peer ══ TCP ══► Handshaker (control lane): accept or dial, check certificate ── refused by
 //!                             │                                                              name
 //!                             │ Arrival: descriptor, record keys, bytes that came early
 //!                             ▼ mailbox, eventfd

@@ -292,7 +292,7 @@ pub struct LogScan {
     /// Position of the next block to search.
     search_lsn: Lsn,
     durable_lsn: Lsn,
-    /// The same of headers alone.
+    /// The highest `durable_lsn` that headers alone tell of.
     told_lsn: Lsn,
     incarnation: u64,
     /// Headers at or beyond the chain's end, and the first one beyond.
