@@ -11,7 +11,8 @@ use std::time::SystemTime;
 use forebay_core::calendar::utc;
 use forebay_core::size::{ByteSize, duration};
 use forebay_net::node::config::NodeConfig;
-use forebay_net::ring::{self, cores_allowed};
+use forebay_net::node::cores::{self, Unpinned};
+use forebay_net::ring;
 use forebay_net::tls::NodeTls;
 use forebay_storage::directory::check_direct_io;
 use serde::Serialize;
@@ -128,7 +129,7 @@ fn look(config: &NodeConfig, root: &Path) -> Vec<Point> {
     }
     add("memory", memory(config));
     add("clock", clock(root));
-    add("cores", cores(cores_allowed().len(), shards.into(), config.pin_cores));
+    add("cores", pinning(cores::plan(config, shards.into())));
     add("huge pages", huge_pages(root));
     let limits = std::fs::read_to_string(root.join("proc/self/limits")).unwrap_or_default();
     add("locked memory", locked_memory(&limits, config.registered_bytes, shards.into()));
@@ -244,14 +245,14 @@ fn clock(root: &Path) -> Found {
     }
 }
 
-fn cores(allowed: usize, shards: usize, pins: bool) -> Found {
-    if !pins || allowed > shards {
-        return good(format!("{allowed} for {shards} shard(s) and the rest"));
+fn pinning(planned: Result<Vec<usize>, Unpinned>) -> Found {
+    match planned {
+        Ok(cores) => good(format!("{cores:?}: one for each shard, the last for the rest")),
+        Err(Unpinned::Off) => good(Unpinned::Off.to_string()),
+        Err(why) => {
+            improve(format!("{why}: nothing is pinned, and latencies vary with what else runs"))
+        }
     }
-    improve(format!(
-        "{allowed} for {shards} shard(s), and one more is wanted for the rest: nothing is pinned, and latencies \
-         vary with what else runs"
-    ))
 }
 
 fn huge_pages(root: &Path) -> Found {

@@ -32,6 +32,10 @@ data = "/var/lib/forebay"
 # Where shard 0 listens; shard n takes this port plus n.
 # native = "127.0.0.1:4700"
 
+# The port at which clients reach shard 0, where it is mapped (a container's -p, an ssh tunnel); shard n has this
+# one plus n. Default: the port of native.
+# advertise_port = 14700
+
 # Operator HTTP (health, metrics, status), or "off". It has no authentication.
 # http = "127.0.0.1:4690"
 
@@ -54,6 +58,10 @@ data = "/var/lib/forebay"
 
 # Pin each shard to a core, if there are more cores than shards.
 # pin_cores = true
+
+# A core for each shard, then one for everything else: give each node of a server its own. Default: the lowest that
+# the process may use; under a CPU quota none, and nothing is pinned.
+# cores = []
 
 # How long an idle shard watches for events before it sleeps, for machines with a core to give each
 # shard: it saves the time that waking takes, and uses the whole core.
@@ -155,6 +163,8 @@ struct FileConfig {
     batches_in_flight: Option<u32>,
     durable_mode: Option<ModeName>,
     pin_cores: Option<bool>,
+    cores: Option<Vec<usize>>,
+    advertise_port: Option<u16>,
     busy_poll_microseconds: Option<u32>,
     connections_max: Option<u32>,
     registered_bytes: Option<ByteSize>,
@@ -340,6 +350,8 @@ impl FileConfig {
         set(&mut config.memory_bytes, bytes(self.memory));
         set(&mut config.batches_in_flight, self.batches_in_flight);
         set(&mut config.durable_mode, self.durable_mode.map(|ModeName(mode)| mode));
+        config.advertise_port = self.advertise_port;
+        set(&mut config.cores, self.cores);
         set(&mut config.pin_cores, self.pin_cores);
         set(&mut config.busy_poll_microseconds, self.busy_poll_microseconds);
         set(&mut config.connections_max, self.connections_max);
@@ -438,6 +450,7 @@ mod tests {
         let defaults = NodeConfig {
             shards: Some(NodeConfig::NEW_DIRECTORY.shards),
             overlay_bytes: Some(expected.memory_bytes / 4),
+            advertise_port: Some(14700),
             log_segment_bytes: Some(NodeConfig::NEW_DIRECTORY.log_segment_bytes),
             log_segments: Some(NodeConfig::NEW_DIRECTORY.log_segments),
             cluster: Some(ClusterPlace {

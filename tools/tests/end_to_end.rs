@@ -18,6 +18,7 @@ mod growth;
 mod healing;
 mod idle;
 mod isolation;
+mod larger_node;
 mod many_tables;
 mod marks;
 mod memds;

@@ -3,8 +3,11 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use crate::support::process::{Node, command, stderr};
+use forebay_net::client::{Client, ClientConfig, Item};
+
+use crate::support::process::{Node, command, smallest_config, stderr};
 use crate::support::scratch;
+use crate::support::writers::{create, put_patiently};
 
 fn status(http: &str, more: &[&str]) -> String {
     let mut command = command();
@@ -107,4 +110,28 @@ fn a_taken_port_is_named() {
         assert_eq!(output.status.code(), Some(13), "{option}: {message}");
         assert!(message.contains(&at), "{message}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_behind_a_mapped_port_is_sent_nowhere_else() {
+    let Some(dir) = scratch() else { return };
+    // At this address, nothing but the mapped port leads to the node.
+    let outside = tokio::net::TcpListener::bind("127.0.0.2:0").await.unwrap();
+    let (mapped, file) = (outside.local_addr().unwrap(), dir.path().join("node.toml"));
+    smallest_config(&file, &dir.path().join("data"), 1);
+    let rest = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, format!("advertise_port = {}\n{rest}", mapped.port())).unwrap();
+    let node = Node::configured(&file);
+    let inside = node.native();
+    tokio::spawn(async move {
+        while let Ok((mut from, _)) = outside.accept().await {
+            let Ok(mut to) = tokio::net::TcpStream::connect(inside).await else { return };
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+        }
+    });
+    let client = Client::connect(&[mapped][..], ClientConfig::default()).await.unwrap();
+    let (table, item) = (create(&client, "mapped", 1).await, Item::new().with("id", "one"));
+    put_patiently(&table, &item).await;
+    assert_eq!(table.get(&item).send().await.unwrap(), Some(item));
+    node.stop();
 }

@@ -39,6 +39,7 @@ mod suspicion;
 #[cfg(test)]
 mod tests;
 
+use crate::ids::ShardId;
 use crate::paxos::planted::{Bug, Planted};
 use crate::time::Nanos;
 
@@ -47,6 +48,12 @@ use crate::time::Nanos;
 pub struct Peer(pub u32);
 
 impl Peer {
+    /// Its number on its node.
+    #[must_use]
+    pub fn shard(self) -> ShardId {
+        ShardId((self.0 % SHARDS_PER_NODE) as u16)
+    }
+
     /// Whether it is the shard 0 of its node, which speaks for it.
     #[must_use]
     pub fn is_first_shard(self) -> bool {

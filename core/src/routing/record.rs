@@ -273,11 +273,11 @@ impl PartitionRecord {
         order(self) > order(other)
     }
 
-    /// The number that the members' shards have on their nodes.
+    /// The number of the shard on which clients look for it: all members but one at most stand there.
     #[must_use]
     pub fn shard(&self) -> ShardId {
-        let first = self.members.configuration.members().first();
-        ShardId(first.map_or(0, |member| (member.peer.0 % SHARDS_PER_NODE) as u16))
+        let members = self.members.configuration.members().iter();
+        members.map(|member| member.peer.shard()).min().unwrap_or(ShardId(0))
     }
 
     /// Takes in what the group's leader says of its members, if that is news.

@@ -12,7 +12,7 @@
 //!
 //! A node that stood alone stays so: only its log begins anew, behind what could not be read.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Instant;
 
 use forebay_core::digest::Digest;
@@ -130,6 +130,7 @@ pub fn look(remaking: &Remaking, progress: &mut Progress<'_>) -> Result<Found, N
         let strays = remains.strays();
         shards.push(ShardFound { shard, groups, log_damage, strays, is_done });
     }
+    keep_newest(&mut shards);
     let all = || shards.iter().flat_map(|shard| &shard.groups);
     // Where the directory does not say it, its members do.
     let replicated = || all().any(|group| group.replicated);
@@ -140,6 +141,23 @@ pub fn look(remaking: &Remaking, progress: &mut Progress<'_>) -> Result<Found, N
         false => listed.into_iter().map(TableAnew::unchanged).collect(),
     };
     Ok(Found { shards, clustered, has_list, tables, az: az.0 })
+}
+
+/// A node may still have a removed member of a group on one shard, and the present one on another. Of the two, the
+/// one with a state stays, and then the newer.
+fn keep_newest(shards: &mut [ShardFound]) {
+    let mut best = HashMap::new();
+    for found in &*shards {
+        for group in &found.groups {
+            let last = group.chosen_slot.0 + group.in_doubt;
+            let rank = ((found.is_done, group.log_only_after.is_none(), last), found.shard);
+            let known = best.entry(group.group).or_insert(rank);
+            *known = rank.max(*known);
+        }
+    }
+    for found in shards {
+        found.groups.retain(|group| best[&group.group].1 == found.shard);
+    }
 }
 
 fn description(item: &[u8]) -> Option<TableDescription> {
@@ -203,6 +221,7 @@ pub fn make(
         let directory = remaking.directory();
         let mut disk = directory.open_shard(shard)?;
         let (mut remains, _) = read(directory, Some(plan), shard, &mut disk, progress)?;
+        remains.retain(|group| groups.iter().any(|kept| kept.group == group));
         remains.check_pages(&is_damaged, &mut disk, &mut |at| {
             progress(Stage::Pages(shard), at.done_items, at.total_items);
         });
@@ -281,4 +300,43 @@ fn list_of_nodes(plan: &Plan, found: &Found, old_id: [u8; 16], before: Option<&[
     let known =
         serde_json::json!({ "topology": topology, "bootstrapped": true, "recovered": true });
     serde_json::to_vec_pretty(&known).expect("plain data serializes")
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::ids::Slot;
+
+    use super::*;
+
+    /// With groups by id, chosen slot, and whether they have a state.
+    fn shard(number: u16, groups: &[(u64, u64, bool)]) -> ShardFound {
+        let group = |&(id, slot, has_state): &(u64, u64, bool)| GroupRemains {
+            group: GroupId(id),
+            payload: Vec::new(),
+            replicated: true,
+            az: None,
+            log_only_after: (!has_state).then_some(Slot(1)),
+            chosen_slot: Slot(slot),
+            in_doubt: 0,
+            missing: 0,
+            items: 0,
+            damaged_pages: 0,
+            damaged_items: 0,
+            holds: None,
+        };
+        let groups = groups.iter().map(group).collect();
+        ShardFound { shard: ShardId(number), groups, log_damage: None, strays: 0, is_done: false }
+    }
+
+    #[test]
+    fn of_two_members_of_a_group_on_one_node_the_newer_state_stays() {
+        let mut shards = [
+            shard(0, &[(1, 5, true), (2, 9, true), (3, 5, true)]),
+            shard(1, &[(1, 9, true), (2, 5, true), (3, 9, false), (4, 2, false)]),
+        ];
+        keep_newest(&mut shards);
+        let ids =
+            |found: ShardFound| found.groups.iter().map(|group| group.group.0).collect::<Vec<_>>();
+        assert_eq!(shards.map(ids), [[2, 3], [1, 4]]);
+    }
 }

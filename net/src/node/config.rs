@@ -163,6 +163,8 @@ pub struct NodeConfig {
     pub shards: Option<u16>,
     /// Where shard 0 listens; shard n takes this port plus n. Port 0 takes any free one for each.
     pub native: SocketAddr,
+    /// The port at which clients reach shard 0, where ports are mapped; shard n has this one plus n.
+    pub advertise_port: Option<u16>,
     /// Where the operator's HTTP listens. None: nowhere.
     pub http: Option<SocketAddr>,
     /// For overlays and page caches of all shards. The process uses
@@ -182,6 +184,8 @@ pub struct NodeConfig {
     pub durable_mode: DurableMode,
     /// Pin each shard to a core, if there are more cores than shards.
     pub pin_cores: bool,
+    /// A core for each shard, then one for the other lanes. Empty: the lowest that are allowed.
+    pub cores: Vec<usize>,
     /// How long an idle shard watches for events before it sleeps in the kernel; 0: not at all.
     pub busy_poll_microseconds: u32,
     /// When checkpoints happen.
@@ -251,6 +255,8 @@ impl NodeConfig {
             batches_in_flight: 8,
             durable_mode: DurableMode::default(),
             pin_cores: true,
+            cores: Vec::new(),
+            advertise_port: None,
             busy_poll_microseconds: 0,
             checkpoint: CheckpointPacing::default(),
             snapshot_bytes_per_second: SnapshotSettings::DEFAULT.bytes_per_second,
@@ -289,6 +295,12 @@ impl NodeConfig {
         if self.native.port() != 0 && self.native.port().checked_add(shards - 1).is_none() {
             let port = self.native.port();
             return refuse("native", format!("{shards} ports from {port} on go beyond 65535"));
+        }
+        if let Some(port) = self.advertise_port {
+            within("advertise_port", port.into(), 1, (u16::MAX - (shards - 1)).into())?;
+        }
+        if let Some(problem) = super::cores::problem(&self.cores, shards.into()) {
+            return refuse("cores", problem);
         }
         let advertise = self.cluster.and_then(|cluster| cluster.advertise);
         let peer = self.cluster.map(|cluster| cluster.peer);

@@ -15,6 +15,7 @@
 mod alone;
 pub mod anew;
 pub mod config;
+pub mod cores;
 mod maintenance;
 mod presence;
 mod shard_thread;
@@ -142,6 +143,7 @@ pub struct Node {
     /// Says so when the directory is gone.
     gone: mpsc::Receiver<DirectoryError>,
     cluster: Option<ClusterPlace>,
+    advertise_port: Option<u16>,
     /// What operators have told a shard.
     joins: mpsc::Receiver<Joined>,
 }
@@ -155,7 +157,7 @@ impl Node {
     /// for what [`NodeError::Stuck`] says.
     pub fn start(config: &NodeConfig, directory: DataDirectory) -> Result<Node, NodeError> {
         let count = usize::from(directory.geometry().shards);
-        let cores = plan_cores(config.pin_cores, count);
+        let cores = cores::plan(config, count).ok();
         let tls = config.tls.as_ref().map(NodeTls::read).transpose()?.map(Arc::new);
         if let Some(tls) = &tls {
             tls.accept_plain_text(config.accept_plain_text);
@@ -184,6 +186,7 @@ impl Node {
             directory,
             gone,
             cluster: config.cluster,
+            advertise_port: config.advertise_port,
             joins,
         };
         let unopened = Arc::new(alone::Unopened::new(count));
@@ -266,7 +269,7 @@ impl Node {
             }
         }
         let ports = Ports {
-            native: node.shards.iter().map(|shard| shard.native.port()).collect(),
+            native: node.advertised().map(|at| at.port()).collect(),
             peer: node.shards.iter().filter_map(|shard| shard.peer).collect(),
         };
         for ports_known in go {
@@ -307,7 +310,7 @@ impl Node {
             node_id: format!("{:032x}", self.directory.node_id()),
             data_dir: self.directory.path().display().to_string(),
             durable_mode: config.durable_mode.name().to_owned(),
-            pinned: plan_cores(config.pin_cores, self.shards.len()).is_some(),
+            pinned: cores::plan(config, self.shards.len()).is_ok(),
             started: Instant::now(),
             tls: self.tls.clone(),
             shards: self
@@ -324,6 +327,14 @@ impl Node {
         self.shards.iter().map(|shard| shard.native).collect()
     }
 
+    /// Where clients reach the shards, in order.
+    fn advertised(&self) -> impl Iterator<Item = SocketAddr> {
+        self.shards.iter().zip(0..).map(|(shard, number)| {
+            let mapped = self.advertise_port.map(|first| first.saturating_add(number));
+            SocketAddr::new(shard.native.ip(), mapped.unwrap_or(shard.native.port()))
+        })
+    }
+
     /// This node as the others must know it; None if it stands alone.
     #[must_use]
     pub fn topology_node(&self) -> Option<TopologyNode> {
@@ -331,7 +342,7 @@ impl Node {
             node_id: self.directory.node_id().to_be_bytes(),
             az: self.cluster?.az,
             certified: self.tls.as_ref().map(|tls| tls.name().to_owned()),
-            native: self.native_addrs(),
+            native: self.advertised().collect(),
             peer: self.shards.iter().map(|shard| shard.peer).collect::<Option<_>>()?,
             struck_out: None,
             moves: 0,
@@ -539,13 +550,6 @@ fn open_doors(config: &NodeConfig, tls: &Arc<NodeTls>, count: usize) -> Result<D
         });
     }
     Ok(Doors { doors, desks, dials, shards })
-}
-
-/// A core for each shard and, last, one for the other lanes; None if there are too few.
-fn plan_cores(pin: bool, shards: usize) -> Option<Vec<usize>> {
-    let cores: Vec<usize> =
-        core_affinity::get_core_ids()?.into_iter().map(|core| core.id).collect();
-    (pin && cores.len() > shards).then(|| cores[..=shards].to_vec())
 }
 
 type Outgoing = Vec<Option<Sender<ShardMessage>>>;

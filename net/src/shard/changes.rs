@@ -115,7 +115,8 @@ impl Control {
         let mut ticket = groups.store.last_ticket();
         for partition in description.partitions.iter().filter(|range| !range.is_of_nobody()) {
             let id = partition.group;
-            if partition.shard != groups.context.shard || groups.store.group(id).is_some() {
+            let begins_here = partition.founding_peers().any(|peer| peer == groups.me());
+            if !begins_here || groups.store.group(id).is_some() {
                 continue;
             }
             let payload = payload_of(&description, id);

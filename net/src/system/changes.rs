@@ -184,11 +184,15 @@ impl SystemState {
         let (first, last) = even_range(index as u64, creation.count as u64);
         // Neighbours that are described as one range begin on the same shards.
         let place = index / partitions_a_range(creation.count);
-        let topology = self.topology.clone();
-        let (shard, members) = match topology {
-            Some(topology) => topology.place(place),
-            None => (alone(place, self.shards), Vec::new()),
+        let members = if self.topology.is_none() {
+            Vec::new()
+        } else if index.is_multiple_of(partitions_a_range(creation.count)) {
+            self.placement.founders(place)
+        } else {
+            let before = creation.partitions.get(index - 1).members.configuration.members();
+            before.iter().map(|member| (member.peer, member.az)).collect()
         };
+        let shard = alone(place, self.shards);
         let founder = |(peer, az)| Founder { id: MemberId(self.random() | 1), peer, az };
         let founders: Vec<Founder> = members.into_iter().map(founder).collect();
         PartitionRecord {

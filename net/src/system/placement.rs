@@ -27,8 +27,7 @@
 //! spare is added: {A B} needs the two votes that {A B C} without C needs, while {A B C d} would need
 //! all three that live, and in a cluster of three AZs the spare next to C could not be added while C
 //! is a member. It stands in the dead member's AZ if there is one, never in an AZ of another member
-//! where the cluster has three, and where the fewest members are. It is a shard of the same number on
-//! another node, because clients find a partition's shard by that number.
+//! where the cluster has three, and where the fewest members are. Module `room` says on which shard.
 //!
 //! Invariants, asserted: an order to a group's leader names the configuration that it was made of;
 //! no member is removed but a dead one; no group is left with log replicas only.
@@ -37,12 +36,13 @@
 //! stopped for maintenance from a dead one: `replace_after_seconds` of the configuration is for both.
 
 mod relief;
+mod room;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::ids::{GroupId, ShardId, Slot};
-use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
+use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
 use forebay_core::time::Nanos;
@@ -128,8 +128,12 @@ pub(crate) struct Placement {
     next_sick: GroupId,
     /// All groups from this one on are to be looked at as well.
     all_from: Option<GroupId>,
-    /// Members on each node, with those that are being created.
-    load: Vec<u32>,
+    /// Members on each shard, with those that are being created.
+    load: BTreeMap<Peer, u32>,
+    /// Members may stand on shards that not every node has: all programs in the cluster know that.
+    uses_further_shards: bool,
+    /// Numbers of groups, each with a further shard on which a member of such a group was reported.
+    further: BTreeSet<(ShardId, ShardId)>,
     /// Groups for which one is.
     sparing: BTreeSet<GroupId>,
     /// The group for which each shard receives a copy.
@@ -174,23 +178,23 @@ pub(crate) fn successor(
     others.filter(able).copied().filter(reaches_all)
 }
 
-/// One member more on the shard's node, or one less.
-fn add(load: &mut Vec<u32>, peer: Peer, by: i32) {
-    let place = node_of(peer);
-    if load.len() <= place {
-        load.resize(place + 1, 0);
-    }
-    load[place] = load[place].checked_add_signed(by).expect("every member was counted");
+/// One member more on the shard, or one less.
+fn add(load: &mut BTreeMap<Peer, u32>, peer: Peer, by: i32) {
+    let members = load.entry(peer).or_default();
+    *members = members.checked_add_signed(by).expect("every member was counted");
 }
 
 /// Counts the group's members, without a spare.
-fn count(load: &mut Vec<u32>, group: &Group, by: i32) {
-    match &group.report {
-        Some((_, report)) => {
-            let members = report.at.configuration.members().iter();
-            members.for_each(|member| add(load, member.peer, by));
-        }
-        None => group.peers.iter().for_each(|peer| add(load, *peer, by)),
+fn count(load: &mut BTreeMap<Peer, u32>, group: &Group, by: i32) {
+    group.holders().for_each(|peer| add(load, peer, by));
+}
+
+impl Group {
+    /// The shards of its members.
+    fn holders(&self) -> impl Iterator<Item = Peer> {
+        let reported = self.report.iter().flat_map(|(_, report)| report.at.configuration.members());
+        let known = self.peers.iter().filter(|_| self.report.is_none());
+        reported.map(|member| member.peer).chain(known.copied())
     }
 }
 
@@ -205,7 +209,9 @@ impl Placement {
             sick: BTreeSet::new(),
             next_sick: GroupId(0),
             all_from: None,
-            load: Vec::new(),
+            load: BTreeMap::new(),
+            uses_further_shards: false,
+            further: BTreeSet::new(),
             sparing: BTreeSet::new(),
             filling: BTreeMap::new(),
             heard: BTreeSet::new(),
@@ -223,6 +229,7 @@ impl Placement {
     pub(crate) fn set_nodes(&mut self, topology: &Topology) {
         let node = |node: &TopologyNode| Node { az: Az(node.az), shards: node.peer.len() as u16 };
         self.nodes = topology.nodes.iter().map(node).collect();
+        self.uses_further_shards = !topology.version.is_released();
         self.all_from = Some(GroupId(0));
     }
 
@@ -318,6 +325,8 @@ impl Placement {
         count(&mut self.load, group, -1);
         let before = group.report.replace((from, report)).map(|(leader, _)| leader);
         count(&mut self.load, group, 1);
+        let further = group.holders().map(Peer::shard).filter(|shard| *shard != group.shard);
+        self.further.extend(further.map(|shard| (group.shard, shard)));
         group.retry_at = Nanos(0);
         let listed = |spare: &Spare| report.at.configuration.find(spare.member).is_some();
         if group.spare.as_ref().is_some_and(listed) {
@@ -444,8 +453,11 @@ impl Placement {
         let mut cuts = BTreeMap::new();
         let mut reaches: BTreeSet<Peer> = BTreeSet::new();
         for from in shards.iter().map(|(peer, _)| *peer) {
-            // All members of a group are on shards of one number.
-            let beside = |to: &Peer| to.0 % SHARDS_PER_NODE == from.0 % SHARDS_PER_NODE;
+            // Only these can have members of one group.
+            let beside = |to: &Peer| {
+                let (one, other) = (from.shard(), to.shard());
+                one == other || self.further.contains(&(one.min(other), one.max(other)))
+            };
             reaches.clear();
             reaches.extend(see(from).reaches.iter().filter(|to| beside(to)));
             for (to, missed) in shards.iter().filter(|(to, _)| *to != from && beside(to)) {
@@ -558,21 +570,6 @@ impl Placement {
     fn azs(&self) -> usize {
         let nodes = self.nodes.iter().filter(|node| node.shards > 0);
         nodes.map(|node| node.az).collect::<BTreeSet<Az>>().len()
-    }
-
-    /// The best shard for a new member of the group.
-    fn choose(&self, id: GroupId, dead: Option<Member>, left: &[Member]) -> Option<(Peer, Az)> {
-        let shard = self.groups[&id].shard;
-        let places = self.nodes.iter().enumerate().filter(|(_, node)| shard.0 < node.shards);
-        let load = |place: usize| self.load.get(place).copied().unwrap_or(0);
-        let free = places.map(|(place, node)| (peer_of(place, shard), node.az, load(place)));
-        let free = free.filter(|(peer, _, _)| self.is_free(id, *peer, left));
-        let rank = |(peer, az, load): &(Peer, Az, u32)| {
-            let shared = left.iter().any(|member| member.az == *az);
-            let elsewhere = dead.is_some_and(|dead| dead.az != *az);
-            (shared, elsewhere, *load, *peer)
-        };
-        free.min_by_key(rank).map(|(peer, az, _)| (peer, az))
     }
 }
 

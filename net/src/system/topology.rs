@@ -418,32 +418,6 @@ impl Topology {
         };
         founders.map(founder).collect()
     }
-
-    /// The shards that hold the partition numbered `index` when it is made: one number on each of
-    /// three nodes in different AZs where there are so many, beginning at another node each time.
-    #[must_use]
-    pub fn place(&self, index: usize) -> (ShardId, Vec<(Peer, Az)>) {
-        let shard = ShardId((index % self.shards().max(1)) as u16);
-        let count = self.nodes.len();
-        let lives = |node: &usize| !self.nodes[*node].is_gone();
-        let around = || (0..count).map(move |step| (index + step) % count).filter(lives);
-        let mut chosen: Vec<usize> = Vec::with_capacity(FOUNDERS);
-        let fresh_az = |chosen: &[usize], node: usize| {
-            chosen.iter().all(|other| self.nodes[*other].az != self.nodes[node].az)
-        };
-        for node in around() {
-            if chosen.len() < FOUNDERS && fresh_az(&chosen, node) {
-                chosen.push(node);
-            }
-        }
-        for node in around() {
-            if chosen.len() < FOUNDERS && !chosen.contains(&node) {
-                chosen.push(node);
-            }
-        }
-        let member = |node: usize| (peer_of(node, shard), Az(self.nodes[node].az));
-        (shard, chosen.into_iter().map(member).collect())
-    }
 }
 
 #[cfg(test)]
@@ -469,24 +443,6 @@ mod tests {
             secured: false,
             nodes: azs.iter().enumerate().map(node).collect(),
         }
-    }
-
-    #[test]
-    fn members_of_a_group_stand_in_three_azs_where_there_are_three() {
-        let topology = topology(&[0, 0, 1, 2, 2]);
-        for index in 0..10 {
-            let (_, members) = topology.place(index);
-            let mut azs: Vec<u16> = members.iter().map(|(_, az)| az.0).collect();
-            azs.sort_unstable();
-            assert_eq!(azs, [0, 1, 2], "partition {index}");
-        }
-    }
-
-    #[test]
-    fn three_nodes_hold_a_group_however_few_azs_there_are() {
-        let (_, mut members) = topology(&[0, 0, 0]).place(1);
-        members.sort_unstable();
-        assert_eq!(members, [0, 1, 2].map(|node| (peer_of(node, ShardId(0)), Az(0))));
     }
 
     #[test]
@@ -546,10 +502,6 @@ mod tests {
         assert_eq!(four.native(peer_of(1, ShardId(0))), None);
         assert_eq!(four.native(peer_of(3, ShardId(0))), Some(again.native[0]));
         assert_eq!((four.peers().count(), four.azs(), four.shards()), (3, 3, 1));
-        for index in 0..4 {
-            let (_, members) = four.place(index);
-            assert!(members.iter().all(|(peer, _)| node_of(*peer) != 1), "{members:?}");
-        }
     }
 
     #[test]

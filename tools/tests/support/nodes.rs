@@ -41,6 +41,8 @@ pub type Members = BTreeMap<u64, Vec<(usize, serde_json::Value)>>;
 #[derive(Clone, Debug, Default)]
 pub struct Layout {
     count: usize,
+    /// Shards of each node.
+    shards: Vec<u16>,
     secured: bool,
     relayed: bool,
     waits: bool,
@@ -68,7 +70,12 @@ fn run(program: &Program) -> Command {
 impl Layout {
     /// So many nodes, each in an AZ of its own, that speak plain text.
     pub fn of(count: usize) -> Layout {
-        Layout { count, ..Layout::default() }
+        Layout::with_shards(&vec![1; count])
+    }
+
+    /// The same, of nodes with so many shards each.
+    pub fn with_shards(shards: &[u16]) -> Layout {
+        Layout { count: shards.len(), shards: shards.to_vec(), ..Layout::default() }
     }
 
     /// Nodes and clients speak TLS.
@@ -110,9 +117,8 @@ impl Layout {
 
     /// Running, and in no cluster yet.
     pub fn start(self, dir: &Path) -> Nodes {
-        let addresses = free_addresses(2 * self.count);
-        let (natives, peers) = addresses.split_at(self.count);
-        let (natives, peers) = (natives.to_vec(), peers.to_vec());
+        let firsts = || self.shards.iter().map(|shards| free_run(*shards)).collect::<Vec<_>>();
+        let (natives, peers) = (firsts(), firsts());
         let names: Vec<String> = (0..self.count).map(certificate_name).collect();
         if self.secured {
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -143,6 +149,13 @@ impl Layout {
         }
         nodes
     }
+}
+
+/// The first of so many free ports in a row.
+fn free_run(count: u16) -> SocketAddr {
+    let is_run =
+        |found: &Vec<SocketAddr>| found.windows(2).all(|two| two[0].port() + 1 == two[1].port());
+    std::iter::repeat_with(|| free_addresses(count.into())).find(is_run).expect("it has no end")[0]
 }
 
 /// The name in a node's certificate: `a` for the first.
@@ -231,6 +244,9 @@ impl Nodes {
             self.natives[place],
             self.layout.lines
         );
+        if let shards @ 2.. = self.layout.shards[place] {
+            config.push_str(&format!("shards = {shards}\n"));
+        }
         match self.speak[place] {
             Speaks::PlainText => config.push_str("insecure = true\n"),
             speaks => {
@@ -421,7 +437,11 @@ impl Nodes {
             serde_json::from_str(&stdout(&output)).unwrap();
         let mut groups = Members::new();
         for (at, member) in found {
-            let place = self.natives.iter().position(|native| *native == at).expect("it is ours");
+            let has = |(first, shards): (&SocketAddr, &u16)| {
+                (first.port()..first.port() + shards).contains(&at.port())
+            };
+            let place =
+                self.natives.iter().zip(&self.layout.shards).position(has).expect("it is ours");
             groups.entry(member["group"].as_u64().unwrap()).or_default().push((place, member));
         }
         groups

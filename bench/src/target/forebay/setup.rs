@@ -72,11 +72,25 @@ pub(super) fn setup(
         });
         places.extend((0..PARTS).map(|_| AtomicU32::new(place as u32)));
     }
+    // On a larger node a member may stand on a further shard. Where a node lacks that, the others are asked.
+    let counts =
+        || nodes.iter().filter(|node| node.id != SILENT).map(|node| node.shards.len() as u16);
+    let common = counts().min().unwrap_or(1).max(1);
+    for further in common..counts().max().unwrap_or(1) {
+        if numbers.contains(&(further % common)) && !numbers.contains(&further) {
+            numbers.push(further);
+        }
+    }
     let mut addresses: Vec<SocketAddr> = Vec::new();
     for node in &nodes {
         for number in &numbers {
             let fallback = node.shards.values().next().filter(|_| node.id == SILENT);
-            let address = node.shards.get(number).or(fallback).copied();
+            let address = node
+                .shards
+                .get(number)
+                .or(node.shards.get(&(number % common)))
+                .or(fallback)
+                .copied();
             addresses.push(address.ok_or_else(|| BenchError::Refused {
                 what: "the table's place",
                 words: format!("no shard {number} on this node"),

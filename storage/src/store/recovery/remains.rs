@@ -234,6 +234,13 @@ impl Remains {
         self.found.insert(child, half);
     }
 
+    /// Drops the groups that are not to be kept.
+    pub fn retain(&mut self, keeps: impl Fn(GroupId) -> bool) {
+        for (group, found) in &mut self.found {
+            found.dropped |= !keeps(*group);
+        }
+    }
+
     /// The groups, by their ids.
     pub fn groups(&self) -> impl Iterator<Item = GroupRemains> + '_ {
         let here = self.found.iter().filter(|(_, found)| !found.dropped);
