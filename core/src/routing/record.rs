@@ -43,7 +43,7 @@ use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 use crate::ids::{Ballot, GroupId, ShardId, TableId};
 use crate::key::{KEY_HASH_BYTES, KeyRef, hash_hint};
 use crate::limits::ENCODED_KEY_BYTES_MAX;
-use crate::liveness::{Peer, SHARDS_PER_NODE};
+use crate::liveness::Peer;
 use crate::paxos::{ConfigurationAt, MEMBERS_MAX};
 
 const VERSION: u8 = 1;

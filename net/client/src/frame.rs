@@ -301,6 +301,8 @@ pub fn farewell(message: &str) -> SendBuf {
 #[derive(Debug)]
 pub struct Template {
     frame: SendBuf,
+    /// What each value of each byte of the correlation changes in the checksum: a CRC is linear.
+    changes: Box<[[u32; 256]; 8]>,
 }
 
 impl Template {
@@ -311,15 +313,27 @@ impl Template {
     {
         let mut frame = SendBuf::new();
         append(&mut frame, 0, message);
-        Template { frame }
+        let mut other = frame.clone();
+        let changes = Box::new(std::array::from_fn(|byte| {
+            std::array::from_fn(|value| {
+                set_correlation(&mut other, (value as u64) << (8 * byte));
+                u32_at(&other, 4) ^ u32_at(&frame, 4)
+            })
+        }));
+        Template { frame, changes }
     }
 
     /// Appends the message to `out` as [`append`] would.
     pub fn append(&self, out: &mut SendBuf, correlation: u64) {
         let start = out.len();
         debug_assert!(start.is_multiple_of(FRAME_ALIGN));
+        let bytes = correlation.to_le_bytes();
+        let changes = self.changes.iter().zip(bytes).map(|(of, value)| of[usize::from(value)]);
+        let sum = changes.fold(u32_at(&self.frame, 4), |sum, change| sum ^ change);
         out.extend_from_slice(&self.frame);
-        set_correlation(&mut out[start..], correlation);
+        let frame = &mut out[start..];
+        frame[4..8].copy_from_slice(&sum.to_le_bytes());
+        frame[16..24].copy_from_slice(&bytes);
     }
 }
 

@@ -162,7 +162,7 @@ pub(super) struct Members {
     pub(super) ignored: IgnoredMessages,
     pub(super) witnesses: Witnesses,
     /// How often members here have begun to serve.
-    pub(super) reigns: u64,
+    pub(super) terms: u64,
     /// Who wrote to members that are not here.
     pub(super) absent: Vec<(Peer, GroupId, MemberId)>,
     /// The first one that is asked about next, though it has a leader.
@@ -213,7 +213,7 @@ impl Members {
             trims: false,
             ignored: IgnoredMessages::default(),
             witnesses: Witnesses::default(),
-            reigns: 0,
+            terms: 0,
             absent: Vec::new(),
             asked_next: 0,
             random: seed | 1,
@@ -771,7 +771,7 @@ impl Members {
             }
             Effect::Leads { .. } => {
                 member.serves = true;
-                self.reigns += 1;
+                self.terms += 1;
                 self.events.push(Event::Leads(ordinal));
             }
             Effect::StepsDown { .. } => {

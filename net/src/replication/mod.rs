@@ -387,8 +387,8 @@ impl Replication {
 
     /// How often members here have begun to serve as leaders, ever.
     #[must_use]
-    pub fn reigns(&self) -> u64 {
-        self.members.reigns
+    pub fn terms(&self) -> u64 {
+        self.members.terms
     }
 
     /// The shard that leads the group, or to which its lead was handed, as far as this member knows.

@@ -141,6 +141,12 @@ impl Replication {
         self.replica(group).is_some_and(Replica::is_dividing)
     }
 
+    /// Whether the group has a member here: what waited for it may outlive that.
+    #[must_use]
+    pub fn has_member(&self, group: GroupOrdinal) -> bool {
+        self.replica(group).is_some()
+    }
+
     fn replica(&self, group: GroupOrdinal) -> Option<&Replica> {
         Some(&self.members.list.get(group.0 as usize)?.as_deref()?.replica)
     }

@@ -74,8 +74,9 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new(context: ShardContext, store: Store, now: Nanos) -> Groups {
+    pub(super) fn new(context: ShardContext, mut store: Store, now: Nanos) -> Groups {
         let replication = context.cluster.is_none().then(|| {
+            store.stand_alone();
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });
@@ -122,7 +123,7 @@ impl Groups {
     /// Begins a put, or a delete; None if there is no room for the moment, or the group's members or its leader
     /// are changing: the write waits, so that clients see of a heal nothing, and of a hand-over no more than its
     /// milliseconds.
-    #[inline]
+    #[inline(always)]
     pub(super) fn propose(
         &mut self,
         group: GroupOrdinal,
@@ -219,18 +220,25 @@ impl Groups {
     }
 
     /// Leave to read the group's state in this turn.
-    #[inline]
+    #[inline(always)]
     pub(super) fn readable(&mut self, group: GroupOrdinal) -> Result<(), Refusal> {
         let replication = self.replication.as_deref_mut();
         match replication.map(|replication| replication.may_read(group, self.now)) {
             Some(Ok(())) => Ok(()),
-            _ if self.expects_lead(group) => Err(Refusal::at_fence(group)),
-            _ => Err(Refusal { passes: self.takes_over(group), ..self.not_leader(group) }),
+            _ => Err(self.not_readable(group)),
+        }
+    }
+
+    #[cold]
+    fn not_readable(&self, group: GroupOrdinal) -> Refusal {
+        match self.expects_lead(group) {
+            true => Refusal::at_fence(group),
+            false => Refusal { passes: self.takes_over(group), ..self.not_leader(group) },
         }
     }
 
     /// The same, of what it has under `key`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn readable_key(&mut self, group: GroupOrdinal, key: &[u8]) -> Result<(), Refusal> {
         self.readable(group)?;
         if self.is_fenced(group, key) { Err(Refusal::at_fence(group)) } else { Ok(()) }
@@ -287,7 +295,7 @@ impl Groups {
 
     /// "The leader is …"
     pub(super) fn not_leader(&self, group: GroupOrdinal) -> Refusal {
-        let replication = self.replication.as_deref();
+        let replication = self.members_with(group);
         let leader = replication.and_then(|replication| {
             let leader = replication.leader(group, self.now);
             let peer = leader.filter(|peer| *peer != replication.me().peer)?;
@@ -370,7 +378,7 @@ impl Groups {
     fn awaits_lead(&self, group: GroupOrdinal) -> bool {
         let is_awaited =
             |(born, until): &(GroupOrdinal, Nanos)| *born == group && self.now < *until;
-        let Some(replication) = &self.replication else { return false };
+        let Some(replication) = self.members_with(group) else { return false };
         let leads_elsewhere = || {
             let leader = replication.leader(group, self.now);
             leader.is_some_and(|leader| leader != replication.me().peer)
@@ -395,7 +403,12 @@ impl Groups {
     /// Whether the member here leads its group.
     #[inline]
     pub(super) fn leads(&self, group: GroupOrdinal) -> bool {
-        self.replication.as_deref().is_some_and(|members| members.leads(group))
+        self.members_with(group).is_some_and(|members| members.leads(group))
+    }
+
+    /// The members, if the group's is still among them.
+    fn members_with(&self, group: GroupOrdinal) -> Option<&Replication> {
+        self.replication.as_deref().filter(|members| members.has_member(group))
     }
 
     /// Begins a clean stop.

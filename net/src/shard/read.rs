@@ -97,6 +97,7 @@ pub(super) fn check_projection(
 
 impl Items {
     /// Leaves the encoded key in `self.key` and finds its group.
+    #[inline(always)]
     pub(super) fn locate_key(
         &mut self,
         groups: &Groups,

@@ -165,15 +165,13 @@ impl Shard {
     /// Resumes all that waited for this.
     #[inline]
     pub(super) fn resume_all(&mut self, over: Wait) {
-        if let Wait::Chosen(_) = over {
-            while let Some(request) = self.requests.waiting.pop(over) {
-                self.resume(request);
-            }
-            return;
-        }
         let mut queue = self.requests.waiting.take(over);
         while let Some(request) = self.requests.waiting.next(&mut queue) {
             self.resume(request);
+            // A step may be followed by one whose mark is reached as well.
+            if queue.is_empty() && matches!(over, Wait::Chosen(_)) {
+                queue = self.requests.waiting.take(over);
+            }
         }
     }
 

@@ -42,11 +42,12 @@ impl Table {
         self.partitions.iter().map(|part| (part.group, &part.range))
     }
 
+    #[inline(always)]
     fn find(&self, place: Place<'_>) -> Option<&LocalPartition> {
         let begins = |partition: &LocalPartition| {
             let first = partition.range.first().as_bytes();
             match place {
-                Place::At(key) => first <= key,
+                Place::At(key) => first.is_empty() || first <= key,
                 Place::Before(key) => key.is_none_or(|key| first < key),
             }
         };
@@ -62,6 +63,7 @@ impl Table {
     ///
     /// **Rule K1 (the key decides).** Whoever sends an old epoch has an old description. Once there is a new one, it
     /// is told to read that, also by the shard that serves the key.
+    #[inline(always)]
     pub(super) fn partition_at(
         &self,
         store: &Store,
@@ -80,7 +82,7 @@ impl Table {
     }
 
     /// The same, of an encoded key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn group_for(
         &self,
         store: &Store,

@@ -133,7 +133,7 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    #[inline]
+    #[inline(always)]
     fn of(&mut self, wait: Wait) -> (&mut usize, &mut usize) {
         match wait {
             Wait::Share(_) => (&mut self.share, &mut self.held_bytes),
@@ -164,6 +164,10 @@ pub(super) struct Queue {
 }
 
 impl Queue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
     #[inline]
     fn append(&mut self, more: Queue, places: &mut [Place]) {
         match (self.len, more.len) {
@@ -188,7 +192,7 @@ struct Queues {
 }
 
 impl Queues {
-    #[inline]
+    #[inline(always)]
     fn of(&mut self, wait: Wait) -> &mut Queue {
         match wait {
             Wait::Room => &mut self.room,
@@ -258,7 +262,7 @@ impl Waiting {
     }
 
     /// Puts a request behind the others that wait for the same.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, wait: Wait, request: Request) {
         let (count, bytes) = self.counts.of(wait);
         *count += 1;
@@ -274,35 +278,39 @@ impl Waiting {
                 (self.places.len() - 1) as u32
             }
         };
-        self.put_back(wait, Queue { first: at, last: at, len: 1 });
+        self.queues.of(wait).append(Queue { first: at, last: at, len: 1 }, &mut self.places);
     }
 
-    /// Takes the first request that waits for this. Of [`Wait::Chosen`], only if its mark is no later than this one:
-    /// what depends on an older entry stays behind the queue all the same.
-    #[inline]
-    pub(super) fn pop(&mut self, over: Wait) -> Option<Request> {
-        let mut queue = self.take(over);
-        let is_due = queue.len > 0
-            && match (self.places[queue.first as usize].wait, over) {
-                (Wait::Chosen(mark), Wait::Chosen(reached)) => mark.is_within(reached),
-                _ => true,
-            };
-        let request = if is_due { self.next(&mut queue) } else { None };
-        self.put_back(over, queue);
+    /// Takes the first request that waits for this, which is no mark.
+    pub(super) fn pop(&mut self, wait: Wait) -> Option<Request> {
+        let mut queue = self.take(wait);
+        let request = self.next(&mut queue);
+        self.put_back(wait, queue);
         request
     }
 
-    /// Takes a whole queue, for [`Waiting::next`]: who has to wait for the same again begins a new one.
-    #[inline]
-    pub(super) fn take(&mut self, wait: Wait) -> Queue {
-        match wait {
-            Wait::Room | Wait::Chosen(_) => std::mem::take(self.queues.of(wait)),
-            _ => self.queues.others.remove(&wait).unwrap_or_default(),
+    /// Takes the requests whose wait is over with this, for [`Waiting::next`]: who has to wait again is not among
+    /// them. Of [`Wait::Chosen`] they end before the first whose mark is a later one.
+    pub(super) fn take(&mut self, over: Wait) -> Queue {
+        let reached = match over {
+            Wait::Chosen(reached) => reached,
+            Wait::Room => return std::mem::take(&mut self.queues.room),
+            _ => return self.queues.others.remove(&over).unwrap_or_default(),
+        };
+        let rest = self.queues.of(over);
+        let mut due = Queue { first: rest.first, ..Queue::default() };
+        while rest.len > 0
+            && let Place { wait: Wait::Chosen(mark), next, .. } = self.places[rest.first as usize]
+            && mark.is_within(reached)
+        {
+            (due.last, due.len) = (rest.first, due.len + 1);
+            (rest.first, rest.len) = (next, rest.len - 1);
         }
+        due
     }
 
     /// Takes the first request of a queue that was taken.
-    #[inline]
+    #[inline(always)]
     pub(super) fn next(&mut self, queue: &mut Queue) -> Option<Request> {
         queue.len = queue.len.checked_sub(1)?;
         self.free.push(queue.first);
@@ -358,13 +366,17 @@ mod tests {
     use super::super::groups::Term;
     use super::*;
 
+    #[inline(always)]
     fn push(waiting: &mut Waiting, wait: Wait, correlation: u64) {
         let then = Then::Run(waiting.copy(&[7; 100]), None);
         waiting.push(wait, Request { caller: Caller { correlation, ..Caller::nobody() }, then });
     }
 
     fn popped(waiting: &mut Waiting, over: Wait) -> Vec<u64> {
-        std::iter::from_fn(|| waiting.pop(over)).map(|request| request.caller.correlation).collect()
+        let mut queue = waiting.take(over);
+        std::iter::from_fn(|| waiting.next(&mut queue))
+            .map(|request| request.caller.correlation)
+            .collect()
     }
 
     #[test]

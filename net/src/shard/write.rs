@@ -398,6 +398,7 @@ impl Items {
     }
 
     /// Validates the item, leaves its encoded key in `self.key` and finds its group.
+    #[inline(always)]
     fn locate_item(
         &mut self,
         groups: &Groups,
@@ -509,7 +510,7 @@ impl Items {
     }
 
     /// Begins a request's only write, which is answered so when it is chosen.
-    #[inline]
+    #[inline(always)]
     fn write(
         &mut self,
         groups: &mut Groups,
@@ -527,7 +528,7 @@ impl Items {
     }
 
     /// Proposes a put of `self.key`, or a delete, and says what it consumes; None if it has to wait for room.
-    #[inline]
+    #[inline(always)]
     fn begin_write(
         &mut self,
         groups: &mut Groups,

@@ -34,7 +34,7 @@ fn open(disk: &mut Blocking) -> Store {
     opened.expect("the store opens").store
 }
 
-/// A disk on which a store wrote these groups, with an item each; read again from its log.
+/// A disk on which a store wrote these groups, with an item each.
 fn disk_with(groups: &[(GroupId, &[u8], &[u8])]) -> Blocking {
     let config = SimConfig::SMALL.store(0);
     let mut disk = Blocking(SimDisk::new(config.log.capacity_bytes(), 2 * BLOCK_BYTES as u64));
@@ -45,11 +45,13 @@ fn disk_with(groups: &[(GroupId, &[u8], &[u8])]) -> Blocking {
         sole::write(&mut store, group, b"0123456789", Some(item)).expect("room");
     }
     let mut begun = Vec::new();
-    while store.durable_ticket() < store.last_ticket() {
+    store.close();
+    while !store.is_closed() {
         store.turn(Nanos(1), &mut begun);
         for op in begun.drain(..) {
             let done = disk.carry_out(op);
             store.disk_done(done, Nanos(1));
+            sole::advance(&mut store);
         }
     }
     disk

@@ -8,6 +8,11 @@
 //! key keeps all its writes in flight as a doubly linked list: removal at either end is constant
 //! work, also for a key that everyone writes. The key bytes are those staged in the overlay: an
 //! entry must leave here before the overlay applies or abandons it.
+//!
+//! Writes enter the table only when somebody asks for a key, or one leaves out of turn. Until then they are a
+//! queue: the table's cache misses were a twelfth of a plain Put.
+
+use std::collections::VecDeque;
 
 use hashbrown::HashTable;
 
@@ -33,6 +38,8 @@ pub struct InFlight {
     table: HashTable<Chain>,
     links: Vec<Link>,
     free: Vec<u32>,
+    /// Writes that are newer than all in the table, oldest first.
+    queued: VecDeque<(Staged, KeyHash)>,
 }
 
 impl InFlight {
@@ -45,11 +52,23 @@ impl InFlight {
             table: HashTable::with_capacity(2 * writes),
             links: Vec::with_capacity(writes),
             free: Vec::with_capacity(writes),
+            queued: VecDeque::with_capacity(writes),
         }
     }
 
     /// A write was proposed: it is the latest of its key. Writes of a key come in slot order.
-    pub fn insert(&mut self, overlay: &Overlay, staged: Staged, hash: KeyHash) {
+    #[inline]
+    pub fn insert(&mut self, staged: Staged, hash: KeyHash) {
+        self.queued.push_back((staged, hash));
+    }
+
+    fn index_queued(&mut self, overlay: &Overlay) {
+        while let Some((staged, hash)) = self.queued.pop_front() {
+            self.index(overlay, staged, hash);
+        }
+    }
+
+    fn index(&mut self, overlay: &Overlay, staged: Staged, hash: KeyHash) {
         let entry = overlay.staged(staged);
         let link = Link { staged, hash, older: NONE, newer: NONE };
         let number = match self.free.pop() {
@@ -82,12 +101,13 @@ impl InFlight {
     #[must_use]
     #[inline]
     pub fn latest(
-        &self,
+        &mut self,
         overlay: &Overlay,
         group: u32,
         key: &[u8],
         hash: KeyHash,
     ) -> Option<Staged> {
+        self.index_queued(overlay);
         let found = |chain: &Chain| {
             let newest = &self.links[chain.newest as usize];
             newest.hash == hash && {
@@ -100,12 +120,22 @@ impl InFlight {
     }
 
     /// The write is about to be applied or abandoned.
+    #[inline]
     pub fn remove(&mut self, overlay: &Overlay, staged: Staged, hash: KeyHash) {
+        let was_next = self.queued.pop_front_if(|(next, _)| *next == staged).is_some();
+        if !was_next && !self.unindex(overlay, staged, hash) {
+            self.index_queued(overlay);
+            let was_there = self.unindex(overlay, staged, hash);
+            assert!(was_there, "a write is removed once, after it was inserted");
+        }
+    }
+
+    /// Takes a write out of the table; false if it is not in it.
+    fn unindex(&mut self, overlay: &Overlay, staged: Staged, hash: KeyHash) -> bool {
         let links = &mut self.links;
-        let mut occupied = self
-            .table
-            .find_entry(hash.0, |chain| same_key(overlay, links, chain, hash, staged))
-            .unwrap_or_else(|_| panic!("a write is removed once, after it was inserted"));
+        let found =
+            self.table.find_entry(hash.0, |chain| same_key(overlay, links, chain, hash, staged));
+        let Ok(mut occupied) = found else { return false };
         let chain = occupied.get_mut();
         let mut number = chain.oldest;
         if links[chain.newest as usize].staged == staged {
@@ -113,7 +143,9 @@ impl InFlight {
         }
         while links[number as usize].staged != staged {
             number = links[number as usize].newer;
-            assert_ne!(number, NONE, "a write is removed once, after it was inserted");
+            if number == NONE {
+                return false;
+            }
         }
         let Link { older, newer, .. } = links[number as usize];
         match older {
@@ -128,12 +160,13 @@ impl InFlight {
             occupied.remove();
         }
         self.free.push(number);
+        true
     }
 
     /// Writes in flight.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.links.len() - self.free.len()
+        self.links.len() - self.free.len() + self.queued.len()
     }
 
     /// Whether nothing is in flight.

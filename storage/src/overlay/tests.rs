@@ -48,14 +48,14 @@ fn get<'o>(overlay: &'o Overlay, group: u32, key: &[u8]) -> Option<EntryRef<'o>>
 }
 
 fn begin(in_flight: &mut InFlight, overlay: &Overlay, staged: Staged) {
-    in_flight.insert(overlay, staged, hash(overlay, staged));
+    in_flight.insert(staged, hash(overlay, staged));
 }
 
 fn end(in_flight: &mut InFlight, overlay: &Overlay, staged: Staged) {
     in_flight.remove(overlay, staged, hash(overlay, staged));
 }
 
-fn latest(in_flight: &InFlight, overlay: &Overlay, group: u32, key: &[u8]) -> Option<Staged> {
+fn latest(in_flight: &mut InFlight, overlay: &Overlay, group: u32, key: &[u8]) -> Option<Staged> {
     in_flight.latest(overlay, group, key, KeyHash::of(group, key))
 }
 
@@ -268,7 +268,7 @@ impl Pair {
         }
     }
 
-    fn check_all(&self) {
+    fn check_all(&mut self) {
         self.overlay.active.index.check(&self.overlay.arena);
         self.overlay.frozen.index.check(&self.overlay.arena);
         assert_eq!(self.overlay.active_entries(), self.active.len());
@@ -290,11 +290,11 @@ impl Pair {
         }
         assert_eq!(self.in_flight.len(), self.staged.len());
         for (key, staged) in newest {
-            assert_eq!(latest(&self.in_flight, &self.overlay, key.0, &key.1), Some(staged));
+            assert_eq!(latest(&mut self.in_flight, &self.overlay, key.0, &key.1), Some(staged));
         }
         for key in self.active.keys() {
             if !self.staged.iter().any(|(_, staged, _)| staged == key) {
-                assert_eq!(latest(&self.in_flight, &self.overlay, key.0, &key.1), None);
+                assert_eq!(latest(&mut self.in_flight, &self.overlay, key.0, &key.1), None);
             }
         }
     }
@@ -456,16 +456,16 @@ fn a_thousand_writes_in_flight_on_one_key_leave_in_any_order() {
         (1..=1000).map(|slot| put(&mut overlay, 1, slot, &k, b"v")).collect();
     for &staged in &writes {
         begin(&mut in_flight, &overlay, staged);
-        assert_eq!(latest(&in_flight, &overlay, 1, &k), Some(staged));
+        assert_eq!(latest(&mut in_flight, &overlay, 1, &k), Some(staged));
     }
     let newest = writes[999];
     for staged in writes.drain(..500) {
         end(&mut in_flight, &overlay, staged);
-        assert_eq!(latest(&in_flight, &overlay, 1, &k), Some(newest));
+        assert_eq!(latest(&mut in_flight, &overlay, 1, &k), Some(newest));
     }
     while let Some(staged) = writes.pop() {
         end(&mut in_flight, &overlay, staged);
-        assert_eq!(latest(&in_flight, &overlay, 1, &k), writes.last().copied());
+        assert_eq!(latest(&mut in_flight, &overlay, 1, &k), writes.last().copied());
         if writes.len() > 2 {
             end(&mut in_flight, &overlay, writes.remove(writes.len() / 2));
         }
@@ -522,5 +522,32 @@ fn a_few_entries_that_wait_for_long_never_keep_a_generation_full() {
         let entry = overlay.staged(staged);
         assert_eq!((entry.slot, entry.item), (Slot(number), Some(&b"kept"[..])));
         apply(&mut overlay, staged);
+    }
+}
+
+#[test]
+fn writes_in_flight_leave_in_any_order_whether_somebody_has_asked_or_not() {
+    let mut overlay = Overlay::new(OverlayConfig::new(4 << 20));
+    let (mut in_flight, mut model) = (InFlight::with_capacity(4), Vec::new());
+    let mut random = crate::sim_disk::SimRandom::new(1);
+    for slot in 1..20_000 {
+        let key = key(random.below(4) as u64, b"pk", b"");
+        match random.below(12) {
+            0 => {
+                let newest = model.iter().rfind(|(of, _)| *of == key).map(|(_, staged)| *staged);
+                assert_eq!(latest(&mut in_flight, &overlay, 1, &key), newest);
+            }
+            draw @ 1..=6 if !model.is_empty() => {
+                let (_, staged) =
+                    model.remove(if draw == 1 { random.below(model.len()) } else { 0 });
+                in_flight.remove(&overlay, staged, hash(&overlay, staged));
+            }
+            _ => {
+                let staged = overlay.stage(1, Slot(slot), &key, None).expect("room");
+                in_flight.insert(staged, hash(&overlay, staged));
+                model.push((key, staged));
+            }
+        }
+        assert_eq!(in_flight.len(), model.len());
     }
 }

@@ -304,7 +304,6 @@ impl Store {
         let entries = self.overlay.freeze().map_or(0, |frozen| frozen.entries);
         self.begin_room(entries as u64, bytes);
         self.space.freeze_aside(self.staged.runs());
-        self.freeze_history(point);
         let checkpoint = &mut self.checkpoint;
         checkpoint.run_refused = false;
         checkpoint.format = false;
@@ -326,6 +325,12 @@ impl Store {
                 state.frozen_slot = state.applied_slot();
                 if let Some(member) = &mut state.member {
                     member.freeze();
+                    // **Rule (trimming).** In a group of one, this checkpoint is enough. If the entries went only
+                    // with the next one, the log would hold three checkpoints' worth, not two.
+                    let is_whole = state.division == Division::None && !member.is_damaged();
+                    if self.stands_alone && is_whole && member.is_sole() {
+                        member.freeze_trimmed();
+                    }
                 }
                 state.frozen_lineage.clone_from(&state.lineage);
                 state.tree_of = None;
@@ -337,6 +342,7 @@ impl Store {
         let groups = &self.groups;
         checkpoint.parts.sort_by_key(|part| part.cuts && !groups.get(part.group).in_catalog);
         checkpoint.phase = Phase::Merging;
+        self.freeze_history(point);
         self.freeze_install();
         self.begin_pace();
         true
@@ -483,17 +489,14 @@ impl Store {
 
     /// Fixes where the log begins that this checkpoint needs.
     fn freeze_history(&mut self, point: LogPoint) {
-        self.checkpoint.history_start = point.lsn;
-        self.checkpoint.required_lsn = Lsn(0);
         self.carried();
-        if self.members == 0 {
-            return;
-        }
+        // Also of a member whose drop may yet be lost.
         let kept = self.groups.iter().filter(|(_, state)| !state.drop_chosen);
         let members = kept.filter_map(|(_, state)| state.member.as_ref());
         let oldest = members.filter_map(|member| member.oldest_needed()).min();
         self.checkpoint.history_start = oldest.map_or(point.lsn, |oldest| oldest.min(point.lsn));
-        self.checkpoint.required_lsn = self.log.end_lsn();
+        let needs_log = self.members > 0 || oldest.is_some();
+        self.checkpoint.required_lsn = if needs_log { self.log.end_lsn() } else { Lsn(0) };
     }
 
     fn write_superblock_when_logged(&mut self, root: SpaceRoot) {
@@ -560,6 +563,11 @@ impl Store {
                 }
                 if state.member.as_ref().is_some_and(|member| member.keeps_state()) {
                     self.checkpointed.push((part.group, state.frozen_slot));
+                }
+                if let Some(member) = state.member.as_deref_mut().filter(|_| !state.dropped) {
+                    let before = member.history_bytes();
+                    member.trim(member.frozen.trimmed);
+                    self.history_changed(part.group, before);
                 }
                 self.settle_digest(part.group);
             }

@@ -281,6 +281,8 @@ pub struct Store {
     op_issued: u64,
     failure: Option<StoreFailure>,
     closing: bool,
+    /// See [`Store::stand_alone`].
+    stands_alone: bool,
     is_new: bool,
     last_write_at: Nanos,
     page_read_errors: u64,
@@ -301,6 +303,11 @@ impl Store {
     #[must_use]
     pub fn is_new(&self) -> bool {
         self.is_new
+    }
+
+    /// No group of one gets another member before the next opening, so nobody will ask for its entries.
+    pub fn stand_alone(&mut self) {
+        self.stands_alone = true;
     }
 
     /// Takes the page cache's memory from the system now, before the service begins.

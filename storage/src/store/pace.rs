@@ -60,7 +60,11 @@ impl Store {
     pub(super) fn begin_pace(&mut self) {
         self.checkpoint.begun = Begun {
             end_lsn: self.log.end_lsn(),
-            log_free_bytes: self.log.free_bytes(),
+            // Admission keeps room for a batch.
+            log_free_bytes: self
+                .log
+                .free_bytes()
+                .saturating_sub(self.config.log.largest_batch_bytes()),
             writes: self.writes_begun(),
             written_bytes: self.checkpoint.written_bytes,
         };

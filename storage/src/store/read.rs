@@ -148,7 +148,7 @@ impl Store {
     }
 
     /// Copies the newest item under `key`, chosen or in flight, to the end of `item`.
-    pub fn current(&self, group: GroupOrdinal, key: &[u8], item: &mut Vec<u8>) -> Current {
+    pub fn current(&mut self, group: GroupOrdinal, key: &[u8], item: &mut Vec<u8>) -> Current {
         let number = self.groups.in_overlay(group);
         let hash = KeyHash::of(number, key);
         let in_flight = self.in_flight.latest(&self.overlay, number, key, hash);

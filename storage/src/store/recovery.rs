@@ -547,6 +547,7 @@ impl Opening {
             op_issued: ops::OTHER,
             failure: None,
             closing: false,
+            stands_alone: false,
             is_new: false,
             last_write_at: now,
             page_read_errors: 0,

@@ -2,7 +2,8 @@
 //! fuzz targets.
 //!
 //! It makes the calls that a shard's replica makes (stage, propose, persist, choose, trim), and so takes the one
-//! write path. With one member there is nothing to elect, and durable is chosen.
+//! write path. With one member there is nothing to elect, and durable is chosen. It logs no leader's no-op,
+//! so a replica takes over only what a checkpoint has.
 
 use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::Peer;
@@ -23,6 +24,7 @@ pub fn create(
     store: &mut Store,
     descriptor: GroupDescriptor<'_>,
 ) -> Result<(GroupOrdinal, Ticket), Refused> {
+    store.stand_alone();
     let configuration = Configuration::bootstrap(&[(MEMBER, Peer(0), Az(0))], 1);
     store.create_member(MemberDescriptor {
         group: descriptor.id,
@@ -79,6 +81,7 @@ pub fn advance(store: &mut Store) {
 pub fn resume(store: &mut Store) {
     let groups: Vec<_> = store.members().filter(|(_, id, _)| *id == MEMBER).collect();
     for (group, ..) in groups {
+        store.stand_alone();
         store.choose(group, store.member(group).last());
         store.checkpointed.push((group, store.groups.get(group).checkpoint_slot));
     }

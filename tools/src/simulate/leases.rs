@@ -27,20 +27,20 @@ pub(super) struct Leases {
     /// How often members began to lead.
     pub(super) elections: u64,
     /// By node: of its present process, as it was looked at last.
-    reigns: Vec<u64>,
+    terms: Vec<u64>,
 }
 
 impl Leases {
     /// Whether members of the node have begun to lead since this was last asked.
     pub(super) fn observe(&mut self, node: &Node) -> bool {
         let replication = node.shard.as_ref().and_then(|shard| shard.replication());
-        let reigns = replication.map_or(0, |replication| replication.reigns());
-        if self.reigns.len() <= node.number {
-            self.reigns.resize(node.number + 1, 0);
+        let terms = replication.map_or(0, |replication| replication.terms());
+        if self.terms.len() <= node.number {
+            self.terms.resize(node.number + 1, 0);
         }
-        let before = std::mem::replace(&mut self.reigns[node.number], reigns);
+        let before = std::mem::replace(&mut self.terms[node.number], terms);
         // A process that was started again counts from nothing.
-        let begun = if reigns < before { reigns } else { reigns - before };
+        let begun = if terms < before { terms } else { terms - before };
         self.elections += begun;
         begun > 0
     }

@@ -99,3 +99,14 @@ proptest! {
         let _ = inbox.receive(&bytes, |frame| { let _ = frame.message::<ArchivedGetReply>(); });
     }
 }
+
+#[test]
+fn a_template_gives_the_bytes_of_its_message_under_any_correlation() {
+    let message = forebay_core::message::WriteReply { attributes: None };
+    let (template, mut alike, mut made) = (Template::of(&message), SendBuf::new(), SendBuf::new());
+    for correlation in (0..5_000_u64).map(|number| number.wrapping_mul(0x9e37_79b9_7f4a_7c15)) {
+        template.append(&mut alike, correlation);
+        append(&mut made, correlation, &message);
+    }
+    assert!(alike[..] == made[..]);
+}

@@ -104,7 +104,7 @@ impl World {
         };
         for index in 0..groups {
             let id = GroupId(index as u64);
-            let (shard, places) = world.topology.place(index);
+            let (shard, places) = (ShardId(0), world.placement.founders(index));
             world.placement.know(id, shard, places.iter().map(|(peer, _)| *peer));
             let members: Vec<_> = (1..)
                 .zip(places)

@@ -189,7 +189,8 @@ impl Store {
 
     /// Whether entries of this member are refused, so that other groups' writes go on.
     pub(super) fn history_is_full(&self, group: GroupOrdinal) -> bool {
-        self.takes_more_than(4, group)
+        // What waits for nobody else goes with the next checkpoint, which paces it.
+        self.takes_more_than(4, group) && !(self.stands_alone && self.member(group).is_sole())
     }
 
     /// Whether all members take more than so many eighths of the log, and this one more than its

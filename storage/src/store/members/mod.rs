@@ -238,7 +238,7 @@ impl Store {
         let mut proposed: Vec<_> = proposed.map(|entry| (entry.staged, entry.hash)).collect();
         proposed.sort_by_key(|(staged, _)| self.overlay.staged(*staged).slot);
         for (staged, hash) in proposed {
-            self.in_flight.insert(&self.overlay, staged, hash);
+            self.in_flight.insert(staged, hash);
         }
         self.overlay.reclaim()
     }
@@ -258,7 +258,7 @@ impl Store {
         entry.in_flight = true;
         let (staged, hash) = (entry.staged, entry.hash);
         self.overlay.set_slot(staged, slot);
-        self.in_flight.insert(&self.overlay, staged, hash);
+        self.in_flight.insert(staged, hash);
     }
 
     /// The keys from `cut` on have left the group: what was proposed here for them and never chosen is in flight no
@@ -416,8 +416,8 @@ impl Store {
         let limit = if member.keeps_state() { checkpoint } else { member.released() };
         assert!(slot <= limit, "slot {slot} is still needed here, beyond {limit}");
         let before = member.history_bytes();
+        state.changed |= slot > member.trimmed;
         member.trim(slot);
-        state.changed = true;
         self.history_changed(group, before);
     }
 

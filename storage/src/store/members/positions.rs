@@ -49,12 +49,14 @@ pub(super) struct Positions {
     last: Slot,
     /// Of all runs.
     bytes: u64,
+    /// No later slot joins the run that ends with this one.
+    sealed: Slot,
 }
 
 impl Positions {
     /// Of a member whose log begins after `base`.
     pub(super) fn after(base: Slot) -> Positions {
-        Positions { runs: VecDeque::new(), last: base, bytes: 0 }
+        Positions { runs: VecDeque::new(), last: base, bytes: 0, sealed: Slot(0) }
     }
 
     /// Slots after `base` up to `last` are in the log, but where is not known yet.
@@ -95,7 +97,9 @@ impl Positions {
             self.bytes += bytes;
             if slot > self.last.next() {
                 self.runs.push_back(Run::lost(self.last.next()));
-            } else if let Some(run) = self.runs.back_mut().filter(|run| joins(run)) {
+            } else if self.last != self.sealed
+                && let Some(run) = self.runs.back_mut().filter(|run| joins(run))
+            {
                 run.bytes += bytes;
                 self.last = slot;
                 return;
@@ -146,6 +150,11 @@ impl Positions {
         }
     }
 
+    /// The next entry begins a run: the batch of the last one may leave the log before it.
+    pub(super) fn seal(&mut self) {
+        self.sealed = self.last;
+    }
+
     fn end_of(&self, at: usize) -> Slot {
         self.runs.get(at + 1).map_or(self.last, |next| Slot(next.first.0 - 1))
     }
@@ -184,10 +193,10 @@ impl Positions {
         (slot <= self.last && run.ballot != LOST).then(|| (run.batch, run.ballot, self.end_of(at)))
     }
 
-    /// The begin of the oldest batch that has an entry.
-    pub(super) fn oldest(&self) -> Option<Lsn> {
-        let known = self.runs.iter().filter(|run| run.ballot != LOST);
-        known.map(|run| run.batch).min()
+    /// The begin of the oldest batch that has an entry after `slot`.
+    pub(super) fn oldest_after(&self, slot: Slot) -> Option<Lsn> {
+        let later = self.runs.iter().enumerate().filter(|(at, _)| self.end_of(*at) > slot);
+        later.filter(|(_, run)| run.ballot != LOST).map(|(_, run)| run.batch).min()
     }
 
     /// The last slot that, like all before it, is of a run that begins before `lsn`.
@@ -250,7 +259,7 @@ mod tests {
                 assert_eq!(positions.bytes(), 100 * model.0.len() as u64);
                 let sum: u64 = positions.runs.iter().map(|run| run.bytes).sum();
                 assert_eq!(positions.bytes(), sum);
-                let oldest = positions.oldest().expect("not empty");
+                let oldest = positions.oldest_after(Slot(0)).expect("not empty");
                 assert!(model.0.values().all(|(_, batch)| oldest.0 <= *batch));
             }
         }
@@ -276,7 +285,7 @@ mod tests {
     fn lost_slots_are_found_nowhere_until_they_are_written_again() {
         let log = LogConfig::standard(ShardId(0), 1);
         let mut positions = Positions::unread(Slot(4), Slot(9));
-        assert_eq!((positions.find(Slot(5)), positions.oldest()), (None, None));
+        assert_eq!((positions.find(Slot(5)), positions.oldest_after(Slot(0))), (None, None));
         positions.note(&log, Slot(5), Ballot(1), Lsn(0), 100);
         positions.note(&log, Slot(6), Ballot(1), Lsn(0), 100);
         assert_eq!(positions.find(Slot(6)), Some((Lsn(0), Ballot(1), Slot(6))));
@@ -287,6 +296,6 @@ mod tests {
         assert_eq!(positions.last_lost(Slot(8)), Some(Slot(7)));
         assert_eq!(positions.find(Slot(8)), Some((Lsn(4096), Ballot(2), Slot(8))));
         positions.release(Slot(20));
-        assert_eq!((positions.last(), positions.oldest()), (Slot(20), None));
+        assert_eq!((positions.last(), positions.oldest_after(Slot(0))), (Slot(20), None));
     }
 }

@@ -346,6 +346,16 @@ impl Opening {
                 }
             }
             member.fill_unknown();
+            // No other member could bring them again: the group would wait for ever, and say nothing.
+            if let Some((slot, _)) =
+                member.held(EntryKind::Unknown).next().filter(|_| member.is_sole())
+            {
+                return Err(OpenError::Gap {
+                    group: id,
+                    expected: slot,
+                    found: member.last().next(),
+                });
+            }
             // What the state has and the log has not: others get it elsewhere.
             let missing = member.positions.last_lost(member.released());
             let ends_early = member.positions.last() < member.released();

@@ -421,7 +421,7 @@ impl MemberState {
     }
 
     /// Slots up to `slot` leave the log.
-    pub(super) fn trim(&mut self, slot: Slot) {
+    pub(in crate::store) fn trim(&mut self, slot: Slot) {
         if slot <= self.trimmed {
             return;
         }
@@ -486,13 +486,22 @@ impl MemberState {
         };
     }
 
+    /// The checkpoint that was just frozen needs no entry that its state has. They stay until it is durable.
+    pub(in crate::store) fn freeze_trimmed(&mut self) {
+        self.positions.seal();
+        let (slot, frozen) = (self.state_slot, &mut self.frozen);
+        frozen.trimmed = frozen.trimmed.max(slot);
+        let in_force = frozen.configurations.partition_point(|at| at.slot <= slot);
+        frozen.configurations.drain(..in_force.saturating_sub(1));
+    }
+
     /// What the entries that it may not trim take in the log, about.
     pub(in crate::store) fn history_bytes(&self) -> u64 {
         self.positions.bytes()
     }
 
-    /// The begin of the oldest batch that this member needs.
+    /// The begin of the oldest batch that this member needs beyond the checkpoint under way.
     pub(in crate::store) fn oldest_needed(&self) -> Option<Lsn> {
-        self.positions.oldest()
+        self.positions.oldest_after(self.frozen.trimmed)
     }
 }

@@ -71,7 +71,10 @@ pub enum OpenError {
     Marks(#[source] DiskError),
     /// A group's slots in the log have a gap: damage that no checksum shows. Slot 0, which is the
     /// group's creation, is expected if nothing is known of the group.
-    #[error("group {group}: the log has slot {found} where {expected} must follow")]
+    #[error(
+        "group {group}: the log has slot {found} where {expected} must follow; look at the device, copy the data \
+         directory, and see `forebay recover --help`"
+    )]
     Gap {
         /// The group.
         group: GroupId,

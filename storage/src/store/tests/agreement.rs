@@ -65,7 +65,7 @@ fn a_node_that_is_down_for_long_does_not_pin_the_logs_of_the_others() {
         );
         assert!(laps >= 5 && stats.log_copied_records > 50 && stats.log_read_errors == 0);
         // What the absent one lacks is all there.
-        assert!(!node.store.must_trim(node.group));
+        assert!(node.store.may_keep(node.group));
         assert!(node.replica.figures().trimmed_slot <= behind);
     }
     assert!(three.truth.len() > before + 20, "{}", three.describe());

@@ -211,11 +211,13 @@ fn checkpoints_with_writes_in_flight_survive_every_crash_state() {
                 assert!(watch.points < 10_000);
                 watch.turn();
                 if written < 4 {
-                    watch.rig.put(group, &key(written), 30 * written).expect("room");
-                    written += 1;
+                    // So small a log paces them.
+                    written +=
+                        usize::from(watch.rig.put(group, &key(written), 30 * written).is_ok());
                 }
                 watch.complete();
             }
+            assert!(written > 0, "no write was in flight");
         }
         watch.report("checkpoints with writes in flight");
     }

@@ -41,7 +41,7 @@ fn sample(marker: bool) -> Rig {
         }
     }
     rig.settle();
-    rig.checkpoint();
+    rig.checkpoint_if_changed();
     for number in 0..5 {
         rig.put(groups[0], &key(number * 2), 150).expect("room");
         rig.settle();

@@ -33,8 +33,7 @@ fn fill_the_log(rig: &mut Rig, group: u64) {
         }
         rig.advance();
         if idle && put == Err(Refused::Overloaded) {
-            let full = rig.store.log.check_room(60);
-            assert!(matches!(full, Err(AppendError::Full { .. })), "{full:?}");
+            assert!(!rig.store.log_takes(BLOCK_BYTES), "it is the log that is full");
             assert_eq!(rig.store.superblock.checkpoint, before, "A and B are still the two");
             return;
         }

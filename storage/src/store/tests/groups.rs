@@ -167,7 +167,7 @@ fn a_dropped_group_stays_dropped_and_its_ordinal_serves_another() {
 
 #[test]
 fn acknowledged_writes_of_a_group_whose_drop_is_lost_are_there() {
-    // A put is chosen, a drop follows, a checkpoint completes before the drop's batch is durable.
+    // A put is chosen, a drop follows, a checkpoint goes as far as it can before the drop's batch is durable.
     let mut rig = Rig::new(smallest(), 2);
     let group = rig.create();
     rig.settle();
@@ -182,8 +182,7 @@ fn acknowledged_writes_of_a_group_whose_drop_is_lost_are_there() {
     rig.advance();
     assert_eq!(rig.model.pending.len(), 1, "the put is acknowledged");
     rig.now.0 += 2 * rig.config.checkpoint_interval_nanos;
-    let before = rig.store.checkpoint.number();
-    while rig.store.checkpoint.number() == before {
+    for _ in 0..1_000 {
         rig.turn();
         let next = rig.disk.in_flight().find(|op| *op != writes[1]);
         if let Some(next) = next {
@@ -226,4 +225,27 @@ fn slots_go_on_where_they_were_after_every_kind_of_restart() {
             }
         };
     }
+}
+
+#[test]
+fn a_group_of_one_whose_entries_before_the_checkpoint_cannot_be_read_is_refused_by_name() {
+    let mut rig = Rig::new(smallest(), 4);
+    let group = rig.create();
+    rig.settle();
+    rig.put(group, &key(1), 100).expect("room");
+    rig.turn();
+    // Durable when the checkpoint begins, and chosen only afterwards.
+    while let Some(done) = rig.disk.complete_next() {
+        rig.store.disk_done(done, rig.now);
+    }
+    rig.store.want_checkpoint();
+    rig.checkpoint();
+    let start = rig.store.superblock.history_start();
+    assert!(rig.model.pending.is_empty() && start < rig.store.superblock.log_start.lsn);
+    let mut damaged = rig.disk.after_process_crash(&mut rig.random);
+    damaged.flip_bit(ShardFile::Log, rig.config.log.offset_bytes(start) + 100, 1);
+    let refused = open_on(&rig.config, &mut damaged, rig.now).expect_err("a write is missing");
+    assert!(matches!(refused, OpenError::Gap { expected: Slot(1), .. }), "{refused}");
+    let whole = rig.disk.after_power_cut(&mut rig.random);
+    rig.after_crash(whole);
 }

@@ -43,7 +43,6 @@ use forebay_core::time::Nanos;
 
 use super::*;
 use crate::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, ShardFile};
-use crate::log::format::record_bytes;
 use crate::log::{LogConfig, RecordHeader, RecordKind};
 use crate::sim_disk::{SimDisk, SimRandom};
 
@@ -362,12 +361,12 @@ impl Rig {
 
     /// The model needs the order of the log, so no record is left to wait for a buffer.
     fn write(&mut self, group: u64, key: &[u8], item: Option<&[u8]>) -> Result<Ticket, Refused> {
-        // A note of what is chosen may go before it.
-        let bytes = record_bytes(Entry::Write(Write { key, item }).payload_bytes());
-        if let Err(AppendError::Busy { .. }) = self.store.log.check_room(bytes) {
+        let (group, bytes) =
+            (self.ordinal(group), Entry::Write(Write { key, item }).payload_bytes());
+        let is_next = self.store.note_chosen(group, self.store.applied_slot(group));
+        if !is_next || matches!(self.store.log.check_room(bytes), Err(AppendError::Busy { .. })) {
             return Err(Refused::Overloaded);
         }
-        let group = self.ordinal(group);
         sole::write(&mut self.store, group, key, item)?;
         assert!(self.store.appends.is_empty());
         Ok(self.store.last_ticket())

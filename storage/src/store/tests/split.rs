@@ -81,7 +81,10 @@ impl Three {
             upper.retain(|key, _| split.upper().contains(key));
             assert!(*items == upper, "{} of {} items, slot {slot}", items.len(), upper.len());
         }
-        let groups = store.members().count();
+        let groups = store
+            .members()
+            .filter(|(group, ..)| store.group_id(*group) != super::three::BUSY)
+            .count();
         assert_eq!(groups, expected, "a child of a split that was not applied: {applied}");
     }
 }
@@ -250,13 +253,13 @@ fn what_was_never_chosen_of_the_parent_is_not_in_flight_in_the_child() {
     let node = &mut three.nodes[0];
     let never = node.store.stage(node.group, &highest, Some(b"never chosen")).expect("room");
     node.store.propose(never, Slot(1 << 40));
-    let current = |node: &Node, group| node.store.current(group, &highest, &mut Vec::new());
+    let current = |node: &mut Node, group| node.store.current(group, &highest, &mut Vec::new());
     assert!(matches!(current(node, node.group), Current::Item { in_flight: true }));
     three.splits_one_in = Some(1);
     while three.nodes[0].store.lineage(three.nodes[0].group).is_none() {
         three.run(1, false);
     }
-    let node = &three.nodes[0];
+    let node = &mut three.nodes[0];
     let lineage = node.store.lineage(node.group).expect("just looked");
     let (_, child) = lineage.children(GROUP).next().expect("once");
     let child = node.store.group(child).expect("it was made at once");
