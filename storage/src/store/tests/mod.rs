@@ -364,7 +364,8 @@ impl Rig {
         let (group, bytes) =
             (self.ordinal(group), Entry::Write(Write { key, item }).payload_bytes());
         let is_next = self.store.note_chosen(group, self.store.applied_slot(group));
-        if !is_next || matches!(self.store.log.check_room(bytes), Err(AppendError::Busy { .. })) {
+        let is_busy = matches!(self.store.log.check_room(bytes), Err(AppendError::Busy { .. }));
+        if (!is_next || is_busy) && self.store.failure().is_none() {
             return Err(Refused::Overloaded);
         }
         sole::write(&mut self.store, group, key, item)?;
