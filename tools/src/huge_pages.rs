@@ -26,7 +26,7 @@ const TUNABLES: &str = "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=26214
                         glibc.malloc.top_pad=33554432";
 
 /// Less configured memory than this is little.
-const LITTLE_BYTES: u64 = 256 << 20;
+const LITTLE_BYTES: u64 = 128 << 20;
 /// What is larger gets a mapping of its own, which goes when it is freed.
 const TUNABLES_LITTLE: &str = "glibc.malloc.mmap_threshold=262144";
 

@@ -113,7 +113,8 @@ impl Region<'_> {
                 return Err(ItemError::Truncated { offset: name_start });
             }
             let name = &self.bytes[name_start..name_start + length];
-            if name <= previous {
+            // Most names differ in their first byte, which takes no call to compare.
+            if name.first() <= previous.first() && name <= previous {
                 return Err(ItemError::NameOrder { offset: at });
             }
             utf8(name, name_start)?;

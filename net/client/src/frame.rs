@@ -128,6 +128,7 @@ fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
 }
 
+#[inline]
 fn checksum(frame: &[u8]) -> u32 {
     let mut hasher = Hasher::new_with_initial(u32_at(frame, 0));
     hasher.update(&frame[8..]);
@@ -138,6 +139,7 @@ fn checksum(frame: &[u8]) -> u32 {
 ///
 /// # Errors
 /// The stream is unusable from here on; close the connection.
+#[inline]
 pub fn split(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
     if bytes.len() < 4 {
         return Ok(None);
@@ -178,7 +180,7 @@ pub fn split(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
 }
 
 /// Serializer of messages into frames.
-pub type FrameSerializer<'a> = HighSerializer<AlignedVec<16>, ArenaHandle<'a>, Failure>;
+pub type FrameSerializer<'a> = HighSerializer<&'a mut SendBuf, ArenaHandle<'a>, Failure>;
 
 /// Appends `message` as one frame to `out`, whose length must be a multiple of 16.
 ///
@@ -239,14 +241,17 @@ where
     seal(out, start, kind, version, correlation);
 }
 
-fn archive<M>(out: &mut SendBuf, message: &M)
+/// Appends a message's bytes as a frame carries them.
+pub fn archive<M>(out: &mut SendBuf, message: &M)
 where
     M: for<'a> Serialize<FrameSerializer<'a>>,
 {
-    let buffer = std::mem::take(out);
     // The serializer fails only when its writer does, and a vector's writes do not.
-    *out = rkyv::api::high::to_bytes_in::<_, Failure>(message, buffer)
-        .expect("serializing into memory succeeds");
+    let written = rkyv::util::with_arena(|arena| {
+        rkyv::api::high::to_bytes_in_with_alloc::<_, _, Failure>(message, out, arena.acquire())
+            .map(drop)
+    });
+    written.expect("serializing into memory succeeds");
 }
 
 /// Leaves room for a frame's header at the end of `out`; returns where the frame begins. Put the
@@ -254,6 +259,7 @@ where
 ///
 /// # Panics
 /// If the length of `out` is not a multiple of 16.
+#[inline]
 pub fn begin(out: &mut SendBuf) -> usize {
     let start = out.len();
     assert!(start.is_multiple_of(FRAME_ALIGN), "frames start at multiples of {FRAME_ALIGN}");
@@ -265,6 +271,7 @@ pub fn begin(out: &mut SendBuf) -> usize {
 ///
 /// # Panics
 /// If the frame would be longer than the limit.
+#[inline]
 pub fn seal(out: &mut SendBuf, start: usize, kind: u16, version: u16, correlation: u64) {
     let payload_bytes = out.len() - start - HEADER_BYTES;
     let padding = payload_bytes.next_multiple_of(FRAME_ALIGN) - payload_bytes;
@@ -338,6 +345,7 @@ impl Template {
 }
 
 /// Sets a frame's correlation, and its checksum, which is the last thing to be set.
+#[inline]
 fn set_correlation(frame: &mut [u8], correlation: u64) {
     frame[16..24].copy_from_slice(&correlation.to_le_bytes());
     let sum = checksum(frame);

@@ -27,7 +27,7 @@ use super::keys::message;
 use super::refusal::Refusal;
 use super::requests::Search;
 use super::routes::Route;
-use crate::frame::FrameSerializer;
+use crate::frame::{FrameSerializer, archive};
 use crate::machine::SendBuf;
 
 /// Items of a reply: a frame holds them, and what is around them.
@@ -80,8 +80,9 @@ pub(super) fn payload_of<M>(message: &M) -> SendBuf
 where
     M: for<'a> Serialize<FrameSerializer<'a>>,
 {
-    rkyv::api::high::to_bytes_in::<_, Failure>(message, SendBuf::new())
-        .expect("serializing into memory succeeds")
+    let mut payload = SendBuf::new();
+    archive(&mut payload, message);
+    payload
 }
 
 impl Batch {

@@ -25,7 +25,9 @@ use super::request::{Outcome, Payload, message};
 use super::requests::Requests;
 use super::waiting::Wait;
 use super::{Caller, Shard};
-use crate::machine::SendBuf;
+
+/// Larger requests are read by themselves, so that the queue's memory stays small.
+const PAYLOAD_BYTES_MAX: usize = 4 << 10;
 
 /// A Get whose item is to be read.
 #[derive(Debug)]
@@ -36,8 +38,8 @@ struct Located {
     is_strong: bool,
     /// End of its key in [`CoalescedGets::keys`]; it begins where the one before ends.
     key_end: usize,
-    /// In case it has to be parked.
-    payload: SendBuf,
+    /// End of its payload in [`CoalescedGets::payloads`].
+    payload_end: usize,
 }
 
 /// The queue; see the module's docs.
@@ -45,6 +47,8 @@ struct Located {
 pub(super) struct CoalescedGets {
     gets: Vec<Located>,
     keys: Vec<u8>,
+    /// The requests as they came, in case one has to wait.
+    payloads: Vec<u8>,
 }
 
 impl CoalescedGets {
@@ -76,7 +80,7 @@ impl Items {
         let request = message::<ArchivedGetRequest<'_>>(payload)?;
         // On a shard that stands alone every read is answered in the same way.
         let consistent = request.consistent || !groups.is_clustered();
-        if request.projection.is_some() || !consistent {
+        if request.projection.is_some() || !consistent || payload.len() > PAYLOAD_BYTES_MAX {
             return self.get(groups, requests, caller, request, Consistency::asked(consistent));
         }
         let group = self.locate_key(
@@ -88,9 +92,10 @@ impl Items {
         groups.readable_key(group, self.key.as_bytes())?;
         self.coalesced.keys.extend_from_slice(self.key.as_bytes());
         let key_end = self.coalesced.keys.len();
-        let payload = requests.waiting.copy(payload);
+        self.coalesced.payloads.extend_from_slice(payload);
+        let payload_end = self.coalesced.payloads.len();
         let is_strong = request.consistent;
-        self.coalesced.gets.push(Located { caller, group, is_strong, key_end, payload });
+        self.coalesced.gets.push(Located { caller, group, is_strong, key_end, payload_end });
         Ok(Outcome::Done)
     }
 }
@@ -135,12 +140,12 @@ impl Shard {
             self.requests.connections.reply(conn, correlation, &GetReply { item });
             self.requests.answered(get.caller);
         }
-        for (Located { caller, payload, .. }, end) in coalesced.gets.drain(..).zip(ends) {
+        let mut payload_start = 0;
+        for (get, end) in coalesced.gets.iter().zip(ends) {
+            let payload = std::mem::replace(&mut payload_start, get.payload_end)..get.payload_end;
+            let caller = get.caller;
             let outcome = match end {
-                End::Answered => {
-                    self.requests.waiting.reuse(payload);
-                    continue;
-                }
+                End::Answered => continue,
                 End::Wait(page) => Ok(Outcome::Fetch(page, None)),
                 End::Deferred if self.requests.connections.kept(caller.conn).is_none() => {
                     Ok(Outcome::Done)
@@ -148,9 +153,11 @@ impl Shard {
                 End::Deferred => Ok(Outcome::Wait(Wait::Outbox(caller.conn), None)),
                 End::Damaged => Err(damaged()),
             };
-            self.settle(caller, Payload::Copied(payload), outcome);
+            self.settle(caller, Payload::Arrived(&coalesced.payloads[payload]), outcome);
         }
+        coalesced.gets.clear();
         coalesced.keys.clear();
+        coalesced.payloads.clear();
         self.items.coalesced = coalesced;
     }
 }

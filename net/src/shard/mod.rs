@@ -9,7 +9,8 @@
 //!
 //! It imports nothing from the ring, tokio or glommio: the shell that drives it through
 //! [`Machine`] may be the ring or the simulator. Nothing blocks; a warm
-//! shard allocates nothing for a Put or a Get.
+//! shard allocates nothing for a Put or a Get. What both pass through is `#[inline(always)]` where it returns a
+//! `Refusal` or takes a `Request`: copying those through memory was several percent of either.
 //!
 //! [`Shard`] is the order of a turn over five objects. Each owns its state, and is lent the others that it needs.
 //!

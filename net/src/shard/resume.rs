@@ -32,7 +32,7 @@ fn overloaded(words: &'static str, retry_millis: u64) -> Refusal {
 
 impl Shard {
     /// Does what a handler came to.
-    #[inline]
+    #[inline(always)]
     pub(super) fn settle(
         &mut self,
         caller: Caller,
@@ -107,7 +107,7 @@ impl Shard {
     }
 
     /// Puts a request into the table; unless it would wait for a slot of a lead that is over.
-    #[inline]
+    #[inline(always)]
     fn wait(&mut self, wait: Wait, request: Request) {
         if let Wait::Chosen(Mark::Slot(group, _, term)) = wait {
             if planted::has(Flaw::ReplyUnchosen) && !matches!(request.then, Then::Run(..)) {

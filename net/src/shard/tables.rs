@@ -102,6 +102,7 @@ pub(super) struct Tables {
 }
 
 impl Tables {
+    #[inline(always)]
     pub(super) fn get(&self, id: u64) -> Result<&Table, Refusal> {
         self.by_id.get(&TableId(id)).ok_or_else(|| {
             Refusal::constant(

@@ -86,7 +86,9 @@ impl OverlayConfig {
     #[must_use]
     pub fn new(generation_bytes_max: usize) -> OverlayConfig {
         let sixteenth = (generation_bytes_max / 16).max(CHUNK_BYTES_MIN);
-        let chunk_bytes = (1 << sixteenth.ilog2()).min(CHUNK_BYTES_MAX);
+        // Only the largest are huge pages, which are worth having half as many.
+        let chunk_bytes =
+            if 2 * sixteenth >= CHUNK_BYTES_MAX { CHUNK_BYTES_MAX } else { 1 << sixteenth.ilog2() };
         OverlayConfig { generation_bytes_max, chunk_bytes }
     }
 
