@@ -360,6 +360,8 @@ pub struct Inbox {
 
 /// An inbox that grew beyond this for one large frame gives the memory back.
 const INBOX_KEEP_BYTES: usize = 64 * 1024;
+/// Up to this, it does not while the next large frame has begun.
+const INBOX_REUSE_BYTES: usize = 2 * 1024 * 1024;
 
 impl Inbox {
     /// Hands every whole frame in the stream so far to `on_frame`, in order. Frames are used where
@@ -408,7 +410,9 @@ impl Inbox {
             let left = self.pending.len() - taken;
             self.pending.copy_within(taken.., 0);
             self.pending.resize(left, 0);
-            if left < INBOX_KEEP_BYTES && self.pending.capacity() > 2 * INBOX_KEEP_BYTES {
+            // The next frame may have to wait for room, and would keep all memory of this one meanwhile.
+            let has_ended = left < INBOX_KEEP_BYTES || taken > INBOX_REUSE_BYTES;
+            if has_ended && self.pending.capacity() > 2 * INBOX_KEEP_BYTES {
                 self.pending.shrink_to_fit();
             }
         }

@@ -215,12 +215,19 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
     }
 }
 
+/// All that they hold may be of one connection, and arrive before it is paused: so little memory has fewer.
+fn receive_buffers(memory_bytes: u64) -> u16 {
+    let usual = RingConfig::default().receive_buffers;
+    if memory_bytes < 128 << 20 { usual / 8 } else { usual }
+}
+
 fn make_ring(plan: &ShardPlan, wakeup: &Wakeup) -> Result<Ring, NodeError> {
     let config = &plan.config;
     Ok(Ring::new(RingConfig {
         core: plan.core,
         listen: plan.listen.clone(),
         connections_max: config.connections_max,
+        receive_buffers: receive_buffers(config.memory_bytes),
         farewell: &FAREWELL,
         files: plan.files.for_ring().map_err(NodeError::Thread)?,
         durable: match config.durable_mode {
