@@ -15,6 +15,9 @@
 //! slot told is rarely applied already, so one slot is marked, with the time that goes with it, and the
 //! next one when that is applied: the age is then that of a heartbeat and of one round of entries.
 //!
+//! A new leader may know of less that is chosen than its predecessor did, and sends what it has inherited piece by
+//! piece. Its word counts from its first own entry on, or from when it names its last slot.
+//!
 //! A leader that does not hear a member may remove it, and then tells it nothing any more: so after each
 //! silence, of either side, the leader tells every member again (core's `paxos::replication`), and what
 //! it told before counts for nothing. A member that waits for that in vain may have been removed.
@@ -25,7 +28,7 @@
 //!
 //! *Invariants*: times only grow; another lead, or another start of the leader's shard, begins anew.
 
-use forebay_core::ids::Slot;
+use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::{Epoch, Peer};
 use forebay_core::message::Lag;
 use forebay_core::paxos::MemberId;
@@ -47,6 +50,10 @@ pub(super) struct Lead {
 pub(super) struct Fresh {
     lead: Option<Lead>,
     told: Slot,
+    /// Under which it was told.
+    ballot: Ballot,
+    /// All that the leader has inherited is among what it has told.
+    is_whole: bool,
     mark: Option<(Slot, Nanos)>,
     complete_at: Option<Nanos>,
 }
@@ -58,7 +65,11 @@ impl Fresh {
     }
 
     /// The leader has told of everything up to `slot`. None: whether it hears this shard is not known.
-    pub(super) fn told(&mut self, lead: Option<Lead>, slot: Slot) {
+    /// `is_whole` says that it has inherited nothing beyond that slot.
+    pub(super) fn told(&mut self, lead: Option<Lead>, ballot: Ballot, slot: Slot, is_whole: bool) {
+        self.is_whole &= self.lead == lead && ballot <= self.ballot;
+        self.is_whole |= is_whole && ballot >= self.ballot;
+        self.ballot = self.ballot.max(ballot);
         if self.lead != lead {
             self.lead = lead;
             self.told = Slot(0);
@@ -78,7 +89,7 @@ impl Fresh {
         if let Some((_, at)) = self.mark.take_if(|(slot, _)| *slot <= applied) {
             self.complete_at = self.complete_at.max(Some(at));
         }
-        match answered {
+        match answered.filter(|_| self.is_whole) {
             None => {}
             Some(at) if applied >= self.told => self.complete_at = self.complete_at.max(Some(at)),
             Some(at) => {
@@ -112,7 +123,7 @@ mod tests {
     fn nothing_is_known_before_the_leader_has_told_and_answered() {
         let mut fresh = Fresh::default();
         assert_eq!(fresh.lag(Slot(9), millis(50)).age_millis, Lag::UNKNOWN_AGE);
-        fresh.told(Some(LEAD), Slot(9));
+        fresh.told(Some(LEAD), Ballot(1), Slot(9), true);
         fresh.settle(None, Slot(9));
         assert_eq!(fresh.lag(Slot(9), millis(50)).age_millis, Lag::UNKNOWN_AGE);
         fresh.settle(Some(millis(10)), Slot(9));
@@ -120,11 +131,27 @@ mod tests {
     }
 
     #[test]
+    fn a_part_of_what_a_new_leader_has_inherited_says_nothing_of_the_age() {
+        let mut fresh = Fresh::default();
+        fresh.told(Some(LEAD), Ballot(1), Slot(5), true);
+        fresh.told(Some(LEAD), Ballot(2), Slot(9), false);
+        for applied in [8, 9] {
+            fresh.settle(Some(millis(10)), Slot(applied));
+        }
+        assert_eq!(fresh.lag(Slot(9), millis(50)).age_millis, Lag::UNKNOWN_AGE);
+        fresh.told(Some(LEAD), Ballot(2), Slot(20), true);
+        // A repetition takes nothing back.
+        fresh.told(Some(LEAD), Ballot(2), Slot(9), false);
+        fresh.settle(Some(millis(10)), Slot(20));
+        assert_eq!(fresh.lag(Slot(20), millis(50)).age_millis, 40);
+    }
+
+    #[test]
     fn under_load_the_age_is_that_of_the_slot_that_was_marked_last() {
         let mut fresh = Fresh::default();
-        fresh.told(Some(LEAD), Slot(9));
+        fresh.told(Some(LEAD), Ballot(1), Slot(9), true);
         fresh.settle(Some(millis(10)), Slot(7));
-        fresh.told(Some(LEAD), Slot(12));
+        fresh.told(Some(LEAD), Ballot(1), Slot(12), true);
         fresh.settle(Some(millis(20)), Slot(8));
         assert_eq!(fresh.lag(Slot(8), millis(30)).behind_slots, 4);
         assert_eq!(fresh.lag(Slot(8), millis(30)).age_millis, Lag::UNKNOWN_AGE);
@@ -139,14 +166,14 @@ mod tests {
     #[test]
     fn another_lead_begins_anew_and_what_was_known_stays_known() {
         let mut fresh = Fresh::default();
-        fresh.told(Some(LEAD), Slot(100));
+        fresh.told(Some(LEAD), Ballot(1), Slot(100), true);
         fresh.settle(Some(millis(10)), Slot(90));
         // The old lead's tail was never chosen.
-        fresh.told(Some(Lead { member: MemberId(2), ..LEAD }), Slot(95));
+        fresh.told(Some(Lead { member: MemberId(2), ..LEAD }), Ballot(1), Slot(95), true);
         fresh.settle(Some(millis(20)), Slot(95));
         assert_eq!(fresh.lag(Slot(95), millis(30)), Lag { behind_slots: 0, age_millis: 10 });
         let heard = Epoch { incarnation: 5, count: 1 };
-        fresh.told(Some(Lead { heard, ..LEAD }), Slot(97));
+        fresh.told(Some(Lead { heard, ..LEAD }), Ballot(1), Slot(97), true);
         assert_eq!(fresh.lag(Slot(95), millis(30)), Lag { behind_slots: 2, age_millis: 10 });
     }
 }

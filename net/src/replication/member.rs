@@ -631,18 +631,19 @@ impl Members {
         }
         self.hand_in(store, ordinal, (from, peer), message, entries.clone(), now);
         self.passing = None;
-        let told = match *message {
-            Message::Accept { first, chosen, .. } => {
-                chosen.max(Slot((first.0 + count as u64).saturating_sub(1)))
+        let (ballot, told, is_whole) = match *message {
+            Message::Accept { ballot, first, chosen, .. } => {
+                let last = Slot((first.0 + count as u64).saturating_sub(1));
+                (ballot, chosen.max(last), entries.clone().any(|entry| entry.origin == ballot))
             }
-            Message::Chosen { chosen, last, .. } => chosen.max(last),
+            Message::Chosen { ballot, chosen, last, .. } => (ballot, chosen.max(last), true),
             _ => return,
         };
         let lead = self.lead_of(from, peer, now);
         if let Some(member) = self.find(ordinal)
             && member.replica.follows() == Some(from)
         {
-            member.fresh.told(lead, told);
+            member.fresh.told(lead, ballot, told, is_whole);
             self.settle_fresh(ordinal, now);
         }
     }
