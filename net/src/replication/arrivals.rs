@@ -39,6 +39,8 @@ const LOOKS_MAX: usize = 64;
 pub(super) struct Late {
     from: MemberId,
     peer: Peer,
+    /// The start of that shard which sent it.
+    incarnation: u64,
     message: Message,
     entries: VecDeque<(Slot, EntryKind, Ballot, Range<usize>)>,
     bytes: Vec<u8>,
@@ -223,6 +225,7 @@ impl Members {
         let mut late = Late {
             from,
             peer,
+            incarnation: self.liveness.heard_incarnation(peer),
             message: message.clone(),
             entries: VecDeque::new(),
             bytes: Vec::with_capacity(wanted),
@@ -247,6 +250,11 @@ impl Members {
             while let Some(member) = self.find(ordinal)
                 && let Some(mut late) = member.late.pop_front()
             {
+                // It would pass for a word of the new start, which leads nothing and would be followed for ever.
+                if self.liveness.heard_incarnation(late.peer) > late.incarnation {
+                    self.arrivals.late_bytes -= late.bytes.len();
+                    continue;
+                }
                 let entries = late.entries.iter().map(|(slot, kind, origin, at)| Entry {
                     slot: *slot,
                     kind: *kind,
