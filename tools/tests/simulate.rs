@@ -38,6 +38,17 @@ fn a_run_of_a_minute_has_what_it_is_for() {
 }
 
 #[test]
+fn seeds_that_have_found_a_fault_are_clean() {
+    for (seed, what) in [
+        (163_733_491_161, "power is cut after the end of a log is lost"),
+        (163_733_492_163, "a follower is read while a new leader sends what it has inherited"),
+        (163_733_493_460, "entries wait for room until their leader has started again"),
+    ] {
+        assert_eq!(run(&Options::new(seed, 3)).failure, None, "{what}");
+    }
+}
+
+#[test]
 fn members_are_replaced_data_deleted_and_nodes_taken_in_again() {
     let (mut changes, mut snapshots, mut deletions, mut taken_in) = (0, 0, 0, 0);
     let mut hand_overs = 0;

@@ -281,6 +281,11 @@ impl Disk {
         marks::choose([first, second], shard, log_id)
     }
 
+    /// No cut of power takes back what the marks say now.
+    pub(super) fn keep_marks(&mut self) {
+        self.sim.put_back(ShardFile::Marks, &self.sim.image(ShardFile::Marks));
+    }
+
     /// Where a recovery would begin to read the log.
     pub(super) fn replayed_from(&self, shard: ShardId) -> Option<Lsn> {
         let bytes = self.sim.image(ShardFile::Pages);

@@ -529,6 +529,8 @@ impl Node {
             self.disk.erase(ShardFile::Log, offset_bytes, bytes);
             (left, lsn) = (left - bytes, lsn.after(bytes));
         }
+        // Without them no node could tell what it has lost.
+        self.disk.keep_marks();
         self.forgets = true;
         Some((from, end))
     }
