@@ -165,7 +165,7 @@ impl Shard {
         self.control.outbox.drain(..)
     }
 
-    /// Whether a turn is of use now although nothing but [`Machine::sent`] was called since the last one,
+    /// Whether a turn is of use now although nothing but `Machine::sent` was called since the last one,
     /// which asked for a later one: what came back left something to send, or somebody to hear more of.
     /// Otherwise such a turn only looks at the clock.
     #[must_use]

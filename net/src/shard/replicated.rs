@@ -16,7 +16,7 @@ use crate::replication::Event;
 const HAND_OVER_NANOS_MAX: u64 = 500 * Nanos::PER_MILLI;
 
 /// What a shard of a cluster is told at its start. Who is in the cluster, and who it is itself there, it
-/// hears later ([`ShardMessage::Topology`]); until then it refuses everything as if it led nothing.
+/// hears later ([`super::ShardMessage::Topology`]); until then it refuses everything as if it led nothing.
 #[derive(Clone, Debug)]
 pub struct ClusterContext {
     /// Where the node stands.
