@@ -127,6 +127,9 @@ impl Node {
         let mut command = command();
         command.arg("dev").arg("--data").arg(data).args(["--native", "127.0.0.1:0"]);
         command.args(["--nodes", "1", "--memory", "64MiB", "--log", "64MiB"]).args(more);
+        if !more.contains(&"--http") {
+            command.args(["--http", "127.0.0.1:0"]);
+        }
         piped(&mut command);
         command
     }
