@@ -241,6 +241,30 @@ async fn queries_walk_over_cuts_inside_a_partition_key_in_both_directions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_largest_partition_is_found_right_after_a_split_and_one_item_is_enough() {
+    let Some(dir) = scratch() else { return };
+    let nodes = Nodes::start(dir.path(), 3);
+    nodes.init(3);
+    let client = nodes.connect().await;
+    let schema = KeySchema::partition_only("user", KeyType::S).with_sort("day", KeyType::N);
+    let table = client.create_table("visits", schema).partitions(1).send().await.unwrap();
+    for day in 0..DAYS {
+        put_patiently(&table, &visit(day)).await;
+    }
+    split(&nodes, "visits", &["ann", "0"]);
+    let said = split(&nodes, "visits", &[]);
+    assert!(!said.contains("the first key"), "the lower half has one item: {said}");
+
+    let single = create(&client, "single", 1).await;
+    put_patiently(&single, &Item::new().with("id", "ada")).await;
+    // The first split has the item written to a tree.
+    for _ in 0..2 {
+        split(&nodes, "single", &[]);
+    }
+    nodes.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_cannot_be_divided_is_refused_by_name_and_a_deletion_takes_all_halves() {
     let Some(dir) = scratch() else { return };
     let nodes = Nodes::start(dir.path(), 3);

@@ -352,6 +352,10 @@ impl Groups {
             Some(digits) => separator(digits).ok_or("the cut is no place between keys")?,
             None => match self.middle(here) {
                 Ok(cut) => cut,
+                // Items that came since the last checkpoint are not in the tree, and may be many.
+                Err(Unplaced::Nowhere(reason @ NotDivided::NoMiddle)) => {
+                    self.middle_hash(here).ok_or_else(|| in_words(&reason))?
+                }
                 Err(Unplaced::Nowhere(reason)) => return Err(in_words(&reason)),
                 Err(Unplaced::Wait(page)) => {
                     self.store.fetch(page);

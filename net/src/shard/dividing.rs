@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use forebay_core::ids::GroupId;
 use forebay_core::planted::{self, Flaw};
-use forebay_core::routing::{KeyRange, Separator};
+use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::GroupOrdinal;
@@ -53,12 +53,6 @@ pub(super) enum Unplaced {
     Nowhere(NotDivided),
 }
 
-/// A place with as many hashes before it as behind it.
-fn middle_hash(range: &KeyRange) -> Option<Separator> {
-    let (first, last) = range.hashes();
-    (first < last).then(|| Separator::before_hash(first + (last - first).div_ceil(2)))
-}
-
 impl Groups {
     /// See [`Shard::split`](super::Shard::split).
     pub(super) fn split(
@@ -89,19 +83,21 @@ impl Groups {
         replication.split(&mut self.store, group, order, now).map(drop)
     }
 
-    /// Where a partition has about as many bytes on each side; where it has none, as many hashes.
+    /// Where a partition has about as many bytes on each side.
     pub(super) fn middle(&self, group: GroupOrdinal) -> Result<Separator, Unplaced> {
         match self.store.middle(group) {
             Middle::At(place) => Ok(place),
             Middle::Missing(page) => Err(Unplaced::Wait(page)),
             Middle::Damaged => Err(Unplaced::Nowhere(NotDivided::Damaged)),
-            Middle::Nowhere => {
-                let is_empty = self.store.group_figures(group).items == 0;
-                let partition = self.tables.partition_of(group).filter(|_| is_empty);
-                let place = partition.and_then(|(_, range, _)| middle_hash(&range));
-                place.ok_or(Unplaced::Nowhere(NotDivided::NoMiddle))
-            }
+            Middle::Nowhere => Err(Unplaced::Nowhere(NotDivided::NoMiddle)),
         }
+    }
+
+    /// A place in a partition with as many hashes before it as behind it.
+    pub(super) fn middle_hash(&self, group: GroupOrdinal) -> Option<Separator> {
+        let (_, range, _) = self.tables.partition_of(group)?;
+        let (first, last) = range.hashes();
+        (first < last).then(|| Separator::before_hash(first + (last - first).div_ceil(2)))
     }
 }
 

@@ -42,6 +42,14 @@ fn choose<'a>(
     routes.iter().find(has_it)
 }
 
+/// Whether every partition of a table is there, with its own size: until a checkpoint has cut the tree, each half
+/// shows that of the whole.
+fn are_sizes_known(routes: &[RouteDescription]) -> bool {
+    let firsts = routes.iter().map(|route| Some(route.first.as_str())).chain([None]);
+    let ends = [Some("")].into_iter().chain(routes.iter().map(|route| route.end.as_deref()));
+    firsts.eq(ends) && routes.iter().all(|route| route.split.as_deref() != Some("cutting"))
+}
+
 /// The lower half of what was this partition, and the upper one, if both are led.
 fn halves<'a>(
     routes: &'a [RouteDescription],
@@ -113,6 +121,12 @@ pub(super) fn divide(
             Some(whole) => {
                 routes.iter().find(|route| (route.group, route.epoch) == (whole.group, whole.epoch))
             }
+            None if cut.is_none() && !are_sizes_known(&routes) => {
+                let words =
+                    "not all sizes are known: a partition has no leader, or has just been divided";
+                progress.wait(words.to_owned())?;
+                continue;
+            }
             None => choose(&routes, cut),
         };
         let Some(chosen) = chosen else {
@@ -166,6 +180,15 @@ mod tests {
             bytes: Some(100 - group),
             split: None,
         }
+    }
+
+    #[test]
+    fn the_largest_is_not_chosen_while_a_size_is_missing_or_that_of_the_whole() {
+        let mut both = [route(1, "", Some("80"), 2), route(2, "80", None, 2)];
+        assert!(are_sizes_known(&both));
+        assert!(![&both[..1], &both[1..], &[]].into_iter().any(are_sizes_known));
+        both[1].split = Some("cutting".to_owned());
+        assert!(!are_sizes_known(&both));
     }
 
     #[test]
