@@ -160,7 +160,7 @@ fn a_limit_is_exact_and_who_waits_is_served() {
     const LIMIT: u64 = 4000;
     // Of what is asked a partition may have a quarter, and none is to be at its cap.
     const CAP: u64 = 2 * PARTITION_WRITE_UNITS;
-    // Until what was saved is used up, as ever, and while GAC servers go and come.
+    // Until the grants follow the traffic, as ever, and while GAC servers go and come.
     const SECONDS: [u64; 3] = [10, 18, 20];
     const AWAY: Duration = Duration::from_secs(5);
     let nodes = Nodes::start(&format!("--nodes 3 --routers 0 --partition-write-units {CAP}"));
@@ -174,6 +174,8 @@ fn a_limit_is_exact_and_who_waits_is_served() {
         nodes.beside(&format!("router-{at}"), &format!("role = \"router\"\naz = {at}\n{asked}"))
     });
     nodes.limited("exact", CAP, LIMIT);
+    // What was saved while it divided is used up on every shard: skewed traffic would leave some for minutes.
+    nodes.run("drain", "--table exact --workload puts --distribution uniform --rate 20000 --ignore-throttles --duration 6");
 
     // Most of the traffic comes by the first router, the least by the last, and keys are not alike either.
     let all = SECONDS.iter().sum::<u64>();
@@ -350,7 +352,8 @@ fn a_quiet_tenant_notices_little_of_a_loud_one() {
 #[test]
 #[ignore = "a measurement"]
 fn admission_costs_little() {
-    const ROUNDS: usize = 5;
+    // Runs differ by far more than the aim allows: many short ones.
+    const ROUNDS: usize = 31;
     let nodes =
         Nodes::start("--nodes 1 --partition-read-units 10000000 --partition-write-units 10000000");
     nodes.load("cost", "");
@@ -359,7 +362,7 @@ fn admission_costs_little() {
     let speed = |workload: &str, capacity: &str| {
         nodes.table("cost", capacity);
         let more = format!("--table cost --workload {workload} --connections 64 --depth 16");
-        number(&nodes.run("cost", &format!("{more} --duration 2"))["achieved_ops_s"])
+        number(&nodes.run("cost", &format!("{more} --duration 1"))["achieved_ops_s"])
     };
     let [puts, gets] = ["puts", "gets"].map(|workload| {
         let ratio = |round: usize| {

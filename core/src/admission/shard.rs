@@ -25,6 +25,9 @@ use crate::time::Nanos;
 
 /// A write counts as so many reads where a shard's units are added up, as in DynamoDB's limits of a partition.
 const READS_A_WRITE: u64 = 3;
+/// After so many writes in a row whose old items cost no more than the new ones, a partition's old items are not
+/// looked for until the second ends: that takes a tenth of a Put's time.
+const VAIN_LOOKS_MAX: u32 = 4_096;
 
 /// Why a request is throttled, by the names of DynamoDB's `ThrottlingReasons`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -137,6 +140,8 @@ struct Group {
     /// When the present second began, and during the last one.
     before: Consumed,
     last_second: Consumed,
+    /// See [`VAIN_LOOKS_MAX`].
+    vain_looks: u32,
     /// Its table, if that has a limit; then by operation.
     limited: Option<Box<(TableId, [Limited; 2])>>,
 }
@@ -198,7 +203,7 @@ impl Admission {
         now: Nanos,
     ) {
         let limits = match capacity {
-            Capacity::Unmetered => return drop(self.metered.remove(&table)),
+            Capacity::Unmetered => return self.lift_limit(table),
             Capacity::OnDemand => None,
             Capacity::Provisioned { read_units, write_units } => {
                 Some([read_units, write_units].map(thousandths))
@@ -222,6 +227,15 @@ impl Admission {
         }
     }
 
+    /// What a table uses without a limit is no debt when it gets one again.
+    fn lift_limit(&mut self, table: TableId) {
+        if self.metered.remove(&table).is_some() {
+            for group in &mut self.groups {
+                group.limited.take_if(|limited| limited.0 == table);
+            }
+        }
+    }
+
     /// The table's capacity, if it has a limit.
     #[must_use]
     pub fn capacity(&self, table: TableId) -> Option<Capacity> {
@@ -239,6 +253,7 @@ impl Admission {
     ///
     /// # Errors
     /// It is not served now.
+    #[inline]
     pub fn enter(&mut self, entry: &Entry, now: Nanos) -> Result<(), Throttle> {
         let Entry { table, group, operation, least, others_have_room, who } = *entry;
         let Some(metered) = self.metered.get_mut(&table) else { return Ok(()) };
@@ -314,6 +329,24 @@ impl Admission {
         }
     }
 
+    /// Whether a write should look for the size of the item that it replaces.
+    #[inline]
+    #[must_use]
+    pub fn wants_old_size(&self, group: u32) -> bool {
+        let is_vain = |group: &Group| group.vain_looks >= VAIN_LOOKS_MAX;
+        self.is_metered() && !self.groups.get(group as usize).is_some_and(is_vain)
+    }
+
+    /// [`Admission::settle`] for one item that replaces another; what it came to.
+    #[inline]
+    pub fn settle_write(&mut self, group: u32, old_bytes: usize, new_bytes: usize) -> Units {
+        let whole = Units::write(old_bytes, new_bytes);
+        self.settle(group, Operation::Write, whole, Units::write(0, 0));
+        let looks = &mut self.groups[group as usize].vain_looks;
+        *looks = if whole == Units::write(0, new_bytes) { looks.saturating_add(1) } else { 0 };
+        whole
+    }
+
     /// Writes were taken in for a group that another shard leads: they need room here all the same.
     #[inline]
     pub fn follow(&mut self, units: Units) {
@@ -352,7 +385,7 @@ impl Admission {
     pub fn end_second(&mut self) {
         for group in &mut self.groups {
             group.last_second = group.consumed.since(&group.before);
-            group.before = group.consumed;
+            (group.before, group.vain_looks) = (group.consumed, 0);
         }
     }
 

@@ -288,3 +288,41 @@ fn what_a_partition_saved_waits_while_a_member_elsewhere_has_no_room() {
     assert_eq!(shard.crowded(now), [Peer(1)]);
     assert!(shard.crowded(now + SECOND).is_empty(), "it was not said again");
 }
+
+fn on_demand(now: Nanos) -> Admission {
+    let mut shard = Admission::new(Caps::default(), now);
+    shard.set_capacity(TABLE, Capacity::OnDemand, [(1, 1); 2], now);
+    shard
+}
+
+#[test]
+fn old_items_are_looked_for_as_long_as_some_cost_more_than_the_new_ones() {
+    let mut shard = on_demand(Nanos(SECOND));
+    let looks = |shard: &mut Admission, large_every: usize| {
+        let write = |number: &usize| {
+            let looks = shard.wants_old_size(0);
+            let old_bytes = if looks && number.is_multiple_of(large_every) { 5_000 } else { 0 };
+            shard.settle_write(0, old_bytes, 100);
+            looks
+        };
+        (1..=20_000).filter(write).count()
+    };
+    assert_eq!(looks(&mut shard, usize::MAX), 4_096);
+    shard.end_second();
+    assert_eq!(looks(&mut shard, 4_000), 20_000);
+}
+
+#[test]
+fn what_was_used_without_a_limit_is_no_debt() {
+    let now = Nanos(SECOND);
+    let mut shard = on_demand(now);
+    let (operation, least) = (Operation::Write, Units::write(0, 0));
+    let entry = Entry { table: TABLE, group: 0, operation, least, others_have_room: true, who: 0 };
+    assert_eq!(shard.enter(&entry, now), Ok(()));
+    shard.set_capacity(TABLE, Capacity::Unmetered, [(1, 1); 2], now);
+    for _ in 0..100 {
+        shard.settle_write(0, 0, 400_000);
+    }
+    shard.set_capacity(TABLE, Capacity::OnDemand, [(1, 1); 2], now);
+    assert_eq!(shard.enter(&entry, now), Ok(()));
+}

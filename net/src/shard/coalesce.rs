@@ -12,11 +12,13 @@
 //! other work. Its answer is the state of that moment, which lies between request and reply; gets and
 //! writes of one connection were never ordered among each other.
 
+use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ArchivedGetRequest, GetReply};
 use forebay_storage::store::{GroupOrdinal, Read, TOGETHER_MAX};
 use forebay_storage::tree::PageRef;
 
+use super::asked::{Asked, Part};
 use super::groups::Groups;
 use super::items::Items;
 use super::read::{Consistency, damaged};
@@ -81,14 +83,13 @@ impl Items {
         // On a shard that stands alone every read is answered in the same way.
         let consistent = request.consistent || !groups.is_clustered();
         if request.projection.is_some() || !consistent || payload.len() > PAYLOAD_BYTES_MAX {
+            self.enter(groups, caller, payload)?;
             return self.get(groups, requests, caller, request, Consistency::asked(consistent));
         }
-        let group = self.locate_key(
-            groups,
-            request.table.to_native(),
-            request.epoch.to_native(),
-            &request.key,
-        )?;
+        let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
+        let group = self.locate_key(groups, table, epoch, &request.key)?;
+        let part = Part { table: TableId(table), group };
+        self.enter_located(groups, caller, &Asked::reads(part, 1, request.consistent))?;
         groups.readable_key(group, self.key.as_bytes())?;
         self.coalesced.keys.extend_from_slice(self.key.as_bytes());
         let key_end = self.coalesced.keys.len();

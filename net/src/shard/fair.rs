@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use forebay_core::ids::TableId;
 use forebay_storage::store::GroupOrdinal;
 
-use super::metering::Part;
+use super::asked::Part;
 
 /// What one turn handles before requests wait for their table's part, in halves of a read unit; a write of 1 KB is
 /// six. Some hundred writes still fill a block of the log well.

@@ -6,43 +6,43 @@
 //! ```
 //!
 //! What decides is [`forebay_core::admission`]. A request enters once, when its frame arrives, with the step that
-//! each of its items costs at least: it is located for that before it is handled, but only while some table here has
-//! a limit. What its items come to beyond the step is settled where they are read or written.
+//! each of its items costs at least, but only while some table here has a limit. What its items come to beyond the
+//! step is settled where they are read or written.
 //!
-//! The old item's size is known for nothing where it lies in the overlay or in a cached page. A plain Put reads no
-//! page for it, and is charged by the new item then.
+//! The old item's size is looked for in the overlay and in cached pages ([`Admission::wants_old_size`]). A plain Put
+//! reads no page for it, and is charged by the new item then.
 
 use std::collections::BTreeMap;
 
 use forebay_core::admission::{
     Admission, Capacity, Caps, Cause, Entry, Operation, Throttle, Units,
 };
-use forebay_core::ids::TableId;
+use forebay_core::ids::{GroupId, TableId};
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyRef;
 use forebay_core::liveness::Peer;
-use forebay_core::message::{
-    ArchivedBatchGetRequest, ArchivedBatchWriteRequest, ArchivedDeleteRequest, ArchivedEventual,
-    ArchivedGetRequest, ArchivedGrantsRequest, ArchivedPutRequest, ArchivedQueryRequest,
-    ArchivedScanRequest, ArchivedUpdateRequest, BatchGetRequest, ErrorCode, GetRequest,
-    GrantsReply, Kind, QueryRequest, ScanRequest,
-};
+use forebay_core::message::{ArchivedGrantsRequest, ErrorCode, GrantsReply};
 use forebay_core::routing::{KeyRange, Separator};
+use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Read};
 
 use super::Caller;
+use super::asked::{Asked, Part};
 use super::groups::Groups;
 use super::hot::Hot;
 use super::items::Items;
 use super::refusal::Refusal;
-use super::request::{Outcome, message};
+use super::request::Outcome;
 use super::requests::Requests;
 use super::sample::Sample;
 use crate::replication::Replication;
 
 /// Between two looks at which partitions are led here.
 const LOOK_NANOS: u64 = Nanos::PER_SECOND / 4;
+
+/// What a throttle's words depend on: partition and its epoch, cause, operation, limit.
+type ReasonKey = (GroupId, Option<u64>, u8, u8, u64);
 
 /// See the module's docs.
 #[derive(Debug)]
@@ -53,12 +53,15 @@ pub(super) struct Metering {
     look_at: Nanos,
     pub(super) sample: Sample,
     pub(super) hot: Hot,
+    /// The words of this second's throttles: to find them anew costs more than to serve the request.
+    reasons: BTreeMap<ReasonKey, String>,
 }
 
 impl Metering {
     pub(super) fn new(now: Nanos) -> Metering {
         let (admission, sample) = (Admission::new(Caps::default(), now), Sample::new(now));
-        Metering { admission, told: BTreeMap::new(), look_at: now, sample, hot: Hot::default() }
+        let (told, hot, reasons) = Default::default();
+        Metering { admission, told, look_at: now, sample, hot, reasons }
     }
 
     /// An item of so many bytes was read, or as many as have that together.
@@ -85,53 +88,12 @@ impl Metering {
         old_bytes: usize,
         new_bytes: usize,
     ) -> Units {
-        let whole = Units::write(old_bytes, new_bytes);
-        self.admission.settle(group.0, Operation::Write, whole, Units::write(0, 0));
-        whole
+        self.admission.settle_write(group.0, old_bytes, new_bytes)
     }
-}
 
-/// The partition that a request about data is for.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Part {
-    pub(super) table: TableId,
-    pub(super) group: GroupOrdinal,
-}
-
-/// What a request is to be charged for before it is handled.
-struct Asked {
-    part: Part,
-    operation: Operation,
-    items: usize,
-    /// Of the item that is put, if it is one.
-    new_bytes: usize,
-    /// Otherwise any member answers it, at half the price.
-    needs_leader: bool,
-}
-
-impl Asked {
-    fn least(&self) -> Units {
-        let each = match (self.operation, self.needs_leader) {
-            (Operation::Write, _) => Units::write(0, 0),
-            (Operation::Read, true) => Units::strong_read(0),
-            (Operation::Read, false) => Units::eventual_read(0),
-        };
-        Units { halves: each.halves * self.items as u64 }
-    }
-}
-
-fn reads(part: Part, items: usize, needs_leader: bool) -> Asked {
-    Asked { part, operation: Operation::Read, items, new_bytes: 0, needs_leader }
-}
-
-fn writes(part: Part, items: usize) -> Asked {
-    Asked { part, operation: Operation::Write, items, new_bytes: 0, needs_leader: true }
-}
-
-impl Metering {
     /// Whether requests are to be looked at when they enter.
     #[inline]
-    pub(super) fn looks_at_requests(&self) -> bool {
+    fn looks_at_requests(&self) -> bool {
         self.admission.is_metered() || self.hot.is_watching()
     }
 
@@ -144,8 +106,22 @@ impl Metering {
         !crowded.is_empty() && groups.replication.as_deref().is_some_and(is_crowded)
     }
 
+    #[cold]
     fn throttled(&mut self, groups: &Groups, group: GroupOrdinal, throttle: &Throttle) -> Refusal {
         let Throttle { cause, operation, limit, retry_after_nanos } = *throttle;
+        let epoch = groups.store.lineage(group).map(Lineage::epoch);
+        let key = (groups.store.group_id(group), epoch, cause as u8, operation as u8, limit);
+        if !self.reasons.contains_key(&key) {
+            self.reasons.insert(key, self.reason(groups, group, throttle));
+        }
+        let millis = retry_after_nanos.div_ceil(Nanos::PER_MILLI).to_string();
+        let words = [&self.reasons[&key], "; come back in ", &millis, " ms"].concat();
+        Refusal::new(ErrorCode::Overloaded, words).retry_after(retry_after_nanos)
+    }
+
+    /// A throttle's cause, table, keys and hottest key, for a person.
+    fn reason(&self, groups: &Groups, group: GroupOrdinal, throttle: &Throttle) -> String {
+        let Throttle { cause, operation, limit, .. } = *throttle;
         let table = groups.tables.name_of(group).unwrap_or_default();
         let units = match operation {
             Operation::Read => "read units",
@@ -170,9 +146,7 @@ impl Metering {
         let hottest = self.hottest_key(groups, group).map_or_else(String::new, |(key, percent)| {
             format!("; {percent} of 100 requests there are for key {key}")
         });
-        let millis = retry_after_nanos.div_ceil(Nanos::PER_MILLI);
-        let words = format!("{name}: {limit}{hottest}; come back in {millis} ms");
-        Refusal::new(ErrorCode::Overloaded, words).retry_after(retry_after_nanos)
+        format!("{name}: {limit}{hottest}")
     }
 
     /// The leader of the system group says how much of a table may be used.
@@ -217,6 +191,7 @@ impl Metering {
     pub(super) fn look_at_capacities(&mut self, groups: &Groups, requests: &mut Requests) {
         if let Some(drawn) = self.sample.end_second(groups.now) {
             self.admission.end_second();
+            self.reasons.clear();
             self.watch_hot(groups, &drawn);
             self.sample.reuse(drawn);
             self.publish_heat(groups);
@@ -293,19 +268,30 @@ impl Items {
         caller: Caller,
         payload: &[u8],
     ) -> Result<Option<Part>, Refusal> {
-        let is_drawn = self.metering.sample.draws();
-        if !is_drawn && !self.metering.admission.is_metered() {
+        if !self.metering.looks_at_requests() {
             return Ok(None);
         }
-        // What cannot be located, or is led elsewhere, is refused by whoever handles it.
+        // What cannot be located is refused by whoever handles it.
         let Some(asked) = self.asked(groups, caller, payload) else { return Ok(None) };
-        let Asked { part, operation, needs_leader, .. } = asked;
-        let Part { table, group } = part;
-        let leads = groups.leads(group);
-        if needs_leader && !leads {
-            return Ok(Some(part));
+        self.enter_located(groups, caller, &asked)?;
+        Ok(Some(asked.part))
+    }
+
+    /// The same for one whose key is in `self.key`.
+    #[inline(always)]
+    pub(super) fn enter_located(
+        &mut self,
+        groups: &Groups,
+        caller: Caller,
+        asked: &Asked,
+    ) -> Result<(), Refusal> {
+        let Asked { part: Part { table, group }, operation, needs_leader, .. } = *asked;
+        // What is led elsewhere is refused by whoever handles it.
+        if !self.metering.looks_at_requests() || needs_leader && !groups.leads(group) {
+            return Ok(());
         }
-        let cost = is_drawn.then(|| self.cost_of(groups, &asked));
+        let is_drawn = self.metering.sample.draws();
+        let cost = is_drawn.then(|| self.cost_of(groups, asked));
         let key = self.key.as_bytes();
         let hash = key.first_chunk().map_or(0, |hash| u64::from_be_bytes(*hash));
         let who = (hash >> 32) as u32 ^ hash as u32 ^ caller.conn.slot.wrapping_mul(0x9e37_79b9);
@@ -318,164 +304,13 @@ impl Items {
             let cost = if entered.is_ok() { cost } else { 0 };
             self.metering.sample.take(group, key, cost);
         }
-        entered
-            .map(|_| Some(part))
-            .map_err(|throttle| self.metering.throttled(groups, group, &throttle))
-    }
-
-    /// What a request about data is for, if that is here.
-    pub(super) fn part_asked(
-        &mut self,
-        groups: &Groups,
-        caller: Caller,
-        payload: &[u8],
-    ) -> Option<Part> {
-        self.asked(groups, caller, payload).map(|asked| asked.part)
-    }
-
-    /// Which partition the request is for, and what it asks of it. Leaves its key in `self.key`.
-    fn asked(&mut self, groups: &Groups, caller: Caller, payload: &[u8]) -> Option<Asked> {
-        match caller.kind {
-            Kind::Put => {
-                let put = message::<ArchivedPutRequest<'_>>(payload).ok()?;
-                let table = put.table.to_native();
-                let new_bytes = put.item.len();
-                let asked = |part| Asked { new_bytes, ..writes(part, 1) };
-                self.find_item(groups, table, &put.item).map(asked)
-            }
-            Kind::Delete => {
-                let delete = message::<ArchivedDeleteRequest<'_>>(payload).ok()?;
-                let table = delete.table.to_native();
-                self.find_key(groups, table, &delete.key).map(|part| writes(part, 1))
-            }
-            Kind::Update => {
-                let update = message::<ArchivedUpdateRequest<'_>>(payload).ok()?;
-                let table = update.table.to_native();
-                self.find_key(groups, table, &update.key).map(|part| writes(part, 1))
-            }
-            Kind::BatchWrite => {
-                let batch = message::<ArchivedBatchWriteRequest<'_>>(payload).ok()?;
-                let (first, table) = (batch.operations.first()?, batch.table.to_native());
-                let part = match first.delete {
-                    true => self.find_key(groups, table, &first.bytes),
-                    false => self.find_item(groups, table, &first.bytes),
-                };
-                part.map(|part| writes(part, batch.operations.len()))
-            }
-            _ if caller.eventual => self.asked_eventually(groups, caller.kind, payload),
-            Kind::Get => {
-                let get = message::<ArchivedGetRequest<'_>>(payload).ok()?;
-                self.asked_item(groups, get, get.consistent)
-            }
-            Kind::BatchGet => {
-                let batch = message::<ArchivedBatchGetRequest<'_>>(payload).ok()?;
-                self.asked_items(groups, batch, true)
-            }
-            Kind::Query => {
-                let query = message::<ArchivedQueryRequest<'_>>(payload).ok()?;
-                self.asked_query(groups, query, query.consistent)
-            }
-            Kind::Scan => {
-                self.asked_scan(groups, message::<ArchivedScanRequest<'_>>(payload).ok()?, true)
-            }
-            _ => None,
-        }
-    }
-
-    /// The same of reads that any storage replica may answer.
-    fn asked_eventually(&mut self, groups: &Groups, kind: Kind, payload: &[u8]) -> Option<Asked> {
-        match kind {
-            Kind::Get => {
-                let asked = message::<ArchivedEventual<GetRequest<'_>>>(payload).ok()?;
-                self.asked_item(groups, &asked.read, false)
-            }
-            Kind::BatchGet => {
-                let asked = message::<ArchivedEventual<BatchGetRequest<'_>>>(payload).ok()?;
-                self.asked_items(groups, &asked.read, false)
-            }
-            Kind::Query => {
-                let asked = message::<ArchivedEventual<QueryRequest<'_>>>(payload).ok()?;
-                self.asked_query(groups, &asked.read, false)
-            }
-            Kind::Scan => {
-                let asked = message::<ArchivedEventual<ScanRequest<'_>>>(payload).ok()?;
-                self.asked_scan(groups, &asked.read, false)
-            }
-            _ => None,
-        }
-    }
-
-    fn asked_item(
-        &mut self,
-        groups: &Groups,
-        get: &ArchivedGetRequest<'_>,
-        is_strong: bool,
-    ) -> Option<Asked> {
-        let table = get.table.to_native();
-        self.find_key(groups, table, &get.key).map(|part| reads(part, 1, is_strong))
-    }
-
-    fn asked_items(
-        &mut self,
-        groups: &Groups,
-        batch: &ArchivedBatchGetRequest<'_>,
-        is_strong: bool,
-    ) -> Option<Asked> {
-        let (table, items) = (batch.table.to_native(), batch.keys.len());
-        self.find_key(groups, table, batch.keys.first()?).map(|part| reads(part, items, is_strong))
-    }
-
-    fn asked_query(
-        &mut self,
-        groups: &Groups,
-        query: &ArchivedQueryRequest<'_>,
-        is_strong: bool,
-    ) -> Option<Asked> {
-        let table = query.table.to_native();
-        let seed = &groups.tables.get(table).ok()?.description.hash_seed;
-        self.key.set_partition(seed, &query.partition_key).ok()?;
-        self.find(groups, table).map(|part| reads(part, 1, is_strong))
-    }
-
-    fn asked_scan(
-        &mut self,
-        groups: &Groups,
-        scan: &ArchivedScanRequest<'_>,
-        is_strong: bool,
-    ) -> Option<Asked> {
-        let table = scan.table.to_native();
-        match scan.resume.as_ref() {
-            Some(key) => self.key.set_encoded(key.get()),
-            None => self.key.set_hash_bound(scan.hash_first.to_native()),
-        }
-        self.find(groups, table).map(|part| reads(part, 1, is_strong))
-    }
-
-    fn find_key(&mut self, groups: &Groups, table: u64, key: &[u8]) -> Option<Part> {
-        let description = &groups.tables.get(table).ok()?.description;
-        let (seed, key) = (&description.hash_seed, ItemRef::validate(key).ok()?);
-        description.schema.extract_from_key(seed, key, &mut self.key).ok()?;
-        self.find(groups, table)
-    }
-
-    fn find_item(&mut self, groups: &Groups, table: u64, item: &[u8]) -> Option<Part> {
-        let description = &groups.tables.get(table).ok()?.description;
-        let (seed, item) = (&description.hash_seed, ItemRef::validate_new(item).ok()?);
-        description.schema.extract_from_item(seed, item, &mut self.key).ok()?;
-        self.find(groups, table)
-    }
-
-    /// The partition that `self.key` belongs to.
-    fn find(&self, groups: &Groups, table: u64) -> Option<Part> {
-        let known = groups.tables.get(table).ok()?;
-        let group = known.group_for(&groups.store, self.key.as_bytes(), 0).ok()?;
-        Some(Part { table: TableId(table), group })
+        entered.map_err(|throttle| self.metering.throttled(groups, group, &throttle))
     }
 
     /// The size of the item under `self.key`, if a table's capacity or the caller makes it matter and it is at hand.
     #[inline]
     pub(super) fn old_bytes(&self, groups: &Groups, caller: Caller, group: GroupOrdinal) -> usize {
-        if !self.metering.admission.is_metered() && !caller.says_consumed {
+        if !self.metering.admission.wants_old_size(group.0) && !caller.says_consumed {
             return 0;
         }
         self.bytes_at_hand(groups, group)

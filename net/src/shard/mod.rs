@@ -35,6 +35,7 @@
 //! | `Observer` | `observe`, `unserved` | gauges; what clients are refused at the moment |
 
 mod admin;
+mod asked;
 mod caller;
 mod certificates;
 mod changes;

@@ -163,36 +163,46 @@ impl Shard {
         if let Err(refusal) = self.admit(kind) {
             return self.requests.refuse(caller, &refusal);
         }
-        let mut part = None;
-        if self.items.metering.looks_at_requests() {
-            match self.items.enter(&self.groups, caller, frame.payload) {
-                Ok(found) => part = found,
-                Err(refusal) => return self.requests.refuse(caller, &refusal),
+        let is_crowded =
+            self.requests.fair.is_crowded(self.items.metering.admission.served_halves());
+        let Shard { items, groups, requests, .. } = self;
+        // The two kinds that make most of a load are located once, for admission and for their handlers.
+        let outcome = match kind {
+            Kind::Get if !is_crowded && !caller.eventual && !caller.says_consumed => {
+                items.get_soon(groups, requests, caller, frame.payload)
             }
+            Kind::Put if !is_crowded && requests.waiting.counts().room == 0 => {
+                items.put_arrived(groups, requests, caller, frame.payload)
+            }
+            _ => return self.enter(caller, frame.payload, is_crowded),
+        };
+        self.settle(caller, Payload::Arrived(frame.payload), outcome);
+        if self.items.coalesced.is_full() {
+            self.read_coalesced();
         }
-        if self.requests.fair.is_crowded(self.items.metering.admission.served_halves())
+    }
+
+    /// A request passes its table's limit, waits for its share of a crowded shard, and runs.
+    fn enter(&mut self, caller: Caller, payload: &[u8], is_crowded: bool) {
+        let part = match self.items.enter(&self.groups, caller, payload) {
+            Ok(part) => part,
+            Err(refusal) => return self.requests.refuse(caller, &refusal),
+        };
+        if is_crowded
             && let Some(part) =
-                part.or_else(|| self.items.part_asked(&self.groups, caller, frame.payload))
+                part.or_else(|| self.items.part_asked(&self.groups, caller, payload))
         {
             let wait = Wait::Share(part.group);
-            let has_place = self.requests.waiting.has_place(wait, frame.payload.len());
+            let has_place = self.requests.waiting.has_place(wait, payload.len());
             if has_place {
                 self.requests.fair.push(part);
             }
             // Where all places are taken, a table with fewer than its part of them is served at once.
             if has_place || self.requests.fair.has_its_part(part.table) {
-                return self.suspend(wait, caller, Payload::Arrived(frame.payload), None);
+                return self.suspend(wait, caller, Payload::Arrived(payload), None);
             }
         }
-        if kind == Kind::Get && !caller.eventual && !caller.says_consumed {
-            let outcome =
-                self.items.get_soon(&mut self.groups, &mut self.requests, caller, frame.payload);
-            if self.items.coalesced.is_full() {
-                self.read_coalesced();
-            }
-            return self.settle(caller, Payload::Arrived(frame.payload), outcome);
-        }
-        self.run(caller, Payload::Arrived(frame.payload), None);
+        self.run(caller, Payload::Arrived(payload), None);
     }
 
     /// What every request needs before anything else is looked at.

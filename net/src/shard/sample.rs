@@ -7,17 +7,17 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use forebay_core::key::KeyRef;
+use forebay_core::key::{KeyRef, hash_hint};
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
 /// Requests that are remembered for a second, at most.
 const SAMPLES_MAX: usize = 4096;
 /// With fewer of a partition nothing is said of its keys.
-const SAMPLES_MIN: u32 = 16;
+const SAMPLES_MIN: usize = 16;
 /// Keys of a partition that are named, and how many of a hundred requests each of them has at least.
 const KEYS_MAX: usize = 5;
-const PERCENT_MIN: u32 = 5;
+const PERCENT_MIN: u8 = 5;
 
 /// One of them.
 #[derive(Clone, Copy, Debug)]
@@ -47,21 +47,22 @@ impl Drawn {
 
     /// The partition keys with most requests, of each group, and how many of a hundred they have.
     fn top(&self) -> BTreeMap<GroupOrdinal, Vec<(Vec<u8>, u8)>> {
-        let mut counts: BTreeMap<(GroupOrdinal, &[u8]), u32> = BTreeMap::new();
-        let mut groups: BTreeMap<GroupOrdinal, u32> = BTreeMap::new();
-        for Sampled { group, key, .. } in self.iter() {
-            *groups.entry(group).or_default() += 1;
-            *counts.entry((group, KeyRef::trusted(key).partition_key())).or_default() += 1;
-        }
-        let mut counts: Vec<_> = counts.into_iter().collect();
-        counts.sort_by_key(|(_, count)| Reverse(*count));
-        let mut top: BTreeMap<GroupOrdinal, Vec<(Vec<u8>, u8)>> = BTreeMap::new();
-        for ((group, key), count) in counts {
-            let (all, keys) = (groups[&group], top.entry(group).or_default());
-            let percent = 100 * count / all;
-            if all >= SAMPLES_MIN && percent >= PERCENT_MIN && keys.len() < KEYS_MAX {
-                keys.push((key.to_vec(), percent as u8));
-            }
+        // By their hashes: comparing keys would hold the shard up for milliseconds.
+        let mut all: Vec<_> =
+            self.iter().map(|one| (one.group, hash_hint(one.key), one.key)).collect();
+        all.sort_unstable_by_key(|(group, hash, _)| (*group, *hash));
+        let mut top = BTreeMap::new();
+        for of_group in all.chunk_by(|a, b| a.0 == b.0).filter(|all| all.len() >= SAMPLES_MIN) {
+            let percents = of_group
+                .chunk_by(|a, b| a.1 == b.1)
+                .map(|of_key| (of_key[0].2, (100 * of_key.len() / of_group.len()) as u8));
+            let mut keys: Vec<_> = percents
+                .filter(|(_, percent)| *percent >= PERCENT_MIN)
+                .map(|(key, percent)| (KeyRef::trusted(key).partition_key().to_vec(), percent))
+                .collect();
+            keys.sort_by_key(|(_, percent)| Reverse(*percent));
+            keys.truncate(KEYS_MAX);
+            top.insert(of_group[0].0, keys);
         }
         top
     }

@@ -7,6 +7,7 @@
 
 use forebay_core::admission::Units;
 use forebay_core::expression::ArchivedCondition;
+use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
 use forebay_core::limits::BATCH_WRITE_ITEMS_MAX;
 use forebay_core::message::{
@@ -19,12 +20,13 @@ use forebay_storage::store::{Current, GroupOrdinal, Refused, Ticket};
 use rkyv::option::ArchivedOption;
 
 use super::Caller;
+use super::asked::{Asked, Part};
 use super::groups::Groups;
 use super::groups::Mark;
 use super::items::Items;
 use super::read::damaged;
 use super::refusal::Refusal;
-use super::request::{Outcome, Progress};
+use super::request::{Outcome, Progress, message};
 use super::requests::Requests;
 use super::waiting::{Derived, Request, Then, Wait};
 
@@ -153,6 +155,20 @@ enum Evaluated {
 }
 
 impl Items {
+    /// A Put that has yet to pass its table's limit.
+    pub(super) fn put_arrived(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        payload: &[u8],
+    ) -> Result<Outcome, Refusal> {
+        let request = message::<ArchivedPutRequest<'_>>(payload)?;
+        let part = self.locate_put(groups, request)?;
+        self.enter_located(groups, caller, &Asked::put(part, &request.item))?;
+        self.put_located(groups, requests, caller, request, part.group)
+    }
+
     pub(super) fn put(
         &mut self,
         groups: &mut Groups,
@@ -160,10 +176,19 @@ impl Items {
         caller: Caller,
         request: &ArchivedPutRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        refuse_return_values(request.return_values)?;
-        check_condition(&request.condition)?;
-        let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
-        let group = self.locate_item(groups, table, epoch, &request.item)?;
+        let part = self.locate_put(groups, request)?;
+        self.put_located(groups, requests, caller, request, part.group)
+    }
+
+    #[inline(always)]
+    fn put_located(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        request: &ArchivedPutRequest<'_>,
+        group: GroupOrdinal,
+    ) -> Result<Outcome, Refusal> {
         let wants_old = request.return_values == ArchivedReturnValues::AllOld;
         let mut old_exists = false;
         if wants_old || request.condition.is_some() {
@@ -397,20 +422,22 @@ impl Items {
         Ok(())
     }
 
-    /// Validates the item, leaves its encoded key in `self.key` and finds its group.
+    /// Validates the request, leaves its item's encoded key in `self.key` and finds its partition.
     #[inline(always)]
-    fn locate_item(
+    fn locate_put(
         &mut self,
         groups: &Groups,
-        table: u64,
-        epoch: u64,
-        item: &[u8],
-    ) -> Result<GroupOrdinal, Refusal> {
-        let item = ItemRef::validate_new(item)?;
-        let table = groups.tables.get(table)?;
+        request: &ArchivedPutRequest<'_>,
+    ) -> Result<Part, Refusal> {
+        refuse_return_values(request.return_values)?;
+        check_condition(&request.condition)?;
+        let item = ItemRef::validate_new(&request.item)?;
+        let (id, epoch) = (request.table.to_native(), request.epoch.to_native());
+        let table = groups.tables.get(id)?;
         let description = &table.description;
         description.schema.extract_from_item(&description.hash_seed, item, &mut self.key)?;
-        table.group_for(&groups.store, self.key.as_bytes(), epoch)
+        let group = table.group_for(&groups.store, self.key.as_bytes(), epoch)?;
+        Ok(Part { table: TableId(id), group })
     }
 
     /// Reads the current item of `self.key` into `self.old` and evaluates `condition` on it.
