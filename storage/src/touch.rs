@@ -6,7 +6,7 @@
 #![allow(unsafe_code)]
 
 /// Bytes that come together.
-const LINE_BYTES: usize = 64;
+pub(crate) const LINE_BYTES: usize = 64;
 
 /// Asks for the line in which `place` begins; waits for nothing, so the processor has many of them
 /// under way at once and goes on with other work.

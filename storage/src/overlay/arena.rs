@@ -24,7 +24,7 @@ use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 
 use super::index::Probe;
 use crate::block::{BLOCK_BYTES, BlockBuf, HUGE_PAGE_BYTES};
-use crate::touch::{touch, touch_for_write, touch_lines};
+use crate::touch::{LINE_BYTES, touch_for_write, touch_lines};
 
 /// Largest chunk: what 18 bits of 8-byte units address.
 pub const CHUNK_BYTES_MAX: usize = 1 << (OFFSET_BITS + UNIT_BITS);
@@ -367,7 +367,8 @@ impl Arena {
     /// Brings an entry's header and key near.
     #[inline]
     pub(super) fn touch_key(&self, at: Staged) {
-        touch(&self.chunks[at.chunk() as usize].bytes()[at.offset()]);
+        // Even a short key most often ends in the line behind its header's.
+        touch_lines(&self.chunks[at.chunk() as usize].bytes()[at.offset()..], 2 * LINE_BYTES);
     }
 
     /// Brings the first lines of an entry near: a value of a few hundred bytes with its key.
