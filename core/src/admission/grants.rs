@@ -11,7 +11,7 @@
 //! at every look, so it does not matter when exactly somebody hears of his: clocks need not agree, and what one
 //! spends too much for a moment, because his smaller part is on its way, another spends too little.
 //!
-//! **What was saved** belongs to the table as well. It lies with the shards, and moves slowly to where the
+//! **What was saved** belongs to the table as well. It lies with the shards, and moves to where the
 //! traffic is: whoever has clearly more than his part of it gets less for a while than he would, even less than
 //! nothing, and the others get that. What is moved adds up to nothing.
 //!
@@ -28,8 +28,10 @@ use crate::time::Nanos;
 
 /// A shard that says nothing for so long is not waited for: others lead by then what it led.
 const MISSING_NANOS: u64 = Nanos::PER_SECOND;
-/// In about so many seconds what was saved is where it is wanted.
-const MOVED_SECONDS: i128 = 30;
+/// In about so many seconds what was saved is where it is wanted. Within these bounds it moves as fast as the table
+/// is used: slower, and a table is throttled beside its savings; faster, and a grant that is late makes or loses much.
+const MOVED_SECONDS_MIN: i128 = 2;
+const MOVED_SECONDS_MAX: i128 = 30;
 /// So much of a table's capacity is divided evenly, for shards that were asked for nothing lately; and where next
 /// to nothing is wanted, all of it: so many thousandths of a unit a second by each.
 const EVEN_PARTS: u64 = 16;
@@ -106,15 +108,11 @@ impl Sum {
 
     fn grant(&self, report: &Report) -> Grant {
         let (spare, lacking) = self.spare_of(report);
-        let moved = match self.lacking {
-            0 => 0,
-            // Whoever lacks it cannot get more than others have to spare, nor the other way round.
-            all => {
-                (lacking * self.spare.min(all) / all
-                    - spare * self.spare.min(all) / self.spare.max(1))
-                    / MOVED_SECONDS
-            }
-        };
+        // Whoever lacks it cannot get more than others have to spare, nor the other way round.
+        let all = self.spare.min(self.lacking);
+        let quickly = (all / MOVED_SECONDS_MIN).min(self.wanted.into());
+        let rate = quickly.max(all / MOVED_SECONDS_MAX);
+        let moved = lacking * rate / self.lacking.max(1) - spare * rate / self.spare.max(1);
         let (table, operation) = (report.table, report.operation);
         let times = if planted::has(Flaw::GrantTwice) { 2 } else { 1 };
         Grant { table, operation, part: times * self.part(report), moved: moved as i64 }

@@ -60,7 +60,16 @@ pub(super) struct Promises {
 
 impl Promises {
     /// Whether a request may pass that costs at least `cost`; after how long it shall come back, if not.
+    #[inline]
     pub(super) fn ask(&mut self, who: u32, cost: i64, left: Left, now: Nanos) -> Result<(), u64> {
+        if self.made.is_empty() && left.level >= cost {
+            return Ok(());
+        }
+        self.ask_for_scarce(who, cost, left, now)
+    }
+
+    #[cold]
+    fn ask_for_scarce(&mut self, who: u32, cost: i64, left: Left, now: Nanos) -> Result<(), u64> {
         self.pass(now);
         let free = left.level - self.owed;
         if free >= cost && (self.made.is_empty() || free >= cost + self.slack()) {
@@ -74,6 +83,7 @@ impl Promises {
     }
 
     /// It passes.
+    #[inline]
     pub(super) fn kept(&mut self, who: u32) {
         if self.owed > 0
             && let Some(at) = self.find(who)
@@ -94,11 +104,17 @@ impl Promises {
         2 * self.spread * self.made.len().isqrt() as i64
     }
 
+    /// What is kept for those who are due.
+    pub(super) fn owed(&self) -> i64 {
+        self.owed
+    }
+
     /// What those wait for who were sent away and are not back.
     pub(super) fn waiting(&self) -> i64 {
         self.owed + self.pending
     }
 
+    #[cold]
     fn find(&self, who: u32) -> Option<usize> {
         let mut due = self.made.iter().take(self.due_count);
         due.position(|promise| promise.who == who && promise.reserved > 0)

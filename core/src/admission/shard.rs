@@ -319,7 +319,9 @@ impl Admission {
         if let Some(limited) = limited {
             let (cost, rest) = (amount(whole), (amount(whole) - amount(least)).max(0));
             let (table, limited) = &mut **limited;
-            limited[at].partition.take(rest);
+            if rest > 0 {
+                limited[at].partition.take(rest);
+            }
             limited[at].promises.learn(cost);
             let metered = self.metered.get_mut(table);
             if let Some(shares) = metered.and_then(|metered| metered.shares.as_mut()) {

@@ -121,25 +121,31 @@ impl Share {
         self.bucket.set_rate(rate.saturating_add(moved), during(rate, BURST_SECONDS).max(UNIT));
     }
 
+    #[inline]
     pub(super) fn pass(&mut self, now: Nanos) {
         if now >= self.look_at {
             self.apply(now);
         }
         self.bucket.pass(now);
+        if now.since(self.slot_at) >= SLOT_NANOS {
+            self.end_slots(now);
+        }
+    }
+
+    #[cold]
+    fn end_slots(&mut self, now: Nanos) {
         let slots = now.since(self.slot_at) / SLOT_NANOS;
-        if slots > 0 {
-            self.slot_at = self.slot_at + slots * SLOT_NANOS;
-            self.promises.pass(now);
-            let waiting = self.promises.waiting();
-            for _ in 0..slots.min(20 * SLOTS_SMOOTHED as u64) {
-                let spent =
-                    std::mem::take(&mut self.spent) * (Nanos::PER_SECOND / SLOT_NANOS) as i64;
-                self.wanted += (spent + waiting - self.wanted) / SLOTS_SMOOTHED;
-            }
+        self.slot_at = self.slot_at + slots * SLOT_NANOS;
+        self.promises.pass(now);
+        let waiting = self.promises.waiting();
+        for _ in 0..slots.min(20 * SLOTS_SMOOTHED as u64) {
+            let spent = std::mem::take(&mut self.spent) * (Nanos::PER_SECOND / SLOT_NANOS) as i64;
+            self.wanted += (spent + waiting - self.wanted) / SLOTS_SMOOTHED;
         }
     }
 
     /// Whether a request may pass; after how long it shall come back, if not.
+    #[inline]
     pub(super) fn ask(&mut self, who: u32, cost: i64, now: Nanos) -> Result<(), u64> {
         self.pass(now);
         let left = Left { level: self.bucket.level(), rate: self.bucket.rate() };
@@ -164,7 +170,10 @@ impl Share {
     /// What is wanted a second, in thousandths, with those who wait; and what is saved.
     pub(super) fn report(&mut self, now: Nanos) -> (u64, i64) {
         self.pass(now);
-        ((self.wanted.max(0) / (UNIT / 1000)) as u64, self.bucket.level() / (UNIT / 1000))
+        // What waits here for those who are due must not move away.
+        let level = self.bucket.level();
+        let saved = level - self.promises.owed().min(level.max(0));
+        ((self.wanted.max(0) / (UNIT / 1000)) as u64, saved / (UNIT / 1000))
     }
 }
 

@@ -39,6 +39,9 @@ struct World {
     /// What was served, by hundredths of a second.
     served: Vec<u32>,
     throttled: u64,
+    asked: u32,
+    /// Those who were sent away: when they come back, to which shard, and who they are.
+    back: BinaryHeap<Reverse<(u64, usize, u32)>>,
     now: u64,
 }
 
@@ -63,6 +66,8 @@ impl World {
             servers: servers.collect(),
             served: Vec::new(),
             throttled: 0,
+            asked: 0,
+            back: BinaryHeap::new(),
             now: SECOND,
         }
     }
@@ -95,15 +100,13 @@ impl World {
     /// they are told to; otherwise they go.
     fn run(&mut self, seconds: u64, wanted: &[f64], honours: bool) {
         let end = self.now + seconds * SECOND;
-        let mut back: BinaryHeap<Reverse<(u64, usize, u32)>> = BinaryHeap::new();
         let mut next: Vec<u64> =
             wanted.iter().map(|wanted| self.now + self.random.pause(*wanted)).collect();
         let mut looks = [self.now + 13 * MILLI, self.now + 68 * MILLI];
-        let mut number = 0;
         while self.now < end {
             let new = (0..next.len()).min_by_key(|shard| next[*shard]).expect("shards");
             let look = usize::from(looks[1] < looks[0]);
-            let again = back.peek().map_or(u64::MAX, |Reverse((at, ..))| *at);
+            let again = self.back.peek().map_or(u64::MAX, |Reverse((at, ..))| *at);
             if looks[look] <= next[new].min(again) {
                 self.now = looks[look];
                 self.look(look);
@@ -111,14 +114,14 @@ impl World {
                 continue;
             }
             let (shard, who) = if again <= next[new] {
-                let Reverse((at, shard, who)) = back.pop().expect("just seen");
+                let Reverse((at, shard, who)) = self.back.pop().expect("just seen");
                 self.now = at;
                 (shard, who)
             } else {
                 self.now = next[new];
                 next[new] += self.random.pause(wanted[new]).max(1);
-                number += 1;
-                (new, number)
+                self.asked += 1;
+                (new, self.asked)
             };
             let clock = self.clock(shard);
             let (group, operation, least) = (who % 2, Operation::Write, Units::write(0, 100));
@@ -135,7 +138,7 @@ impl World {
                     self.throttled += 1;
                     if honours {
                         let jitter = self.random.below(throttle.retry_after_nanos / 8);
-                        back.push(Reverse((
+                        self.back.push(Reverse((
                             self.now + throttle.retry_after_nanos + jitter,
                             shard,
                             who,
@@ -213,6 +216,18 @@ fn what_was_saved_goes_where_it_is_wanted_and_is_no_more_than_that() {
     let all = saved + 200 * 200;
     assert!(f64::from(served) <= all as f64 * 1.01, "{served} of {all}");
     assert!(f64::from(served) >= all as f64 * 0.98, "{served} of {all}");
+}
+
+#[test]
+fn a_table_is_not_throttled_for_long_beside_what_other_shards_have_saved() {
+    let mut world = World::new(4, 400, 12);
+    world.run(10, &[1.0; 4], true);
+    let wanted = [1500.0, 1.0, 1.0, 1.0];
+    world.run(15, &wanted, false);
+    let from = world.now;
+    world.run(11, &wanted, false);
+    let (_, most) = world.any_ten_seconds(from);
+    assert!(most <= 400.0 * 1.01, "savings still arrive: {most} units a second");
 }
 
 #[test]
