@@ -160,7 +160,7 @@ fn a_limit_is_exact_and_who_waits_is_served() {
     const LIMIT: u64 = 4000;
     // Of what is asked a partition may have a quarter, and none is to be at its cap.
     const CAP: u64 = 2 * PARTITION_WRITE_UNITS;
-    // Until the grants follow the traffic, as ever, and while GAC servers go and come.
+    // Until what was saved is used up, as ever, and while GAC servers go and come.
     const SECONDS: [u64; 3] = [10, 18, 20];
     const AWAY: Duration = Duration::from_secs(5);
     let nodes = Nodes::start(&format!("--nodes 3 --routers 0 --partition-write-units {CAP}"));
@@ -174,8 +174,6 @@ fn a_limit_is_exact_and_who_waits_is_served() {
         nodes.beside(&format!("router-{at}"), &format!("role = \"router\"\naz = {at}\n{asked}"))
     });
     nodes.limited("exact", CAP, LIMIT);
-    // What was saved while it divided is used up on every shard: skewed traffic would leave some for minutes.
-    nodes.run("drain", "--table exact --workload puts --distribution uniform --rate 20000 --ignore-throttles --duration 6");
 
     // Most of the traffic comes by the first router, the least by the last, and keys are not alike either.
     let all = SECONDS.iter().sum::<u64>();
@@ -307,7 +305,7 @@ fn a_hot_partition_divides_and_gives_more() {
 #[test]
 #[ignore = "a measurement"]
 fn a_quiet_tenant_notices_little_of_a_loud_one() {
-    const ROUNDS: usize = 3;
+    const ROUNDS: usize = 7;
     // Its partitions must not be what holds the loud one back.
     let nodes = Nodes::start("--nodes 1 --partition-write-units 10000000");
     nodes.load("quiet", "");

@@ -231,13 +231,19 @@ impl<K: Kept> Clients<K> {
     /// Adds a reply to the client's outbox; nothing happens if it has left.
     #[inline]
     pub(crate) fn reply_by(&mut self, conn: ConnId, append: impl FnOnce(&mut SendBuf)) {
+        self.reply_later(conn, append);
+        self.queue(conn);
+    }
+
+    /// The same, but it leaves only with the next reply, or after [`Self::queue`].
+    #[inline]
+    pub(crate) fn reply_later(&mut self, conn: ConnId, append: impl FnOnce(&mut SendBuf)) {
         let Some(client) = self.get(conn).filter(|client| !client.closing) else { return };
         client.unanswered = client.unanswered.saturating_sub(1);
         let before = client.outbox.len();
         append(&mut client.outbox);
         let added = client.outbox.len() - before;
         self.outbox_bytes += added;
-        self.queue(conn);
     }
 
     /// The same, of a message that is made here.
@@ -300,8 +306,9 @@ impl<K: Kept> Clients<K> {
         }
     }
 
+    /// The turn's end looks at the client.
     #[inline]
-    fn queue(&mut self, conn: ConnId) {
+    pub(crate) fn queue(&mut self, conn: ConnId) {
         let Some(client) = self.get(conn) else { return };
         if !client.queued {
             client.queued = true;

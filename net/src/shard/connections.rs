@@ -7,10 +7,11 @@
 use std::ops::{Deref, DerefMut};
 
 use forebay_core::admission::Units;
-use forebay_core::message::Message;
+use forebay_core::message::{ErrorReply, Message};
 use forebay_core::time::Nanos;
 
 use super::Caller;
+use super::pacing::Pacing;
 use super::room::{Room, SMALL_BYTES};
 use crate::clients::{Clients, Kept};
 use crate::frame::{self, FrameSerializer, Inbox, Template};
@@ -37,6 +38,8 @@ pub(super) struct Connection {
     /// Room that it waits for, to send a large frame.
     wants_bytes: usize,
     heard_at: Nanos,
+    /// It is in [`Pacing`].
+    is_paced: bool,
 }
 
 impl Kept for Connection {
@@ -65,6 +68,7 @@ impl Kept for Connection {
 pub(super) struct Connections {
     clients: Clients<Connection>,
     room: Room,
+    pacing: Pacing,
 }
 
 impl Deref for Connections {
@@ -192,6 +196,26 @@ impl Connections {
         self.reply_by(conn, |outbox| {
             frame::append_consumed(outbox, correlation, message, consumed)
         });
+    }
+
+    /// Says that a request is over its table's limit; see [`Pacing`].
+    pub(super) fn throttle(&mut self, caller: Caller, reply: &ErrorReply<'_>, now: Nanos) {
+        let Some(kept) = self.clients.kept_mut(caller.conn) else { return };
+        if !std::mem::replace(&mut kept.is_paced, true) {
+            self.pacing.hold(caller.conn, now);
+        }
+        self.reply_later(caller.conn, |outbox| frame::append(outbox, caller.correlation, reply));
+    }
+
+    /// Lets the throttles leave that are due. When to come back.
+    pub(super) fn release_throttles(&mut self, now: Nanos) -> Option<Nanos> {
+        while let Some(conn) = self.pacing.release(now) {
+            if let Some(kept) = self.clients.kept_mut(conn) {
+                kept.is_paced = false;
+                self.clients.queue(conn);
+            }
+        }
+        self.pacing.due_at()
     }
 
     /// Says something that answers no request.

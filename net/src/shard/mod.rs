@@ -55,6 +55,7 @@ mod message;
 mod metering;
 mod nodes;
 mod observe;
+mod pacing;
 mod page;
 mod read;
 mod recording;
@@ -263,22 +264,7 @@ impl Machine for Shard {
             self.resume_stalled();
             self.resume_lines();
         }
-        let failed = self.groups.store.failure().is_some();
-        let heal_at = if failed {
-            None
-        } else {
-            self.control.heal(&mut self.groups, &mut self.requests, now)
-        };
-        let divide_at =
-            if failed { None } else { self.control.divide_large(&mut self.groups, now) };
-        if !failed && !self.groups.stopping {
-            self.items.metering.divide_hot(&mut self.groups, now);
-        }
-        let tell_at = if failed {
-            None
-        } else {
-            self.control.tell_divided(&mut self.groups, &mut self.requests, now)
-        };
+        let tend_at = self.tend_partitions(now);
         let system_at = self.control.run_system(&mut self.groups, &mut self.requests, now);
         self.apply_capacities();
         while let Some(conn) = self.requests.connections.next_resumed() {
@@ -288,10 +274,7 @@ impl Machine for Shard {
         self.groups.propose_all(now);
         let work = self.groups.store.turn(now, &mut fx.disk);
         fx.run_again |= work.run_again || self.control.is_system_busy(&self.groups, now);
-        fx.wake_at = [work.wake_at, system_at, heal_at, divide_at, fence_at, tell_at]
-            .into_iter()
-            .flatten()
-            .min();
+        fx.wake_at = [work.wake_at, system_at, tend_at, fence_at].into_iter().flatten().min();
         // A page that somebody else had read meanwhile.
         self.groups.store.take_loaded(&mut self.arrived);
         fx.run_again |= self.requests.fair.end_round(self.items.metering.admission.served_halves())
@@ -305,7 +288,8 @@ impl Machine for Shard {
         self.end_replicating(now, fx);
         self.control.tell_routes(&self.groups, &mut self.requests, now, fx);
         let room_at = self.requests.make_room(&self.groups, now);
-        fx.wake_at = fx.wake_at.into_iter().chain(room_at).min();
+        let throttles_at = self.requests.connections.release_throttles(now);
+        fx.wake_at = [fx.wake_at, room_at, throttles_at].into_iter().flatten().min();
         self.requests.connections.flush(fx);
         // The shell opens the store again.
         let forgot = matches!(self.groups.store.failure(), Some(StoreFailure::Forgotten { .. }));
@@ -347,6 +331,21 @@ impl Shard {
         if self.stop_deadline.is_some() {
             self.requests.connections.end(conn);
         }
+    }
+
+    /// Heals groups, divides partitions, and tells of those that are divided. When to come back.
+    fn tend_partitions(&mut self, now: Nanos) -> Option<Nanos> {
+        let Shard { control, groups, requests, items, .. } = self;
+        if groups.store.failure().is_some() {
+            return None;
+        }
+        let heal_at = control.heal(groups, requests, now);
+        let divide_at = control.divide_large(groups, now);
+        if !groups.stopping {
+            items.metering.divide_hot(groups, now);
+        }
+        let tell_at = control.tell_divided(groups, requests, now);
+        [heal_at, divide_at, tell_at].into_iter().flatten().min()
     }
 
     /// Admission hears of the capacities that the control plane was told.

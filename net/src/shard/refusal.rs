@@ -3,6 +3,7 @@
 use core::net::SocketAddr;
 use std::borrow::Cow;
 
+use forebay_core::admission::Cause;
 use forebay_core::expression::ExpressionError;
 use forebay_core::item::ItemError;
 use forebay_core::key::KeyError;
@@ -88,6 +89,11 @@ impl Refusal {
     /// name.
     pub(super) fn is_about_leader(&self) -> bool {
         self.code == ErrorCode::NotLeader && ![NO_CLUSTER, FORSAKEN].contains(&&*self.message)
+    }
+
+    /// Whether it is because of a table's limit, or a partition's.
+    pub(super) fn is_throttle(&self) -> bool {
+        self.code == ErrorCode::Overloaded && Cause::named_in(&self.message).is_some()
     }
 
     /// Worth trying again after `nanos`.

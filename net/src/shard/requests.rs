@@ -60,6 +60,9 @@ impl Requests {
             );
             return self.connections.reply(caller.conn, caller.correlation, &reply);
         }
+        if refusal.is_throttle() {
+            return self.connections.throttle(caller, &refusal.reply(), self.now);
+        }
         self.connections.reply(caller.conn, caller.correlation, &refusal.reply());
     }
 

@@ -116,6 +116,27 @@ fn whoever_asks_hears_what_was_counted() {
 }
 
 #[test]
+fn throttles_of_many_clients_are_paced_and_no_other_reply_waits_for_them() {
+    let mut sim = Sim::new(SimConfig::SMALL, 2);
+    let table = sim.create_table("users", None, 1).id.0;
+    let clients: Vec<Client> = (0..1_000).map(|_| sim.connect(0)).collect();
+    capacity(&mut sim, clients[0], "users", Some(provisioned(1000, 1)));
+    // It leaves a debt.
+    sim.call(clients[0], &put(table, &bytes(&item("a", "x".repeat(9000)))));
+    let small = bytes(&item("b", "x"));
+    let ask = |client: &Client| (*client, sim.ask(*client, &put(table, &small)));
+    let asked: Vec<_> = clients.iter().map(ask).collect();
+    let began = sim.now;
+    let millis = |sim: &Sim| sim.now.since(began) / Nanos::PER_MILLI;
+    assert!(sim.call(clients[999], &get(table, &key("b"))).item().is_none());
+    assert!(millis(&sim) < 20, "a read after {} ms", millis(&sim));
+    for (client, correlation) in asked {
+        assert_eq!(refused(sim.wait(client, correlation)).code, ErrorCode::Overloaded);
+    }
+    assert!((40..100).contains(&millis(&sim)), "the last throttle after {} ms", millis(&sim));
+}
+
+#[test]
 fn a_tables_limit_refuses_by_name_and_says_when_to_come_back() {
     let mut sim = Sim::new(SimConfig::SMALL, 2);
     let table = sim.create_table("users", None, 2).id.0;
