@@ -9,7 +9,7 @@ use std::time::Duration;
 use forebay_core::expression::ConditionExpression;
 use forebay_core::item::Item;
 use forebay_core::table::{KeySchema, KeyType};
-use forebay_net::client::{Resume, SortKey, Table};
+use forebay_net::client::{Client, Resume, SortKey, Table};
 
 use crate::support::front::{Front, MEMDS, ROUTERS};
 use crate::support::nodes::{Nodes, wait_for};
@@ -155,6 +155,16 @@ fn visit(day: u64) -> Item {
     if day.is_multiple_of(3) { item.with("third", true) } else { item }
 }
 
+/// A table of one partition with all of them.
+async fn visits(client: &Client) -> Table {
+    let schema = KeySchema::partition_only("user", KeyType::S).with_sort("day", KeyType::N);
+    let table = client.create_table("visits", schema).partitions(1).send().await.unwrap();
+    for day in 0..DAYS {
+        put_patiently(&table, &visit(day)).await;
+    }
+    table
+}
+
 /// How to read that user's visits.
 #[derive(Clone, Copy, Debug)]
 struct Walk {
@@ -209,11 +219,7 @@ async fn queries_walk_over_cuts_inside_a_partition_key_in_both_directions() {
     let nodes = Nodes::start(dir.path(), 3);
     nodes.init(3);
     let client = nodes.connect().await;
-    let schema = KeySchema::partition_only("user", KeyType::S).with_sort("day", KeyType::N);
-    let table = client.create_table("visits", schema).partitions(1).send().await.unwrap();
-    for day in 0..DAYS {
-        put_patiently(&table, &visit(day)).await;
-    }
+    let table = visits(&client).await;
     let stop = Arc::new(AtomicBool::new(false));
     let readers = WALKS.map(|walk| {
         let (table, stop) = (table.clone(), stop.clone());
@@ -246,11 +252,7 @@ async fn the_largest_partition_is_found_right_after_a_split_and_one_item_is_enou
     let nodes = Nodes::start(dir.path(), 3);
     nodes.init(3);
     let client = nodes.connect().await;
-    let schema = KeySchema::partition_only("user", KeyType::S).with_sort("day", KeyType::N);
-    let table = client.create_table("visits", schema).partitions(1).send().await.unwrap();
-    for day in 0..DAYS {
-        put_patiently(&table, &visit(day)).await;
-    }
+    visits(&client).await;
     split(&nodes, "visits", &["ann", "0"]);
     let said = split(&nodes, "visits", &[]);
     assert!(!said.contains("the first key"), "the lower half has one item: {said}");

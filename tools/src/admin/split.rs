@@ -25,6 +25,8 @@ use crate::exit::{Exit, Failure};
 
 /// How long a partition may need until it can be divided, and then until both halves are led.
 const SPLIT_MAX: Duration = Duration::from_secs(60);
+/// How long sizes are waited for: some partition of a table that grows fast is always being divided.
+const SIZES_MAX: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The partition to divide: the one with the cut, or else the largest.
@@ -110,6 +112,7 @@ pub(super) fn divide(
 ) -> Result<Option<[RouteDescription; 2]>, Failure> {
     let until = Instant::now() + SPLIT_MAX;
     let mut progress = Progress { until, said: String::new() };
+    let sizes_until = Instant::now() + SIZES_MAX;
     let (mut whole, mut is_taken) = (None::<RouteDescription>, false);
     loop {
         let Told { routes, silent } = collect(address, Some(table))?;
@@ -121,10 +124,8 @@ pub(super) fn divide(
             Some(whole) => {
                 routes.iter().find(|route| (route.group, route.epoch) == (whole.group, whole.epoch))
             }
-            None if cut.is_none() && !are_sizes_known(&routes) => {
-                let words =
-                    "not all sizes are known: a partition has no leader, or has just been divided";
-                progress.wait(words.to_owned())?;
+            None if cut.is_none() && Instant::now() < sizes_until && !are_sizes_known(&routes) => {
+                progress.wait("a partition's size is not known yet".to_owned())?;
                 continue;
             }
             None => choose(&routes, cut),
