@@ -22,9 +22,10 @@
 //! | `Requests` | `requests`, `caller`, `refusal` | replies and named errors, and whom they go to |
 //! | | `waiting` | the one table of requests that wait |
 //! | | `connections`, `room` | inboxes, outboxes and back-pressure; memory for large requests |
-//! | | `fair` | what each table gets of a full shard |
+//! | | `fair`, `pacing` | what each table gets of a full shard; when throttles are sent |
 //! | `Items` | `write` | Put, Delete, Update, BatchWrite |
 //! | | `read`, `coalesce`, `page` | Get, BatchGet; Gets that arrive at once; Query, Scan |
+//! | | `asked` | which partition a request is for, before it is handled |
 //! | | `metering`, `heat`, `sample`, `hot` | capacity units, counted and limited; where they are used; splits for load |
 //! | `Groups` | `groups`, `tables` | store and members: proposals, leases, fences; which partitions are here |
 //! | | `differences` | what is said when members contradict each other |
