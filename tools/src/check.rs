@@ -12,6 +12,7 @@ use forebay_core::calendar::utc;
 use forebay_core::size::{ByteSize, duration};
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::cores::{self, Unpinned};
+use forebay_net::node::memlock;
 use forebay_net::ring;
 use forebay_net::tls::NodeTls;
 use forebay_storage::directory::check_direct_io;
@@ -132,7 +133,7 @@ fn look(config: &NodeConfig, root: &Path) -> Vec<Point> {
     add("cores", pinning(cores::plan(config, shards.into())));
     add("huge pages", huge_pages(root));
     let limits = std::fs::read_to_string(root.join("proc/self/limits")).unwrap_or_default();
-    add("locked memory", locked_memory(&limits, config.registered_bytes, shards.into()));
+    add("locked memory", locked_memory(ring::lockable_bytes(), config, shards.into()));
     add("open files", open_files(&limits, config.connections_max.into(), shards.into()));
     points
 }
@@ -269,11 +270,11 @@ fn limit(limits: &str, name: &str) -> Option<u64> {
     limits.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
-fn locked_memory(limits: &str, registered_bytes: u64, shards: u64) -> Found {
-    let wanted = registered_bytes.saturating_mul(shards);
-    match limit(limits, "Max locked memory") {
+fn locked_memory(lockable_bytes: Option<u64>, config: &NodeConfig, shards: u64) -> Found {
+    let wanted = memlock::limit_wanted_bytes(config, shards);
+    match lockable_bytes {
         Some(bytes) if bytes < wanted => improve(format!(
-            "this user may lock {} of the {} that disk buffers take; the others cost a little more for each \
+            "this user may lock {} of the {} that rings and disk buffers want, which costs a little for each \
              write: `ulimit -l`, or LimitMEMLOCK=infinity in systemd",
             ByteSize(bytes),
             ByteSize(wanted)
@@ -306,9 +307,11 @@ mod tests {
         let (verdict, words) = open_files(LIMITS, 4096, 2);
         assert!(verdict == Verdict::Improve && words.contains("ulimit -n 8792"), "{words}");
         assert_eq!(open_files(LIMITS, 100, 1).0, Verdict::Good);
-        let (verdict, words) = locked_memory(LIMITS, 8 << 20, 4);
-        assert!(verdict == Verdict::Improve && words.contains("8 MiB of the 32 MiB"), "{words}");
-        assert_eq!(locked_memory("", 1 << 40, 1).0, Verdict::Good, "unlimited, or not known");
+        // With the limit of most distributions a node registers no buffer.
+        let config = NodeConfig::new("data".into());
+        let (verdict, words) = locked_memory(Some(8 << 20), &config, 1);
+        assert!(verdict == Verdict::Improve && words.contains("8 MiB of the 128 MiB"), "{words}");
+        assert_eq!(locked_memory(None, &config, 1).0, Verdict::Good, "unlimited");
     }
 
     #[test]

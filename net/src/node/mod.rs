@@ -17,6 +17,7 @@ pub mod anew;
 pub mod config;
 pub mod cores;
 mod maintenance;
+pub mod memlock;
 mod presence;
 mod shard_thread;
 

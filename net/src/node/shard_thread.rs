@@ -11,7 +11,6 @@ use std::sync::{Arc, LazyLock, Once};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_core::ids::ShardId;
-use forebay_core::size::ByteSize;
 use forebay_core::time::Nanos;
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone};
 use forebay_storage::directory::{DataDirectory, Geometry, ShardFiles};
@@ -22,6 +21,7 @@ use forebay_storage::store::{self, INCARNATION_STEP_MAX, StoreConfig, StoreFailu
 use super::alone::{self, Unopened};
 use super::config::{DurableMode, NodeConfig};
 use super::maintenance::{Maintenance, VERIFY_BYTES_PER_SECOND, VERIFY_JOBS};
+use super::memlock;
 use super::{Incoming, NodeError, Outgoing, speaker};
 use crate::control::boottime_nanos;
 use crate::frame;
@@ -29,7 +29,7 @@ use crate::lane::{Receiver, Waker, Wakeup};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::metrics::{ShardMetrics, ShardPhase};
 use crate::replication::Joined;
-use crate::ring::{self, Ring, RingConfig, RingError};
+use crate::ring::{self, Ring, RingConfig};
 use crate::shard::{
     Clock, ClusterContext, Envelope, PEER_LISTENER, Shard, ShardContext, ShardMessage,
 };
@@ -252,9 +252,8 @@ fn open_shard(
     let mut buffers: Vec<BlockBuf> = (0..store_config.log.buffers_wanted())
         .map(|_| BlockBuf::zeroed(store_config.log.batch_bytes_max as usize / BLOCK_BYTES))
         .collect();
-    let registered = (config.registered_bytes / u64::from(store_config.log.batch_bytes_max))
-        .min(buffers.len() as u64) as usize;
-    register(ring, &mut buffers[..registered])?;
+    let registered = memlock::buffers_wanted(config, &store_config.log);
+    memlock::register(ring, &mut buffers[..registered])?;
     let started = Instant::now();
     let metrics = Arc::clone(&plan.metrics);
     let opened = store::open(
@@ -320,41 +319,6 @@ fn open_shard(
         Some(source) => Err(NodeError::Unreadable { shard: plan.shard, source }),
         None => Ok(Some(shard)),
     }
-}
-
-/// The part of what this user may lock that one shard's buffers take: rings and executors of all shards need
-/// theirs, also of those that start later.
-const BUFFERS_SHARE: u64 = 8;
-/// A buffer inside a huge page is charged as the whole page.
-const HUGE_PAGE_BYTES: u64 = 2 << 20;
-
-/// Registers as many buffers as this user may lock. The others do the same work, and cost it a page walk for each
-/// operation.
-fn register(ring: &Ring, pool: &mut [BlockBuf]) -> Result<(), RingError> {
-    let all = pool.len();
-    let each = pool.first().map_or(0, |buf| buf.len() as u64).max(HUGE_PAGE_BYTES);
-    let lockable = ring::lockable_bytes();
-    let mut count = lockable.map_or(all, |bytes| all.min((bytes / BUFFERS_SHARE / each) as usize));
-    while count > 0 {
-        match ring.register_buffers(&mut pool[..count]) {
-            Ok(()) => break,
-            Err(RingError::MemlockTooSmall { .. } | RingError::MemoryShort { .. }) => count /= 2,
-            Err(error) => return Err(error),
-        }
-    }
-    if count < all {
-        static SAID: Once = Once::new();
-        let limit = lockable.map_or("memory is short".to_owned(), |bytes| {
-            format!("this user may lock {}, and rings need some of it", ByteSize(bytes))
-        });
-        SAID.call_once(|| {
-            tracing::warn!(
-                "goes on with {count} of {all} disk buffers registered, so that disk operations cost a little \
-                 more: {limit}; raise `ulimit -l` (LimitMEMLOCK= in systemd)"
-            );
-        });
-    }
-    Ok(())
 }
 
 /// What a shard's storage is opened with.
