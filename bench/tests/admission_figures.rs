@@ -1,6 +1,6 @@
 //! What limits of tables come to, measured: `cargo test --release -p forebay-bench --test admission_figures --
 //! --ignored --nocapture --test-threads 1`, after `cargo build --release --workspace`, on a machine that does nothing
-//! else. Each takes about a minute, prints its figures in a line, medians with the least and the most in brackets, and
+//! else. Each takes up to 3 minutes, prints its figures in a line, medians with the least and the most in brackets, and
 //! then fails if an aim is missed.
 
 mod support;
