@@ -26,7 +26,7 @@ use crate::time::Nanos;
 /// A write counts as so many reads where a shard's units are added up, as in DynamoDB's limits of a partition.
 const READS_A_WRITE: u64 = 3;
 /// After so many writes in a row whose old items cost no more than the new ones, a partition's old items are not
-/// looked for until the second ends: that takes a tenth of a Put's time.
+/// looked for until the second ends: each look costs a Put as much as a read.
 const VAIN_LOOKS_MAX: u32 = 4_096;
 
 /// Why a request is throttled, by the names of DynamoDB's `ThrottlingReasons`.

@@ -261,7 +261,9 @@ impl Members {
     pub(super) fn remove(&mut self, ordinal: GroupOrdinal) {
         self.forget_late(ordinal);
         self.outbox.forget(ordinal);
-        let Some(member) = self.list[ordinal.0 as usize].take() else { return };
+        let Some(member) = self.list.get_mut(ordinal.0 as usize).and_then(Option::take) else {
+            return;
+        };
         self.by_group.remove(&member.group);
         self.damaged.retain(|damaged| *damaged != ordinal);
         self.ahead.retain(|ahead| *ahead != ordinal);

@@ -370,7 +370,7 @@ impl Groups {
 
     /// See [`Shard::hand_over`](super::Shard::hand_over).
     pub(super) fn hand_over(&mut self, group: GroupId, to: Peer, now: Nanos) -> Result<(), String> {
-        let Some(ordinal) = self.store.group(group) else {
+        let Some(ordinal) = self.running(group) else {
             return Err(format!("group {group} has no member on this shard"));
         };
         let Some(replication) = self.replication.as_deref_mut() else {

@@ -105,6 +105,12 @@ impl Groups {
         self.replication.as_deref().is_some_and(Replication::leads_all)
     }
 
+    /// The group, if its member here takes orders. One that a snapshot makes on its way past a split is in the store
+    /// from the start of that checkpoint, and has a replica only when that is durable.
+    pub(super) fn running(&self, group: GroupId) -> Option<GroupOrdinal> {
+        self.store.group(group).filter(|group| self.members_with(*group).is_some())
+    }
+
     /// Whether members here began to keep their groups while the node stood alone.
     pub(super) fn began_alone(&self) -> bool {
         let me = ReplicationIdentity::alone(self.context.node_id, self.context.shard);

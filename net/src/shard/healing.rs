@@ -199,7 +199,7 @@ impl Control {
     ) {
         let (group, slot) = split;
         let replication = groups.replication.as_deref().expect("the step came to it");
-        if let Some(here) = groups.store.group(child) {
+        if let Some(here) = groups.running(child) {
             if replication.has_roots(&groups.store, here) {
                 self.tell(groups, requests, caller, MemberStep::Settled { group, slot }, now);
             }
@@ -253,7 +253,6 @@ impl Control {
         now: Nanos,
     ) {
         let Some(replication) = groups.replication.as_deref_mut() else { return };
-        let group_here = |group| groups.store.group(group);
         match step {
             MemberStep::Watch { ballot } => replication.watched_by(from, ballot),
             MemberStep::Report(report) => self.reported(groups, requests, from, report, now),
@@ -276,17 +275,17 @@ impl Control {
                 }
             }
             MemberStep::Add { group, slot, member: id, peer, az } => {
-                if let Some(ordinal) = group_here(group) {
+                if let Some(ordinal) = groups.running(group) {
                     self.change(groups, ordinal, slot, Change::AddLogReplica { id, peer, az }, now);
                 }
             }
             MemberStep::Remove { group, slot, member: id } => {
-                if let Some(ordinal) = group_here(group) {
+                if let Some(ordinal) = groups.running(group) {
                     self.change(groups, ordinal, slot, Change::Remove { id }, now);
                 }
             }
             MemberStep::Promote { group, slot, member: id } => {
-                if let Some(ordinal) = group_here(group) {
+                if let Some(ordinal) = groups.running(group) {
                     self.change(groups, ordinal, slot, Change::Promote { id }, now);
                 }
             }
@@ -388,6 +387,10 @@ impl Control {
         let (group, member) = id;
         let replication = groups.replication.as_deref_mut().expect("the step came to it");
         if let Some(ordinal) = groups.store.group(group) {
+            if !replication.has_member(ordinal) {
+                // See `Groups::running`. It is asked for again.
+                return;
+            }
             let (earlier, _) = replication.member(ordinal);
             if earlier == member {
                 let mark = Mark::Ticket(groups.store.last_ticket());
@@ -452,7 +455,8 @@ impl Control {
             return;
         };
         let Some(replication) = groups.replication.as_deref_mut() else { return };
-        if replication.member(ordinal).0 != member || replication.leads(ordinal) {
+        let is_it = replication.has_member(ordinal) && replication.member(ordinal).0 == member;
+        if !is_it || replication.leads(ordinal) {
             return;
         }
         if groups.store.drop_group(ordinal).is_ok() {

@@ -245,7 +245,7 @@ impl Store {
             self.checkpoint.hasten();
             return Err(Refused::Overloaded);
         }
-        if !self.may_forget(group) {
+        if self.has_birth_pending(group) || !self.may_forget(group) {
             return Err(Refused::Overloaded);
         }
         let state = self.groups.get_mut(group);

@@ -650,6 +650,13 @@ impl Store {
         self.install_of(group).is_some_and(commits)
     }
 
+    /// Whether an install has made members that nobody was told of yet, and this is one of them or their parent.
+    pub(in crate::store) fn has_birth_pending(&self, group: GroupOrdinal) -> bool {
+        self.snapshots.install.as_deref().is_some_and(|install| {
+            install.children.iter().any(|child| [*child, install.group].contains(&group))
+        })
+    }
+
     /// Whether the checkpoint under way commits an install.
     pub(in crate::store) fn commits_any_install(&self) -> bool {
         self.snapshots.install.as_deref().is_some_and(|install| self.commits_install(install.group))
