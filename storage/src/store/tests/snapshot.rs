@@ -344,7 +344,7 @@ fn a_pinned_snapshot_is_the_state_at_its_slot_however_much_is_written_meanwhile(
 }
 
 /// A snapshot at `slot`, in parts.
-fn snapshot_of(items: &Items, slot: Slot) -> (SnapshotHead, Vec<Vec<u8>>) {
+pub(super) fn snapshot_of(items: &Items, slot: Slot) -> (SnapshotHead, Vec<Vec<u8>>) {
     let configuration = ConfigurationAt { slot: Slot(0), configuration: super::member::founders() };
     let (mut bytes, mut digest, mut parts) = (0, Digest::EMPTY, vec![Vec::new()]);
     for (number, (key, item)) in items.iter().enumerate() {

@@ -4,7 +4,7 @@
 use forebay_core::ids::Ballot;
 use forebay_core::paxos::{ConfigurationAt, EntryKind, Handle, MemberId, MemberRole, PersistId};
 use forebay_core::routing::{KeyRange, Separator};
-use forebay_core::split::Split;
+use forebay_core::split::{Lineage, Split};
 
 use super::member::{GROUP, Watch, founders};
 use super::*;
@@ -28,11 +28,16 @@ fn cut() -> Vec<u8> {
     keys.swap_remove(3)
 }
 
-/// Accepts a split in the slot after `last`, under ballot 17.
-fn accept_split(watch: &mut Watch, last: u64) -> Split {
+fn split_at_cut() -> Split {
     let members = ConfigurationAt { slot: Slot(0), configuration: founders() };
     let cut = Separator::from_bytes(&cut()).expect("a key");
-    let split = Split::new(1, KeyRange::ALL, members, cut).expect("it has two halves");
+    Split::new(1, KeyRange::ALL, members, cut).expect("it has two halves")
+}
+
+/// Accepts a split in the slot after `last`, under ballot 17.
+fn accept_split(watch: &mut Watch, last: u64) -> Split {
+    let split = split_at_cut();
+    let members = split.members();
     let store = &mut watch.rig.store;
     let handle = store.stage_split(watch.group, &split.to_bytes()).expect("never refused for long");
     let (slot, origin) = (Slot(last + 1), Ballot(17));
@@ -258,4 +263,29 @@ fn a_group_dropped_before_its_split_was_chosen_keeps_no_shard_from_starting() {
     watch.rig.settle();
     watch.rig.cold_start();
     assert_eq!(watch.rig.store.group(GROUP), None);
+}
+
+#[test]
+fn neither_half_is_dropped_before_the_shell_has_heard_of_a_child_that_a_snapshot_makes() {
+    let mut watch = with_a_checkpoint(4);
+    let (split, parent) = (split_at_cut(), watch.group);
+    let child = split.child(GROUP).expect("it has one").group;
+    let (lower, _) = halves(&watch.items_at(Slot(8)));
+    let (head, parts) = super::snapshot::snapshot_of(&lower, Slot(20));
+    watch.rig.store.begin_install(parent, head).expect("it is of use");
+    watch.rig.store.describe_install(Lineage::after(None, Slot(9), &split));
+    watch.rig.store.install_part(&parts.concat(), true).expect("in order");
+    let mut refused = 0;
+    let is_installed = (0..20_000).any(|_| {
+        watch.turn();
+        watch.complete();
+        let store = &mut watch.rig.store;
+        for half in store.group(child).into_iter().flat_map(|child| [parent, child]) {
+            assert!(matches!(store.drop_group(half), Err(Refused::Overloaded)));
+            refused += 1;
+        }
+        store.take_installed().is_some()
+    });
+    assert!(is_installed && refused > 0);
+    watch.rig.store.drop_group(parent).expect("its child is known");
 }
