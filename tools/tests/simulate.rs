@@ -44,6 +44,7 @@ fn seeds_that_have_found_a_fault_are_clean() {
         (163_733_492_163, "a follower is read while a new leader sends what it has inherited"),
         (163_733_493_460, "entries wait for room until their leader has started again"),
         (178_200_099_563, "an order comes for a member that a snapshot is just making"),
+        (179_953_570_058, "a member without a child passes a split during a checkpoint"),
     ] {
         assert_eq!(run(&Options::new(seed, 3)).failure, None, "{what}");
     }

@@ -173,6 +173,13 @@ impl Generation {
     fn bytes(&self) -> usize {
         self.chunk_bytes + self.entries_charged * INDEX_BYTES_PER_ENTRY
     }
+
+    fn remove_range(&mut self, arena: &Arena, group: u32, range: (&[u8], Option<&[u8]>)) {
+        self.index.remove_range(arena, group, range, |first| {
+            let hash = KeyHash::of(group, arena.entry(first).key);
+            self.points.remove(hash, arena.link(first));
+        });
+    }
 }
 
 /// One shard's overlay; see the module's docs.
@@ -501,13 +508,13 @@ impl Overlay {
 
     /// The same, of its keys from `first` on and before `end` alone.
     pub fn drop_range(&mut self, group: u32, first: &[u8], end: Option<&[u8]>) {
-        let arena = &self.arena;
-        for Generation { index, points, .. } in [&mut self.active, &mut self.frozen] {
-            index.remove_range(arena, group, (first, end), |first| {
-                let hash = KeyHash::of(group, arena.entry(first).key);
-                points.remove(hash, arena.link(first));
-            });
-        }
+        self.drop_active_range(group, first, end);
+        self.frozen.remove_range(&self.arena, group, (first, end));
+    }
+
+    /// The same, but the merge under way keeps what was frozen for it.
+    pub fn drop_active_range(&mut self, group: u32, first: &[u8], end: Option<&[u8]>) {
+        self.active.remove_range(&self.arena, group, (first, end));
     }
 
     /// Memory of the active generation.

@@ -425,7 +425,12 @@ impl Store {
                 self.members += 1;
                 return self.announce(parent, child);
             }
-            Upper::Nobodys(upper) => self.drop_entries(upper),
+            Upper::Nobodys(upper) => {
+                // A checkpoint under way is of the whole partition, and may become the snapshot of a member that
+                // needs both halves.
+                let (first, end) = self.groups.borders(upper);
+                self.overlay.drop_active_range(self.groups.in_overlay(upper), first, end);
+            }
             Upper::Stays | Upper::Elsewhere => {}
         }
         self.divided.push(Divided { parent, slot, child: None });
