@@ -61,6 +61,14 @@ fn write_to_child(store: &mut Store, child: GroupOrdinal, slot: Slot, key: &[u8]
     store.choose(child, slot);
 }
 
+/// The child has another member here already: so the parent's upper half will be nobody's.
+fn occupy_child(store: &mut Store, split: &Split) {
+    let group = split.child(GROUP).expect("it has one").group;
+    let (member, role) = (MemberId(99), MemberRole::Log);
+    let another = MemberDescriptor { group, member, role, configuration: None, payload: &[] };
+    store.create_member(another).expect("there is room");
+}
+
 fn halves(items: &Items) -> (Items, Items) {
     let mut lower = items.clone();
     let upper = lower.split_off(&cut());
@@ -232,13 +240,8 @@ fn an_upper_half_that_is_nobodys_and_cannot_be_read_keeps_no_checkpoint_waiting(
     let mut watch = with_a_checkpoint(6);
     let split = accept_split(&mut watch, 8);
     let (lower, _) = halves(&watch.items_at(Slot(8)));
-    // The child has another member here already: this one's upper half is nobody's.
-    let child = split.child(GROUP).expect("it has one").group;
     let store = &mut watch.rig.store;
-    let (member, role) = (MemberId(99), MemberRole::Log);
-    let another =
-        MemberDescriptor { group: child, member, role, configuration: None, payload: &[] };
-    store.create_member(another).expect("there is room");
+    occupy_child(store, &split);
     store.choose(watch.group, Slot(9));
     let is_upper = |group: &GroupOrdinal| store.is_nobodys(*group);
     let upper = store.groups.iter().map(|(group, _)| group).find(is_upper).expect("it is here");
@@ -288,4 +291,31 @@ fn neither_half_is_dropped_before_the_shell_has_heard_of_a_child_that_a_snapshot
     });
     assert!(is_installed && refused > 0);
     watch.rig.store.drop_group(parent).expect("its child is known");
+}
+
+#[test]
+fn a_checkpoint_from_before_a_split_keeps_an_upper_half_that_is_nobodys() {
+    let mut watch = with_a_checkpoint(8);
+    // The merge will wait for its pages.
+    let root = watch.rig.store.groups.get(watch.group).tree.root.expect("it has items");
+    watch.rig.store.cache.forget(root.page.id);
+    watch.accept(17, 9, &[70; 8]);
+    let split = accept_split(&mut watch, 16);
+    occupy_child(&mut watch.rig.store, &split);
+    watch.settle();
+    watch.choose(16);
+    let whole = watch.items_at(Slot(16));
+    watch.rig.store.want_checkpoint();
+    watch.turn();
+    assert!(watch.rig.store.overlay.frozen_entries() > 0);
+    watch.rig.store.choose(watch.group, Slot(17));
+    while !watch.rig.store.checkpoint.is_idle() {
+        watch.turn();
+        watch.complete();
+    }
+    let figures = watch.rig.store.group_figures(watch.group);
+    let digest = super::three::contents_digest(&whole);
+    assert_eq!((figures.checkpoint_slot, figures.checkpoint_digest), (Slot(16), Some(digest)));
+    watch.checkpoint();
+    space::assert_no_leak_when_idle(&mut watch.rig);
 }
