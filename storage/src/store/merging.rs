@@ -177,7 +177,11 @@ impl Store {
                 self.checkpoint.next_part += 1;
                 continue;
             }
-            if self.is_stopped(part.group) {
+            // Dropped meanwhile, it has lost its frozen entries. Should the log be lost, and the drop with it, a
+            // new member begins with this state: so it stays what it was.
+            let state = self.groups.get(part.group);
+            let is_gone = !part.drop && state.drop_chosen && state.has_others();
+            if is_gone || self.is_stopped(part.group) {
                 if !self.give_up_division(part.group) {
                     self.checkpoint.blocked = true;
                     return;

@@ -319,3 +319,26 @@ fn a_checkpoint_from_before_a_split_keeps_an_upper_half_that_is_nobodys() {
     watch.checkpoint();
     space::assert_no_leak_when_idle(&mut watch.rig);
 }
+
+#[test]
+fn a_member_that_is_dropped_during_a_checkpoint_is_whole_in_it() {
+    let mut watch = with_a_checkpoint(9);
+    watch.accept(17, 9, &[70; 8]);
+    watch.settle();
+    watch.choose(16);
+    // The merge will wait for its pages.
+    let root = watch.rig.store.groups.get(watch.group).tree.root.expect("it has items");
+    watch.rig.store.cache.forget(root.page.id);
+    watch.rig.store.want_checkpoint();
+    watch.turn();
+    let states = [8, 16]
+        .map(|slot| (Slot(slot), super::three::contents_digest(&watch.items_at(Slot(slot)))));
+    watch.rig.store.drop_group(watch.group).expect("there is room");
+    watch.rig.store.group_dropped(watch.group);
+    while !watch.rig.store.checkpoint.is_idle() {
+        watch.turn();
+        watch.complete();
+    }
+    let figures = watch.rig.store.group_figures(watch.group);
+    assert!(states.contains(&(figures.checkpoint_slot, figures.checkpoint_digest.unwrap())));
+}
