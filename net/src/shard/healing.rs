@@ -24,7 +24,7 @@ use super::control::Control;
 use super::groups::Groups;
 use super::groups::Mark;
 use super::requests::Requests;
-use crate::replication::Promotion;
+use crate::replication::{MemberState, Promotion};
 
 /// How often reports are looked for, and orders given.
 const TICK_NANOS: u64 = 100 * Nanos::PER_MILLI;
@@ -391,7 +391,7 @@ impl Control {
                 // See `Groups::running`. It is asked for again.
                 return;
             }
-            let (earlier, _) = replication.member(ordinal);
+            let (earlier, state) = replication.member(ordinal);
             if earlier == member {
                 let mark = Mark::Ticket(groups.store.last_ticket());
                 return requests.step_later(mark, Step::SpareCreated(group, member, from));
@@ -401,7 +401,11 @@ impl Control {
                 // dropped when the group is whole, and the group is whole only with the new one.
                 return self.drop_relic(groups, group, earlier);
             }
-            if groups.store.logs_lost() > 0 && groups.store.may_be_reborn(ordinal) {
+            // A split makes its member also if the child has removed it meanwhile.
+            let was_born_late = state == MemberState::Removed && !groups.store.is_dividing(ordinal);
+            if (was_born_late || groups.store.logs_lost() > 0)
+                && groups.store.may_be_reborn(ordinal)
+            {
                 // The same, with a state that was here before: the new one has it.
                 replication.remove(ordinal);
                 groups.store.forsake(ordinal);
