@@ -10,6 +10,7 @@
 //! | 3 | those that keep each partition of a table as an item of its own |
 //! | 4 | those in which a partition on a lone node is a group of one member |
 //! | 5 | those in which partitions divide |
+//! | 6 | those in which members that live move |
 
 use serde::{Deserialize, Serialize};
 
@@ -25,8 +26,10 @@ impl ClusterVersion {
     pub const PARTITION_ITEMS: ClusterVersion = ClusterVersion(3);
     /// From it on partitions divide.
     pub const SPLITS: ClusterVersion = ClusterVersion(5);
+    /// From it on members move that live, and groups may have learners.
+    pub const MOVES: ClusterVersion = ClusterVersion(6);
     /// The newest that this program knows.
-    pub const NEWEST: ClusterVersion = ClusterVersion::SPLITS;
+    pub const NEWEST: ClusterVersion = ClusterVersion::MOVES;
 
     /// The number by which greetings name it.
     #[must_use]

@@ -16,7 +16,7 @@
 //!
 //! | field | type | meaning |
 //! |---|---|---|
-//! | `format` | integer | 1 to 5, a [`ClusterVersion`]; a larger one is newer than this program |
+//! | `format` | integer | 1 to 6, a [`ClusterVersion`]; a larger one is newer than this program |
 //! | `node_id` | string | 32 hexadecimal digits, random; binds every log and page to this directory |
 //! | `state` | string | `creating` until all shards exist, then `ready` for ever |
 //! | `shards` | integer | fixed when created |

@@ -45,6 +45,8 @@ fn seeds_that_have_found_a_fault_are_clean() {
         (163_733_493_460, "entries wait for room until their leader has started again"),
         (178_200_099_563, "an order comes for a member that a snapshot is just making"),
         (179_953_570_058, "a member without a child passes a split during a checkpoint"),
+        (183_757_246_154, "who is left has the slot before a tail from snapshots only"),
+        (183_757_248_131, "a split makes a member that its group has removed"),
     ] {
         assert_eq!(run(&Options::new(seed, 3)).failure, None, "{what}");
     }

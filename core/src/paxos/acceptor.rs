@@ -50,7 +50,7 @@ pub(crate) struct Acceptor {
     reserved: Ballot,
     journal: Journal,
     chosen: Slot,
-    /// Of the entry at `chosen`; 0 if that was never held here.
+    /// Of the entry at `chosen`; 0 or [hearsay](Ballot::hearsay) if that was never held here.
     chosen_origin: Ballot,
     stream: Ballot,
     stream_begin: Slot,
@@ -127,9 +127,21 @@ impl Acceptor {
     /// Of the entry in `slot`, if that is known: of one held, or of the last one chosen.
     pub(crate) fn origin(&self, slot: Slot) -> Option<Ballot> {
         let held = self.journal.get(slot).filter(|held| held.kind != EntryKind::Unknown);
-        let chosen = (slot == self.chosen).then_some(self.chosen_origin);
+        let chosen = (slot == self.chosen).then_some(self.chosen_origin.plain());
         let known = held.map(|held| held.origin).or(chosen);
         known.filter(|origin| *origin > Ballot(0) || slot == Slot(0))
+    }
+
+    /// Whether this member has only a snapshot's word for that origin.
+    pub(crate) fn is_hearsay(&self, slot: Slot) -> bool {
+        slot == self.chosen && self.chosen_origin != self.chosen_origin.plain()
+    }
+
+    /// A snapshot says whose entry is chosen in `slot`.
+    pub(crate) fn hear_origin(&mut self, slot: Slot, origin: Ballot) {
+        if slot == self.chosen && self.chosen_origin == Ballot(0) {
+            self.chosen_origin = origin.hearsay();
+        }
     }
 
     pub(crate) fn stream(&self) -> Ballot {

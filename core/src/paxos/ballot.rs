@@ -13,8 +13,8 @@
 //! given by a configuration that was not chosen may be given again, which is why a member stands
 //! for election only once it knows a *chosen* configuration that lists it.
 //!
-//! 20 bits of number: a group that replaces a member every hour runs for a century. 44 bits of
-//! round: ten thousand elections a second for fifty years.
+//! 20 bits of number: a group that replaces a member every hour runs for a century. 43 bits of
+//! round: ten thousand elections a second for 25 years.
 
 use crate::ids::Ballot;
 
@@ -29,7 +29,22 @@ impl MemberNumber {
     pub const MAX: MemberNumber = MemberNumber((1 << NUMBER_BITS) - 1);
 }
 
+/// Marks an origin that came with a snapshot. No round gets so far.
+const HEARSAY: u64 = 1 << 63;
+
 impl Ballot {
+    /// This origin as a member keeps it that never held the entry; 0 stays 0.
+    #[must_use]
+    pub const fn hearsay(self) -> Ballot {
+        if self.0 == 0 { self } else { Ballot(self.0 | HEARSAY) }
+    }
+
+    /// This origin, however the member came by it.
+    #[must_use]
+    pub const fn plain(self) -> Ballot {
+        Ballot(self.0 & !HEARSAY)
+    }
+
     /// The ballot of `number` in `round`.
     ///
     /// # Panics

@@ -19,8 +19,8 @@
 //! * *It sends another entry for a slot that is chosen here.* A slot and the ballot that proposed it
 //!   first name an entry.
 //!
-//! What this member has from a snapshot, or knows to be chosen by number only, has no origin here: it
-//! proves nothing. So a contradiction can go unseen where the leader's log has grown past it before they
+//! What this member has from a snapshot, or knows to be chosen by number only, proves nothing: it may be newer
+//! than the leader. So a contradiction can go unseen where the leader's log has grown past it before they
 //! meet. The contents differ then, which comparing them finds.
 
 use super::effect::Effect;
@@ -40,7 +40,9 @@ impl Replica {
 
     /// Whether the entry at `slot` is known here by its origin.
     fn has_evidence(&self, slot: Slot) -> bool {
-        self.acceptor.origin(slot).is_some() && !self.planted.has(Bug::IgnoreContradiction)
+        self.acceptor.origin(slot).is_some()
+            && !self.acceptor.is_hearsay(slot)
+            && !self.planted.has(Bug::IgnoreContradiction)
     }
 
     /// Whether the leader's entry for `slot` is another one than the one chosen here.

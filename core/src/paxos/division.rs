@@ -25,12 +25,13 @@
 use thiserror::Error;
 
 use super::effect::{Effect, Handle};
+use super::input::At;
 use super::journal::Held;
 use super::leader::NotProposed;
 use super::membership::{Configuration, Member, MemberId, MemberRole};
 use super::message::{ConfigurationAt, EntryKind, Offered, Payload};
 use super::planted::Bug;
-use super::replica::{At, Replica, Role};
+use super::replica::{Replica, Role};
 use crate::ids::Slot;
 use crate::planted::{self, Flaw};
 

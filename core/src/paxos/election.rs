@@ -42,12 +42,13 @@
 
 use super::ballot::MemberNumber;
 use super::effect::Effect;
+use super::input::At;
 use super::membership::{MemberId, MemberRole};
 use super::message::{ConfigurationAt, Message, Offered, PromiseReport, Refusal};
 use super::offered::{discard, discard_handle, held_of};
 use super::pace;
 use super::planted::Bug;
-use super::replica::{At, Replica, Role};
+use super::replica::{Replica, Role};
 use crate::ids::{Ballot, Slot};
 use crate::liveness::Peer;
 use crate::time::Nanos;

@@ -10,11 +10,12 @@
 //! when this member holds it as that leader proposed it, durably.
 
 use super::effect::Effect;
+use super::input::At;
 use super::membership::MemberId;
 use super::message::{ConfigurationAt, Message, Offered, Refusal};
 use super::offered::{discard, discard_handle, held_of};
 use super::planted::Bug;
-use super::replica::{At, LeaderSeen, Owner, Replica, Role};
+use super::replica::{LeaderSeen, Owner, Replica, Role};
 use crate::ids::{Ballot, Slot};
 use crate::liveness::Peer;
 

@@ -28,13 +28,14 @@ use thiserror::Error;
 
 use super::division::Fence;
 use super::effect::{Effect, Handle};
+use super::input::At;
 use super::journal::Held;
 use super::membership::{
     Change, ChangeRefused, Configuration, MEMBERS_MAX, Member, MemberId, MemberRole,
 };
 use super::message::{EntryKind, Message, PromiseReport};
 use super::planted::Bug;
-use super::replica::{At, Replica, Role};
+use super::replica::{Replica, Role};
 use super::replication::Progress;
 use crate::ids::{Ballot, Slot};
 use crate::time::Nanos;

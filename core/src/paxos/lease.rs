@@ -15,9 +15,10 @@
 //! lease counts a support only under the epoch told for P's ballot: after a lapse the epochs differ,
 //! and P asks each member once per group before it serves again.
 
+use super::input::At;
 use super::membership::MemberId;
 use super::planted::Bug;
-use super::replica::{At, Replica, Role};
+use super::replica::{Replica, Role};
 use crate::ids::{Ballot, Slot};
 use crate::liveness::{Epoch, Peer};
 use crate::time::Nanos;

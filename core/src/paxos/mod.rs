@@ -80,6 +80,7 @@ mod effect;
 mod election;
 mod encoding;
 mod follower;
+mod input;
 mod journal;
 mod leader;
 mod lease;
@@ -100,6 +101,7 @@ pub use ballot::MemberNumber;
 pub use division::{NotSplit, SplitEntry, SplitTerms};
 pub use effect::{Effect, Handle, PersistId};
 pub use encoding::{CONFIGURATION_AT_BYTES_MAX, CONFIGURATION_BYTES_MAX};
+pub use input::{At, Figures, Input, Recovered, RoleName};
 pub use journal::Held;
 pub use leader::{NotBegun, NotProposed, PeerProgress};
 pub use lease::{NotServed, ReadGrant};
@@ -111,5 +113,5 @@ pub use message::{
 };
 #[cfg(any(test, feature = "planted-bugs"))]
 pub use planted::Bug;
-pub use replica::{At, Figures, Input, Recovered, Replica, RoleName};
+pub use replica::Replica;
 pub use settings::Settings;

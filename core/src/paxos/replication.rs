@@ -48,11 +48,12 @@
 //! know it yet could need its promise.
 
 use super::effect::Effect;
+use super::input::At;
 use super::membership::{Member, MemberId, MemberRole};
 use super::message::{Message, PromiseReport};
 use super::pace;
 use super::planted::Bug;
-use super::replica::{At, Replica, Role};
+use super::replica::{Replica, Role};
 use super::settings::Settings;
 use crate::ids::Slot;
 use crate::liveness::{Epoch, Peer};

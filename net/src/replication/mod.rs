@@ -258,6 +258,7 @@ impl Replication {
             self.links.set_peer(info, now);
             self.members.liveness.add_peer(Peer(info.expected.peer), now);
         }
+        self.snapshots.tells_origins = topology.version >= ClusterVersion::MOVES;
         self.topology = Some(topology);
         if !told && self.tells_witnesses() {
             let links = &self.links;

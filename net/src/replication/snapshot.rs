@@ -36,7 +36,7 @@
 
 use std::collections::VecDeque;
 
-use forebay_core::ids::Slot;
+use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{
     NoteKind, Route, SnapshotAsk, SnapshotHead, SnapshotMessage, SnapshotNote, SnapshotPart,
@@ -176,6 +176,8 @@ pub(super) struct Snapshots {
     pub(super) progress: Option<InstallProgress>,
     lost: Vec<(GroupOrdinal, Slot)>,
     configuration: Vec<u8>,
+    /// Every program in the cluster reads [`SnapshotHead::origin`].
+    pub(super) tells_origins: bool,
 }
 
 impl Snapshots {
@@ -194,6 +196,7 @@ impl Snapshots {
             progress: None,
             lost: Vec::new(),
             configuration: Vec::new(),
+            tells_origins: false,
         }
     }
 
@@ -312,10 +315,13 @@ impl Snapshots {
             NoteKind::Busy
         } else {
             match store.pin_snapshot(group, at_least, now) {
-                Ok((pin, head)) => {
+                Ok((pin, mut head)) => {
+                    if !self.tells_origins {
+                        head.origin = Ballot(0);
+                    }
                     let asked = Some((part, after.to_vec()));
                     let mut described = Vec::new();
-                    head.configuration.encode(&mut described);
+                    head.describe(&mut described);
                     let lineage = store.checkpoint_lineage(group);
                     lineage.into_iter().for_each(|lineage| lineage.encode(&mut described));
                     let (peer, asked_at) = (from, now);
@@ -557,8 +563,13 @@ impl Snapshots {
                 self.fetch = None;
             }
             members.installed(group);
-            let configuration = &installed.configuration;
-            members.step(store, group, Input::SnapshotInstalled { slot, configuration }, now);
+            let (origin, configuration) = (installed.origin, &installed.configuration);
+            members.step(
+                store,
+                group,
+                Input::SnapshotInstalled { slot, origin, configuration },
+                now,
+            );
             // It may be the half that another group's checkpoints had to do without.
             members.vouch_after_install(store, group);
             members.events.push(Event::Applied(group, slot));

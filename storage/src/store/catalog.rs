@@ -26,7 +26,8 @@
 //!    113     1 flags                1: its promises are lost, and it takes no part any more
 //!    114     2 reserved             0
 //!    116     4 configurations_bytes
-//!    120     8 chosen_origin        under which the entry at chosen_slot was proposed first; 0: not known
+//!    120     8 chosen_origin        under which the entry at chosen_slot was proposed first; 0: not known;
+//!                                   with the highest bit: a snapshot said so
 //!    128       configurations       in force after trimmed_slot, and all chosen since, with their slots
 //! ```
 //!

@@ -555,6 +555,10 @@ impl Store {
                 self.groups.remove(part.group);
             } else {
                 state.in_catalog = true;
+                let frozen = state.member.as_ref().map(|member| &member.frozen);
+                let level = frozen.filter(|frozen| frozen.chosen == state.frozen_slot);
+                state.checkpoint_origin =
+                    level.map(|frozen| frozen.chosen_origin).unwrap_or_default();
                 state.checkpoint_slot = state.frozen_slot;
                 state.checkpoint_tree = state.tree;
                 state.checkpoint_lineage = state.frozen_lineage.take();

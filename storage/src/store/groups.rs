@@ -52,6 +52,8 @@ pub(super) struct GroupState {
     pub(super) frozen_slot: Slot,
     /// The newest durable checkpoint holds everything up to here.
     pub(super) checkpoint_slot: Slot,
+    /// Of the entry at `checkpoint_slot`; 0 if that is not known.
+    pub(super) checkpoint_origin: Ballot,
     /// The tree that it holds.
     pub(super) checkpoint_tree: TreeRef,
     /// Its keys and newest splits; None if it never was divided: then its payload says what it holds.
@@ -165,6 +167,7 @@ impl GroupState {
             in_catalog: false,
             frozen_slot: Slot(0),
             checkpoint_slot: Slot(0),
+            checkpoint_origin: Ballot(0),
             checkpoint_tree: TreeRef::EMPTY,
             lineage: None,
             frozen_lineage: None,
@@ -177,6 +180,8 @@ impl GroupState {
 
     pub(super) fn from_catalog(id: GroupId, entry: CatalogEntry) -> GroupState {
         let CatalogEntry { ballot, chosen_slot, .. } = entry;
+        let level = entry.member.as_ref().filter(|_| chosen_slot == entry.applied_slot);
+        let checkpoint_origin = level.map_or(Ballot(0), |member| member.chosen_origin);
         let member = entry.member.map(|member| {
             Box::new(MemberState::restored(member, ballot, chosen_slot, entry.applied_slot))
         });
@@ -194,6 +199,7 @@ impl GroupState {
             in_catalog: true,
             frozen_slot: entry.applied_slot,
             checkpoint_slot: entry.applied_slot,
+            checkpoint_origin,
             checkpoint_tree: entry.tree,
             frozen_lineage: None,
             checkpoint_lineage: lineage.clone(),

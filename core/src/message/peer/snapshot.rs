@@ -35,7 +35,7 @@ use super::batch::Route;
 use super::error::PeerError;
 use super::group::SLOT_MAX;
 use crate::digest::Digest;
-use crate::ids::{GroupId, Slot};
+use crate::ids::{Ballot, GroupId, Slot};
 use crate::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::paxos::{ConfigurationAt, MemberId};
 use crate::split::Lineage;
@@ -47,6 +47,8 @@ pub const PART_BYTES_MAX: usize = PART_BYTES + ENTRY_HEAD_BYTES + LARGEST_BYTES;
 const LARGEST_BYTES: usize = ENCODED_KEY_BYTES_MAX + ENCODED_ITEM_BYTES_MAX;
 /// What comes before an entry's key.
 const ENTRY_HEAD_BYTES: usize = 6;
+/// No lineage begins with it.
+const ORIGIN_TAG: u8 = 255;
 
 const _: () = assert!(PART_BYTES_MAX + 4096 < FRAME_BYTES_MAX);
 const _: () = assert!(ENCODED_KEY_BYTES_MAX <= u16::MAX as usize);
@@ -127,8 +129,7 @@ pub struct SnapshotPart<'a> {
     pub part: u32,
     /// Nothing comes after it.
     pub last: bool,
-    /// [`ConfigurationAt::encode`]: in force after `slot`. Behind it the group's [`Lineage`], if it ever was
-    /// divided.
+    /// [`SnapshotHead::describe`]. Behind it the group's [`Lineage`], if it ever was divided.
     #[rkyv(with = InlineAsBox)]
     pub configuration: &'a [u8],
     /// Keys and items, ascending.
@@ -158,6 +159,8 @@ pub struct SnapshotNote {
 pub struct SnapshotHead {
     /// The state is that after this slot.
     pub slot: Slot,
+    /// Of the entry in that slot, or 0: a candidate needs it to tell whether a tail belongs behind that entry.
+    pub origin: Ballot,
     /// In force after it.
     pub configuration: ConfigurationAt,
     /// Items.
@@ -166,6 +169,17 @@ pub struct SnapshotHead {
     pub bytes: u64,
     /// Sum of their digests.
     pub digest: Digest,
+}
+
+impl SnapshotHead {
+    /// Appends the configuration, and the origin if there is one: 255, then 8 bytes.
+    pub fn describe(&self, to: &mut Vec<u8>) {
+        self.configuration.encode(to);
+        if self.origin > Ballot(0) {
+            to.push(ORIGIN_TAG);
+            to.extend_from_slice(&self.origin.0.to_le_bytes());
+        }
+    }
 }
 
 /// What a peer says about a snapshot. All of it was validated, but for the order of the entries and
@@ -241,7 +255,11 @@ impl ArchivedSnapshotPart<'_> {
         let (configuration, taken) = ConfigurationAt::decode_prefix(&self.configuration)
             .filter(|(at, _)| at.slot <= slot)
             .ok_or(PeerError::Configuration { bytes })?;
-        let lineage = &self.configuration[taken..];
+        let rest = &self.configuration[taken..];
+        let (origin, lineage) = match rest.split_first_chunk::<9>() {
+            Some(([ORIGIN_TAG, origin @ ..], lineage)) => (u64::from_le_bytes(*origin), lineage),
+            _ => (0, rest),
+        };
         if !lineage.is_empty() && Lineage::decode(lineage).is_none() {
             return Err(PeerError::Split { bytes: lineage.len() });
         }
@@ -259,6 +277,7 @@ impl ArchivedSnapshotPart<'_> {
         let (low, high) = (self.digest_low.to_native(), self.digest_high.to_native());
         let head = SnapshotHead {
             slot,
+            origin: Ballot(origin),
             configuration,
             items: self.items.to_native(),
             bytes: self.bytes.to_native(),
@@ -294,7 +313,7 @@ impl<'a> SnapshotPart<'a> {
         configuration: &'a mut Vec<u8>,
     ) -> SnapshotPart<'a> {
         configuration.clear();
-        head.configuration.encode(configuration);
+        head.describe(configuration);
         SnapshotPart {
             group: route.group.0,
             from: route.from.0,

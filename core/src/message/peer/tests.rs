@@ -148,7 +148,7 @@ fn golden_bytes_of_the_handshake() {
         "0400",                             // shard
         "0500",                             // az
         "0100",                             // protocol_oldest
-        "0500",                             // protocol_newest
+        "0600",                             // protocol_newest
         "01",                               // authentication
         "00000000000000",                   // padding
     );
@@ -156,7 +156,7 @@ fn golden_bytes_of_the_handshake() {
     let welcome = Welcome { hello, protocol: 1 };
     assert_eq!(hex(&bytes_of!(&welcome)), format!("{golden}{}", "0100000000000000"));
     let refused = HelloRefused::of(HelloRefusal::Crossing);
-    assert_eq!(hex(&bytes_of!(&refused)), "0b0001000500");
+    assert_eq!(hex(&bytes_of!(&refused)), "0b0001000600");
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn every_message_has_the_variant_number_of_the_wire() {
 fn snapshot_head() -> SnapshotHead {
     let configuration = ConfigurationAt { slot: Slot(0x11), configuration: configuration() };
     let digest = Digest(0x0809_0a0b_0c0d_0e0f_0001_0203_0405_0607);
-    SnapshotHead { slot: Slot(0x22), configuration, items: 2, bytes: 13, digest }
+    SnapshotHead { slot: Slot(0x22), origin: Ballot(0), configuration, items: 2, bytes: 13, digest }
 }
 
 fn snapshot_entries() -> Vec<u8> {
@@ -420,6 +420,10 @@ fn snapshots_come_back_as_they_were_sent_and_bad_ones_have_a_name() {
         let part = SnapshotPart::new(route(5), 4, &head, (7, true), &entries[..cut], &mut buffer);
         assert_eq!(name(PeerKind::SnapshotPart, &bytes_of!(&part)), "entry_bytes");
     }
+    let told = SnapshotHead { origin: Ballot(9), ..head };
+    let bytes = bytes_of!(&SnapshotPart::new(route(5), 4, &told, (7, true), &[], &mut buffer));
+    let Ok(PeerFrame::Snapshot(.., part)) = read(PeerKind::SnapshotPart, &bytes) else { panic!() };
+    assert!(matches!(part, SnapshotMessage::Part { head, lineage: [], .. } if head == told));
     // In force after the snapshot's slot, it is of an earlier one.
     let early = SnapshotHead { slot: Slot(0x10), ..head };
     let part = SnapshotPart::new(route(5), 4, &early, (7, true), &entries, &mut buffer);

@@ -80,3 +80,15 @@ fn who_is_only_late_or_behind_is_no_contradiction() {
     assert_eq!(contradicted(&effects), None);
     assert_eq!(member.figures().last_slot, Slot(6));
 }
+
+#[test]
+fn the_origin_of_a_snapshot_joins_a_tail_and_contradicts_no_leader() {
+    let liveness = alone();
+    let mut member = Replica::bootstrap(MemberId(3), Settings::DEFAULT, founders(3));
+    let (slot, origin) = (Slot(5), Ballot::of(3, MemberNumber(1)));
+    let configuration = &member.configuration().copied().unwrap();
+    step(&mut member, &liveness, 0, Input::SnapshotInstalled { slot, origin, configuration });
+    assert_eq!(member.acceptor.origin(slot), Some(origin));
+    let effects = step(&mut member, &liveness, 0, message(2, &told(2, 2, 3), &[]));
+    assert_eq!(contradicted(&effects), None, "that leader is older than the snapshot");
+}

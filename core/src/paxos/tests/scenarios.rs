@@ -292,7 +292,8 @@ fn a_log_replica_that_has_caught_up_says_so_though_the_group_is_idle() {
         })
     };
     let slot = Slot(base.0 + 3);
-    let effects = say(Input::SnapshotInstalled { slot, configuration: &configuration });
+    let effects =
+        say(Input::SnapshotInstalled { slot, origin: ballot, configuration: &configuration });
     assert_eq!(told(&effects), Some(slot));
     assert_eq!(told(&say(Input::Applied { slot: Slot(base.0 + 6) })), None, "it goes on");
     assert_eq!(told(&say(Input::Applied { slot: last })), Some(last));

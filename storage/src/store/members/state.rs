@@ -420,6 +420,13 @@ impl MemberState {
         gone
     }
 
+    /// A snapshot says whose entry is chosen in `slot`.
+    pub(in crate::store) fn hear_origin(&mut self, slot: Slot, origin: Ballot) {
+        if slot == self.released && self.released_origin == Ballot(0) {
+            self.released_origin = origin.hearsay();
+        }
+    }
+
     /// Slots up to `slot` leave the log.
     pub(in crate::store) fn trim(&mut self, slot: Slot) {
         if slot <= self.trimmed {

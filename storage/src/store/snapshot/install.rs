@@ -143,6 +143,8 @@ pub struct Installed {
     pub group: GroupOrdinal,
     /// The last slot it contains.
     pub slot: Slot,
+    /// Of the entry in that slot, or 0.
+    pub origin: Ballot,
     /// In force after that slot.
     pub configuration: ConfigurationAt,
 }
@@ -618,10 +620,12 @@ impl Store {
         let (frozen, known) = (&member.frozen, member.chosen >= slot);
         let at = install.head.configuration;
         let chosen = frozen.chosen.max(slot);
+        let own = if chosen == frozen.chosen { frozen.chosen_origin } else { Ballot(0) };
+        let told = install.head.origin.hearsay();
         let catalog = CatalogMember {
             id: member.id,
             role: MemberRole::Storage,
-            chosen_origin: if chosen == frozen.chosen { frozen.chosen_origin } else { Ballot(0) },
+            chosen_origin: if chosen == slot && own == Ballot(0) { told } else { own },
             trimmed_slot: if known { frozen.trimmed } else { slot },
             last_slot: frozen.last.max(slot),
             created_lsn: member.created_lsn,
@@ -711,7 +715,7 @@ impl Store {
         self.snapshots.installed += 1;
         let state = self.groups.get_mut(group);
         state.in_catalog = true;
-        state.checkpoint_slot = install.head.slot;
+        (state.checkpoint_slot, state.checkpoint_origin) = (install.head.slot, install.head.origin);
         state.checkpoint_tree = install.tree;
         state.checkpoint_lineage.clone_from(&install.lineage);
         if state.dropped {
@@ -728,7 +732,7 @@ impl Store {
         let install = self.snapshots.install.take().expect("just looked");
         let Install { group, head, tree, lineage, children, .. } = *install;
         self.forget_digest(group);
-        let SnapshotHead { slot, configuration, .. } = head;
+        let SnapshotHead { slot, origin, configuration, .. } = head;
         let state = self.groups.get_mut(group);
         (state.tree, state.frozen_slot, state.changed) = (tree, slot, true);
         let member = state.member.as_deref_mut().expect("a member gets snapshots");
@@ -743,6 +747,7 @@ impl Store {
             }
             member.role = MemberRole::Storage;
             member.set_applied(slot);
+            member.hear_origin(slot, origin);
         }
         let behind = member.applied() < member.released();
         if !overtaken {
@@ -765,6 +770,6 @@ impl Store {
         }
         // A split may have waited for the state to be the new one.
         self.apply_chosen(group);
-        Some(Installed { group, slot, configuration })
+        Some(Installed { group, slot, origin, configuration })
     }
 }

@@ -127,6 +127,7 @@ impl Store {
         let totals = tree.totals();
         let head = SnapshotHead {
             slot,
+            origin: state.checkpoint_origin.plain(),
             configuration,
             items: totals.items,
             bytes: totals.bytes,

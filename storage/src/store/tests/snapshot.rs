@@ -128,7 +128,8 @@ impl Three {
         }
         let Some(installed) = node.store.take_installed() else { return };
         transfers.installed += 1;
-        let (slot, configuration) = (installed.slot, installed.configuration);
+        let (slot, origin, configuration) =
+            (installed.slot, installed.origin, installed.configuration);
         node.noted = node.noted.max(slot);
         node.wants = None;
         node.damaged = false;
@@ -136,7 +137,7 @@ impl Three {
         if node.replica.figures().chosen_slot > slot {
             transfers.promoted_behind += 1;
         }
-        node.step(Input::SnapshotInstalled { slot, configuration: &configuration }, now, 0);
+        node.step(Input::SnapshotInstalled { slot, origin, configuration: &configuration }, now, 0);
         self.carry_out(index);
     }
 
@@ -355,7 +356,14 @@ pub(super) fn snapshot_of(items: &Items, slot: Slot) -> (SnapshotHead, Vec<Vec<u
         }
         push_entry(key, item, parts.last_mut().expect("there is one"));
     }
-    let head = SnapshotHead { slot, configuration, items: items.len() as u64, bytes, digest };
+    let head = SnapshotHead {
+        slot,
+        origin: forebay_core::ids::Ballot(17),
+        configuration,
+        items: items.len() as u64,
+        bytes,
+        digest,
+    };
     (head, parts)
 }
 

@@ -234,7 +234,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let configuration = Configuration::bootstrap(&founder, 3).expect("one member");
     let configuration = ConfigurationAt { slot: Slot(1), configuration };
     let digest = Digest(6);
-    let head = SnapshotHead { slot: Slot(9), configuration, items: 2, bytes: 18, digest };
+    let head = SnapshotHead {
+        slot: Slot(9),
+        origin: Ballot(7),
+        configuration,
+        items: 2,
+        bytes: 18,
+        digest,
+    };
     macro_rules! add {
         ($($message:expr),* $(,)?) => {$({
             let mut out = SendBuf::new();

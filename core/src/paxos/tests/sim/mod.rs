@@ -604,10 +604,11 @@ impl Sim {
             return Ok(());
         }
         let others = (0..self.nodes.len()).filter(|other| *other != node && self.nodes[*other].up);
-        let snapshots = others.filter_map(|other| self.nodes[other].disk.snapshot);
-        if let Some((slot, configuration)) = snapshots.max_by_key(|(slot, _)| *slot) {
+        let disks = others.map(|other| &self.nodes[other].disk);
+        let snapshots = disks.filter_map(|disk| Some((disk.snapshot?, disk.snapshot_origin)));
+        if let Some((snapshot, origin)) = snapshots.max_by_key(|((slot, _), _)| *slot) {
             self.stats.snapshots += 1;
-            self.nodes[node].install(self.now, slot, configuration);
+            self.nodes[node].install(self.now, snapshot, origin);
             return self.after(node);
         }
         Ok(())

@@ -262,7 +262,12 @@ impl Node {
     }
 
     /// A snapshot from another replica becomes this one's state, durably.
-    pub(super) fn install(&mut self, now: u64, slot: Slot, configuration: ConfigurationAt) {
+    pub(super) fn install(
+        &mut self,
+        now: u64,
+        (slot, configuration): (Slot, ConfigurationAt),
+        origin: crate::ids::Ballot,
+    ) {
         let Some(replica) = &self.replica else { return };
         let figures = replica.figures();
         if slot <= figures.applied_slot || replica.configuration().is_none() {
@@ -270,14 +275,14 @@ impl Node {
         }
         self.disk.keeps_state = true;
         self.disk.snapshot = Some((slot, configuration));
-        self.disk.snapshot_origin = crate::ids::Ballot(0);
+        self.disk.snapshot_origin = origin.hearsay();
         if slot > figures.chosen_slot {
             // As the machine does: its log begins after the snapshot.
             let base = slot;
             self.disk.begin_after(base, configuration);
             self.log.begin_after(base);
         }
-        self.step(now, Input::SnapshotInstalled { slot, configuration: &configuration });
+        self.step(now, Input::SnapshotInstalled { slot, origin, configuration: &configuration });
     }
 
     /// Another member takes this node's place in the group.
