@@ -83,11 +83,21 @@ pub enum Flaw {
     AskOnMiss,
     /// A GAC server grants twice what there is.
     GrantTwice,
+    /// A member that moves is removed before its successor has the state.
+    RemoveNeeded,
+    /// A learner is counted for a quorum.
+    LearnerVotes,
+    /// A candidate goes by the members that it knows, whatever promises reveal.
+    IgnoreRevealed,
+    /// The last storage replica may be removed.
+    LeaveOnlyLogs,
+    /// Room goes back to the file system before the superblocks say so.
+    PunchEarly,
 }
 
 impl Flaw {
     /// All of them.
-    pub const ALL: [Flaw; 35] = [
+    pub const ALL: [Flaw; 40] = [
         Flaw::ReplyUnchosen,
         Flaw::SkipSecondLook,
         Flaw::LostIsRefused,
@@ -123,6 +133,11 @@ impl Flaw {
         Flaw::RepeatRouted,
         Flaw::AskOnMiss,
         Flaw::GrantTwice,
+        Flaw::RemoveNeeded,
+        Flaw::LearnerVotes,
+        Flaw::IgnoreRevealed,
+        Flaw::LeaveOnlyLogs,
+        Flaw::PunchEarly,
     ];
 }
 

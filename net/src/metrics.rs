@@ -12,8 +12,9 @@
 //! One table in this module names every value once: field, kind, help text and exposition name
 //! come from the same line, so that metrics and documentation cannot drift apart.
 //!
-//! *Invariant*: every method that writes is called by the shard's thread only. A second writer
-//! would lose updates; it could not corrupt memory.
+//! *Invariant*: every method that writes is called by the shard's thread only, but for the room on the
+//! disk, which the thread that watches the directory says. A second writer of one value would lose
+//! updates; it could not corrupt memory.
 
 mod histogram;
 
@@ -28,7 +29,7 @@ use crate::control::status::PartitionStatus;
 use crate::link::greet::REFUSED_BY_PEER;
 use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::refusals::RefusalDetails;
-use crate::replication::TableHeat;
+use crate::replication::{MovesStatus, TableHeat};
 
 /// Groups led by a shard that could not outlive the loss of another member, for one reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -199,6 +200,7 @@ macro_rules! shard_metrics {
             risks: Mutex<Vec<RiskNote>>,
             heat: Mutex<Vec<TableHeat>>,
             leave: Mutex<LeaveNote>,
+            moves: Mutex<Option<MovesStatus>>,
             $( #[doc = $help] pub $field: $kind, )*
         }
 
@@ -221,6 +223,7 @@ macro_rules! shard_metrics {
                     risks: Mutex::new(Vec::new()),
                     heat: Mutex::default(),
                     leave: Mutex::default(),
+                    moves: Mutex::default(),
                     $( $field: $kind::default(), )*
                 }
             }
@@ -418,6 +421,10 @@ shard_metrics! {
     Gauge pages_file_bytes;
     /// Blocks of the pages file that nothing uses.
     Gauge pages_free_blocks;
+    /// Bytes of the pages file that the file system has back.
+    Gauge pages_returned_bytes;
+    /// Bytes that can still be written where the data directory is, for all shards; 0 if it is not known.
+    Gauge disk_available_bytes;
     /// Log bytes replayed by recovery so far.
     Gauge recovery_replayed_bytes;
     /// Log bytes that recovery has to replay.
@@ -595,6 +602,20 @@ impl ShardMetrics {
     #[must_use]
     pub fn leave(&self) -> LeaveNote {
         self.leave.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Publishes which members move, where this shard decides that. Never blocks: if a reader holds it, the next
+    /// call says it.
+    pub fn publish_moves(&self, moves: Option<MovesStatus>) {
+        if let Ok(mut held) = self.moves.try_lock() {
+            *held = moves;
+        }
+    }
+
+    /// Which members move, as last published.
+    #[must_use]
+    pub fn moves(&self) -> Option<MovesStatus> {
+        self.moves.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The partitions as last published.

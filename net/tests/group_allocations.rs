@@ -78,7 +78,7 @@ impl BlockingDisk for Memory {
                 self.file(of).resize(file_bytes as usize, 0);
                 (op, None)
             }
-            DiskOp::Flush { op, .. } => (op, None),
+            DiskOp::Flush { op, .. } | DiskOp::Punch { op, .. } => (op, None),
         };
         DiskDone { op, buf, result: Ok(()) }
     }

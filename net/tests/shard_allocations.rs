@@ -34,7 +34,7 @@ impl BlockingDisk for Forgetful {
             DiskOp::Read { op, buf, .. } | DiskOp::Write { op, buf, .. } => {
                 DiskDone { op, buf: Some(buf), result: Ok(()) }
             }
-            DiskOp::Flush { op, .. } | DiskOp::Grow { op, .. } => {
+            DiskOp::Flush { op, .. } | DiskOp::Grow { op, .. } | DiskOp::Punch { op, .. } => {
                 DiskDone { op, buf: None, result: Ok(()) }
             }
         }

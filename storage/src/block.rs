@@ -92,7 +92,7 @@ pub enum DiskOp {
         /// Which file.
         file: ShardFile,
     },
-    /// Make the file at least this long. The new space reads as zeros.
+    /// Make the file at least this long, and without holes up to there. The new space reads as zeros.
     Grow {
         /// Returned with the completion.
         op: OpId,
@@ -100,6 +100,17 @@ pub enum DiskOp {
         file: ShardFile,
         /// Its new length.
         file_bytes: u64,
+    },
+    /// Give a part of the file to the file system. It reads as zeros, and the file is as long as before.
+    Punch {
+        /// Returned with the completion.
+        op: OpId,
+        /// Which file.
+        file: ShardFile,
+        /// Where the hole begins.
+        offset_bytes: u64,
+        /// Its length.
+        bytes: u32,
     },
 }
 
@@ -111,6 +122,7 @@ impl DiskOp {
             DiskOp::Read { file, .. }
             | DiskOp::Write { file, .. }
             | DiskOp::Flush { file, .. }
+            | DiskOp::Punch { file, .. }
             | DiskOp::Grow { file, .. } => *file,
         }
     }

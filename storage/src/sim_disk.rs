@@ -32,7 +32,7 @@
 
 mod crash;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use forebay_core::random;
@@ -229,6 +229,8 @@ struct SimFile {
     bytes: u64,
     bytes_on_medium: u64,
     bytes_max: u64,
+    /// Blocks that were given to the file system.
+    holes: BTreeSet<u64>,
     faults: VecDeque<Fault>,
 }
 
@@ -303,6 +305,7 @@ enum Work {
     Write { write: u64, offset_bytes: u64, bytes: usize, buf: BlockBuf, durability: Durability },
     Flush { before: u64, file_bytes: u64 },
     Grow { file_bytes: u64 },
+    Punch,
 }
 
 #[derive(Debug)]
@@ -369,6 +372,12 @@ impl SimDisk {
         self.file(file).bytes
     }
 
+    /// What the file takes of the file system.
+    #[must_use]
+    pub fn allocated_bytes(&self, file: ShardFile) -> u64 {
+        self.file(file).bytes - (self.file(file).holes.len() * BLOCK_BYTES) as u64
+    }
+
     /// What the device did so far.
     #[must_use]
     pub fn stats(&self) -> SimDiskStats {
@@ -407,8 +416,12 @@ impl SimDisk {
 
     /// What was written there is gone, whatever the device had said of it: zeros.
     pub fn erase(&mut self, file: ShardFile, offset_bytes: u64, bytes: u64) {
-        let (first, blocks) = (offset_bytes / BLOCK_BYTES as u64, bytes / BLOCK_BYTES as u64);
         assert!(self.in_flight.is_empty(), "nobody uses the file");
+        self.zero(file, offset_bytes, bytes);
+    }
+
+    fn zero(&mut self, file: ShardFile, offset_bytes: u64, bytes: u64) {
+        let (first, blocks) = (offset_bytes / BLOCK_BYTES as u64, bytes / BLOCK_BYTES as u64);
         let file = self.file_mut(file);
         file.unflushed.retain(|u| !(first..first + blocks).contains(&u.block));
         for block in first..first + blocks {
@@ -449,6 +462,14 @@ impl SimDisk {
                 let fault = state.take_fault(|f| matches!(f, Fault::Flush(_)));
                 (op, file, fault, Work::Flush { before: clock, file_bytes: state.bytes })
             }
+            DiskOp::Punch { op, file, offset_bytes, bytes } => {
+                // At once and for good: the worst that a crash can make of it.
+                self.zero(file, offset_bytes, bytes.into());
+                let blocks =
+                    (offset_bytes / BLOCK_BYTES as u64..).take(bytes as usize / BLOCK_BYTES);
+                self.file_mut(file).holes.extend(blocks);
+                (op, file, None, Work::Punch)
+            }
             DiskOp::Grow { op, file, file_bytes } => {
                 assert_eq!(file_bytes % BLOCK_BYTES as u64, 0, "misaligned growth");
                 let fault = self.file_mut(file).take_fault(|f| matches!(f, Fault::Grow(_)));
@@ -470,6 +491,9 @@ impl SimDisk {
         assert!(!data.is_empty() && data.len().is_multiple_of(BLOCK_BYTES), "misaligned write");
         let end = offset_bytes + data.len() as u64;
         assert!(end <= self.file(name).bytes, "a write past the end: grow the file first");
+        let blocks = offset_bytes / BLOCK_BYTES as u64..end / BLOCK_BYTES as u64;
+        let hole = self.file(name).holes.range(blocks).next();
+        assert_eq!(hole, None, "a write into a hole, for which a full disk has no room");
         for other in self.in_flight.iter().filter(|other| other.file == name) {
             if let Work::Write { offset_bytes: at, bytes, .. } = &other.work {
                 let apart = end <= *at || at + *bytes as u64 <= offset_bytes;
@@ -586,11 +610,17 @@ impl SimDisk {
                 }
                 (None, errno.map_or(Ok(()), Err))
             }
+            Work::Punch => (None, Ok(())),
             Work::Grow { file_bytes } => {
-                let full = (file_bytes > file.bytes_max).then_some(ENOSPC);
+                let end = file_bytes / BLOCK_BYTES as u64;
+                let fills = file.holes.first().is_some_and(|hole| *hole < end);
+                let is_full =
+                    file_bytes > file.bytes_max || (fills && file.bytes >= file.bytes_max);
+                let full = is_full.then_some(ENOSPC);
                 let errno = errno.or(full);
                 if errno.is_none() {
                     file.bytes = file.bytes.max(file_bytes);
+                    file.holes = file.holes.split_off(&end);
                 }
                 (None, errno.map_or(Ok(()), Err))
             }

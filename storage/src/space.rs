@@ -38,11 +38,12 @@
 //! | 10 | 2 | shard |
 //! | 12 | 4 | region |
 //! | 16 | 8 | checkpoint number |
-//! | 24 | 72 | reserved, zero |
+//! | 24 | 64 | a bit for each 64 blocks: they may be a hole (`holes`). Zero before format 6 |
+//! | 88 | 8 | reserved, zero |
 //! | 96 | 4000 | bits, lowest bit of the first byte first |
 //!
 //! Invariants: `live ⊆ busy`; `busy` without `live` is exactly the deferred list, what is set aside
-//! (`aside`), what is borrowed for a tree that is being received, metadata and blocks beyond the
+//! (`aside`), what is borrowed for a tree that is being received, holes, metadata and blocks beyond the
 //! file's end; an extent never crosses a region's end.
 //!
 //! Next fit keeps what is written together close together. Where random updates have left single
@@ -82,11 +83,12 @@ const RUNS_SOUGHT: [u64; 3] = [32, 16, 8];
 const LONG_RUN: u64 = 8;
 
 mod aside;
+mod holes;
 mod region;
 
 pub use aside::Runs;
 use aside::SetAside;
-use region::{Bits, Region, Slot, WORDS, bit, decode_slot, encode_slot, for_masks};
+use region::{Bits, Chunks, Region, Slot, WORDS, bit, decode_slot, encode_slot, for_masks};
 
 /// A run of free blocks was asked for that the file does not have now, or the map is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -167,6 +169,7 @@ pub struct SpaceMap {
     /// No run of so many blocks or more is free that is shorter than [`LONG_RUN`].
     short_runs_below: u64,
     aside: SetAside,
+    hole_blocks: u64,
 }
 
 /// A growth under way.
@@ -230,6 +233,7 @@ impl SpaceMap {
             is_full: false,
             short_runs_below: LONG_RUN,
             aside: SetAside::default(),
+            hole_blocks: 0,
         }
     }
 
@@ -524,7 +528,8 @@ impl SpaceMap {
         }
         let head = SUPERBLOCKS + SLOTS;
         let least = (run + head).max(GROW_BLOCKS_LEAST);
-        let wanted = GROW_BLOCKS_MIN.max(self.file_blocks / 16).max(blocks + head);
+        let wanted =
+            GROW_BLOCKS_MIN.max((self.file_blocks - self.hole_blocks) / 16).max(blocks + head);
         let step = wanted.min(self.step_max).max(least);
         let mut target = self.file_blocks + step;
         // Room in one run: if a region ends within the step, the rest must suffice alone.
@@ -535,6 +540,7 @@ impl SpaceMap {
         if (1..=SLOTS).contains(&(target % REGION_BLOCKS)) {
             target += SLOTS;
         }
+        let target = self.end_of_holes(step).unwrap_or(target);
         self.growing = Some(Growth { file_blocks: target, step, least });
         let file_bytes = target * BLOCK_BYTES as u64;
         Some(DiskOp::Grow { op, file: ShardFile::Pages, file_bytes })
@@ -556,7 +562,10 @@ impl SpaceMap {
         }
         self.step_max = self.step_max.saturating_mul(4);
         self.is_full = false;
-        self.extend(file_blocks);
+        self.fill_holes(file_blocks);
+        if file_blocks > self.file_blocks {
+            self.extend(file_blocks);
+        }
         self.fill_reserve();
         Ok(true)
     }
@@ -614,7 +623,13 @@ impl SpaceMap {
                 .expect("three slots");
             assert!(slot.checkpoint + 1 < checkpoint || slot.checkpoint == 0);
             let mut buf = buffer();
-            let crc = encode_slot(&mut buf, self.shard, index as u64, checkpoint, &region.live);
+            let crc = encode_slot(
+                &mut buf,
+                self.shard,
+                index as u64,
+                checkpoint,
+                (&region.live, region.holes),
+            );
             *slot = Slot { checkpoint, crc, stale: 0 };
             region.dirty = region.slots.iter().any(|slot| slot.stale > 0);
             writes.push(DiskOp::Write {
@@ -660,31 +675,32 @@ impl SpaceMap {
         let mut older_slots = Vec::new();
         let mut only_older = Vec::new();
         for index in 0..regions_of(newest.file_blocks) {
-            let found: [Option<(Slot, Bits)>; SLOTS as usize] = std::array::from_fn(|slot| {
-                let block = read(slot_block(index, slot as u64))?;
-                decode_slot(&block, shard, index)
-            });
+            let found: [Option<(Slot, Bits, Chunks)>; SLOTS as usize] =
+                std::array::from_fn(|slot| {
+                    let block = read(slot_block(index, slot as u64))?;
+                    decode_slot(&block, shard, index)
+                });
             let of = |root: &SpaceRoot| {
                 found
                     .iter()
                     .flatten()
-                    .filter(|(slot, _)| slot.checkpoint <= root.checkpoint)
-                    .max_by_key(|(slot, _)| slot.checkpoint)
+                    .filter(|(slot, ..)| slot.checkpoint <= root.checkpoint)
+                    .max_by_key(|(slot, ..)| slot.checkpoint)
                     .ok_or(SpaceError::BitmapLost { region: index, checkpoint: root.checkpoint })
             };
-            let (slot, live) = of(newest)?;
+            let (slot, live, holes) = of(newest)?;
             newest_slots.push((index, *slot));
             let in_older = older.filter(|root| index < regions_of(root.file_blocks));
             let held = in_older.map(of).transpose()?;
-            if let Some((slot, _)) = held {
+            if let Some((slot, ..)) = held {
                 older_slots.push((index, *slot));
             }
             let region = &mut map.regions[index as usize];
             region.dirty = false;
             for (place, found) in region.slots.iter_mut().zip(&found) {
                 match found {
-                    Some((slot, _)) if slot.checkpoint <= newest.checkpoint => *place = *slot,
-                    Some((slot, _)) => {
+                    Some((slot, ..)) if slot.checkpoint <= newest.checkpoint => *place = *slot,
+                    Some((slot, ..)) => {
                         place.stale = slot.checkpoint;
                         region.dirty = true;
                     }
@@ -694,12 +710,12 @@ impl SpaceMap {
             region.live.copy_from_slice(&live[..]);
             for word in 0..WORDS {
                 // Metadata and blocks beyond the file's end are nobody's.
-                let in_either = held.map_or(0, |(_, held)| held[word]) | live[word];
+                let in_either = held.map_or(0, |(_, held, _)| held[word]) | live[word];
                 if in_either & region.busy[word] != 0 {
                     let checkpoint = newest.checkpoint;
                     return Err(SpaceError::BitmapLost { region: index, checkpoint });
                 }
-                let only = held.map_or(0, |(_, held)| held[word] & !live[word]);
+                let only = held.map_or(0, |(_, held, _)| held[word] & !live[word]);
                 region.busy[word] |= live[word] | only;
                 region.free -= (live[word] | only).count_ones();
                 map.live_blocks += u64::from(live[word].count_ones());
@@ -711,6 +727,7 @@ impl SpaceMap {
                     rest &= rest - 1;
                 }
             }
+            holes.iter().for_each(|chunk| _ = map.make_hole(index as usize, chunk));
         }
         check_digest(newest, newest_slots)?;
         if let Some(older) = older {

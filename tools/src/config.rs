@@ -141,6 +141,9 @@ data = "/var/lib/forebay"
 # full copies in the end. Longer leaves time for maintenance, and leaves groups with two of three members
 # meanwhile. The same for all nodes: whichever leads the system group decides.
 # replace_after_seconds = 5
+# Members and leads of groups are spread over the nodes without being asked: so a node that joins takes its share.
+# Copies are as fast as snapshot_bytes_per_second lets them be. The same for all nodes.
+# balance = true
 # Told to stop, the node serves on until its groups can go on without it, because another node has caught up,
 # but no longer than this. A second signal ends it at once; so does 0 the first.
 # stop_wait_seconds = 60
@@ -228,6 +231,7 @@ struct FileCluster {
     #[serde(default)]
     az: u16,
     replace_after_seconds: Option<u32>,
+    balance: Option<bool>,
     stop_wait_seconds: Option<u32>,
 }
 
@@ -360,6 +364,7 @@ impl FileConfig {
             let FileCluster { peer, advertise, az, .. } = file;
             config.cluster = Some(ClusterPlace { az, peer, advertise });
             set(&mut config.replace_after_seconds, file.replace_after_seconds);
+            set(&mut config.balance, file.balance);
             set(&mut config.stop_wait_seconds, file.stop_wait_seconds);
         }
         set(&mut config.snapshot_bytes_per_second, bytes(self.snapshot_bytes_per_second));

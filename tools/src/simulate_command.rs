@@ -29,6 +29,7 @@ const EXAMPLES: &str = "Examples:
   forebay simulate --disks --seeds 100      one disk at a time hangs, is slow or full: writes go on
   forebay simulate --restarts --seeds 100   one node after the other is restarted: writes go on
   forebay simulate --splits --seeds 100     partitions divide, and things go wrong meanwhile
+  forebay simulate --moves --nodes 4        nodes are emptied, and things go wrong meanwhile
   forebay simulate --routers --seeds 100    routers, MemDS and GAC servers beside the nodes
   forebay simulate --seeds 10000 --jobs 2   on two threads, a seed each
 
@@ -76,6 +77,9 @@ pub(crate) struct Args {
     /// go through routers
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits"])]
     routers: bool,
+    /// Empty one node after the other, and have something go wrong at each step of a move; with --nodes 4
+    #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers"])]
+    moves: bool,
     /// Threads, each with a seed of its own
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
@@ -149,6 +153,7 @@ impl Totals {
         sum.ages_checked += stats.ages_checked;
         sum.changes += stats.changes;
         sum.hand_overs += stats.hand_overs;
+        sum.moves += stats.moves;
         sum.splits += stats.splits;
         sum.restarts += stats.restarts;
         sum.snapshots += stats.snapshots;
@@ -196,6 +201,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.restarts, "--restarts"),
         (args.routers, "--routers"),
     ];
+    if args.moves && args.nodes < 4 {
+        return Err(Failure::new(Exit::Usage, "--moves takes --nodes 4: three cannot spare one"));
+    }
     for (given, name) in kinds {
         if given && args.nodes < 3 {
             return Err(Failure::new(Exit::Usage, format!("{name} takes a cluster of 3 nodes")));
@@ -207,6 +215,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.disks, ", ailing disks only"),
         (args.restarts, ", restarts only"),
         (args.splits, ", splits only"),
+        (args.moves, ", with moves"),
         (args.routers, ", with routers"),
     ];
     let kind = kinds.iter().find(|(given, _)| *given).map_or("", |(_, words)| *words);
@@ -300,6 +309,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         disks: args.disks,
         restarts: args.restarts,
         splits: args.splits,
+        moves: args.moves,
         routers: args.routers,
         trace: args.trace,
         #[cfg(feature = "planted-bugs")]
@@ -423,6 +433,9 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
         ),
     ];
     rows.iter().for_each(|(name, words)| say(&format!("{name:<9} {words}\n")));
+    if stats.moves > 0 {
+        say(&format!("moves     {} members moved\n", stats.moves));
+    }
     if stats.keys_routed > 0 {
         let Stats { keys_routed, roles_killed, limited_units, throttled, hot_splits, .. } = stats;
         say(&format!(
@@ -472,6 +485,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.disks, " --disks"),
         (args.restarts, " --restarts"),
         (args.splits, " --splits"),
+        (args.moves, " --moves"),
         (args.routers, " --routers"),
     ];
     let kind = kinds.into_iter().find(|(given, _)| *given).map_or("", |(_, name)| name);

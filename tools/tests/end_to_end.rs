@@ -12,6 +12,7 @@ mod crash;
 mod data;
 mod directory_gone;
 mod disk_full;
+mod drain;
 mod flow;
 mod gray;
 mod growth;

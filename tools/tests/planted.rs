@@ -17,7 +17,8 @@ use forebay_tools::simulate::{Failure, Options, Planted, run};
 const SEEDS: u64 = 32;
 
 /// Bugs that must be caught by so few. The others need an unlikely moment.
-const SOON: [&str; 23] = [
+const SOON: [&str; 24] = [
+    "RemoveNeeded",
     "LyingDisk",
     "ReplyUnchosen",
     "SkipSecondLook",
@@ -68,6 +69,9 @@ const OF_SPLITS: [&str; 15] = [
 /// Bugs of routers and GAC servers: they show in runs that have them.
 const OF_ROUTERS: [&str; 3] = ["RepeatRouted", "AskOnMiss", "GrantTwice"];
 
+/// Bugs of moves: they show when nodes are emptied.
+const OF_MOVES: [&str; 1] = ["RemoveNeeded"];
+
 /// Seeds before these ones did not catch the bug when it was last looked for, and are left out to save time.
 const FIRST_SEEDS: [(&str, u64); 7] = [
     ("SkipSecondLook", 4),
@@ -93,8 +97,12 @@ const BY_THE_CORE: [(&str, &str); 9] = [
     ("IgnoreContradiction", "needs members that forget"),
 ];
 
-/// Bugs that need a rare moment, and tests of `forebay-net` that make it.
-const BY_OTHER_TESTS: [(&str, &str); 6] = [
+/// Bugs that need a rare moment, and tests of other packages that make it.
+const BY_OTHER_TESTS: [(&str, &str); 10] = [
+    ("IgnoreRevealed", "a_candidate_that_ignores_new_members_is_caught"),
+    ("LeaveOnlyLogs", "a_group_of_log_replicas_is_caught"),
+    ("LearnerVotes", "a_learner_that_votes_is_caught"),
+    ("PunchEarly", "a_hole_that_is_punched_early_is_caught"),
     ("ReadBehindFence", "planted_bugs_of_the_fence_are_caught"),
     ("WaitedIsLost", "planted_bugs_of_the_fence_are_caught"),
     ("SplitAnyTime", "planted_bugs_of_checkpoints_around_a_split_are_caught"),
@@ -111,18 +119,26 @@ fn variable(name: &str) -> Option<String> {
 fn catch(
     planted: Planted,
     seeds: Option<u64>,
-    sound: &Mutex<BTreeSet<(u64, bool, bool, bool)>>,
+    sound: &Mutex<BTreeSet<(u64, [bool; 4])>>,
 ) -> Option<(u64, Failure)> {
     let name = planted.name();
     let is_in = |list: &[&str]| list.contains(&name.as_str());
     let (disks, splits, routers) = (is_in(&OF_DISKS), is_in(&OF_SPLITS), is_in(&OF_ROUTERS));
-    let nanos = if splits || routers { 30_000_000_000 } else { 60_000_000_000 };
+    let moves = is_in(&OF_MOVES);
+    let nanos = if moves || splits || routers { 30_000_000_000 } else { 60_000_000_000 };
     let first = FIRST_SEEDS.iter().find(|(bug, _)| *bug == name && seeds.is_none());
     let first = first.map_or(0, |(_, seed)| *seed);
     (first..first + seeds.unwrap_or(SEEDS)).find_map(|seed| {
-        let options = Options { disks, splits, routers, nanos, ..Options::new(seed, 3) };
+        let options = Options {
+            disks,
+            splits,
+            routers,
+            moves,
+            nanos,
+            ..Options::new(seed, 3 + usize::from(moves))
+        };
         let failure = run(&Options { planted: Some(planted), ..options.clone() }).failure?;
-        if sound.lock().expect("nobody panics").insert((seed, disks, splits, routers)) {
+        if sound.lock().expect("nobody panics").insert((seed, [disks, splits, routers, moves])) {
             let failure = run(&options).failure;
             assert_eq!(failure, None, "seed {seed} fails without a bug");
         }

@@ -72,6 +72,17 @@ fn members_are_replaced_data_deleted_and_nodes_taken_in_again() {
 }
 
 #[test]
+fn nodes_are_emptied_whatever_happens_meanwhile() {
+    let mut moved = 0;
+    for seed in 0..4 {
+        let outcome = run(&Options { moves: true, ..Options::new(seed, 4) });
+        assert_eq!(outcome.failure, None, "seed {seed}");
+        moved += outcome.stats.moves;
+    }
+    assert!(moved > 20, "{moved}");
+}
+
+#[test]
 fn what_a_disk_damages_is_made_good_by_the_other_nodes() {
     // Most of what is damaged is not in use: until some of it was, about one seed in three.
     let (mut damages, mut found) = (0, 0);

@@ -39,6 +39,7 @@ mod error;
 mod group;
 mod hello;
 mod leave;
+mod load;
 mod member;
 mod pair;
 pub mod snapshot;
@@ -60,6 +61,7 @@ pub use hello::{
     HelloRefusal, HelloRefused, Identity, Welcome,
 };
 pub use leave::{ArchivedLeaveStep, LeaveAnswer, LeaveMessage, LeaveStep, Leaves};
+pub use load::{GroupLoad, LOADS_MAX};
 pub use member::{ArchivedMemberFrame, GroupReport, Marks, MemberFrame, MemberStep};
 pub use pair::{
     Ack, Answer, ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedHeartbeat, ArchivedKeepAlive,

@@ -96,6 +96,12 @@ pub enum NotSplit {
         /// What its checkpoint contains.
         checkpoint: Slot,
     },
+    /// Wait until it has a vote, or is gone.
+    #[error("member {id} gets a copy of the state, to take another one's place")]
+    Moving {
+        /// Which member.
+        id: u64,
+    },
     /// Wait for it, or remove it.
     #[error("member {id} has yet to pass an earlier split at slot {slot}")]
     LeftBehind {
@@ -163,6 +169,9 @@ impl Replica {
         }
         let known = *self.configurations.in_force().expect("a leader has a configuration");
         let members = known.configuration.members();
+        if let Some(learner) = members.iter().find(|m| known.configuration.is_learner(m.id)) {
+            return Err(NotSplit::Moving { id: learner.id.0 });
+        }
         let stores = |member: &&Member| member.role == MemberRole::Storage;
         let (found, wanted) = (members.iter().filter(stores).count(), terms.storage_replicas);
         if found < wanted {

@@ -51,6 +51,7 @@ use super::planted::Bug;
 use super::replica::{Replica, Role};
 use crate::ids::{Ballot, Slot};
 use crate::liveness::Peer;
+use crate::planted::{self, Flaw};
 use crate::time::Nanos;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -133,11 +134,11 @@ impl Replica {
         }
         let Some(known) = self.configurations.newest() else { return false };
         let mut peers = [Peer(0); super::membership::MEMBERS_MAX];
-        let members = known.configuration.members();
-        for (peer, member) in peers.iter_mut().zip(members) {
+        let votes = known.configuration.votes();
+        for (peer, member) in peers.iter_mut().zip(known.configuration.voters()) {
             *peer = member.peer;
         }
-        at.liveness.suspects(leader.peer, &peers[..members.len()], at.now)
+        at.liveness.suspects(leader.peer, &peers[..votes], at.now)
     }
 
     fn spread(&self, at: At<'_>, nanos: u64) -> u64 {
@@ -555,6 +556,9 @@ impl Replica {
                 needed.push(*known);
             }
         }
+        if planted::has(Flaw::IgnoreRevealed) {
+            needed = own[..1].to_vec();
+        }
         let ignores_unknown = self.planted.has(Bug::IgnoreUnknownRange);
         // A configuration decides about the slots after it: there a promise must know everything.
         let knows = |report: &PromiseReport, from: Slot| {
@@ -566,15 +570,16 @@ impl Replica {
         let own_promise = candidacy.is_durable(self.id);
         let promised = own_promise
             && needed.iter().all(|known| {
-                let members = known.configuration.members();
-                let votes =
-                    promises.iter().filter(|(id, _)| known.configuration.find(*id).is_some());
+                let configuration = &known.configuration;
+                let has_vote =
+                    |id| configuration.find(id).is_some() && !configuration.is_learner(id);
+                let votes = promises.iter().filter(|(id, _)| has_vote(*id));
                 let knowing = votes
                     .clone()
                     .filter(|(_, report)| ignores_unknown || knows(report, known.slot));
-                let quorum = known.configuration.quorum();
+                let quorum = configuration.quorum();
                 // Every quorum has one of so many.
-                let enough = members.len() + 1 - quorum;
+                let enough = configuration.votes() + 1 - quorum;
                 votes.count() + missing >= quorum && knowing.count() + missing >= enough
             });
         let unasked = own_promise

@@ -6,7 +6,8 @@
 //! |---|---|---|---|
 //! | 0 | 1 | version | 1 |
 //! | 1 | 1 | members | 1 to [`MEMBERS_MAX`] |
-//! | 2 | 2 | zero | |
+//! | 2 | 1 | learners | bit n: the member in place n has no vote. Since version 6 of the cluster |
+//! | 3 | 1 | zero | |
 //! | 4 | 4 | next_number | the number that the next member gets |
 //! | 8 | 24 × members | members | |
 //!
@@ -59,7 +60,7 @@ impl Configuration {
     /// Appends its bytes.
     pub fn encode(&self, to: &mut Vec<u8>) {
         let members = self.members();
-        to.extend_from_slice(&[VERSION, members.len() as u8, 0, 0]);
+        to.extend_from_slice(&[VERSION, members.len() as u8, self.learners(), 0]);
         to.extend_from_slice(&self.next_number().to_le_bytes());
         for member in members {
             to.extend_from_slice(&member.id.0.to_le_bytes());
@@ -79,7 +80,7 @@ impl Configuration {
     #[must_use]
     pub fn decode_prefix(bytes: &[u8]) -> Option<(Configuration, usize)> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-        let [version, count, 0, 0, number @ ..] = *header else { return None };
+        let [version, count, learners, 0, number @ ..] = *header else { return None };
         let count = usize::from(count);
         if version != VERSION || count > MEMBERS_MAX {
             return None;
@@ -93,7 +94,7 @@ impl Configuration {
             return None;
         }
         let next_number = u32::from_le_bytes(number);
-        Some((Configuration::from_parts(&members[..count], next_number)?, taken))
+        Some((Configuration::from_parts(&members[..count], learners, next_number)?, taken))
     }
 
     /// Reads one that fills `bytes`.
@@ -177,6 +178,21 @@ mod tests {
         expected.extend([3, 0, 1, 0, 0, 0, 0, 0]);
         assert_eq!(bytes(), expected);
         assert_eq!(sample().configuration.encoded_bytes(), expected.len() - SLOT_BYTES);
+    }
+
+    #[test]
+    fn learners_are_kept_apart_and_must_be_log_replicas() {
+        let learner = Change::AddLearner { id: MemberId(9), peer: Peer(9), az: Az(1) };
+        let configuration = sample().configuration.changed(learner, 3).unwrap();
+        let mut bytes = Vec::new();
+        configuration.encode(&mut bytes);
+        assert_eq!(bytes[2], 0b100);
+        assert_eq!(Configuration::decode(&bytes), Some(configuration));
+        // The storage replica in place 0, and nobody in place 3.
+        for learners in [0b001, 0b1000] {
+            bytes[2] = learners;
+            assert_eq!(Configuration::decode(&bytes), None, "{learners:b}");
+        }
     }
 
     #[test]

@@ -11,17 +11,27 @@
 //! and Practice", section 4.1), and the entry is chosen only by majorities of both.
 //!
 //! The dead member is removed *before* its successor is added: with {A B C} and C dead, {A B} needs
-//! the same two votes, while {A B C D} would need all three that live; and two members in one AZ
-//! are never needed. Log replicas are DynamoDB's (USENIX ATC'22, section 4.2): they join in seconds
-//! because they need only the recent log.
+//! the same two votes, while {A B C D} would need all three that live. Log replicas are DynamoDB's
+//! (USENIX ATC'22, section 4.2): they join in seconds because they need only the recent log.
+//!
+//! A member that lives leaves *after* another one has its state. Until then that one is a *learner*: it
+//! gets the log and the state, and its word counts for nothing. So a copy of hours costs no vote, and a
+//! group goes on when the AZ is lost that both stand in:
+//!
+//! ```text
+//!   {A B C}   add learner d    {A B C} d    promote d    {A B C D}    remove A    {B C D}
+//!   2 of 3 votes               2 of 3                    3 of 4                   2 of 3
+//! ```
 //!
 //! Invariants of [`Configuration`]: ids, numbers and shards are distinct; at least one member is a
-//! storage replica; where the cluster has three AZs or more, no two members share one.
+//! storage replica; learners are log replicas; where the cluster has three AZs or more, no two voters
+//! share one, but for a promoted learner and the one that is about to leave.
 
 use thiserror::Error;
 
 use super::ballot::MemberNumber;
 use crate::liveness::Peer;
+use crate::planted::{self, Flaw};
 
 /// Members of a group at most: five, and room for an operator's change on top.
 pub const MEMBERS_MAX: usize = 7;
@@ -64,13 +74,26 @@ pub struct Member {
 pub struct Configuration {
     members: [Member; MEMBERS_MAX],
     len: u8,
+    /// Those that only learn, by their places.
+    learners: u8,
     next_number: u32,
 }
+
+const _: () = assert!(MEMBERS_MAX <= u8::BITS as usize);
 
 /// A change of the membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
-    /// A new member that keeps the recent log.
+    /// A new member that keeps the recent log, and has no vote. It may stand in any AZ.
+    AddLearner {
+        /// Fresh and random.
+        id: MemberId,
+        /// The shard that will hold it.
+        peer: Peer,
+        /// Where that shard's node stands.
+        az: Az,
+    },
+    /// A new member that keeps the recent log; or a learner, which gets a vote.
     AddLogReplica {
         /// Fresh and random.
         id: MemberId,
@@ -143,23 +166,37 @@ impl Configuration {
         members: &[(MemberId, Peer, Az)],
         cluster_azs: u16,
     ) -> Result<Configuration, ChangeRefused> {
-        let mut configuration =
-            Configuration { members: [Member::default(); MEMBERS_MAX], len: 0, next_number: 1 };
+        let mut configuration = Configuration {
+            members: [Member::default(); MEMBERS_MAX],
+            len: 0,
+            learners: 0,
+            next_number: 1,
+        };
         for &(id, peer, az) in members {
-            configuration.add(id, peer, az, MemberRole::Storage, cluster_azs)?;
+            configuration.may_vote_in(az, None, cluster_azs)?;
+            configuration.add(id, peer, az, MemberRole::Storage)?;
         }
         configuration.check()?;
         Ok(configuration)
     }
 
     /// A configuration as its bytes describe it; None if an invariant does not hold.
-    pub(super) fn from_parts(members: &[Member], next_number: u32) -> Option<Configuration> {
+    pub(super) fn from_parts(
+        members: &[Member],
+        learners: u8,
+        next_number: u32,
+    ) -> Option<Configuration> {
         let mut new = Configuration {
             members: [Member::default(); MEMBERS_MAX],
             len: u8::try_from(members.len()).ok()?,
+            learners,
             next_number,
         };
         new.members.get_mut(..members.len())?.copy_from_slice(members);
+        let is_log = |place: usize| members.get(place).is_some_and(|m| m.role == MemberRole::Log);
+        if (0..u8::BITS as usize).any(|place| new.learns(place) && !is_log(place)) {
+            return None;
+        }
         for (index, member) in members.iter().enumerate() {
             let twin = |other: &Member| {
                 other.id == member.id || other.number == member.number || other.peer == member.peer
@@ -181,12 +218,27 @@ impl Configuration {
         let mut members = self.members;
         let renamed = &mut members[..self.len.into()];
         renamed.iter_mut().for_each(|member| member.id = id(member.id));
-        Configuration::from_parts(renamed, self.next_number)
+        Configuration::from_parts(renamed, self.learners, self.next_number)
+    }
+
+    /// The same without learners: for whoever asks who serves, and for programs that know of none.
+    #[must_use]
+    pub fn without_learners(&self) -> Configuration {
+        let mut new = *self;
+        while new.learners != 0 {
+            new.remove(new.learners.trailing_zeros() as usize);
+        }
+        new
     }
 
     /// The number that the next member gets.
     pub(super) fn next_number(&self) -> u32 {
         self.next_number
+    }
+
+    /// Those that have no vote, by their places.
+    pub(super) fn learners(&self) -> u8 {
+        self.learners
     }
 
     /// Its members.
@@ -201,10 +253,32 @@ impl Configuration {
         matches!(self.members(), [member] if member.id == id)
     }
 
+    fn learns(&self, place: usize) -> bool {
+        self.learners >> place & 1 == 1
+    }
+
+    /// Whether the member has no vote.
+    #[must_use]
+    pub fn is_learner(&self, id: MemberId) -> bool {
+        self.learners != 0 && self.index(id).is_ok_and(|place| self.learns(place))
+    }
+
+    /// The members that have a vote.
+    pub fn voters(&self) -> impl Iterator<Item = &Member> + Clone {
+        let members = self.members().iter().enumerate();
+        members.filter(move |(place, _)| !self.learns(*place)).map(|(_, member)| member)
+    }
+
+    /// How many have a vote.
+    #[must_use]
+    pub fn votes(&self) -> usize {
+        usize::from(self.len) - self.learners.count_ones() as usize
+    }
+
     /// How many accept before a slot is chosen.
     #[must_use]
     pub fn quorum(&self) -> usize {
-        usize::from(self.len) / 2 + 1
+        self.votes() / 2 + 1
     }
 
     /// The member with this id.
@@ -221,19 +295,21 @@ impl Configuration {
 
     /// Whether those for which `votes` says yes are a majority.
     pub fn has_quorum(&self, votes: impl Fn(&Member) -> bool) -> bool {
-        self.members().iter().filter(|member| votes(member)).count() >= self.quorum()
+        self.voters().filter(|member| votes(member)).count() >= self.quorum()
     }
 
-    /// The greatest value that a quorum has reached.
+    /// The greatest value that a quorum has reached; the default is the least.
     pub fn quorum_value<T: Copy + Ord + Default>(&self, value: impl Fn(&Member) -> T) -> T {
         let mut values = [T::default(); MEMBERS_MAX];
         let members = self.members();
-        for (sorted, member) in values.iter_mut().zip(members) {
-            *sorted = value(member);
+        for (place, member) in members.iter().enumerate() {
+            if !self.learns(place) || planted::has(Flaw::LearnerVotes) {
+                values[place] = value(member);
+            }
         }
         let values = &mut values[..members.len()];
         values.sort_unstable();
-        values[members.len() - self.quorum()]
+        values[values.len() - self.quorum()]
     }
 
     /// The configuration after `change` in a cluster of `cluster_azs` AZs.
@@ -247,8 +323,17 @@ impl Configuration {
     ) -> Result<Configuration, ChangeRefused> {
         let mut new = *self;
         match change {
+            Change::AddLearner { id, peer, az } => {
+                new.learners |= 1 << new.add(id, peer, az, MemberRole::Log)?;
+            }
             Change::AddLogReplica { id, peer, az } => {
-                new.add(id, peer, az, MemberRole::Log, cluster_azs)?;
+                new.may_vote_in(az, Some(id), cluster_azs)?;
+                match new.index(id) {
+                    Ok(place) if new.learns(place) && new.members[place].peer == peer => {
+                        new.learners &= !(1 << place);
+                    }
+                    _ => _ = new.add(id, peer, az, MemberRole::Log)?,
+                }
             }
             Change::Promote { id } => {
                 let index = new.index(id)?;
@@ -256,14 +341,9 @@ impl Configuration {
                     return Err(ChangeRefused::Unknown { id: id.0 });
                 }
                 new.members[index].role = MemberRole::Storage;
+                new.learners &= !(1 << index);
             }
-            Change::Remove { id } => {
-                let index = new.index(id)?;
-                let len = usize::from(new.len);
-                new.members.copy_within(index + 1..len, index);
-                new.members[len - 1] = Member::default();
-                new.len -= 1;
-            }
+            Change::Remove { id } => new.remove(new.index(id)?),
         }
         new.check()?;
         Ok(new)
@@ -274,23 +354,43 @@ impl Configuration {
         found.ok_or(ChangeRefused::Unknown { id: id.0 })
     }
 
+    fn remove(&mut self, place: usize) {
+        let len = usize::from(self.len);
+        self.members.copy_within(place + 1..len, place);
+        self.members[len - 1] = Member::default();
+        self.len -= 1;
+        let before: u8 = (1 << place) - 1;
+        self.learners = (self.learners & before) | ((self.learners >> 1) & !before);
+    }
+
+    /// Whether one more member there may vote; `id` is its own.
+    fn may_vote_in(
+        &self,
+        az: Az,
+        id: Option<MemberId>,
+        cluster_azs: u16,
+    ) -> Result<(), ChangeRefused> {
+        let mut others = self.voters().filter(|other| Some(other.id) != id);
+        match cluster_azs >= 3 && others.any(|other| other.az == az) {
+            true => Err(ChangeRefused::AzTaken { az: az.0, cluster_azs }),
+            false => Ok(()),
+        }
+    }
+
+    /// The new member's place.
     fn add(
         &mut self,
         id: MemberId,
         peer: Peer,
         az: Az,
         role: MemberRole,
-        cluster_azs: u16,
-    ) -> Result<(), ChangeRefused> {
+    ) -> Result<usize, ChangeRefused> {
         for member in self.members() {
             if member.id == id {
                 return Err(ChangeRefused::Exists { id: id.0 });
             }
             if member.peer == peer {
                 return Err(ChangeRefused::PeerTaken { peer: peer.0 });
-            }
-            if member.az == az && cluster_azs >= 3 {
-                return Err(ChangeRefused::AzTaken { az: az.0, cluster_azs });
             }
         }
         if usize::from(self.len) == MEMBERS_MAX {
@@ -300,14 +400,16 @@ impl Configuration {
         if number > MemberNumber::MAX {
             return Err(ChangeRefused::NoNumberLeft);
         }
-        self.members[usize::from(self.len)] = Member { id, number, peer, az, role };
+        let place = usize::from(self.len);
+        self.members[place] = Member { id, number, peer, az, role };
         self.len += 1;
         self.next_number += 1;
-        Ok(())
+        Ok(place)
     }
 
     fn check(&self) -> Result<(), ChangeRefused> {
-        let storage = self.members().iter().any(|member| member.role == MemberRole::Storage);
+        let storage = self.members().iter().any(|member| member.role == MemberRole::Storage)
+            || planted::has(Flaw::LeaveOnlyLogs);
         if storage { Ok(()) } else { Err(ChangeRefused::OnlyLogReplicas) }
     }
 }
@@ -364,6 +466,39 @@ mod tests {
             |id, peer| Change::AddLogReplica { id: MemberId(id), peer: Peer(peer), az: Az(9) };
         assert_eq!(three().changed(add(1, 9), 3), Err(ChangeRefused::Exists { id: 1 }));
         assert_eq!(three().changed(add(9, 1), 3), Err(ChangeRefused::PeerTaken { peer: 1 }));
+    }
+
+    #[test]
+    fn a_learner_has_no_vote_until_it_is_promoted_or_takes_a_lost_ones_place() {
+        let (id, beside) = (MemberId(4), Az(1));
+        let learner = Change::AddLearner { id, peer: Peer(4), az: beside };
+        let four = three().changed(learner, 3).unwrap();
+        assert!(four.is_learner(id) && four.votes() == 3 && four.quorum() == 2);
+        assert!(!four.has_quorum(|member| member.id == id || member.id == MemberId(1)));
+        assert_eq!(four.quorum_value(|member| member.id.0), 2);
+        assert_eq!(four.without_learners().members(), three().members());
+        // It stands beside the one whose place it takes.
+        let promoted = four.changed(Change::Promote { id }, 3).unwrap();
+        assert_eq!((promoted.votes(), promoted.quorum()), (4, 3));
+        let left = promoted.changed(Change::Remove { id: MemberId(1) }, 3).unwrap();
+        assert_eq!((left.votes(), left.quorum(), left.is_learner(id)), (3, 2, false));
+        // Or another one is lost: then it votes at once, if its AZ is free.
+        let vote = Change::AddLogReplica { id, peer: Peer(4), az: beside };
+        let taken = ChangeRefused::AzTaken { az: 1, cluster_azs: 3 };
+        assert_eq!(four.changed(vote, 3), Err(taken));
+        let two = four.changed(Change::Remove { id: MemberId(1) }, 3).unwrap();
+        assert!(two.is_learner(id) && two.votes() == 2, "its place is another one now");
+        let again = two.changed(vote, 3).unwrap();
+        assert_eq!((again.votes(), again.find(id).unwrap().role), (3, MemberRole::Log));
+        assert_eq!(again.changed(vote, 3), Err(ChangeRefused::Exists { id: 4 }));
+    }
+
+    #[test]
+    fn a_group_of_log_replicas_is_caught() {
+        assert!(planted::is_caught(
+            Flaw::LeaveOnlyLogs,
+            a_group_is_never_left_with_log_replicas_only
+        ));
     }
 
     #[test]

@@ -53,6 +53,14 @@ pub struct ConfigurationAt {
     pub configuration: Configuration,
 }
 
+impl ConfigurationAt {
+    /// See [`Configuration::without_learners`].
+    #[must_use]
+    pub fn without_learners(&self) -> ConfigurationAt {
+        ConfigurationAt { slot: self.slot, configuration: self.configuration.without_learners() }
+    }
+}
+
 /// What a member promises with.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PromiseReport {

@@ -59,6 +59,7 @@
 //! | A member promises a higher ballot only after its support ended or was relinquished | `lease::may_promise` |
 //! | A restarted member first waits one lease length | `lease::may_promise`, `liveness` |
 //! | One member added or removed per entry, after an entry of the leader's own ballot | `leader::change` |
+//! | A learner's word counts for nothing | `membership` |
 //! | Nothing follows the change until majorities of both configurations accept it | `leader` |
 //! | A candidate needs a majority of every configuration that its promises reveal | `election` |
 //! | A slot leaves a log only when two storage replicas' checkpoints contain it | `leader` |

@@ -286,7 +286,8 @@ impl From<&PartitionRecord> for PartitionDescription {
             group: record.group,
             shard: record.shard(),
             founders,
-            members: (!begins).then_some(record.members),
+            // Programs of before version 6 know no learners, and nobody asks them for anything.
+            members: (!begins).then(|| record.members.without_learners()),
             hash_first,
             hash_last,
             epoch: record.epoch,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::unserved::Unserved;
 use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::metrics::{Counter, LatencyHistogram, RiskNote, ShardMetrics, ShardPhase};
-use crate::replication::ComparisonStatus;
+use crate::replication::{ComparisonStatus, MovesStatus};
 
 /// Can the node serve?
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -295,6 +295,9 @@ pub struct ReplicationStatus {
     /// Groups that are led here and could not outlive the loss of another member, by reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub at_risk: Vec<RiskStatus>,
+    /// Which members and leads move, where this shard leads the system group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moves: Option<MovesStatus>,
     pub member_lag_slots_max: u64,
     pub leads_won: u64,
     pub leads_lost: u64,
@@ -344,6 +347,7 @@ impl ReplicationStatus {
                 .iter()
                 .map(|risk| RiskStatus::of(risk, now_boottime_nanos))
                 .collect(),
+            moves: m.moves(),
             member_lag_slots_max: m.member_lag_slots_max.get(),
             leads_won: m.leads_won.get(),
             leads_lost: m.leads_lost.get(),

@@ -205,6 +205,8 @@ pub struct NodeConfig {
     pub caps: Caps,
     /// A node of the cluster that is silent for so long is replaced, where this one decides that.
     pub replace_after_seconds: u32,
+    /// Members and leads are spread over the nodes without being asked, where this one decides that.
+    pub balance: bool,
     /// A node that is told to stop waits so long at most until its groups can go on without it.
     pub stop_wait_seconds: u32,
     /// The node's place in a cluster. None: it stands alone.
@@ -266,6 +268,7 @@ impl NodeConfig {
             split_by_load: false,
             caps: Caps::default(),
             replace_after_seconds: (DEAD_AFTER_NANOS / Nanos::PER_SECOND) as u32,
+            balance: true,
             stop_wait_seconds: STOP_WAIT_SECONDS,
             cluster: None,
             tls: None,

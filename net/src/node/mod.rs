@@ -243,7 +243,7 @@ impl Node {
             });
         }
         drop(hello);
-        presence::watch(&node.directory, misses)?;
+        presence::watch(&node.directory, node.metrics(), misses)?;
         let deadline = Instant::now() + START_MAX;
         for _ in 0..count {
             let left = deadline.saturating_duration_since(Instant::now());

@@ -309,6 +309,8 @@ fn open_shard(
     shard.set_split_by_load(config.split_by_load);
     shard.set_caps(config.caps);
     shard.set_replace_after(u64::from(config.replace_after_seconds) * Nanos::PER_SECOND);
+    shard.give_back_after(forebay_storage::store::UNUSED_NANOS);
+    shard.set_balance(config.balance);
     if let Some(name) = &plan.certified {
         shard.certify(name.clone());
         if config.accept_plain_text {

@@ -55,6 +55,15 @@ pub enum AdminCommand {
         /// Which.
         node_id: [u8; 16],
     },
+    /// This node is to be emptied. Only for the shard that leads the system group.
+    Drain {
+        /// Which.
+        node_id: [u8; 16],
+        /// It is to be so no longer.
+        cancel: bool,
+    },
+    /// Which members and leads move? Only for the shard that leads the system group.
+    Moves,
     /// These shards' data are gone: another node answers at their addresses. Replaces what was said before.
     Gone(Vec<u32>),
     /// How much of this table may be used? Or: let it be so much. Only for the shard that leads the system group.
@@ -188,6 +197,59 @@ pub struct GroupDescription {
     /// By the group's leader: when its replicas were compared last, and what that came to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared: Option<ComparisonStatus>,
+}
+
+/// Moves that an answer names: the oldest ones.
+pub const MOVES_MAX: usize = 32;
+
+/// Members and leads that move, by the shard that decides it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovesStatus {
+    /// Members that have moved since this shard began to lead the system group.
+    pub members_moved: u64,
+    /// Bytes of their states.
+    pub bytes_moved: u64,
+    /// Leads that have.
+    pub leads_moved: u64,
+    /// Members on their way.
+    pub moving: u64,
+    /// Some of them.
+    pub moves: Vec<MoveStatus>,
+    /// Nodes that are to be emptied.
+    pub drains: Vec<DrainStatus>,
+}
+
+/// A member on its way.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveStatus {
+    /// Of this group.
+    pub group: u64,
+    /// Of this table; None for the system group.
+    pub table: Option<String>,
+    /// The shard that it leaves, as far as was planned.
+    pub from: Option<String>,
+    /// The shard that gets a copy.
+    pub to: String,
+    /// Of the group's state.
+    pub bytes: u64,
+    /// For so long.
+    pub seconds: u64,
+}
+
+/// A node that is to be emptied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainStatus {
+    /// Its place in the list of nodes.
+    pub place: usize,
+    /// Where it listens.
+    pub node: String,
+    /// Members that it still has.
+    pub members: u64,
+    /// Bytes of their states.
+    pub bytes: u64,
+    /// Why some of them cannot go at the moment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refused: Option<String>,
 }
 
 /// Partitions that one page of an answer has, at most.
@@ -386,6 +448,8 @@ pub enum AdminAnswer {
     Heat(TableHeat),
     /// To [`AdminCommand::Load`].
     Load(ShardLoad),
+    /// To [`AdminCommand::Moves`].
+    Moves(MovesStatus),
     /// It is being done; ask again to see when it has happened.
     Accepted,
     /// It is not done, for this reason.

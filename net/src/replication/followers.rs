@@ -204,7 +204,10 @@ impl Members {
                     }
                     _ => continue,
                 };
-                if durable < figures.trimmed_slot {
+                let learns = known.is_some_and(|known| known.configuration.is_learner(other.id));
+                let is_empty =
+                    || replica.progress_of(other.id).is_some_and(|its| its.applied == Slot(0));
+                if durable < figures.trimmed_slot || (learns && is_empty()) {
                     // It gets a copy of the state, which has a pace of its own.
                     continue;
                 }

@@ -42,14 +42,14 @@ impl Replication {
         let member = self.members.get(group);
         let known = member.replica.configuration().filter(|_| member.replica.leader().is_none());
         let Some(known) = known else { return false };
-        let members = known.configuration.members();
+        let voters = known.configuration.voters();
         let has_place =
             |peer| self.topology.as_ref().is_none_or(|list| list.native(peer).is_some());
-        let left = members.iter().filter(|other| {
+        let left = voters.filter(|other| {
             let is_gone = self.forsaken.gone.contains(&other.peer) || !has_place(other.peer);
             other.peer == self.me.peer || !(is_gone || member.watched.is_lost(other.id, now))
         });
-        left.count() * 2 <= members.len()
+        left.count() * 2 <= known.configuration.votes()
     }
 
     /// Says so in the log when groups stop for good. To be called now and then.

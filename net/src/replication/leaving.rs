@@ -221,8 +221,8 @@ impl Members {
         for member in self.list.iter().filter_map(|member| member.as_deref()) {
             let known = member.replica.configuration().filter(|_| member.serves);
             let Some(known) = known.map(|known| known.configuration) else { continue };
-            let is_in = known.members().iter().any(|other| other.peer == peer);
-            if !is_in || known.members().len() == 1 {
+            let is_in = known.voters().any(|other| other.peer == peer);
+            if !is_in || known.votes() == 1 {
                 continue;
             }
             if self.find_risks(member, Some(peer), now, &mut found) {
@@ -243,7 +243,7 @@ impl Members {
     /// that do not.
     fn hold_together(&self, known: &Configuration, gone: Peer, now: Nanos) -> bool {
         let others: Vec<Peer> =
-            known.members().iter().map(|member| member.peer).filter(|peer| *peer != gone).collect();
+            known.voters().map(|member| member.peer).filter(|peer| *peer != gone).collect();
         let me = self.liveness.me();
         let hears = |at: Peer, other: Peer| match at == me {
             _ if at == other => true,

@@ -4,7 +4,8 @@
 //! ```text
 //!   leads a group ─────► report, until it was noted, and again when something is new
 //!   ordered a change ──► only under the configuration that it was planned with, one at a time,
-//!                        and no member is removed that is heard here, or by one that could lead
+//!                        and no member is removed that is heard here, or by one that could lead,
+//!                        unless three others have the state
 //!   does not reach a ──► for long: another member leads that reaches all of them
 //!   member
 //!   has a member that ─► removed · never added · without a leader, or news of a change, for long: may it
@@ -18,15 +19,16 @@ use forebay_core::ids::{Ballot, GroupId, Slot};
 use forebay_core::liveness::{Liveness, Peer};
 use forebay_core::message::peer::{GroupReport, Marks, MemberStep};
 use forebay_core::paxos::{
-    At, Change, ConfigurationAt, Member as ConfiguredMember, MemberId, MemberRole, Replica,
-    Settings,
+    At, Change, Configuration, ConfigurationAt, Member as ConfiguredMember, MemberId, MemberRole,
+    Replica, Settings,
 };
+use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, MemberDescriptor, Refused, Store, Ticket};
 
 use super::Replication;
 use super::member::{A_MEMBER, Member, Members};
-use crate::system::{APART_NANOS, DEAD_AFTER_NANOS, Seen, successor};
+use crate::system::{APART_NANOS, DEAD_AFTER_NANOS, MEMBERS_WANTED, Seen, successor};
 
 /// A report that was not noted is sent again after this.
 const REPORT_AGAIN_NANOS: u64 = 300 * Nanos::PER_MILLI;
@@ -153,6 +155,38 @@ impl Member {
             reports.push((watcher.peer, report));
         }
         true
+    }
+
+    /// Whether its group, which it leads, may remove this one: it has no vote, or its state is gone, or it has been
+    /// silent, or three others that are reached have the state (**Rule (membership)**).
+    fn check_removal(
+        &self,
+        known: &Configuration,
+        id: MemberId,
+        liveness: &Liveness,
+        now: Nanos,
+    ) -> Result<(), String> {
+        let Some(removed) = known.find(id).filter(|_| !known.is_learner(id)) else { return Ok(()) };
+        let has_state = |other: &&ConfiguredMember| {
+            let reached = liveness.reaches(other.peer, now) && self.replica.may_promote(other.id);
+            other.role == MemberRole::Storage && (other.id == self.id || reached)
+        };
+        let others = known.members().iter().filter(|other| other.id != id);
+        let is_spared = others.filter(has_state).count() >= MEMBERS_WANTED;
+        if is_spared || planted::has(Flaw::RemoveNeeded) || self.watched.is_lost(id, now) {
+            return Ok(());
+        }
+        if liveness.reaches(removed.peer, now) {
+            return Err(format!("member {} is heard here, and needed", id.0));
+        }
+        let hears = |other: &&ConfiguredMember| {
+            other.role == MemberRole::Storage
+                && liveness.reached_by(other.peer, now).contains(&removed.peer)
+        };
+        match known.members().iter().find(hears) {
+            Some(other) => Err(format!("member {} is heard by member {}", id.0, other.id.0)),
+            None => Ok(()),
+        }
     }
 
     /// Whether its group has it as a member, as far as it knows.
@@ -305,22 +339,8 @@ impl Replication {
         let Some(known) = known.filter(|_| !member.replica.is_changing()) else {
             return Err(format!("it was planned with the members of slot {slot}, and others are"));
         };
-        if let Change::Remove { id } = change
-            && let Some(removed) = known.configuration.find(id)
-            && at.liveness.reaches(removed.peer, now)
-            && !member.watched.is_lost(id, now)
-        {
-            return Err(format!("member {} is heard here", id.0));
-        }
-        if let Change::Remove { id } = change
-            && let Some(removed) = known.configuration.find(id)
-            && !member.watched.is_lost(id, now)
-            && let Some(other) = known.configuration.members().iter().find(|other| {
-                other.role == MemberRole::Storage
-                    && at.liveness.reached_by(other.peer, now).contains(&removed.peer)
-            })
-        {
-            return Err(format!("member {} is heard by member {}", id.0, other.id.0));
+        if let Change::Remove { id } = change {
+            member.check_removal(&known.configuration, id, at.liveness, now)?;
         }
         if !member.replica.holds_lease(at) {
             return Err("this member does not lead with a lease".to_owned());

@@ -108,9 +108,9 @@ use member::Members;
 use snapshot::Snapshots;
 
 pub use admin::{
-    ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, GroupDescription, HEAT_MAX, NodeDescription,
-    NodeSeen, PartitionHeat, ROUTES_PAGE, RouteDescription, RoutesPage, ShardLoad, SplitNote,
-    TableCapacity, TableHeat, TableLoad,
+    ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, DrainStatus, GroupDescription, HEAT_MAX, MOVES_MAX,
+    MoveStatus, MovesStatus, NodeDescription, NodeSeen, PartitionHeat, ROUTES_PAGE,
+    RouteDescription, RoutesPage, ShardLoad, SplitNote, TableCapacity, TableHeat, TableLoad,
 };
 pub use compare::{CompareSettings, Comparison, ComparisonStatus, Difference};
 pub use identity::ReplicationIdentity;

@@ -87,7 +87,7 @@ impl Members {
         for member in self.list.iter().filter_map(|member| member.as_deref()) {
             let known = member.replica.configuration().filter(|_| member.serves);
             // Nobody expects that of one copy.
-            if known.is_some_and(|known| known.configuration.members().len() > 1) {
+            if known.is_some_and(|known| known.configuration.votes() > 1) {
                 self.find_risks(member, None, now, &mut found);
             }
         }
@@ -110,9 +110,9 @@ impl Members {
         found: &mut Vec<Risk>,
     ) -> bool {
         let Some(known) = member.replica.configuration() else { return false };
-        let (members, figures) = (known.configuration.members(), member.replica.figures());
+        let (voters, figures) = (known.configuration.voters(), member.replica.figures());
         let (mut well, mut keep_state, mut causes) = (0, 0, Vec::new());
-        for other in members.iter().filter(|other| gone != Some(other.peer)) {
+        for other in voters.filter(|other| gone != Some(other.peer)) {
             let cause = self.what_ails(member, other, figures.trimmed_slot, now);
             if cause.is_none() {
                 well += 1;

@@ -497,7 +497,11 @@ impl Snapshots {
     ) {
         let Some(want) = members.want(group) else { return };
         let candidates = members.sources(group);
-        let preferred = want.from.filter(|_| failed.is_none()).filter(|id| candidates.contains(id));
+        let preferred = members
+            .neighbour(group)
+            .or(want.from)
+            .filter(|_| failed.is_none())
+            .filter(|id| candidates.contains(id));
         let at = failed.and_then(|failed| candidates.iter().position(|id| *id == failed));
         let next = at.map_or(0, |at| (at + 1) % candidates.len().max(1));
         let Some(source) = preferred.or_else(|| candidates.get(next).copied()) else {

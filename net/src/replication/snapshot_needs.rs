@@ -30,6 +30,16 @@ impl Member {
 }
 
 impl Members {
+    /// The only storage replica in the zone of a learner here: the one that it replaces. A copy from there crosses
+    /// no zones, and copies in different zones share no source.
+    pub(super) fn neighbour(&self, group: GroupOrdinal) -> Option<MemberId> {
+        let member = self.get(group);
+        let known = &member.replica.configuration()?.configuration;
+        let az = known.find(member.id).filter(|me| known.is_learner(me.id))?.az;
+        let mut near = known.voters().filter(|other| other.az == az);
+        near.next().filter(|_| near.next().is_none()).map(|other| other.id)
+    }
+
     /// The member that a message about a snapshot is for, if it is what it says to be.
     pub(super) fn addressee(&mut self, route: Route, from: Peer) -> Option<GroupOrdinal> {
         let group = self.by_group.get(&route.group).copied();

@@ -485,6 +485,17 @@ fn a_state_that_changes_after_it_was_compared_is_found_although_nothing_is_writt
 }
 
 #[test]
+fn a_member_that_lives_is_not_removed_while_fewer_than_three_others_have_the_state() {
+    let mut world = World::new([MemberRole::Storage; NODES], 12);
+    let leader = world.await_leader(true);
+    let (now, node) = (world.now, &mut world.nodes[leader]);
+    let (_, _, members) = node.replication.lead(node.group).expect("it leads");
+    let change = Change::Remove { id: member((leader + 1) % NODES) };
+    let begun = node.replication.change(&mut node.store, node.group, members.slot, change, now);
+    assert!(begun.unwrap_err().contains("heard here, and needed"));
+}
+
+#[test]
 fn a_member_whose_removal_was_lost_with_a_connection_hears_of_it_over_the_next() {
     let mut world = World::new([MemberRole::Storage; NODES], 11);
     let leader = world.await_leader(true);

@@ -84,6 +84,9 @@ impl Shell {
                 transfer(op, kind, file, offset_bytes, Some(buf), bytes)
             }
             DiskOp::Flush { op, file } => DiskFlight::bare(op, DiskKind::Flush, file, 0),
+            DiskOp::Punch { op, file, offset_bytes, bytes } => {
+                transfer(op, DiskKind::Punch, file, offset_bytes, None, bytes as usize)
+            }
             DiskOp::Grow { op, file, file_bytes } => {
                 DiskFlight::bare(op, DiskKind::Grow, file, file_bytes)
             }
@@ -104,6 +107,10 @@ impl Shell {
             DiskKind::WriteVolatile | DiskKind::WriteThenSync => flight.write_entry(0),
             DiskKind::WriteDsync => flight.write_entry(libc::RWF_DSYNC),
             DiskKind::Flush => opcode::Fsync::new(file).flags(FsyncFlags::DATASYNC).build(),
+            DiskKind::Punch => opcode::Fallocate::new(file, flight.bytes.into())
+                .offset(flight.offset_bytes)
+                .mode(libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE)
+                .build(),
             DiskKind::Grow => opcode::Fallocate::new(file, flight.offset_bytes).build(),
         };
         let entry = entry.user_data(key.user_data());
@@ -218,8 +225,8 @@ impl DiskFlight {
         self.attempts += 1;
         let may_retry = self.attempts < ATTEMPTS_MAX;
         match self.kind {
-            DiskKind::Flush | DiskKind::Grow => {
-                if self.kind == DiskKind::Grow && interrupted && may_retry {
+            DiskKind::Flush | DiskKind::Grow | DiskKind::Punch => {
+                if self.kind != DiskKind::Flush && interrupted && may_retry {
                     return Verdict::Again { short: false };
                 }
                 return if self.move_result < 0 {

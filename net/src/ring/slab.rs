@@ -61,6 +61,7 @@ pub(super) enum DiskKind {
     WriteThenSync,
     Flush,
     Grow,
+    Punch,
 }
 
 /// A disk operation in flight.

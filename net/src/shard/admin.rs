@@ -17,6 +17,7 @@ use super::control::Control;
 use super::dividing::Unplaced;
 use super::groups::Groups;
 use super::metering::Metering;
+use super::nodes::NO_LEADER;
 use super::refusal::Refusal;
 use super::request::Outcome;
 use super::requests::Requests;
@@ -62,7 +63,9 @@ fn advice(reason: &NotDivided) -> &'static str {
         NotDivided::NotNow(NotSplit::MissesReplica { .. }) => {
             "it gets one by itself where a node can take it (`forebay admin groups`); try again"
         }
-        NotDivided::NotNow(NotSplit::NotDurable { .. }) => "it comes by itself; try again",
+        NotDivided::NotNow(NotSplit::NotDurable { .. } | NotSplit::Moving { .. }) => {
+            "it comes by itself; try again"
+        }
         NotDivided::NotNow(NotSplit::LeftBehind { .. }) => {
             "start its node, or strike it out (`forebay admin forget`), and try again"
         }
@@ -97,6 +100,19 @@ impl Control {
             AdminCommand::Table { name, capacity } => {
                 return self.table_capacity(groups, requests, metering, caller, &name, capacity);
             }
+            AdminCommand::Drain { node_id, cancel } => {
+                self.leads_system(groups, requests)?;
+                let begun = self.drain(groups, requests, &node_id, cancel);
+                // It is said once it is chosen.
+                if let (_, Some(behind)) = self.leads_system(groups, requests)? {
+                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+                }
+                accepted(begun)
+            }
+            AdminCommand::Moves => match self.describe_moves(groups) {
+                Some(moves) => AdminAnswer::Moves(moves),
+                None => AdminAnswer::Refused(NO_LEADER.to_owned()),
+            },
             AdminCommand::Load => AdminAnswer::Load(metering.load(groups)),
             AdminCommand::Heat { table } => AdminAnswer::Heat(metering.table_heat(groups, &table)),
             AdminCommand::Describe => AdminAnswer::Node(Box::new(self.describe(groups))),

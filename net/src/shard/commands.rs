@@ -218,6 +218,25 @@ impl Shard {
         self.control.system.replace_after_nanos = nanos;
     }
 
+    /// Members and leads are spread over the nodes without being asked, where this shard decides that. To be said
+    /// before the shard's first turn.
+    pub fn set_balance(&mut self, balances: bool) {
+        self.control.system.balances = balances;
+    }
+
+    /// See [`Store::give_back_after`].
+    pub fn give_back_after(&mut self, nanos: u64) {
+        self.groups.store.give_back_after(nanos);
+    }
+
+    /// Has a node emptied, or no longer.
+    ///
+    /// # Errors
+    /// Nothing was begun, for this reason, for people.
+    pub fn drain(&mut self, node_id: &[u8; 16], cancel: bool) -> Result<(), String> {
+        self.control.drain(&mut self.groups, &mut self.requests, node_id, cancel)
+    }
+
     /// Whether the shard can serve everything it has.
     #[must_use]
     pub fn is_ready(&self) -> bool {

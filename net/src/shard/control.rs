@@ -7,6 +7,7 @@ use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::StepKind;
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 
 use super::Envelope;
 use super::Unreadable;
@@ -15,6 +16,7 @@ use super::groups::Groups;
 use super::groups::create;
 use super::healing::Healing;
 use super::message::ShardMessage;
+use super::moves::Loads;
 use super::recording::Recording;
 use super::requests::Requests;
 use super::routes::Routes;
@@ -29,6 +31,7 @@ use forebay_core::admission::Capacity;
 pub(super) struct Control {
     pub(super) system: System,
     pub(super) healing: Healing,
+    pub(super) loads: Loads,
     pub(super) recording: Recording,
     pub(super) dividing: Dividing,
     /// What MemDS servers are told, while any asks.
@@ -54,6 +57,7 @@ impl Control {
         Control {
             system: System::new(random_seed),
             healing: Healing::default(),
+            loads: Loads::default(),
             recording: Recording::default(),
             dividing: Dividing::default(),
             routes: None,
@@ -104,6 +108,7 @@ impl Control {
         }
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         let is_news = replication.topology().is_none_or(|known| **known != *topology);
+        groups.store.allow_holes(topology.version >= ClusterVersion::MOVES);
         replication.set_topology(topology, now);
         // Also as a founder: what says that the cluster is new may be as old as the rest of a copy.
         if begins {

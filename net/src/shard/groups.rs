@@ -77,6 +77,7 @@ impl Groups {
     pub(super) fn new(context: ShardContext, mut store: Store, now: Nanos) -> Groups {
         let replication = context.cluster.is_none().then(|| {
             store.stand_alone();
+            store.allow_holes(true);
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });

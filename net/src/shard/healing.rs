@@ -279,6 +279,11 @@ impl Control {
                     self.change(groups, ordinal, slot, Change::AddLogReplica { id, peer, az }, now);
                 }
             }
+            MemberStep::Learn { group, slot, member: id, peer, az } => {
+                if let Some(ordinal) = groups.running(group) {
+                    self.change(groups, ordinal, slot, Change::AddLearner { id, peer, az }, now);
+                }
+            }
             MemberStep::Remove { group, slot, member: id } => {
                 if let Some(ordinal) = groups.running(group) {
                     self.change(groups, ordinal, slot, Change::Remove { id }, now);
@@ -315,6 +320,11 @@ impl Control {
             }
             MemberStep::Partition(record) => {
                 self.hear_divided(groups, requests, from, *record, now)
+            }
+            MemberStep::Loads { room_bytes, loads } => {
+                if let Some(lead) = self.system.leader_mut() {
+                    lead.placement.weigh(from, room_bytes, &loads);
+                }
             }
             MemberStep::Recorded { group, epoch } => self.recorded(groups, group, epoch),
         }

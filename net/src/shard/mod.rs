@@ -31,6 +31,7 @@
 //! | | `differences` | what is said when members contradict each other |
 //! | `Control` | `system`, `changes` | requests about tables; groups that are made and dropped with them |
 //! | | `healing`, `nodes`, `certificates` | members that are replaced; the list of nodes; the way to TLS |
+//! | | `moves` | what groups weigh; nodes that are emptied |
 //! | | `dividing`, `recording` | partitions become two, and the system group hears of it |
 //! | | `routes`, `admin`, `message` | MemDS servers, operators, the node's other shards |
 //! | `Observer` | `observe`, `unserved` | gauges; what clients are refused at the moment |
@@ -54,6 +55,7 @@ mod hot;
 mod items;
 mod message;
 mod metering;
+mod moves;
 mod nodes;
 mod observe;
 mod pacing;
@@ -341,6 +343,7 @@ impl Shard {
             return None;
         }
         let heal_at = control.heal(groups, requests, now);
+        control.tell_loads(groups, requests, &items.metering, now);
         let divide_at = control.divide_large(groups, now);
         if !groups.stopping {
             items.metering.divide_hot(groups, now);

@@ -31,7 +31,7 @@ use crate::system::{
     with_node,
 };
 
-const NO_LEADER: &str = "this shard does not lead the system group";
+pub(super) const NO_LEADER: &str = "this shard does not lead the system group";
 
 impl Groups {
     /// Whether this shard tells others of the list: `dev` tells its nodes itself.

@@ -146,7 +146,8 @@ impl Groups {
             GroupId::SYSTEM => (TableId(0), KeyRange::ALL, 0),
             _ => self.tables.partition_of(group)?,
         };
-        let addresses = Vec::new();
+        // Routers of before version 6 know no learners, and nobody asks them for anything.
+        let (members, addresses) = (members.without_learners(), Vec::new());
         let record = PartitionRecord { table, range, epoch, group: id, ballot, members, addresses };
         Some((id.0, record.to_bare_bytes()))
     }

@@ -83,6 +83,8 @@ pub(super) struct System {
     pub(super) writing_nodes: Option<Topology>,
     /// After how long a silent node's members are replaced.
     pub(super) replace_after_nanos: u64,
+    /// Members and leads are spread over the nodes without being asked.
+    pub(super) balances: bool,
     random_seed: u64,
 }
 
@@ -103,6 +105,7 @@ impl System {
             nodes: None,
             writing_nodes: None,
             replace_after_nanos: DEAD_AFTER_NANOS,
+            balances: false,
             random_seed,
         }
     }
@@ -268,6 +271,7 @@ impl Control {
             shards: groups.context.ports.len(),
             topology: replication.and_then(|replication| replication.topology()).cloned(),
             replace_after_nanos: self.system.replace_after_nanos,
+            balances: self.system.balances,
         };
         // The next lead draws others.
         self.system.random_seed = self.system.random_seed.wrapping_mul(0x5851_f42d_4c95_7f2d) | 1;

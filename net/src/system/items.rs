@@ -5,6 +5,7 @@
 //! | the table's name | | a [`TableRecord`] |
 //! | `/partitions/` and the table's id, 16 hex digits | lowest hash, group, big-endian | `record`: a [`PartitionRecord`] |
 //! | `/nodes` | | `json`: the [list of nodes](Topology) |
+//! | `/drains` | | `json`: the ids of nodes that are to be emptied. Since version 6 of the cluster |
 //!
 //! No table has a name with a slash. All partitions of a table stand together, in the order of their keys
 //! but for those that share a hash, and a partition keeps its key when its upper part is cut off.
@@ -14,19 +15,22 @@
 //! single partitions stand beside them, taking over was interrupted, and of each partition the newer one
 //! counts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::item::{Item, ItemRef, ValueRef};
 use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{PartitionDescription, TableDescription, TableRecord};
+use serde::de::DeserializeOwned;
 
 use super::Topology;
 use super::catalog::Partitions;
 
 /// Key of the list of nodes.
 pub(crate) const NODES_KEY: &str = "/nodes";
+/// Key of the nodes that are to be emptied.
+pub(super) const DRAINS_KEY: &str = "/drains";
 const PARTITIONS_KEY: &str = "/partitions/";
 const JSON: &str = "json";
 const NAME: &str = "name";
@@ -63,11 +67,20 @@ pub(crate) fn nodes_item(list: &Topology) -> Result<Vec<u8>, String> {
     item.to_bytes().map_err(|error| error.to_string())
 }
 
+/// The item of the nodes that are to be emptied.
+pub(super) fn drains_item(nodes: &BTreeSet<[u8; 16]>) -> Vec<u8> {
+    let json = serde_json::to_vec(nodes).expect("plain data serializes");
+    let item = Item::new().with(NAME, DRAINS_KEY).with(JSON, json);
+    item.to_bytes().expect("the ids of all nodes that a cluster may have fit")
+}
+
 /// What an item of the system group says.
 #[derive(Debug)]
 pub(crate) enum Known {
     /// Who is in the cluster; None from a program that this one does not understand: others say it as well.
     Nodes(Option<Topology>),
+    /// Nodes that are to be emptied.
+    Drains(BTreeSet<[u8; 16]>),
     /// A table, whose partitions have items of their own.
     Table(TableRecord),
     /// A table with its partitions.
@@ -76,17 +89,23 @@ pub(crate) enum Known {
     Partition(PartitionRecord),
 }
 
+fn read_json<T: DeserializeOwned>(item: ItemRef<'_>) -> Option<T> {
+    match item.as_map().get(JSON) {
+        Some(ValueRef::B(json)) => serde_json::from_slice(json).ok(),
+        _ => None,
+    }
+}
+
 /// Reads an item; None if it says nothing that this program knows.
 pub(crate) fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     let name = KeyRef::validate(key).ok().map(|key| key.partition_key());
-    if name == Some(NODES_KEY.as_bytes()) {
-        let json = match ItemRef::validate(item).ok()?.as_map().get(JSON) {
-            Some(ValueRef::B(json)) => serde_json::from_slice(json).ok(),
-            _ => None,
-        };
-        return Some(Known::Nodes(json));
-    }
     let item = ItemRef::validate(item).ok()?;
+    if name == Some(NODES_KEY.as_bytes()) {
+        return Some(Known::Nodes(read_json(item)));
+    }
+    if name == Some(DRAINS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Drains);
+    }
     if is_partition(key) {
         let Some(ValueRef::B(record)) = item.as_map().get(RECORD) else { return None };
         return PartitionRecord::from_bytes(record).map(Known::Partition);
@@ -108,7 +127,7 @@ pub(crate) fn read_tables<'a>(
     };
     for known in items.filter_map(|(key, item)| read(key, item)) {
         match known {
-            Known::Nodes(_) => {}
+            Known::Nodes(_) | Known::Drains(_) => {}
             Known::Table(record) => _ = tables.insert(record.id, record),
             Known::Partition(record) => add(record),
             Known::Whole(table) => {

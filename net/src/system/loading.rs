@@ -53,6 +53,10 @@ impl SystemState {
         let malformed = Malformed { item: loading.items };
         match read(key, item).ok_or(malformed)? {
             Known::Nodes(nodes) => Ok((1, nodes)),
+            Known::Drains(nodes) => {
+                self.set_drains(nodes);
+                Ok((1, None))
+            }
             Known::Table(record) => {
                 loading.tables.insert(record.id, (record, malformed.item, false));
                 Ok((1, None))

@@ -19,6 +19,8 @@
 //! | `members` | who keeps the partitions: written down, and taken over from tables' items |
 //! | `divided` | the halves of partitions that were divided |
 //! | `placement` | which members groups should have |
+//! | `balance` | where members and leads should go |
+//! | `drains` | nodes that are to be emptied |
 //! | `nodes` | how the list of nodes may change |
 //! | `topology` | who is in the cluster, and where |
 //!
@@ -34,10 +36,12 @@
 //! The shard of [`crate::shard`] drives it: it reads and logs the items, carries the orders, and knows who
 //! asked.
 
+mod balance;
 mod capacity;
 mod catalog;
 mod changes;
 mod divided;
+mod drains;
 mod items;
 mod loading;
 mod members;
@@ -75,7 +79,7 @@ use loading::{Loading, Remains};
 use members::Whole;
 pub(crate) use nodes::{name_of, with_newest_version, with_node};
 use placement::Placement;
-pub(crate) use placement::{APART_NANOS, Seen, successor};
+pub(crate) use placement::{APART_NANOS, Seen, UnderWay, successor};
 pub use placement::{DEAD_AFTER_NANOS, MEMBERS_WANTED};
 pub(crate) use topology::node_of;
 pub use topology::{Joined, Topology, TopologyError, TopologyNode, peer_of};
@@ -163,6 +167,8 @@ pub(crate) struct Begin {
     pub(crate) topology: Option<Arc<Topology>>,
     /// After so long silent nodes' members are replaced.
     pub(crate) replace_after_nanos: u64,
+    /// Members and leads are spread over the nodes without being asked.
+    pub(crate) balances: bool,
 }
 
 /// See the module's docs.
@@ -174,6 +180,9 @@ pub(crate) struct SystemState {
     shards: usize,
     topology: Option<Arc<Topology>>,
     version: ClusterVersion,
+    balances: bool,
+    /// Nodes that are to be emptied.
+    drains: BTreeSet<[u8; 16]>,
     loading: Option<Loading>,
     catalog: Catalog,
     pub(crate) placement: Placement,
@@ -205,6 +214,8 @@ impl SystemState {
             shards: begin.shards,
             topology: None,
             version: ClusterVersion::RELEASED,
+            balances: begin.balances,
+            drains: BTreeSet::new(),
             loading: Some(Loading::default()),
             catalog: Catalog::default(),
             placement: Placement::new(begin.replace_after_nanos),
@@ -231,7 +242,9 @@ impl SystemState {
     pub(crate) fn set_nodes(&mut self, topology: Arc<Topology>) {
         self.version = self.version.max(topology.version);
         self.placement.set_nodes(&topology);
+        self.placement.set_moves(self.version >= ClusterVersion::MOVES, self.balances);
         self.topology = Some(topology);
+        self.apply_drains();
     }
 
     /// Of the seed that the node drew from the operating system.
@@ -339,6 +352,11 @@ impl SystemState {
     /// The table with this number.
     pub(crate) fn table(&self, id: TableId) -> Option<&TableRecord> {
         self.catalog.get(id).map(|table| &table.record)
+    }
+
+    /// The table that the group keeps a partition of.
+    pub(crate) fn table_of(&self, group: GroupId) -> Option<&TableRecord> {
+        self.table(self.catalog.table_of(group)?)
     }
 
     /// The next table behind this number.

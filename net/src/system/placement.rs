@@ -1,5 +1,5 @@
 //! Which members groups should have, and the next step towards that: what the leader of the system
-//! group decides until there is an autoadmin.
+//! group decides.
 //!
 //! ```text
 //!     reports of the groups' leaders ─┐                 ┌─► Create ─► a spare shard
@@ -29,12 +29,16 @@
 //! is a member. It stands in the dead member's AZ if there is one, never in an AZ of another member
 //! where the cluster has three, and where the fewest members are. Module `room` says on which shard.
 //!
-//! Invariants, asserted: an order to a group's leader names the configuration that it was made of;
-//! no member is removed but a dead one; no group is left with log replicas only.
+//! **Members that live** move, too, when a node is to be emptied, or for balance (module `moving`): what they need is
+//! decided by [the balance](super::balance), after everything that was lost is there again.
 //!
-//! Left out: moving members that live (balance over time is the autoadmin's), and telling a node that is
-//! stopped for maintenance from a dead one: `replace_after_seconds` of the configuration is for both.
+//! Invariants, asserted: an order to a group's leader names the configuration that it was made of;
+//! no member is removed but a dead one, or one of four; no group is left with log replicas only.
+//!
+//! Left out: telling a node that is stopped for maintenance from a dead one: `replace_after_seconds` of the
+//! configuration is for both.
 
+mod moving;
 mod relief;
 mod room;
 
@@ -47,7 +51,10 @@ use forebay_core::message::peer::{GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
 use forebay_core::time::Nanos;
 
+use super::balance::Balance;
 use super::topology::{Topology, TopologyNode, node_of, peer_of};
+use moving::Moving;
+pub(crate) use moving::UnderWay;
 use relief::Relief;
 
 /// A shard that has not been reached for so long is lost, and its members are replaced: the detection
@@ -83,6 +90,8 @@ pub(crate) struct Spare {
     az: Az,
     /// It exists.
     pub(crate) created: bool,
+    /// It is to take the place of a member that lives.
+    moves: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -93,6 +102,8 @@ struct Group {
     /// Who leads, and what it said last.
     report: Option<(Peer, GroupReport)>,
     spare: Option<Spare>,
+    /// Who goes when a fourth member has the state, as it was planned.
+    leaves: Option<Peer>,
     retry_at: Nanos,
 }
 
@@ -123,6 +134,8 @@ pub(crate) struct Placement {
     dead_after_nanos: u64,
     nodes: Vec<Node>,
     groups: BTreeMap<GroupId, Group>,
+    /// Those that have fewer than three members with the state: while there are any, nothing is balanced.
+    lacking: BTreeSet<GroupId>,
     /// Those to be looked at, and where the next step begins if they are too many for one.
     sick: BTreeSet<GroupId>,
     next_sick: GroupId,
@@ -150,6 +163,8 @@ pub(crate) struct Placement {
     /// Groups that each shard leads, as far as was reported.
     leads: BTreeMap<Peer, u32>,
     relief: Relief,
+    pub(crate) balance: Balance,
+    moving: Moving,
 }
 
 /// What the leader of the system group knows of a shard at the moment.
@@ -206,6 +221,7 @@ impl Placement {
             dead_after_nanos,
             nodes: Vec::new(),
             groups: BTreeMap::new(),
+            lacking: BTreeSet::new(),
             sick: BTreeSet::new(),
             next_sick: GroupId(0),
             all_from: None,
@@ -222,6 +238,8 @@ impl Placement {
             occupied: Vec::new(),
             leads: BTreeMap::new(),
             relief: Relief::default(),
+            balance: Balance::default(),
+            moving: Moving::default(),
         }
     }
 
@@ -230,6 +248,14 @@ impl Placement {
         let node = |node: &TopologyNode| Node { az: Az(node.az), shards: node.peer.len() as u16 };
         self.nodes = topology.nodes.iter().map(node).collect();
         self.uses_further_shards = !topology.version.is_released();
+        self.balance.set_nodes(self.nodes.iter().map(|node| (node.az, node.shards)));
+        self.all_from = Some(GroupId(0));
+        self.moving.changed_at = None;
+    }
+
+    /// The nodes in these places, and no others, are to be emptied.
+    pub(crate) fn set_drains(&mut self, places: &BTreeSet<usize>) {
+        self.balance.set_drains(places);
         self.all_from = Some(GroupId(0));
     }
 
@@ -241,9 +267,10 @@ impl Placement {
         peers: impl Iterator<Item = Peer>,
     ) -> bool {
         let Entry::Vacant(place) = self.groups.entry(group) else { return false };
-        let (peers, retry_at) = (peers.collect(), Nanos(0));
-        let new = place.insert(Group { shard, peers, report: None, spare: None, retry_at });
-        count(&mut self.load, new, 1);
+        let (peers, report, spare, leaves) = (peers.collect(), None, None, None);
+        let new = Group { shard, peers, report, spare, leaves, retry_at: Nanos(0) };
+        count(&mut self.load, place.insert(new), 1);
+        self.settle(group);
         true
     }
 
@@ -256,11 +283,16 @@ impl Placement {
             led.into_iter().for_each(|leader| self.ends_lead(leader));
         }
         self.sick.remove(&group);
+        self.lacking.remove(&group);
         self.filling.retain(|_, filled| *filled != group);
+        self.balance.forget(group);
+        self.moving.forget(group);
     }
 
     fn set_spare(&mut self, id: GroupId, spare: Option<Spare>) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
+        let Some(group) = self.groups.get_mut(&id).filter(|group| group.spare != spare) else {
+            return;
+        };
         for (spare, by) in [(group.spare, -1), (spare, 1)] {
             if let Some(spare) = spare {
                 add(&mut self.load, spare.peer, by);
@@ -272,12 +304,13 @@ impl Placement {
         } else {
             self.sparing.remove(&id)
         };
+        self.settle(id);
     }
 
     /// Forgets some groups; true while there are more.
     pub(crate) fn shed(&mut self, count: usize) -> bool {
         (0..count).for_each(|_| _ = (self.groups.pop_last(), self.sick.pop_last()));
-        !(self.groups.is_empty() && self.sick.is_empty())
+        self.balance.shed(count) || !(self.groups.is_empty() && self.sick.is_empty())
     }
 
     /// The newest report about the group.
@@ -335,6 +368,15 @@ impl Placement {
         self.sick.insert(report.group);
         *self.leads.entry(from).or_default() += 1;
         before.into_iter().for_each(|leader| self.ends_lead(leader));
+        let members = report.at.configuration.members().iter();
+        let storage = members.filter(|member| member.role == MemberRole::Storage).count();
+        if storage < MEMBERS_WANTED {
+            self.lacking.insert(report.group);
+        } else {
+            self.lacking.remove(&report.group);
+        }
+        self.note_move(report.group);
+        self.settle(report.group);
     }
 
     /// The shard has the member.
@@ -391,6 +433,7 @@ impl Placement {
             self.all_from = all.next();
         }
         self.relieve_next(now, orders);
+        self.move_next(now, &mut random, orders);
         let from = self.next_sick;
         let sick = self.sick.range(from..).chain(self.sick.range(..from));
         let some: Vec<GroupId> = sick.take(GROUPS_A_STEP).copied().collect();
@@ -417,7 +460,10 @@ impl Placement {
                         let (leader, report) = group.report.as_ref().expect("it was decided by it");
                         let slot = report.at.slot;
                         orders.push((*leader, MemberStep::Promote { group: id, slot, member }));
-                        group.retry_at = now + PROMOTE_RETRY_NANOS;
+                        // The shard's next move waits for this one: a learner is asked about in every step.
+                        let learns = report.at.configuration.is_learner(member);
+                        group.retry_at =
+                            now + if learns { LOOK_NANOS } else { PROMOTE_RETRY_NANOS };
                     }
                 }
             }
@@ -437,6 +483,11 @@ impl Placement {
         if self.looked_at.is_some_and(|last| now.since(last) < LOOK_NANOS) {
             return;
         }
+        // Who is to go anyway need not be waited for.
+        let patience = |peer: Peer| match self.balance.drains(node_of(peer)) {
+            true => self.dead_after_nanos.min(DEAD_AFTER_NANOS),
+            false => self.dead_after_nanos,
+        };
         let (mut heard, mut dead) = (BTreeSet::new(), BTreeSet::new());
         let nodes = self.nodes.iter().enumerate();
         let shards = nodes.flat_map(|(place, node)| {
@@ -446,7 +497,7 @@ impl Placement {
         for (peer, missed) in &shards {
             match *missed {
                 0 => _ = heard.insert(*peer),
-                missed if missed >= self.dead_after_nanos => _ = dead.insert(*peer),
+                missed if missed >= patience(*peer) => _ = dead.insert(*peer),
                 _ => {}
             }
         }
@@ -471,14 +522,15 @@ impl Placement {
             }
         }
         (self.cuts, self.looked_at) = (cuts, Some(now));
-        let lasting = self.cuts.iter().filter(|(_, since)| {
+        let lasting = self.cuts.iter().filter(|((_, to), since)| {
             let lasted = now.since(**since);
-            lasted >= self.dead_after_nanos
+            lasted >= patience(*to)
         });
         let apart = lasting.map(|(pair, _)| *pair).collect();
         if (&heard, &dead, &apart) != (&self.heard, &self.dead, &self.apart) {
             (self.heard, self.dead, self.apart) = (heard, dead, apart);
             self.all_from = Some(GroupId(0));
+            self.moving.changed_at = Some(now);
         }
     }
 
@@ -509,7 +561,8 @@ impl Placement {
         if report.marks.is_changing() {
             return Next::Wait;
         }
-        let (slot, members) = (report.at.slot, report.at.configuration.members());
+        let configuration = &report.at.configuration;
+        let (slot, members) = (report.at.slot, configuration.members());
         let gone = |(place, member): &(usize, &Member)| {
             let unreached = report.marks.is_unreached(*place);
             let silent =
@@ -517,7 +570,14 @@ impl Placement {
             member.peer != leader && (report.marks.is_lost(*place) || silent)
         };
         let dead = members.iter().enumerate().find(gone).map(|(_, member)| *member);
-        let left = members.iter().filter(|member| dead.is_none_or(|dead| dead.id != member.id));
+        let learner = members.iter().find(|member| configuration.is_learner(member.id)).copied();
+        if let Some(lost) = learner.filter(|learner| dead.is_some_and(|d| d.id == learner.id)) {
+            // It had no vote: the group is what it was.
+            let order = MemberStep::Remove { group: id, slot, member: lost.id };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
+        let left = configuration.voters();
+        let left = left.filter(|member| dead.is_none_or(|dead| dead.id != member.id));
         let left: Vec<Member> = left.copied().collect();
         if left.iter().all(|member| member.role == MemberRole::Log) {
             // A state to make impossible: the last state is on the dead member's node.
@@ -525,21 +585,31 @@ impl Placement {
         }
         let nodes = self.nodes.iter().filter(|node| node.shards > 0).count();
         if dead.is_none() && (left.len() >= MEMBERS_WANTED || nodes < MEMBERS_WANTED) {
+            return self.next_of_whole(id, &left);
+        }
+        // Who learns already takes the place at once, if it may stand there.
+        let learner = learner.filter(|learner| self.is_free(id, learner.peer, &left));
+        if let Some(Member { id: member, peer, az, .. }) = learner
+            && left.len() < MEMBERS_WANTED
+        {
             self.set_spare(id, None);
-            let log = left
-                .iter()
-                .find(|member| member.role == MemberRole::Log && self.heard.contains(&member.peer));
-            return log.map_or(Next::Nothing, |log| Next::Promote(log.id, log.peer));
+            let order = match dead {
+                Some(dead) => MemberStep::Remove { group: id, slot, member: dead.id },
+                None => MemberStep::Add { group: id, slot, member, peer, az },
+            };
+            return Next::Order(leader, order, RETRY_NANOS);
         }
         if left.len() < MEMBERS_WANTED {
             let spare = group.spare.filter(|spare| self.is_free(id, spare.peer, &left));
+            let spare = spare.map(|spare| Spare { moves: false, ..spare });
             let may_begin = self.sparing.len() < REPLACED_AT_ONCE || group.spare.is_some();
             let spare = spare.or_else(|| {
                 let (peer, az) = may_begin.then(|| self.choose(id, dead, &left)).flatten()?;
-                Some(Spare { member: MemberId(random() | 1), peer, az, created: false })
+                let member = MemberId(random() | 1);
+                Some(Spare { member, peer, az, created: false, moves: false })
             });
             self.set_spare(id, spare);
-            let Some(Spare { member, peer, az, created }) = spare else {
+            let Some(Spare { member, peer, az, created, .. }) = spare else {
                 let waits = !may_begin || self.occupied.iter().any(|(group, _, _)| *group == id);
                 return if waits { Next::Wait } else { Next::Nothing };
             };

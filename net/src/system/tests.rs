@@ -2,6 +2,7 @@
 //! only now and then, for the cluster.
 
 mod divided;
+mod drains;
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -191,6 +192,7 @@ fn begin(version: ClusterVersion, random_seed: u64) -> SystemState {
         shards: 1,
         topology: Some(topology(version)),
         replace_after_nanos: DEAD_AFTER_NANOS,
+        balances: false,
     })
 }
 

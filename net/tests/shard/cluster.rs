@@ -42,7 +42,8 @@ impl BlockingDisk for Blocking<'_> {
             DiskOp::Read { op, .. }
             | DiskOp::Write { op, .. }
             | DiskOp::Flush { op, .. }
-            | DiskOp::Grow { op, .. } => *op,
+            | DiskOp::Grow { op, .. }
+            | DiskOp::Punch { op, .. } => *op,
         };
         self.0.submit(op);
         self.0.complete(id).expect("just submitted")
@@ -414,8 +415,8 @@ impl Cluster {
     pub(crate) fn admin(&mut self, place: usize, command: &AdminCommand) -> Option<AdminAnswer> {
         let command = serde_json::to_vec(command).expect("plain data");
         let (kind, payload) = self.ask(place, &AdminRequest { command: &command })?;
-        if kind == Kind::ErrorReply {
-            // Its shard has failed.
+        if matches!(kind, Kind::ErrorReply | Kind::NotLeaderReply) {
+            // Its shard has failed, or does not know.
             return None;
         }
         assert_eq!(kind, Kind::AdminReply);

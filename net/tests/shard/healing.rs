@@ -9,7 +9,7 @@ use forebay_net::replication::{AdminAnswer, AdminCommand, DEAD_AFTER_NANOS, Grou
 use super::cluster::Cluster;
 use super::requests::{bytes, get, item, key, put};
 
-type Members = [(usize, GroupDescription)];
+pub(crate) type Members = [(usize, GroupDescription)];
 
 /// Peer numbers of the members of every group, by its leader; none if a group has no leader.
 fn groups(members: &Members) -> Option<Vec<BTreeSet<u32>>> {
@@ -22,21 +22,21 @@ fn groups(members: &Members) -> Option<Vec<BTreeSet<u32>>> {
 }
 
 /// Every group has three members, all of them on these nodes.
-fn on(places: &[u32], members: &Members) -> bool {
+pub(crate) fn on(places: &[u32], members: &Members) -> bool {
     let fits = |group: &BTreeSet<u32>| {
         group.len() == 3 && group.iter().all(|peer| places.contains(&(peer / 256)))
     };
     groups(members).is_some_and(|groups| groups.iter().all(fits))
 }
 
-fn put_all(cluster: &mut Cluster, table: u64, count: u64) {
+pub(crate) fn put_all(cluster: &mut Cluster, table: u64, count: u64) {
     for n in 0..count {
         let item = bytes(&item(&format!("key-{n}"), n));
         cluster.ask_all(&put(table, &item), Kind::WriteReply);
     }
 }
 
-fn check_all(cluster: &mut Cluster, table: u64, count: u64) {
+pub(crate) fn check_all(cluster: &mut Cluster, table: u64, count: u64) {
     for n in 0..count {
         let key = key(&format!("key-{n}"));
         let reply = cluster.ask_all(&get(table, &key), Kind::GetReply);
@@ -46,7 +46,7 @@ fn check_all(cluster: &mut Cluster, table: u64, count: u64) {
     }
 }
 
-fn dead(cluster: &mut Cluster) {
+pub(crate) fn dead(cluster: &mut Cluster) {
     cluster.millis(DEAD_AFTER_NANOS / Nanos::PER_MILLI + 500);
 }
 

@@ -9,6 +9,7 @@
 //! | `waiting` | parked reads, stalled writes, slow peers |
 //! | `cluster` | several nodes in memory |
 //! | `healing` | members of dead nodes are replaced, nodes join |
+//! | `moves` | members that live move: nodes are emptied, and take their share |
 //! | `unable` | leaders that cannot write |
 //! | `routes` | MemDS servers hear what a shard leads |
 //! | `metering` | capacity units, and tables' limits |
@@ -24,6 +25,7 @@ mod healing;
 mod in_flight;
 mod lifecycle;
 mod metering;
+mod moves;
 mod operations;
 mod refusals;
 mod requests;

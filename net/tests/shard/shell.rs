@@ -362,6 +362,7 @@ fn op_id(op: &DiskOp) -> (OpId, ShardFile) {
         DiskOp::Read { op, file, .. }
         | DiskOp::Write { op, file, .. }
         | DiskOp::Flush { op, file }
+        | DiskOp::Punch { op, file, .. }
         | DiskOp::Grow { op, file, .. } => (*op, *file),
     }
 }

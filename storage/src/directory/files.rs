@@ -92,6 +92,8 @@ impl ShardFiles {
                 }
             }
             DiskOp::Flush { file, .. } => self.file(*file)?.sync_data(),
+            // Only a shard that serves gives room back.
+            DiskOp::Punch { .. } => Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP)),
             DiskOp::Grow { file, file_bytes, .. } => preallocate(self.file(*file)?, *file_bytes),
         }
     }
@@ -115,7 +117,9 @@ impl BlockingDisk for ShardFiles {
             |error: io::Error| DiskError { errno: error.raw_os_error().unwrap_or(libc::EIO) };
         let (op, buf) = match op {
             DiskOp::Read { op, buf, .. } | DiskOp::Write { op, buf, .. } => (op, Some(buf)),
-            DiskOp::Flush { op, .. } | DiskOp::Grow { op, .. } => (op, None),
+            DiskOp::Flush { op, .. } | DiskOp::Grow { op, .. } | DiskOp::Punch { op, .. } => {
+                (op, None)
+            }
         };
         DiskDone { op, buf, result: result.map_err(failed) }
     }

@@ -12,7 +12,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::{DataDirectory, DirectoryError, LOCK, at};
+use super::{DataDirectory, DirectoryError, LOCK, at, sys};
 
 /// A file's device and number there.
 type Identity = (u64, u64);
@@ -58,6 +58,12 @@ impl DataDirectory {
                 now_at: self.now_at(),
             }),
         }
+    }
+
+    /// Bytes that can still be written where the directory is; None if the file system does not say.
+    #[must_use]
+    pub fn available_bytes(&self) -> Option<u64> {
+        sys::available_bytes(&self.path).ok()
     }
 
     /// Where the directory is now, if it was moved.

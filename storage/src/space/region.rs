@@ -8,6 +8,7 @@ use crate::tree::page::{put, u16_at, u32_at, u64_at};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"FBsm");
 const VERSION: u16 = 1;
+const HOLES_AT: usize = 24;
 pub(super) const BITS_AT: usize = 96;
 const _: () = assert!(BITS_AT + WORDS * 8 == BLOCK_BYTES);
 const _: () = assert!(REGION_BLOCKS.is_multiple_of(64));
@@ -15,6 +16,27 @@ const _: () = assert!(REGION_BLOCKS.is_multiple_of(64));
 pub(super) const WORDS: usize = (REGION_BLOCKS / 64) as usize;
 
 pub(super) type Bits = Box<[u64; WORDS]>;
+
+/// A bit for each word of [`Bits`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Chunks([u64; WORDS.div_ceil(64)]);
+
+impl Chunks {
+    pub(super) fn has(&self, chunk: usize) -> bool {
+        let (word, mask) = bit(chunk as u64);
+        self.0[word] & mask != 0
+    }
+
+    pub(super) fn set(&mut self, chunk: usize, is_in: bool) {
+        let (word, mask) = bit(chunk as u64);
+        self.0[word] = if is_in { self.0[word] | mask } else { self.0[word] & !mask };
+    }
+
+    pub(super) fn iter(self) -> impl Iterator<Item = usize> {
+        let end = if self.0.iter().any(|word| *word != 0) { WORDS } else { 0 };
+        (0..end).filter(move |chunk| self.has(*chunk))
+    }
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Slot {
@@ -28,6 +50,10 @@ pub(super) struct Slot {
 pub(super) struct Region {
     pub(super) busy: Bits,
     pub(super) live: Bits,
+    /// Words of `busy` that the file system has, or is to get.
+    pub(super) holes: Chunks,
+    /// Those holes that it may not have yet.
+    pub(super) unpunched: Chunks,
     pub(super) slots: [Slot; SLOTS as usize],
     /// `live` differs from what the newest slot says.
     pub(super) dirty: bool,
@@ -60,7 +86,8 @@ impl Region {
         for_masks(0, region_head(region), |word, mask| busy[word] |= mask);
         let live: Bits = Box::new([0; WORDS]);
         let slots = [Slot::default(); SLOTS as usize];
-        Region { busy, live, slots, dirty: true, free: 0, longest_run_bound: 0 }
+        let (holes, unpunched) = Default::default();
+        Region { busy, live, holes, unpunched, slots, dirty: true, free: 0, longest_run_bound: 0 }
     }
 
     /// First run of `n` free blocks at or after `from`.
@@ -120,7 +147,7 @@ pub(super) fn encode_slot(
     shard: ShardId,
     region: u64,
     checkpoint: u64,
-    live: &Bits,
+    (live, holes): (&Bits, Chunks),
 ) -> u32 {
     assert_eq!(block.len(), BLOCK_BYTES);
     block[..BITS_AT].fill(0);
@@ -129,6 +156,7 @@ pub(super) fn encode_slot(
     put(block, 10, &shard.0.to_le_bytes());
     put(block, 12, &u32::try_from(region).expect("a file of 2^47 blocks at most").to_le_bytes());
     put(block, 16, &checkpoint.to_le_bytes());
+    put(block, HOLES_AT, holes.0.map(u64::to_le_bytes).as_flattened());
     let (words, _) = block[BITS_AT..].as_chunks_mut::<8>();
     for (bytes, word) in words.iter_mut().zip(live.iter()) {
         *bytes = word.to_le_bytes();
@@ -138,7 +166,11 @@ pub(super) fn encode_slot(
     crc
 }
 
-pub(super) fn decode_slot(block: &[u8], shard: ShardId, region: u64) -> Option<(Slot, Bits)> {
+pub(super) fn decode_slot(
+    block: &[u8],
+    shard: ShardId,
+    region: u64,
+) -> Option<(Slot, Bits, Chunks)> {
     let (crc, checkpoint) = (u32_at(block, 0), u64_at(block, 16));
     let sound = block.len() == BLOCK_BYTES
         && u32_at(block, 4) == MAGIC
@@ -155,5 +187,6 @@ pub(super) fn decode_slot(block: &[u8], shard: ShardId, region: u64) -> Option<(
     for (word, bytes) in bits.iter_mut().zip(words) {
         *word = u64::from_le_bytes(*bytes);
     }
-    Some((Slot { checkpoint, crc, stale: 0 }, bits))
+    let holes = Chunks(std::array::from_fn(|word| u64_at(block, HOLES_AT + 8 * word)));
+    Some((Slot { checkpoint, crc, stale: 0 }, bits, holes))
 }

@@ -22,6 +22,7 @@
 pub mod catalog;
 mod checkpoint;
 mod digest_mark;
+mod give_back;
 mod groups;
 mod marking;
 mod members;
@@ -59,6 +60,7 @@ use crate::superblock::Superblock;
 use crate::tree::{PageRef, TreeRef};
 
 pub use digest_mark::DigestAt;
+pub use give_back::UNUSED_NANOS;
 pub use groups::{GroupDescriptor, GroupOrdinal};
 pub use members::{AcceptedEntry, ChosenEntry, MemberDescriptor, PastEntries};
 pub use read::{Current, PageId, RangeEnd, Read, TOGETHER_MAX, Visit};
@@ -267,6 +269,7 @@ pub struct Store {
     catalog: TreeRef,
     superblock: Superblock,
     checkpoint: Checkpoint,
+    give_back: give_back::GiveBack,
     /// Operations asked for since the last turn.
     disk: Vec<DiskOp>,
     loaded: Vec<PageId>,
@@ -427,6 +430,8 @@ impl Store {
             self.read_back_done(done);
         } else if Store::is_carry_op(done.op) {
             self.carry_read(done, now);
+        } else if self.give_back.punch == Some(done.op) {
+            self.punched(done.result, now);
         } else if Store::is_mark_op(done.op) {
             self.mark_written(done);
         } else {

@@ -535,6 +535,7 @@ impl Opening {
             cache: self.cache,
             space: self.space,
             catalog: self.superblock.catalog,
+            give_back: super::give_back::GiveBack::default(),
             checkpoint: Checkpoint::new(self.superblock.checkpoint, now),
             superblock: self.superblock,
             disk: Vec::new(),

@@ -27,13 +27,7 @@
 //! All three hold for each entry admitted; Puts leave [`DELETE_BLOCKS`] to deletes, and a value of
 //! several blocks or a long key needs its run besides. Beyond that deletes wait for a checkpoint.
 //!
-//! **Giving back.** What the file has is not given back. Three quarters of it can be free after a
-//! large load, and cutting that off is sound in itself: a length that only a later superblock has, a
-//! map whose last region shrinks. But free blocks are spread over the file, because pages are
-//! written where next fit finds room, so a file is cut only as far as its last page, and moving pages
-//! to the front rewrites them and all paths to them: a compaction, which does not exist. Punching
-//! holes instead would give the blocks to the file system at once, but a free block is a promise
-//! here, and a punched one would have to leave the count until it is allocated again. Bound on the
+//! **The file's size.** What is not needed for a while goes back (`give_back`). Bound on the
 //! file, with `n` pages in the trees and `b` in both generations: it grows while free blocks do not
 //! suffice for the above, so to `n` + 4/3 (`n` + `b`) in a steady state where each merge replaces
 //! everything, and up to 4/3 (`n` + `b`) − `n` more when the next generation is full before that;
@@ -158,6 +152,11 @@ impl Store {
         if missing > 0 || run > 0 {
             self.grow(run.max(1), run.max(missing), now, work);
         }
+        // After a crash both generations are merged anew.
+        let merging = if self.checkpoint.is_idle() { 0 } else { self.checkpoint.merging.need };
+        let waiting = 3 * (self.in_flight.len() + self.staged.len()) as u64;
+        let needed = extra + 2 * (need + merging + waiting);
+        self.give_back(if missing > 0 { self.space.file_blocks() } else { needed }, now, work);
     }
 
     /// Lets the pages file grow by a run of `run` blocks, and by `blocks` if that is to be had.
@@ -168,7 +167,7 @@ impl Store {
                 return work.wake_by(again_at);
             }
         }
-        if self.checkpoint.grow.is_none() {
+        if self.checkpoint.grow.is_none() && self.give_back.punch.is_none() {
             let op = self.next_op();
             if let Some(grow) = self.space.grow(run, blocks, op) {
                 self.checkpoint.grow = Some(op);

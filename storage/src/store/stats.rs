@@ -32,6 +32,8 @@ pub struct StoreStats {
     pub page_bytes: u64,
     pub pages_file_bytes: u64,
     pub pages_free_blocks: u64,
+    /// Bytes of the pages file that the file system has back.
+    pub pages_returned_bytes: u64,
     pub pages_live_blocks: u64,
     pub page_read_errors: u64,
     pub log_read_errors: u64,
@@ -94,6 +96,7 @@ impl Store {
             checkpoint_written_bytes: self.checkpoint.written_bytes(),
             page_bytes: BLOCK_BYTES as u64,
             pages_file_bytes: self.space.file_blocks() * BLOCK_BYTES as u64,
+            pages_returned_bytes: self.space.hole_blocks() * BLOCK_BYTES as u64,
             pages_free_blocks: self.space.free_blocks(),
             pages_live_blocks: self.space.live_blocks(),
             page_read_errors: self.page_read_errors,

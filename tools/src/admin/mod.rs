@@ -7,8 +7,10 @@
 //! | `routes` | who has which keys |
 //! | `table`, `heat` | how much of a table may be used, and how much is |
 //! | `split` | two partitions of one |
+//! | `drain` | a node is emptied; what moves |
 //! | `orders` | what only the leader of the system group can do |
 
+mod drain;
 mod exchange;
 mod groups;
 mod heat;
@@ -35,7 +37,8 @@ use exchange::ask;
 
 const EXAMPLES: &str = "Examples:
   forebay admin init 10.0.0.1:4700 10.0.0.2:4700 10.0.0.3:4700
-  forebay admin join 10.0.0.4:4700 --cluster 10.0.0.1:4700  one more node, where members can be replaced
+  forebay admin join 10.0.0.4:4700 --cluster 10.0.0.1:4700  one more node, which takes its share
+  forebay admin drain 10.0.0.1:4700                        empty a node, before it goes for good
   forebay admin nodes 10.0.0.1:4700                        who is in the cluster, who is not heard
   forebay admin groups 10.0.0.1:4700                       members, leaders, leases, lag, changes
   forebay admin move-leader 10.0.0.1:4700 --group 0 --to 10.0.0.2:4700
@@ -71,6 +74,15 @@ const FORGET_EXAMPLES: &str = "Examples:
 
 It is refused while the node lives, or holds a member of any group: these are replaced by themselves where
 there is another node for them. Should it return, it is refused, and says what to do.";
+
+const DRAIN_EXAMPLES: &str = "Examples:
+  forebay admin drain 10.0.0.1:4700                                  a node that runs, and serves meanwhile
+  forebay admin drain 10.0.0.3:4700 --cluster 10.0.0.1:4700          one that does not answer
+  forebay admin drain 10.0.0.1:4700 --cancel
+
+It goes on whether this command runs or not; asked for again, it shows how far it is. It is refused where the other
+nodes are too few, lack a zone or have no room: let another one join first. An empty node may be stopped, and struck
+out with `forebay admin forget`.";
 
 const TABLE_EXAMPLES: &str = "Examples:
   forebay admin table 10.0.0.1:4700 orders                                        what it has
@@ -124,7 +136,7 @@ enum Command {
         #[arg(required = true, num_args = 1.., value_name = "HOST:PORT")]
         nodes: Vec<String>,
     },
-    /// Add a started, empty node to a cluster; members of nodes that die are replaced on it
+    /// Add a started, empty node to a cluster; it takes its share of the data
     #[command(after_help = JOIN_EXAMPLES)]
     Join {
         /// Where the new node listens for clients
@@ -161,6 +173,26 @@ enum Command {
         /// Any other node of the cluster
         #[arg(long, value_name = "HOST:PORT")]
         cluster: String,
+    },
+    /// Empty a node while it serves: everything that it has moves to the others
+    #[command(after_help = DRAIN_EXAMPLES)]
+    Drain {
+        /// Where the node listens for clients, or its id
+        node: String,
+        /// Another node of the cluster, to be asked if this one does not answer
+        #[arg(long, value_name = "HOST:PORT")]
+        cluster: Option<String>,
+        /// Let it keep what it has, and take its share again
+        #[arg(long)]
+        cancel: bool,
+    },
+    /// Show which members move to other nodes, and what has moved
+    Moves {
+        /// Any node of the cluster
+        node: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Show every group of the cluster: members, leader, lease, how far behind each member is, and
     /// which are on their way to become members or to leave
@@ -254,6 +286,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Command::FinishUpgrade { node } => orders::finish_upgrade(node),
         Command::EndPlainText { node } => orders::end_plain_text(node),
         Command::Forget { node, cluster } => orders::forget(node, cluster),
+        Command::Drain { node, cluster, cancel } => drain::drain(node, cluster.as_deref(), *cancel),
+        Command::Moves { node, json } => drain::show(node, *json),
         Command::Groups { node, json } => groups::show(node, *json),
         Command::Routes { at, table, json } => routes::show(at, table.as_deref(), *json),
         Command::Table { node, table, wanted, json } => table::run(node, table, *wanted, *json),

@@ -27,7 +27,7 @@ const ORDER_MAX: Duration = Duration::from_secs(15);
 const FOLLOW_MAX: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(50);
 
-fn list_of(address: SocketAddr, node: &NodeDescription) -> Result<&Topology, Failure> {
+pub(super) fn list_of(address: SocketAddr, node: &NodeDescription) -> Result<&Topology, Failure> {
     let none = || {
         let message = format!(
             "{address} is in no cluster: ask a node that is, or begin one with `forebay admin init`"
@@ -171,7 +171,7 @@ fn follow(
 }
 
 /// The node that is called so: by its id, or by an address that it has, or had when it was struck out.
-fn find(list: &Topology, name: &str) -> Result<[u8; 16], Failure> {
+pub(super) fn find(list: &Topology, name: &str) -> Result<[u8; 16], Failure> {
     if name.len() == 32
         && let Ok(id) = u128::from_str_radix(name, 16)
     {

@@ -111,6 +111,9 @@ impl World {
         self.look_at_memds();
         self.note_members();
         self.look_at_repair();
+        if self.options.moves {
+            self.order_drains();
+        }
         if self.now.is_multiple_of(TAKE_IN_NANOS) {
             self.take_in();
             self.strike_out();
@@ -127,7 +130,10 @@ impl World {
         let table = self.work.table.as_ref()?;
         let unserved = || divisions::what_is_unserved(&self.nodes, table, self.now);
         let nobodys = || divisions::what_is_nobodys(&self.nodes, &self.work);
-        membership::what_is_left(&self.nodes, self.now).or_else(unserved).or_else(nobodys)
+        membership::what_is_left(&self.nodes, self.now)
+            .or_else(unserved)
+            .or_else(nobodys)
+            .or_else(|| self.what_has_not_moved())
     }
 
     /// A node that says of its groups what cannot be.

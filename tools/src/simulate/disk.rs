@@ -50,6 +50,8 @@ pub(super) struct Disk {
     random: SimRandom,
     /// How many times as long everything takes.
     pub(super) times: u64,
+    /// The pages file cannot grow.
+    pub(super) is_full: bool,
     /// Nothing ends before.
     pub(super) stuck_until: u64,
     /// Nothing of the log ends before.
@@ -73,6 +75,7 @@ impl Disk {
             sim: SimDisk::new(log_bytes, pages_bytes),
             random: SimRandom::new(seed),
             times: 1,
+            is_full: false,
             stuck_until: 0,
             log_stuck_until: 0,
             pages_stuck_until: 0,
@@ -115,7 +118,9 @@ impl Disk {
                 (*op, transfer + between(random, least, 3 * least))
             }
             DiskOp::Flush { op, .. } => (*op, between(random, 200 * MICRO, 1_000 * MICRO)),
-            DiskOp::Grow { op, .. } => (*op, between(random, 50 * MICRO, 100 * MICRO)),
+            DiskOp::Grow { op, .. } | DiskOp::Punch { op, .. } => {
+                (*op, between(random, 50 * MICRO, 100 * MICRO))
+            }
         };
         let at = (now + nanos * self.times).max(self.stuck_until(op.file()) + nanos);
         if self.strike.is_some() {
@@ -222,6 +227,7 @@ impl Disk {
 
     /// The pages file cannot grow any more, or it can.
     pub(super) fn set_full(&mut self, full: bool) {
+        self.is_full = full;
         let most = if full { self.sim.file_bytes(ShardFile::Pages) } else { u64::MAX };
         self.sim.set_bytes_max(ShardFile::Pages, most);
     }

@@ -45,7 +45,7 @@ const ORDER_NANOS: (u64, u64) = (3 * SECOND, 14 * SECOND);
 /// Before the operator says it again, where it was refused, and where it was not.
 const AGAIN_NANOS: (u64, u64) = (30 * MILLI, 1_500 * MILLI);
 
-/// How far a split is.
+/// How far a split is, or a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Moment {
     /// An operator wants it.
@@ -60,6 +60,14 @@ pub enum Moment {
     Led,
     /// That leader has a checkpoint with both halves.
     Durable,
+    /// A member was made for a group that does not list it yet.
+    Created,
+    /// A group has a learner.
+    Learning,
+    /// A group has four storage replicas.
+    Promoted,
+    /// A member has heard that it is one no more.
+    Removed,
 }
 
 const MOMENTS: [Moment; 6] = [
@@ -94,9 +102,11 @@ pub enum Deed {
     StopPages,
     /// Its pages file cannot grow.
     Fill,
+    /// All nodes of its zone lose power.
+    LoseZone,
 }
 
-const DEEDS: [Deed; 10] = [
+pub(super) const DEEDS: [Deed; 10] = [
     Deed::Kill,
     Deed::PowerCut,
     Deed::Blackout,
@@ -448,14 +458,22 @@ impl World {
             self.note_splits();
             self.look_who_serves();
         }
+        self.spring_ambushes(moment);
+    }
+
+    /// Whether one has waited for this moment.
+    pub(super) fn spring_ambushes(&mut self, moment: Moment) -> bool {
+        let mut any = false;
         for ambush in &mut self.divisions.ambushes {
             if ambush.moment == moment && !std::mem::replace(&mut ambush.sprung, true) {
+                any = true;
                 let most = [200 * MICRO, 5 * MILLI, 60 * MILLI, 400 * MILLI];
                 let most = most[ambush.random.below(most.len())];
                 let at = self.now + between(&mut ambush.random, 0, most);
                 self.queue.push(at, What::Ambush { fault: ambush.fault });
             }
         }
+        any
     }
 
     /// At no moment do two members serve one key.
@@ -551,6 +569,7 @@ impl World {
         let victim = match ambush.random.below(4) {
             0 => any,
             1 => self.nodes.iter().position(leads_system).unwrap_or(any),
+            roll if ambush.moment >= Moment::Created => self.moves.concerned[roll % 2],
             _ => leader.unwrap_or(any),
         };
         ambush.victim = Some(victim);
@@ -565,6 +584,14 @@ impl World {
             Deed::PowerCut => self.harm_fells(&mut ambush.harm, victim, Down::Power),
             Deed::Blackout => {
                 (0..nodes).for_each(|node| self.harm_fells(&mut ambush.harm, node, Down::Power));
+            }
+            Deed::LoseZone => {
+                let az = self.nodes[victim].listed().az;
+                for node in 0..nodes {
+                    if self.nodes[node].listed().az == az {
+                        self.harm_fells(&mut ambush.harm, node, Down::Power);
+                    }
+                }
             }
             Deed::Tear => {
                 let left = between(&mut ambush.random, 1, 12);

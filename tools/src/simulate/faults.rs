@@ -152,6 +152,7 @@ impl World {
                 let file = ShardFile::Pages;
                 self.nodes[node].disk.inject(file, sim_disk::Fault::LoseWrite);
             }
+            Fault::Drain { node, .. } => self.moves.wanted = Some(node),
             Fault::Split { place } => self.begin_split(index, place, nanos),
             Fault::Ambush { moment, deed, roll } => {
                 self.begin_ambush((index, nanos), (moment, deed), roll);
@@ -173,6 +174,9 @@ impl World {
             Fault::KillMemds => self.all_memds(true),
             Fault::Plot { .. } => self.end_plot(index),
             Fault::Restarts { .. } => self.end_restarts(index),
+            Fault::Drain { node, stands } => {
+                _ = self.moves.wanted.take_if(|wanted| *wanted == node && !stands)
+            }
             Fault::Split { .. } => self.end_split(index),
             Fault::Ambush { .. } => self.end_ambush(index),
             Fault::Blackout { .. } => {

@@ -20,6 +20,7 @@
 //! | `plan`, `faults` | what goes wrong, drawn before the run; how it is done |
 //! | `plots` | faults that wait for the moment that a Rule is about |
 //! | `divisions` | partitions that divide, and what happens meanwhile |
+//! | `moves` | nodes that are emptied, and what happens meanwhile |
 //! | `world`, `connections`, `queue` | events by time |
 //! | `checks` | what is looked at when |
 //! | `shell` | what drives a state machine |
@@ -108,6 +109,7 @@ mod ledger;
 mod linearizability;
 mod membership;
 mod minimise;
+mod moves;
 mod network;
 mod node;
 mod once;
@@ -228,6 +230,8 @@ pub struct Options {
     pub restarts: bool,
     /// Nothing goes wrong but in the middle of splits.
     pub splits: bool,
+    /// Nodes are emptied, and things go wrong in the middle of that. It takes four.
+    pub moves: bool,
     /// Routers, MemDS and GAC servers stand beside the nodes, and go wrong as well.
     pub routers: bool,
     /// For tests of the checkers.
@@ -251,6 +255,7 @@ impl Options {
             disks: false,
             restarts: false,
             splits: false,
+            moves: false,
             routers: false,
             planted: None,
             trace: false,
@@ -268,6 +273,8 @@ impl Options {
             Plan::draw_restarts(self.seed, self.nodes, self.nanos)
         } else if self.splits {
             Plan::draw_splits(self.seed, self.nanos)
+        } else if self.moves {
+            Plan::draw_moves(self.seed, self.nodes, self.nanos)
         } else if self.routers {
             Plan::draw_routers(self.seed, self.nodes, self.nanos)
         } else {
@@ -377,6 +384,8 @@ pub struct Stats {
     pub hand_overs: u64,
     /// Partitions that were divided.
     pub splits: u64,
+    /// Members that have moved while they lived.
+    pub moves: u64,
     /// Times that a member began to lead and serve.
     pub elections: u64,
     /// Leads without their lease, as seen five times a second.

@@ -75,6 +75,8 @@ pub(super) struct Variant {
     pub(super) keeps_old: bool,
     /// A table has a limit; partitions that use their whole part may divide by themselves.
     pub(super) limited: Option<Limited>,
+    /// Room goes back to the file system.
+    pub(super) gives_back: bool,
 }
 
 /// See [`Variant::limited`].
@@ -94,7 +96,15 @@ impl Variant {
         let marker_nanos = if random.chance(1, 2) { 5 * MILLI } else { 40 * MILLI };
         let keeps_old = random.chance(1, 8);
         let (shares_zone, limited) = (random.chance(1, 4), None);
-        Variant { shape, segment_bytes, shares_zone, marker_nanos, keeps_old, limited }
+        Variant {
+            shape,
+            segment_bytes,
+            shares_zone,
+            marker_nanos,
+            keeps_old,
+            limited,
+            gives_back: false,
+        }
     }
 }
 
@@ -336,6 +346,11 @@ impl Node {
         listed(self.place(), self.life, self.home, self.variant)
     }
 
+    /// Says how much room the disk has, as the thread does that watches a directory.
+    pub(super) fn tell_room(&self) {
+        self.metrics.disk_available_bytes.set(if self.disk.is_full { 1 } else { 1 << 40 });
+    }
+
     /// Where it serves clients.
     pub(super) fn native(&self) -> SocketAddr {
         address(NATIVE_PORT, self.number, self.home)
@@ -363,6 +378,9 @@ impl Node {
         let mut shard = Shard::new(context, store, local);
         shard.watch_chosen();
         shard.set_compare_period(Some(COMPARE_NANOS));
+        if self.variant.gives_back {
+            shard.give_back_after(super::moves::GIVE_BACK_NANOS);
+        }
         if self.variant.keeps_old {
             shard.keep_old();
         }

@@ -152,6 +152,8 @@ impl World {
     fn what_is_not_whole(&self) -> Option<String> {
         let is_between_leads = |group| self.unled.is_between_leads(group, self.now);
         let missing = membership::what_stays_missing(&self.nodes, self.now, is_between_leads);
+        // The last drain takes as long as there are members.
+        let missing = missing.filter(|_| !self.options.moves);
         missing.or_else(|| what_is_damaged(&self.nodes))
     }
 

@@ -29,6 +29,7 @@ use super::clock::Clock;
 use super::divisions::Divisions;
 use super::leases::{self, Leases};
 use super::membership::Unled;
+use super::moves::Moves;
 use super::network::Network;
 use super::node::{DataCopy, Down, Node, Shape, Variant};
 use super::once::Once;
@@ -80,6 +81,7 @@ pub(super) struct World {
     pub(super) plots: Vec<super::plots::Running>,
     /// Partitions that are being divided, and what waits for that.
     pub(super) divisions: Divisions,
+    pub(super) moves: Moves,
     /// It restarts one node after the other.
     pub(super) script: Option<Script>,
     pub(super) leases: Leases,
@@ -112,6 +114,7 @@ impl World {
         let shape = Shape { nodes: options.nodes, shards: options.shards };
         let mut variant = Variant::draw(shape, &mut random);
         variant.limited = options.routers.then(|| roles::limits(seed)).flatten();
+        variant.gives_back = options.moves;
         let upgrade = Upgrade::draw(options);
         let version = match &upgrade {
             Some(_) => ClusterVersion::RELEASED,
@@ -165,6 +168,7 @@ impl World {
             copies: HashMap::new(),
             plots: Vec::new(),
             divisions: Divisions::default(),
+            moves: Moves::default(),
             script: None,
             leases: Leases::default(),
             repair: Repair::default(),
@@ -519,6 +523,9 @@ impl World {
         }
         if self.divisions.is_watching() {
             self.splits_look(number);
+        }
+        if self.options.moves {
+            self.moves_look(number);
         }
         self.note_growth(number);
         if let Some(message) = differs {

@@ -1,12 +1,15 @@
 //! `status`: what a running node is doing, from its operator HTTP.
 
 mod get;
+mod moves;
 mod role;
 mod table;
 
 use std::net::SocketAddr;
 
 use forebay_net::control::status::NodeStatus;
+
+pub(crate) use moves::render_moves;
 
 use crate::address;
 use crate::exit::{Exit, Failure};

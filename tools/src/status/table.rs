@@ -231,6 +231,8 @@ fn replication(text: &mut String, status: &NodeStatus) {
         let header = ["shard", "groups", "because", "for", "among them"];
         block(text, "COULD NOT OUTLIVE ANOTHER LOSS", &header, at_risk);
     }
+    let moves = shards().filter_map(|(_, r)| r.moves.as_ref());
+    moves.for_each(|moves| super::moves::render_moves(text, moves));
     let header = [
         "shard",
         "up",
@@ -367,7 +369,7 @@ fn partitions(text: &mut String, status: &NodeStatus) {
 }
 
 /// A titled table; nothing at all without rows.
-fn block(text: &mut String, title: &str, header: &[&str], rows: Vec<Vec<String>>) {
+pub(super) fn block(text: &mut String, title: &str, header: &[&str], rows: Vec<Vec<String>>) {
     if rows.is_empty() {
         return;
     }

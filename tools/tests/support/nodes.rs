@@ -46,6 +46,7 @@ pub struct Layout {
     secured: bool,
     relayed: bool,
     waits: bool,
+    balances: bool,
     lines: String,
     program: Program,
     errors: Option<fn(usize) -> Stdio>,
@@ -94,6 +95,13 @@ impl Layout {
     /// say otherwise. Without this it goes at once, because most tests end nodes in any order.
     pub fn waits_at_stop(mut self) -> Layout {
         self.waits = true;
+        self
+    }
+
+    /// Members and leads are spread over the nodes without being asked, as they are for everybody who does not say
+    /// otherwise. Without this they stay where they are, because most tests look for them there.
+    pub fn balances(mut self) -> Layout {
+        self.balances = true;
         self
     }
 
@@ -262,9 +270,13 @@ impl Nodes {
             }
         }
         config.push_str(&format!("[cluster]\npeer = \"{}\"\naz = {place}\n", self.peers[place]));
-        // Programs of before wait for nobody, and know no such line.
-        if self.programs[place].is_none() && !self.layout.waits {
-            config.push_str("stop_wait_seconds = 0\n");
+        // Programs of before wait for nobody, balance nothing, and know no such lines.
+        if self.programs[place].is_none() {
+            let lines = [
+                (self.layout.waits, "stop_wait_seconds = 0\n"),
+                (self.layout.balances, "balance = false\n"),
+            ];
+            config.extend(lines.iter().filter(|(is_on, _)| !is_on).map(|(_, line)| *line));
         }
         if let Some(relay) = &self.relay {
             config.push_str(&format!("advertise = \"{}\"\n", relay.addresses()[place]));

@@ -22,6 +22,16 @@
 //!                       ◄─ Recorded ─┘
 //! ```
 //!
+//! **A member that lives moves** once another one has its state. The group has three storage replicas at any time:
+//!
+//! ```text
+//!     │ Create{d} ──────────────────────────────────────────────► │
+//!     │ Learn{d} ────────────────────►│ {A B C} d ─ its log ──► │   no vote yet
+//!     │ Promote{d} ──────────────────►│ {A B C D}               │
+//!     │ HandOver{B}, if A leads ─────►│                         │
+//!     │ Remove{A} ───────────────────►│ {B C D}                 │
+//! ```
+//!
 //! Every step may be lost, repeated and late: who asks goes on until what it wants is reported, who
 //! was asked does it once. An order to a group's leader names the slot of the configuration that it
 //! was planned with, and is void under any other.
@@ -39,24 +49,27 @@
 //! | field | used by |
 //! |---|---|
 //! | `group` | all but Watch and Topology |
-//! | `member` | Create, Created, Occupied, Add, Remove, Promote, Holds, Drop, Absent, Unborn |
-//! | `slot` | Add, Remove, Promote, HandOver: the fence; Noted, Holds: of a configuration; Topology: nodes; others: of a split |
+//! | `member` | Create, Created, Occupied, Add, Learn, Remove, Promote, Holds, Drop, Absent, Unborn |
+//! | `slot` | Add, Learn, Remove, Promote, HandOver: the fence; Noted, Holds: of a configuration; Topology: nodes; others: of a split |
 //! | `ballot` | Report, Noted; Watch: of the system group; Topology: the list's mark, 0 from 3cbff81; Unborn: an epoch |
-//! | `peer` | Add, HandOver; Unsettled: who asks |
-//! | `az` | Add |
+//! | `peer` | Add, Learn, HandOver; Unsettled: who asks |
+//! | `az` | Add, Learn |
 //! | `marks` | Report, Noted: bits 0 to 6 unreached, 8 to 14 lost members, by place; bit 16 a change is on its way |
 //! | `body` | Create: a payload; Report: a configuration; Topology: JSON, or nothing; Unborn, Unsettled: the other half |
 //!
-//! Partition has all in its body, a bare [`PartitionRecord`]; Recorded has the epoch as its ballot.
+//! Partition has all in its body, a bare [`PartitionRecord`]; Recorded has the epoch as its ballot. Loads has the
+//! room on the disk as its ballot, and the [loads](super::load) in its body.
 //!
 //! What a step does not use is zero, and is not looked at. Steps from Unborn on are sent of groups that were
-//! divided, and so only where all nodes know them.
+//! divided, and so only where all nodes know them; Learn and Loads since
+//! [`MOVES`](crate::version::ClusterVersion::MOVES).
 
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Serialize};
 
 use super::error::PeerError;
 use super::group::SLOT_MAX;
+use super::load::{self, GroupLoad};
 use super::table::DESCRIPTION_BYTES_MAX;
 use crate::ids::{Ballot, GroupId, Slot};
 use crate::liveness::Peer;
@@ -179,7 +192,7 @@ pub enum MemberStep {
         /// Where its node stands.
         az: Az,
     },
-    /// Remove this member from your group, if you do not hear it either.
+    /// Remove this member from your group, if you do not hear it either, or three others have the state.
     Remove {
         /// From which group.
         group: GroupId,
@@ -279,6 +292,26 @@ pub enum MemberStep {
         group: GroupId,
         /// Of what is written down.
         epoch: u64,
+    },
+    /// Add this log replica to your group, without a vote: it is to take another member's place.
+    Learn {
+        /// To which group.
+        group: GroupId,
+        /// Of the configuration that this was planned with.
+        slot: Slot,
+        /// Which.
+        member: MemberId,
+        /// The shard that holds it.
+        peer: Peer,
+        /// Where its node stands.
+        az: Az,
+    },
+    /// What some of the groups weigh that this shard leads.
+    Loads {
+        /// On the disk of the sender; None: it does not know.
+        room_bytes: Option<u64>,
+        /// Some groups.
+        loads: Vec<GroupLoad>,
     },
 }
 
@@ -385,10 +418,22 @@ impl MemberStep {
                 of(19, group, &MemberId(0));
                 frame.ballot = *epoch;
             }
+            MemberStep::Learn { group, slot, member, peer, az } => {
+                of(20, group, member);
+                (frame.slot, frame.peer, frame.az) = (slot.0, peer.0, az.0);
+            }
+            MemberStep::Loads { room_bytes, loads } => {
+                load::encode(loads, scratch);
+                (frame.step, frame.ballot, frame.body) =
+                    (21, room_bytes.unwrap_or(UNKNOWN), scratch);
+            }
         }
         frame
     }
 }
+
+/// Room that nobody knows.
+const UNKNOWN: u64 = u64::MAX;
 
 fn group_bytes(group: GroupId, scratch: &mut Vec<u8>) -> &[u8] {
     scratch.clear();
@@ -462,6 +507,14 @@ impl ArchivedMemberFrame<'_> {
                 ))
             }
             19 => MemberStep::Recorded { group, epoch: ballot.0 },
+            20 => {
+                let (peer, az) = (Peer(self.peer.to_native()), Az(self.az.to_native()));
+                MemberStep::Learn { group, slot, member, peer, az }
+            }
+            21 => {
+                let room_bytes = Some(ballot.0).filter(|room| *room != UNKNOWN);
+                MemberStep::Loads { room_bytes, loads: load::decode(&self.body)? }
+            }
             number => {
                 let number = u16::from(number);
                 return Err(PeerError::Number { what: "step of a member", number });
@@ -532,6 +585,12 @@ mod tests {
             MemberStep::HandOver { group, slot, to: Peer(7) },
             MemberStep::Partition(Box::new(partition())),
             MemberStep::Recorded { group, epoch: u64::MAX },
+            MemberStep::Learn { group, slot, member, peer: Peer(256), az: Az(2) },
+            MemberStep::Loads { room_bytes: None, loads: Vec::new() },
+            MemberStep::Loads {
+                room_bytes: Some(1 << 40),
+                loads: vec![GroupLoad { group, bytes: 5, units: 6 }, GroupLoad::default()],
+            },
         ]
     }
 

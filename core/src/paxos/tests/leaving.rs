@@ -19,6 +19,7 @@ const QUIET: Plan = Plan {
     changes: false,
     damage: false,
     splits: false,
+    learners: false,
     trace: false,
 };
 

@@ -8,6 +8,7 @@ mod model;
 mod mutation;
 mod resends;
 mod reservation;
+mod revealed;
 mod scenarios;
 mod sim;
 mod splits;

@@ -57,6 +57,26 @@ fn no_seed_breaks_a_property() {
 const FIRST_SEEDS: [(Bug, u64); 2] =
     [(Bug::LowestBallotValue, 1750), (Bug::PromiseDespiteSupport, 3827)];
 
+/// Members move: they begin as learners, are promoted or get a vote, and others leave.
+#[test]
+fn no_seed_breaks_a_property_while_members_learn() {
+    let (count, mut learners) = (SEEDS / 4, 0);
+    for seed in 0..count {
+        let plan = Plan { changes: true, learners: true, ..Plan::of_seed(seed) };
+        match simulate(seed, plan) {
+            Ok(stats) => learners += stats.learners,
+            Err(failure) => panic!("seed {seed}: {failure}"),
+        }
+    }
+    assert!(learners > count / 4, "{learners} learners");
+}
+
+#[test]
+fn a_learner_that_votes_is_caught() {
+    use crate::planted::{Flaw, is_caught};
+    assert!(is_caught(Flaw::LearnerVotes, no_seed_breaks_a_property_while_members_learn));
+}
+
 /// A matter of one interleaving, not of many events: the models and scenarios look for these.
 const FOR_THE_MODEL: [Bug; 7] = [
     Bug::TwoChangesAtOnce,

@@ -59,7 +59,8 @@ impl Placement {
         let rank = |(peer, az): &(Peer, Az)| {
             let shared = left.iter().any(|member| member.az == *az);
             let elsewhere = dead.is_some_and(|dead| dead.az != *az);
-            (shared, elsewhere, is_beside_dead(*peer), self.members_on(*peer), *peer)
+            let drains = self.balance.drains(node_of(*peer));
+            (drains, shared, elsewhere, is_beside_dead(*peer), self.members_on(*peer), *peer)
         };
         let candidates = self.candidates(number, may_be_further);
         candidates.filter(|(peer, _)| self.is_free(id, *peer, left)).min_by_key(rank)
@@ -82,7 +83,13 @@ impl Placement {
             let rank = |(peer, az): &(Peer, Az)| {
                 let shared = chosen.iter().any(|(_, other)| other == az);
                 let members = self.members_on(*peer) - u32::from(has_system(*peer));
-                (shared, self.is_dead(*peer), members, turn(*peer))
+                (
+                    shared,
+                    self.is_dead(*peer),
+                    self.balance.drains(node_of(*peer)),
+                    members,
+                    turn(*peer),
+                )
             };
             let Some(best) =
                 self.candidates(number, may_be_further).filter(is_free).min_by_key(rank)

@@ -1,5 +1,7 @@
 //! Clusters in which nodes die and come back and links break at random, and orders and reports are lost.
 
+mod moving;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -71,6 +73,8 @@ struct World {
     loses: bool,
     removed: usize,
     moved: usize,
+    /// Members that left although they lived.
+    left: usize,
 }
 
 fn storage(members: &[Member]) -> usize {
@@ -101,6 +105,7 @@ impl World {
             loses: true,
             removed: 0,
             moved: 0,
+            left: 0,
         };
         for index in 0..groups {
             let id = GroupId(index as u64);
@@ -241,6 +246,17 @@ impl World {
         apart.any(|since| self.now.since(since) >= APART_NANOS)
     }
 
+    /// Whether the group's leader on shard `at` can do without a member that lives.
+    fn is_spared(&self, group: &Group, at: Peer, id: MemberId) -> bool {
+        let configuration = &group.at.configuration;
+        let has_state = |other: &&Member| {
+            let reached = other.peer == at || self.reaches(at, other.peer);
+            other.role == MemberRole::Storage && self.works(group, other) && reached
+        };
+        let others = configuration.members().iter().filter(|other| other.id != id);
+        configuration.is_learner(id) || others.filter(has_state).count() >= MEMBERS_WANTED
+    }
+
     fn change(&mut self, to: Peer, group: GroupId, slot: Slot, change: Change) {
         let azs = self.topology.azs();
         let known = &self.groups[&group];
@@ -252,7 +268,12 @@ impl World {
         if known.at.slot != slot {
             return;
         }
-        if let Change::Remove { id } = change {
+        if let Change::Remove { id } = change
+            && self.is_spared(known, to, id)
+        {
+            assert_ne!(leads.id, id, "a leader hands over first");
+            self.left += usize::from(!known.at.configuration.is_learner(id));
+        } else if let Change::Remove { id } = change {
             let member = known.at.configuration.find(id).expect("it was planned with this slot");
             let silent = self.apart(node_of(to), node_of(member.peer));
             let lost = silent.is_none() && !self.works(known, member);
@@ -305,6 +326,11 @@ impl World {
             }
             MemberStep::Add { group, slot, member, peer, az } => {
                 let change = Change::AddLogReplica { id: member, peer, az };
+                assert_eq!(self.groups[&group].held.get(&peer).map(|(id, _)| *id), Some(member));
+                self.change(to, group, slot, change);
+            }
+            MemberStep::Learn { group, slot, member, peer, az } => {
+                let change = Change::AddLearner { id: member, peer, az };
                 assert_eq!(self.groups[&group].held.get(&peer).map(|(id, _)| *id), Some(member));
                 self.change(to, group, slot, change);
             }
@@ -394,11 +420,13 @@ impl World {
         for (id, group) in &self.groups {
             let members = group.at.configuration.members();
             assert!(storage(members) > 0, "{id:?} has log replicas only");
-            assert!(members.len() <= MEMBERS_WANTED, "{id:?} grows: {members:?}");
-            let mut azs: Vec<Az> = members.iter().map(|member| member.az).collect();
-            azs.sort_unstable();
-            azs.dedup();
-            assert!(self.topology.azs() < 3 || azs.len() == members.len(), "{id:?}: {members:?}");
+            let most = MEMBERS_WANTED + usize::from(self.left > 0 || self.placement.moves());
+            assert!(members.len() <= most, "{id:?} grows: {members:?}");
+            let azs: BTreeSet<Az> = group.at.configuration.voters().map(|m| m.az).collect();
+            // One that has the state may stand beside the one that leaves, and then another one may be lost.
+            let votes = group.at.configuration.votes().min(MEMBERS_WANTED);
+            let shared = usize::from(self.placement.moves());
+            assert!(self.topology.azs() < 3 || azs.len() + shared >= votes, "{id:?}: {members:?}");
         }
     }
 

@@ -485,7 +485,7 @@ impl BlockingDisk for OnlyReads<'_> {
             DiskOp::Write { op, buf, .. } => {
                 DiskDone { op, buf: Some(buf), result: Err(DiskError { errno: libc::EROFS }) }
             }
-            DiskOp::Grow { op, .. } => {
+            DiskOp::Grow { op, .. } | DiskOp::Punch { op, .. } => {
                 DiskDone { op, buf: None, result: Err(DiskError { errno: libc::EROFS }) }
             }
         }

@@ -27,7 +27,7 @@ impl Device {
             DiskOp::Read { buf, .. } => buf.len(),
             DiskOp::Write { bytes, .. } => *bytes,
             DiskOp::Flush { .. } => return self.flush_nanos,
-            DiskOp::Grow { .. } => 0,
+            DiskOp::Grow { .. } | DiskOp::Punch { .. } => 0,
         };
         self.nanos_each + bytes as u64 * Nanos::PER_SECOND / self.bytes_per_second
     }

@@ -56,7 +56,7 @@ pub(super) fn assert_no_leak(store: &Store, disk: &mut SimDisk) {
     assert!(file < REGION_BLOCKS, "one region is enough for these tests");
     assert_eq!(blocks.len() as u64, space.live_blocks(), "leaked blocks");
     let sum = space.live_blocks() + space.free_blocks() + space.deferred_blocks() + metadata;
-    assert_eq!(sum + space.aside_blocks() + space.borrowed_blocks(), file);
+    assert_eq!(sum + space.aside_blocks() + space.borrowed_blocks() + space.hole_blocks(), file);
 }
 
 #[test]
@@ -108,4 +108,76 @@ fn dropping_every_group_gives_all_their_blocks_back() {
     assert_no_leak_when_idle(&mut rig);
     assert_eq!(rig.store.groups.iter().count(), 0);
     assert!(rig.store.space.live_blocks() <= 1, "{}", rig.store.space.live_blocks());
+}
+
+/// A store that has held much, and holds little: the group that is left.
+fn emptied(seed: u64, by_deletes: bool) -> (Rig, u64) {
+    let mut rig = Rig::new(tiny(), seed);
+    let (stays, goes) = (rig.create(), rig.create());
+    (0..30).for_each(|number| rig.put_patiently(stays, &key(number), 700));
+    (0..1_000).for_each(|number| rig.put_patiently(goes, &key(number), 9_000));
+    rig.checkpoint_if_changed();
+    if by_deletes {
+        for number in 0..1_000 {
+            while rig.delete(goes, &key(number)).is_err() {
+                rig.pump();
+            }
+        }
+    } else {
+        rig.drop_group(goes);
+    }
+    rig.store.give_back_after(rig.config.checkpoint_interval_nanos);
+    (rig, stays)
+}
+
+#[test]
+fn what_drops_and_deletes_free_goes_back_and_is_taken_again_before_the_file_grows() {
+    for by_deletes in [false, true] {
+        let (mut rig, group) = emptied(4, by_deletes);
+        rig.checkpoint_if_changed();
+        let length = rig.disk.file_bytes(ShardFile::Pages);
+        assert_eq!(
+            rig.disk.allocated_bytes(ShardFile::Pages),
+            length,
+            "an older program may return"
+        );
+        rig.store.allow_holes(true);
+        (0..3).for_each(|_| rig.checkpoint_if_changed());
+        let left = rig.disk.allocated_bytes(ShardFile::Pages);
+        assert!(left < length / 3, "{left} of {length}");
+        assert_no_leak_when_idle(&mut rig);
+        let mut rig = rig.reopen();
+        assert_eq!(rig.store.stats().pages_returned_bytes, length - left);
+        (0..500).for_each(|number| rig.put_patiently(group, &key(number), 9_000));
+        rig.checkpoint_if_changed();
+        assert_no_leak_when_idle(&mut rig);
+        assert_eq!(rig.disk.file_bytes(ShardFile::Pages), length);
+        rig.reopen();
+    }
+}
+
+#[test]
+fn after_a_crash_no_hole_counts_as_free() {
+    let (mut rig, _) = emptied(6, false);
+    rig.store.allow_holes(true);
+    let mut crashes = 0;
+    for _ in 0..2_000 {
+        rig.now.0 += rig.config.checkpoint_interval_nanos / 100;
+        rig.turn();
+        if rig.store.give_back.punch.is_some() {
+            let mut disk = rig.disk.after_process_crash(&mut rig.random);
+            let store = open_on(&rig.config, &mut disk, rig.now).expect("it opens").store;
+            let holes = disk.file_bytes(ShardFile::Pages) - disk.allocated_bytes(ShardFile::Pages);
+            assert!(store.stats().pages_returned_bytes >= holes);
+            crashes += 1;
+        }
+        rig.complete();
+    }
+    assert!(crashes > 1);
+}
+
+#[test]
+fn a_hole_that_is_punched_early_is_caught() {
+    use forebay_core::planted::{Flaw, is_caught};
+    assert!(is_caught(Flaw::PunchEarly, after_a_crash_no_hole_counts_as_free));
 }

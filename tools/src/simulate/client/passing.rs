@@ -52,7 +52,7 @@ impl Passing {
 impl Client {
     /// Whether the last client of a run does this instead of reading ranges. A new table has elections.
     pub(in super::super) fn draws_tables(options: &Options) -> bool {
-        mixed(options.seed, PART).is_multiple_of(RUNS_ONE_IN) && !options.gray
+        options.moves || (mixed(options.seed, PART).is_multiple_of(RUNS_ONE_IN) && !options.gray)
     }
 
     /// The next request.

@@ -224,7 +224,14 @@ pub enum Fault {
         /// Where: see module `divisions`.
         place: u64,
     },
-    /// Something that waits for a moment of a split.
+    /// An operator has a node emptied.
+    Drain {
+        /// Which.
+        node: usize,
+        /// That is not taken back at the end.
+        stands: bool,
+    },
+    /// Something that waits for a moment of a split or a move.
     Ambush {
         /// Which.
         moment: Moment,
@@ -348,9 +355,11 @@ impl Fault {
                 let where_to = if moves { ", at other addresses" } else { "" };
                 format!("a script restarts one node after the other{where_to}")
             }
+            Fault::Drain { node, .. } => format!("an operator wants node {node} emptied"),
             Fault::Split { .. } => "an operator wants a partition divided".to_owned(),
             Fault::Ambush { moment, deed, .. } => {
-                format!("when a split is {moment:?}: {deed:?}")
+                let what = if moment >= Moment::Created { "member" } else { "split" };
+                format!("when a {what} is {moment:?}: {deed:?}")
             }
             Fault::Forge { node } => {
                 format!("a state on node {node} has an item that nobody has written")

@@ -76,7 +76,7 @@ impl Sim {
         let members = self.configurations.last().expect("there is a first").1;
         let id = self.nodes[index].member;
         if self.damaged.is_some()
-            || members.members().len() < 3
+            || members.votes() < 3
             || id.is_none_or(|id| members.find(id).is_none())
         {
             return;

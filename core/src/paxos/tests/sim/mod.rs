@@ -75,6 +75,8 @@ pub(super) struct Plan {
     pub(super) changes: bool,
     pub(super) damage: bool,
     pub(super) splits: bool,
+    /// New members may begin as learners.
+    pub(super) learners: bool,
     /// Prints every message.
     pub(super) trace: bool,
 }
@@ -86,7 +88,17 @@ impl Plan {
         let nodes = members + rng.below(2) as u32 + u32::from(members == 3);
         let (changes, damage) = (rng.chance(60), rng.chance(50));
         let splits = rng.chance(40);
-        Plan { nodes, members, bug: None, faults: true, changes, damage, splits, trace: false }
+        Plan {
+            nodes,
+            members,
+            bug: None,
+            faults: true,
+            changes,
+            damage,
+            splits,
+            learners: false,
+            trace: false,
+        }
     }
 }
 
@@ -137,6 +149,8 @@ pub(super) struct Stats {
     pub(super) crashes: u64,
     pub(super) pauses: u64,
     pub(super) changes: u64,
+    /// Of those, learners that were added.
+    pub(super) learners: u64,
     pub(super) splits: u64,
     pub(super) snapshots: u64,
     pub(super) damages: u64,
@@ -157,6 +171,7 @@ impl Stats {
         self.crashes += other.crashes;
         self.pauses += other.pauses;
         self.changes += other.changes;
+        self.learners += other.learners;
         self.splits += other.splits;
         self.snapshots += other.snapshots;
         self.damages += other.damages;
@@ -569,11 +584,20 @@ impl Sim {
             .find(|index| members.iter().all(|member| member.peer != Peer(*index as u32)));
         let logs: Vec<_> = members.iter().filter(|m| m.role == MemberRole::Log).collect();
         let roll = self.rng.below(3);
+        let learns = self.plan.learners && self.split_rng.chance(70);
+        let learner = members.iter().find(|m| configuration.is_learner(m.id));
         let change = match (spare, roll) {
+            (_, 0) if let Some(learner) = learner.filter(|_| learns) => {
+                Change::AddLogReplica { id: learner.id, peer: learner.peer, az: learner.az }
+            }
             (Some(node), 0) => {
                 self.next_member += 1;
-                let id = MemberId(self.next_member);
-                Change::AddLogReplica { id, peer: Peer(node as u32), az: Az(node as u16) }
+                let (id, peer) = (MemberId(self.next_member), Peer(node as u32));
+                let az = Az(node as u16);
+                match learns {
+                    true => Change::AddLearner { id, peer, az },
+                    false => Change::AddLogReplica { id, peer, az },
+                }
             }
             (_, 1) if !logs.is_empty() => Change::Promote { id: self.rng.pick(&logs).id },
             (_, 2) if members.len() > 2 && self.damaged.is_none() => {
@@ -582,7 +606,10 @@ impl Sim {
             _ => return Ok(()),
         };
         let begun = self.nodes[leader].change(self.now, change);
-        if let (Ok(_), Change::AddLogReplica { id, peer, .. }) = (&begun, change) {
+        if let Change::AddLogReplica { id, peer, .. } | Change::AddLearner { id, peer, .. } = change
+            && begun.is_ok()
+            && configuration.find(id).is_none()
+        {
             // Whoever was there is removed, or was never really added.
             let node = &mut self.nodes[peer.0 as usize];
             if let Some((old, disk)) = node.replace(id, self.plan.bug) {
@@ -595,6 +622,8 @@ impl Sim {
             self.at(MILLI, What::Snapshot { node });
         }
         self.stats.changes += u64::from(begun.is_ok());
+        let is_learner = matches!(change, Change::AddLearner { .. });
+        self.stats.learners += u64::from(begun.is_ok() && is_learner);
         self.after(leader)
     }
 

@@ -1,0 +1,362 @@
+//! Where members and leads should go: what the leader of the system group decides about members that live.
+//!
+//! ```text
+//!   nodes: zones, which are drained ─┐                    ┌─► Lead: let the member on that shard lead
+//!   groups: members, bytes, units    ├─► Balance ─ next ──┼─► Member: a copy there, and then this one goes
+//!   shards: who is heard, room       ┘                    └─► Refusal: why a node cannot be emptied
+//! ```
+//!
+//! A state machine without I/O. It keeps no plan: who carries its moves out ([`super::placement`]) says where each
+//! group's members will be when what is under way has come to its end, and the next moves follow from that.
+//!
+//! **What is balanced.** The members of a group are on shards of one number, because clients find a partition's
+//! shard by it; so shards are compared with those of the same number on other nodes, and with the further shards of
+//! larger nodes that stand for that number: a *column*. Where the cluster has
+//! three zones, with those of their zone. One has too much if it has a fifth more than another one, and the
+//! difference is more than its largest member: in bytes, in units that clients use, and in leads. What is not too
+//! much is left alone, a move must leave both sides nearer to each other than they were, and a group does not come
+//! back soon to where it has left.
+//!
+//! **Order.** Lost replicas are replaced before anything is balanced, leads go before members, because that copies
+//! nothing, and a shard gets one copy at a time. Where there are three zones, a group that has two members in one is
+//! spread before others move: the cluster had fewer, or the group lost a member in the middle of a move.
+//!
+//! | file | idea |
+//! |---|---|
+//! | `choose` | the next moves |
+//! | `refusals` | whether a node can be emptied |
+//!
+//! Left out: moves between columns, and within a node.
+
+mod choose;
+mod refusals;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::ids::{GroupId, ShardId};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, MEMBERS_MAX};
+use forebay_core::time::Nanos;
+
+use super::topology::{node_of, peer_of};
+pub(crate) use choose::{Move, Sight};
+
+/// What a member costs its shard beside its bytes: so that empty ones are spread, too.
+const MEMBER_BYTES: u64 = 1 << 20;
+/// With less room a disk is as good as full.
+const FULL_BYTES: u64 = 64 << 20;
+/// What a lead costs beside the units that are used of it.
+const LEAD_UNITS: u64 = 100;
+
+/// No group weighs more, whatever a peer says: sums stay within their numbers.
+const LOAD_MAX: u64 = 1 << 42;
+
+/// What a group weighs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Load {
+    /// Of its state.
+    pub(crate) bytes: u64,
+    /// Used of it in a second: read units, and three for each write unit.
+    pub(crate) units: u64,
+}
+
+/// A member, for the question who is one too many.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Seat {
+    pub(crate) peer: Peer,
+    /// Later members have higher ones.
+    pub(crate) number: u32,
+}
+
+/// Where a group's members are, or will be when what is under way is done.
+#[derive(Clone, Copy, Debug, Default)]
+struct Group {
+    places: [Peer; MEMBERS_MAX],
+    len: u8,
+    /// Of them, the one that is yet to get the state.
+    incoming: Option<Peer>,
+    /// All members are there and are reached: they may move.
+    is_whole: bool,
+    leader: Option<Peer>,
+    load: Load,
+}
+
+impl Group {
+    fn places(&self) -> &[Peer] {
+        &self.places[..usize::from(self.len)]
+    }
+}
+
+#[derive(Debug, Default)]
+struct Shard {
+    members: BTreeSet<GroupId>,
+    bytes: u64,
+    units: u64,
+    /// Of the groups that it leads.
+    lead_units: u64,
+    /// Members that get the state.
+    incoming: u32,
+    /// On the disk of its node, if that is known.
+    room_bytes: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Node {
+    az: Az,
+    /// Not gone for good.
+    exists: bool,
+    /// It is to be emptied.
+    drains: bool,
+    shards: Vec<Shard>,
+}
+
+/// When a column is looked at again.
+#[derive(Clone, Copy, Debug, Default)]
+struct Column {
+    members_at: Nanos,
+    /// Until then the last moves of leads may not show.
+    leads_at: Nanos,
+}
+
+/// See the module's docs.
+#[derive(Debug, Default)]
+pub(crate) struct Balance {
+    /// By place.
+    nodes: Vec<Node>,
+    /// Of the cluster, as the rules for a group's members count them.
+    zones: usize,
+    groups: BTreeMap<GroupId, Group>,
+    /// Those with two members in a zone, where there are three.
+    crowded: BTreeSet<GroupId>,
+    /// As many as the smallest node has shards.
+    columns: Vec<Column>,
+    /// Groups whose leaders were asked to hand over: when, and whether that is yet to show.
+    asked: BTreeMap<GroupId, (Nanos, bool)>,
+    /// Whose members begin to move in the present look.
+    begun: BTreeSet<GroupId>,
+    /// Shards that a group has left for balance, and until when it does not come back for that.
+    left: BTreeMap<(GroupId, Peer), Nanos>,
+}
+
+impl Balance {
+    /// Learns the cluster's nodes, by place: the zone of each, and how many shards it has; none if it is gone.
+    pub(crate) fn set_nodes(&mut self, nodes: impl Iterator<Item = (Az, u16)>) {
+        for (place, (az, shards)) in nodes.enumerate() {
+            let node = self.node_mut(place);
+            (node.az, node.exists) = (az, shards > 0);
+            if node.shards.len() < usize::from(shards) {
+                node.shards.resize_with(shards.into(), Shard::default);
+            }
+        }
+        let nodes = self.nodes.iter().filter(|node| node.exists);
+        let columns = nodes.clone().map(|node| node.shards.len()).min().unwrap_or(0);
+        self.columns = vec![Column::default(); columns];
+        self.zones = nodes.map(|node| node.az).collect::<BTreeSet<Az>>().len();
+    }
+
+    /// The nodes in these places, and no others, are to be emptied.
+    pub(crate) fn set_drains(&mut self, places: &BTreeSet<usize>) {
+        for (place, node) in self.nodes.iter_mut().enumerate() {
+            node.drains = places.contains(&place);
+        }
+        self.columns.fill(Column::default());
+    }
+
+    /// Whether the node in this place is to be emptied.
+    pub(crate) fn drains(&self, place: usize) -> bool {
+        self.nodes.get(place).is_some_and(|node| node.drains)
+    }
+
+    /// A group's members are there, or will be when what is under way is done; `incoming` is yet to get the state.
+    /// Those of a group that is not whole stay where they are. Whether its lead has moved, as it was asked to.
+    pub(crate) fn hold(
+        &mut self,
+        id: GroupId,
+        places: &[Peer],
+        incoming: Option<Peer>,
+        leader: Option<Peer>,
+        is_whole: bool,
+    ) -> bool {
+        let mut group = self.leave(id).unwrap_or_default();
+        group.len = places.len() as u8;
+        group.places[..places.len()].copy_from_slice(places);
+        let is_led_anew = std::mem::replace(&mut group.leader, leader) != leader;
+        if let Some(free) = group.incoming.filter(|_| incoming.is_none())
+            && let Some(column) = number_of(free).checked_rem(self.columns.len())
+        {
+            self.columns[column].members_at = Nanos(0);
+        }
+        (group.incoming, group.is_whole) = (incoming, is_whole);
+        self.enter(id, group);
+        is_led_anew && self.asked.get_mut(&id).is_some_and(|(_, is_open)| std::mem::take(is_open))
+    }
+
+    /// What the group weighs. Units are averaged: what lasts for moments moves nobody.
+    pub(crate) fn weigh(&mut self, id: GroupId, load: Load) {
+        let Some(mut group) = self.leave(id) else { return };
+        let load = Load { bytes: load.bytes.min(LOAD_MAX), units: load.units.min(LOAD_MAX) };
+        let is_first = group.load == Load::default();
+        let units = if is_first { load.units } else { (3 * group.load.units + load.units) / 4 };
+        group.load = Load { units, ..load };
+        self.enter(id, group);
+    }
+
+    /// What it weighs, as far as was told.
+    pub(crate) fn load(&self, id: GroupId) -> Load {
+        self.groups.get(&id).map_or(Load::default(), |group| group.load)
+    }
+
+    /// So much room is left on the disk of that shard.
+    pub(crate) fn set_room(&mut self, peer: Peer, bytes: Option<u64>) {
+        self.shard_mut(peer).room_bytes = bytes;
+    }
+
+    /// Whether the disk of that shard takes no copy any more.
+    pub(crate) fn is_full(&self, peer: Peer) -> bool {
+        let room = self.shard(peer).and_then(|shard| shard.room_bytes);
+        room.is_some_and(|bytes| bytes < FULL_BYTES)
+    }
+
+    /// The group exists no more.
+    pub(crate) fn forget(&mut self, id: GroupId) {
+        self.leave(id);
+        self.asked.remove(&id);
+    }
+
+    /// Forgets some groups; true while there are more.
+    pub(crate) fn shed(&mut self, count: usize) -> bool {
+        (0..count).for_each(|_| _ = self.groups.pop_last());
+        let mut shards = self.nodes.iter_mut().flat_map(|node| &mut node.shards);
+        let shard = shards.find(|shard| !shard.members.is_empty());
+        let has_members = shard.is_some();
+        let members = shard.into_iter().map(|shard| &mut shard.members);
+        members.for_each(|members| (0..count).for_each(|_| _ = members.pop_last()));
+        has_members || !self.groups.is_empty()
+    }
+
+    /// Who goes where a group has one member more than it needs: one that shares its zone, where there are three;
+    /// of those, one whose node is to be emptied; then who is not the newest, and then the one of the fuller shard.
+    pub(crate) fn leaver(&self, seats: &[Seat]) -> Option<Peer> {
+        let has_zones = self.zones >= 3;
+        let shares = |seat: &Seat| {
+            let mut others = seats.iter().filter(|other| other.peer != seat.peer);
+            has_zones && others.any(|other| self.az(other.peer) == self.az(seat.peer))
+        };
+        let is_crowded = seats.iter().any(shares);
+        let newest = seats.iter().map(|seat| seat.number).max();
+        let may_go = seats.iter().filter(|seat| !is_crowded || shares(seat));
+        let rank = |seat: &&Seat| {
+            let bytes = self.shard(seat.peer).map_or(0, |shard| shard.bytes);
+            let drains = self.drains(node_of(seat.peer));
+            (drains, Some(seat.number) != newest, bytes, seat.peer)
+        };
+        may_go.max_by_key(rank).map(|seat| seat.peer)
+    }
+
+    /// Members on the node in this place when what is under way is done, and their bytes.
+    pub(crate) fn held_by(&self, place: usize) -> (u64, u64) {
+        let shards = self.nodes.get(place).into_iter().flat_map(|node| &node.shards);
+        let held = shards.map(|shard| {
+            let members = shard.members.len() as u64;
+            (members, shard.bytes - members * MEMBER_BYTES)
+        });
+        held.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
+    }
+
+    fn node_mut(&mut self, place: usize) -> &mut Node {
+        if self.nodes.len() <= place {
+            self.nodes.resize_with(place + 1, Node::default);
+        }
+        &mut self.nodes[place]
+    }
+
+    fn shard(&self, peer: Peer) -> Option<&Shard> {
+        self.nodes.get(node_of(peer))?.shards.get(number_of(peer))
+    }
+
+    fn shard_mut(&mut self, peer: Peer) -> &mut Shard {
+        let shards = &mut self.node_mut(node_of(peer)).shards;
+        if shards.len() <= number_of(peer) {
+            shards.resize_with(number_of(peer) + 1, Shard::default);
+        }
+        &mut shards[number_of(peer)]
+    }
+
+    fn az(&self, peer: Peer) -> Option<Az> {
+        self.nodes.get(node_of(peer)).map(|node| node.az)
+    }
+
+    /// Of two members that share a zone, where there are three, the one on the fuller shard.
+    fn beside_another(&self, group: &Group) -> Option<Peer> {
+        let shares = |place: &Peer| {
+            let mut others = group.places().iter().filter(|other| *other != place);
+            others.any(|other| self.az(*other) == self.az(*place))
+        };
+        let bytes = |place: &Peer| self.shard(*place).map_or(0, |shard| shard.bytes);
+        let places = group.places().iter().copied().filter(|_| self.zones >= 3);
+        places.filter(shares).max_by_key(bytes)
+    }
+
+    /// Whether a new member of the group may stand on `to`, if the one on `from` goes.
+    fn fits(&self, id: GroupId, group: &Group, from: Peer, to: Peer) -> bool {
+        let mut stay = group.places().iter().filter(|place| **place != from);
+        let number = group.places().iter().map(|place| place.shard()).min().unwrap_or(to.shard());
+        // One member at most stands where clients do not look.
+        let may_be_further =
+            id != GroupId::SYSTEM && stay.clone().all(|place| place.shard() == number);
+        (to.shard() == number || (to.shard() > number && may_be_further))
+            && group.places().iter().all(|place| node_of(*place) != node_of(to))
+            && (self.zones < 3 || stay.all(|place| self.az(*place) != self.az(to)))
+    }
+
+    fn enter(&mut self, id: GroupId, group: Group) {
+        let Load { bytes, units } = group.load;
+        for place in group.places() {
+            let shard = self.shard_mut(*place);
+            shard.members.insert(id);
+            shard.bytes += bytes + MEMBER_BYTES;
+            shard.units += units;
+        }
+        if let Some(incoming) = group.incoming {
+            self.shard_mut(incoming).incoming += 1;
+        }
+        if let Some(leader) = group.leader {
+            self.shard_mut(leader).lead_units += units + LEAD_UNITS;
+        }
+        if self.beside_another(&group).is_some() {
+            self.crowded.insert(id);
+        }
+        self.groups.insert(id, group);
+    }
+
+    /// Takes the group out of the sums that it was entered into.
+    fn leave(&mut self, id: GroupId) -> Option<Group> {
+        let group = self.groups.remove(&id)?;
+        self.crowded.remove(&id);
+        let Load { bytes, units } = group.load;
+        for place in group.places() {
+            let shard = self.shard_mut(*place);
+            shard.members.remove(&id);
+            shard.bytes -= bytes + MEMBER_BYTES;
+            shard.units -= units;
+        }
+        if let Some(incoming) = group.incoming {
+            self.shard_mut(incoming).incoming -= 1;
+        }
+        if let Some(leader) = group.leader {
+            self.shard_mut(leader).lead_units -= units + LEAD_UNITS;
+        }
+        Some(group)
+    }
+}
+
+fn number_of(peer: Peer) -> usize {
+    peer.shard().0.into()
+}
+
+/// The shard of this number on the node in that place.
+fn shard_of(place: usize, number: u16) -> Peer {
+    peer_of(place, ShardId(number))
+}

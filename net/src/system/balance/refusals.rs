@@ -1,0 +1,106 @@
+//! Whether a node can be emptied: the others must be enough, in enough zones, and have room.
+//!
+//! It is found out when an operator asks, by a place for every member, those of most room first; and again when a
+//! member has found none, because nodes may have died or filled up since.
+
+use std::collections::BTreeSet;
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::Az;
+use forebay_core::size::ByteSize;
+
+use super::choose::has_room;
+use super::{Balance, shard_of};
+use crate::system::placement::MEMBERS_WANTED;
+
+/// Why a node cannot be emptied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    /// Let more nodes join.
+    #[error(
+        "only {left} other node(s) would be left, and a group has members on three: let another node join \
+         first (`forebay admin join`)"
+    )]
+    Nodes {
+        /// That live, and stay.
+        left: usize,
+    },
+    /// Let a node join in that zone.
+    #[error(
+        "no other node lives in AZ {az}, and the members of a group stand in different ones: let another node \
+         join there first (`forebay admin join`)"
+    )]
+    Zone {
+        /// The zone.
+        az: u16,
+    },
+    /// Let a node join that has as many shards.
+    #[error(
+        "no other node has a place for its member of group {group}: let another node join (`forebay admin \
+         join`)"
+    )]
+    Place {
+        /// The group.
+        group: GroupId,
+    },
+    /// Free space, or let a node join.
+    #[error(
+        "no other node has room for its member of group {group}, of {bytes}: free space on their disks, or let \
+         another node join (`forebay admin join`)"
+    )]
+    Room {
+        /// The group.
+        group: GroupId,
+        /// Of its state.
+        bytes: ByteSize,
+    },
+}
+
+impl Balance {
+    /// Whether the node in this place can be emptied, as far as is known. `hears` says who lives.
+    pub(crate) fn judge(&self, place: usize, hears: &dyn Fn(Peer) -> bool) -> Result<(), Refusal> {
+        let lives = |at: usize| hears(shard_of(at, 0));
+        let stays = |(at, node): &(usize, &super::Node)| {
+            *at != place && node.exists && !node.drains && lives(*at)
+        };
+        let others: Vec<usize> =
+            self.nodes.iter().enumerate().filter(stays).map(|(at, _)| at).collect();
+        if others.len() < MEMBERS_WANTED {
+            return Err(Refusal::Nodes { left: others.len() });
+        }
+        let has_zones = self.zones >= 3;
+        let zones: BTreeSet<Az> = others.iter().map(|at| self.nodes[*at].az).collect();
+        let own = self.nodes[place].az;
+        if has_zones && zones.len() < MEMBERS_WANTED && !zones.contains(&own) {
+            return Err(Refusal::Zone { az: own.0 });
+        }
+        // The shards of a node share its disk.
+        let room = |at: &usize| {
+            let rooms = self.nodes[*at].shards.iter().filter_map(|shard| shard.room_bytes);
+            (rooms.min().unwrap_or(u64::MAX), *at)
+        };
+        let mut rooms: BTreeSet<(u64, usize)> = others.iter().map(room).collect();
+        for (number, shard) in self.nodes[place].shards.iter().enumerate() {
+            let here = shard_of(place, number as u16);
+            for id in &shard.members {
+                let group = &self.groups[id];
+                let bytes = group.load.bytes;
+                let fits = |(_, at): &&(u64, usize)| {
+                    self.fits(*id, group, here, shard_of(*at, (number % self.columns.len()) as u16))
+                };
+                let Some((room, at)) = rooms.iter().rev().find(fits).copied() else {
+                    return Err(Refusal::Place { group: *id });
+                };
+                if !has_room(room, bytes) {
+                    return Err(Refusal::Room { group: *id, bytes: ByteSize(bytes) });
+                }
+                if room < u64::MAX {
+                    rooms.remove(&(room, at));
+                    rooms.insert((room - bytes, at));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,445 @@
+//! Made-up clusters in which moves are carried out at once, or take their time.
+
+use std::time::Instant;
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::Az;
+use forebay_core::time::Nanos;
+use forebay_storage::sim_disk::SimRandom;
+
+use super::choose::has_room;
+use super::refusals::Refusal;
+use super::*;
+
+const GIB: u64 = 1 << 30;
+
+struct Held {
+    places: Vec<Peer>,
+    leader: Peer,
+    load: Load,
+}
+
+struct Cluster {
+    balance: Balance,
+    random: SimRandom,
+    azs: Vec<u16>,
+    shards: u16,
+    groups: Vec<Held>,
+    now: Nanos,
+    moved_bytes: u64,
+    /// Every member that has moved: its group, and from where to where.
+    moved: Vec<(GroupId, Peer, Peer)>,
+}
+
+impl Cluster {
+    /// Its groups stand on the first nodes only.
+    fn new(seed: u64, azs: &[u16], shards: u16, groups: usize, first: usize) -> Cluster {
+        let mut balance = Balance::default();
+        balance.set_nodes(azs.iter().map(|az| (Az(*az), shards)));
+        let (random, azs, now) = (SimRandom::new(seed), azs.to_vec(), Nanos(Nanos::PER_SECOND));
+        let (moved_bytes, moved, held) = (0, Vec::new(), Vec::with_capacity(groups));
+        let mut cluster =
+            Cluster { balance, random, azs, shards, groups: held, now, moved_bytes, moved };
+        for index in 0..groups {
+            cluster.add(index, first);
+        }
+        cluster
+    }
+
+    fn zones(&self) -> usize {
+        self.azs.iter().collect::<BTreeSet<_>>().len()
+    }
+
+    fn add(&mut self, index: usize, first: usize) {
+        let (number, from) = ((index % usize::from(self.shards)) as u16, self.random.below(first));
+        let mut nodes: Vec<usize> = Vec::new();
+        for node in (0..first).map(|step| (from + step) % first) {
+            let is_apart = |other: &usize| self.azs[*other] != self.azs[node];
+            if nodes.len() < 3 && (self.zones() < 3 || nodes.iter().all(is_apart)) {
+                nodes.push(node);
+            }
+        }
+        assert_eq!(nodes.len(), 3, "enough nodes in enough zones");
+        let places: Vec<Peer> = nodes.iter().map(|node| shard_of(*node, number)).collect();
+        // A few have most of the units, as tables have.
+        let tail = 1 << self.random.below(12);
+        let bytes = (1 + self.random.below(1000) as u64) << 20;
+        let load = Load { bytes, units: tail * self.random.below(8) as u64 };
+        self.groups.push(Held { leader: places[0], places, load });
+        self.tell(index, None);
+        self.balance.weigh(GroupId(index as u64), load);
+    }
+
+    fn tell(&mut self, index: usize, incoming: Option<Peer>) {
+        let held = &self.groups[index];
+        self.balance.hold(GroupId(index as u64), &held.places, incoming, Some(held.leader), true);
+    }
+
+    fn next(&mut self, balances: bool) -> Vec<Move> {
+        self.now = self.now + 2 * Nanos::PER_SECOND;
+        let mut moves = Vec::new();
+        self.balance.next(self.now, &Sight { hears: &|_| true, balances }, &mut moves);
+        moves
+    }
+
+    /// Puts a member elsewhere, which must be allowed there.
+    fn put(&mut self, group: GroupId, from: Peer, to: Peer) {
+        let all_zones = self.zones();
+        let held = &mut self.groups[group.0 as usize];
+        let place = held.places.iter().position(|place| *place == from).expect("it is there");
+        held.places[place] = to;
+        if held.leader == from {
+            held.leader = held.places[(place + 1) % 3];
+        }
+        let nodes: BTreeSet<usize> = held.places.iter().map(|place| node_of(*place)).collect();
+        let zones: BTreeSet<u16> = nodes.iter().map(|node| self.azs[*node]).collect();
+        assert_eq!(nodes.len(), 3, "on three nodes");
+        assert!(zones.len() == 3 || all_zones < 3, "in three zones");
+        let looked_at =
+            |place: &&Peer| number_of(**place) == group.0 as usize % usize::from(self.shards);
+        assert!(held.places.iter().filter(looked_at).count() >= 2, "where clients look");
+        self.moved_bytes += held.load.bytes;
+        self.moved.push((group, from, to));
+    }
+
+    fn carry_out(&mut self, next: Move) {
+        let group = match next {
+            Move::Lead { group, from, to } => {
+                let held = &mut self.groups[group.0 as usize];
+                assert!(held.leader == from && held.places.contains(&to));
+                held.leader = to;
+                group
+            }
+            Move::Member { group, from, to } => {
+                self.put(group, from, to);
+                group
+            }
+        };
+        self.tell(group.0 as usize, None);
+    }
+
+    /// Carries out all moves at once until there are none.
+    fn settle(&mut self) {
+        let mut calm = 0;
+        for _ in 0..100_000 {
+            let moves = self.next(true);
+            calm = if moves.is_empty() { calm + 1 } else { 0 };
+            if calm > 6 * self.shards {
+                return;
+            }
+            moves.into_iter().for_each(|next| self.carry_out(next));
+        }
+        panic!("it never comes to rest");
+    }
+
+    /// The shards that are compared with each other.
+    fn compared(&self) -> Vec<Vec<Peer>> {
+        let zones: BTreeSet<u16> = match self.zones() {
+            3 => self.azs.iter().copied().collect(),
+            _ => BTreeSet::from([0]),
+        };
+        let is_in = |node: &usize, zone: u16| zones.len() == 1 || self.azs[*node] == zone;
+        let all = (0..self.shards).flat_map(|number| zones.iter().map(move |zone| (number, *zone)));
+        let shards = |(number, zone)| {
+            let nodes = (0..self.azs.len()).filter(|node| is_in(node, zone));
+            nodes
+                .filter(|node| !self.balance.drains(*node))
+                .map(|node| shard_of(node, number))
+                .collect()
+        };
+        all.map(shards).collect()
+    }
+
+    fn weights(&self, peer: Peer, of: fn(Load) -> u64) -> Vec<u64> {
+        let members = &self.balance.shard(peer).expect("it exists").members;
+        members.iter().map(|id| of(self.groups[id.0 as usize].load)).collect()
+    }
+
+    /// How many shards have more than they should, in bytes or in units.
+    fn excessive(&self, of: fn(Load) -> u64, least: u64) -> usize {
+        let mut excessive = 0;
+        for shards in self.compared() {
+            let weights: Vec<Vec<u64>> = shards.iter().map(|at| self.weights(*at, of)).collect();
+            let lowest = weights.iter().map(|all| all.iter().sum::<u64>()).min().unwrap_or(0);
+            for all in &weights {
+                let (sum, largest) = (all.iter().sum::<u64>(), all.iter().max().unwrap_or(&0));
+                let is_more = sum * 5 > lowest.max(least) * 6;
+                excessive += usize::from(is_more && sum - largest > lowest);
+            }
+        }
+        excessive
+    }
+}
+
+fn bytes_of(load: Load) -> u64 {
+    load.bytes + MEMBER_BYTES
+}
+
+fn units_of(load: Load) -> u64 {
+    load.units
+}
+
+#[test]
+fn nodes_that_join_take_their_share_and_then_nothing_moves() {
+    let clusters: [&[u16]; 5] =
+        [&[0, 1, 2, 0, 1, 2], &[0, 1, 2, 2], &[0; 5], &[0, 1, 0, 1, 0, 1], &[0, 1, 2, 3, 4, 0, 1]];
+    let mut units = 0;
+    for seed in 0..60 {
+        let azs = clusters[seed as usize % clusters.len()];
+        let mut cluster = Cluster::new(seed, azs, 2, 120, 3);
+        cluster.settle();
+        let newest = shard_of(azs.len() - 1, 0);
+        assert!(cluster.balance.shard(newest).is_some_and(|shard| !shard.members.is_empty()));
+        assert_eq!(cluster.excessive(bytes_of, 0), 0, "seed {seed}: bytes on {azs:?}");
+        units += cluster.excessive(units_of, 1000);
+        // Nothing goes back to where it was.
+        for (at, (group, from, _)) in cluster.moved.iter().enumerate() {
+            let later = &cluster.moved[at..];
+            let returns = later.iter().any(|(other, _, to)| other == group && to == from);
+            assert!(!returns, "seed {seed}: group {group} came back");
+        }
+        let moved = cluster.moved.len();
+        cluster.settle();
+        assert_eq!(cluster.moved.len(), moved);
+    }
+    // Of seven hundred: where a few groups have most of them, and their zones are taken.
+    assert!(units < 40, "{units} shards have more units than they should");
+}
+
+#[test]
+fn a_larger_node_fills_all_its_shards_and_can_be_emptied() {
+    let mut cluster = Cluster::new(1, &[0; 4], 2, 120, 3);
+    cluster.balance.set_nodes([2, 2, 2, 4].into_iter().map(|shards| (Az(0), shards)));
+    cluster.settle();
+    assert!((0..4).all(|number| cluster.weights(shard_of(3, number), bytes_of).len() > 15));
+    assert_eq!(cluster.balance.judge(3, &|_| true), Ok(()));
+    cluster.balance.set_drains(&BTreeSet::from([3]));
+    cluster.settle();
+    assert_eq!(cluster.balance.held_by(3), (0, 0));
+}
+
+#[test]
+fn noise_in_the_load_moves_nothing() {
+    let mut cluster = Cluster::new(2, &[0; 4], 1, 5, 4);
+    for round in 0..2_000 {
+        for group in 0..5 {
+            let units = 9_500 + cluster.random.below(1_000) as u64;
+            cluster.balance.weigh(GroupId(group), Load { bytes: GIB + units, units });
+        }
+        let moves = cluster.next(true);
+        assert!(round < 100 || moves.is_empty(), "round {round}: {moves:?}");
+        moves.into_iter().for_each(|next| cluster.carry_out(next));
+    }
+}
+
+#[test]
+fn leads_are_spread_before_a_member_moves_for_them() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::new(seed, &[0, 1, 2], 1, 60, 3);
+        for index in 0..60 {
+            let held = &mut cluster.groups[index];
+            (held.leader, held.load.units) = (shard_of(0, 0), 0);
+            cluster.balance.forget(GroupId(index as u64));
+            cluster.tell(index, None);
+        }
+        cluster.settle();
+        assert!(cluster.moved.is_empty(), "all three have all");
+        let led = |node| cluster.groups.iter().filter(|g| g.leader == shard_of(node, 0)).count();
+        let led = [0, 1, 2].map(led);
+        assert!(led.iter().all(|count| (18..=22).contains(count)), "{led:?}");
+    }
+}
+
+#[test]
+fn a_node_is_emptied_by_one_copy_a_shard_at_a_time_and_nothing_is_balanced_meanwhile() {
+    for seed in 0..30 {
+        let azs: &[u16] =
+            [&[0, 1, 2, 1][..], &[0, 0, 0, 0, 0], &[0, 1, 2, 0, 1, 2]][seed as usize % 3];
+        let mut cluster = Cluster::new(100 + seed, azs, 2, 40, azs.len());
+        assert_eq!(cluster.balance.judge(1, &|_| true), Ok(()));
+        cluster.balance.set_drains(&BTreeSet::from([1]));
+        let mut under_way: Vec<(GroupId, Peer, Peer)> = Vec::new();
+        for _ in 0..2_000 {
+            for next in cluster.next(false) {
+                let Move::Member { group, from, to } = next else {
+                    cluster.carry_out(next);
+                    continue;
+                };
+                assert_eq!(node_of(from), 1, "only that one is emptied");
+                assert!(under_way.iter().all(|(other, _, there)| *there != to && *other != group));
+                cluster.put(group, from, to);
+                cluster.tell(group.0 as usize, Some(to));
+                under_way.push((group, from, to));
+            }
+            // Some copies are done.
+            if !under_way.is_empty() && cluster.random.chance(1, 3) {
+                let at = cluster.random.below(under_way.len());
+                let (group, ..) = under_way.swap_remove(at);
+                cluster.tell(group.0 as usize, None);
+            }
+        }
+        assert!(under_way.is_empty() && cluster.balance.held_by(1) == (0, 0), "seed {seed}");
+        assert!(cluster.groups.iter().all(|group| node_of(group.leader) != 1));
+        // Once it is not to be emptied any more, it gets its share again.
+        cluster.balance.set_drains(&BTreeSet::new());
+        cluster.settle();
+        assert!(cluster.balance.held_by(1).0 > 0);
+    }
+}
+
+#[test]
+fn what_cannot_be_emptied_is_refused_by_name() {
+    let judge = |azs: &[u16], room: Option<u64>, dead: &[usize]| {
+        let mut cluster = Cluster::new(7, azs, 1, 12, 3);
+        for node in 0..azs.len() {
+            cluster.balance.set_room(shard_of(node, 0), room);
+        }
+        cluster.balance.judge(1, &|peer| !dead.contains(&node_of(peer)))
+    };
+    assert_eq!(judge(&[0, 0, 0], None, &[]), Err(Refusal::Nodes { left: 2 }));
+    assert_eq!(judge(&[0, 0, 0, 0], None, &[3]), Err(Refusal::Nodes { left: 2 }));
+    assert_eq!(judge(&[0, 1, 2, 2], None, &[]), Err(Refusal::Zone { az: 1 }));
+    assert_eq!(judge(&[0, 1, 2, 1], None, &[]), Ok(()));
+    assert_eq!(judge(&[0, 1, 2, 1], Some(100 * GIB), &[1]), Ok(()), "it may be dead itself");
+    assert!(matches!(judge(&[0, 1, 2, 1], Some(GIB), &[]), Err(Refusal::Room { .. })));
+    assert!(has_room(2 * GIB, GIB) && !has_room(2 * GIB - 1, GIB));
+}
+
+#[test]
+fn who_is_one_too_many_shares_a_zone_or_is_to_go() {
+    let seat = |node, number| Seat { peer: shard_of(node, 0), number };
+    let mut balance = Balance::default();
+    let nodes = |azs: &'static [u16]| azs.iter().map(|az| (Az(*az), 1));
+    balance.set_nodes(nodes(&[0, 1, 2, 1]));
+    let seats = [seat(0, 1), seat(1, 2), seat(2, 3), seat(3, 4)];
+    assert_eq!(balance.leaver(&seats), Some(shard_of(1, 0)), "the older one of AZ 1");
+    balance.set_drains(&BTreeSet::from([0, 3]));
+    assert_eq!(balance.leaver(&seats), Some(shard_of(3, 0)), "it came too late");
+    balance.set_nodes(nodes(&[0, 0, 0, 0]));
+    balance.set_drains(&BTreeSet::from([2]));
+    assert_eq!(balance.leaver(&seats), Some(shard_of(2, 0)));
+}
+
+#[test]
+fn a_group_with_two_members_in_a_zone_is_spread_when_there_are_three() {
+    let mut balance = Balance::default();
+    let azs = [0, 1, 2, 0];
+    balance.set_nodes(azs.into_iter().map(|az| (Az(az), 1)));
+    let places = [0, 3, 2].map(|node| shard_of(node, 0));
+    balance.hold(GroupId(1), &places, None, Some(places[0]), true);
+    let mut next = |balances| {
+        let mut moves = Vec::new();
+        balance.next(
+            Nanos(u64::from(balances) * Nanos::PER_SECOND),
+            &Sight { hears: &|_| true, balances },
+            &mut moves,
+        );
+        moves.into_iter().find(|next| matches!(next, Move::Member { .. }))
+    };
+    assert_eq!(next(false), None);
+    let Some(Move::Member { from, to, .. }) = next(true) else { panic!("it stays") };
+    assert!([0, 3].contains(&node_of(from)) && to == shard_of(1, 0));
+}
+
+/// Bytes that must move at least until no shard has too much, whoever chooses.
+fn least_bytes(cluster: &Cluster) -> f64 {
+    let mut least = 0.0;
+    for shards in cluster.compared() {
+        let held: Vec<Vec<Load>> = shards
+            .iter()
+            .map(|at| {
+                let members = &cluster.balance.shard(*at).expect("it exists").members;
+                members.iter().map(|id| cluster.balance.load(*id)).collect()
+            })
+            .collect();
+        let sums = |of: fn(Load) -> u64| -> Vec<f64> {
+            held.iter().map(|all| all.iter().map(|load| of(*load)).sum::<u64>() as f64).collect()
+        };
+        let largest = |of: fn(Load) -> u64| -> Vec<f64> {
+            held.iter().map(|all| all.iter().map(|l| of(*l)).max().unwrap_or(0) as f64).collect()
+        };
+        // For each level that the lowest may be raised to: what has to leave the others, and to arrive there.
+        let best = |of: fn(Load) -> u64, floor: f64| {
+            let (sums, largest) = (sums(of), largest(of));
+            let lowest = sums.iter().copied().fold(f64::MAX, f64::min);
+            let mean = sums.iter().sum::<f64>() / sums.len() as f64;
+            let moved = |step: u32| {
+                let level = lowest + (mean - lowest) * f64::from(step) / 64.0;
+                let limit = |at: usize| (1.2 * level.max(floor)).max(level + largest[at]);
+                let leave: f64 =
+                    sums.iter().enumerate().map(|(at, sum)| (sum - limit(at)).max(0.0)).sum();
+                let arrive: f64 = sums.iter().map(|sum| (level - sum).max(0.0)).sum();
+                (leave.max(arrive), level)
+            };
+            let all = (0..=64).map(moved);
+            all.min_by(|one, other| one.0.total_cmp(&other.0)).expect("there are levels")
+        };
+        let (bytes, _) = best(bytes_of, 0.0);
+        let (_, level) = best(units_of, 1000.0);
+        let mut for_units = 0.0;
+        for (at, sum) in sums(units_of).into_iter().enumerate() {
+            let most = largest(units_of)[at];
+            let mut left = sum - (1.2 * level.max(1000.0)).max(level + most);
+            let mut loads = held[at].clone();
+            loads.sort_by_key(|load| load.bytes / load.units.max(1));
+            for load in loads {
+                if left <= 0.0 {
+                    break;
+                }
+                let part = (left / load.units.max(1) as f64).min(1.0);
+                for_units += part * load.bytes as f64;
+                left -= load.units as f64;
+            }
+        }
+        least += f64::max(bytes, for_units);
+    }
+    least
+}
+
+/// Figures for a cluster that is made up: `cargo test --release -p forebay-net --lib a_large_made_up_cluster --
+/// --ignored --nocapture`.
+#[test]
+#[ignore = "a minute and a gigabyte"]
+fn a_large_made_up_cluster_whose_heat_wanders() {
+    let (nodes, partitions, rounds) = (1_000, 1_000_000, 20);
+    let azs: Vec<u16> = (0..nodes).map(|node| node % 3).collect();
+    let mut cluster = Cluster::new(1, &azs, 1, partitions, azs.len());
+    println!(
+        "made up: {nodes} nodes in 3 zones, {partitions} partitions, each of 1 MiB to 1000 MiB"
+    );
+    let base: Vec<u64> = cluster.groups.iter().map(|held| held.load.units).collect();
+    let mut wander = vec![0.0_f64; partitions];
+    for round in 0..=rounds {
+        let least = least_bytes(&cluster);
+        (cluster.moved_bytes, cluster.moved) = (0, Vec::new());
+        let (mut looks, mut longest, mut all, mut calm) = (0, 0, 0, 0);
+        while calm < 7 {
+            let started = Instant::now();
+            let moves = cluster.next(true);
+            let nanos = started.elapsed().as_nanos();
+            (looks, longest, all) = (looks + 1, nanos.max(longest), all + nanos);
+            calm = if moves.is_empty() { calm + 1 } else { 0 };
+            moves.into_iter().for_each(|next| cluster.carry_out(next));
+        }
+        let (moved, ratio) =
+            (cluster.moved_bytes as f64, cluster.moved_bytes as f64 / least.max(1.0));
+        println!(
+            "round {round}: {} members moved, {:.1} GiB, {ratio:.2} times the least possible; {looks} looks of {} µs, \
+             {} µs at most; {} shards beyond the limits",
+            cluster.moved.len(),
+            moved / GIB as f64,
+            all / looks / 1000,
+            longest / 1000,
+            cluster.excessive(bytes_of, 0) + cluster.excessive(units_of, 1000)
+        );
+        for (index, wander) in wander.iter_mut().enumerate() {
+            let step = (cluster.random.below(2001) as f64 - 1000.0) / 1000.0;
+            *wander = 0.9 * *wander + 0.5 * step;
+            let units = (base[index] as f64 * wander.exp()) as u64;
+            let load = Load { units, ..cluster.groups[index].load };
+            cluster.balance.weigh(GroupId(index as u64), load);
+            cluster.groups[index].load = cluster.balance.load(GroupId(index as u64));
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Members that live move, as [the balance](crate::system::balance) decides.
+//!
+//! ```text
+//!     {A B C}  D joins ─► Create d ─► Learn d ─► {A B C} d ─► Promote d ─► {A B C D} ─► Remove A ─► {B C D}
+//!                                                                           └ HandOver, if A leads
+//! ```
+//!
+//! Also here the next step follows from what the group's leader reported last: a learner gets the state and a vote,
+//! and who is one too many goes. So a move goes on whoever leads the system group next, and after a restart of any
+//! of its nodes. A member that was only created is forgotten with whoever asked for it, and its shard drops it.
+//!
+//! Nothing begins or goes on while a member of the group is not reached: to have four votes, of which one is lost,
+//! is worse than to wait.
+
+use std::collections::BTreeMap;
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::message::peer::{GroupLoad, GroupReport, MemberStep};
+use forebay_core::paxos::{Member, MemberId, MemberRole};
+use forebay_core::planted::{self, Flaw};
+use forebay_core::time::Nanos;
+
+use super::{MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
+use crate::system::balance::{Load, Move, Seat, Sight};
+use crate::system::topology::node_of;
+
+/// Members and leads are balanced when nodes have neither come nor gone for so long, nor links.
+const CALM_NANOS: u64 = 10 * Nanos::PER_SECOND;
+/// And so long after this one began to lead: what groups weigh has been told by then.
+const FIRST_NANOS: u64 = 30 * Nanos::PER_SECOND;
+
+/// A member on its way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct UnderWay {
+    /// Who goes, as far as was planned.
+    pub(crate) from: Option<Peer>,
+    pub(crate) to: Peer,
+    pub(crate) since: Nanos,
+}
+
+/// What has moved since this leader began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Moved {
+    pub(crate) members: u64,
+    pub(crate) bytes: u64,
+    /// Of those that were asked for.
+    pub(crate) leads: u64,
+}
+
+/// See the module's docs.
+#[derive(Debug, Default)]
+pub(super) struct Moving {
+    /// The cluster's version knows it.
+    is_possible: bool,
+    /// Operators want members and leads to be balanced.
+    balances: bool,
+    /// The first look, and the last one.
+    began_at: Option<Nanos>,
+    now: Nanos,
+    /// When nodes or links last came or went; None: since the last look.
+    pub(super) changed_at: Option<Nanos>,
+    under_way: BTreeMap<GroupId, UnderWay>,
+    moved: Moved,
+}
+
+impl Moving {
+    /// The group exists no more.
+    pub(super) fn forget(&mut self, id: GroupId) {
+        self.under_way.remove(&id);
+    }
+}
+
+/// Whether the group's leader reaches all its members, and each has what it should.
+fn is_well(report: &GroupReport) -> bool {
+    let mut places = 0..report.at.configuration.members().len();
+    places.all(|place| !report.marks.is_unreached(place) && !report.marks.is_lost(place))
+}
+
+impl Placement {
+    /// Whether members may move at all, and whether they are balanced without being asked.
+    pub(crate) fn set_moves(&mut self, are_possible: bool, balances: bool) {
+        (self.moving.is_possible, self.moving.balances) = (are_possible, balances);
+    }
+
+    #[cfg(test)]
+    pub(super) fn moves(&self) -> bool {
+        self.moving.is_possible
+    }
+
+    /// Members on their way.
+    pub(crate) fn under_way(&self) -> impl Iterator<Item = (GroupId, UnderWay)> {
+        self.moving.under_way.iter().map(|(id, under_way)| (*id, *under_way))
+    }
+
+    /// Members that are on the node in this place, and bytes of their states.
+    pub(crate) fn left_on(&self, place: usize) -> (u64, u64) {
+        let here = self.load.iter().filter(|(peer, _)| node_of(**peer) == place);
+        let members: u32 = here.map(|(_, members)| members).sum();
+        let (_, stay) = self.balance.held_by(place);
+        let leaves = |moved: &&UnderWay| moved.from.is_some_and(|from| node_of(from) == place);
+        let under_way = self.moving.under_way.iter().filter(|(_, moved)| leaves(moved));
+        let leave: u64 = under_way.map(|(id, _)| self.balance.load(*id).bytes).sum();
+        (members.into(), stay + leave)
+    }
+
+    /// A shard says what some of its groups weigh, and how much room its disk has.
+    pub(crate) fn weigh(&mut self, from: Peer, room_bytes: Option<u64>, loads: &[GroupLoad]) {
+        self.balance.set_room(from, room_bytes);
+        for GroupLoad { group, bytes, units } in loads {
+            self.balance.weigh(*group, Load { bytes: *bytes, units: *units });
+        }
+    }
+
+    /// What has moved since this leader began.
+    pub(crate) fn moved(&self) -> Moved {
+        self.moving.moved
+    }
+
+    /// Tells the balance where the group's members are, or will be when what is under way is done.
+    pub(super) fn settle(&mut self, id: GroupId) {
+        let Some(group) = self.groups.get(&id) else { return };
+        let Some((leader, report)) = &group.report else {
+            self.balance.hold(id, &group.peers, None, None, false);
+            return;
+        };
+        let configuration = &report.at.configuration;
+        let members = configuration.members();
+        let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
+        let mut seats: Vec<Seat> = members.iter().map(seat).collect();
+        let copies = members.iter().find(|member| member.role == MemberRole::Log);
+        let mut incoming = copies.map(|member| member.peer);
+        if let Some(spare) = group.spare.filter(|spare| seats.iter().all(|s| s.peer != spare.peer))
+        {
+            seats.push(Seat { peer: spare.peer, number: u32::MAX });
+            incoming = incoming.or(Some(spare.peer));
+        }
+        let is_whole =
+            members.len() == MEMBERS_WANTED && is_well(report) && !report.marks.is_changing();
+        let marks = &report.marks;
+        let mut places = members.iter().enumerate();
+        let lost = places.find(|(at, _)| marks.is_unreached(*at) || marks.is_lost(*at));
+        let planned = lost.map(|(_, member)| member.peer).or(group.leaves);
+        while seats.len() > MEMBERS_WANTED {
+            let is_planned = |seat: &Seat| Some(seat.peer) == planned;
+            let leaver = match seats.iter().any(is_planned) {
+                true => planned,
+                false => self.balance.leaver(&seats),
+            };
+            seats.retain(|seat| Some(seat.peer) != leaver);
+        }
+        let places: Vec<Peer> = seats.iter().map(|seat| seat.peer).collect();
+        let has_moved = self.balance.hold(id, &places, incoming, Some(*leader), is_whole);
+        self.moving.moved.leads += u64::from(has_moved);
+    }
+
+    /// Takes note of what the newest report says of a move.
+    pub(super) fn note_move(&mut self, id: GroupId) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let Some((_, report)) = &group.report else { return };
+        let configuration = &report.at.configuration;
+        let members = configuration.members();
+        let newest = members.iter().max_by_key(|member| member.number);
+        let is_moving = members.len() > MEMBERS_WANTED || configuration.votes() < members.len();
+        if let Some(newest) = newest.filter(|_| is_moving) {
+            let (from, to, since) = (group.leaves, newest.peer, self.moving.now);
+            self.moving.under_way.entry(id).or_insert(UnderWay { from, to, since });
+        } else if group.spare.is_none() {
+            group.leaves = None;
+            let moved = self.moving.under_way.remove(&id);
+            if moved.is_some_and(|moved| members.iter().any(|member| member.peer == moved.to)) {
+                self.moving.moved.members += 1;
+                self.moving.moved.bytes += self.balance.load(id).bytes;
+            }
+        }
+    }
+
+    /// Begins the next moves.
+    pub(super) fn move_next(
+        &mut self,
+        now: Nanos,
+        random: &mut impl FnMut() -> u64,
+        orders: &mut Vec<(Peer, MemberStep)>,
+    ) {
+        let began_at = *self.moving.began_at.get_or_insert(now);
+        self.moving.now = now;
+        if !self.moving.is_possible {
+            return;
+        }
+        let changed_at = *self.moving.changed_at.get_or_insert(now);
+        let is_calm = now.since(changed_at) >= CALM_NANOS && now.since(began_at) >= FIRST_NANOS;
+        let heard = &self.heard;
+        let balances = self.moving.balances && is_calm && self.lacking.is_empty();
+        let sight = Sight { hears: &|peer| heard.contains(&peer), balances };
+        let mut moves = Vec::new();
+        self.balance.next(now, &sight, &mut moves);
+        for next in moves {
+            match next {
+                Move::Lead { group: id, from, to } => {
+                    let report = self.groups.get(&id).and_then(|group| group.report.as_ref());
+                    let slot = report.map(|(_, report)| report.at.slot);
+                    let order = |slot| MemberStep::HandOver { group: id, slot, to };
+                    orders.extend(slot.map(|slot| (from, order(slot))));
+                }
+                Move::Member { group: id, from, to } => {
+                    let is_occupied =
+                        self.occupied.iter().any(|(group, at, _)| (*group, *at) == (id, to));
+                    let az = self.nodes[node_of(to)].az;
+                    let Some(group) = self.groups.get_mut(&id).filter(|_| !is_occupied) else {
+                        continue;
+                    };
+                    group.leaves = Some(from);
+                    let member = MemberId(random() | 1);
+                    let spare = Spare { member, peer: to, az, created: false, moves: true };
+                    self.set_spare(id, Some(spare));
+                    let under_way = UnderWay { from: Some(from), to, since: now };
+                    self.moving.under_way.insert(id, under_way);
+                    self.sick.insert(id);
+                }
+            }
+        }
+    }
+
+    /// What is to be done about a group that lacks no member; `voters` are those that count.
+    pub(super) fn next_of_whole(&mut self, id: GroupId, voters: &[Member]) -> Next {
+        let group = &self.groups[&id];
+        let (leader, report) = group.report.expect("it was decided by it");
+        let (slot, configuration) = (report.at.slot, &report.at.configuration);
+        let is_heard = |member: &&Member| self.heard.contains(&member.peer);
+        let log = voters.iter().find(|member| member.role == MemberRole::Log && is_heard(member));
+        if let Some(log) = log {
+            self.set_spare(id, None);
+            return Next::Promote(log.id, log.peer);
+        }
+        let learner = configuration.members().iter().find(|m| configuration.is_learner(m.id));
+        if let Some(learner) = learner {
+            self.set_spare(id, None);
+            if self.balance.drains(node_of(learner.peer)) || self.balance.is_full(learner.peer) {
+                let order = MemberStep::Remove { group: id, slot, member: learner.id };
+                return Next::Order(leader, order, RETRY_NANOS);
+            }
+            if planted::has(Flaw::RemoveNeeded) {
+                return self.next_leaver(id, voters);
+            }
+            let goes_on = is_well(&report) && self.heard.contains(&learner.peer);
+            return if goes_on { Next::Promote(learner.id, learner.peer) } else { Next::Nothing };
+        }
+        if voters.len() > MEMBERS_WANTED {
+            self.set_spare(id, None);
+            return self.next_leaver(id, voters);
+        }
+        let spare = group.spare.filter(|spare| {
+            let is_there = voters.iter().any(|member| node_of(member.peer) == node_of(spare.peer));
+            let goes = self.balance.drains(node_of(spare.peer)) || self.balance.is_full(spare.peer);
+            let is_free = self.heard.contains(&spare.peer) && !is_there && !goes;
+            spare.moves && is_free && is_well(&report)
+        });
+        self.set_spare(id, spare);
+        let Some(Spare { member, peer, az, created, .. }) = spare else {
+            self.moving.under_way.remove(&id);
+            return Next::Nothing;
+        };
+        if created {
+            let order = MemberStep::Learn { group: id, slot, member, peer, az };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
+        let order = MemberStep::Create { group: id, member, payload: Vec::new() };
+        Next::Order(peer, order, RETRY_NANOS)
+    }
+
+    /// The group has one member more than it needs, and all have the state.
+    fn next_leaver(&self, id: GroupId, voters: &[Member]) -> Next {
+        let group = &self.groups[&id];
+        let (leader, report) = group.report.expect("it was decided by it");
+        let seat = |member: &Member| Seat { peer: member.peer, number: member.number.0 };
+        let seats: Vec<Seat> = voters.iter().map(seat).collect();
+        let planned = group.leaves.filter(|peer| seats.iter().any(|seat| seat.peer == *peer));
+        let leaver = planned.or_else(|| self.balance.leaver(&seats));
+        let leaver = voters.iter().find(|member| Some(member.peer) == leaver);
+        let Some(leaver) = leaver.filter(|_| is_well(&report)) else { return Next::Nothing };
+        let slot = report.at.slot;
+        if leaver.peer != leader {
+            let order = MemberStep::Remove { group: id, slot, member: leaver.id };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
+        let leads = |member: &&Member| {
+            let leads = self.leads.get(&member.peer).copied().unwrap_or(0);
+            (self.balance.drains(node_of(member.peer)), leads, member.peer)
+        };
+        let heirs = voters.iter().filter(|member| member.peer != leader);
+        let heir = heirs.min_by_key(leads).expect("there are four");
+        let order = MemberStep::HandOver { group: id, slot, to: heir.peer };
+        Next::Order(leader, order, RETRY_NANOS)
+    }
+}

@@ -1,0 +1,54 @@
+//! Nodes that are to be emptied.
+
+use super::*;
+
+const HEARD: &dyn Fn(Peer) -> bool = &|_| true;
+
+/// One more node, beside node 2.
+fn four(version: ClusterVersion) -> Arc<Topology> {
+    let mut list = Topology::clone(&topology(version));
+    let address = |port: u16| vec![SocketAddr::from(([127, 0, 0, 1], port)); 2];
+    let (native, peer) = (address(1003), address(2003));
+    list.nodes.push(TopologyNode { node_id: [3; 16], native, peer, ..list.nodes[2].clone() });
+    Arc::new(list)
+}
+
+fn refused(world: &mut World, place: u8) -> String {
+    let words = world.state.drain(&[place; 16], false, HEARD).unwrap_err();
+    assert!(world.state.writes.is_empty() && world.state.drains().count() == 0);
+    words
+}
+
+#[test]
+fn a_node_that_cannot_be_emptied_is_refused_by_name() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    let words = refused(&mut world, 1);
+    assert!(words.contains("place 1") && words.contains("only 2 other"), "{words}");
+    world.state.set_nodes(four(ClusterVersion::NEWEST));
+    let words = refused(&mut world, 1);
+    assert!(words.contains("AZ 1") && words.contains("forebay admin join"), "{words}");
+    assert!(refused(&mut world, 77).contains("no such node"));
+    let mut world = World::new(ClusterVersion::SPLITS);
+    assert!(refused(&mut world, 1).contains("finish-upgrade"));
+}
+
+#[test]
+fn the_order_to_empty_a_node_outlives_whoever_leads_and_can_be_taken_back() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    world.state.set_nodes(four(world.version));
+    let order = |world: &mut World, cancel| world.state.drain(&[2; 16], cancel, HEARD).unwrap();
+    assert!(order(&mut world, false), "it is to be written down");
+    assert!(!order(&mut world, false), "once");
+    world.turn();
+    world.lead_anew();
+    world.state.set_nodes(four(world.version));
+    assert_eq!(world.state.drains().collect::<Vec<_>>(), [2]);
+    world.create("table", 20);
+    world.settle();
+    assert!(world.groups.iter().all(|(_, peer)| node_of(*peer) != 2), "new ones begin elsewhere");
+    assert!(order(&mut world, true));
+    world.turn();
+    world.lead_anew();
+    assert_eq!(world.state.drains().count(), 0);
+    world.check();
+}

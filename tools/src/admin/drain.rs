@@ -1,0 +1,219 @@
+//! `admin drain` and `admin moves`: a node is emptied while it serves, and what moves in a cluster.
+//!
+//! ```text
+//!   tool ──► Drain ─► the leader of the system group     refused by name, or written down
+//!        ◄── Moves ── every second, until the node has no member
+//! ```
+//!
+//! The order is the cluster's own: it is carried out whether somebody watches or not, and whoever asks again goes on
+//! watching.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use forebay_core::liveness::Peer;
+use forebay_core::size::{ByteSize, duration};
+use forebay_core::version::ClusterVersion;
+use forebay_net::replication::{AdminAnswer, AdminCommand, DrainStatus, MovesStatus, Topology};
+
+use super::exchange::{ask, resolve};
+use super::orders::{find, list_of};
+use super::{describe, is_final, unexpected};
+use crate::exit::{Exit, Failure};
+
+/// How long a cluster may be without somebody who answers.
+const SILENT_MAX: Duration = Duration::from_secs(60);
+const LOOK: Duration = Duration::from_secs(1);
+/// After a question that came to the wrong one.
+const AGAIN: Duration = Duration::from_millis(100);
+
+/// The cluster's nodes, one of which knows who leads the system group.
+struct Cluster {
+    nodes: Vec<SocketAddr>,
+}
+
+impl Cluster {
+    /// Where the leader listens, as the first node says that knows it.
+    fn leader(&self) -> Result<SocketAddr, Failure> {
+        let mut failure = None;
+        for node in &self.nodes {
+            let found = describe(*node).and_then(|known| {
+                let list = known.topology.as_ref();
+                let leader = known.system_leader.and_then(|leader| list?.native(Peer(leader)));
+                leader.ok_or_else(|| {
+                    let message = format!("{node} knows no leader of the system group");
+                    Failure::new(Exit::Other, message)
+                })
+            });
+            match found {
+                Ok(leader) => return Ok(leader),
+                Err(error) => _ = failure.get_or_insert(error),
+            }
+        }
+        Err(failure.expect("a cluster has nodes"))
+    }
+
+    /// The leader's answer, once one gives it.
+    fn ask(&self, command: &AdminCommand) -> Result<(SocketAddr, AdminAnswer), Failure> {
+        let begun = Instant::now();
+        loop {
+            let answer = self.leader().and_then(|leader| Ok((leader, ask(leader, command)?)));
+            let failure = match answer {
+                Ok((leader, AdminAnswer::Refused(words))) if is_final(&words) => {
+                    return Err(Failure::new(Exit::Usage, format!("{leader} refuses: {words}")));
+                }
+                Ok((leader, AdminAnswer::Refused(words))) => {
+                    Failure::new(Exit::Other, format!("{leader} says: {words}"))
+                }
+                Ok(answer) => return Ok(answer),
+                Err(failure) => failure,
+            };
+            if begun.elapsed() > SILENT_MAX {
+                return Err(failure);
+            }
+            std::thread::sleep(AGAIN);
+        }
+    }
+
+    fn moves(&self) -> Result<MovesStatus, Failure> {
+        match self.ask(&AdminCommand::Moves)? {
+            (_, AdminAnswer::Moves(moves)) => Ok(moves),
+            (leader, _) => Err(unexpected(leader)),
+        }
+    }
+}
+
+/// The cluster that a node is in.
+fn cluster_of(name: &str) -> Result<(Cluster, Topology), Failure> {
+    let address = resolve(name)?;
+    let known = describe(address)?;
+    let list = list_of(address, &known)?.clone();
+    if list.version < ClusterVersion::MOVES {
+        let message = format!(
+            "members that live move from version {} of the cluster on, and {} is in force: see `forebay admin \
+             finish-upgrade --help`",
+            ClusterVersion::MOVES,
+            list.version
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    let others = list.nodes.iter().filter_map(|node| node.native.first().copied());
+    let nodes = std::iter::once(address).chain(others.filter(|other| *other != address)).collect();
+    Ok((Cluster { nodes }, list))
+}
+
+/// Has a node emptied, and watches; or has it keep what it has.
+pub(super) fn drain(name: &str, cluster: Option<&str>, cancel: bool) -> Result<(), Failure> {
+    let (cluster, list) = cluster_of(cluster.unwrap_or(name)).map_err(|failure| {
+        let hint = "; if that node does not answer, name another one: --cluster HOST:PORT";
+        let hint = if cluster.is_none() && failure.exit == Exit::Unreachable { hint } else { "" };
+        Failure::new(failure.exit, format!("{}{hint}", failure.message))
+    })?;
+    let node_id = find(&list, name)?;
+    let command = AdminCommand::Drain { node_id, cancel };
+    match cluster.ask(&command)? {
+        (_, AdminAnswer::Accepted) => {}
+        (leader, _) => return Err(unexpected(leader)),
+    }
+    if cancel {
+        crate::say(&format!(
+            "{name} keeps what it has; copies that are under way come to their end\n"
+        ));
+        return Ok(());
+    }
+    let place = list.place_of(&node_id);
+    let mut progress = Progress::default();
+    loop {
+        let moves = cluster.moves()?;
+        let Some(drain) = moves.drains.iter().find(|drain| Some(drain.place) == place) else {
+            let message =
+                format!("{name} is to be emptied no longer: somebody has taken that back");
+            return Err(Failure::new(Exit::Other, message));
+        };
+        if drain.members == 0 {
+            crate::say(&format!(
+                "{name} is empty: stop it, and strike it out with `forebay admin forget`, or keep it with \
+                 `forebay admin drain --cancel`\n"
+            ));
+            return Ok(());
+        }
+        if let Some(words) = progress.words(drain, Instant::now()) {
+            crate::tell(&words);
+        }
+        std::thread::sleep(LOOK);
+    }
+}
+
+/// How fast a node becomes empty.
+#[derive(Debug, Default)]
+struct Progress {
+    /// When the bytes were known first, and how many there were.
+    begun: Option<(Instant, u64)>,
+    said: String,
+}
+
+impl Progress {
+    /// What is left, how fast it goes, and when it will be done, if that is news.
+    fn words(&mut self, drain: &DrainStatus, now: Instant) -> Option<String> {
+        let DrainStatus { node, members, bytes, refused, .. } = drain;
+        let mut words = format!("{node} has {members} member(s) left, {}", ByteSize(*bytes));
+        // A new leader of the system group is told within seconds.
+        if self.begun.is_none_or(|(_, most)| most < *bytes) {
+            self.begun = Some((now, *bytes));
+        }
+        let (at, most) = self.begun.expect("just set");
+        let seconds = now.duration_since(at).as_secs_f64();
+        let rate = (most - bytes) as f64 / seconds.max(1.0);
+        if rate >= 1.0 && *bytes > 0 {
+            let left = duration(*bytes as f64 / rate);
+            words.push_str(&format!("; {} a second, about {left} more", ByteSize(rate as u64)));
+        }
+        if let Some(refused) = refused {
+            words.push_str(&format!("; some cannot go: {refused}"));
+        }
+        (self.said != words).then(|| self.said.clone_from(&words)).map(|()| words)
+    }
+}
+
+/// Shows what moves in a cluster.
+pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
+    let (cluster, _) = cluster_of(name)?;
+    let moves = cluster.moves()?;
+    if json {
+        let json = serde_json::to_string_pretty(&moves).expect("plain data serializes");
+        crate::say(&(json + "\n"));
+        return Ok(());
+    }
+    let mut text = String::new();
+    crate::status::render_moves(&mut text, &moves);
+    crate::say(text.trim_start());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_left_is_said_with_rate_and_time_once() {
+        let (begun, mut progress) = (Instant::now(), Progress::default());
+        let node = "10.0.0.1:4700".to_owned();
+        let drain = |members, bytes| DrainStatus {
+            node: node.clone(),
+            members,
+            bytes,
+            ..DrainStatus::default()
+        };
+        let mut words = |drain: DrainStatus, seconds| {
+            progress.words(&drain, begun + Duration::from_secs(seconds)).unwrap_or_default()
+        };
+        // Nobody has told yet what the members weigh.
+        assert!(words(drain(9, 0), 0).ends_with("has 9 member(s) left, 0 B"));
+        assert!(!words(drain(9, 100 << 20), 5).contains("a second"));
+        let said = words(drain(4, 50 << 20), 15);
+        assert!(said.contains("5 MiB a second") && said.contains("10"), "{said}");
+        assert_eq!(words(drain(4, 50 << 20), 15), "");
+        let refused = DrainStatus { refused: Some("no room".to_owned()), ..drain(1, 1) };
+        assert!(words(refused, 20).contains("some cannot go: no room"));
+    }
+}
