@@ -144,6 +144,7 @@ fn three_nodes_become_six_and_one_of_four_is_emptied() {
     for (place, mut drain) in [4, 5].map(|place| (place, drain(cluster.at(place)))) {
         assert!(drain.0.wait().unwrap().success());
         cluster.nodes[place].kill();
+        std::thread::sleep(CALM);
         order(&format!("admin forget {} --cluster {}", cluster.at(place), cluster.at(0)));
     }
     let shrinks = cluster.measure("one of four is emptied", &rate, 1, || drain(cluster.at(3)));

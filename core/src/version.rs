@@ -26,7 +26,7 @@ impl ClusterVersion {
     pub const PARTITION_ITEMS: ClusterVersion = ClusterVersion(3);
     /// From it on partitions divide.
     pub const SPLITS: ClusterVersion = ClusterVersion(5);
-    /// From it on members move that live, and groups may have learners.
+    /// From it on members move that live, groups may have learners, pages files holes, and snapshots origins.
     pub const MOVES: ClusterVersion = ClusterVersion(6);
     /// The newest that this program knows.
     pub const NEWEST: ClusterVersion = ClusterVersion::MOVES;

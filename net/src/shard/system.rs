@@ -362,6 +362,9 @@ impl Control {
         let from = groups.me();
         for order in orders {
             match order {
+                // **Rule (identity).** Another one may lead by now, and have moved the founders away. It is ordered
+                // again.
+                Order::Found { .. } if self.has_lapsed(groups, now) => {}
                 Order::Found { to, part: description } => {
                     self.post(
                         groups,
@@ -397,6 +400,12 @@ impl Control {
             }
         }
         wake_at
+    }
+
+    /// Whether this shard of a cluster lacks the lease of the system group.
+    fn has_lapsed(&self, groups: &Groups, now: Nanos) -> bool {
+        let system = groups.cluster().zip(self.system.group);
+        system.is_some_and(|(replication, group)| !replication.holds_lease(group, now))
     }
 
     /// Whether there is more to do at once for the system group.

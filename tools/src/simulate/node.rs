@@ -32,6 +32,7 @@ use forebay_storage::store::{self, INCARNATION_STEP_MAX, OpenError, Opened, Stor
 use super::capacity::CAPS;
 use super::clock::Clock;
 use super::disk::Disk;
+use super::plan::FIRST_FAULT_NANOS;
 use super::shell::Shell;
 use super::{between, mixed};
 
@@ -75,8 +76,8 @@ pub(super) struct Variant {
     pub(super) keeps_old: bool,
     /// A table has a limit; partitions that use their whole part may divide by themselves.
     pub(super) limited: Option<Limited>,
-    /// Room goes back to the file system.
-    pub(super) gives_back: bool,
+    /// Nodes are emptied, and room goes back to the file system.
+    pub(super) moves: bool,
 }
 
 /// See [`Variant::limited`].
@@ -103,7 +104,7 @@ impl Variant {
             marker_nanos,
             keeps_old,
             limited,
-            gives_back: false,
+            moves: false,
         }
     }
 }
@@ -378,7 +379,7 @@ impl Node {
         let mut shard = Shard::new(context, store, local);
         shard.watch_chosen();
         shard.set_compare_period(Some(COMPARE_NANOS));
-        if self.variant.gives_back {
+        if self.variant.moves {
             shard.give_back_after(super::moves::GIVE_BACK_NANOS);
         }
         if self.variant.keeps_old {
@@ -390,8 +391,9 @@ impl Node {
         }
         if let Some(topology) = &self.topology {
             let topology = Arc::clone(topology);
-            // A founder may end before it has written down that the cluster exists.
-            let bootstrap = self.life == 0 && now < FOUNDED_NANOS;
+            let founded_at = if self.variant.moves { FIRST_FAULT_NANOS } else { FOUNDED_NANOS };
+            // A founder may end before it has written down that the cluster exists, but it is not emptied before.
+            let bootstrap = self.life == 0 && now < founded_at;
             shard.deliver(ShardMessage::Topology { topology, bootstrap }, local);
         }
         for message in self.inbox.drain(..) {

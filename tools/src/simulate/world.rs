@@ -114,7 +114,7 @@ impl World {
         let shape = Shape { nodes: options.nodes, shards: options.shards };
         let mut variant = Variant::draw(shape, &mut random);
         variant.limited = options.routers.then(|| roles::limits(seed)).flatten();
-        variant.gives_back = options.moves;
+        variant.moves = options.moves;
         let upgrade = Upgrade::draw(options);
         let version = match &upgrade {
             Some(_) => ClusterVersion::RELEASED,
