@@ -333,11 +333,19 @@ impl Cursor {
         }
     }
 
-    /// After `Missing`: up to `max` absent siblings that the cursor will come to next.
+    /// After `Missing`: up to `max` absent siblings that the cursor will come to next. After an entry: the absent
+    /// extents of the next ones in its leaf, as far as `max` blocks go.
     pub fn read_ahead(&self, cache: &PageCache, max: usize, out: &mut Vec<PageRef>) {
         let Some((page, index)) = self.path.last() else { return };
-        let Some(bytes) = cache.get(page).filter(|_| page.level > 0) else { return };
+        let Some(bytes) = cache.get(page) else { return };
         let view = PageView::new(bytes);
+        if page.level == 0 {
+            let extents = self.extents_ahead(&view, *index).scan(max, |left, extent| {
+                *left = left.checked_sub(extent.blocks.into())?;
+                Some(extent)
+            });
+            return out.extend(extents.filter(|extent| !cache.expects(extent)));
+        }
         for distance in 1..=max {
             let (sibling, within) = match self.direction {
                 Direction::Forward if index + distance < view.count() => {
@@ -359,5 +367,22 @@ impl Cursor {
                 out.push(sibling);
             }
         }
+    }
+
+    /// Extents of the entries that are yet to come of a leaf, in which `index` entries stand before the cursor.
+    fn extents_ahead(&self, leaf: &PageView<'_>, index: usize) -> impl Iterator<Item = PageRef> {
+        let entries = (0..).map_while(move |distance| match self.direction {
+            Direction::Forward => Some(index + distance).filter(|entry| {
+                *entry < leaf.count()
+                    && self.upper.as_deref().is_none_or(|key| leaf.compare(*entry, key).is_lt())
+            }),
+            Direction::Backward => index
+                .checked_sub(distance + 1)
+                .filter(|entry| leaf.compare(*entry, &self.lower).is_ge()),
+        });
+        entries.filter_map(|entry| match leaf.value(entry) {
+            Value::Overflow(extent) => Some(extent.page),
+            Value::Inline(_) => None,
+        })
     }
 }

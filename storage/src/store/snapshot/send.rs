@@ -28,8 +28,8 @@ const PIN_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 const SLICE_ENTRIES: usize = 512;
 /// Bytes gathered in one call, about.
 const SLICE_BYTES: usize = 64 << 10;
-/// Pages fetched ahead.
-const READ_AHEAD_PAGES: usize = 8;
+/// Pages fetched ahead: a part.
+const READ_AHEAD_PAGES: usize = PART_BYTES / crate::block::BLOCK_BYTES;
 
 /// Names a pinned snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -179,7 +179,8 @@ impl Store {
                     done: None,
                 }
             });
-        let missing = self.gather(&tree, &mut building);
+        let mut ahead = Vec::new();
+        let missing = self.gather(&tree, &mut building, &mut ahead);
         let (ready, damaged) = match missing {
             Ok(ready) => (ready, false),
             Err(page) if self.is_damaged(page) => {
@@ -187,8 +188,6 @@ impl Store {
                 (false, true)
             }
             Err(page) => {
-                let mut ahead = Vec::new();
-                building.cursor.read_ahead(&self.cache, READ_AHEAD_PAGES, &mut ahead);
                 self.fetch(page);
                 ahead.into_iter().for_each(|page| self.fetch_if_room(page));
                 let pin = &mut self.snapshots.pins[at];
@@ -209,8 +208,13 @@ impl Store {
         }
     }
 
-    /// Gathers a slice; whether the part became complete, or the page that is missing.
-    fn gather(&self, tree: &TreeRef, building: &mut Building) -> Result<bool, PageRef> {
+    /// Gathers a slice; whether the part became complete, or the page that is missing, with the next ones in `ahead`.
+    fn gather(
+        &self,
+        tree: &TreeRef,
+        building: &mut Building,
+        ahead: &mut Vec<PageRef>,
+    ) -> Result<bool, PageRef> {
         if building.done.is_some() {
             return Ok(false);
         }
@@ -224,7 +228,10 @@ impl Store {
                 return Ok(false);
             }
             let (key, value) = match building.cursor.next(&self.cache, tree) {
-                Step::Missing(page) => return Err(page),
+                Step::Missing(page) => {
+                    building.cursor.read_ahead(&self.cache, READ_AHEAD_PAGES, ahead);
+                    return Err(page);
+                }
                 Step::End => {
                     building.done = Some(true);
                     return Ok(true);
@@ -238,6 +245,7 @@ impl Store {
                     None => {
                         // The cursor is past the key: it comes back to it.
                         let key = key.to_vec();
+                        building.cursor.read_ahead(&self.cache, READ_AHEAD_PAGES, ahead);
                         building.cursor.set(&key, None, Direction::Forward);
                         return Err(extent.page);
                     }

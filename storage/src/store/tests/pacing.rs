@@ -248,3 +248,42 @@ fn checkpoints_that_begin_in_a_nearly_full_log_make_writes_wait_longer_but_nothi
     println!("longest wait: {longest:.2} of what may be in flight");
     assert!(longest < 4.0);
 }
+
+#[test]
+fn large_values_are_read_side_by_side_for_snapshots_and_ranges() {
+    for descending in [None, Some(false), Some(true)] {
+        let mut rig = Rig::new(tiny(), 2);
+        let id = rig.create();
+        (0..20_u64).for_each(|number| rig.put_patiently(id, &number.to_be_bytes(), 4_000));
+        rig.checkpoint_if_changed();
+        rig.cold_start();
+        let (group, now) = (rig.ordinal(id), rig.now);
+        let (pin, _) = rig.store.pin_snapshot(group, forebay_core::ids::Slot(1), now).unwrap();
+        let is_read = |store: &mut Store| match descending {
+            None => matches!(
+                store.read_snapshot(pin, &[], now),
+                crate::store::SnapshotRead::Part { .. }
+            ),
+            Some(descending) => match store.range(
+                group,
+                Bound::Unbounded,
+                Bound::Unbounded,
+                descending,
+                &mut |_, _| Visit::Continue,
+            ) {
+                RangeEnd::Wait(page) => {
+                    store.fetch(page);
+                    false
+                }
+                end => matches!(end, RangeEnd::Exhausted),
+            },
+        };
+        let mut waits = 0;
+        while !is_read(&mut rig.store) {
+            rig.settle();
+            waits += 1;
+            assert!(waits < 8, "{descending:?}");
+        }
+        assert!(waits > 1, "the cache was cold");
+    }
+}
