@@ -5,6 +5,7 @@
 mod support;
 
 use std::collections::HashMap;
+use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -49,9 +50,12 @@ impl Cluster {
     fn start() -> Cluster {
         let (dir, mib_per_second) = (durable_dir(), setting("FOREBAY_MOVES_MIB_PER_SECOND", 64));
         let node = |place: usize| {
+            // A cluster whose ports the kernel chooses does not grow.
+            let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+            let [native, peer] = free.map(|port| port.local_addr().unwrap());
             let config = format!(
-                "data = \"{place}\"\nnative = \"127.0.0.1:0\"\nhttp = \"off\"\npin_cores = false\ninsecure = true\n\
-                 snapshot_bytes_per_second = \"{mib_per_second}MiB\"\n[cluster]\npeer = \"127.0.0.1:0\"\naz = {}\n",
+                "data = \"{place}\"\nnative = \"{native}\"\nhttp = \"off\"\npin_cores = false\ninsecure = true\n\
+                 snapshot_bytes_per_second = \"{mib_per_second}MiB\"\n[cluster]\npeer = \"{peer}\"\naz = {}\n",
                 place % 3
             );
             std::fs::write(dir.path().join("node.toml"), config).unwrap();

@@ -19,7 +19,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::paxos::Az;
 use forebay_core::time::Nanos;
 
-use super::{Balance, FULL_BYTES, Group, LEAD_UNITS, Load, MEMBER_BYTES, shard_of};
+use super::{Balance, FULL_BYTES, LEAD_UNITS, Load, MEMBER_BYTES, shard_of};
 use crate::system::placement::MEMBERS_WANTED;
 
 /// Leads that move at a time.
@@ -34,13 +34,13 @@ const REST_NANOS: u64 = Nanos::PER_SECOND;
 const MEMBERS_AT_ONCE: usize = 16;
 /// Of the shards with most and with least, so many are compared.
 const COMPARED: usize = 4;
-/// Groups of a shard that is to be emptied, looked at for one place.
-const LOOKED_AT: usize = 512;
+/// Groups that are looked up for one move, where any will do.
+const LOOKED_AT: usize = 128;
 /// A group that has left a shard for balance does not come back for that before.
 const LEFT_NANOS: u64 = 1800 * Nanos::PER_SECOND;
 /// Below so many units a second a shard has no load that anybody notices.
 const UNITS_MIN: u64 = 1000;
-/// A member whose units are less than this part of what is too much is not worth a move.
+/// A member whose units are less than this part of what is too much, and of the largest, is not worth a move.
 const WORTH_PART: u64 = 16;
 
 /// What is to be done.
@@ -205,10 +205,10 @@ impl Balance {
         zones
     }
 
-    /// The groups with a member on that shard that does not move yet.
-    fn members_of(&self, peer: Peer) -> impl Iterator<Item = (GroupId, &Group)> {
+    /// The groups with a member on that shard.
+    fn members_of(&self, peer: Peer) -> impl Iterator<Item = (GroupId, Load)> {
         let members = self.shard(peer).into_iter().flat_map(|shard| &shard.members);
-        members.filter(|id| !self.begun.contains(*id)).map(|id| (*id, &self.groups[id]))
+        members.map(|(id, load)| (*id, *load))
     }
 
     /// The lead that is to move next: one of a node that is to be emptied, or of the shard that leads most.
@@ -227,25 +227,40 @@ impl Balance {
         let compared = drained + if balances { COMPARED } else { 0 };
         let mut order = order.into_iter().take(compared);
         let (from, (group, to)) =
-            order.find_map(|at| Some((at, self.lead_from(spots, at, now)?)))?;
+            order.find_map(|at| Some((at, self.lead_from(spots, at, least, now)?)))?;
         let units = self.load(group).units + LEAD_UNITS;
         spots[from].lead_units -= units;
         spots[to].lead_units += units;
         Some((group, spots[from].peer, spots[to].peer))
     }
 
-    /// A group that another one should lead than this shard, and who.
-    fn lead_from(&self, spots: &[Spot], at: usize, now: Nanos) -> Option<(GroupId, usize)> {
+    /// A group that another one should lead than this shard, and who. No shard leads less than `least`.
+    fn lead_from(
+        &self,
+        spots: &[Spot],
+        at: usize,
+        least: u64,
+        now: Nanos,
+    ) -> Option<(GroupId, usize)> {
         let from = spots[at];
         let mut best: Option<(f64, GroupId, usize)> = None;
-        for (id, group) in self.members_of(from.peer) {
+        let mut looked_at = 0;
+        for (id, load) in self.members_of(from.peer) {
+            let units = load.units + LEAD_UNITS;
+            if !from.drains && !pays(from.lead_units, least, units) {
+                continue;
+            }
+            looked_at += 1;
+            if looked_at > LOOKED_AT && best.is_some() {
+                break;
+            }
+            let group = &self.groups[&id];
             // Whoever decides all this would have to begin anew.
             let stays = id == GroupId::SYSTEM && !from.drains;
             let rests = |(at, _): &(Nanos, bool)| !from.drains || now.since(*at) < 2 * LEADS_NANOS;
             if stays || group.leader != Some(from.peer) || self.asked.get(&id).is_some_and(rests) {
                 continue;
             }
-            let units = group.load.units + LEAD_UNITS;
             for place in group.places().iter().filter(|place| Some(**place) != group.incoming) {
                 let Ok(to) = spots.binary_search_by_key(place, |spot| spot.peer) else { continue };
                 if to == at || spots[to].drains {
@@ -272,8 +287,13 @@ impl Balance {
         for to in free {
             for &from in &drained {
                 let (here, there) = (spots[from].peer, &spots[to]);
-                let mut members = self.members_of(here).take(LOOKED_AT);
-                let found = members.find(|(id, group)| self.may_move(*id, group, here, there));
+                // With three zones a member stays in its own, unless it shares that.
+                let is_abroad = self.zones == MEMBERS_WANTED && spots[from].az != there.az;
+                if is_abroad && self.crowded.is_empty() {
+                    continue;
+                }
+                let mut members = self.members_of(here);
+                let found = members.find(|(id, _)| self.may_move(*id, here, there));
                 if let Some((group, _)) = found {
                     return Some((group, from, to));
                 }
@@ -289,12 +309,12 @@ impl Balance {
             let group = &self.groups[id];
             let place = self.beside_another(group)?;
             let from = spots.binary_search_by_key(&place, |spot| spot.peer).ok()?;
-            Some((*id, group, from))
+            Some((*id, from))
         });
-        here.take(LOOKED_AT).find_map(|(id, group, from)| {
+        here.take(LOOKED_AT).find_map(|(id, from)| {
             let free = |at: &usize| {
                 let to = &spots[*at];
-                !to.drains && !to.busy && self.may_move(id, group, spots[from].peer, to)
+                !to.drains && !to.busy && self.may_move(id, spots[from].peer, to)
             };
             let free = (0..spots.len()).filter(free);
             Some((id, from, free.min_by_key(|at| (spots[*at].load[BYTES], spots[*at].peer))?))
@@ -302,8 +322,9 @@ impl Balance {
     }
 
     /// Whether nothing is under way with the group, and its member may stand there.
-    fn may_move(&self, id: GroupId, group: &Group, from: Peer, to: &Spot) -> bool {
-        let is_calm = group.is_whole && group.incoming.is_none();
+    fn may_move(&self, id: GroupId, from: Peer, to: &Spot) -> bool {
+        let group = &self.groups[&id];
+        let is_calm = group.is_whole && group.incoming.is_none() && !self.begun.contains(&id);
         let has_room = has_room(to.room_bytes, group.load.bytes);
         is_calm && has_room && self.fits(id, group, from, to.peer)
     }
@@ -344,7 +365,7 @@ impl Balance {
     fn member_for(&self, from: &Spot, to: &Spot, of: usize, means: [u64; 2]) -> Option<GroupId> {
         let (most, least) = (from.load[of], to.load[of]);
         let members = || self.members_of(from.peer);
-        let largest = members().map(|(_, group)| weight(group.load)[of]).max()?;
+        let largest = members().map(|(_, load)| weight(load)[of]).max()?;
         // By no more than its largest member: good enough.
         let beyond = most.saturating_sub(largest).checked_sub(least).filter(|more| *more > 0)?;
         let wanted = ((5 * most - 6 * least) / 11).min(beyond.div_ceil(2)).max(1);
@@ -353,30 +374,27 @@ impl Balance {
             Some(room) if room > 0 => wanted.min(room),
             _ => wanted,
         };
-        let may = |id: GroupId, group: &Group| {
-            let weight = weight(group.load);
-            let gain = |of: usize| gain(from.load[of], to.load[of], weight[of], means[of]);
-            pays(most, least, weight[of])
-                && !self.left.contains_key(&(id, to.peer))
-                && gain(BYTES) + gain(UNITS) > 0.0
-                && self.may_move(id, group, from.peer, to)
-        };
-        let able =
-            members().filter(|(id, group)| may(*id, group)).map(|(id, group)| (id, group.load));
-        if of == BYTES {
-            let rank = |(id, load): &(GroupId, Load)| {
-                let bytes = weight(*load)[BYTES];
-                let is_small = bytes < wanted;
-                (is_small, if is_small { u64::MAX - bytes } else { bytes }, *id)
+        let worth = wanted.min(largest).div_ceil(WORTH_PART).max(1);
+        let mut best: Option<(u64, GroupId)> = None;
+        for (id, load) in members() {
+            let weight @ [bytes, units] = weight(load);
+            let cost = match of {
+                BYTES if bytes < wanted => u64::MAX - bytes,
+                BYTES => bytes,
+                _ if units < worth => continue,
+                _ => (bytes << 20) / units.min(wanted),
             };
-            return able.min_by_key(rank).map(|(id, _)| id);
+            let gain = |of: usize| gain(from.load[of], to.load[of], weight[of], means[of]);
+            if best.is_none_or(|(lowest, _)| cost < lowest)
+                && pays(most, least, weight[of])
+                && gain(BYTES) + gain(UNITS) > 0.0
+                && !self.left.contains_key(&(id, to.peer))
+                && self.may_move(id, from.peer, to)
+            {
+                best = Some((cost, id));
+            }
         }
-        let cost = |load: &Load| {
-            let relieved = load.units.min(wanted).max(1);
-            u128::from(weight(*load)[BYTES]) * (1 << 20) / u128::from(relieved)
-        };
-        let worth = able.filter(|(_, load)| load.units >= wanted.div_ceil(WORTH_PART));
-        worth.min_by_key(|(id, load)| (cost(load), *id)).map(|(id, _)| id)
+        best.map(|(_, id)| id)
     }
 }
 

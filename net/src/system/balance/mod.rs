@@ -50,6 +50,8 @@ const FULL_BYTES: u64 = 64 << 20;
 /// What a lead costs beside the units that are used of it.
 const LEAD_UNITS: u64 = 100;
 
+/// Leaders tell at different moments: with fewer, a load that only begins looks uneven.
+const REPORTS_AVERAGED: u64 = 32;
 /// No group weighs more, whatever a peer says: sums stay within their numbers.
 const LOAD_MAX: u64 = 1 << 42;
 
@@ -91,7 +93,8 @@ impl Group {
 
 #[derive(Debug, Default)]
 struct Shard {
-    members: BTreeSet<GroupId>,
+    /// With their loads, so that choosing among thousands looks few of them up.
+    members: BTreeMap<GroupId, Load>,
     bytes: u64,
     units: u64,
     /// Of the groups that it leads.
@@ -198,7 +201,9 @@ impl Balance {
         let Some(mut group) = self.leave(id) else { return };
         let load = Load { bytes: load.bytes.min(LOAD_MAX), units: load.units.min(LOAD_MAX) };
         let is_first = group.load == Load::default();
-        let units = if is_first { load.units } else { (3 * group.load.units + load.units) / 4 };
+        let before = if is_first { load.units } else { group.load.units };
+        let step = before.abs_diff(load.units).div_ceil(REPORTS_AVERAGED);
+        let units = if load.units > before { before + step } else { before - step };
         group.load = Load { units, ..load };
         self.enter(id, group);
     }
@@ -315,7 +320,7 @@ impl Balance {
         let Load { bytes, units } = group.load;
         for place in group.places() {
             let shard = self.shard_mut(*place);
-            shard.members.insert(id);
+            shard.members.insert(id, group.load);
             shard.bytes += bytes + MEMBER_BYTES;
             shard.units += units;
         }

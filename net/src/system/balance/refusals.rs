@@ -83,7 +83,7 @@ impl Balance {
         let mut rooms: BTreeSet<(u64, usize)> = others.iter().map(room).collect();
         for (number, shard) in self.nodes[place].shards.iter().enumerate() {
             let here = shard_of(place, number as u16);
-            for id in &shard.members {
+            for id in shard.members.keys() {
                 let group = &self.groups[id];
                 let bytes = group.load.bytes;
                 let fits = |(_, at): &&(u64, usize)| {

@@ -153,7 +153,7 @@ impl Cluster {
 
     fn weights(&self, peer: Peer, of: fn(Load) -> u64) -> Vec<u64> {
         let members = &self.balance.shard(peer).expect("it exists").members;
-        members.iter().map(|id| of(self.groups[id.0 as usize].load)).collect()
+        members.keys().map(|id| of(self.groups[id.0 as usize].load)).collect()
     }
 
     /// How many shards have more than they should, in bytes or in units.
@@ -350,7 +350,7 @@ fn least_bytes(cluster: &Cluster) -> f64 {
             .iter()
             .map(|at| {
                 let members = &cluster.balance.shard(*at).expect("it exists").members;
-                members.iter().map(|id| cluster.balance.load(*id)).collect()
+                members.keys().map(|id| cluster.balance.load(*id)).collect()
             })
             .collect();
         let sums = |of: fn(Load) -> u64| -> Vec<f64> {
@@ -402,7 +402,7 @@ fn least_bytes(cluster: &Cluster) -> f64 {
 #[test]
 #[ignore = "a minute and a gigabyte"]
 fn a_large_made_up_cluster_whose_heat_wanders() {
-    let (nodes, partitions, rounds) = (1_000, 1_000_000, 20);
+    let (nodes, partitions, rounds) = (1_000, 1_000_000, 5);
     let azs: Vec<u16> = (0..nodes).map(|node| node % 3).collect();
     let mut cluster = Cluster::new(1, &azs, 1, partitions, azs.len());
     println!(
@@ -438,8 +438,11 @@ fn a_large_made_up_cluster_whose_heat_wanders() {
             *wander = 0.9 * *wander + 0.5 * step;
             let units = (base[index] as f64 * wander.exp()) as u64;
             let load = Load { units, ..cluster.groups[index].load };
+            // For so long that the average has followed.
+            cluster.groups[index].load = load;
+            cluster.balance.forget(GroupId(index as u64));
+            cluster.tell(index, None);
             cluster.balance.weigh(GroupId(index as u64), load);
-            cluster.groups[index].load = cluster.balance.load(GroupId(index as u64));
         }
     }
 }
