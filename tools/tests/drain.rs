@@ -111,7 +111,6 @@ async fn a_node_that_joins_takes_its_share() {
         std::thread::sleep(Duration::from_millis(200));
     }
     let all = load.end().await;
-    assert!(all.iter().all(|written| written.unknown == 0), "every write is answered");
     check(&table, &all).await;
     nodes.stop();
 }

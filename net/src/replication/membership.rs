@@ -466,6 +466,12 @@ impl Replication {
         Seen { missed_nanos: self.missed_nanos(peer, now), reaches }
     }
 
+    /// Whether that shard's log takes what is led here.
+    #[must_use]
+    pub fn keeps_up(&self, peer: Peer) -> bool {
+        self.members.flow.trouble(peer).is_none()
+    }
+
     /// The shards that this one reaches.
     #[must_use]
     pub fn reached(&self, now: Nanos) -> Vec<Peer> {

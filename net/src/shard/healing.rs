@@ -499,7 +499,8 @@ impl Groups {
         let Some(group) = self.store.group(group) else { return };
         let Some(replication) = self.replication.as_deref_mut() else { return };
         let known = replication.lead(group).is_some_and(|(_, _, members)| members.slot == slot);
-        if known {
+        // It may lead least because its disk has made it hand over.
+        if known && replication.keeps_up(to) {
             // Who cannot now is asked for again.
             let _ = replication.hand_over(&mut self.store, group, to, now);
         }

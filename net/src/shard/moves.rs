@@ -20,7 +20,7 @@ use super::metering::Metering;
 use super::nodes::NO_LEADER;
 use super::requests::Requests;
 use crate::replication::{DrainStatus, MOVES_MAX, MoveStatus, MovesStatus};
-use crate::system::{UnderWay, peer_of};
+use crate::system::{DEAD_AFTER_NANOS, UnderWay, peer_of};
 
 /// Between two messages about what groups weigh.
 const TELL_NANOS: u64 = Nanos::PER_SECOND;
@@ -83,7 +83,10 @@ impl Control {
         let (lead, _) = self.leads_system(groups, requests).map_err(|_| NO_LEADER)?;
         let (replication, now) =
             (groups.cluster().ok_or("this node is in no cluster")?, groups.now);
-        if lead.drain(node_id, cancel, &|peer| replication.missed_nanos(peer, now) == 0)? {
+        // One that has just joined may not be heard yet.
+        if lead.drain(node_id, cancel, &|peer| {
+            replication.missed_nanos(peer, now) < DEAD_AFTER_NANOS
+        })? {
             self.run_system(groups, requests, now);
         }
         Ok(())
@@ -109,7 +112,7 @@ impl Control {
             bytes: placement.balance.load(group).bytes,
             seconds: now.since(under_way.since) / Nanos::PER_SECOND,
         };
-        let hears = |peer| replication.missed_nanos(peer, now) == 0;
+        let hears = |peer| replication.missed_nanos(peer, now) < DEAD_AFTER_NANOS;
         let drain = |place: usize| {
             let (members, bytes) = placement.left_on(place);
             let refused = placement.balance.judge(place, &hears).err().filter(|_| members > 0);

@@ -84,3 +84,26 @@ fn a_leader_whose_disk_is_full_lets_one_lead_that_has_room() {
     let longest_millis = write_until_another_leads(&mut cluster, table, leader, 20_000);
     assert!(longest_millis < 2_500, "{longest_millis} ms without a success");
 }
+
+#[test]
+fn balance_gives_no_lead_back_to_a_log_that_stands_still() {
+    let mut cluster = Cluster::new(73, &[0, 1, 2], 3);
+    for node in &mut cluster.nodes {
+        node.shard.as_mut().expect("it runs").set_balance(true);
+    }
+    let table = cluster.create_table("ledger", 9).id.0;
+    let leads_on = |cluster: &mut Cluster, place| {
+        cluster.members().iter().filter(|(at, member)| *at == place && member.lease).count()
+    };
+    let hung = cluster.leader_of_last();
+    cluster.nodes[hung].log_hangs = true;
+    let begun = cluster.now;
+    for n in 0..1_000 {
+        let before = cluster.now;
+        cluster.ask_all(&put(table, &bytes(&item(&format!("row-{n}"), n))), Kind::WriteReply);
+        let millis = cluster.now.since(before) / Nanos::PER_MILLI;
+        assert!(millis < 50 || before.since(begun) < 20 * Nanos::PER_SECOND, "{millis} ms");
+        cluster.millis(40);
+    }
+    assert_eq!(leads_on(&mut cluster, hung), 0);
+}

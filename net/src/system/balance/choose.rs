@@ -263,7 +263,7 @@ impl Balance {
             }
             for place in group.places().iter().filter(|place| Some(**place) != group.incoming) {
                 let Ok(to) = spots.binary_search_by_key(place, |spot| spot.peer) else { continue };
-                if to == at || spots[to].drains {
+                if to == at || spots[to].drains || spots[to].room_bytes < FULL_BYTES {
                     continue;
                 }
                 let gain = gain(from.lead_units, spots[to].lead_units, units, 1);

@@ -220,6 +220,19 @@ fn a_larger_node_fills_all_its_shards_and_can_be_emptied() {
 }
 
 #[test]
+fn a_full_disk_gets_neither_leads_nor_members() {
+    let (mut cluster, full) = (Cluster::new(3, &[0; 4], 1, 60, 3), shard_of(3, 0));
+    for index in 0..5 {
+        cluster.groups[index].places[2] = full;
+        cluster.tell(index, None);
+    }
+    cluster.balance.set_room(full, Some(1));
+    cluster.settle();
+    assert!(cluster.groups.iter().all(|group| group.leader != full));
+    assert_eq!(cluster.balance.held_by(3).0, 5);
+}
+
+#[test]
 fn noise_in_the_load_moves_nothing() {
     let mut cluster = Cluster::new(2, &[0; 4], 1, 5, 4);
     for round in 0..2_000 {
