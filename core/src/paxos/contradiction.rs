@@ -15,7 +15,8 @@
 //! **Evidence** is certain, or it is none; a member that stops costs its group a copy.
 //! * *The leader's log ends before what is chosen here.* That is looked at once, when the first message
 //!   of a ballot comes that is above all that was promised. Nothing chosen here can then be that leader's
-//!   own; and it knows nothing of this member yet, so that it says where its log ends.
+//!   own; and it knows nothing of this member yet, so that it says where its log ends. Where a crash has
+//!   taken the ballot back, it says no less than this member had called chosen.
 //! * *It sends another entry for a slot that is chosen here.* A slot and the ballot that proposed it
 //!   first name an entry.
 //!

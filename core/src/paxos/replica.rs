@@ -567,7 +567,7 @@ impl Replica {
             Message::Chosen { ballot, chosen, last, trim, ask } => {
                 let promised = self.acceptor.promised();
                 if self.follow(from, peer, *ballot, at, effects) {
-                    if self.is_lacked(*ballot, promised, *last) {
+                    if self.is_lacked(*ballot, promised, *last.max(chosen)) {
                         return self.stop_contradicted(self.acceptor.chosen(), effects);
                     }
                     self.on_chosen(*chosen, *last, *trim, *ask);

@@ -486,8 +486,10 @@ impl Replica {
 
     fn send_chosen(&self, progress: &mut Progress, effects: &mut Vec<Effect>) {
         let (ballot, (end, chosen, trim)) = (self.acceptor.stream(), self.bounds(progress));
-        // Of what was sent, so that a member ahead of its messages sees no gap.
-        let last = if progress.probed { Slot(progress.next.0 - 1).min(end) } else { end };
+        // Of what was sent, so that a member ahead of its messages sees no gap. No less than it knows to be
+        // chosen: after a crash it may take this for a new leader's first word (`contradiction`).
+        let sent = Slot(progress.next.0 - 1).max(progress.chosen);
+        let last = if progress.probed { sent.min(end) } else { end };
         let message = Message::Chosen { ballot, chosen, last, trim, ask: progress.asks() };
         (progress.told, progress.told_trim) = (chosen, trim);
         if !progress.probed || progress.in_flight() > 0 {

@@ -92,3 +92,12 @@ fn the_origin_of_a_snapshot_joins_a_tail_and_contradicts_no_leader() {
     let effects = step(&mut member, &liveness, 0, message(2, &told(2, 2, 3), &[]));
     assert_eq!(contradicted(&effects), None, "that leader is older than the snapshot");
 }
+
+#[test]
+fn a_leader_that_a_crash_has_made_new_again_is_not_doubted_for_what_it_has_yet_to_send() {
+    let liveness = alone();
+    let mut member = who_remembers(&liveness, None);
+    let ballot = Ballot::of(2, MemberNumber(2));
+    let told = Message::Chosen { ballot, chosen: Slot(9), last: Slot(3), trim: Slot(0), ask: true };
+    assert_eq!(contradicted(&step(&mut member, &liveness, 0, message(2, &told, &[]))), None);
+}
