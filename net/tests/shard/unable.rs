@@ -102,7 +102,8 @@ fn balance_gives_no_lead_back_to_a_log_that_stands_still() {
         let before = cluster.now;
         cluster.ask_all(&put(table, &bytes(&item(&format!("row-{n}"), n))), Kind::WriteReply);
         let millis = cluster.now.since(before) / Nanos::PER_MILLI;
-        assert!(millis < 50 || before.since(begun) < 20 * Nanos::PER_SECOND, "{millis} ms");
+        // A hand-over that is given up holds writes for 200 ms.
+        assert!(millis < 150 || before.since(begun) < 20 * Nanos::PER_SECOND, "{millis} ms");
         cluster.millis(40);
     }
     assert_eq!(leads_on(&mut cluster, hung), 0);
