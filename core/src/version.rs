@@ -10,7 +10,7 @@
 //! | 3 | those that keep each partition of a table as an item of its own |
 //! | 4 | those in which a partition on a lone node is a group of one member |
 //! | 5 | those in which partitions divide |
-//! | 6 | those in which members that live move |
+//! | 6 | those in which members that live move, and nodes change their zones |
 
 use serde::{Deserialize, Serialize};
 

@@ -179,6 +179,7 @@ impl Bench {
             native: vec![address(NATIVE_PORT, place)],
             peer: vec![address(PEER_PORT, place)],
             struck_out: None,
+            first_az: None,
             moves: 0,
         };
         let (version, nodes) = (ClusterVersion::NEWEST, (0..NODES).map(node).collect());

@@ -83,6 +83,7 @@ impl ClusterFile {
                     native,
                     peer,
                     struck_out: None,
+                    first_az: None,
                     moves: 0,
                 }
             })
@@ -495,6 +496,7 @@ mod tests {
             native: at(1000 + u16::from(n)),
             peer: at(2000 + u16::from(n)),
             struck_out: None,
+            first_az: None,
             moves: 0,
         };
         let first = file.place(vec![node(1), node(2), node(3)]);

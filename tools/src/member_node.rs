@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_core::version::ClusterVersion;
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
 use forebay_net::node::config::NodeConfig;
@@ -53,15 +54,7 @@ impl Known {
             true => SocketAddr::new(elsewhere, at.port()),
             false => *at,
         };
-        let az = own.az;
-        if now.az != az {
-            tracing::warn!(
-                "this node is in zone {az} of its cluster, not in {}: correct its configuration",
-                now.az
-            );
-        }
         *own = TopologyNode {
-            az,
             native: now.native.iter().map(reached).collect(),
             peer: now.peer.iter().map(reached).collect(),
             ..now.clone()
@@ -104,12 +97,11 @@ pub(crate) fn start(
         && let Some(place) = known.topology.place_of(&now.node_id)
         && let az = known.topology.nodes[place].az
         && az != now.az
-        && !known.recovered
+        && known.topology.version < ClusterVersion::MOVES
     {
         tracing::warn!(
-            "this node stays in zone {az} of its cluster, though its configuration says {}: its members were \
-             placed by that. Correct the configuration, or, if the node has moved to another zone for good, \
-             empty its data directory: it joins there as another one",
+            "this node stays in zone {az} of its cluster, though its configuration says {}, until the upgrade is \
+             finished (`forebay admin finish-upgrade`)",
             now.az
         );
     }

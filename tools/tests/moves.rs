@@ -1,4 +1,4 @@
-//! A node that comes back at other addresses is found there.
+//! A node that comes back at other addresses or in another zone is found there.
 
 use forebay_core::item::Item;
 use forebay_net::replication::{AdminAnswer, AdminCommand};
@@ -66,5 +66,37 @@ fn a_node_that_is_named_by_another_of_its_addresses_stays_where_it_is_listed() {
     let said = stdout(&nodes.admin(&["join", &other, "--cluster", &cluster]));
     assert!(said.contains("in place 1"), "{said}");
     assert!((0..3).all(|place| listed(&nodes, place) == nodes.natives));
+    nodes.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_changes_its_zone_is_found_there_also_by_one_that_was_away() {
+    let Some(dir) = scratch() else { return };
+    let mut nodes = Nodes::start(dir.path(), 3);
+    nodes.init(3);
+    let table = create(&nodes.connect().await, "items", 2).await;
+    let item = |number: u64| Item::new().with("id", format!("{number}"));
+    put_patiently(&table, &item(0)).await;
+    nodes.end(1);
+    nodes.end(2);
+    nodes.zones[1] = 7;
+    nodes.restart(1);
+    let all_know = |nodes: &Nodes| {
+        let groups = nodes.members();
+        let is_known = |(_, member): &(usize, serde_json::Value)| {
+            let mut members = member["members"].as_array().unwrap().iter();
+            members.any(|member| member[0] == 256 && member[1] == 7)
+        };
+        groups.len() == 3 && groups.values().flatten().all(is_known)
+    };
+    wait_for("in its zone in every group", || all_know(&nodes));
+    // The only one who can tell the third is the one that has moved.
+    nodes.end(0);
+    nodes.restart(2);
+    put_patiently(&table, &item(1)).await;
+    wait_for("known to the third", || all_know(&nodes));
+    assert!(table.get(&item(0)).send().await.unwrap().is_some());
+    nodes.restart(0);
+    nodes.wait_until_whole(3);
     nodes.stop();
 }

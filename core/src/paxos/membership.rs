@@ -25,7 +25,7 @@
 //!
 //! Invariants of [`Configuration`]: ids, numbers and shards are distinct; at least one member is a
 //! storage replica; learners are log replicas; where the cluster has three AZs or more, no two voters
-//! share one, but for a promoted learner and the one that is about to leave.
+//! share one, but for a promoted learner and the one that is about to leave, and for one whose node has moved.
 
 use thiserror::Error;
 
@@ -106,6 +106,13 @@ pub enum Change {
     Promote {
         /// Which.
         id: MemberId,
+    },
+    /// A member's node stands in another AZ now. That is a fact, and not refused where another member is there.
+    SetAz {
+        /// Which.
+        id: MemberId,
+        /// Where.
+        az: Az,
     },
     /// A member leaves. Its id never comes back.
     Remove {
@@ -343,6 +350,7 @@ impl Configuration {
                 new.members[index].role = MemberRole::Storage;
                 new.learners &= !(1 << index);
             }
+            Change::SetAz { id, az } => new.members[new.index(id)?].az = az,
             Change::Remove { id } => new.remove(new.index(id)?),
         }
         new.check()?;

@@ -292,6 +292,7 @@ fn list_of_nodes(plan: &Plan, found: &Found, old_id: [u8; 16], before: Option<&[
             native: Vec::new(),
             peer: Vec::new(),
             struck_out: None,
+            first_az: None,
             moves: 0,
         },
     };

@@ -346,6 +346,7 @@ impl Node {
             native: self.advertised().collect(),
             peer: self.shards.iter().map(|shard| shard.peer).collect::<Option<_>>()?,
             struck_out: None,
+            first_az: None,
             moves: 0,
         })
     }

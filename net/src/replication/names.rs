@@ -122,6 +122,7 @@ mod tests {
             native: vec![([10, 0, 0, number], 4700).into()],
             peer: vec![([10, 0, 0, number], 4800).into()],
             struck_out: None,
+            first_az: None,
             moves: 0,
         };
         let (version, nodes) = (ClusterVersion::NEWEST, vec![node(1), node(2)]);

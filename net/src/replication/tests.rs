@@ -80,6 +80,7 @@ fn topology() -> Topology {
         native: vec![SocketAddr::from(([127, 0, 0, 1], 1000 + n as u16))],
         peer: vec![SocketAddr::from(([127, 0, 0, 1], 2000 + n as u16))],
         struck_out: None,
+        first_az: None,
         moves: 0,
     };
     let version = ClusterVersion::NEWEST;

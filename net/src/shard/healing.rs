@@ -294,6 +294,11 @@ impl Control {
                     self.change(groups, ordinal, slot, Change::Promote { id }, now);
                 }
             }
+            MemberStep::SetAz { group, slot, member: id, az } => {
+                if let Some(ordinal) = groups.running(group) {
+                    self.change(groups, ordinal, slot, Change::SetAz { id, az }, now);
+                }
+            }
             MemberStep::Holds { group, member, slot } => {
                 if self.may_drop(groups, group, member, slot) {
                     self.tell(groups, requests, from, MemberStep::Drop { group, member }, now);

@@ -209,7 +209,7 @@ impl Control {
     ) -> Result<(), String> {
         let known = self.nodes_to_change(groups)?;
         let listed = known.place_of(&node.node_id).map(|place| &known.nodes[place]);
-        if listed.is_some_and(|listed| listed.is_where(&node)) {
+        if listed.is_some_and(|listed| listed.is_where(&node)) && !known.changes_zone(&node) {
             return self.name_node(groups, requests, &known, &node);
         }
         let list = with_node(&known, node, replaces, groups.grows())?;

@@ -563,6 +563,11 @@ impl Placement {
         }
         let configuration = &report.at.configuration;
         let (slot, members) = (report.at.slot, configuration.members());
+        // Before all else, which goes by the members' zones.
+        if let Some((member, az)) = self.in_another_zone(members) {
+            let order = MemberStep::SetAz { group: id, slot, member, az };
+            return Next::Order(leader, order, RETRY_NANOS);
+        }
         let gone = |(place, member): &(usize, &Member)| {
             let unreached = report.marks.is_unreached(*place);
             let silent =

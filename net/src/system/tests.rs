@@ -25,6 +25,7 @@ fn topology(version: ClusterVersion) -> Arc<Topology> {
         native: address(1000 + place),
         peer: address(2000 + place),
         struck_out: None,
+        first_az: None,
         moves: 0,
     };
     Arc::new(Topology {

@@ -17,8 +17,8 @@
 //! changes it. That is an order of its own because programs of commit 3cbff81 go by length alone, and
 //! drop what they do not know when they make the list longer: version 1 lives with that.
 //!
-//! A node that comes back at other addresses is listed there ([`Topology::moved`]); the list with more moves
-//! is the later one.
+//! A node that comes back at other addresses or in another zone is listed there ([`Topology::moved`]); the list with
+//! more moves is the later one.
 //!
 //! So that they learn of a node that was struck out, its empty place is listed once more at the end,
 //! while version 1 is in force ([`Topology::struck_out`]).
@@ -55,7 +55,10 @@ pub struct TopologyNode {
     /// Where it listened for clients, if an operator struck it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub struck_out: Option<SocketAddr>,
-    /// How often its addresses have changed since it joined.
+    /// Where it stood when it joined, if it has changed its zone since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_az: Option<u16>,
+    /// How often its addresses or its zone have changed since it joined.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub moves: u32,
 }
@@ -85,6 +88,13 @@ impl TopologyNode {
     #[must_use]
     pub fn is_where(&self, other: &TopologyNode) -> bool {
         (&self.native, &self.peer) == (&other.native, &other.peer)
+    }
+
+    /// The zone that its greetings name. It is the same for good, or a node that has missed a move would refuse the
+    /// link by which it could learn of it.
+    #[must_use]
+    pub fn greets_from(&self) -> u16 {
+        self.first_az.unwrap_or(self.az)
     }
 
     fn go(&mut self) {
@@ -200,10 +210,10 @@ impl Topology {
     pub fn peers(&self) -> impl Iterator<Item = (PeerInfo, Az)> + '_ {
         self.nodes.iter().enumerate().flat_map(|(place, node)| {
             node.peer.iter().enumerate().map(move |(shard, address)| {
-                let (node_id, az, shard) = (node.node_id, node.az, shard as u16);
+                let (node_id, az, shard) = (node.node_id, node.greets_from(), shard as u16);
                 let Peer(peer) = peer_of(place, ShardId(shard));
                 let expected = Expected { node_id, peer, shard, az };
-                (PeerInfo { expected, address: *address }, Az(az))
+                (PeerInfo { expected, address: *address }, Az(node.az))
             })
         })
     }
@@ -269,8 +279,15 @@ impl Topology {
         Ok(new)
     }
 
-    /// The list in which a node of the cluster listens where `node` says. It keeps its zone, which the
-    /// members that it holds were placed by, and its name.
+    /// Whether `node` is listed in another zone than it says, and may change that: before members move, nothing would
+    /// part those that come to share one.
+    #[must_use]
+    pub fn changes_zone(&self, node: &TopologyNode) -> bool {
+        let listed = self.place_of(&node.node_id).map(|place| &self.nodes[place]);
+        self.version >= ClusterVersion::MOVES && listed.is_some_and(|listed| listed.az != node.az)
+    }
+
+    /// The list in which a node of the cluster listens and stands where `node` says. It keeps its name.
     ///
     /// # Errors
     /// If the others cannot find it there.
@@ -286,6 +303,9 @@ impl Topology {
         let mut new = self.clone();
         let listed = &mut new.nodes[place];
         (listed.native, listed.peer) = (node.native.clone(), node.peer.clone());
+        if self.changes_zone(node) {
+            (listed.first_az, listed.az) = (Some(listed.greets_from()), node.az);
+        }
         listed.moves += 1;
         Ok(new)
     }
@@ -414,7 +434,7 @@ impl Topology {
         let founder = |(place, node): (usize, &TopologyNode)| {
             // As random as the two ids; every founder computes the same.
             let id = Digest::of(&self.cluster_id, &node.node_id).0 as u64;
-            (MemberId(id | 1), peer_of(place, ShardId(0)), Az(node.az))
+            (MemberId(id | 1), peer_of(place, ShardId(0)), Az(node.greets_from()))
         };
         founders.map(founder).collect()
     }
@@ -435,6 +455,7 @@ mod tests {
             native: address(1000 + place as u16),
             peer: address(2000 + place as u16),
             struck_out: None,
+            first_az: None,
             moves: 0,
         };
         Topology {
@@ -475,6 +496,7 @@ mod tests {
             native: vec![SocketAddr::from(([127, 0, 0, 1], port))],
             peer: vec![SocketAddr::from(([127, 0, 0, 1], port + 1000))],
             struck_out: None,
+            first_az: None,
             moves: 0,
         };
         let three = topology(&[0, 1, 2]);
@@ -491,6 +513,20 @@ mod tests {
         let mut rewritten = four.clone();
         rewritten.nodes[1].node_id = [77; 16];
         assert_eq!(rewritten.merged(&three), Err(TopologyError::Rewritten { place: 1 }));
+    }
+
+    #[test]
+    fn a_node_that_changes_its_zone_is_greeted_as_before() {
+        let three = topology(&[0, 1, 2]);
+        let in_zone = |az| TopologyNode { az, ..three.nodes[1].clone() };
+        let twice = three.moved(&in_zone(7)).unwrap().moved(&in_zone(0)).unwrap();
+        assert_eq!((twice.nodes[1].az, twice.azs()), (0, 2));
+        assert_eq!(three.merged(&twice), Ok(twice.clone()));
+        let expected = |list: &Topology| list.peers().nth(1).unwrap().0.expected;
+        assert_eq!(expected(&twice), expected(&three));
+        assert_eq!(twice.system_founders(), three.system_founders());
+        let older = Topology { version: ClusterVersion::SPLITS, ..three.clone() };
+        assert_eq!(older.moved(&in_zone(7)).unwrap().nodes[1].az, 1);
     }
 
     #[test]

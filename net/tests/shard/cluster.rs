@@ -150,6 +150,7 @@ impl Cluster {
             native: vec![address(NATIVE_PORT, place)],
             peer: vec![address(PEER_PORT, place)],
             struck_out: None,
+            first_az: None,
             moves: 0,
         }
     }

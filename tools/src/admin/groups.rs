@@ -266,6 +266,7 @@ mod tests {
             native: vec![at(n, 4700), at(n, 4701)],
             peer: vec![at(n, 4800), at(n, 4801)],
             struck_out: None,
+            first_az: None,
             moves: 0,
         };
         let nodes = vec![node(1), node(2), node(3)];

@@ -331,6 +331,7 @@ fn node_of(address: SocketAddr, node: &NodeDescription) -> TopologyNode {
         native: native.collect(),
         peer: node.peer.iter().copied().map(reached).collect(),
         struck_out: None,
+        first_az: None,
         moves: 0,
     }
 }

@@ -205,6 +205,7 @@ mod tests {
             native: vec![SocketAddr::from(([10, 0, 0, n], 4700))],
             peer: vec![SocketAddr::from(([10, 0, 0, n], 4600))],
             struck_out: None,
+            first_az: None,
             moves: 0,
         };
         let nodes = vec![node(1), node(2), node(3)];

@@ -9,8 +9,8 @@
 //!
 //!   a node that is not listed where its configuration says, and that nobody finds at its listed address:
 //!     join, which corrects the list
-//!   a node that has got a certificate since it joined:
-//!     join, at the addresses that are listed, which adds the name
+//!   a node that has got a certificate since it joined, or whose configuration names another zone:
+//!     join, at the addresses that are listed, which adds the name, or corrects the zone
 //! ```
 //!
 //! What a node listens at need not be what others reach it by (ports are mapped, addresses translated). So
@@ -55,7 +55,7 @@ impl Rejoin {
             false => own,
         };
         std::thread::Builder::new().name("rejoin".into()).spawn(move || {
-            let mut moves = Moves { own, is_named, has_said: false, refused: None };
+            let mut moves = Moves { own, is_named, has_said: false, refused: None, az: None };
             while !seen.load(Ordering::Relaxed) {
                 // Who does not answer now may answer the next time.
                 if let Ok(known) = describe(own) {
@@ -82,29 +82,22 @@ struct Moves {
     is_named: bool,
     /// The operator has read what to do.
     has_said: bool,
-    /// Why the name in its certificate is not listed, as it was said last.
+    /// Why its name or zone is not listed, as it was said last.
     refused: Option<String>,
+    /// The zone that it was listed in at the last look.
+    az: Option<u16>,
 }
 
 impl Moves {
-    /// Has the cluster list the name in this node's certificate.
-    fn tell_name(
-        &mut self,
-        known: &NodeDescription,
-        topology: &Topology,
-        place: usize,
-    ) -> Result<(), Failure> {
-        let leader = known.system_leader.and_then(|leader| topology.native(Peer(leader)));
-        let Some(leader) = leader else { return Ok(()) };
-        let node =
-            TopologyNode { certified: known.certified.clone(), ..topology.nodes[place].clone() };
+    /// Has the cluster list this node as it describes itself.
+    fn tell(&mut self, leader: SocketAddr, node: TopologyNode) -> Result<(), Failure> {
         let AdminAnswer::Refused(words) =
             ask(leader, &AdminCommand::Join { node, replaces: None })?
         else {
             return Ok(());
         };
         if is_final(&words) && self.refused.as_ref() != Some(&words) {
-            tracing::warn!("the other nodes do not take this one's certificate: {words}");
+            tracing::warn!("the other nodes do not take this one's certificate or zone: {words}");
             self.refused = Some(words);
         }
         Ok(())
@@ -113,10 +106,16 @@ impl Moves {
     fn look(&mut self, known: &NodeDescription) -> Result<(), Failure> {
         let Some(topology) = &known.topology else { return Ok(()) };
         let Some(place) = topology.place_of(&known.node_id) else { return Ok(()) };
-        if topology.lacks_name(place, known.certified.as_deref()) {
-            self.tell_name(known, topology, place)?;
-        }
         let (listed, now) = (&topology.nodes[place], node_of(self.own, known));
+        if self.az.replace(listed.az).is_some_and(|before| before != listed.az) {
+            tracing::info!("this node is listed in zone {} from now on", listed.az);
+        }
+        let lacks_name = topology.lacks_name(place, known.certified.as_deref());
+        let leader = known.system_leader.and_then(|leader| topology.native(Peer(leader)));
+        if let Some(leader) = leader.filter(|_| lacks_name || topology.changes_zone(&now)) {
+            let certified = now.certified.clone();
+            self.tell(leader, TopologyNode { certified, az: now.az, ..listed.clone() })?;
+        }
         let ports = |node: &TopologyNode| -> Vec<u16> {
             node.native.iter().chain(&node.peer).map(SocketAddr::port).collect()
         };

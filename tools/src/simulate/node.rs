@@ -170,16 +170,19 @@ fn listed(node: usize, life: u32, home: u8, variant: Variant) -> TopologyNode {
     TopologyNode {
         node_id: node_id(node, life).to_be_bytes(),
         certified: None,
-        az: zone(node, variant),
+        az: zone(node, home, variant),
         native: at(NATIVE_PORT),
         peer: at(PEER_PORT),
         struck_out: None,
+        first_az: None,
         moves: 0,
     }
 }
 
-fn zone(node: usize, variant: Variant) -> u16 {
-    if node == 3 && variant.shares_zone { 0 } else { node as u16 }
+/// Every other home of a node is in another zone.
+fn zone(node: usize, home: u8, variant: Variant) -> u16 {
+    let first = if node == 3 && variant.shares_zone { 0 } else { node as u16 };
+    first + 10 * u16::from(home % 2)
 }
 
 /// A cluster of so many nodes; None for a node that stands alone.

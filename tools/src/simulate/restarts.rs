@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A node that is told to stop waits until the others can do without it, so clients write on. In some runs each
-//! comes back at other addresses, and has the leader of the system group list it there, as `forebay node` does
-//! once a second.
+//! comes back at other addresses and in another zone, and has the leader of the system group list it there, as
+//! `forebay node` does once a second.
 //!
 //! In runs of nothing else ([`super::Options::restarts`]) every partition takes writes all the time. In others the
 //! script goes on beside whatever happens.

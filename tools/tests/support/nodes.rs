@@ -140,6 +140,7 @@ impl Layout {
         let speaks = if layout.secured { Speaks::Tls } else { Speaks::PlainText };
         let mut nodes = Nodes {
             dir,
+            zones: (0..natives.len() as u16).collect(),
             natives,
             peers,
             running,
@@ -191,6 +192,8 @@ pub struct Nodes {
     layout: Layout,
     /// Where each listens for clients.
     pub natives: Vec<SocketAddr>,
+    /// The zone that each is started in.
+    pub zones: Vec<u16>,
     peers: Vec<SocketAddr>,
     running: Vec<Option<Node>>,
     relay: Option<Relay>,
@@ -269,7 +272,8 @@ impl Nodes {
                 }
             }
         }
-        config.push_str(&format!("[cluster]\npeer = \"{}\"\naz = {place}\n", self.peers[place]));
+        let (peer, az) = (self.peers[place], self.zones[place]);
+        config.push_str(&format!("[cluster]\npeer = \"{peer}\"\naz = {az}\n"));
         // Programs of before wait for nobody, balance nothing, and know no such lines.
         if self.programs[place].is_none() {
             let lines = [
@@ -379,6 +383,7 @@ impl Nodes {
             native: vec![*at],
             peer: vec![self.peers[place]],
             struck_out: None,
+            first_az: None,
             moves: 0,
         };
         let nodes = self.natives.iter().take(count).enumerate().map(node).collect();

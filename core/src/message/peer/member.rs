@@ -49,11 +49,11 @@
 //! | field | used by |
 //! |---|---|
 //! | `group` | all but Watch and Topology |
-//! | `member` | Create, Created, Occupied, Add, Learn, Remove, Promote, Holds, Drop, Absent, Unborn |
-//! | `slot` | Add, Learn, Remove, Promote, HandOver: the fence; Noted, Holds: of a configuration; Topology: nodes; others: of a split |
+//! | `member` | Create, Created, Occupied, Add, Learn, Remove, Promote, SetAz, Holds, Drop, Absent, Unborn |
+//! | `slot` | orders to a leader: the fence; Noted, Holds: of a configuration; Topology: nodes; others: of a split |
 //! | `ballot` | Report, Noted; Watch: of the system group; Topology: the list's mark, 0 from 3cbff81; Unborn: an epoch |
 //! | `peer` | Add, Learn, HandOver; Unsettled: who asks |
-//! | `az` | Add, Learn |
+//! | `az` | Add, Learn, SetAz |
 //! | `marks` | Report, Noted: bits 0 to 6 unreached, 8 to 14 lost members, by place; bit 16 a change is on its way |
 //! | `body` | Create: a payload; Report: a configuration; Topology: JSON, or nothing; Unborn, Unsettled: the other half |
 //!
@@ -61,7 +61,7 @@
 //! room on the disk as its ballot, and the [loads](super::load) in its body.
 //!
 //! What a step does not use is zero, and is not looked at. Steps from Unborn on are sent of groups that were
-//! divided, and so only where all nodes know them; Learn and Loads since
+//! divided, and so only where all nodes know them; Learn, Loads and SetAz since
 //! [`MOVES`](crate::version::ClusterVersion::MOVES).
 
 use rkyv::with::InlineAsBox;
@@ -313,6 +313,17 @@ pub enum MemberStep {
         /// Some groups.
         loads: Vec<GroupLoad>,
     },
+    /// The node of this member of your group stands in another AZ now.
+    SetAz {
+        /// Of which group.
+        group: GroupId,
+        /// Of the configuration that this was planned with.
+        slot: Slot,
+        /// Which.
+        member: MemberId,
+        /// Where.
+        az: Az,
+    },
 }
 
 /// The layout on the wire. See the module's docs.
@@ -427,6 +438,10 @@ impl MemberStep {
                 (frame.step, frame.ballot, frame.body) =
                     (21, room_bytes.unwrap_or(UNKNOWN), scratch);
             }
+            MemberStep::SetAz { group, slot, member, az } => {
+                of(22, group, member);
+                (frame.slot, frame.az) = (slot.0, az.0);
+            }
         }
         frame
     }
@@ -515,6 +530,7 @@ impl ArchivedMemberFrame<'_> {
                 let room_bytes = Some(ballot.0).filter(|room| *room != UNKNOWN);
                 MemberStep::Loads { room_bytes, loads: load::decode(&self.body)? }
             }
+            22 => MemberStep::SetAz { group, slot, member, az: Az(self.az.to_native()) },
             number => {
                 let number = u16::from(number);
                 return Err(PeerError::Number { what: "step of a member", number });
@@ -586,6 +602,7 @@ mod tests {
             MemberStep::Partition(Box::new(partition())),
             MemberStep::Recorded { group, epoch: u64::MAX },
             MemberStep::Learn { group, slot, member, peer: Peer(256), az: Az(2) },
+            MemberStep::SetAz { group, slot, member, az: Az(2) },
             MemberStep::Loads { room_bytes: None, loads: Vec::new() },
             MemberStep::Loads {
                 room_bytes: Some(1 << 40),

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupLoad, GroupReport, MemberStep};
-use forebay_core::paxos::{Member, MemberId, MemberRole};
+use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 
@@ -219,6 +219,14 @@ impl Placement {
                 }
             }
         }
+    }
+
+    /// A member whose node has changed its zone, and where it is now.
+    pub(super) fn in_another_zone(&self, members: &[Member]) -> Option<(MemberId, Az)> {
+        members.iter().filter(|_| self.moving.is_possible).find_map(|member| {
+            let node = self.nodes.get(node_of(member.peer)).filter(|node| node.shards > 0)?;
+            (node.az != member.az).then_some((member.id, node.az))
+        })
     }
 
     /// What is to be done about a group that lacks no member; `voters` are those that count.

@@ -28,6 +28,7 @@ fn topology(azs: &[u16]) -> Topology {
         native: vec![SocketAddr::from(([127, 0, 0, 1], 1000 + place as u16))],
         peer: vec![SocketAddr::from(([127, 0, 0, 1], 2000 + place as u16))],
         struck_out: None,
+        first_az: None,
         moves: 0,
     };
     let version = ClusterVersion::NEWEST;
@@ -336,6 +337,9 @@ impl World {
             }
             MemberStep::Remove { group, slot, member } => {
                 self.change(to, group, slot, Change::Remove { id: member });
+            }
+            MemberStep::SetAz { group, slot, member, az } => {
+                self.change(to, group, slot, Change::SetAz { id: member, az });
             }
             MemberStep::Promote { group, slot, member } => {
                 let mut held = self.groups.get_mut(&group).unwrap().held.iter_mut();

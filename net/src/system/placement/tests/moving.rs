@@ -126,3 +126,21 @@ fn a_node_that_joins_takes_its_share_and_then_nothing_moves() {
         assert_eq!((world.on_nodes(), world.left), (nodes, left));
     }
 }
+
+#[test]
+fn members_part_when_a_node_has_moved_into_the_zone_of_another() {
+    for seed in 0..10 {
+        let mut world = World::new(8_000 + seed, &[0, 1, 2], 6);
+        world.topology = topology(&[1, 1, 2, 0]);
+        world.down.push(None);
+        world.plan_anew(true, &BTreeSet::new());
+        (0..2_000).for_each(|_| world.step());
+        for group in world.groups.values() {
+            let members = group.at.configuration.members();
+            let listed = |member: &Member| Az(world.topology.nodes[node_of(member.peer)].az);
+            assert!(members.iter().all(|member| member.az == listed(member)), "{members:?}");
+            let azs: BTreeSet<Az> = members.iter().map(listed).collect();
+            assert_eq!((members.len(), azs.len()), (3, 3), "{members:?}");
+        }
+    }
+}
