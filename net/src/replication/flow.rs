@@ -15,12 +15,15 @@
 //! each a little. A follower that comes back with more than a window to catch up with lets in half of what
 //! it acknowledges: it catches up, and writes go on.
 //!
-//! **Nobody waits for the lost.** Who acknowledges nothing for [`STUCK_NANOS`] holds nobody up from then on,
-//! and counts as lost after [`LOST_NANOS`]: its disk is full, or hangs. So does one that is far slower than the
-//! others. How fast those are nobody sees while writes wait; so after [`ALONE_NANOS`] in which they waited for
-//! one follower alone, they do not for a moment ([`PROBE_NANOS`]), and it is compared. Who stood still is a
-//! follower again when it moves; who is slow, when it is within the window, or turns out to keep up with half of
-//! the others' speed while they wait for nobody. Shards that are not heard at all are liveness's affair.
+//! **A follower that stands still** for [`STUCK_NANOS`] may be in a slow moment of its disk. Writes go on, evenly, by
+//! [`STUCK_WINDOWS`] more until it counts as lost: at their full speed it would be out of reach within a second.
+//!
+//! **Nobody waits for the lost.** Who acknowledges nothing for [`LOST_NANOS`] counts as lost: its disk is full, or
+//! hangs. So does one that is far slower than the others. How fast those are nobody sees while writes wait; so
+//! after [`ALONE_NANOS`] in which they waited for one follower alone, they do not for a moment ([`PROBE_NANOS`]),
+//! and it is compared. Who stood still is a follower again when it moves; who is slow, when it is within the
+//! window, or turns out to keep up with half of the others' speed while they wait for nobody. Shards that are not
+//! heard at all are liveness's affair.
 //!
 //! **The own log** is watched by the same rules. If it stands still, or is far slower than the others', and
 //! those are a quorum, another member should lead ([`Flow::own_trouble`]).
@@ -28,8 +31,12 @@
 use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
 
-/// A follower that has acknowledged nothing for so long holds up no writes.
+/// A follower that has acknowledged nothing for so long stands still.
 const STUCK_NANOS: u64 = 300 * Nanos::PER_MILLI;
+/// By so many windows writes go on meanwhile. With the first one that is less than every log keeps.
+const STUCK_WINDOWS: u64 = 2;
+/// Between two looks while writes wait for their part of that.
+const STUCK_LOOK_NANOS: u64 = 10 * Nanos::PER_MILLI;
 /// And counts as lost after so long.
 const LOST_NANOS: u64 = 3 * Nanos::PER_SECOND;
 /// The own log stands still for so long before others should lead: longer than a device that lives takes
@@ -67,6 +74,8 @@ struct Log {
     moved_bytes: u64,
     /// When it last did, or began to have something to acknowledge.
     moved_at: Nanos,
+    /// What it lacked at the last look before it stood still.
+    stood_bytes: u64,
     /// It lacked something at the last look.
     was_behind: bool,
     /// What writes may use although it is more than a window behind.
@@ -124,6 +133,7 @@ impl Flow {
                 behind_bytes: 0,
                 moved_bytes: 0,
                 moved_at: self.looked_at,
+                stood_bytes: 0,
                 was_behind: false,
                 credit_bytes: 0,
                 alone_nanos: 0,
@@ -182,9 +192,17 @@ impl Flow {
                 let next = later.find(|at| *at > still);
                 due = due.min(next.map_or(u64::MAX, |at| log.moved_at.0 + at));
             }
-            if is_own || !log.reached || log.trouble.is_some() || still >= STUCK_NANOS {
+            if is_own || !log.reached || log.trouble.is_some() {
                 continue;
             }
+            if let Some(stuck) = still.checked_sub(STUCK_NANOS) {
+                let more = STUCK_WINDOWS * window * stuck / (LOST_NANOS - STUCK_NANOS);
+                let allowed = log.stood_bytes.max(window) + more;
+                room = room.min(allowed.saturating_sub(log.behind_bytes));
+                due = due.min(now.0 + STUCK_LOOK_NANOS);
+                continue;
+            }
+            log.stood_bytes = log.behind_bytes;
             if let Some(probe) = log.probe {
                 room = room.min((probe.behind_bytes + window).saturating_sub(log.behind_bytes));
                 continue;
@@ -388,14 +406,18 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_stands_still_holds_writes_up_for_a_moment_and_is_lost_after_seconds() {
+    fn a_follower_that_stands_still_stays_within_reach_until_it_is_lost_after_seconds() {
         let mut logs = Logs::new([200_000; 3]);
         logs.run(100, 100_000);
         logs.speeds[1] = 0;
-        let written = logs.run(2_000, 100_000);
-        assert!(written > (2_000 - 300) * 100_000, "{written}");
+        logs.run(300, 100_000);
+        for _ in 0..26 {
+            assert!(logs.run(100, 100_000) > 0, "writes go on");
+        }
+        assert!(logs.behind[1] <= 3 * WINDOW, "{} bytes behind", logs.behind[1]);
         assert_eq!(logs.flow.trouble(Peer(1)), None);
-        logs.run(2_000, 100_000);
+        logs.run(200, 100_000);
+        assert_eq!(logs.run(1_000, 100_000), 1_000 * 100_000, "it slows nobody");
         assert!(matches!(logs.flow.trouble(Peer(1)), Some((Trouble::Stuck, _))));
         assert!(!logs.flow.is_well(Peer(1)) && logs.flow.is_well(Peer(2)));
         // It comes back, and catches up while writes go on.

@@ -24,6 +24,7 @@ use super::membership::{MemberState, Watched};
 use super::outbox::Outbox;
 use super::risks::Risk;
 use super::snapshot::SnapshotStatus;
+use super::trim::Trimming;
 
 use super::ignored::IgnoredMessages;
 use super::snapshot_needs::Want;
@@ -158,7 +159,7 @@ pub(super) struct Members {
     reported: Reported,
     /// Of reports, in this turn.
     steps: usize,
-    trims: bool,
+    pub(super) trimming: Trimming,
     pub(super) ignored: IgnoredMessages,
     pub(super) witnesses: Witnesses,
     /// How often members here have begun to serve.
@@ -210,7 +211,7 @@ impl Members {
             checkpointed: VecDeque::new(),
             reported: Reported::default(),
             steps: 0,
-            trims: false,
+            trimming: Trimming::default(),
             ignored: IgnoredMessages::default(),
             witnesses: Witnesses::default(),
             terms: 0,
@@ -444,14 +445,14 @@ impl Members {
                 if let Some(member) = self.find(ordinal) {
                     member.checkpoint = slot;
                 }
-                self.trims = true;
+                self.trimming.is_due = true;
             } else {
                 break;
             }
             self.steps += 1;
         }
-        if self.checkpointed.is_empty() && std::mem::take(&mut self.trims) {
-            self.trim_all(store, now);
+        if self.checkpointed.is_empty() {
+            self.trim_if_due(store, now);
         }
     }
 
@@ -770,6 +771,7 @@ impl Members {
             Effect::Discard { handle } => store.discard(handle),
             Effect::MayTrim { slot } => {
                 member.may_trim = slot;
+                self.trimming.is_due |= !store.may_keep(ordinal);
                 settle_origin(store, ordinal, slot);
             }
             Effect::Leads { .. } => {

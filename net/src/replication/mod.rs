@@ -41,7 +41,7 @@
 //!
 //! # Trimming
 //! A group's entries may leave the log when two storage replicas' checkpoints have them. They stay
-//! until they take too much of it ([`Store::must_trim`]), or would soon have to be copied to its head
+//! until they take too much of it ([`Store::may_keep`]), or would soon have to be copied to its head
 //! ([`Store::old_slots`]): a member that was away for a while is caught up from them.
 //! What has left the logs a member gets by a snapshot ([`snapshot`]).
 //!

@@ -1,5 +1,6 @@
 //! When a member's entries leave its log: see the module's docs, "Trimming".
 
+use forebay_core::ids::Slot;
 use forebay_core::paxos::{Input, MemberRole};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
@@ -7,38 +8,73 @@ use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::member::Members;
 
+/// What stays of the entries that may go.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keep {
+    /// The newest, on followers too: any of them may lead next, and have a slower one to bring up to date.
+    Recent,
+    /// What a follower is known to lack.
+    Lacked,
+    Nothing,
+}
+
+/// When members are looked at for what may go.
+#[derive(Debug, Default)]
+pub(super) struct Trimming {
+    /// More may go than at the last look.
+    pub(super) is_due: bool,
+    /// [`Store::history_level`] after it.
+    level: u64,
+}
+
 impl Members {
-    /// Lets go of entries that two checkpoints have, where they take too much of the log or would
-    /// soon have to be copied.
-    pub(super) fn trim_all(&mut self, store: &mut Store, now: Nanos) {
-        for index in 0..self.list.len() {
-            let Some(member) = self.list[index].as_deref() else { continue };
-            let figures = member.replica.figures();
-            let own = match member.role {
-                MemberRole::Storage => member.checkpoint,
-                MemberRole::Log => figures.chosen_slot,
-            };
-            let ordinal = GroupOrdinal(index as u32);
-            let limit = store.trim_limit(ordinal).unwrap_or(own);
-            let may_trim = match planted::has(Flaw::TrimByOwnCheckpoint) {
-                true => own,
-                false => member.may_trim,
-            };
-            let mut slot = may_trim.min(own).min(limit);
-            // Nobody lacks what a group of one has.
-            let is_sole = member.replica.is_sole();
-            if !is_sole && !store.must_trim(ordinal) {
-                let old = store.old_slots(ordinal).unwrap_or_default();
-                slot = slot.min(old.max(member.compared.distrusted));
-            }
-            if !is_sole && store.may_keep(ordinal) {
-                let needed = self.needed_after(ordinal, now);
-                slot = slot.min(needed.max(member.compared.distrusted));
-            }
-            if slot > figures.trimmed_slot {
-                store.trim(ordinal, slot);
-                self.step(store, ordinal, Input::Trimmed { slot }, now);
+    /// Lets go of entries that two checkpoints have: of old ones, and of others as far as they take too much of the
+    /// log. Not only after checkpoints: until the next one the log may be too full for this member's entries.
+    pub(super) fn trim_if_due(&mut self, store: &mut Store, now: Nanos) {
+        if !std::mem::take(&mut self.trimming.is_due)
+            && store.history_level() <= self.trimming.level
+        {
+            return;
+        }
+        for keep in [Keep::Recent, Keep::Lacked, Keep::Nothing] {
+            for ordinal in (0..self.list.len() as u32).map(GroupOrdinal) {
+                if let Some(slot) = self.trim_slot(store, ordinal, keep, now) {
+                    store.trim(ordinal, slot);
+                    self.step(store, ordinal, Input::Trimmed { slot }, now);
+                }
             }
         }
+        self.trimming.level = store.history_level();
+    }
+
+    /// Up to where entries go, if any do.
+    fn trim_slot(
+        &self,
+        store: &Store,
+        ordinal: GroupOrdinal,
+        keep: Keep,
+        now: Nanos,
+    ) -> Option<Slot> {
+        let member = self.list[ordinal.0 as usize].as_deref()?;
+        if (keep != Keep::Recent && store.may_keep(ordinal)) || store.is_committing_install(ordinal)
+        {
+            return None;
+        }
+        let figures = member.replica.figures();
+        let own = match member.role {
+            MemberRole::Storage => member.checkpoint,
+            MemberRole::Log => figures.chosen_slot,
+        };
+        let may_trim = if planted::has(Flaw::TrimByOwnCheckpoint) { own } else { member.may_trim };
+        let mut slot = may_trim.min(own).min(store.trim_limit(ordinal).unwrap_or(own));
+        // Nobody lacks what a group of one has.
+        if keep != Keep::Nothing && !member.replica.is_sole() {
+            let mut spare = self.needed_after(ordinal, now);
+            if keep == Keep::Recent {
+                spare = spare.min(store.old_slots(ordinal).unwrap_or_default());
+            }
+            slot = slot.min(spare.max(member.compared.distrusted));
+        }
+        (slot > figures.trimmed_slot).then_some(slot)
     }
 }

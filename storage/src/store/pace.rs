@@ -137,9 +137,14 @@ impl Store {
         of_log.max(self.overlay.fill().active)
     }
 
-    /// Whether writes come faster than the checkpoint proceeds: its page writes hurry then.
+    /// Whether writes come faster than the checkpoint proceeds, or wait for its end: its page writes hurry then. The
+    /// last pages may take longest, where each lies elsewhere.
     pub(super) fn is_falling_behind(&self) -> bool {
-        !self.checkpoint.is_idle() && self.room_used() * DONE_AT > self.checkpoint_progress()
+        if self.checkpoint.is_idle() {
+            return false;
+        }
+        let used = self.room_used();
+        self.checkpoint.hastened || used > DONE_AT || used * DONE_AT > self.checkpoint_progress()
     }
 
     /// Lets a write wait that is too far ahead of the checkpoint.

@@ -36,7 +36,7 @@
 //!
 //! **What may go is not copied.** Entries that the rule of trimming lets go of stay for members that
 //! were away for a while, but not for ever: behind [`KEPT_EIGHTHS`] of the log
-//! [`Store::old_slots`] names them at each checkpoint, before they would have to be copied. Whoever
+//! [`Store::old_slots`] names them, before they would have to be copied. Whoever
 //! has been away for longer gets a snapshot. (As long as they were copied, a log whose small writes
 //! fill a block each was read and written again and again: a quarter of a simulation's work.)
 //! Few bytes in front of a large state are worth copying, however old: a group in which nobody wrote
@@ -47,9 +47,9 @@
 //!
 //! **When a group is left behind.** All needed entries of all members together may take half of the
 //! log; beyond that copying could not keep up with anybody's writes.
-//! * Above a quarter, [`Store::must_trim`] names the members with more than their share. Their shell
-//!   trims to what `MayTrim` said, but for what a follower is known to lack: that stays up to three
-//!   eighths ([`Store::may_keep`]), and beyond them the follower gets a snapshot.
+//! * Above three eighths, [`Store::may_keep`] names the members with more than their share. Their shell
+//!   trims to what `MayTrim` said, but for what a follower is known to lack; if that is not enough, that
+//!   goes too, and the follower gets a snapshot.
 //! * Above half, entries of such a member are refused ([`super::Refused::Overloaded`]) until it may
 //!   trim. What the rule of trimming does not let go of is never dropped; the shard's other groups
 //!   write on.
@@ -83,6 +83,8 @@ const BETWEEN_EIGHTHS: u64 = 2;
 /// Of the log, in eighths: what may be trimmed is, farther behind its head. With what a checkpoint's
 /// interval adds to that, little of it ever lies beyond [`SPAN_EIGHTHS`].
 const KEPT_EIGHTHS: u64 = 2;
+/// Steps of [`Store::history_level`] in a whole log.
+const LEVELS: u64 = 32;
 /// Entries of at most this part of their group's items are worth keeping, however old.
 const WORTH_PART: u64 = 64;
 /// What is kept for being worth it, of all members: at most this part of what clients may fill.
@@ -143,13 +145,15 @@ impl Store {
         self.carrier.copied_bytes = 0;
     }
 
-    /// Whether this member's entries take so much of the log that its shell should trim as far as it
-    /// may, and leave a follower behind that lacks them. See the docs of `members::carry`.
+    /// How much more of the log all members' entries take than what is kept in any case, in steps that are worth a
+    /// look at what may go.
     #[must_use]
-    pub fn must_trim(&self, group: GroupOrdinal) -> bool {
-        // Whoever gets a snapshot from here needs what comes after it: half of what is left is for that.
-        let eighths = if self.is_pinned_for_snapshot(group) { 3 } else { 2 };
-        self.takes_more_than(eighths, group)
+    pub fn history_level(&self) -> u64 {
+        let all = self.config.log.client_bytes();
+        match self.history_bytes.checked_sub(all / 8 * KEPT_EIGHTHS) {
+            Some(beyond) => beyond * LEVELS / all,
+            None => 0,
+        }
     }
 
     /// Whether there is room for what a follower of this member's group still lacks, though it may go.

@@ -405,7 +405,7 @@ impl Store {
 
     /// Slots up to this one may leave this member's log: the caller knows two storage replicas'
     /// durable checkpoints that contain them (in a group of one, its own). How long it may keep what
-    /// a follower still lacks, [`Store::must_trim`] says.
+    /// a follower still lacks, [`Store::may_keep`] says.
     ///
     /// # Panics
     /// If this member still needs one of them itself.

@@ -41,7 +41,7 @@
 //!
 //! Left out: sending only what differs. Root digests make that possible, a subtree at a time. Without
 //! it a snapshot must be done before the logs at the source have gone on past it: see
-//! [`super::Store::must_trim`].
+//! [`super::Store::may_keep`].
 
 pub(super) mod behind;
 pub(super) mod install;
