@@ -64,19 +64,21 @@ pub(crate) struct UnderWay {
     /// The longest time without a success while some were asked for, in nanoseconds. Who sets it to 0 begins
     /// anew.
     pub(crate) gap_longest: Arc<AtomicU64>,
+    /// Who sets it ends the load with the records that are there, as a success.
+    pub(crate) is_enough: Arc<AtomicBool>,
 }
 
 impl UnderWay {
     /// Shown on this bar.
     pub(crate) fn on(bar: ProgressBar) -> UnderWay {
-        UnderWay { bar, gap_longest: Arc::default() }
+        UnderWay { bar, gap_longest: Arc::default(), is_enough: Arc::default() }
     }
 }
 
 /// What a load brought.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Done {
-    /// This process's, and all of them are there.
+    /// Those of this process that are there: all, unless fewer were enough.
     pub(crate) records: u64,
     /// The longest time without a success while some were asked for.
     pub(crate) gap_longest_nanos: u64,
@@ -117,7 +119,8 @@ pub(crate) fn load_all<T: Target>(
     is_unwanted: impl Fn() -> bool + Sync,
 ) -> Result<Done, BenchError> {
     let own = order.own_records();
-    let UnderWay { bar, gap_longest } = under_way;
+    let UnderWay { bar, gap_longest, is_enough } = under_way;
+    let is_unwanted = || is_unwanted() || is_enough.load(Ordering::Relaxed);
     let mut plan = order.plan.clone();
     let wanted = order.sequence.clone().map(Records::Left);
     let mut wanted = wanted.unwrap_or(Records::All(order.records));
@@ -145,10 +148,10 @@ pub(crate) fn load_all<T: Target>(
         let outcome = outcome?;
         let done = outcome.collected.total.successes();
         loaded += done;
-        if loaded == own {
+        if loaded == own || is_enough.load(Ordering::Relaxed) {
             // Of all passes.
             let gap_longest_nanos = outcome.gap_longest_nanos;
-            return Ok(Done { records: own, gap_longest_nanos });
+            return Ok(Done { records: loaded, gap_longest_nanos });
         }
         let list = std::mem::take(&mut *left.lock().expect("the threads have ended"));
         idle_passes = if done == 0 { idle_passes + 1 } else { 0 };

@@ -4,7 +4,7 @@
 //!   three fresh nodes ◄── `load` with a ledger: 16 connections, each with 16 Puts under way
 //!        │    5 % ├───────────── a random moment ─────────────┤ 95 %
 //!        │                              │ SIGKILL of the leader of a group
-//!        └── the longest time without a success, before it and from it on ── every record read back
+//!        └── the longest time without a success, before it and for 5 s after ── every record read back
 //! ```
 //!
 //! The load is a closed loop: soon all that is under way waits for the lost group, whichever other groups there
@@ -45,6 +45,8 @@ const LOOK: Duration = Duration::from_millis(5);
 const MARK: Duration = Duration::from_millis(500);
 /// How long a record may take to be read back.
 const READ_MILLIS: u64 = 10_000;
+/// The load goes on for so long after a leader's death, and beyond that until it has succeeded again.
+const AFTER: Duration = Duration::from_secs(5);
 /// The part of the load in which a leader dies.
 const PART: std::ops::Range<f64> = 0.05..0.95;
 
@@ -145,10 +147,13 @@ impl Heavy<'_> {
         let (loaded, loss) = std::thread::scope(|scope| {
             let (begun, mut marked) = (Instant::now(), None::<Instant>);
             let loading = scope.spawn(|| commands::load_seen(&load, &under_way));
-            let (mut group, mut loss) = (None, None);
+            let (mut group, mut loss) = (None, None::<Loss>);
             while !loading.is_finished() {
                 std::thread::sleep(LOOK);
-                there = under_way.bar.position();
+                let before = std::mem::replace(&mut there, under_way.bar.position());
+                if there > before && loss.as_ref().is_some_and(|loss| loss.at.elapsed() > AFTER) {
+                    under_way.is_enough.store(true, Relaxed);
+                }
                 if how == How::Nothing && marked.is_none_or(|at| at.elapsed() >= MARK) {
                     marked = Some(Instant::now());
                     let mark = Mark {
