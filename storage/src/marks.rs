@@ -89,7 +89,7 @@ const _: () = assert!(LIVES + LIVES_MAX * LIFE_BYTES + PEERS_MAX * PEER_BYTES <=
 pub struct Seen {
     /// Of the log.
     pub incarnation: u64,
-    /// See above.
+    /// How far the log was durable.
     pub durable_lsn: Lsn,
 }
 

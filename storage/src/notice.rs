@@ -67,9 +67,9 @@ impl Subscriber for Ear {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut words = Words(String::new());
-        event.record(&mut words);
-        KEPT.with_borrow_mut(|kept| kept.push(words.0));
+        let mut message = Message(String::new());
+        event.record(&mut message);
+        KEPT.with_borrow_mut(|kept| kept.push(message.0));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -83,9 +83,9 @@ impl Subscriber for Ear {
 }
 
 /// An event's words, without its fields.
-struct Words(String);
+struct Message(String);
 
-impl Visit for Words {
+impl Visit for Message {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         if field.name() == "message" {
             self.0 = format!("{value:?}");

@@ -268,7 +268,7 @@ pub(crate) struct Workload {
 impl Workload {
     /// The key and the value of item number `index`.
     pub(crate) fn pair(&self, index: u64) -> Pair {
-        let mut words = Words::new(self.seed, index);
+        let mut words = RandomStream::new(self.seed, index);
         let mut pair = ([0; KEY_BYTES], [0; VALUE_BYTES]);
         words.fill(&mut pair.0);
         words.fill(&mut pair.1);
@@ -278,7 +278,7 @@ impl Workload {
     /// The key of item number `index`.
     pub(crate) fn key(&self, index: u64) -> Key {
         let mut key = [0; KEY_BYTES];
-        Words::new(self.seed, index).fill(&mut key);
+        RandomStream::new(self.seed, index).fill(&mut key);
         key
     }
 
@@ -445,7 +445,7 @@ impl Workload {
         written: u64,
     ) -> Result<Done, Fault> {
         watch.begin("random reads", self.counts.reads);
-        let mut chosen = Words::new(self.seed ^ READS, 0);
+        let mut chosen = RandomStream::new(self.seed ^ READS, 0);
         let mut reader = engine.reader()?;
         let mut count = 0;
         let began = Instant::now();
@@ -469,7 +469,7 @@ impl Workload {
         written: u64,
     ) -> Result<Done, Fault> {
         watch.begin("range reads", self.counts.ranges);
-        let mut chosen = Words::new(self.seed ^ RANGES, 0);
+        let mut chosen = RandomStream::new(self.seed ^ RANGES, 0);
         let mut reader = engine.reader()?;
         let (mut seen, mut short, mut count) = (0u64, 0u64, 0);
         let began = Instant::now();
@@ -526,7 +526,7 @@ impl Workload {
         removals: u64,
         written: u64,
     ) -> Result<(), Fault> {
-        let mut chosen = Words::new(self.seed ^ CHECKING, 0);
+        let mut chosen = RandomStream::new(self.seed ^ CHECKING, 0);
         let mut reader = engine.reader()?;
         for _ in 0..CHECKS {
             let gone = self.key(chosen.below(removals));
@@ -546,7 +546,7 @@ impl Workload {
     /// What choosing an item, making it again and comparing a value costs, for each read.
     pub(crate) fn own_nanos(&self) -> f64 {
         const READS_MADE: u64 = 200_000;
-        let mut chosen = Words::new(self.seed ^ READS, 0);
+        let mut chosen = RandomStream::new(self.seed ^ READS, 0);
         let (mut before, mut equal) = (self.pair(0).1, 0u64);
         let began = Instant::now();
         for _ in 0..READS_MADE {
@@ -625,14 +625,14 @@ pub(crate) fn disk_bytes(dir: &Path) -> std::io::Result<u64> {
 
 /// A stream of words for every (seed, stream).
 #[derive(Clone, Debug)]
-struct Words {
+struct RandomStream {
     state: u64,
 }
 
-impl Words {
-    fn new(seed: u64, stream: u64) -> Words {
+impl RandomStream {
+    fn new(seed: u64, stream: u64) -> RandomStream {
         // Streams begin at unrelated places of the one cycle.
-        let mut words = Words { state: seed };
+        let mut words = RandomStream { state: seed };
         let start = words.next() ^ stream.wrapping_mul(0xD1B5_4A32_D192_ED03);
         words.state = start;
         words.state = words.next();

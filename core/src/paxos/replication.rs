@@ -109,7 +109,7 @@ struct Missed {
     after: Slot,
     /// So many answers that miss no less are to messages which went before.
     older_answers: u64,
-    /// From then on they are not.
+    /// When no answer is taken for an older one any more.
     until: Nanos,
 }
 

@@ -370,7 +370,7 @@ struct Hosted {
     outgoing: Outgoing,
     incoming: Incoming,
     wakers: Vec<Waker>,
-    /// Mail for which a queue had no room.
+    /// Messages to other shards for which a queue had no room.
     unsent: VecDeque<Envelope>,
     stop: Arc<AtomicBool>,
     counters: Arc<ring::RingCounters>,

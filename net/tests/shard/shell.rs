@@ -281,7 +281,7 @@ pub(crate) struct Sim {
     pub(crate) config: SimConfig,
     next_correlation: u64,
     next_generation: u32,
-    /// Mail between shards is held back.
+    /// Messages between shards are held back.
     pub(crate) hold_mail: bool,
     mail: Vec<forebay_net::shard::Envelope>,
 }

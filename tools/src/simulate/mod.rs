@@ -342,9 +342,9 @@ pub struct Stats {
     pub roles_killed: u64,
     /// Keys that routers were asked for.
     pub keys_routed: u64,
-    /// Units that were used of a table with a limit, and requests that were refused because of it.
+    /// Units that were used of a table with a limit.
     pub limited_units: u64,
-    /// See above.
+    /// Requests that were refused because of a table's limit.
     pub throttled: u64,
     /// Partitions that were divided because of their load.
     pub hot_splits: u64,

@@ -179,7 +179,7 @@ fn describe_node(
 
 /// The shards 0 of the nodes, one of which leads the system group.
 struct Nodes {
-    /// And until when each of them is left alone, because it could not be reached.
+    /// Each with the time until which it is left alone, because it could not be reached.
     addresses: Vec<(SocketAddr, Option<Instant>)>,
     leader: Option<usize>,
 }

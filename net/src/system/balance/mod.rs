@@ -77,7 +77,7 @@ pub(crate) struct Seat {
 struct Group {
     places: [Peer; MEMBERS_MAX],
     len: u8,
-    /// Of them, the one that is yet to get the state.
+    /// The member that is yet to get the state.
     incoming: Option<Peer>,
     /// All members are there and are reached: they may move.
     is_whole: bool,
@@ -119,7 +119,7 @@ struct Node {
 #[derive(Clone, Copy, Debug, Default)]
 struct Column {
     members_at: Nanos,
-    /// Until then the last moves of leads may not show.
+    /// When the last moves of leads will have been reported.
     leads_at: Nanos,
 }
 

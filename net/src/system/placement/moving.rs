@@ -44,7 +44,7 @@ pub(crate) struct UnderWay {
 pub(crate) struct Moved {
     pub(crate) members: u64,
     pub(crate) bytes: u64,
-    /// Of those that were asked for.
+    /// Leads that moved because they were asked to.
     pub(crate) leads: u64,
 }
 

@@ -377,7 +377,7 @@ fn many_items(count: usize) -> Items {
 struct Expected {
     states: BTreeMap<Slot, Items>,
     images: u64,
-    /// Of them with the snapshot.
+    /// Images that have the snapshot.
     after: u64,
     slot: Slot,
 }

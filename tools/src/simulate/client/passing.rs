@@ -30,7 +30,7 @@ const AGAIN_NANOS: u64 = 100 * MILLI;
 pub(in super::super) struct Passing {
     /// It was there a moment ago.
     pub(in super::super) table: Option<TableDescription>,
-    /// From then on it is only deleted: every group is to be whole soon after the last fault.
+    /// After this time the table is only deleted: every group is to be whole soon after the last fault.
     pub(in super::super) until: u64,
     /// Somebody may have made it since it was known to be gone.
     may_be_there: bool,

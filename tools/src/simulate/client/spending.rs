@@ -44,7 +44,7 @@ pub(in super::super) struct Spending {
     table: Option<TableDescription>,
     /// When the limit may have been in force first.
     limit: Option<Limit>,
-    /// From then on it is asked for.
+    /// When the limit is first asked for.
     from: Option<u64>,
     /// As they are by now, in key order.
     pub(in super::super) partitions: Vec<Partition>,

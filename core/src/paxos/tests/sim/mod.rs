@@ -149,7 +149,7 @@ pub(super) struct Stats {
     pub(super) crashes: u64,
     pub(super) pauses: u64,
     pub(super) changes: u64,
-    /// Of those, learners that were added.
+    /// Changes that added a learner.
     pub(super) learners: u64,
     pub(super) splits: u64,
     pub(super) snapshots: u64,
