@@ -1,7 +1,7 @@
 //! Memory stays within what the configuration says, whatever clients send.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use forebay_core::item::Item;
@@ -37,7 +37,30 @@ async fn batches_of_the_largest_items_take_no_more_memory_than_is_configured() {
     let Some(dir) = scratch() else { return };
     let file = dir.path().join("node.toml");
     smallest_config(&file, &dir.path().join("data"), 1);
-    let node = Node::configured(&file);
+    batches_stay_within(BOUND_BYTES, &file, ITEMS).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a measurement"]
+async fn nor_do_batches_of_a_thousand() {
+    for mib in [32, 512] {
+        let Some(dir) = scratch() else { return };
+        batches_stay_within(mib * MIB + CONSTANT_BYTES, &config(dir.path(), mib), 1000).await;
+    }
+}
+
+/// The file of a node with so much memory, and defaults otherwise.
+fn config(dir: &Path, mib: u64) -> PathBuf {
+    let (file, data) = (dir.join("node.toml"), dir.join("data"));
+    let ports = "native = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n";
+    let config = format!("data = {data:?}\n{ports}memory = \"{mib}MiB\"\npin_cores = false\n");
+    std::fs::write(&file, config).unwrap();
+    file
+}
+
+/// Each client writes one batch of so many items.
+async fn batches_stay_within(bound_bytes: u64, file: &Path, items: u64) {
+    let node = Node::configured(file);
     // However slow the disk is, and whoever else uses the machine.
     let (request_timeout, silence_max) = (Duration::from_secs(300), Duration::from_secs(300));
     let patient = ClientConfig { request_timeout, silence_max, ..ClientConfig::default() };
@@ -53,7 +76,7 @@ async fn batches_of_the_largest_items_take_no_more_memory_than_is_configured() {
                 let id = format!("{writer}-{number}");
                 BatchWrite::Put(Item::new().with("id", id).with("value", value.as_str()))
             };
-            let writes: Vec<BatchWrite> = (0..ITEMS).map(put).collect();
+            let writes: Vec<BatchWrite> = (0..items).map(put).collect();
             for result in table.batch_write(&writes).await.unwrap() {
                 result.expect("it waits until there is room");
             }
@@ -64,7 +87,7 @@ async fn batches_of_the_largest_items_take_no_more_memory_than_is_configured() {
     }
     let peak = peak_bytes(&node);
     println!("{} MiB at most", peak / MIB);
-    assert!(peak < BOUND_BYTES, "{} MiB", peak / MIB);
+    assert!(peak < bound_bytes, "{} MiB", peak / MIB);
     node.stop();
 }
 
@@ -131,11 +154,7 @@ async fn whole_batches_of_released_clients_take_no_more_either() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nor_do_they_where_the_heap_is_in_huge_pages() {
     let Some(dir) = scratch() else { return };
-    let (file, data) = (dir.path().join("node.toml"), dir.path().join("data"));
-    let ports = "native = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n";
-    let config = format!("data = {data:?}\n{ports}memory = \"512MiB\"\npin_cores = false\n");
-    std::fs::write(&file, config).unwrap();
-    released_clients_stay_within(512 * MIB + CONSTANT_BYTES, &file).await;
+    released_clients_stay_within(512 * MIB + CONSTANT_BYTES, &config(dir.path(), 512)).await;
 }
 
 async fn released_clients_stay_within(bound_bytes: u64, file: &Path) {

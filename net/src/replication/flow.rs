@@ -33,7 +33,7 @@ use forebay_core::time::Nanos;
 
 /// A follower that has acknowledged nothing for so long stands still.
 const STUCK_NANOS: u64 = 300 * Nanos::PER_MILLI;
-/// By so many windows writes go on meanwhile. With the first one that is less than every log keeps.
+/// By so many windows writes go on meanwhile. With the first one that is a third of what a default log keeps.
 const STUCK_WINDOWS: u64 = 2;
 /// Between two looks while writes wait for their part of that.
 const STUCK_LOOK_NANOS: u64 = 10 * Nanos::PER_MILLI;

@@ -136,19 +136,13 @@ struct World {
 
 impl World {
     fn new(roles: [MemberRole; NODES], seed: u64) -> World {
-        World::with_checkpoints(roles, seed, 300 * Nanos::PER_MILLI)
+        World::with_stores(roles, seed, store_config())
     }
 
-    /// Whose stores write a checkpoint so often.
-    fn with_checkpoints(
-        roles: [MemberRole; NODES],
-        seed: u64,
-        checkpoint_interval_nanos: u64,
-    ) -> World {
+    fn with_stores(roles: [MemberRole; NODES], seed: u64, config: StoreConfig) -> World {
         let now = Nanos(Nanos::PER_SECOND);
         let topology = Arc::new(topology());
         let node = |number: usize| {
-            let config = StoreConfig { checkpoint_interval_nanos, ..store_config() };
             let mut disk = SimDisk::new(config.log.capacity_bytes(), 2 * BLOCK_BYTES as u64);
             let blocks = config.log.batch_bytes_max as usize / BLOCK_BYTES;
             let buffers = (0..config.log.buffers_wanted()).map(|_| BlockBuf::zeroed(blocks));

@@ -87,7 +87,8 @@ fn another_group_serves_the_upper_half_within_moments() {
 #[test]
 fn no_checkpoint_stands_before_the_first_leader_of_the_upper_half() {
     let interval = 600 * Nanos::PER_SECOND;
-    let mut world = World::with_checkpoints([MemberRole::Storage; NODES], 17, interval);
+    let config = StoreConfig { checkpoint_interval_nanos: interval, ..store_config() };
+    let mut world = World::with_stores([MemberRole::Storage; NODES], 17, config);
     let leader = world.await_leader(false);
     let begun = (0..100).find_map(|_| {
         let begun = world.split(leader).ok();
@@ -118,7 +119,8 @@ fn no_checkpoint_stands_before_the_first_leader_of_the_upper_half() {
 #[test]
 fn whoever_wants_a_group_divided_has_its_replicas_write_checkpoints_at_once() {
     let interval = 600 * Nanos::PER_SECOND;
-    let mut world = World::with_checkpoints([MemberRole::Storage; NODES], 15, interval);
+    let config = StoreConfig { checkpoint_interval_nanos: interval, ..store_config() };
+    let mut world = World::with_stores([MemberRole::Storage; NODES], 15, config);
     let leader = world.await_leader(false);
     let asked_at = world.now;
     let mut refused = 0;
