@@ -7,6 +7,7 @@ use std::time::Duration;
 use forebay_core::item::Item;
 use forebay_core::message::{BatchOperation, BatchWriteRequest, DescribeTableRequest, ErrorCode};
 use forebay_net::client::{BatchWrite, Client, ClientConfig};
+use forebay_net::frame::SIGN_OF_LIFE;
 
 use crate::support::client::{Answer, Client as RawClient};
 use crate::support::nodes::Nodes;
@@ -116,9 +117,9 @@ fn send_whole_batches(at: SocketAddr, table: u64, writer: u64, batches: usize) {
             (left, under_way) = (left - 1, under_way + 1);
             continue;
         }
-        match client.receive().expect("the node goes on").1 {
-            // A sign of life, for those who would take it for dead.
-            Answer::Ports(_) => continue,
+        let (correlation, answer) = client.receive().expect("the node goes on");
+        match answer {
+            _ if correlation == SIGN_OF_LIFE => continue,
             Answer::Batch(outcomes) => {
                 let is_busy = |code: &u16| *code == ErrorCode::Overloaded as u16;
                 assert!(outcomes.iter().all(|code| *code == 0 || is_busy(code)), "{outcomes:?}");

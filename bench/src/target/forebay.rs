@@ -310,6 +310,7 @@ impl Codec for ForebayCodec {
             .receive(bytes, |frame| match outcome_of(&frame, is_replicated) {
                 // Whatever it says, it lives.
                 _ if frame.correlation == PROBE => *greeting = Greeting::Answered,
+                _ if frame.correlation == frame::SIGN_OF_LIFE => {}
                 Ok(outcome) => reply(frame.correlation, outcome),
                 Err(what) => damaged = Some(what),
             })

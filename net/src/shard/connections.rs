@@ -7,14 +7,14 @@
 use std::ops::{Deref, DerefMut};
 
 use forebay_core::admission::Units;
-use forebay_core::message::{ErrorReply, Message};
+use forebay_core::message::{ErrorCode, ErrorReply, Message};
 use forebay_core::time::Nanos;
 
 use super::Caller;
 use super::pacing::Pacing;
-use super::room::{Room, SMALL_BYTES};
+use super::room::{Room, SIGN_NANOS, SMALL_BYTES};
 use crate::clients::{Clients, Kept};
-use crate::frame::{self, FrameSerializer, Inbox, Template};
+use crate::frame::{self, FrameSerializer, Inbox, SIGN_OF_LIFE, Template};
 use crate::machine::ConnId;
 
 /// Reply bytes that may wait for one connection before it is paused.
@@ -69,6 +69,10 @@ pub(super) struct Connections {
     clients: Clients<Connection>,
     room: Room,
     pacing: Pacing,
+    /// Some connection may be paused because its writes wait.
+    has_stalled: bool,
+    /// When such connections get their next sign of life.
+    sign_at: Option<Nanos>,
 }
 
 impl Deref for Connections {
@@ -160,6 +164,7 @@ impl Connections {
     pub(super) fn stalled(&mut self, conn: ConnId) {
         if let Some(waiting) = self.clients.kept_mut(conn) {
             waiting.stalled += 1;
+            self.has_stalled |= waiting.is_full();
         }
     }
 
@@ -218,13 +223,29 @@ impl Connections {
         self.pacing.due_at()
     }
 
-    /// Says something that answers no request.
-    pub(super) fn tell<M>(&mut self, conn: ConnId, correlation: u64, message: &M)
-    where
-        M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
-    {
+    /// Says that the shard lives. As a refusal, because released load generators take other kinds of messages for
+    /// damage.
+    pub(super) fn give_sign_of_life(&mut self, conn: ConnId) {
+        let (code, message) = (ErrorCode::Overloaded as u16, "requests wait for room");
+        let reply = ErrorReply { code, retry_after_micros: 0, message, item: None };
         self.asked(conn);
-        self.reply(conn, correlation, message);
+        self.reply(conn, SIGN_OF_LIFE, &reply);
+    }
+
+    /// Gives those a sign of life, now and then, that are not listened to because their writes wait. When to come back.
+    pub(super) fn give_signs_to_stalled(&mut self, now: Nanos) -> Option<Nanos> {
+        if self.has_stalled && now >= *self.sign_at.get_or_insert(now + SIGN_NANOS) {
+            self.has_stalled = false;
+            for slot in 0..self.clients.slots() {
+                let conn = self.clients.at(slot);
+                if self.clients.kept(conn).is_some_and(|kept| kept.stalled > STALLED_PAUSE / 2) {
+                    self.has_stalled = true;
+                    self.give_sign_of_life(conn);
+                }
+            }
+            self.sign_at = self.has_stalled.then_some(now + SIGN_NANOS);
+        }
+        self.sign_at
     }
 
     /// Adds a reply that is always alike.

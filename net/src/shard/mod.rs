@@ -290,7 +290,7 @@ impl Machine for Shard {
         }
         self.end_replicating(now, fx);
         self.control.tell_routes(&self.groups, &mut self.requests, now, fx);
-        let room_at = self.requests.make_room(&self.groups, now);
+        let room_at = self.requests.make_room(now);
         let throttles_at = self.requests.connections.release_throttles(now);
         fx.wake_at = [fx.wake_at, room_at, throttles_at].into_iter().flatten().min();
         self.requests.connections.flush(fx);

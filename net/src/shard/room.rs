@@ -11,7 +11,8 @@
 //! counts, too: one place after the other is filled, and none of them by half.
 //!
 //! A client whose connection says nothing for half a second takes its node for dead, and its question whether
-//! that is so would wait behind the frame. So it is answered before it is asked.
+//! that is so would wait behind the frame. So it is answered before it is asked; also where the connection is
+//! paused because its writes wait for room in the store.
 //!
 //! Who begins a large frame and does not go on is cut off once somebody waits for that.
 
@@ -21,9 +22,7 @@ use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{ErrorCode, ErrorReply};
 use forebay_core::time::Nanos;
 
-use super::groups::Groups;
 use super::requests::Requests;
-use crate::frame::SIGN_OF_LIFE;
 use crate::machine::ConnId;
 
 /// Frames up to this size need no leave.
@@ -31,7 +30,7 @@ pub(super) const SMALL_BYTES: usize = 64 * 1024;
 /// For large frames on their way, and what is held of those that have arrived.
 const ROOM_BYTES: usize = FRAME_BYTES_MAX;
 /// Who waits hears from the node so often.
-const SIGN_NANOS: u64 = 150 * Nanos::PER_MILLI;
+pub(super) const SIGN_NANOS: u64 = 150 * Nanos::PER_MILLI;
 /// Who has room, and sends nothing for so long, loses it to those who wait.
 const IDLE_NANOS: u64 = 3 * Nanos::PER_SECOND;
 
@@ -108,17 +107,17 @@ impl Requests {
     }
 
     /// Lets those go on that have waited for room. To be called at the end of a turn; says when to come again.
-    pub(super) fn make_room(&mut self, groups: &Groups, now: Nanos) -> Option<Nanos> {
+    pub(super) fn make_room(&mut self, now: Nanos) -> Option<Nanos> {
         self.connections.make_room(self.waiting.counts().held_bytes);
         for conn in self.connections.room().signs_due(now) {
-            let reply = groups.description();
-            self.connections.tell(conn, SIGN_OF_LIFE, &reply);
+            self.connections.give_sign_of_life(conn);
             if let Some(idle) = self.connections.idle_in_room(now, IDLE_NANOS) {
                 self.refuse_for_room(idle);
             }
         }
+        let stalled_at = self.connections.give_signs_to_stalled(now);
         let room = self.connections.room();
-        (!room.waiting.is_empty()).then_some(room.sign_at)
+        (!room.waiting.is_empty()).then_some(room.sign_at).into_iter().chain(stalled_at).min()
     }
 }
 

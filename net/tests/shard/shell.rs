@@ -241,6 +241,7 @@ pub(crate) struct Peer {
     pub(crate) order: Vec<u64>,
     /// What was consumed, of the replies that say it.
     consumed: HashMap<u64, Units>,
+    pub(crate) signs_of_life: usize,
     pub(crate) taken_bytes: usize,
     pub(crate) takes_replies: bool,
     pub(crate) paused: bool,
@@ -453,9 +454,14 @@ impl Host {
                 && let Some(buf) = peer.on_its_way.take()
             {
                 peer.taken_bytes += buf.len();
-                let Peer { replies, order, consumed, .. } = peer;
+                let Peer { replies, order, consumed, signs_of_life, .. } = peer;
                 peer.incoming
                     .receive(&buf, |frame| {
+                        if frame.correlation == frame::SIGN_OF_LIFE {
+                            assert_eq!(decode(frame).code(), Some(ErrorCode::Overloaded));
+                            *signs_of_life += 1;
+                            return;
+                        }
                         order.push(frame.correlation);
                         let (payload, units) = split_consumed(frame.message_version, frame.payload)
                             .expect("what was consumed is all there");

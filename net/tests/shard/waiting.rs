@@ -284,6 +284,34 @@ fn stalled_writes_wait_for_the_log_and_reads_go_on() {
 }
 
 #[test]
+fn a_client_that_is_not_listened_to_because_its_writes_wait_hears_that_the_shard_lives() {
+    let mut sim = Sim::new(SimConfig::SMALL, 78);
+    let table = sim.create_table("table", None, 1).id.0;
+    let (client, idle) = (sim.connect(0), sim.connect(0));
+    sim.hosts[0].hold_log = true;
+    let ask = |n| sim.ask(client, &put(table, &bytes(&row(n).with("more", vec![2u8; 8_000]))));
+    let asked: Vec<u64> = (0..400).map(ask).collect();
+    sim.steps(300);
+    assert!(sim.peer(client).paused);
+    // Clients suspect a node after three eighths of a second.
+    for _ in 0..2 {
+        let (before, until) = (sim.peer(client).signs_of_life, sim.now + 250 * Nanos::PER_MILLI);
+        while sim.now < until {
+            sim.step();
+        }
+        assert!(sim.peer(client).signs_of_life > before);
+    }
+    sim.hosts[0].hold_log = false;
+    for id in asked {
+        assert_eq!(sim.wait(client, id), Reply::Written(None));
+    }
+    sim.steps(10);
+    let signs = sim.peer(client).signs_of_life;
+    sim.steps(4_000);
+    assert_eq!((sim.peer(client).signs_of_life, sim.peer(idle).signs_of_life), (signs, 0));
+}
+
+#[test]
 fn only_a_full_queue_of_waiting_writes_refuses_and_says_when_to_come_back() {
     let mut sim = Sim::new(SimConfig::SMALL, 76);
     let table = sim.create_table("table", None, 1).id.0;
