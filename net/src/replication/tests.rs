@@ -235,7 +235,8 @@ impl World {
         }
         let proposed = put.is_some_and(|(key, item)| {
             let (group, store) = (node.group, &mut node.store);
-            node.replication.propose(store, group, key, Some(item)).is_ok()
+            !node.replication.holds_writes()
+                && node.replication.propose(store, group, key, Some(item)).is_ok()
         });
         node.replication.propose_all(&mut node.store, now);
         node.store.turn(now, &mut node.fx.disk);
