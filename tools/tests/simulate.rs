@@ -75,7 +75,8 @@ fn members_are_replaced_data_deleted_and_nodes_taken_in_again() {
 #[test]
 fn nodes_are_emptied_whatever_happens_meanwhile() {
     let mut moved = 0;
-    for seed in 0..4 {
+    // In the last one, another node's change of zone leaves nowhere to go.
+    for seed in (0..4).chain([228_748_702_155]) {
         let outcome = run(&Options { moves: true, ..Options::new(seed, 4) });
         assert_eq!(outcome.failure, None, "seed {seed}");
         moved += outcome.stats.moves;

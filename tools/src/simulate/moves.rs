@@ -10,7 +10,7 @@
 //! back. Every other run has the faults of an ordinary one as well. In the others, no group lets a copy go that it
 //! needs and whose node was well.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
@@ -164,9 +164,17 @@ impl World {
         }
     }
 
+    /// Whether no other node can take this one's members: nodes may have changed their zones since the order.
+    fn is_last_of_its_zone(&self, place: usize) -> bool {
+        let zone = |node: usize| self.nodes[node].listed().az;
+        let others = (0..self.options.nodes).filter(|other| *other != place);
+        let zones: HashSet<u16> = others.map(zone).collect();
+        zones.len() == MEMBERS_WANTED - 1 && !zones.contains(&zone(place))
+    }
+
     /// Nothing, if the node that is to be emptied is empty.
     pub(super) fn what_has_not_moved(&self) -> Option<String> {
-        let place = self.moves.agreed?;
+        let place = self.moves.agreed.filter(|place| !self.is_last_of_its_zone(*place))?;
         let (group, _) = self.beside(place).find_map(|one| self.nodes[one].members().pop())?;
         Some(format!("node {place} is to be emptied, and has a member of group {group}"))
     }
