@@ -171,6 +171,7 @@ impl Router {
             }
         });
         metrics.lookup_frames.add(frames);
+        metrics.lookups_waiting.set(self.lookups.waiting() as u64);
         alone.iter().for_each(|asked| self.settle(asked));
     }
 

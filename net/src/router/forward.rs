@@ -13,6 +13,7 @@ use forebay_core::time::Nanos;
 use super::Router;
 use super::batch::{self, Part};
 use super::dials::{At, Dials, Ended};
+use super::lookups::BEAT_NANOS;
 use super::refusal::Refusal;
 use super::requests::{Caller, Stage};
 use super::routes::Route;
@@ -31,6 +32,8 @@ const POLICY: Policy = Policy {
 };
 /// When to come back where nobody is known to lead.
 const NO_LEADER_NANOS: u64 = 20 * Nanos::PER_MILLI;
+/// So long after its arrival, what MemDS servers were asked for a request has been answered, as a rule.
+const ANSWERED_NANOS: u64 = 3 * BEAT_NANOS;
 
 /// The members of one partition's group.
 struct Known<'a> {
@@ -102,6 +105,12 @@ impl Router {
     /// Sends the request for the first time, by its route.
     pub(super) fn start(&mut self, slot: u32) {
         let now = self.now;
+        self.begin_attempt(slot);
+        let step = self.decide(slot, |attempt, known| attempt.next(now, known));
+        self.carry_out(slot, step);
+    }
+
+    fn begin_attempt(&mut self, slot: u32) {
         let request = self.requests.at(slot);
         let route = request.route.as_ref().expect("its route is known");
         let kind = routing::Request::new(request.caller.kind, request.needs_leader);
@@ -113,8 +122,6 @@ impl Router {
             }
         };
         request.attempt = Some(Attempt::new(kind, POLICY, request.deadline, turn));
-        let step = self.decide(slot, |attempt, known| attempt.next(now, known));
-        self.carry_out(slot, step);
     }
 
     /// Asks for the request's next step, by the newest route that is known.
@@ -287,6 +294,13 @@ impl Router {
             {
                 if self.take_newer_route(slot) {
                     return self.start(slot);
+                }
+                // The shards may have been faster than the answers that say where the key is now.
+                let nanos = (self.requests.at(slot).caller.asked_at + ANSWERED_NANOS).since(now);
+                if nanos > 0 {
+                    self.lookups.await_answers();
+                    self.begin_attempt(slot);
+                    return self.carry_out(slot, Step::Wait { nanos });
                 }
                 if let Some(route) = &self.requests.at(slot).route {
                     self.routes.forget(route);

@@ -1,13 +1,17 @@
 //! Constant work: whatever a router knows, it asks two MemDS servers one question a key.
 //!
 //! ```text
-//!   requests of a turn ─► questions ──► one frame ──► server 1 ──► answers, in order
+//!   requests of a beat ─► questions ──► one frame ──► server 1 ──► answers, in order
 //!                                  └──► the same ──► server 2 ──►
 //! ```
 //!
 //! Nothing is asked for less because it is known, because another asks the same, or because there was no
 //! answer, and nothing is asked again. So the day on which all routers are empty is a day like any other for
 //! MemDS. A request whose route is known does not wait for the answers; it only learns from them.
+//!
+//! **Beats.** A server gets one frame in each [`BEAT_NANOS`], or when so many questions have come together that they
+//! are worth one. Four sends and two wake-ups beside every request would cost more than passing it on. The first
+//! question of a beat leaves at once; whether somebody waits for a later one changes nothing but how punctual it is.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,6 +27,13 @@ use crate::frame;
 pub(super) const ASKED: usize = 2;
 /// Of one frame; more of one turn go into the next.
 const QUESTIONS_MAX: usize = 4096;
+/// So many do not wait for the next beat: their answers would make a long turn.
+const QUESTIONS_ENOUGH: usize = 256;
+/// What a busy router's request may wait for a route beyond the round trip.
+pub(super) const BEAT_NANOS: u64 = 2 * Nanos::PER_MILLI;
+/// How late the last questions may leave if nobody waits for them: a timer within the scheduler's tick makes every
+/// sleep dearer, see [`crate::ring`].
+const SLACK_NANOS: u64 = 10 * Nanos::PER_MILLI;
 
 /// Who wants to know.
 #[derive(Clone, Debug)]
@@ -61,10 +72,14 @@ pub(super) struct Lookups {
     servers: Vec<At>,
     /// Where the choice of two begins: routers prefer different ones.
     first: usize,
-    /// Of this turn, and their keys, one behind the other.
+    /// Those that are yet to leave, and their keys, one behind the other.
     asked: Vec<Asked>,
     ends: Vec<usize>,
     keys: Vec<u8>,
+    /// A request waits for one of them.
+    are_awaited: bool,
+    /// The first beat that has had no frame.
+    beat_at: Nanos,
     /// By server, oldest first.
     under_way: Vec<VecDeque<Sent>>,
     spares: Vec<Vec<Asked>>,
@@ -84,12 +99,29 @@ impl Lookups {
         self.servers.len().min(ASKED) as u32
     }
 
-    /// Notes a question for the end of the turn.
+    /// Notes a question for the next frame.
     #[inline]
     pub(super) fn ask(&mut self, asked: Asked, key: &[u8]) {
+        self.are_awaited |= asked.known.is_none();
         self.keys.extend_from_slice(key);
         self.ends.push(self.keys.len());
         self.asked.push(asked);
+    }
+
+    /// A route that was known has turned out wrong: its question is waited for after all.
+    pub(super) fn await_answers(&mut self) {
+        self.are_awaited = !self.asked.is_empty();
+    }
+
+    /// Questions that are yet to leave.
+    pub(super) fn waiting(&self) -> usize {
+        self.asked.len()
+    }
+
+    /// When they are sent at the latest.
+    pub(super) fn due_at(&self) -> Option<Nanos> {
+        let slack = if self.are_awaited { 0 } else { SLACK_NANOS };
+        (!self.asked.is_empty()).then(|| self.beat_at + slack)
     }
 
     /// The servers that are asked in this turn: the first two that can be, from this router's own first one on.
@@ -100,7 +132,7 @@ impl Lookups {
         [open.next(), open.next()]
     }
 
-    /// Sends the turn's questions, in so many frames. `told` learns of each how many servers were asked it.
+    /// Sends the questions if it is time, in so many frames. `told` learns of each how many servers were asked it.
     pub(super) fn send(
         &mut self,
         dials: &mut Dials,
@@ -108,9 +140,10 @@ impl Lookups {
         mut told: impl FnMut(&Asked, u32),
     ) -> u64 {
         let mut frames = 0;
-        if self.asked.is_empty() {
+        if self.asked.is_empty() || (now < self.beat_at && self.asked.len() < QUESTIONS_ENOUGH) {
             return frames;
         }
+        (self.beat_at, self.are_awaited) = (Nanos(now.0 - now.0 % BEAT_NANOS) + BEAT_NANOS, false);
         let chosen = self.choose(dials);
         let mut begin = 0;
         while begin < self.asked.len() {

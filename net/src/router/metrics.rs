@@ -57,6 +57,7 @@ values! {
     Counter batches_divided: "Batches whose keys were in several partitions",
     Counter connections_lost: "Connections to shards and MemDS servers that ended or were not made",
     Counter answer_nanoseconds: "Time from requests' arrival to their answers, in all",
+    Gauge lookups_waiting: "Questions that wait for the next frame",
     Gauge routes: "Partitions whose route is known",
     Gauge connections_open: "Clients' connections",
     Gauge connections_paused: "Those that are not listened to for the moment",

@@ -291,7 +291,7 @@ impl Router {
         let is_calm = self.is_calm && self.stop_by.is_none();
         let look_at = if is_calm { self.complete_at } else { self.look_at.min(self.complete_at) };
         let pause = self.pauses.peek().map_or(look_at, |Reverse((at, ..))| *at);
-        pause.min(look_at)
+        pause.min(self.lookups.due_at().unwrap_or(look_at)).min(look_at)
     }
 }
 

@@ -271,9 +271,12 @@ impl World {
         of_duty(Duty::Memds).filter(is_memds).count() as u64
     }
 
-    /// A router has had its turn: did it ask as often as it was asked?
+    /// A router has had its turn: if no question waits for its frame, did it ask as often as it was asked?
     fn look_at_questions(&mut self, number: usize) {
         let Counted::Router { metrics, seen } = &self.roles[number].counted else { return };
+        if metrics.lookups_waiting.get() > 0 {
+            return;
+        }
         let keys = metrics.routes_known.get() + metrics.routes_awaited.get();
         let questions = metrics.lookups.get();
         let (new, asked) = (keys - seen.0, questions - seen.1);

@@ -56,11 +56,13 @@ fn every_request_costs_two_questions_whether_its_route_is_known_or_not() {
         // The table's schema is asked for once; it never changes.
         world.put(1, "first");
         world.run_until_answered([1]);
+        world.run_for(20 * MILLI);
         let before = [0, 1].map(|server| world.memds[server].questions);
         for id in 2..2 + rounds {
             world.put(id, &format!("user-{id}"));
             world.run_until_answered([id]);
         }
+        world.run_for(20 * MILLI);
         let waited = world.metrics().routes_awaited.get();
         let questions = [0, 1].map(|server| world.memds[server].questions - before[server]);
         (questions, waited)
@@ -92,6 +94,7 @@ fn requests_of_one_turn_share_a_frame_to_each_server_and_each_has_its_own_questi
     let mut world = World::new(4, 3, 1, None);
     world.put(1, "first");
     world.run_until_answered([1]);
+    world.run_for(20 * MILLI);
     let before = (world.memds[0].frames, world.memds[0].questions);
     let mut bytes = SendBuf::new();
     let item = item("same", 7).to_bytes().unwrap();
@@ -101,6 +104,47 @@ fn requests_of_one_turn_share_a_frame_to_each_server_and_each_has_its_own_questi
     world.run_until_answered(2..12);
     let after = (world.memds[0].frames, world.memds[0].questions);
     assert_eq!((after.0 - before.0, after.1 - before.1), (1, 10));
+}
+
+#[test]
+fn a_busy_router_sends_a_frame_a_beat_whether_routes_are_known_or_not() {
+    const BEATS: u64 = 50;
+    let frames = |forget_nanos| {
+        let mut world = World::new(4, 3, 4, forget_nanos);
+        world.put(1, "first");
+        world.run_for(20 * MILLI);
+        let before = world.memds[0].frames;
+        for id in 2..2 + 10 * BEATS {
+            world.put(id, &format!("user-{id}"));
+            world.run_for(lookups::BEAT_NANOS / 10);
+        }
+        world.run_for(20 * MILLI);
+        assert_eq!(world.replies.len() as u64, 1 + 10 * BEATS);
+        world.memds[0].frames - before
+    };
+    for frames in [frames(None), frames(Some(0))] {
+        assert!((BEATS..=BEATS + 2).contains(&frames), "{frames}");
+    }
+}
+
+#[test]
+fn a_partition_that_has_left_all_its_nodes_is_found_within_the_request() {
+    let mut world = World::new(5, 6, 1, None);
+    world.put(1, "first");
+    world.run_for(20 * MILLI);
+    // The frame of this beat has left when the members have moved.
+    world.run_for(lookups::BEAT_NANOS - world.now.0 % lookups::BEAT_NANOS);
+    world.put(2, "second");
+    world.run_for(lookups::BEAT_NANOS / 4);
+    assert_eq!(world.replies[&2].code(), None);
+    let known = &world.partitions[0].record;
+    let record =
+        world::record(TABLE, known.group.0, known.epoch + 1, known.range.clone(), &[3, 4, 5]);
+    world.partitions[0] = world::Partition { record, leader: 3 };
+    world.memds.iter_mut().for_each(|memds| memds.records.clone_from(&world.partitions));
+    world.put(3, "third");
+    world.run_until_answered([3]);
+    assert_eq!((world.replies[&3].code(), world.written[&3]), (None, 1));
 }
 
 #[test]
