@@ -69,6 +69,7 @@ mod repair;
 mod risks;
 pub mod snapshot;
 mod snapshot_needs;
+mod snapshot_rate;
 mod splitting;
 #[cfg(test)]
 mod tests;

@@ -25,7 +25,7 @@
 //! # Pace
 //! The receiver asks for one part at a time, and for the next when the store has room for it and its
 //! rate ([`SnapshotSettings::bytes_per_second`]) allows; the source keeps to the same rate over all
-//! that it serves. Silence for [`SnapshotSettings::silent_nanos`] is answered by asking again; after
+//! that it serves ([`Rate`]). Silence for [`SnapshotSettings::silent_nanos`] is answered by asking again; after
 //! `SILENT_MAX` times, or at a refusal that time does not mend, the next storage replica is asked, by
 //! a new transfer from the beginning.
 //!
@@ -51,6 +51,7 @@ use forebay_storage::store::{
 use super::Event;
 use super::member::Members;
 use super::snapshot_needs::Want;
+use super::snapshot_rate::Rate;
 use crate::link::Links;
 
 /// Asked so often in vain, a source is given up.
@@ -130,6 +131,7 @@ struct Fetch {
     asked_at: Option<Nanos>,
     /// Not asked again before.
     not_before: Nanos,
+    rate: Rate,
     silent: u32,
     not_yet: u32,
 }
@@ -169,8 +171,8 @@ pub(super) struct Snapshots {
     serves: Vec<Serve>,
     offers: Vec<Offered>,
     notes: Vec<(Peer, Route, u64, NoteKind, Slot)>,
-    /// The budget allows the next part to go.
-    serve_at: Nanos,
+    /// Of all that is served.
+    rate: Rate,
     random: u64,
     due: Option<Nanos>,
     pub(super) progress: Option<InstallProgress>,
@@ -190,7 +192,7 @@ impl Snapshots {
             serves: Vec::new(),
             offers: Vec::new(),
             notes: Vec::new(),
-            serve_at: Nanos(0),
+            rate: Rate::from(Nanos(0)),
             random: seed | 1,
             due: None,
             progress: None,
@@ -215,11 +217,6 @@ impl Snapshots {
     fn draw(&mut self) -> u64 {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695);
         (self.random >> 8) | 1
-    }
-
-    fn pause_nanos(&self, bytes: usize) -> u64 {
-        let nanos = bytes as u128 * u128::from(Nanos::PER_SECOND);
-        (nanos / u128::from(self.settings.bytes_per_second.max(1))) as u64
     }
 
     /// The group leaves this shard.
@@ -325,6 +322,9 @@ impl Snapshots {
                     let lineage = store.checkpoint_lineage(group);
                     lineage.into_iter().for_each(|lineage| lineage.encode(&mut described));
                     let (peer, asked_at) = (from, now);
+                    if self.serves.is_empty() {
+                        self.rate = Rate::from(self.rate.next_at().max(now));
+                    }
                     self.serves.push(Serve {
                         group,
                         transfer,
@@ -356,7 +356,6 @@ impl Snapshots {
         entries: &[u8],
         now: Nanos,
     ) {
-        let pause = self.pause_nanos(entries.len());
         let fetch = self.fetch.as_mut().expect("it is fetched");
         // A repetition, or more than the store has room for.
         if fetch.complete || part != fetch.part || head.slot < fetch.at_least {
@@ -387,7 +386,8 @@ impl Snapshots {
         fetch.part += 1;
         fetch.complete = last;
         (fetch.asked_at, fetch.silent, fetch.not_yet) = (None, 0, 0);
-        fetch.not_before = fetch.not_before.max(Nanos(now.0.saturating_sub(pause))) + pause;
+        fetch.rate.spend(entries.len(), self.settings.bytes_per_second, now);
+        fetch.not_before = fetch.rate.next_at();
         if last {
             self.say_done(members);
         }
@@ -641,7 +641,7 @@ impl Snapshots {
         let mut again = false;
         let mut at = 0;
         while at < self.serves.len() {
-            let pause_from = self.serve_at;
+            let next_at = self.rate.next_at();
             let serve = &mut self.serves[at];
             if now >= serve.asked_at + SERVE_NANOS_MAX {
                 store.release_snapshot(serve.pin);
@@ -650,8 +650,8 @@ impl Snapshots {
             }
             at += 1;
             let Some((part, after)) = &serve.asked else { continue };
-            if now < pause_from {
-                self.wake_by(pause_from);
+            if now < next_at {
+                self.wake_by(next_at);
                 break;
             }
             let refusal = match store.read_snapshot(serve.pin, after, now) {
@@ -669,8 +669,7 @@ impl Snapshots {
                     let message = SnapshotPart { configuration: &serve.described, ..part };
                     links.send_large(serve.peer, &message);
                     serve.asked = None;
-                    let pause = self.pause_nanos(bytes);
-                    self.serve_at = pause_from.max(Nanos(now.0.saturating_sub(pause))) + pause;
+                    self.rate.spend(bytes, self.settings.bytes_per_second, now);
                     continue;
                 }
                 SnapshotRead::NotYet { run_again } => {
@@ -731,6 +730,7 @@ impl Fetch {
             complete: false,
             asked_at: None,
             not_before,
+            rate: Rate::from(not_before),
             silent: 0,
             not_yet: 0,
         }

@@ -1,0 +1,64 @@
+//! When the next part of a snapshot may go.
+//!
+//! The receiver takes no parts while a checkpoint waits for its last pages, which under load is much of the time.
+//! Such pauses are made up for, at twice the rate at most. Time in which nothing was to be copied is not.
+
+use forebay_core::time::Nanos;
+
+/// Longer pauses are made up for no more than this.
+const OWED_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
+/// Times the rate, while they are.
+const HASTE: u64 = 2;
+
+/// See the module's docs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rate {
+    /// When what has gone so far would have, at the rate, and in haste.
+    steady_at: Nanos,
+    hasty_at: Nanos,
+}
+
+impl Rate {
+    /// Nothing goes before `at`, and nothing is owed then.
+    pub(super) fn from(at: Nanos) -> Rate {
+        Rate { steady_at: at, hasty_at: at }
+    }
+
+    /// The next part does not go before.
+    pub(super) fn next_at(self) -> Nanos {
+        self.steady_at.max(self.hasty_at)
+    }
+
+    /// A part has gone.
+    pub(super) fn spend(&mut self, bytes: usize, bytes_per_second: u64, now: Nanos) {
+        let nanos = bytes as u128 * u128::from(Nanos::PER_SECOND);
+        let nanos = (nanos / u128::from(bytes_per_second.max(1))) as u64;
+        let ago = |nanos: u64| Nanos(now.0.saturating_sub(nanos));
+        self.steady_at = self.steady_at.max(ago(OWED_NANOS_MAX)) + nanos;
+        self.hasty_at = self.hasty_at.max(ago(nanos / HASTE)) + nanos / HASTE;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_is_made_up_for_at_twice_the_rate_and_a_long_one_in_part() {
+        // Ten parts a second, but for the seconds of a pause.
+        let by_second = |pause: std::ops::Range<u64>| {
+            let (mut rate, mut parts) = (Rate::from(Nanos(0)), [0; 14]);
+            for millis in (0..14_000).filter(|millis| !pause.contains(&(millis / 1000))) {
+                let now = Nanos(millis * Nanos::PER_MILLI);
+                if now >= rate.next_at() {
+                    rate.spend(100, 1000, now);
+                    parts[millis as usize / 1000] += 1;
+                }
+            }
+            parts
+        };
+        assert_eq!(by_second(0..0), [10; 14]);
+        assert_eq!(by_second(1..2)[..5], [10, 0, 20, 10, 10]);
+        assert_eq!(by_second(1..9)[8..], [0, 21, 20, 19, 10, 10]);
+    }
+}
