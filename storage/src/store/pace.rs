@@ -38,6 +38,9 @@ const UNITS_PER_ENTRY_GUESS: usize = 12;
 const DONE_AT: f64 = 0.8;
 /// What writes may use before the checkpoint has done anything.
 const HEAD_START: f64 = 0.25;
+/// With less than this part of the log free, a checkpoint's pages hurry. One that took its time would leave the next
+/// no more room than it had itself, and that is too little for a slow flush: writes would stand still at a full log.
+const TIGHT_PART: u64 = 6;
 /// What an entry takes in log and overlay beside its bytes, about.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// What a follower may lack at most: a fraction of a second of a fast device's writes, which is how long a
@@ -144,7 +147,9 @@ impl Store {
             return false;
         }
         let used = self.room_used();
-        self.checkpoint.hastened || used > DONE_AT || used * DONE_AT > self.checkpoint_progress()
+        let is_tight = self.log.free_bytes() < self.config.log.client_bytes() / TIGHT_PART;
+        let is_awaited = self.checkpoint.hastened || is_tight;
+        is_awaited || used > DONE_AT || used * DONE_AT > self.checkpoint_progress()
     }
 
     /// Lets a write wait that is too far ahead of the checkpoint.

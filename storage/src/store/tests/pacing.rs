@@ -250,6 +250,30 @@ fn checkpoints_that_begin_in_a_nearly_full_log_make_writes_wait_longer_but_nothi
 }
 
 #[test]
+fn pages_hurry_where_the_log_is_tight_although_no_write_waits_yet() {
+    let most_in_flight = |log_fill_percent| {
+        let device = Device { nanos_each: 60_000, bytes_per_second: 20 << 20, flush_nanos: 0 };
+        let config = StoreConfig { log_fill_percent, overlay_fill_percent: 90, ..config() };
+        let mut client = Client::new(config, device, 20_000, 300);
+        let mut number = 0;
+        while client.rig.store.checkpoint.is_idle() {
+            (number..number + 8).for_each(|number| _ = client.put(number).unwrap());
+            number += 8;
+            (0..4).for_each(|_| client.turn());
+        }
+        let mut most = 0;
+        while !client.rig.store.checkpoint.is_idle() {
+            client.turn();
+            most = most.max(client.rig.store.checkpoint.page_writes);
+        }
+        client.end();
+        most
+    };
+    let (roomy, tight) = (most_in_flight(50), most_in_flight(88));
+    assert!(tight >= 2 * roomy, "{roomy} and {tight} writes");
+}
+
+#[test]
 fn large_values_are_read_side_by_side_for_snapshots_and_ranges() {
     for descending in [None, Some(false), Some(true)] {
         let mut rig = Rig::new(tiny(), 2);
