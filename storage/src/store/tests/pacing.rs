@@ -251,16 +251,24 @@ fn checkpoints_that_begin_in_a_nearly_full_log_make_writes_wait_longer_but_nothi
 
 #[test]
 fn pages_hurry_where_the_log_is_tight_although_no_write_waits_yet() {
-    let most_in_flight = |log_fill_percent| {
+    let most_in_flight = |free_percent: u64| {
         let device = Device { nanos_each: 60_000, bytes_per_second: 20 << 20, flush_nanos: 0 };
-        let config = StoreConfig { log_fill_percent, overlay_fill_percent: 90, ..config() };
-        let mut client = Client::new(config, device, 20_000, 300);
-        let mut number = 0;
-        while client.rig.store.checkpoint.is_idle() {
-            (number..number + 8).for_each(|number| _ = client.put(number).unwrap());
-            number += 8;
-            (0..4).for_each(|_| client.turn());
+        let mut client = Client::new(config(), device, 20_000, 300);
+        let all = client.rig.config.log.client_bytes();
+        // No checkpoint begins beside one that is under way, and this one is far from its end.
+        client.rig.store.checkpoint.phase = crate::store::checkpoint::Phase::Flushing {
+            op: OpId(u64::MAX),
+            root: crate::space::SpaceRoot { checkpoint: 0, file_blocks: 0, digest: 0 },
+        };
+        client.rig.store.checkpoint.blocked = true;
+        while client.rig.store.log.free_bytes() * 100 > all * free_percent {
+            client.run(1, 2);
         }
+        client.run(20, 0);
+        let checkpoint = &mut client.rig.store.checkpoint;
+        (checkpoint.phase, checkpoint.blocked) = (crate::store::checkpoint::Phase::Idle, false);
+        client.rig.store.want_checkpoint();
+        client.turn();
         let mut most = 0;
         while !client.rig.store.checkpoint.is_idle() {
             client.turn();
@@ -269,7 +277,7 @@ fn pages_hurry_where_the_log_is_tight_although_no_write_waits_yet() {
         client.end();
         most
     };
-    let (roomy, tight) = (most_in_flight(50), most_in_flight(88));
+    let (roomy, tight) = (most_in_flight(50), most_in_flight(15));
     assert!(tight >= 2 * roomy, "{roomy} and {tight} writes");
 }
 
