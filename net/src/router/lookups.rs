@@ -80,6 +80,8 @@ pub(super) struct Lookups {
     are_awaited: bool,
     /// The first beat that has had no frame.
     beat_at: Nanos,
+    /// By how much its beats are ahead of the clock's: threads do not all ask at the same moment.
+    phase_nanos: u64,
     /// By server, oldest first.
     under_way: Vec<VecDeque<Sent>>,
     spares: Vec<Vec<Asked>>,
@@ -89,9 +91,10 @@ pub(super) struct Lookups {
 }
 
 impl Lookups {
-    pub(super) fn new(servers: Vec<At>, first: usize) -> Lookups {
+    pub(super) fn new(servers: Vec<At>, random: u64) -> Lookups {
+        let (first, phase_nanos) = (random as usize % servers.len().max(1), random % BEAT_NANOS);
         let under_way = servers.iter().map(|_| VecDeque::new()).collect();
-        Lookups { servers, first, under_way, ..Lookups::default() }
+        Lookups { servers, first, phase_nanos, under_way, ..Lookups::default() }
     }
 
     /// How many must say "not known" before that is an answer.
@@ -143,7 +146,8 @@ impl Lookups {
         if self.asked.is_empty() || (now < self.beat_at && self.asked.len() < QUESTIONS_ENOUGH) {
             return frames;
         }
-        (self.beat_at, self.are_awaited) = (Nanos(now.0 - now.0 % BEAT_NANOS) + BEAT_NANOS, false);
+        self.beat_at = now + (BEAT_NANOS - (now.0 + self.phase_nanos) % BEAT_NANOS);
+        self.are_awaited = false;
         let chosen = self.choose(dials);
         let mut begin = 0;
         while begin < self.asked.len() {

@@ -128,12 +128,11 @@ impl Router {
     pub fn new(context: RouterContext) -> Router {
         let mut dials = Dials::default();
         let servers: Vec<At> = context.memds.iter().map(|at| dials.server(*at)).collect();
-        let first = context.random_seed as usize % servers.len().max(1);
         Router {
             clients: Clients::default(),
             routes: Routes::new(context.zone, context.forget_nanos),
             complete: vec![false; servers.len()],
-            lookups: Lookups::new(servers, first),
+            lookups: Lookups::new(servers, context.random_seed),
             dials,
             requests: Requests::default(),
             pauses: BinaryHeap::new(),
