@@ -4,6 +4,7 @@
 //!   one connection, one request at a time      many connections
 //!     direct ──► leader                          direct ──► leader     CPU of the nodes for a Get
 //!     routed ──► router ──► leader               routed ──► router …   CPU of the router for a Get
+//!     relayed ─► bare relay ─► leader
 //!   in turns of a hundred                      in turns of a run
 //! ```
 
@@ -14,6 +15,7 @@ use forebay_core::routing::Refusal;
 use hdrhistogram::Histogram;
 
 use super::clusters::{create_first, runtime};
+use super::relay::relayed;
 use super::{Bench, contest};
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, whole};
@@ -23,13 +25,15 @@ use crate::fleet::front::{Front, RouterKind};
 use crate::generator::KEY_BYTES;
 use crate::sys;
 use crate::target::forebay::Forebay;
-use crate::target::session::Session;
-use crate::target::{CONNECT_TIMEOUT, Outcome, Request, Setup, Target as _, TargetUrl};
+use crate::target::session::{Dial, Session};
+use crate::target::{CONNECT_TIMEOUT, Outcome, Request, Setup, Target as _, TargetUrl, dial};
 use crate::workload::KeySpelling;
 
 const TABLE: &str = "hop";
 /// Requests of one kind and way before it is another's turn: so short that both meet the same machine.
 const TURN: u64 = 100;
+/// Direct, routed, relayed.
+const WAYS: usize = 3;
 /// What a routed request may take beyond a direct one, at the median, in microseconds.
 const AIM_US: f64 = 40.0;
 /// A leader is found within so many attempts.
@@ -44,9 +48,9 @@ struct Way {
 }
 
 impl Way {
-    fn open(url: &TargetUrl) -> Result<Way, BenchError> {
+    fn open(url: &TargetUrl, dial: Dial) -> Result<Way, BenchError> {
         let target = Forebay::setup(url, &Setup::plain(TABLE)).map_err(|error| error.of(url))?;
-        let session = Session::connect(&target, CONNECT_TIMEOUT)?;
+        let session = Session::connect_by(&target, CONNECT_TIMEOUT, dial)?;
         Ok(Way { target, session })
     }
 
@@ -100,7 +104,8 @@ pub(super) fn hop(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         "A router's hop",
         &format!(
             "Three nodes, two MemDS servers and one router. Latency: one connection, one request at a \
-             time, direct and routed ones in turns of {TURN}. CPU: {} connections, and each way's runs in \
+             time, in turns of {TURN}: direct, routed, and by a relay that only passes bytes on. \
+             CPU: {} connections, and each way's runs in \
              turn.",
             bench.args.bench.connections
         ),
@@ -121,19 +126,21 @@ pub(super) fn hop(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     cpu(bench, &cluster, &front)
 }
 
-/// Medians of Gets and Puts, each direct and routed, round by round.
+/// Medians of Gets and Puts, each direct, routed and relayed, round by round.
 fn latency(bench: &mut Bench<'_>, urls: [&TargetUrl; 2]) -> Result<(), BenchError> {
-    let mut ways = [Way::open(urls[0])?, Way::open(urls[1])?];
+    let mut ways =
+        [Way::open(urls[0], dial)?, Way::open(urls[1], dial)?, Way::open(urls[0], relayed)?];
     let args = &bench.args.bench;
     let (records, value) = (args.records, vec![7; args.value_bytes as usize]);
     let mut key = KeySpelling::new(KEY_BYTES);
-    let (mut medians, mut p99s) = ([const { Vec::new() }; 4], [const { Vec::new() }; 4]);
+    let (mut medians, mut p99s) =
+        ([const { Vec::new() }; 2 * WAYS], [const { Vec::new() }; 2 * WAYS]);
     let mut next = 0;
     for _ in 0..args.rounds {
-        let mut times = [(); 4].map(|()| Histogram::<u64>::new(3).expect("three digits"));
+        let mut times = [(); 2 * WAYS].map(|()| Histogram::<u64>::new(3).expect("three digits"));
         let until = Instant::now() + bench.duration();
         while Instant::now() < until {
-            for (kind, times) in times.chunks_mut(2).enumerate() {
+            for (kind, times) in times.chunks_mut(WAYS).enumerate() {
                 for (way, times) in ways.iter_mut().zip(times) {
                     for record in next..next + TURN {
                         let key = key.spell(record % records);
@@ -156,8 +163,8 @@ fn latency(bench: &mut Bench<'_>, urls: [&TargetUrl; 2]) -> Result<(), BenchErro
     Ok(())
 }
 
-/// Of direct and routed Gets, then of direct and routed Puts.
-fn latencies(medians: &[Vec<f64>; 4], p99s: &[Vec<f64>; 4]) -> String {
+/// Of Gets by each way, then of Puts.
+fn latencies(medians: &[Vec<f64>; 2 * WAYS], p99s: &[Vec<f64>; 2 * WAYS]) -> String {
     let mut table = Table::new([
         "median of rounds, us",
         "direct, p50",
@@ -166,13 +173,17 @@ fn latencies(medians: &[Vec<f64>; 4], p99s: &[Vec<f64>; 4]) -> String {
         "min–max",
         "direct, p99",
         "routed, p99",
+        "a bare relay's hop",
+        "min–max",
     ]);
     let mut worst = 0.0_f64;
-    for (name, (medians, p99s)) in ["Get", "Put"].iter().zip(medians.chunks(2).zip(p99s.chunks(2)))
+    for (name, (medians, p99s)) in
+        ["Get", "Put"].iter().zip(medians.chunks(WAYS).zip(p99s.chunks(WAYS)))
     {
-        let more: Vec<f64> =
-            medians[1].iter().zip(&medians[0]).map(|(routed, direct)| routed - direct).collect();
-        let more = Spread::of(&more);
+        let [more, least] = [&medians[1], &medians[2]].map(|way| {
+            let more = way.iter().zip(&medians[0]).map(|(longer, direct)| longer - direct);
+            Spread::of(&more.collect::<Vec<_>>())
+        });
         worst = worst.max(more.median);
         let median = |values: &Vec<f64>| format!("{:.1}", Spread::of(values).median);
         table.row([
@@ -183,6 +194,8 @@ fn latencies(medians: &[Vec<f64>; 4], p99s: &[Vec<f64>; 4]) -> String {
             format!("{:.1}–{:.1}", more.min, more.max),
             median(&p99s[0]),
             median(&p99s[1]),
+            format!("{:.1}", least.median),
+            format!("{:.1}–{:.1}", least.min, least.max),
         ]);
     }
     let verdict = if worst <= AIM_US { "reached" } else { "**missed**" };
@@ -253,12 +266,21 @@ mod tests {
 
     #[test]
     fn the_hop_is_what_a_round_adds() {
-        let medians = [vec![10.0, 20.0], vec![40.0, 52.0], vec![100.0, 100.0], vec![130.0, 160.0]];
+        let medians = [
+            [10.0, 20.0],
+            [40.0, 52.0],
+            [30.0, 42.0],
+            [100.0, 100.0],
+            [130.0, 160.0],
+            [120.0, 124.0],
+        ]
+        .map(Vec::from);
         let said = latencies(&medians, &medians);
         assert!(
             said.contains(" 31.0 | 30.0–32.0 ") && said.contains(" 45.0 | 30.0–60.0 "),
             "{said}"
         );
+        assert!(said.contains(" 21.0 | 20.0–22.0 "), "{said}");
         assert!(said.contains("**missed**"), "{said}");
     }
 }

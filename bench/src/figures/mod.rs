@@ -11,7 +11,7 @@
 //! | scale | puts and gets at 1k, 100k, 10M items; amplification | each other |
 //! | syscalls | io_uring_enter for each request | none: a count |
 //! | generator | the client's own CPU for each operation; its timing error | redis-benchmark; a known delay |
-//! | hop | time and CPU that a router adds | the nodes without one |
+//! | hop | time and CPU that a router adds | the nodes without one; a relay that only passes bytes on |
 //! | constant-work | questions, frames and CPU of MemDS, whatever routers know | a router that asks on a miss only |
 //! | memds-loss | all MemDS servers away: errors, and how soon all is known again | the time before |
 //! | growth | throughput while a table divides by size | a table that does not |
@@ -34,6 +34,7 @@ mod memory;
 mod open_loop;
 mod page_server;
 mod pulse;
+mod relay;
 mod requests;
 mod scale;
 mod splits;

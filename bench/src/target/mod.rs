@@ -104,7 +104,7 @@ pub(crate) use with_target;
 
 /// A blocking connection for questions before or after a run; `timeout` is for reaching the server,
 /// and for each answer.
-fn dial(address: SocketAddr, timeout: Duration) -> std::io::Result<TcpStream> {
+pub(crate) fn dial(address: SocketAddr, timeout: Duration) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&address, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_nodelay(true)?;

@@ -1,13 +1,16 @@
 //! A target over blocking sockets, for what happens before and after a measured run.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use forebay_net::machine::SendBuf;
 
 use super::{Codec, Outcome, Request, Target};
 use crate::error::BenchError;
+
+/// Makes a connection within some time.
+pub(crate) type Dial = fn(SocketAddr, Duration) -> std::io::Result<TcpStream>;
 
 /// Connections to every address of a target; of replicas, to those that can be reached.
 #[derive(Debug)]
@@ -28,9 +31,18 @@ struct Link<C> {
 impl<T: Target> Session<T> {
     /// Connects to every address of `target`.
     pub(crate) fn connect(target: &T, timeout: Duration) -> Result<Session<T>, BenchError> {
+        Session::connect_by(target, timeout, super::dial)
+    }
+
+    /// The same, where `dial` makes the connections.
+    pub(crate) fn connect_by(
+        target: &T,
+        timeout: Duration,
+        dial: Dial,
+    ) -> Result<Session<T>, BenchError> {
         let mut links = Vec::new();
         for &address in target.addresses() {
-            match super::dial(address, timeout) {
+            match dial(address, timeout) {
                 Ok(stream) => {
                     let (codec, out) = (target.codec(), SendBuf::new());
                     links.push(Some(Link { codec, stream, out, outstanding: 0 }));
