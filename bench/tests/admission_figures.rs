@@ -330,11 +330,12 @@ fn a_quiet_tenant_notices_little_of_a_loud_one() {
             nodes.native()
         );
         let run = tool(&run, nodes.dir());
-        let mut polite = Command::new("nice");
-        polite.args(["-n", "19"]).arg(run.get_program()).args(run.get_args());
+        let mut polite = Command::new("chrt");
+        polite.args(["--idle", "0"]).arg(run.get_program()).args(run.get_args());
         polite.current_dir(nodes.dir()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut noise = Owned(polite.spawn().unwrap());
-        std::thread::sleep(Duration::from_secs(1));
+        // Until it has used what it saved meanwhile.
+        std::thread::sleep(Duration::from_secs(2));
         beside.push(quiet(&format!("beside-{round}")));
         assert!(noise.0.wait().unwrap().success(), "the loud one");
     }

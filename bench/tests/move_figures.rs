@@ -1,6 +1,7 @@
 //! What moves cost, measured: `cargo test --release -p forebay-bench --test move_figures -- --ignored --nocapture`,
 //! after `cargo build --release --workspace`. `FOREBAY_MOVES_GIGABYTES` is the table's size, 10 if it is not set; the
-//! disk needs six times as much. `FOREBAY_MOVES_MIB_PER_SECOND` is the rate of copies, 64 if it is not set.
+//! disk needs six times as much. `FOREBAY_MOVES_MIB_PER_SECOND` is the rate of copies, 64 if it is not set, and
+//! `FOREBAY_MOVES_LOG_SEGMENTS` the nodes' `log_segments`, 16.
 
 mod support;
 
@@ -49,13 +50,15 @@ impl Cluster {
     /// The first three are a cluster, and have the table.
     fn start() -> Cluster {
         let (dir, mib_per_second) = (durable_dir(), setting("FOREBAY_MOVES_MIB_PER_SECOND", 64));
+        let log_segments = setting("FOREBAY_MOVES_LOG_SEGMENTS", 16);
         let node = |place: usize| {
             // A cluster whose ports the kernel chooses does not grow.
             let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
             let [native, peer] = free.map(|port| port.local_addr().unwrap());
             let config = format!(
                 "data = \"{place}\"\nnative = \"{native}\"\nhttp = \"off\"\npin_cores = false\ninsecure = true\n\
-                 snapshot_bytes_per_second = \"{mib_per_second}MiB\"\n[cluster]\npeer = \"{peer}\"\naz = {}\n",
+                 snapshot_bytes_per_second = \"{mib_per_second}MiB\"\nlog_segments = {log_segments}\n\
+                 [cluster]\npeer = \"{peer}\"\naz = {}\n",
                 place % 3
             );
             std::fs::write(dir.path().join("node.toml"), config).unwrap();
@@ -112,7 +115,7 @@ impl Cluster {
 
     /// Measures what `begin` sets off, onto so many nodes. Whether the aims are met.
     fn measure<T>(&self, name: &str, rate: &str, targets: u64, begin: impl FnOnce() -> T) -> bool {
-        let before = self.under_load(rate, || std::thread::sleep(Duration::from_secs(30)));
+        let before = self.under_load(rate, || std::thread::sleep(Duration::from_secs(60)));
         let (_begun, at) = (begin(), Instant::now());
         while self.moves()["moving"] == 0 {
             assert!(at.elapsed() < Duration::from_secs(120), "nothing moves");
@@ -137,6 +140,7 @@ impl Cluster {
 #[ignore = "a measurement"]
 fn three_nodes_become_six_and_one_of_four_is_emptied() {
     let mut cluster = Cluster::start();
+    println!("loaded");
     let peak = cluster.under_load("", || std::thread::sleep(Duration::from_secs(15)));
     let rate = format!("--rate {:.0}", number(&peak["achieved_ops_s"]) / 2.0);
     let join =
