@@ -25,7 +25,7 @@
 //! # Pace
 //! The receiver asks for one part at a time, and for the next when the store has room for it and its
 //! rate ([`SnapshotSettings::bytes_per_second`]) allows; the source keeps to the same rate over all
-//! that it serves ([`Rate`]). Silence for [`SnapshotSettings::silent_nanos`] is answered by asking again; after
+//! that it serves (`Rate`). Silence for [`SnapshotSettings::silent_nanos`] is answered by asking again; after
 //! `SILENT_MAX` times, or at a refusal that time does not mend, the next storage replica is asked, by
 //! a new transfer from the beginning.
 //!
