@@ -351,26 +351,27 @@ fn a_quiet_tenant_notices_little_of_a_loud_one() {
 #[test]
 #[ignore = "a measurement"]
 fn admission_costs_little() {
-    // Runs differ by far more than the aim allows: many short ones.
-    const ROUNDS: usize = 31;
-    let nodes =
-        Nodes::start("--nodes 1 --partition-read-units 10000000 --partition-write-units 10000000");
-    nodes.load("cost", "");
+    const ROUNDS: usize = 15;
+    // Runs one after the other differ by far more than the aim allows. So two nodes share the first core at the same
+    // time, one with a limit and one without, and their generators the second.
+    let nodes = [(); 2].map(|()| {
+        Nodes::start("--nodes 1 --partition-read-units 10000000 --partition-write-units 10000000")
+    });
+    nodes.iter().for_each(|node| node.load("cost", ""));
     // Where no table has a limit requests are not looked at when they enter, and units are counted all the same.
-    let on = "--read-units 10000000 --write-units 10000000";
-    let speed = |workload: &str, capacity: &str| {
-        nodes.table("cost", capacity);
-        let more = format!("--table cost --workload {workload} --connections 64 --depth 16");
-        number(&nodes.run("cost", &format!("{more} --duration 1"))["achieved_ops_s"])
+    let limited_by_other = |workload: &str, limited: usize| {
+        nodes[limited].table("cost", "--read-units 10000000 --write-units 10000000");
+        nodes[1 - limited].table("cost", "--unmetered");
+        let more = format!(
+            "--table cost --workload {workload} --connections 64 --depth 16 --duration 2 --core 1"
+        );
+        let loads = nodes.each_ref().map(|node| (node, node.begin("cost", node.native(), &more)));
+        let speeds = loads.map(|(node, load)| number(&node.end("cost", load)["achieved_ops_s"]));
+        speeds[limited] / speeds[1 - limited]
     };
+    // Each has the limit once in a round: one process may be faster than the other.
     let [puts, gets] = ["puts", "gets"].map(|workload| {
-        let ratio = |round: usize| {
-            // Who goes first changes: a store that has just been written to is slower.
-            let is_even = round.is_multiple_of(2);
-            let order = if is_even { ["--unmetered", on] } else { [on, "--unmetered"] };
-            let speeds = order.map(|capacity| speed(workload, capacity));
-            if is_even { speeds[1] / speeds[0] } else { speeds[0] / speeds[1] }
-        };
+        let ratio = |_| (limited_by_other(workload, 0) * limited_by_other(workload, 1)).sqrt();
         Spread::of((0..ROUNDS).map(ratio))
     });
     println!(

@@ -108,12 +108,19 @@ impl Partition {
     }
 
     /// What there is, with what was saved if that may be spent.
+    #[inline]
     pub(super) fn level(&self, may_burst: bool) -> i64 {
         self.allocated.level() + if may_burst { self.saved } else { 0 }
     }
 
     pub(super) fn rate(&self) -> i64 {
         self.allocated.rate()
+    }
+
+    /// [`Partition::take`] where what is allocated suffices.
+    #[inline]
+    pub(super) fn take_allocated(&mut self, amount: i64) {
+        self.allocated.take(amount);
     }
 
     /// What is allocated goes first, then what was saved; the rest is a debt.

@@ -62,10 +62,16 @@ impl Promises {
     /// Whether a request may pass that costs at least `cost`; after how long it shall come back, if not.
     #[inline]
     pub(super) fn ask(&mut self, who: u32, cost: i64, left: Left, now: Nanos) -> Result<(), u64> {
-        if self.made.is_empty() && left.level >= cost {
+        if self.is_free(cost, left.level) {
             return Ok(());
         }
         self.ask_for_scarce(who, cost, left, now)
+    }
+
+    /// Whether anybody may take so much of that level.
+    #[inline]
+    pub(super) fn is_free(&self, cost: i64, level: i64) -> bool {
+        self.made.is_empty() && level >= cost
     }
 
     #[cold]
@@ -93,9 +99,14 @@ impl Promises {
     }
 
     /// What a request came to.
+    #[inline]
     pub(super) fn learn(&mut self, cost: i64) {
-        self.spread += ((cost - self.mean).abs() - self.spread) / 32;
-        self.mean += (cost - self.mean) / 32;
+        let beyond = cost - self.mean;
+        // Where all cost alike, neither changes any more.
+        if beyond.abs().max(self.spread) >= 64 {
+            self.spread += (beyond.abs() - self.spread) / 32;
+            self.mean += beyond / 32;
+        }
     }
 
     /// Strangers leave so much, because those who wait may cost more than was thought: by how much all of them

@@ -26,8 +26,8 @@ use crate::time::Nanos;
 /// A write counts as so many reads where a shard's units are added up, as in DynamoDB's limits of a partition.
 const READS_A_WRITE: u64 = 3;
 /// After so many writes in a row whose old items cost no more than the new ones, a partition's old items are not
-/// looked for until the second ends: each look costs a Put as much as a read.
-const VAIN_LOOKS_MAX: u32 = 4_096;
+/// looked for until the second ends: each look costs a Put as much as a read. More than a partition takes by default.
+const VAIN_LOOKS_MAX: u32 = 1_024;
 
 /// Why a request is throttled, by the names of DynamoDB's `ThrottlingReasons`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -103,6 +103,8 @@ pub struct Consumed {
 struct Limited {
     partition: Partition,
     promises: Promises,
+    /// When time last passed for it, and for its table's share.
+    passed_at: Nanos,
 }
 
 impl Consumed {
@@ -142,12 +144,22 @@ struct Group {
     last_second: Consumed,
     /// See [`VAIN_LOOKS_MAX`].
     vain_looks: u32,
-    /// Its table, if that has a limit; then by operation.
-    limited: Option<Box<(TableId, [Limited; 2])>>,
+    /// If its table has a limit.
+    limits: Option<Box<Limits>>,
+}
+
+/// What a partition may spend.
+#[derive(Debug)]
+struct Limits {
+    table: TableId,
+    /// Of the table in [`Admission::metered`].
+    place: usize,
+    by_operation: [Limited; 2],
 }
 
 #[derive(Debug)]
 struct Metered {
+    table: TableId,
     capacity: Capacity,
     /// By operation; none on demand.
     shares: Option<[Share; 2]>,
@@ -158,7 +170,9 @@ struct Metered {
 pub struct Admission {
     caps: Caps,
     shard: Bucket,
-    metered: IdMap<TableId, Metered>,
+    metered: Vec<Metered>,
+    /// Of each table among them.
+    places: IdMap<TableId, usize>,
     /// By their numbers.
     groups: Vec<Group>,
     all: Consumed,
@@ -183,8 +197,8 @@ impl Admission {
     pub fn new(caps: Caps, now: Nanos) -> Admission {
         let mut shard = Bucket::new(thousandths(caps.shard_units), 1, now);
         shard.fill();
-        let (metered, groups, all) = (IdMap::default(), Vec::new(), Consumed::default());
-        Admission { caps, shard, metered, groups, all, crowded: (Vec::new(), now) }
+        let (metered, places, groups, all) = Default::default();
+        Admission { caps, shard, metered, places, groups, all, crowded: (Vec::new(), now) }
     }
 
     /// What partitions and the shard give.
@@ -210,7 +224,11 @@ impl Admission {
             }
         };
         let parts = parts.map(|(led, all)| WHOLE * led.min(all) / all.max(1));
-        let metered = self.metered.entry(table).or_insert(Metered { capacity, shares: None });
+        let place = *self.places.entry(table).or_insert_with(|| {
+            self.metered.push(Metered { table, capacity, shares: None });
+            self.metered.len() - 1
+        });
+        let metered = &mut self.metered[place];
         metered.capacity = capacity;
         match (limits, &mut metered.shares) {
             (None, shares) => *shares = None,
@@ -229,9 +247,14 @@ impl Admission {
 
     /// What a table uses without a limit is no debt when it gets one again.
     fn lift_limit(&mut self, table: TableId) {
-        if self.metered.remove(&table).is_some() {
-            for group in &mut self.groups {
-                group.limited.take_if(|limited| limited.0 == table);
+        let Some(place) = self.places.remove(&table) else { return };
+        self.metered.swap_remove(place);
+        let last = self.metered.len();
+        self.places.extend(self.metered.get(place).map(|moved| (moved.table, place)));
+        for group in &mut self.groups {
+            group.limits.take_if(|limits| limits.table == table);
+            if let Some(limits) = group.limits.as_mut().filter(|limits| limits.place == last) {
+                limits.place = place;
             }
         }
     }
@@ -239,7 +262,7 @@ impl Admission {
     /// The table's capacity, if it has a limit.
     #[must_use]
     pub fn capacity(&self, table: TableId) -> Option<Capacity> {
-        self.metered.get(&table).map(|metered| metered.capacity)
+        self.places.get(&table).map(|place| self.metered[*place].capacity)
     }
 
     /// Whether any table has a limit.
@@ -253,28 +276,31 @@ impl Admission {
     ///
     /// # Errors
     /// It is not served now.
-    #[inline]
     pub fn enter(&mut self, entry: &Entry, now: Nanos) -> Result<(), Throttle> {
         let Entry { table, group, operation, least, others_have_room, who } = *entry;
-        let Some(metered) = self.metered.get_mut(&table) else { return Ok(()) };
+        if let Some(group) = self.groups.get_mut(group as usize) {
+            // Its number may have been another group's.
+            group.limits.take_if(|limits| limits.table != table);
+        }
+        let Some(&place) = self.places.get(&table) else { return Ok(()) };
+        let metered = &mut self.metered[place];
         let (cost, at) = (amount(least), operation as usize);
         let limits = self.caps.of_partition();
         let new = || {
-            let limited = limits.map(|limit| Limited {
+            let by_operation = limits.map(|limit| Limited {
                 partition: Partition::new(limit, BURST_SECONDS, now),
                 promises: Promises::default(),
+                passed_at: Nanos(u64::MAX),
             });
-            Box::new((table, limited))
+            Box::new(Limits { table, place, by_operation })
         };
         let number = group as usize;
         if self.groups.len() <= number {
             self.groups.resize_with(number + 1, Group::default);
         }
-        let Group { consumed, limited, .. } = &mut self.groups[number];
-        // Its number may have been another group's.
-        limited.take_if(|limited| limited.0 != table);
-        let (_, limited) = &mut **limited.get_or_insert_with(new);
-        let Limited { partition, promises } = &mut limited[at];
+        let Group { consumed, limits: known, .. } = &mut self.groups[number];
+        let Limited { partition, promises, passed_at } =
+            &mut known.get_or_insert_with(new).by_operation[at];
         self.shard.pass(now);
         partition.pass(now);
         let level = partition.level(self.shard.level() > 0 && others_have_room);
@@ -290,6 +316,7 @@ impl Admission {
         let Err((cause, retry_after_nanos)) = asked else {
             promises.kept(who);
             partition.take(cost);
+            *passed_at = now;
             return Ok(());
         };
         let limit = match (cause, metered.capacity) {
@@ -305,6 +332,31 @@ impl Admission {
         Err(Throttle { cause, operation, limit, retry_after_nanos })
     }
 
+    /// [`Admission::enter`] for most requests, at a fraction of its cost: another one has entered at the same moment,
+    /// nobody waits, and what is allocated suffices. False: nothing was taken, and that is to decide.
+    #[inline(always)]
+    pub fn enter_freely(
+        &mut self,
+        (table, group): (TableId, u32),
+        operation: Operation,
+        least: Units,
+        now: Nanos,
+    ) -> bool {
+        let limits = self.groups.get_mut(group as usize).and_then(|it| it.limits.as_deref_mut());
+        let Some(limits) = limits.filter(|limits| limits.table == table) else { return false };
+        let (cost, at) = (amount(least), operation as usize);
+        let Limited { partition, promises, passed_at } = &mut limits.by_operation[at];
+        if *passed_at != now || !promises.is_free(cost, partition.level(false)) {
+            return false;
+        }
+        let shares = self.metered[limits.place].shares.as_mut();
+        if shares.is_some_and(|shares| !shares[at].take_if_free(cost)) {
+            return false;
+        }
+        partition.take_allocated(cost);
+        true
+    }
+
     /// What was done came to `whole`, of which `least` was taken before: also where there was no limit to pass.
     #[inline]
     pub fn settle(&mut self, group: u32, operation: Operation, whole: Units, least: Units) {
@@ -312,21 +364,22 @@ impl Admission {
         if self.groups.len() <= number {
             self.groups.resize_with(number + 1, Group::default);
         }
-        let Group { consumed, limited, .. } = &mut self.groups[number];
+        let Group { consumed, limits, .. } = &mut self.groups[number];
         consumed.units[at] += whole;
         self.all.units[at] += whole;
-        self.shard.take(amount(whole) * weight(operation));
-        if let Some(limited) = limited {
-            let (cost, rest) = (amount(whole), (amount(whole) - amount(least)).max(0));
-            let (table, limited) = &mut **limited;
-            if rest > 0 {
-                limited[at].partition.take(rest);
-            }
-            limited[at].promises.learn(cost);
-            let metered = self.metered.get_mut(table);
-            if let Some(shares) = metered.and_then(|metered| metered.shares.as_mut()) {
-                shares[at].settle(rest);
-                shares[at].learn(cost);
+        let cost = amount(whole);
+        self.shard.take(cost * weight(operation));
+        let Some(limits) = limits else { return };
+        let Limited { partition, promises, .. } = &mut limits.by_operation[at];
+        let share = self.metered[limits.place].shares.as_mut().map(|shares| &mut shares[at]);
+        promises.learn(cost);
+        if whole > least {
+            partition.take(cost - amount(least));
+        }
+        if let Some(share) = share {
+            share.learn(cost);
+            if whole > least {
+                share.settle(cost - amount(least));
             }
         }
     }
@@ -407,7 +460,7 @@ impl Admission {
         let Consumed { units: [reads, writes], throttled_by_partition, .. } = group.last_second;
         let percent = |halves: u64, cap: u64| halves * 50 / cap.max(1);
         let [reads_max, writes_max] = self.caps.of_partition();
-        let capacity = group.limited.as_ref().and_then(|limited| self.capacity(limited.0));
+        let capacity = group.limits.as_ref().map(|limits| self.metered[limits.place].capacity);
         let of_partition = match capacity {
             None => 0,
             Some(_) if throttled_by_partition != [0; 2] => 100,
@@ -450,8 +503,8 @@ impl Admission {
     /// For GAC servers: what is wanted of each table that has a limit of its own.
     pub fn reports(&mut self, now: Nanos) -> Vec<Report> {
         let mut reports = Vec::new();
-        for (table, metered) in &mut self.metered {
-            let shares = metered.shares.iter_mut().flatten();
+        for Metered { table, shares, .. } in &mut self.metered {
+            let shares = shares.iter_mut().flatten();
             for (share, operation) in shares.zip([Operation::Read, Operation::Write]) {
                 let (wanted, saved) = share.report(now);
                 reports.push(Report { table: table.0, operation, wanted, saved });
@@ -462,8 +515,8 @@ impl Admission {
 
     /// A GAC server grants something.
     pub fn hear(&mut self, server: u64, grant: &Grant, now: Nanos) {
-        let metered = self.metered.get_mut(&TableId(grant.table));
-        if let Some(shares) = metered.and_then(|metered| metered.shares.as_mut()) {
+        let place = self.places.get(&TableId(grant.table));
+        if let Some(shares) = place.and_then(|place| self.metered[*place].shares.as_mut()) {
             shares[grant.operation as usize].hear(server, grant, now);
         }
     }

@@ -157,12 +157,24 @@ impl Share {
         self.settle(cost);
     }
 
+    /// Takes so much if anybody may; time has passed before.
+    #[inline]
+    pub(super) fn take_if_free(&mut self, cost: i64) -> bool {
+        let is_free = self.promises.is_free(cost, self.bucket.level());
+        if is_free {
+            self.settle(cost);
+        }
+        is_free
+    }
+
+    #[inline]
     pub(super) fn settle(&mut self, cost: i64) {
         self.bucket.take(cost);
         self.spent = self.spent.saturating_add(cost);
     }
 
     /// What a request came to in the end.
+    #[inline]
     pub(super) fn learn(&mut self, cost: i64) {
         self.promises.learn(cost);
     }

@@ -322,9 +322,9 @@ fn old_items_are_looked_for_as_long_as_some_cost_more_than_the_new_ones() {
         };
         (1..=20_000).filter(write).count()
     };
-    assert_eq!(looks(&mut shard, usize::MAX), 4_096);
+    assert_eq!(looks(&mut shard, usize::MAX), 1_024);
     shard.end_second();
-    assert_eq!(looks(&mut shard, 4_000), 20_000);
+    assert_eq!(looks(&mut shard, 1_000), 20_000);
 }
 
 #[test]
@@ -340,4 +340,72 @@ fn what_was_used_without_a_limit_is_no_debt() {
     }
     shard.set_capacity(TABLE, Capacity::OnDemand, [(1, 1); 2], now);
     assert_eq!(shard.enter(&entry, now), Ok(()));
+}
+
+fn one_write(table: u64, group: u32, who: u32) -> Entry {
+    let (table, operation, least) = (TableId(table), Operation::Write, Units::write(0, 0));
+    Entry { table, group, operation, least, others_have_room: true, who }
+}
+
+fn provision(shard: &mut Admission, table: u64, write_units: u64, now: Nanos) {
+    let capacity = Capacity::Provisioned { read_units: 1, write_units };
+    shard.set_capacity(TableId(table), capacity, [(1, 1); 2], now);
+}
+
+#[test]
+fn entering_freely_changes_no_answer() {
+    for seed in 0..20 {
+        let (mut random, mut now, mut free) = (Random(seed), Nanos(SECOND), 0);
+        let caps = Caps { partition_write_units: 300, shard_units: 2_000, ..Caps::default() };
+        let mut shards = [(); 2].map(|()| Admission::new(caps, now));
+        for who in 0..5_000 {
+            if random.below(10) == 0 {
+                now = now + random.below(40 * MILLI);
+            }
+            let group = random.below(4) as u32;
+            let entry = one_write(u64::from(group % 3), group, who % 50);
+            if random.below(100) == 0 {
+                let write_units = 20 + random.below(400);
+                let capacity = match random.below(5) {
+                    0 => Capacity::Unmetered,
+                    1 => Capacity::OnDemand,
+                    _ => Capacity::Provisioned { read_units: 1, write_units },
+                };
+                for shard in &mut shards {
+                    shard.set_capacity(entry.table, capacity, [(1, 1); 2], now);
+                }
+            }
+            let [fast, slow] = &mut shards;
+            let is_free =
+                fast.enter_freely((entry.table, group), entry.operation, entry.least, now);
+            let entered = if is_free { Ok(()) } else { fast.enter(&entry, now) };
+            assert_eq!(entered, slow.enter(&entry, now), "seed {seed}, request {who}");
+            free += u32::from(is_free);
+            if entered.is_ok() {
+                let bytes = random.below(4_000) as usize;
+                shards.iter_mut().for_each(|shard| _ = shard.settle_write(group, 0, bytes));
+            }
+        }
+        let throttled = shards[0].consumed_by_all().throttled[1];
+        assert!(free > 300 && throttled > 30, "seed {seed}: {free} free, {throttled} throttled");
+    }
+}
+
+#[test]
+fn a_table_pays_for_no_other() {
+    let now = Nanos(SECOND);
+    let mut shard = Admission::new(Caps::default(), now);
+    let write = |shard: &mut Admission, table, group, bytes| {
+        let entered = shard.enter(&one_write(table, group, 0), now);
+        entered.map(|()| shard.settle_write(group, 0, bytes)).is_ok()
+    };
+    for table in 0..3 {
+        provision(&mut shard, table, 10 * (table + 1), now);
+        assert!(write(&mut shard, table, table as u32, 0));
+    }
+    // The last table takes the place of the first, and a group without a limit the number of the second's.
+    shard.set_capacity(TableId(0), Capacity::Unmetered, [(1, 1); 2], now);
+    assert!(write(&mut shard, 0, 1, 400_000));
+    let mut left = |table, group| (0..).take_while(|_| write(&mut shard, table, group, 0)).count();
+    assert_eq!([left(1, 5), left(2, 2)], [19, 29]);
 }

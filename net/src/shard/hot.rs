@@ -48,6 +48,11 @@ impl Hot {
         !self.watched.is_empty()
     }
 
+    /// Whether it waits for one of this partition.
+    pub(super) fn watches(&self, group: GroupOrdinal) -> bool {
+        self.watched.contains_key(&group)
+    }
+
     /// One note a partition, the newest.
     fn note(&mut self, at: Nanos, group: GroupOrdinal, note: SplitNote) {
         self.notes.retain(|known| known.group != group || known.note.divided);
@@ -70,15 +75,16 @@ impl Metering {
         };
         let leads = |group| groups.leads(group);
         let is_partition = |group| groups.tables.partition_of(group).is_some();
-        for group in admission.hot().map(GroupOrdinal) {
-            if used(group).is_hot() && leads(group) && is_partition(group) {
-                self.hot.watched.entry(group).or_default();
-            }
-        }
         // What was refused is no load.
         for Sampled { group, key, cost } in drawn.iter().filter(|sampled| sampled.cost > 0) {
             if let Some(watch) = self.hot.watched.get_mut(&group) {
                 watch.take(key, cost);
+            }
+        }
+        // Afterwards: what requests cost is looked at only while their partition is watched.
+        for group in admission.hot().map(GroupOrdinal) {
+            if used(group).is_hot() && leads(group) && is_partition(group) {
+                self.hot.watched.entry(group).or_default();
             }
         }
         let mut whole = Vec::new();

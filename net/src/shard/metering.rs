@@ -248,8 +248,11 @@ impl Items {
     /// What a request comes to, as far as that is at hand, in halves of a unit. Leaves the key in `self.key`.
     fn cost_of(&self, groups: &Groups, asked: &Asked) -> u64 {
         let Asked { part, operation, items, new_bytes, needs_leader } = *asked;
-        // A scan begins at a hash, and at no item.
-        if items != 1 || KeyRef::validate(self.key.as_bytes()).is_err() {
+        // Only a division goes by it. A scan begins at a hash, and at no item.
+        if !self.metering.hot.watches(part.group)
+            || items != 1
+            || KeyRef::validate(self.key.as_bytes()).is_err()
+        {
             return asked.least().halves;
         }
         let bytes = self.bytes_at_hand(groups, part.group);
@@ -290,7 +293,24 @@ impl Items {
         if !self.metering.looks_at_requests() || needs_leader && !groups.leads(group) {
             return Ok(());
         }
-        let is_drawn = self.metering.sample.draws();
+        let Metering { admission, sample, .. } = &mut self.metering;
+        let (is_drawn, least) = (sample.draws(), asked.least());
+        if !is_drawn && admission.enter_freely((table, group.0), operation, least, groups.now) {
+            return Ok(());
+        }
+        self.enter_closely(groups, caller, asked, is_drawn)
+    }
+
+    /// For one that may be throttled, or is of the sample.
+    #[inline(never)]
+    fn enter_closely(
+        &mut self,
+        groups: &Groups,
+        caller: Caller,
+        asked: &Asked,
+        is_drawn: bool,
+    ) -> Result<(), Refusal> {
+        let Asked { part: Part { table, group }, operation, .. } = *asked;
         let cost = is_drawn.then(|| self.cost_of(groups, asked));
         let key = self.key.as_bytes();
         let hash = key.first_chunk().map_or(0, |hash| u64::from_be_bytes(*hash));

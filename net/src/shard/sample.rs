@@ -90,9 +90,12 @@ impl Sample {
     }
 
     /// Whether the next request is one of them.
+    #[inline]
     pub(super) fn draws(&mut self) -> bool {
-        self.random = self.random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        self.random >> 29 == 0 && self.drawn.list.len() < SAMPLES_MAX
+        self.drawn.list.len() < SAMPLES_MAX && {
+            self.random = self.random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+            self.random >> 29 == 0
+        }
     }
 
     /// A request for this key came, and was drawn. A scan has none.
