@@ -244,6 +244,13 @@ impl Replica {
         Ok(slot)
     }
 
+    /// For a member of a child: the one beside the parent's leader stands at once, and this one only if that comes to
+    /// nothing. Who stood meanwhile would end the first lead, and leave its first writes unknown.
+    pub fn await_first_leader(&mut self, at: At<'_>) {
+        let spread = self.spread(at, self.settings.election_spread_nanos);
+        self.election_at = Some(at.now + self.settings.hand_over_nanos + spread);
+    }
+
     /// Up to here this shard has durable roots of the group, and of all that has left it. Beyond that its
     /// checkpoints say nothing about what the logs may let go of.
     pub fn vouch(&mut self, upto: Slot) {

@@ -141,7 +141,7 @@ impl Replica {
         at.liveness.suspects(leader.peer, &peers[..votes], at.now)
     }
 
-    fn spread(&self, at: At<'_>, nanos: u64) -> u64 {
+    pub(super) fn spread(&self, at: At<'_>, nanos: u64) -> u64 {
         if nanos == 0 { 0 } else { at.random % nanos }
     }
 

@@ -4,7 +4,7 @@
 //!   split(order) ─► may it be now? ─► entry staged, proposed ─► the upper half is fenced
 //!                                                                    │ chosen, applied: on every member
 //!   the child's replicas ◄── the store has made its members ◄────────┘
-//!      └► the one beside the parent's leader stands for election at once
+//!      └► the one beside the parent's leader stands for election at once, and the others wait for it
 //! ```
 //!
 //! An order that comes late or twice finds another epoch, or that its cut lies outside, and does nothing.
@@ -23,7 +23,7 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Divided, GroupOrdinal, Refused, Store};
 use thiserror::Error;
 
-use super::member::Members;
+use super::member::{Member, Members};
 use super::{Event, Replication};
 
 /// Who was asked for a checkpoint is not asked again before: it may be at one that began too early.
@@ -204,7 +204,13 @@ impl Members {
             let recovered = store.recovered(child);
             let may_trim = recovered.trimmed;
             // As after a restart: an earlier life of this shard may have passed the split, too (**Rule S4**).
-            let replica = Replica::recover(id, Settings::DEFAULT, recovered);
+            let mut replica = Replica::recover(id, Settings::DEFAULT, recovered);
+            let follows = |parent: &mut Member| {
+                parent.replica.leader().is_some_and(|leader| leader != parent.id)
+            };
+            if self.find(parent).is_some_and(follows) {
+                replica.await_first_leader(At { now, liveness: &self.liveness, random: id.0 });
+            }
             self.insert(store.group_id(child), child, role, replica, may_trim);
             self.vouch(store, parent);
             if self.find(parent).is_some_and(|parent| parent.serves) {

@@ -117,6 +117,32 @@ fn no_checkpoint_stands_before_the_first_leader_of_the_upper_half() {
 }
 
 #[test]
+fn nobody_stands_against_the_first_leader_of_the_upper_half_unless_it_does_not_come() {
+    for (stalled_millis, is_waited_for) in [(100, true), (300, false)] {
+        let mut world = World::new([MemberRole::Storage; NODES], 19);
+        let leader = world.await_leader(false);
+        let begun = (0..200).find_map(|_| {
+            let begun = world.split(leader).ok();
+            world.run(if begun.is_some() { 0 } else { 10 }, true);
+            begun
+        });
+        begun.expect("they have checkpoints soon");
+        // The others choose the split, and its own promise does not become durable.
+        world.nodes[leader].disk_ops = 0;
+        world.run(stalled_millis, false);
+        let other = &world.nodes[(leader + 1) % NODES];
+        let lineage = other.store.lineage(other.group).expect("it has passed the split");
+        let (_, child) = lineage.children(GROUP).next().expect("there is one");
+        let leads =
+            |node: &Node| node.store.group(child).is_some_and(|g| node.replication.leads(g));
+        assert_eq!(world.nodes.iter().any(leads), !is_waited_for, "after {stalled_millis} ms");
+        world.nodes[leader].disk_ops = 8;
+        world.run(10, false);
+        assert_eq!(leads(&world.nodes[leader]), is_waited_for);
+    }
+}
+
+#[test]
 fn whoever_wants_a_group_divided_has_its_replicas_write_checkpoints_at_once() {
     let interval = 600 * Nanos::PER_SECOND;
     let config = StoreConfig { checkpoint_interval_nanos: interval, ..store_config() };
