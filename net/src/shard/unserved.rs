@@ -10,6 +10,7 @@
 
 use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
+use forebay_storage::store::GroupOrdinal;
 
 use super::control::Control;
 use super::groups::Groups;
@@ -40,9 +41,24 @@ impl Lasting {
     }
 }
 
+/// Groups that had no leader at the last look, in order. Where partitions divide and leads move, some group is always
+/// between two leaders, each for a moment: that is no lack of a quorum.
+#[derive(Debug, Default)]
+struct Suspects(Vec<GroupOrdinal>);
+
+impl Suspects {
+    /// Whether one of these was among the last ones, too.
+    fn look(&mut self, groups: impl Iterator<Item = GroupOrdinal>) -> bool {
+        let before = std::mem::replace(&mut self.0, groups.collect());
+        self.0.sort_unstable();
+        self.0.iter().any(|group| before.binary_search(group).is_ok())
+    }
+}
+
 /// See the module's docs.
 #[derive(Debug, Default)]
 pub(super) struct Unserved {
+    suspects: Suspects,
     full: Lasting,
     leaderless: Lasting,
     clusterless: Lasting,
@@ -66,7 +82,12 @@ impl Observer {
 
         let seen = &mut self.unserved;
         seen.full.look(is_full, now, &metrics.puts_refused_since_boottime_nanoseconds);
-        let is_leaderless = metrics.groups_leaderless.get() > 0 || is_lost;
+        let known = groups.replication.as_deref().filter(|_| metrics.groups_leaderless.get() > 0);
+        let leaderless = known.into_iter().flat_map(|known| {
+            let members = known.statuses().filter(move |member| is_leaderless(known, member, now));
+            members.map(|member| member.ordinal)
+        });
+        let is_leaderless = seen.suspects.look(leaderless) || is_lost;
         seen.leaderless.look(is_leaderless, now, &metrics.leaderless_since_boottime_nanoseconds);
         if is_clusterless {
             seen.clusterless.look(true, now, &metrics.clusterless_since_boottime_nanoseconds);
@@ -108,6 +129,14 @@ fn is_silent(replication: &Replication, leader: Option<Peer>, now: Nanos) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn groups_that_take_turns_without_a_leader_lack_no_quorum() {
+        let mut suspects = Suspects::default();
+        let looks: [&[u32]; 6] = [&[1], &[3, 2], &[4], &[5, 4], &[], &[5]];
+        let lasts = looks.map(|groups| suspects.look(groups.iter().copied().map(GroupOrdinal)));
+        assert_eq!(lasts, [false, false, false, true, false, false]);
+    }
 
     #[test]
     fn a_short_break_does_not_end_it_and_a_long_one_does() {
