@@ -140,7 +140,6 @@ impl Cluster {
 #[ignore = "a measurement"]
 fn three_nodes_become_six_and_one_of_four_is_emptied() {
     let mut cluster = Cluster::start();
-    println!("loaded");
     let peak = cluster.under_load("", || std::thread::sleep(Duration::from_secs(15)));
     let rate = format!("--rate {:.0}", number(&peak["achieved_ops_s"]) / 2.0);
     let join =

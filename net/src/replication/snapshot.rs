@@ -131,7 +131,6 @@ struct Fetch {
     asked_at: Option<Nanos>,
     /// Not asked again before.
     not_before: Nanos,
-    rate: Rate,
     silent: u32,
     not_yet: u32,
 }
@@ -171,8 +170,9 @@ pub(super) struct Snapshots {
     serves: Vec<Serve>,
     offers: Vec<Offered>,
     notes: Vec<(Peer, Route, u64, NoteKind, Slot)>,
-    /// Of all that is served.
-    rate: Rate,
+    /// Of all that is served, and of all that is fetched.
+    serve_rate: Rate,
+    fetch_rate: Rate,
     random: u64,
     due: Option<Nanos>,
     pub(super) progress: Option<InstallProgress>,
@@ -192,7 +192,8 @@ impl Snapshots {
             serves: Vec::new(),
             offers: Vec::new(),
             notes: Vec::new(),
-            rate: Rate::from(Nanos(0)),
+            serve_rate: Rate::default(),
+            fetch_rate: Rate::default(),
             random: seed | 1,
             due: None,
             progress: None,
@@ -322,9 +323,6 @@ impl Snapshots {
                     let lineage = store.checkpoint_lineage(group);
                     lineage.into_iter().for_each(|lineage| lineage.encode(&mut described));
                     let (peer, asked_at) = (from, now);
-                    if self.serves.is_empty() {
-                        self.rate = Rate::from(self.rate.next_at().max(now));
-                    }
                     self.serves.push(Serve {
                         group,
                         transfer,
@@ -386,8 +384,10 @@ impl Snapshots {
         fetch.part += 1;
         fetch.complete = last;
         (fetch.asked_at, fetch.silent, fetch.not_yet) = (None, 0, 0);
-        fetch.rate.spend(entries.len(), self.settings.bytes_per_second, now);
-        fetch.not_before = fetch.rate.next_at();
+        if part == 0 {
+            self.fetch_rate.begin_copy(now);
+        }
+        self.fetch_rate.spend(entries.len(), self.settings.bytes_per_second, now);
         if last {
             self.say_done(members);
         }
@@ -613,9 +613,11 @@ impl Snapshots {
             if fetch.silent > SILENT_MAX {
                 return self.next_source(members, store, now);
             }
-        } else if now < fetch.not_before {
-            let due = fetch.not_before;
-            return self.wake_by(due);
+        } else {
+            let due = fetch.not_before.max(self.fetch_rate.next_at());
+            if now < due {
+                return self.wake_by(due);
+            }
         }
         fetch.asked_at = Some(now);
         let due = now + self.settings.silent_nanos;
@@ -641,7 +643,7 @@ impl Snapshots {
         let mut again = false;
         let mut at = 0;
         while at < self.serves.len() {
-            let next_at = self.rate.next_at();
+            let next_at = self.serve_rate.next_at();
             let serve = &mut self.serves[at];
             if now >= serve.asked_at + SERVE_NANOS_MAX {
                 store.release_snapshot(serve.pin);
@@ -669,7 +671,7 @@ impl Snapshots {
                     let message = SnapshotPart { configuration: &serve.described, ..part };
                     links.send_large(serve.peer, &message);
                     serve.asked = None;
-                    self.rate.spend(bytes, self.settings.bytes_per_second, now);
+                    self.serve_rate.spend(bytes, self.settings.bytes_per_second, now);
                     continue;
                 }
                 SnapshotRead::NotYet { run_again } => {
@@ -730,7 +732,6 @@ impl Fetch {
             complete: false,
             asked_at: None,
             not_before,
-            rate: Rate::from(not_before),
             silent: 0,
             not_yet: 0,
         }

@@ -1,17 +1,22 @@
 //! When the next part of a snapshot may go.
 //!
 //! The receiver takes no parts while a checkpoint waits for its last pages, which under load is much of the time.
-//! Such pauses are made up for, at twice the rate at most. Time in which nothing was to be copied is not.
+//! And between one copy and the next of a series lie a checkpoint and changes of members. Such pauses are made up for,
+//! at twice the rate at most. A copy that follows none begins at the rate.
+//!
+//! A source cannot know what its receivers have to make up for, and always allows it.
 
 use forebay_core::time::Nanos;
 
 /// Longer pauses are made up for no more than this.
 const OWED_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
+/// A copy that begins so soon after the last part is of the same series.
+const SERIES_NANOS: u64 = 10 * Nanos::PER_SECOND;
 /// Times the rate, while they are.
 const HASTE: u64 = 2;
 
 /// See the module's docs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rate {
     /// When what has gone so far would have, at the rate, and in haste.
     steady_at: Nanos,
@@ -19,9 +24,11 @@ pub(super) struct Rate {
 }
 
 impl Rate {
-    /// Nothing goes before `at`, and nothing is owed then.
-    pub(super) fn from(at: Nanos) -> Rate {
-        Rate { steady_at: at, hasty_at: at }
+    /// The first part of a copy is here.
+    pub(super) fn begin_copy(&mut self, now: Nanos) {
+        if self.hasty_at == Nanos(0) || now.since(self.hasty_at) > SERIES_NANOS {
+            self.steady_at = now;
+        }
     }
 
     /// The next part does not go before.
@@ -47,7 +54,7 @@ mod tests {
     fn a_pause_is_made_up_for_at_twice_the_rate_and_a_long_one_in_part() {
         // Ten parts a second, but for the seconds of a pause.
         let by_second = |pause: std::ops::Range<u64>| {
-            let (mut rate, mut parts) = (Rate::from(Nanos(0)), [0; 14]);
+            let (mut rate, mut parts) = (Rate::default(), [0; 14]);
             for millis in (0..14_000).filter(|millis| !pause.contains(&(millis / 1000))) {
                 let now = Nanos(millis * Nanos::PER_MILLI);
                 if now >= rate.next_at() {
@@ -60,5 +67,18 @@ mod tests {
         assert_eq!(by_second(0..0), [10; 14]);
         assert_eq!(by_second(1..2)[..5], [10, 0, 20, 10, 10]);
         assert_eq!(by_second(1..9)[8..], [0, 21, 20, 19, 10, 10]);
+    }
+
+    #[test]
+    fn the_pause_between_copies_of_a_series_is_made_up_for_and_no_other() {
+        let mut rate = Rate::default();
+        // Of 40 parts, which take four seconds at the rate.
+        let mut copy_millis = |begin_seconds: u64| {
+            let begin = Nanos(begin_seconds * Nanos::PER_SECOND);
+            rate.begin_copy(begin);
+            (0..40).for_each(|_| rate.spend(100, 1000, rate.next_at().max(begin)));
+            rate.next_at().since(begin) / Nanos::PER_MILLI
+        };
+        assert_eq!([5, 10, 100].map(&mut copy_millis), [4000, 3000, 4000]);
     }
 }
