@@ -70,6 +70,7 @@ impl Bench {
             checkpoints_off: false,
             log_has_reach: true,
             merge_slice_micros: 200,
+            checkpoint_rest_nanos: 0,
             marker_nanos: 5 * Nanos::PER_MILLI,
         };
         let buffers = (0..log.buffers_wanted())

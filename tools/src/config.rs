@@ -81,6 +81,9 @@ data = "/var/lib/forebay"
 # Longest slice of checkpoint work between requests.
 # checkpoint_slice_microseconds = 200
 
+# A checkpoint that nobody waits for rests so long between its steps while clients write; 0: never.
+# checkpoint_rest_microseconds = 4000
+
 # In a cluster, what each shard sends, and what it fetches, when a member needs another one's state:
 # bytes a second. Slower leaves more to requests; too slow, and the logs have gone on meanwhile.
 # snapshot_bytes_per_second = "64MiB"
@@ -175,6 +178,7 @@ struct FileConfig {
     checkpoint_log_fill_percent: Option<u8>,
     checkpoint_overlay_fill_percent: Option<u8>,
     checkpoint_slice_microseconds: Option<u32>,
+    checkpoint_rest_microseconds: Option<u32>,
     snapshot_bytes_per_second: Option<ByteSize>,
     scrub_seconds: Option<u32>,
     compare_seconds: Option<u32>,
@@ -384,6 +388,7 @@ impl FileConfig {
         set(&mut pacing.log_fill_percent, self.checkpoint_log_fill_percent);
         set(&mut pacing.overlay_fill_percent, self.checkpoint_overlay_fill_percent);
         set(&mut pacing.slice_microseconds, self.checkpoint_slice_microseconds);
+        set(&mut pacing.rest_microseconds, self.checkpoint_rest_microseconds);
         config
     }
 }

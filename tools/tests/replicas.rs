@@ -42,6 +42,7 @@ fn forge(data: &Path) {
         checkpoints_off: false,
         log_has_reach: true,
         merge_slice_micros: 200,
+        checkpoint_rest_nanos: 0,
         marker_nanos: Nanos::PER_MILLI,
     };
     let mut disk = directory.open_shard(ShardId(0)).unwrap();

@@ -251,6 +251,7 @@ fn store_config(
         overlay_fill_percent: pacing.overlay_fill_percent,
         log_fill_percent: pacing.log_fill_percent,
         merge_slice_micros: pacing.slice_microseconds,
+        checkpoint_rest_nanos: u64::from(pacing.rest_microseconds) * Nanos::PER_MICRO,
         marker_nanos: MARKER_NANOS,
     })
 }

@@ -84,6 +84,8 @@ pub struct CheckpointPacing {
     pub overlay_fill_percent: u8,
     /// Longest slice of merge work between two turns of the event loop.
     pub slice_microseconds: u32,
+    /// Between two slices of one that nobody waits for, while clients write; 0: none.
+    pub rest_microseconds: u32,
 }
 
 impl Default for CheckpointPacing {
@@ -94,6 +96,7 @@ impl Default for CheckpointPacing {
             log_fill_percent: 50,
             overlay_fill_percent: 75,
             slice_microseconds: 200,
+            rest_microseconds: 4000,
         }
     }
 }
@@ -366,6 +369,7 @@ impl NodeConfig {
         within("checkpoint_seconds", pacing.interval_seconds.into(), 1, 86_400)?;
         within("checkpoint_log_fill_percent", pacing.log_fill_percent.into(), 1, 90)?;
         within("checkpoint_overlay_fill_percent", pacing.overlay_fill_percent.into(), 1, 90)?;
+        within("checkpoint_rest_microseconds", pacing.rest_microseconds.into(), 0, 20_000)?;
         within("checkpoint_slice_microseconds", pacing.slice_microseconds.into(), 10, 100_000)
     }
 

@@ -347,6 +347,7 @@ pub(super) fn store_config(
         overlay_fill_percent: config.checkpoint.overlay_fill_percent,
         log_fill_percent: config.checkpoint.log_fill_percent,
         merge_slice_micros: config.checkpoint.slice_microseconds,
+        checkpoint_rest_nanos: u64::from(config.checkpoint.rest_microseconds) * Nanos::PER_MICRO,
         marker_nanos: MARKER_NANOS,
     }
 }

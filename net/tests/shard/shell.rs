@@ -343,6 +343,7 @@ impl SimConfig {
             checkpoints_off: false,
             log_has_reach: true,
             merge_slice_micros: 200,
+            checkpoint_rest_nanos: 0,
             marker_nanos: 5 * Nanos::PER_MILLI,
         }
     }

@@ -3,7 +3,7 @@
 //! ```text
 //!   Idle ─ due ─► freeze: the log's durable point, a slot for each changed group
 //!     ▲              │
-//!     │              ▼ slices, paced by how fast the active generation fills
+//!     │              ▼ slices, paced by how fast the active generation fills, or at leisure
 //!     │           Merging: group after group into its tree; dropped groups' pages freed
 //!     │              ▼ frozen generation released: the dirty pages in the cache hold it all
 //!     │           Catalog: the changed groups' entries
@@ -35,6 +35,7 @@ use forebay_core::ids::Lsn;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 
+use super::leisure;
 use super::pace::Begun;
 use super::room::Merging;
 use super::split::Division;
@@ -145,6 +146,12 @@ pub(super) struct Checkpoint {
     pub(super) page_writes: usize,
     /// It is due without any change: the first of a new shard, or of a log that was given up.
     pub(super) format: bool,
+    /// It began because of time or of what was written, and for nobody's sake.
+    pub(super) is_routine: bool,
+    /// The last one had no time to spare.
+    pub(super) was_pressed: bool,
+    /// At leisure it does nothing before.
+    rest_until: Nanos,
 }
 
 impl Checkpoint {
@@ -186,6 +193,9 @@ impl Checkpoint {
             written_bytes: 0,
             page_writes: 0,
             format: number == 0,
+            is_routine: false,
+            was_pressed: false,
+            rest_until: now,
         }
     }
 
@@ -247,8 +257,15 @@ impl Store {
             self.checkpoint.paid_writes = self.writes_begun();
             return;
         }
-        let budget = self.slice_units();
+        let is_at_leisure = self.is_at_leisure(now);
+        let budget = if is_at_leisure { self.whole_slice_units() } else { self.slice_units() };
         self.checkpoint.paid_writes = self.writes_begun();
+        if is_at_leisure {
+            if now < self.checkpoint.rest_until {
+                return work.wake_by(self.checkpoint.rest_until);
+            }
+            self.checkpoint.rest_until = now + self.config.checkpoint_rest_nanos;
+        }
         match self.checkpoint.phase {
             Phase::Idle => {}
             Phase::Merging => self.merge_groups(budget, now, work),
@@ -257,7 +274,10 @@ impl Store {
             Phase::Flushing { .. } | Phase::Superblock { .. } => {}
             Phase::Logging { root } => self.write_superblock_when_logged(root),
         }
-        self.write_pages();
+        match is_at_leisure {
+            true => self.write_pages_up_to(PAGE_WRITES_MAX, leisure::STEP_BYTES),
+            false => self.write_pages(),
+        }
         self.finish_writing(now);
     }
 
@@ -278,21 +298,22 @@ impl Store {
         let due_at = self.checkpoint.finished_at + config.checkpoint_interval_nanos;
         let paced = !config.checkpoints_off && (now >= due_at || self.is_filling());
         let cuts_at = self.checkpoint.cuts_at;
-        let due = self.checkpoint.format
+        let is_needed = self.checkpoint.format
             || cuts_at.is_some_and(|at| now >= at)
             || self.install_is_ready()
             || (changed && self.checkpoint.wanted)
-            || (changed && (self.closing || paced || !self.overlay.has_room(TYPICAL_ENTRY_BYTES)))
+            || (changed && (self.closing || !self.overlay.has_room(TYPICAL_ENTRY_BYTES)))
             || self.checkpoint.cleared
             || self.log_needs_checkpoint()
             || self.disk_needs_checkpoint(changed, now, work);
-        if !due {
+        if !(is_needed || changed && paced) {
             if changed && !config.checkpoints_off {
                 work.wake_by(due_at);
             }
             cuts_at.into_iter().for_each(|at| work.wake_by(at));
             return false;
         }
+        self.checkpoint.is_routine = !is_needed && cuts_at.is_none() && !self.checkpoint.hastened;
         // Everything durable is applied by now, so this point has all of it before it.
         self.apply_durable();
         if !self.checkpoint.cleared && self.needs_clearing() {
@@ -398,9 +419,14 @@ impl Store {
     /// the merge makes more pages, neighbours are waited for, but not with an idle device.
     pub(super) fn write_pages(&mut self) {
         let hurry = self.closing || self.is_falling_behind();
-        let max = if hurry { usize::MAX } else { PAGE_WRITES_MAX };
+        self.write_pages_up_to(if hurry { usize::MAX } else { PAGE_WRITES_MAX }, u64::MAX);
+    }
+
+    /// Until so many writes are in flight, or so many more bytes have begun.
+    fn write_pages_up_to(&mut self, max: usize, bytes_max: u64) {
+        let end_bytes = self.checkpoint.written_bytes.saturating_add(bytes_max);
         let more_to_come = matches!(self.checkpoint.phase, Phase::Merging | Phase::Catalog);
-        while self.checkpoint.page_writes < max {
+        while self.checkpoint.page_writes < max && self.checkpoint.written_bytes < end_bytes {
             let may_wait = more_to_come && !self.cache.is_half_dirty();
             if may_wait && self.checkpoint.page_writes > 0 && !self.cache.has_whole_write() {
                 return;
@@ -537,6 +563,7 @@ impl Store {
     }
 
     fn superblock_durable(&mut self, superblock: Superblock, now: Nanos) {
+        self.checkpoint.was_pressed = self.room_used() > leisure::PRESSED_AT;
         let older = std::mem::replace(&mut self.superblock, superblock);
         assert!(superblock.checkpoint > older.checkpoint, "checkpoints are numbered upwards");
         self.space.superblock_durable(superblock.checkpoint);

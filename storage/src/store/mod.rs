@@ -24,6 +24,7 @@ mod checkpoint;
 mod digest_mark;
 mod give_back;
 mod groups;
+mod leisure;
 mod marking;
 mod members;
 mod merging;
@@ -103,6 +104,8 @@ pub struct StoreConfig {
     pub log_fill_percent: u8,
     /// Merge work of one slice on an idle shard, about.
     pub merge_slice_micros: u32,
+    /// Between two steps of a checkpoint that nobody waits for, while clients write; 0: it never rests.
+    pub checkpoint_rest_nanos: u64,
     /// Bench only: begin no checkpoint while memory and log have room. The control run for the
     /// cost of checkpoints.
     pub checkpoints_off: bool,

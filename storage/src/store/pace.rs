@@ -84,7 +84,7 @@ impl Store {
     /// How much merge work this turn's writes must pay for.
     pub(super) fn slice_units(&self) -> usize {
         let checkpoint = &self.checkpoint;
-        let slice = self.config.merge_slice_micros as usize * UNITS_PER_MICRO;
+        let slice = self.whole_slice_units();
         let writes = (self.writes_begun() - checkpoint.paid_writes) as usize;
         if writes == 0 && self.pending.is_empty() {
             return slice;
@@ -98,6 +98,11 @@ impl Store {
         // A turn of many writes may take a few slices' time, but not more: a merge that falls behind
         // makes writes wait, which is smoother than one long turn.
         (writes * per_write).clamp(SLICE_UNITS_MIN, SLICES_PER_TURN_MAX * slice)
+    }
+
+    /// The work of a slice of the configured length.
+    pub(super) fn whole_slice_units(&self) -> usize {
+        self.config.merge_slice_micros as usize * UNITS_PER_MICRO
     }
 
     /// Writes that still fit before the merge should be done.
@@ -119,7 +124,7 @@ impl Store {
 
     /// The part of the checkpoint that is done: of its entries merged, the part whose pages are
     /// written.
-    fn checkpoint_progress(&self) -> f64 {
+    pub(super) fn checkpoint_progress(&self) -> f64 {
         let checkpoint = &self.checkpoint;
         let merged = match (&checkpoint.phase, checkpoint.frozen_entries) {
             (Phase::Merging, 1..) => {
@@ -133,7 +138,7 @@ impl Store {
     }
 
     /// The part of the room at the checkpoint's begin that writes have used since.
-    fn room_used(&self) -> f64 {
+    pub(super) fn room_used(&self) -> f64 {
         let begun = &self.checkpoint.begun;
         let of_log = (self.log.end_lsn().0 - begun.end_lsn.0) as f64
             / (begun.log_free_bytes as f64).max(1.0);
@@ -147,9 +152,13 @@ impl Store {
             return false;
         }
         let used = self.room_used();
+        self.is_log_waiting() || used > DONE_AT || used * DONE_AT > self.checkpoint_progress()
+    }
+
+    /// Whether writes wait for the log to be trimmed, or soon will.
+    pub(super) fn is_log_waiting(&self) -> bool {
         let is_tight = self.log.free_bytes() < self.config.log.client_bytes() / TIGHT_PART;
-        let is_awaited = self.checkpoint.hastened || is_tight;
-        is_awaited || used > DONE_AT || used * DONE_AT > self.checkpoint_progress()
+        self.checkpoint.hastened || is_tight
     }
 
     /// Lets a write wait that is too far ahead of the checkpoint.

@@ -130,6 +130,7 @@ fn store_config(shard: ShardId, node_id: u128, variant: Variant) -> StoreConfig 
         checkpoints_off: false,
         log_has_reach: true,
         merge_slice_micros: 200,
+        checkpoint_rest_nanos: 4 * Nanos::PER_MILLI,
         marker_nanos: variant.marker_nanos,
     }
 }

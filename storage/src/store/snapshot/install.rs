@@ -39,8 +39,6 @@ use crate::tree::{PageRef, TreeRef, Value};
 
 /// Of a merge's slice, what an install may take.
 const SLICE_PART: usize = 2;
-/// Work units of a slice are about 100 ns.
-const UNITS_PER_MICRO: usize = 10;
 /// Of the cache, what may wait to be written before no more pages are made.
 const DIRTY_PART: usize = 8;
 /// Room that a slice may take, beside its largest item.
@@ -493,7 +491,7 @@ impl Store {
             // The file grows.
             Err(_) => return work.wake_by(now + Nanos::PER_MILLI),
         }
-        let budget = self.config.merge_slice_micros as usize * UNITS_PER_MICRO / SLICE_PART;
+        let budget = self.whole_slice_units() / SLICE_PART;
         let install = self.snapshots.install.as_deref_mut().expect("it loads");
         let complete = install.complete;
         let mut input = LoadInput { bytes: &install.input, at: &mut install.at, complete };

@@ -80,6 +80,7 @@ fn tiny() -> StoreConfig {
         checkpoints_off: false,
         log_has_reach: true,
         merge_slice_micros: 200,
+        checkpoint_rest_nanos: 0,
         marker_nanos: 5 * Nanos::PER_MILLI,
     }
 }

@@ -165,6 +165,7 @@ fn config() -> StoreConfig {
     config.log.batch_bytes_max = 64 << 10;
     config.overlay_generation_bytes = 8 << 20;
     config.cache_bytes = 16 << 20;
+    config.checkpoint_rest_nanos = 4 * Nanos::PER_MILLI;
     config.checkpoint_interval_nanos = 3_600 * Nanos::PER_SECOND;
     config
 }
@@ -279,6 +280,53 @@ fn pages_hurry_where_the_log_is_tight_although_no_write_waits_yet() {
     };
     let (roomy, tight) = (most_in_flight(50), most_in_flight(15));
     assert!(tight >= 2 * roomy, "{roomy} and {tight} writes");
+}
+
+/// A fast device, and a log of 32 MB that is far from full.
+fn roomy(checkpoint_rest_nanos: u64) -> Client {
+    let device = Device { nanos_each: 10_000, bytes_per_second: 1 << 30, flush_nanos: 0 };
+    let mut config = StoreConfig { checkpoint_rest_nanos, ..config() };
+    (config.log.segments, config.checkpoint_interval_nanos) = (32, Nanos::PER_SECOND);
+    config.overlay_generation_bytes = 128 << 20;
+    let mut client = Client::new(config, device, 10_000, 300);
+    client.run(20, 64);
+    while client.rig.store.checkpoint.is_idle() {
+        client.run(1, 1);
+        client.run(20, 0);
+    }
+    client
+}
+
+/// Until the checkpoint under way is over, with so many writes a turn for one of every `every` milliseconds: how many
+/// milliseconds that takes, and the most blocks of pages that were written in one of them.
+fn rest_of_checkpoint(mut client: Client, each_turn: usize, every: u64) -> (u64, u64) {
+    let (number, mut millis, mut most) = (client.rig.store.checkpoint.number(), 0_u64, 0);
+    while client.rig.store.checkpoint.number() == number {
+        let seen = client.run(1, if millis.is_multiple_of(every) { each_turn } else { 0 });
+        (millis, most) = (millis + 1, most.max(seen.page_writes.1));
+    }
+    client.end();
+    (millis, most)
+}
+
+#[test]
+fn a_checkpoint_takes_its_time_only_while_clients_write_and_nobody_waits_for_it() {
+    const REST_NANOS: u64 = 8 * Nanos::PER_MILLI;
+    let (leisurely_millis, most) = rest_of_checkpoint(roomy(REST_NANOS), 1, 20);
+    assert!(
+        leisurely_millis > 100 && most <= 2 * WRITE_BLOCKS as u64,
+        "{leisurely_millis} ms, {most}"
+    );
+    let mut wanted = roomy(REST_NANOS);
+    wanted.rig.store.want_checkpoint();
+    for (why, client, each_turn, every) in [
+        ("it is wanted", wanted, 1, 20),
+        ("nothing is written", roomy(REST_NANOS), 0, 1),
+        ("writes use up the room", roomy(REST_NANOS), 16, 1),
+    ] {
+        let (millis, _) = rest_of_checkpoint(client, each_turn, every);
+        assert!(2 * millis < leisurely_millis, "{why}: {millis} of {leisurely_millis} ms");
+    }
 }
 
 #[test]

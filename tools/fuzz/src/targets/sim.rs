@@ -59,6 +59,7 @@ pub(super) fn config() -> StoreConfig {
         checkpoints_off: false,
         log_has_reach: true,
         merge_slice_micros: 200,
+        checkpoint_rest_nanos: 0,
         marker_nanos: Nanos::PER_MILLI,
     }
 }
