@@ -157,7 +157,7 @@ impl std::fmt::Display for Spread {
 #[test]
 #[ignore = "a measurement"]
 fn a_limit_is_exact_and_who_waits_is_served() {
-    const LIMIT: u64 = 4000;
+    const LIMIT: u64 = 2000;
     // Of what is asked a partition may have a quarter, and none is to be at its cap.
     const CAP: u64 = 2 * PARTITION_WRITE_UNITS;
     // Until what was saved is used up, as ever, and while GAC servers go and come.
@@ -207,7 +207,8 @@ fn a_limit_is_exact_and_who_waits_is_served() {
         loads.into_iter().map(|(load, name)| nodes.end(&name, load)).collect();
     let runs: Vec<_> = reports.iter().map(by_second).collect();
     let calm = any_ten_seconds(&runs, steady..shaken, LIMIT);
-    let killed = any_ten_seconds(&runs, shaken..end, LIMIT);
+    // From the first ten seconds on that reach beyond the calm: none are left out.
+    let killed = any_ten_seconds(&runs, shaken - 10.0..end, LIMIT);
     let sum =
         |name: &str| -> f64 { reports.iter().map(|one| number(&one["throttles"][name])).sum() };
     let first_try = sum("served_at_first_try") * 100.0 / sum("waited");
@@ -263,7 +264,8 @@ fn a_table_under_its_limit_is_not_throttled() {
         std::thread::sleep(Duration::from_secs(1));
         let run = |round| {
             let rate = LIMIT * 9 / 10;
-            let more = format!("{puts} --rate {rate} --duration 6 --seed {round}");
+            // Longer than what a partition of the control has saved lasts.
+            let more = format!("{puts} --rate {rate} --duration 15 --seed {round}");
             let report = nodes.run(&format!("{name}-{round}"), &more);
             throttles(&report) * 1000.0 / number(&report["overall"]["count"])
         };
