@@ -15,6 +15,10 @@
 //! traffic is: whoever has clearly more than his part of it gets less for a while than he would, even less than
 //! nothing, and the others get that. What is moved adds up to nothing.
 //!
+//! Those who wait at a shard count as its debt. When a lead moves, parts take a second to follow, and clients that wait
+//! for the new leader ask the former one for nothing: it would save what the table lacks, and the table would get too
+//! little first and too much afterwards. As it is, it gives way before its own line has come to an end.
+//!
 //! **Nothing is kept** here that the next reports would not tell again. A server that does not know what some
 //! shard wants grants nothing at all, and everybody goes on with the last part that he was granted.
 
@@ -28,10 +32,13 @@ use crate::time::Nanos;
 
 /// A shard that says nothing for so long is not waited for: others lead by then what it led.
 const MISSING_NANOS: u64 = Nanos::PER_SECOND;
-/// In about so many seconds what was saved is where it is wanted. Within these bounds it moves as fast as the table
-/// is used: slower, and a table is throttled beside its savings; faster, and a grant that is late makes or loses much.
-const MOVED_SECONDS_MIN: i128 = 2;
-const MOVED_SECONDS_MAX: i128 = 30;
+/// In about so long what was saved is where it is wanted. Within these bounds it moves as fast as the table is used:
+/// slower, and a table is throttled beside its savings; faster, and a grant that is late makes or loses much. The
+/// least is more than twice the time that a report takes to have its effect, so that nothing swings.
+const MOVED_MILLIS_MIN: i128 = 350;
+const MOVED_MILLIS_MAX: i128 = 30_000;
+/// What a shard wants in so long is not worth moving: chance would move it to and fro.
+const KEPT_MILLIS: i128 = 30;
 /// So much of a table's capacity is divided evenly, for shards that were asked for nothing lately; and where next
 /// to nothing is wanted, all of it: so many thousandths of a unit a second by each.
 const EVEN_PARTS: u64 = 16;
@@ -48,7 +55,7 @@ pub struct Report {
     pub operation: Operation,
     /// Thousandths of a unit a second that its clients asked for lately.
     pub wanted: u64,
-    /// Thousandths of a unit that it has saved, or owes.
+    /// Thousandths of a unit that it has saved, or owes: also to those who wait.
     pub saved: i64,
 }
 
@@ -98,20 +105,20 @@ impl Sum {
         (u128::from(WHOLE) * own / all) as u64
     }
 
-    /// What a shard has too much of what was saved, or too little. A fifth of a second's worth more is no matter.
+    /// What a shard has too much of what was saved, or too little.
     fn spare_of(&self, report: &Report) -> (i128, i128) {
         let due = self.saved * i128::from(self.part(report)) / i128::from(WHOLE);
         let more = i128::from(report.saved) - due;
-        let least = (i128::from(report.wanted) + i128::from(self.least())) / 5;
-        ((more - least).max(0), (-more).max(0))
+        let kept = (i128::from(report.wanted) + i128::from(self.least())) * KEPT_MILLIS / 1000;
+        ((more - kept).max(0), (-more).max(0))
     }
 
     fn grant(&self, report: &Report) -> Grant {
         let (spare, lacking) = self.spare_of(report);
         // Whoever lacks it cannot get more than others have to spare, nor the other way round.
         let all = self.spare.min(self.lacking);
-        let quickly = (all / MOVED_SECONDS_MIN).min(self.wanted.into());
-        let rate = quickly.max(all / MOVED_SECONDS_MAX);
+        let quickly = (all * 1000 / MOVED_MILLIS_MIN).min(self.wanted.into());
+        let rate = quickly.max(all * 1000 / MOVED_MILLIS_MAX);
         let moved = lacking * rate / self.lacking.max(1) - spare * rate / self.spare.max(1);
         let (table, operation) = (report.table, report.operation);
         let times = if planted::has(Flaw::GrantTwice) { 2 } else { 1 };

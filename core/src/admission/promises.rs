@@ -11,6 +11,9 @@
 //! strangers until it was there. A request is known by a hash of what it asks for: clients of any version
 //! send it again as it was.
 //!
+//! Where most do not come back in time, less is kept. It would be held back from everybody for the grace, and then
+//! given out at once: the table would be served in waves.
+//!
 //! Bounded: beyond [`PROMISES_MAX`] times are still given out in order, but nothing is kept for them. Where
 //! nobody is refused there is no memory for it.
 
@@ -26,6 +29,13 @@ const GRACE_NANOS: u64 = 150 * Nanos::PER_MILLI;
 const WAIT_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 /// Where nothing comes in at the moment.
 const DRY_NANOS: u64 = 200 * Nanos::PER_MILLI;
+/// What requests cost is an average over about so many.
+const COSTS_AVERAGED: i64 = 32;
+/// How many come back in time is an average over about so many promises, in parts of this.
+const ALL: i64 = 1 << 16;
+const PROMISES_AVERAGED: i64 = 256;
+/// However few do, so many requests' units are kept for them.
+const KEPT_REQUESTS_MIN: i64 = 8;
 
 #[derive(Clone, Copy, Debug)]
 struct Promise {
@@ -56,6 +66,8 @@ pub(super) struct Promises {
     /// What a request costs on average, in the end, and by how much others differ.
     mean: i64,
     spread: i64,
+    /// Those who did not come back in time, of [`ALL`].
+    stayed_away: i64,
 }
 
 impl Promises {
@@ -77,7 +89,7 @@ impl Promises {
     #[cold]
     fn ask_for_scarce(&mut self, who: u32, cost: i64, left: Left, now: Nanos) -> Result<(), u64> {
         self.pass(now);
-        let free = left.level - self.owed;
+        let free = left.level - self.held_back(cost);
         if free >= cost && (self.made.is_empty() || free >= cost + self.slack()) {
             return Ok(());
         }
@@ -86,6 +98,13 @@ impl Promises {
             return Ok(());
         }
         Err(self.promise(who, cost, left, now))
+    }
+
+    /// What strangers leave for those who are due: twice what is likely to be fetched, and no more than is owed.
+    fn held_back(&self, cost: i64) -> i64 {
+        let likely = (self.owed / ALL).saturating_mul(ALL - self.stayed_away);
+        let least = cost.max(self.mean).saturating_mul(KEPT_REQUESTS_MIN);
+        self.owed.min(likely.saturating_mul(2).max(least))
     }
 
     /// It passes.
@@ -103,9 +122,9 @@ impl Promises {
     pub(super) fn learn(&mut self, cost: i64) {
         let beyond = cost - self.mean;
         // Where all cost alike, neither changes any more.
-        if beyond.abs().max(self.spread) >= 64 {
-            self.spread += (beyond.abs() - self.spread) / 32;
-            self.mean += beyond / 32;
+        if beyond.abs().max(self.spread) >= 2 * COSTS_AVERAGED {
+            self.spread += (beyond.abs() - self.spread) / COSTS_AVERAGED;
+            self.mean += beyond / COSTS_AVERAGED;
         }
     }
 
@@ -138,6 +157,8 @@ impl Promises {
             self.due_count += 1;
         }
         while let Some(first) = self.made.front().filter(|first| first.due + GRACE_NANOS <= now) {
+            let stayed_away = if first.reserved > 0 { ALL } else { 0 };
+            self.stayed_away += (stayed_away - self.stayed_away) / PROMISES_AVERAGED;
             self.owed -= first.reserved;
             self.due_count -= 1;
             self.made.pop_front();
@@ -245,6 +266,37 @@ mod tests {
             assert!((980.0..1050.0).contains(&rate), "{clients} clients: {rate} units a second");
             assert!(first_try >= 95.0, "{clients} clients: {first_try} of 100 at the first try");
         }
+    }
+
+    #[test]
+    fn who_comes_back_passes_beside_many_who_do_not() {
+        // 2,000 strangers a second. Of those who are refused one in fifty comes back, 40 ms late.
+        let mut bucket = Bucket::new(1200 * UNIT_A_SECOND, 1, Nanos(0));
+        let (mut promises, mut back) =
+            (Promises::default(), BinaryHeap::<Reverse<(Nanos, u32)>>::new());
+        let mut ask = |who: u32, now: Nanos| -> Result<(), u64> {
+            bucket.pass(now);
+            promises.ask(who, UNIT, Left { level: bucket.level(), rate: bucket.rate() }, now)?;
+            promises.kept(who);
+            bucket.take(UNIT);
+            Ok(())
+        };
+        let (mut refused, mut passed) = (0_u32, Vec::new());
+        for who in 0..40_000 {
+            let now = Nanos(u64::from(who) * 500 * Nanos::PER_MICRO);
+            while let Some(Reverse((_, who))) =
+                back.peek().copied().filter(|Reverse((at, _))| *at <= now)
+            {
+                back.pop();
+                passed.push(ask(who, now).is_ok());
+            }
+            if let Err(nanos) = ask(who, now) {
+                refused += 1;
+                let at = now + nanos + 40 * Nanos::PER_MILLI;
+                back.extend(refused.is_multiple_of(50).then_some(Reverse((at, who))));
+            }
+        }
+        assert!(passed.len() > 200 && !passed.contains(&false), "{passed:?}");
     }
 
     #[test]

@@ -4,6 +4,10 @@
 //! server the last part goes on. Of the servers that grant, the first two in the table's rendezvous order
 //! count, and of these two the smaller grant. Before the first grant a shard has an even part, by the
 //! partitions that it leads.
+//!
+//! Smaller is meant over time. Two servers say the same a moment apart, so whoever went by the smaller of each moment
+//! would lose with every change. What one has granted beyond what came in is remembered, up to a quarter of a
+//! grant, and is taken when the other one has granted it too.
 
 use super::bucket::{Bucket, UNIT, during};
 use super::promises::{Left, Promises};
@@ -19,7 +23,10 @@ pub(super) const GRANT_NANOS: u64 = 350 * Nanos::PER_MILLI;
 /// Between two looks at what was spent.
 const SLOT_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// What was wanted is an average over about so many of them.
-const SLOTS_SMOOTHED: i64 = 20;
+const SLOTS_SMOOTHED: i64 = 10;
+/// Those who wait count as a debt up to what comes in during so long: less than the time in which debts are evened
+/// out, so that no shard is asked to give up more than it gets.
+const LINE_MILLIS_MAX: i64 = 250;
 
 #[derive(Clone, Copy, Debug)]
 struct Told {
@@ -27,6 +34,8 @@ struct Told {
     part: u64,
     moved: i64,
     until: Nanos,
+    /// What it has granted beyond what came in, as a rate for as long as a grant holds.
+    ahead: i64,
 }
 
 /// See the module's docs.
@@ -40,6 +49,8 @@ pub(super) struct Share {
     part: u64,
     is_granted: bool,
     told: [Option<Told>; SERVERS_MAX],
+    /// Up to when `ahead` is counted.
+    counted_at: Nanos,
     /// When a grant ends.
     look_at: Nanos,
     slot_at: Nanos,
@@ -59,6 +70,7 @@ impl Share {
             part,
             is_granted: false,
             told: [None; SERVERS_MAX],
+            counted_at: now,
             look_at: Nanos(u64::MAX),
             slot_at: now,
             spent: 0,
@@ -89,7 +101,7 @@ impl Share {
     /// A server grants so much from now on.
     pub(super) fn hear(&mut self, server: u64, grant: &Grant, now: Nanos) {
         let (part, until) = (grant.part.min(WHOLE), now + GRANT_NANOS);
-        let told = Told { server, part, moved: grant.moved, until };
+        self.count_ahead(now);
         let is_its = |place: &Option<Told>| place.is_none_or(|told| told.server == server);
         let place =
             match self.told.iter().position(|place| place.is_some_and(|t| t.server == server)) {
@@ -97,28 +109,48 @@ impl Share {
                 None => self.told.iter().position(is_its),
             };
         if let Some(place) = place {
-            self.told[place] = Some(told);
+            let ahead = self.told[place].map_or(0, |before| before.ahead);
+            self.told[place] = Some(Told { server, part, moved: grant.moved, until, ahead });
         }
         self.apply(now);
+    }
+
+    /// Time has passed with the grants as they are.
+    fn count_ahead(&mut self, now: Nanos) {
+        let nanos = now.since(std::mem::replace(&mut self.counted_at, now)).min(GRANT_NANOS);
+        let most = i128::from(self.rate_of(self.part) / 4);
+        self.told = self.told.map(|told| {
+            let told = told?;
+            let more = i128::from(self.granted(&told)) - i128::from(self.bucket.rate());
+            let ahead = i128::from(told.ahead) + more * i128::from(nanos) / i128::from(GRANT_NANOS);
+            Some(Told { ahead: ahead.clamp(-most, most) as i64, ..told })
+        });
+    }
+
+    /// The rate that a server grants.
+    fn granted(&self, told: &Told) -> i64 {
+        self.rate_of(told.part).saturating_add(told.moved)
     }
 
     /// What is granted now is in force from now on.
     fn apply(&mut self, now: Nanos) {
         self.bucket.pass(now);
+        self.count_ahead(now);
         for place in &mut self.told {
             *place = place.filter(|told| told.until > now);
         }
-        let mut told: Vec<Told> = self.told.iter().flatten().copied().collect();
-        told.sort_unstable_by_key(|told| rank(self.table, told.server));
-        let counted = || told.iter().take(2);
-        let mut moved = 0;
+        let table = self.table;
+        self.told.sort_unstable_by_key(|told| told.map(|told| rank(table, told.server)));
+        let told = self.told;
+        let counted = || told.iter().flatten().take(2);
         if let Some(part) = counted().map(|told| told.part).min() {
-            moved = counted().map(|told| told.moved).min().unwrap_or(0);
             (self.part, self.is_granted) = (part, true);
         }
-        self.look_at = told.iter().map(|told| told.until).min().unwrap_or(Nanos(u64::MAX));
+        self.look_at =
+            told.iter().flatten().map(|told| told.until).min().unwrap_or(Nanos(u64::MAX));
         let rate = self.rate_of(self.part);
-        self.bucket.set_rate(rate.saturating_add(moved), during(rate, BURST_SECONDS).max(UNIT));
+        let granted = counted().map(|told| self.granted(told).saturating_add(told.ahead)).min();
+        self.bucket.set_rate(granted.unwrap_or(rate), during(rate, BURST_SECONDS).max(UNIT));
     }
 
     #[inline]
@@ -179,12 +211,14 @@ impl Share {
         self.promises.learn(cost);
     }
 
-    /// What is wanted a second, in thousandths, with those who wait; and what is saved.
+    /// What is wanted a second, in thousandths, with those who wait; and what is saved, or owed.
     pub(super) fn report(&mut self, now: Nanos) -> (u64, i64) {
         self.pass(now);
         // What waits here for those who are due must not move away.
-        let level = self.bucket.level();
-        let saved = level - self.promises.owed().min(level.max(0));
+        let (level, owed) = (self.bucket.level(), self.promises.owed());
+        let line_max = during(self.rate_of(self.part), 1) / 1000 * LINE_MILLIS_MAX;
+        let line = (self.promises.waiting() - owed).min(line_max);
+        let saved = (level - owed.min(level.max(0))).saturating_sub(line);
         ((self.wanted.max(0) / (UNIT / 1000)) as u64, saved / (UNIT / 1000))
     }
 }

@@ -123,30 +123,61 @@ impl World {
                 self.asked += 1;
                 (new, self.asked)
             };
-            let clock = self.clock(shard);
-            let (group, operation, least) = (who % 2, Operation::Write, Units::write(0, 100));
-            let entry =
-                Entry { table: TABLE, group, operation, least, others_have_room: true, who };
-            match self.shards[shard].enter(&entry, clock) {
-                Ok(()) => {
-                    self.shards[shard].settle(group, operation, least, least);
-                    let slot = (self.now / (10 * MILLI)) as usize;
-                    self.served.resize(self.served.len().max(slot + 1), 0);
-                    self.served[slot] += 1;
-                }
-                Err(throttle) => {
-                    self.throttled += 1;
-                    if honours {
-                        let jitter = self.random.below(throttle.retry_after_nanos / 8);
-                        self.back.push(Reverse((
-                            self.now + throttle.retry_after_nanos + jitter,
-                            shard,
-                            who,
-                        )));
-                    }
+            if let Err(nanos) = self.write(shard, who % 2, who)
+                && honours
+            {
+                let jitter = self.random.below(nanos / 8);
+                self.back.push(Reverse((self.now + nanos + jitter, shard, who)));
+            }
+        }
+    }
+
+    /// Clients that ask for the next write when one is served, and come back when they are told to: while they wait
+    /// at one shard they ask no other. Requests go to the partitions alike, and `leaders` are the shards of those.
+    fn run_closed(&mut self, seconds: u64, clients: usize, leaders: &[usize]) {
+        let end = self.now + seconds * SECOND;
+        let mut looks = [self.now + 13 * MILLI, self.now + 68 * MILLI];
+        while self.back.len() < clients {
+            self.ask_next(leaders.len());
+        }
+        while self.now < end {
+            let look = usize::from(looks[1] < looks[0]);
+            let Reverse((at, partition, who)) = *self.back.peek().expect("clients");
+            self.now = at.min(looks[look]);
+            if looks[look] <= at {
+                self.look(look);
+                looks[look] += 100 * MILLI;
+                continue;
+            }
+            self.back.pop();
+            match self.write(leaders[partition], partition as u32, who) {
+                Ok(()) => self.ask_next(leaders.len()),
+                Err(nanos) => {
+                    let jitter = self.random.below((nanos / 4).min(100 * MILLI));
+                    self.back.push(Reverse((self.now + nanos + jitter, partition, who)));
                 }
             }
         }
+    }
+
+    fn ask_next(&mut self, partitions: usize) {
+        self.asked += 1;
+        let at = self.now + MILLI + self.random.below(4 * MILLI);
+        self.back.push(Reverse((at, self.random.below(partitions as u64) as usize, self.asked)));
+    }
+
+    /// One write; after how long it shall come back, if it is not served.
+    fn write(&mut self, shard: usize, group: u32, who: u32) -> Result<(), u64> {
+        let (entry, clock) = (one_write(TABLE.0, group, who), self.clock(shard));
+        if let Err(throttle) = self.shards[shard].enter(&entry, clock) {
+            self.throttled += 1;
+            return Err(throttle.retry_after_nanos);
+        }
+        self.shards[shard].settle(group, entry.operation, entry.least, entry.least);
+        let slot = (self.now / (10 * MILLI)) as usize;
+        self.served.resize(self.served.len().max(slot + 1), 0);
+        self.served[slot] += 1;
+        Ok(())
     }
 
     /// The least and the most that was served in any ten seconds since `from`, a second.
@@ -177,8 +208,40 @@ fn a_table_gets_its_limit_and_no_more_wherever_its_traffic_is() {
             world.run(5, &[1500.0, 900.0, 300.0, 60.0], honours);
         }
         let (least, most) = world.any_ten_seconds(from);
-        assert!(most <= 2000.0 * 1.01 + 0.4, "seed {seed}: {most} units a second");
-        assert!(least >= 2000.0 * 0.98, "seed {seed}: {least} units a second");
+        assert!(most <= 2000.0 * 1.007, "seed {seed}: {most} units a second");
+        assert!(least >= 2000.0 * 0.995, "seed {seed}: {least} units a second");
+    }
+}
+
+#[test]
+fn a_limit_stays_exact_when_a_lead_moves() {
+    for (seed, after) in [(1, [0, 0, 1, 1, 1, 1, 2, 2]), (2, [0, 0, 2, 1, 1, 1, 2, 2])] {
+        let mut world = World::new(3, 2000, seed);
+        world.run_closed(22, 480, &[0, 0, 0, 1, 1, 1, 2, 2]);
+        let from = world.now - 12 * SECOND;
+        world.run_closed(20, 480, &after);
+        let (least, most) = world.any_ten_seconds(from);
+        assert!(least >= 2000.0 * 0.99 && most <= 2000.0 * 1.01, "seed {seed}: {least} to {most}");
+    }
+}
+
+#[test]
+fn of_two_servers_the_one_that_grants_less_over_time_counts() {
+    // Of 1,000 units a second for 20 s. Each server grants so many sixteenths in turn, the second 50 ms after the first.
+    let saved = |parts: [&[u64]; 2]| {
+        let mut shard = Admission::new(Caps::default(), Nanos(0));
+        let capacity = Capacity::Provisioned { read_units: 1, write_units: 1000 };
+        shard.set_capacity(TABLE, capacity, [(0, 1); 2], Nanos(0));
+        for look in 0..400 {
+            let own = parts[look % 2];
+            let part = own[look / 2 % own.len()] << 28;
+            let grant = Grant { table: TABLE.0, operation: Operation::Write, part, moved: 0 };
+            shard.hear(look as u64 % 2, &grant, Nanos(look as u64 * 50 * MILLI));
+        }
+        shard.reports(Nanos(20 * SECOND))[1].saved / 1000
+    };
+    for parts in [[&[16][..], &[8]], [&[8], &[16]], [&[8, 7, 9], &[8, 7, 9]]] {
+        assert!((9_900..=10_100).contains(&saved(parts)), "{parts:?}: {}", saved(parts));
     }
 }
 
