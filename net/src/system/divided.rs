@@ -53,6 +53,7 @@ impl SystemState {
             let parent = table.partitions.get(place - 1).clone();
             let child = table.partitions.get(place).clone();
             self.catalog.know(&child);
+            self.placement.balance.divided(parent.group);
             self.make_place(told.table, place);
             for record in [child, parent] {
                 let then = Chosen::Members(record.group, record.members.slot, record.epoch);

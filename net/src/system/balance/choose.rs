@@ -24,6 +24,9 @@ use crate::system::placement::MEMBERS_WANTED;
 
 /// Leads that move at a time.
 const LEADS_AT_ONCE: usize = 8;
+/// A lead with more than this part of its shard's units is the last that leaves it in a look. The capacity of tables
+/// follows their traffic within a second, and would lie idle at a shard that loses most of that at once.
+const LEAD_PART: u64 = 10;
 /// Between two looks at leads: what was asked for has been reported by then, or was not possible.
 const LEADS_NANOS: u64 = Nanos::PER_SECOND;
 /// A lead that was asked to move stays for so long, unless its node is to be emptied.
@@ -87,6 +90,8 @@ struct Spot {
     /// Bytes, and units.
     load: [u64; 2],
     lead_units: u64,
+    /// No further lead leaves it: see [`LEAD_PART`].
+    keeps_leads: bool,
 }
 
 /// A group, and of the shards that are looked at, the one that its member leaves, and the one where it goes.
@@ -189,6 +194,7 @@ impl Balance {
                 room_bytes: shard.room_bytes.unwrap_or(u64::MAX),
                 load: [shard.bytes, shard.units],
                 lead_units: shard.lead_units,
+                keeps_leads: false,
             })
         };
         shards.filter_map(spot).collect()
@@ -219,8 +225,10 @@ impl Balance {
         now: Nanos,
     ) -> Option<(GroupId, Peer, Peer)> {
         let least = spots.iter().filter(|spot| !spot.drains).map(|spot| spot.lead_units).min()?;
-        let leads =
-            |at: &usize| exceeds(spots[*at].lead_units, if spots[*at].drains { 0 } else { least });
+        let leads = |at: &usize| {
+            let spot = &spots[*at];
+            !spot.keeps_leads && exceeds(spot.lead_units, if spot.drains { 0 } else { least })
+        };
         let mut order: Vec<usize> = (0..spots.len()).filter(leads).collect();
         order.sort_unstable_by_key(|at| Reverse((spots[*at].drains, spots[*at].lead_units)));
         let drained = order.iter().filter(|at| spots[**at].drains).count();
@@ -229,6 +237,7 @@ impl Balance {
         let (from, (group, to)) =
             order.find_map(|at| Some((at, self.lead_from(spots, at, least, now)?)))?;
         let units = self.load(group).units + LEAD_UNITS;
+        spots[from].keeps_leads = !spots[from].drains && units > spots[from].lead_units / LEAD_PART;
         spots[from].lead_units -= units;
         spots[to].lead_units += units;
         Some((group, spots[from].peer, spots[to].peer))

@@ -83,6 +83,8 @@ struct Group {
     is_whole: bool,
     leader: Option<Peer>,
     load: Load,
+    /// Its units were told for the keys that it has now.
+    is_weighed: bool,
 }
 
 impl Group {
@@ -200,12 +202,19 @@ impl Balance {
     pub(crate) fn weigh(&mut self, id: GroupId, load: Load) {
         let Some(mut group) = self.leave(id) else { return };
         let load = Load { bytes: load.bytes.min(LOAD_MAX), units: load.units.min(LOAD_MAX) };
-        let is_first = group.load == Load::default();
-        let before = if is_first { load.units } else { group.load.units };
+        let before = if group.is_weighed { group.load.units } else { load.units };
         let step = before.abs_diff(load.units).div_ceil(REPORTS_AVERAGED);
         let units = if load.units > before { before + step } else { before - step };
-        group.load = Load { units, ..load };
+        (group.load, group.is_weighed) = (Load { units, ..load }, true);
         self.enter(id, group);
+    }
+
+    /// The group has given away half of its keys. Its average begins anew, as the other half's does: else it would
+    /// weigh as much as both for half a minute, and leads would move for that, and back.
+    pub(crate) fn divided(&mut self, id: GroupId) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.is_weighed = false;
+        }
     }
 
     /// What it weighs, as far as was told.

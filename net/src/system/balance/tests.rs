@@ -265,6 +265,23 @@ fn leads_are_spread_before_a_member_moves_for_them() {
 }
 
 #[test]
+fn a_shard_gives_up_its_few_leads_one_by_one() {
+    let mut cluster = Cluster::new(1, &[0, 1, 2], 1, 6, 3);
+    for index in 0..6 {
+        let held = &mut cluster.groups[index];
+        (held.leader, held.load.units) = (shard_of(0, 0), 0);
+        cluster.balance.forget(GroupId(index as u64));
+        cluster.tell(index, None);
+    }
+    let counts = [(); 5].map(|()| {
+        let moves = cluster.next(true);
+        moves.iter().for_each(|next| cluster.carry_out(*next));
+        moves.len()
+    });
+    assert_eq!(counts, [1, 1, 1, 1, 0]);
+}
+
+#[test]
 fn a_node_is_emptied_by_one_copy_a_shard_at_a_time_and_nothing_is_balanced_meanwhile() {
     for seed in 0..30 {
         let azs: &[u16] =

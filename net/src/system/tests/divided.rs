@@ -7,6 +7,7 @@ use forebay_core::split::Split;
 
 use super::*;
 use crate::system::Heard;
+use crate::system::balance::Load;
 
 /// What the groups of a table hold, as their logs say.
 type Real = BTreeMap<GroupId, PartitionRecord>;
@@ -140,6 +141,27 @@ fn no_key_is_nobodys_whatever_of_a_split_is_written_when_the_lead_changes() {
         let of = |all: &Real| all.values().map(|r| (r.group, r.range.clone())).collect::<Vec<_>>();
         assert_eq!(of(&world.real(table)), of(&real));
     }
+}
+
+#[test]
+fn a_half_does_not_weigh_what_the_whole_did() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    let table = world.create("table", 1);
+    world.settle();
+    let mut real = world.real(table);
+    let parent = *real.keys().next().unwrap();
+    let weigh = |world: &mut World, units| {
+        let balance = &mut world.state.placement.balance;
+        balance.weigh(parent, Load { bytes: 1, units });
+        balance.load(parent).units
+    };
+    let leader = real[&parent].members.configuration.members()[0].peer;
+    let (at, ballot, marks) = (real[&parent].members, Ballot(1), Marks::default());
+    assert!(world.state.reported(leader, GroupReport { group: parent, ballot, at, marks }));
+    assert_eq!([6_400, 3_200].map(|units| weigh(&mut world, units)), [6_400, 6_300]);
+    divide(&mut world, &mut real, parent, 9);
+    world.tell_all(&real, 1);
+    assert_eq!([3_200, 0].map(|units| weigh(&mut world, units)), [3_200, 3_100]);
 }
 
 #[test]
