@@ -17,9 +17,9 @@ use super::checkpoint::Phase;
 use super::{Store, TYPICAL_ENTRY_BYTES};
 
 /// It is done when writes have used this part of the room: before any of them is slowed.
-const DONE_AT: f64 = 0.2;
+const RESTS_DONE_AT: f64 = 0.2;
 /// Of that, what they may use before anything is done: the first one takes a whole chunk of the overlay.
-const HEAD_START: f64 = 0.33;
+const RESTS_HEAD_START: f64 = 0.33;
 /// Where writes have used more at its end, the device has no time to spare, and the next one does not rest.
 pub(super) const PRESSED_AT: f64 = 0.4;
 /// Without a write to the log for so long, nobody gains by a rest.
@@ -44,8 +44,8 @@ impl Store {
     fn is_checkpoint_ahead(&self, now: Nanos) -> bool {
         let time_nanos = LEISURE_NANOS_MAX.min(self.config.checkpoint_interval_nanos);
         let of_time = now.since(self.checkpoint.begun_at) as f64 / time_nanos as f64;
-        let used = of_time.max(self.room_used() / DONE_AT);
-        used <= HEAD_START + (1.0 - HEAD_START) * self.checkpoint_progress()
+        let used = of_time.max(self.room_used() / RESTS_DONE_AT);
+        used <= RESTS_HEAD_START + (1.0 - RESTS_HEAD_START) * self.checkpoint_progress()
     }
 
     /// Whether anything waits for the checkpoint under way, or for the next.

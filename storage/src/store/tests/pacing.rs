@@ -302,7 +302,11 @@ fn roomy(checkpoint_rest_nanos: u64) -> Client {
 fn rest_of_checkpoint(mut client: Client, each_turn: usize, every: u64) -> (u64, u64) {
     let (number, mut millis, mut most) = (client.rig.store.checkpoint.number(), 0_u64, 0);
     while client.rig.store.checkpoint.number() == number {
-        let seen = client.run(1, if millis.is_multiple_of(every) { each_turn } else { 0 });
+        let each_turn = if millis.is_multiple_of(every) { each_turn } else { 0 };
+        let seen = client.run(1, each_turn);
+        // Writes wait for moments while the file grows, but never for a rest.
+        assert!(seen.wait_nanos_max <= 3 * TURN_NANOS, "after {millis} ms: {seen:?}");
+        assert!(seen.taken[0] >= 5 * each_turn as u64, "after {millis} ms: {seen:?}");
         (millis, most) = (millis + 1, most.max(seen.page_writes.1));
     }
     client.end();
