@@ -50,7 +50,10 @@ impl IgnoredMessages {
     pub(super) fn note_misdirected(&mut self, from: Peer, group: GroupId, to: MemberId) {
         self.misdirected += 1;
         self.words.note("misdirected", || {
-            format!("a message of shard {} to member {} of group {}", from.0, to.0, group.0)
+            format!(
+                "a message of shard {} to member {} of group {}; harmless while partitions divide or members move",
+                from.0, to.0, group.0
+            )
         });
     }
 

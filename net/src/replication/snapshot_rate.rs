@@ -21,12 +21,14 @@ pub(super) struct Rate {
     /// When what has gone so far would have, at the rate, and in haste.
     steady_at: Nanos,
     hasty_at: Nanos,
+    /// Until when a copy that begins is of the same series.
+    series_until: Nanos,
 }
 
 impl Rate {
     /// The first part of a copy is here.
     pub(super) fn begin_copy(&mut self, now: Nanos) {
-        if self.hasty_at == Nanos(0) || now.since(self.hasty_at) > SERIES_NANOS {
+        if now >= self.series_until {
             self.steady_at = now;
         }
     }
@@ -43,6 +45,7 @@ impl Rate {
         let ago = |nanos: u64| Nanos(now.0.saturating_sub(nanos));
         self.steady_at = self.steady_at.max(ago(OWED_NANOS_MAX)) + nanos;
         self.hasty_at = self.hasty_at.max(ago(nanos / HASTE)) + nanos / HASTE;
+        self.series_until = self.hasty_at + SERIES_NANOS;
     }
 }
 

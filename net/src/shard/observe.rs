@@ -110,8 +110,9 @@ impl Shard {
         metrics.connections_open.set(self.requests.connections.open_count() as u64);
         let cluster =
             self.groups.replication.as_deref_mut().filter(|known| known.topology().is_some());
+        let mut leaderless = Vec::new();
         if let Some(replication) = cluster {
-            observe_members(metrics, replication, self.groups.now);
+            leaderless = observe_members(metrics, replication, self.groups.now);
             observe_links(metrics, replication.links());
             observe_risks(metrics, replication, &mut self.observer.risks_told, self.groups.now);
             replication.take_refusals(&mut self.observer.refusal_details);
@@ -139,7 +140,7 @@ impl Shard {
             ShardPhase::Recovering
         };
         metrics.set_phase(phase);
-        self.observer.observe_unserved(&self.groups, &self.control);
+        self.observer.observe_unserved(&self.groups, &self.control, leaderless);
         self.items.metering.look_at_capacities(&self.groups, &mut self.requests);
         let partitions = self.partition_status();
         // A reader holds the list at this moment: it is published again in a quarter of a second.
@@ -263,11 +264,16 @@ impl Groups {
     }
 }
 
-fn observe_members(metrics: &ShardMetrics, replication: &Replication, now: Nanos) {
+/// Returns the groups that have no leader.
+fn observe_members(
+    metrics: &ShardMetrics,
+    replication: &Replication,
+    now: Nanos,
+) -> Vec<GroupOrdinal> {
     let (mut members, mut led, mut leased, mut following, mut log_only, mut awaiting) =
         (0, 0, 0, 0, 0, 0);
     let (mut lag_max, mut protocol_errors, mut undecided) = (0, 0, 0);
-    let mut leaderless = 0;
+    let mut leaderless = Vec::new();
     for member in replication.statuses() {
         members += 1;
         protocol_errors += member.figures.protocol_errors;
@@ -277,7 +283,7 @@ fn observe_members(metrics: &ShardMetrics, replication: &Replication, now: Nanos
         } else if member.leader.is_some() && member.figures.role == RoleName::Following {
             following += 1;
         }
-        leaderless += u64::from(is_leaderless(replication, &member, now));
+        leaderless.extend(is_leaderless(replication, &member, now).then_some(member.ordinal));
         awaiting += u64::from(member.needs_snapshot);
         undecided += u64::from(member.comparison.is_some_and(|last| last.undecided));
         match member.role {
@@ -293,7 +299,7 @@ fn observe_members(metrics: &ShardMetrics, replication: &Replication, now: Nanos
     metrics.groups_leased.set(leased);
     metrics.members_following.set(following);
     metrics.members_without_leader.set(members - led - following);
-    metrics.groups_leaderless.set(leaderless);
+    metrics.groups_leaderless.set(leaderless.len() as u64);
     metrics.members_log_only.set(log_only);
     metrics.members_awaiting_snapshot.set(awaiting);
     metrics.member_lag_slots_max.set(lag_max);
@@ -309,6 +315,7 @@ fn observe_members(metrics: &ShardMetrics, replication: &Replication, now: Nanos
     metrics.messages_misdirected.set_total(ignored.misdirected());
     metrics.messages_stale_ballot.set_total(ignored.stale_ballots());
     metrics.messages_stale_epoch.set_total(ignored.stale_epochs());
+    leaderless
 }
 
 /// A shard as operators know it.

@@ -48,8 +48,8 @@ struct Suspects(Vec<GroupOrdinal>);
 
 impl Suspects {
     /// Whether one of these was among the last ones, too.
-    fn look(&mut self, groups: impl Iterator<Item = GroupOrdinal>) -> bool {
-        let before = std::mem::replace(&mut self.0, groups.collect());
+    fn look(&mut self, groups: Vec<GroupOrdinal>) -> bool {
+        let before = std::mem::replace(&mut self.0, groups);
         self.0.sort_unstable();
         self.0.iter().any(|group| before.binary_search(group).is_ok())
     }
@@ -69,7 +69,12 @@ pub(super) struct Unserved {
 
 impl Observer {
     /// To be called after the other gauges were brought up to date.
-    pub(super) fn observe_unserved(&mut self, groups: &Groups, control: &Control) {
+    pub(super) fn observe_unserved(
+        &mut self,
+        groups: &Groups,
+        control: &Control,
+        leaderless: Vec<GroupOrdinal>,
+    ) {
         let (metrics, now) = (&*groups.context.metrics, groups.now);
         let replication = groups.cluster();
         // Without a member of any group it still knows where tables are, if it hears the system group.
@@ -82,11 +87,6 @@ impl Observer {
 
         let seen = &mut self.unserved;
         seen.full.look(is_full, now, &metrics.puts_refused_since_boottime_nanoseconds);
-        let known = groups.replication.as_deref().filter(|_| metrics.groups_leaderless.get() > 0);
-        let leaderless = known.into_iter().flat_map(|known| {
-            let members = known.statuses().filter(move |member| is_leaderless(known, member, now));
-            members.map(|member| member.ordinal)
-        });
         let is_leaderless = seen.suspects.look(leaderless) || is_lost;
         seen.leaderless.look(is_leaderless, now, &metrics.leaderless_since_boottime_nanoseconds);
         if is_clusterless {
@@ -134,7 +134,8 @@ mod tests {
     fn groups_that_take_turns_without_a_leader_lack_no_quorum() {
         let mut suspects = Suspects::default();
         let looks: [&[u32]; 6] = [&[1], &[3, 2], &[4], &[5, 4], &[], &[5]];
-        let lasts = looks.map(|groups| suspects.look(groups.iter().copied().map(GroupOrdinal)));
+        let lasts =
+            looks.map(|groups| suspects.look(groups.iter().copied().map(GroupOrdinal).collect()));
         assert_eq!(lasts, [false, false, false, true, false, false]);
     }
 

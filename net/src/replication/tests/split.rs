@@ -19,6 +19,20 @@ impl World {
         node.replication.split(&mut node.store, node.group, order(), now)
     }
 
+    /// Members that have no checkpoint of their own yet are waited for.
+    fn split_soon(&mut self, leader: usize) -> Slot {
+        for _ in 0..200 {
+            match self.split(leader) {
+                Ok(slot) => return slot,
+                Err(NotDivided::NotNow(NotSplit::NotDurable { .. } | NotSplit::NotProposed(_))) => {
+                }
+                Err(other) => panic!("{other}"),
+            }
+            self.run(10, true);
+        }
+        panic!("they have no checkpoints");
+    }
+
     /// Does something with another group of the nodes than the one that they began with.
     fn with<T>(&mut self, group: GroupId, run: impl FnOnce(&mut World) -> T) -> T {
         let others: Vec<GroupOrdinal> = self.nodes.iter().map(|node| node.group).collect();
@@ -35,16 +49,7 @@ impl World {
 fn another_group_serves_the_upper_half_within_moments() {
     let mut world = World::new([MemberRole::Storage; NODES], 11);
     let leader = world.await_leader(true);
-    // Members that have no checkpoint of their own yet are waited for.
-    let begun = (0..200).find_map(|_| match world.split(leader) {
-        Ok(slot) => Some(slot),
-        Err(NotDivided::NotNow(NotSplit::NotDurable { .. } | NotSplit::NotProposed(_))) => {
-            world.run(10, true);
-            None
-        }
-        Err(other) => panic!("{other}"),
-    });
-    let begun = begun.expect("they have one soon");
+    let begun = world.split_soon(leader);
     let refused = NotDivided::NotNow(NotSplit::NotProposed(Unready::Dividing));
     assert_eq!(world.split(leader), Err(refused), "an order that comes twice");
     assert!(!world.turn(leader, Some((b"key-00299", b"fenced"))));
@@ -90,12 +95,7 @@ fn no_checkpoint_stands_before_the_first_leader_of_the_upper_half() {
     let config = StoreConfig { checkpoint_interval_nanos: interval, ..store_config() };
     let mut world = World::with_stores([MemberRole::Storage; NODES], 17, config);
     let leader = world.await_leader(false);
-    let begun = (0..100).find_map(|_| {
-        let begun = world.split(leader).ok();
-        world.run(if begun.is_some() { 0 } else { 10 }, true);
-        begun
-    });
-    begun.expect("they have checkpoints soon");
+    world.split_soon(leader);
     // A checkpoint has more to write than these do at once.
     world.nodes.iter_mut().for_each(|node| node.disk_ops = 1);
     let begun_at = world.now;
@@ -121,12 +121,7 @@ fn nobody_stands_against_the_first_leader_of_the_upper_half_unless_it_does_not_c
     for (stalled_millis, is_waited_for) in [(100, true), (300, false)] {
         let mut world = World::new([MemberRole::Storage; NODES], 19);
         let leader = world.await_leader(false);
-        let begun = (0..200).find_map(|_| {
-            let begun = world.split(leader).ok();
-            world.run(if begun.is_some() { 0 } else { 10 }, true);
-            begun
-        });
-        begun.expect("they have checkpoints soon");
+        world.split_soon(leader);
         // The others choose the split, and its own promise does not become durable.
         world.nodes[leader].disk_ops = 0;
         world.run(stalled_millis, false);
@@ -251,11 +246,8 @@ fn who_has_yet_to_pass_a_split_is_not_lost_to_the_child() {
 fn a_member_that_its_shard_will_never_make_is_lost_to_the_child() {
     let mut world = World::new([MemberRole::Storage; NODES], 14);
     let leader = world.await_leader(true);
-    let begun = (0..200).find_map(|_| {
-        world.run(10, true);
-        world.split(leader).ok()
-    });
-    begun.expect("they have checkpoints soon");
+    world.run(10, true);
+    world.split_soon(leader);
     world.run(2_000, true);
     let gone = (leader + 1) % NODES;
     let child = world.child(gone);
@@ -290,11 +282,8 @@ fn who_was_away_makes_the_childs_member_with_a_snapshot_and_gets_one_for_it_too(
 fn nobody_vouches_for_a_split_before_the_child_has_a_checkpoint() {
     let mut world = World::new([MemberRole::Storage; NODES], 16);
     let leader = world.await_leader(true);
-    let begun = (0..200).find_map(|_| {
-        world.run(10, true);
-        world.split(leader).ok()
-    });
-    let begun = begun.expect("they have checkpoints soon");
+    world.run(10, true);
+    let begun = world.split_soon(leader);
     let mut passed = 0;
     for _ in 0..2_000 {
         world.run(1, true);
