@@ -194,7 +194,7 @@ fn lines(before: &Look, now: &Look) -> Vec<(String, Tone)> {
     let mut lines = vec![
         (
             format!(
-                "{} shards, {} requests a second; half faster than {}, 99 of 100 than {}",
+                "{} shards, {} requests/s; half within {}, 99 % within {}",
                 now.shards.len(),
                 a_second(all.iter().sum()),
                 faster_than(&all, 500),
@@ -232,12 +232,22 @@ fn split_lines(now: &Look) -> Vec<(String, Tone)> {
     splits.sort_by_key(|note| note.seconds_ago);
     let head = "partitions that used more than their part".to_owned();
     let mut lines = vec![(String::new(), Tone::Plain), (head, Tone::Head)];
-    lines.extend(splits.iter().take(SPLITS_MAX).map(|note| {
+    for note in splits.iter().take(SPLITS_MAX) {
         let table: String = note.table.chars().take(16).collect();
         let line = format!("{:>5} s ago, {table}: {}", note.seconds_ago, note.words);
-        (line.chars().take(COLUMNS).collect(), Tone::Plain)
-    }));
+        lines.extend(folded(&line).into_iter().map(|line| (line, Tone::Plain)));
+    }
     lines
+}
+
+/// A line that is too long goes on in a second one, behind its last colon that fits. What does not fit there is cut.
+fn folded(line: &str) -> Vec<String> {
+    let fit = |line: &str| line.chars().take(COLUMNS).collect::<String>();
+    let first = fit(line);
+    match first.rfind(": ").filter(|_| first.len() < line.len()) {
+        Some(at) => vec![line[..=at].to_owned(), fit(&format!("{:12}{}", "", &line[at + 1..]))],
+        None => vec![first],
+    }
 }
 
 /// The first ones; the others are not there.
@@ -331,12 +341,13 @@ mod tests {
         let text = lines.iter().map(|(line, _)| format!("{line}\n")).collect::<String>();
         assert!(lines.iter().all(|(line, _)| line.chars().count() <= 80), "{text}");
         for words in [
-            "3 shards, 60 requests a second; half faster than 1 us, 99 of 100 than 8 us",
+            "3 shards, 60 requests/s; half within 1 us, 99 % within 8 us",
             "255.255.255.255:2     does not answer",
             "          3         14         14",
             "the table's limit: 1000000 read units",
             "one partition gives no more",
             "\n   12 s ago, users: divided where its load halves",
+            "halves:\n             divided where its load halves: divided where",
             "90 of 100 requests there are for key \"a long key",
         ] {
             assert!(text.contains(words), "no {words:?} in\n{text}");
