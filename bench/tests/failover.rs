@@ -36,7 +36,15 @@ fn a_leader_dies_under_the_heaviest_load_and_the_load_has_a_price() {
     let args =
         "failover --load 50k --value-bytes 1000 --trials 1 --seed 937688333 --report r --how";
     let text = succeeds(&bench(&format!("{args} kill"), dir.path()));
-    assert!(text.contains("| kill ") && text.contains("on 50000 keys"), "{text}");
+    assert!(text.contains("| kill ") && text.contains("0 lost, 0 wrong, 0 not served"), "{text}");
+    // The load ends some seconds after the death: on a slow machine before all records are there.
+    let json = std::fs::read(dir.path().join("r/failover.json")).unwrap();
+    let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
+    let (trial, number) = (&json["trials"][0], |of: &serde_json::Value| of.as_f64().unwrap());
+    let acknowledged = number(&trial["acknowledged"]);
+    assert_eq!(trial["recovered"], true, "{json}");
+    assert!(acknowledged > number(&trial["after_percent"]) * 500.0, "{json}");
+    assert!(number(&json["verdict"]["keys"]) >= acknowledged, "{json}");
     let against = format!("{args} nothing --against {}", forebay.display());
     let text = succeeds(&bench(&against, dir.path()));
     for words in ["| nothing, the other program ", "| this program ", "bytes written"] {
