@@ -35,7 +35,7 @@ const MISSING_NANOS: u64 = Nanos::PER_SECOND;
 /// In about so long what was saved is where it is wanted. Within these bounds it moves as fast as the table is used:
 /// slower, and a table is throttled beside its savings; faster, and a grant that is late makes or loses much. The
 /// least is more than twice the time that a report takes to have its effect, so that nothing swings.
-const MOVED_MILLIS_MIN: i128 = 350;
+pub(super) const MOVED_MILLIS_MIN: i128 = 350;
 const MOVED_MILLIS_MAX: i128 = 30_000;
 /// What a shard wants in so long is not worth moving: chance would move it to and fro.
 const KEPT_MILLIS: i128 = 30;

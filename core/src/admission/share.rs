@@ -27,6 +27,7 @@ const SLOTS_SMOOTHED: i64 = 10;
 /// Those who wait count as a debt up to what comes in during so long: less than the time in which debts are evened
 /// out, so that no shard is asked to give up more than it gets.
 const LINE_MILLIS_MAX: i64 = 250;
+const _: () = assert!((LINE_MILLIS_MAX as i128) < super::grants::MOVED_MILLIS_MIN);
 
 #[derive(Clone, Copy, Debug)]
 struct Told {

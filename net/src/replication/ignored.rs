@@ -57,6 +57,17 @@ impl IgnoredMessages {
         });
     }
 
+    /// The member that it says to be from lives on another shard.
+    pub(super) fn note_false_sender(&mut self, from: Peer, group: GroupId, sender: MemberId) {
+        self.misdirected += 1;
+        self.words.note("misdirected", || {
+            format!(
+                "shard {} speaks as member {} of group {}, which lives elsewhere; look at its data directory",
+                from.0, sender.0, group.0
+            )
+        });
+    }
+
     pub(super) fn note_stale_ballot(&mut self, group: GroupId, from: MemberId, ballot: Ballot) {
         self.stale_ballots += 1;
         self.words.note("stale_ballot", || {

@@ -612,7 +612,7 @@ impl Members {
         };
         let lives_on = member.replica.peer_of(route.from);
         if lives_on.is_some_and(|peer| peer != from) {
-            return self.ignored.note_misdirected(from, route.group, route.to);
+            return self.ignored.note_false_sender(from, route.group, route.from);
         }
         member.watched.heard(route.from);
         if lives_on.is_none() {

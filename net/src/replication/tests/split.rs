@@ -19,9 +19,9 @@ impl World {
         node.replication.split(&mut node.store, node.group, order(), now)
     }
 
-    /// Members that have no checkpoint of their own yet are waited for.
-    fn split_soon(&mut self, leader: usize) -> Slot {
-        for _ in 0..200 {
+    /// Members that have no checkpoint of their own yet are waited for, so long at most.
+    fn split_within(&mut self, leader: usize, millis: u64) -> Slot {
+        for _ in 0..millis / 10 {
             match self.split(leader) {
                 Ok(slot) => return slot,
                 Err(NotDivided::NotNow(NotSplit::NotDurable { .. } | NotSplit::NotProposed(_))) => {
@@ -49,7 +49,7 @@ impl World {
 fn another_group_serves_the_upper_half_within_moments() {
     let mut world = World::new([MemberRole::Storage; NODES], 11);
     let leader = world.await_leader(true);
-    let begun = world.split_soon(leader);
+    let begun = world.split_within(leader, 2_000);
     let refused = NotDivided::NotNow(NotSplit::NotProposed(Unready::Dividing));
     assert_eq!(world.split(leader), Err(refused), "an order that comes twice");
     assert!(!world.turn(leader, Some((b"key-00299", b"fenced"))));
@@ -95,7 +95,7 @@ fn no_checkpoint_stands_before_the_first_leader_of_the_upper_half() {
     let config = StoreConfig { checkpoint_interval_nanos: interval, ..store_config() };
     let mut world = World::with_stores([MemberRole::Storage; NODES], 17, config);
     let leader = world.await_leader(false);
-    world.split_soon(leader);
+    world.split_within(leader, 1_000);
     // A checkpoint has more to write than these do at once.
     world.nodes.iter_mut().for_each(|node| node.disk_ops = 1);
     let begun_at = world.now;
@@ -121,7 +121,7 @@ fn nobody_stands_against_the_first_leader_of_the_upper_half_unless_it_does_not_c
     for (stalled_millis, is_waited_for) in [(100, true), (300, false)] {
         let mut world = World::new([MemberRole::Storage; NODES], 19);
         let leader = world.await_leader(false);
-        world.split_soon(leader);
+        world.split_within(leader, 2_000);
         // The others choose the split, and its own promise does not become durable.
         world.nodes[leader].disk_ops = 0;
         world.run(stalled_millis, false);
@@ -247,7 +247,7 @@ fn a_member_that_its_shard_will_never_make_is_lost_to_the_child() {
     let mut world = World::new([MemberRole::Storage; NODES], 14);
     let leader = world.await_leader(true);
     world.run(10, true);
-    world.split_soon(leader);
+    world.split_within(leader, 2_000);
     world.run(2_000, true);
     let gone = (leader + 1) % NODES;
     let child = world.child(gone);
@@ -283,7 +283,7 @@ fn nobody_vouches_for_a_split_before_the_child_has_a_checkpoint() {
     let mut world = World::new([MemberRole::Storage; NODES], 16);
     let leader = world.await_leader(true);
     world.run(10, true);
-    let begun = world.split_soon(leader);
+    let begun = world.split_within(leader, 2_000);
     let mut passed = 0;
     for _ in 0..2_000 {
         world.run(1, true);
