@@ -52,7 +52,9 @@ fn a_hop_is_measured_and_without_memds_servers_known_keys_are_served() {
     }
     let dir = durable_dir();
     let text = succeeds(&bench(&format!("figures --only hop,memds-loss {SHORT}"), dir.path()));
-    for name in ["Get", "Put"] {
+    let polled = ["Get, polled", "Put, polled"];
+    let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
+    for name in ["Get", "Put"].into_iter().chain(polled.into_iter().filter(|_| has_cores)) {
         let cells = row(&text, name);
         assert!(cells[1].parse::<f64>().unwrap() > 0.0 && cells[2] != "0.0", "{text}");
     }

@@ -40,13 +40,13 @@ const FILLED: u64 = 5;
 /// From a router's start to the first Get, at most.
 const BEGINS: Duration = Duration::from_millis(500);
 
-const CONTROL: RouterKind = RouterKind { forget_millis: None, asks_on_miss_only: true };
+const CONTROL: RouterKind = RouterKind { asks_on_miss_only: true, ..RouterKind::PLAIN };
 
 /// All are compared with each other, and the last one is the control.
 const KINDS: [(&str, RouterKind); 4] = [
-    ("kept", RouterKind { forget_millis: None, asks_on_miss_only: false }),
-    ("emptied each ms", RouterKind { forget_millis: Some(1), asks_on_miss_only: false }),
-    ("none", RouterKind { forget_millis: Some(0), asks_on_miss_only: false }),
+    ("kept", RouterKind::PLAIN),
+    ("emptied each ms", RouterKind { forget_millis: Some(1), ..RouterKind::PLAIN }),
+    ("none", RouterKind { forget_millis: Some(0), ..RouterKind::PLAIN }),
     ("control: asks on a miss", CONTROL),
 ];
 

@@ -107,7 +107,7 @@ fn grow(bench: &mut Bench<'_>, lines: &str, words: &str) -> Result<Grown, BenchE
     let cluster = Cluster::start_of("forebay3", &bench.cluster_place(), &shape)?;
     runtime()?.block_on(create_first(&cluster, TABLE, 1))?;
     let mut front = Front::start(&cluster, &bench.cluster_place())?;
-    front.route(1, RouterKind::default())?;
+    front.route(1, RouterKind::PLAIN)?;
     let run = format!("run --target {} {words}", front.url());
     let remark = format!("# nodes: {}", lines.trim_end().replace('\n', ", "));
     let commands = cluster.commands().iter().chain(front.commands());

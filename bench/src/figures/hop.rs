@@ -7,21 +7,27 @@
 //!     relayed ─► bare relay ─► leader
 //!   in turns of a hundred                      in turns of a run
 //! ```
+//!
+//! Much of a hop is the time that a sleeping thread takes to wake. So it is measured once more with a router that
+//! polls, on a core of its own.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use forebay_core::routing::Refusal;
+use forebay_net::ring::pin_to_core;
 use hdrhistogram::Histogram;
 
 use super::clusters::{create_first, runtime};
 use super::relay::relayed;
 use super::{Bench, contest};
+use crate::compare::BenchArgs;
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, whole};
 use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::front::{Front, RouterKind};
+use crate::fleet::{Place, share_cores};
 use crate::generator::KEY_BYTES;
 use crate::sys;
 use crate::target::forebay::Forebay;
@@ -32,8 +38,8 @@ use crate::workload::KeySpelling;
 const TABLE: &str = "hop";
 /// Requests of one kind and way before it is another's turn: so short that both meet the same machine.
 const TURN: u64 = 100;
-/// Direct, routed, relayed.
-const WAYS: usize = 3;
+/// Longer than a Put takes.
+const POLL_MICROS: u32 = 2000;
 /// What a routed request may take beyond a direct one, at the median, in microseconds.
 const AIM_US: f64 = 40.0;
 /// A leader is found within so many attempts.
@@ -111,34 +117,78 @@ pub(super) fn hop(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         ),
     );
     let place = bench.cluster_place();
-    let cluster = Cluster::start_of("forebay3", &place, &Shape::default())?;
+    let (cluster, front) = start(bench, [&place, &place], RouterKind::PLAIN)?;
+    let (direct, routed) = (cluster.url()?, front.url());
+    let ways = [Way::open(&direct, dial)?, Way::open(&routed, dial)?, Way::open(&direct, relayed)?];
+    bench.say(&latencies("", &latency(&bench.args.bench, ways)?));
+    cpu(bench, &cluster, &front)?;
+    drop((front, cluster));
+    polled(bench)
+}
+
+/// Nodes with a table in the first place; MemDS servers and a router in the second.
+fn start(
+    bench: &mut Bench<'_>,
+    [of_nodes, of_front]: [&Place; 2],
+    kind: RouterKind,
+) -> Result<(Cluster, Front), BenchError> {
+    let cluster = Cluster::start_of("forebay3", of_nodes, &Shape::default())?;
     runtime()?.block_on(create_first(&cluster, TABLE, 1))?;
-    let direct = cluster.url()?;
-    let load = format!("load --target {direct} {}", bench.cluster_data(TABLE));
+    let load = format!("load --target {} {}", cluster.url()?, bench.cluster_data(TABLE));
     contest::load(&load)?;
-    let mut front = Front::start(&cluster, &place)?;
-    front.route(1, RouterKind::default())?;
-    let routed = front.url();
+    let mut front = Front::start(&cluster, of_front)?;
+    front.route(1, kind)?;
     bench.say_commands(
         cluster.commands().iter().chain(front.commands()).chain([&contest::shown(&load)]),
     );
-    latency(bench, [&direct, &routed])?;
-    cpu(bench, &cluster, &front)
+    Ok((cluster, front))
 }
 
-/// Medians of Gets and Puts, each direct, routed and relayed, round by round.
-fn latency(bench: &mut Bench<'_>, urls: [&TargetUrl; 2]) -> Result<(), BenchError> {
-    let mut ways =
-        [Way::open(urls[0], dial)?, Way::open(urls[1], dial)?, Way::open(urls[0], relayed)?];
+/// The latency again, of a router that does not sleep.
+fn polled(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let args = &bench.args.bench;
+    let (own, shared) = share_cores(args.server_core, args.client_core);
+    let (Some(own), Some(shared)) = (own, shared.filter(|_| own != shared)) else {
+        bench.say("A router that polls wants a core of its own, and there is only one.\n");
+        return Ok(());
+    };
+    bench.say(&format!(
+        "A router that polls, with the MemDS servers on core {own}; the nodes and the client on core {shared}.\n"
+    ));
+    let [of_nodes, of_front] = [shared, own].map(|core| Place { core: Some(core), ..args.place() });
+    let kind = RouterKind { poll_micros: Some(POLL_MICROS), ..RouterKind::PLAIN };
+    let (cluster, front) = start(bench, [&of_nodes, &of_front], kind)?;
+    let urls = [cluster.url()?, front.url()];
+    // By a thread of its own: this one keeps its cores for the figures that follow.
+    let measure = || {
+        pin_to_core(shared)?;
+        latency(args, [Way::open(&urls[0], dial)?, Way::open(&urls[1], dial)?])
+    };
+    let rounds = std::thread::scope(|scope| scope.spawn(measure).join());
+    let rounds = rounds.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    bench.say(&latencies(", polled", &rounds));
+    Ok(())
+}
+
+/// Of one kind of request by one way, round by round, in microseconds.
+#[derive(Clone, Debug, Default)]
+struct Rounds {
+    medians: Vec<f64>,
+    p99s: Vec<f64>,
+}
+
+/// Of Gets and of Puts, by each way.
+fn latency<const WAYS: usize>(
+    args: &BenchArgs,
+    mut ways: [Way; WAYS],
+) -> Result<[[Rounds; WAYS]; 2], BenchError> {
     let (records, value) = (args.records, vec![7; args.value_bytes as usize]);
     let mut key = KeySpelling::new(KEY_BYTES);
-    let (mut medians, mut p99s) =
-        ([const { Vec::new() }; 2 * WAYS], [const { Vec::new() }; 2 * WAYS]);
+    let mut all = [(); 2].map(|()| [(); WAYS].map(|()| Rounds::default()));
     let mut next = 0;
     for _ in 0..args.rounds {
-        let mut times = [(); 2 * WAYS].map(|()| Histogram::<u64>::new(3).expect("three digits"));
-        let until = Instant::now() + bench.duration();
+        let mut times = vec![Histogram::<u64>::new(3).expect("three digits"); 2 * WAYS];
+        let until = Instant::now() + Duration::from_secs(args.duration);
         while Instant::now() < until {
             for (kind, times) in times.chunks_mut(WAYS).enumerate() {
                 for (way, times) in ways.iter_mut().zip(times) {
@@ -154,49 +204,44 @@ fn latency(bench: &mut Bench<'_>, urls: [&TargetUrl; 2]) -> Result<(), BenchErro
             }
             next += TURN;
         }
-        for (times, (medians, p99s)) in times.iter().zip(medians.iter_mut().zip(&mut p99s)) {
-            medians.push(times.value_at_quantile(0.5) as f64 / 1e3);
-            p99s.push(times.value_at_quantile(0.99) as f64 / 1e3);
+        for (times, rounds) in times.iter().zip(all.as_flattened_mut()) {
+            rounds.medians.push(times.value_at_quantile(0.5) as f64 / 1e3);
+            rounds.p99s.push(times.value_at_quantile(0.99) as f64 / 1e3);
         }
     }
-    bench.say(&latencies(&medians, &p99s));
-    Ok(())
+    Ok(all)
 }
 
-/// Of Gets by each way, then of Puts.
-fn latencies(medians: &[Vec<f64>; 2 * WAYS], p99s: &[Vec<f64>; 2 * WAYS]) -> String {
-    let mut table = Table::new([
+/// The ways are the direct one, the routed one, and perhaps the relayed one.
+fn latencies<const WAYS: usize>(remark: &str, all: &[[Rounds; WAYS]; 2]) -> String {
+    let heads = [
         "median of rounds, us",
         "direct, p50",
         "routed, p50",
-        "the hop",
-        "min–max",
         "direct, p99",
         "routed, p99",
+        "the hop",
+        "min–max",
         "a bare relay's hop",
         "min–max",
-    ]);
+    ];
+    let mut table =
+        Table::of(heads[..3 + 2 * WAYS].iter().map(|head| (*head).to_owned()).collect());
     let mut worst = 0.0_f64;
-    for (name, (medians, p99s)) in
-        ["Get", "Put"].iter().zip(medians.chunks(WAYS).zip(p99s.chunks(WAYS)))
-    {
-        let [more, least] = [&medians[1], &medians[2]].map(|way| {
-            let more = way.iter().zip(&medians[0]).map(|(longer, direct)| longer - direct);
+    for (name, ways) in ["Get", "Put"].iter().zip(all) {
+        let (direct, routed) = (&ways[0], &ways[1]);
+        let hop = |way: &Rounds| {
+            let more = way.medians.iter().zip(&direct.medians).map(|(longer, less)| longer - less);
             Spread::of(&more.collect::<Vec<_>>())
-        });
-        worst = worst.max(more.median);
-        let median = |values: &Vec<f64>| format!("{:.1}", Spread::of(values).median);
-        table.row([
-            (*name).to_owned(),
-            median(&medians[0]),
-            median(&medians[1]),
-            format!("{:.1}", more.median),
-            format!("{:.1}–{:.1}", more.min, more.max),
-            median(&p99s[0]),
-            median(&p99s[1]),
-            format!("{:.1}", least.median),
-            format!("{:.1}–{:.1}", least.min, least.max),
-        ]);
+        };
+        worst = worst.max(hop(routed).median);
+        let mut cells = vec![format!("{name}{remark}")];
+        let columns = [&direct.medians, &routed.medians, &direct.p99s, &routed.p99s];
+        cells.extend(columns.map(|values| format!("{:.1}", Spread::of(values).median)));
+        for Spread { median, min, max } in ways[1..].iter().map(hop) {
+            cells.extend([format!("{median:.1}"), format!("{min:.1}–{max:.1}")]);
+        }
+        table.cells(cells);
     }
     let verdict = if worst <= AIM_US { "reached" } else { "**missed**" };
     format!("{}\nThe aim is {AIM_US:.0} us more at the median: {verdict}.\n", table.render())
@@ -266,16 +311,10 @@ mod tests {
 
     #[test]
     fn the_hop_is_what_a_round_adds() {
-        let medians = [
-            [10.0, 20.0],
-            [40.0, 52.0],
-            [30.0, 42.0],
-            [100.0, 100.0],
-            [130.0, 160.0],
-            [120.0, 124.0],
-        ]
-        .map(Vec::from);
-        let said = latencies(&medians, &medians);
+        let of = |medians: [f64; 2]| Rounds { medians: medians.into(), p99s: medians.into() };
+        let gets = [[10.0, 20.0], [40.0, 52.0], [30.0, 42.0]].map(of);
+        let puts = [[100.0, 100.0], [130.0, 160.0], [120.0, 124.0]].map(of);
+        let said = latencies("", &[gets, puts]);
         assert!(
             said.contains(" 31.0 | 30.0–32.0 ") && said.contains(" 45.0 | 30.0–60.0 "),
             "{said}"

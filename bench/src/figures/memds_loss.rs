@@ -66,7 +66,7 @@ pub(super) fn memds_loss(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let place = bench.cluster_place();
     let cluster = Cluster::start_of("forebay3", &place, &Shape::default())?;
     let mut front = Front::start(&cluster, &place)?;
-    front.route(ROUTERS, RouterKind::default())?;
+    front.route(ROUTERS, RouterKind::PLAIN)?;
     bench.say_commands(cluster.commands().iter().chain(front.commands()));
     let runtime = runtime()?;
     let mut losses = Vec::new();

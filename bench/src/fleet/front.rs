@@ -20,25 +20,36 @@ use crate::target::TargetUrl;
 /// Routers ask two for each key.
 pub(crate) const MEMDS: usize = 2;
 
-/// What routers do with the routes that they learn.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// What routers do with the routes that they learn, and while they wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RouterKind {
     /// Forget all of them after so long; at once with 0. None: keep them, as users' routers do.
     pub(crate) forget_millis: Option<u64>,
     /// The control: ask MemDS servers for what is not known, and for nothing else. No `forebay` does: such routers are
     /// processes of this program ([`crate::figures::control_router`]).
     pub(crate) asks_on_miss_only: bool,
+    /// Watch for events so long before sleeping.
+    pub(crate) poll_micros: Option<u32>,
 }
 
 impl RouterKind {
+    /// As users start them.
+    pub(crate) const PLAIN: RouterKind =
+        RouterKind { forget_millis: None, asks_on_miss_only: false, poll_micros: None };
+
+    /// Of its configuration, beside addresses.
+    fn lines(self) -> Vec<String> {
+        let forget =
+            self.forget_millis.map(|millis| format!("forget_routes_milliseconds = {millis}"));
+        let poll = self.poll_micros.map(|micros| format!("busy_poll_microseconds = {micros}"));
+        [Some("role = \"router\"".to_owned()), forget, poll].into_iter().flatten().collect()
+    }
+
     /// What a command line does not say of its configuration.
     fn remark(self) -> String {
-        match (self.asks_on_miss_only, self.forget_millis) {
-            (true, _) => String::new(),
-            (false, None) => "   # role = \"router\"".to_owned(),
-            (false, Some(millis)) => {
-                format!("   # role = \"router\", forget_routes_milliseconds = {millis}")
-            }
+        match self.asks_on_miss_only {
+            true => String::new(),
+            false => format!("   # {}", self.lines().join(", ")),
         }
     }
 }
@@ -134,11 +145,9 @@ impl Front {
             words.extend(forget);
             return Ok(Node::of(own, [native, http], words));
         }
-        let forget = kind
-            .forget_millis
-            .map_or_else(String::new, |millis| format!("forget_routes_milliseconds = {millis}\n"));
         let text = format!(
-            "role = \"router\"\nmemds = [{}]\nnative = \"{native}\"\nhttp = \"{http}\"\n{forget}",
+            "{}\nmemds = [{}]\nnative = \"{native}\"\nhttp = \"{http}\"\n",
+            kind.lines().join("\n"),
             listed(&memds)
         );
         Node::configured(&self.program, own, [native, http], &text)
