@@ -25,7 +25,8 @@
 //! # Pace
 //! The receiver asks for one part at a time, and for the next when the store has room for it and its
 //! rate ([`SnapshotSettings::bytes_per_second`]) allows; the source keeps to the same rate over all
-//! that it serves (`Rate`). Silence for [`SnapshotSettings::silent_nanos`] is answered by asking again; after
+//! that it serves (`Rate`). It gathers the next part before that is asked for, so that its disk works
+//! while the last one travels. Silence for [`SnapshotSettings::silent_nanos`] is answered by asking again; after
 //! `SILENT_MAX` times, or at a refusal that time does not mend, the next storage replica is asked, by
 //! a new transfer from the beginning.
 //!
@@ -40,6 +41,7 @@ use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{
     NoteKind, Route, SnapshotAsk, SnapshotHead, SnapshotMessage, SnapshotNote, SnapshotPart,
+    snapshot,
 };
 use forebay_core::paxos::{Input, MemberId};
 use forebay_core::split::Lineage;
@@ -51,7 +53,7 @@ use forebay_storage::store::{
 use super::Event;
 use super::member::Members;
 use super::snapshot_needs::Want;
-use super::snapshot_rate::Rate;
+use super::snapshot_rate::{Rate, rest_nanos};
 use crate::link::Links;
 
 /// Asked so often in vain, a source is given up.
@@ -149,6 +151,10 @@ struct Serve {
     described: Vec<u8>,
     asked: Option<(u32, Vec<u8>)>,
     asked_at: Nanos,
+    /// The key after which the next part begins, until that is gathered.
+    ahead: Option<Vec<u8>>,
+    /// It gives way to writes, and has no part before.
+    rests_until: Nanos,
 }
 
 #[derive(Debug)]
@@ -265,7 +271,9 @@ impl Snapshots {
                 }
             }
             SnapshotMessage::Note { note, slot } => match note {
-                NoteKind::Offer => members.offered(store, group, route.from, slot),
+                NoteKind::Offer => {
+                    members.offered(store, group, (route.from, MemberId(transfer)), slot);
+                }
                 NoteKind::Done => {
                     if let Some(at) = self.served(transfer, from) {
                         let serve = self.serves.swap_remove(at);
@@ -333,6 +341,8 @@ impl Snapshots {
                         described,
                         asked,
                         asked_at,
+                        ahead: None,
+                        rests_until: now,
                     });
                     return;
                 }
@@ -497,11 +507,7 @@ impl Snapshots {
     ) {
         let Some(want) = members.want(group) else { return };
         let candidates = members.sources(group);
-        let preferred = members
-            .neighbour(group)
-            .or(want.from)
-            .filter(|_| failed.is_none())
-            .filter(|id| candidates.contains(id));
+        let preferred = want.from.filter(|id| failed.is_none() && candidates.contains(id));
         let at = failed.and_then(|failed| candidates.iter().position(|id| *id == failed));
         let next = at.map_or(0, |at| (at + 1) % candidates.len().max(1));
         let Some(source) = preferred.or_else(|| candidates.get(next).copied()) else {
@@ -538,7 +544,7 @@ impl Snapshots {
             self.begin(members, group, failed, now);
         }
         self.ask(members, store, links, now);
-        let run_again = self.serve(store, links, now);
+        let run_again = self.serve(members, store, links, now);
         self.make_offers(members, links, now);
         for (peer, route, transfer, note, slot) in self.notes.drain(..) {
             let Route { group, from, to } = route;
@@ -639,7 +645,14 @@ impl Snapshots {
     }
 
     /// Serves what was asked for, as far as the rate allows.
-    fn serve(&mut self, store: &mut Store, links: &mut Links, now: Nanos) -> bool {
+    fn serve(
+        &mut self,
+        members: &Members,
+        store: &mut Store,
+        links: &mut Links,
+        now: Nanos,
+    ) -> bool {
+        let bytes_per_second = self.settings.bytes_per_second;
         let mut again = false;
         let mut at = 0;
         while at < self.serves.len() {
@@ -651,11 +664,14 @@ impl Snapshots {
                 continue;
             }
             at += 1;
-            let Some((part, after)) = &serve.asked else { continue };
-            if now < next_at {
-                self.wake_by(next_at);
-                break;
-            }
+            let due = next_at.max(serve.rests_until);
+            let Some((part, after)) = serve.asked.as_ref().filter(|_| now >= due) else {
+                again |= serve.gather_ahead(store, now);
+                if serve.asked.is_some() {
+                    self.wake_by(due);
+                }
+                continue;
+            };
             let refusal = match store.read_snapshot(serve.pin, after, now) {
                 SnapshotRead::Part { entries, last } => {
                     let (part, bytes) = (*part, entries.len());
@@ -670,8 +686,13 @@ impl Snapshots {
                     );
                     let message = SnapshotPart { configuration: &serve.described, ..part };
                     links.send_large(serve.peer, &message);
-                    serve.asked = None;
-                    self.serve_rate.spend(bytes, self.settings.bytes_per_second, now);
+                    let last_key = snapshot::entries(entries).last().map(|(key, _)| key.to_vec());
+                    (serve.asked, serve.ahead) = (None, last_key.filter(|_| !last));
+                    again |= !last;
+                    self.serve_rate.spend(bytes, bytes_per_second, now);
+                    if store.are_writes_pressed() && members.is_learner(serve.group, route.to) {
+                        serve.rests_until = now + rest_nanos(bytes, bytes_per_second);
+                    }
                     continue;
                 }
                 SnapshotRead::NotYet { run_again } => {
@@ -697,11 +718,12 @@ impl Snapshots {
             if now >= offer.due {
                 offer.due = now + OFFER_NANOS;
                 if let Some((route, peer)) = members.route_to(offer.group, offer.member) {
+                    let source = members.neighbour(offer.group, offer.member);
                     let note = SnapshotNote {
                         group: route.group.0,
                         from: route.from.0,
                         to: route.to.0,
-                        transfer: 0,
+                        transfer: source.map_or(0, |source| source.0),
                         slot: 1,
                         note: NoteKind::Offer as u8,
                     };
@@ -711,6 +733,19 @@ impl Snapshots {
             self.due = Some(self.due.map_or(offer.due, |due| due.min(offer.due)));
         }
         self.offers = offers;
+    }
+}
+
+impl Serve {
+    /// Whether there is more to do for it without waiting.
+    fn gather_ahead(&mut self, store: &mut Store, now: Nanos) -> bool {
+        let Some(after) = &self.ahead else { return false };
+        if let SnapshotRead::NotYet { run_again } = store.read_snapshot(self.pin, after, now) {
+            return run_again;
+        }
+        // What is wrong, the ask for it will find again.
+        self.ahead = None;
+        false
     }
 }
 

@@ -30,12 +30,18 @@ impl Member {
 }
 
 impl Members {
-    /// The only storage replica in the zone of a learner here: the one that it replaces. A copy from there crosses
-    /// no zones, and copies in different zones share no source.
-    pub(super) fn neighbour(&self, group: GroupOrdinal) -> Option<MemberId> {
-        let member = self.get(group);
-        let known = &member.replica.configuration()?.configuration;
-        let az = known.find(member.id).filter(|me| known.is_learner(me.id))?.az;
+    /// Whether that member of the group comes for a move, and not in the place of a lost one.
+    pub(super) fn is_learner(&self, group: GroupOrdinal, id: MemberId) -> bool {
+        let known = self.get(group).replica.configuration();
+        known.is_some_and(|known| known.configuration.is_learner(id))
+    }
+
+    /// The only voter in the zone of a learner: the one that it replaces. A copy from there crosses no zones, and
+    /// copies in different zones share no source. The leader names it: the learner reads the group's log from the
+    /// beginning, and does not know for a while what it is itself.
+    pub(super) fn neighbour(&self, group: GroupOrdinal, learner: MemberId) -> Option<MemberId> {
+        let known = &self.get(group).replica.configuration()?.configuration;
+        let az = known.find(learner).filter(|_| known.is_learner(learner))?.az;
         let mut near = known.voters().filter(|other| other.az == az);
         near.next().filter(|_| near.next().is_none()).map(|other| other.id)
     }
@@ -97,18 +103,19 @@ impl Members {
         self.set_stopped(group, false);
     }
 
-    /// A leader wants this log replica to keep state.
+    /// A leader wants this log replica to keep state, by a copy from `source` for choice.
     pub(super) fn offered(
         &mut self,
         store: &Store,
         group: GroupOrdinal,
-        from: MemberId,
+        (leader, source): (MemberId, MemberId),
         slot: Slot,
     ) {
         let Some(member) = self.find(group) else { return };
         if member.role == MemberRole::Log && member.want.is_none() {
             // What the log does not reach back to is of no use.
             let at_least = slot.max(store.trimmed_slot(group)).max(Slot(1));
+            let from = if self.sources(group).contains(&source) { source } else { leader };
             self.wants(group, Want { from: Some(from), at_least });
         }
     }

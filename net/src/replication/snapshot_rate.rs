@@ -5,6 +5,9 @@
 //! at twice the rate at most. A copy that follows none begins at the rate.
 //!
 //! A source cannot know what its receivers have to make up for, and always allows it.
+//!
+//! A copy for a move can wait, and clients cannot: it slows down while its source's writes are about to wait for a
+//! checkpoint ([`rest_nanos`]). A copy in the place of a lost one never does.
 
 use forebay_core::time::Nanos;
 
@@ -14,6 +17,19 @@ const OWED_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
 const SERIES_NANOS: u64 = 10 * Nanos::PER_SECOND;
 /// Times the rate, while they are.
 const HASTE: u64 = 2;
+/// Of the rate, what is left to a copy that gives way: it comes to its end under any load.
+const GIVEN_WAY_PART: u64 = 4;
+/// Well within what a receiver takes for silence.
+const REST_NANOS_MAX: u64 = 250 * Nanos::PER_MILLI;
+
+fn nanos_of(bytes: usize, bytes_per_second: u64) -> u64 {
+    (bytes as u128 * u128::from(Nanos::PER_SECOND) / u128::from(bytes_per_second.max(1))) as u64
+}
+
+/// From such a part to the next, of a copy that gives way.
+pub(super) fn rest_nanos(bytes: usize, bytes_per_second: u64) -> u64 {
+    (GIVEN_WAY_PART * nanos_of(bytes, bytes_per_second)).min(REST_NANOS_MAX)
+}
 
 /// See the module's docs.
 #[derive(Clone, Copy, Debug, Default)]
@@ -40,8 +56,7 @@ impl Rate {
 
     /// A part has gone.
     pub(super) fn spend(&mut self, bytes: usize, bytes_per_second: u64, now: Nanos) {
-        let nanos = bytes as u128 * u128::from(Nanos::PER_SECOND);
-        let nanos = (nanos / u128::from(bytes_per_second.max(1))) as u64;
+        let nanos = nanos_of(bytes, bytes_per_second);
         let ago = |nanos: u64| Nanos(now.0.saturating_sub(nanos));
         self.steady_at = self.steady_at.max(ago(OWED_NANOS_MAX)) + nanos;
         self.hasty_at = self.hasty_at.max(ago(nanos / HASTE)) + nanos / HASTE;
@@ -70,6 +85,13 @@ mod tests {
         assert_eq!(by_second(0..0), [10; 14]);
         assert_eq!(by_second(1..2)[..5], [10, 0, 20, 10, 10]);
         assert_eq!(by_second(1..9)[8..], [0, 21, 20, 19, 10, 10]);
+    }
+
+    #[test]
+    fn a_copy_that_gives_way_is_never_taken_for_silent() {
+        let part = forebay_core::message::peer::snapshot::PART_BYTES;
+        assert_eq!(rest_nanos(part, 100 * part as u64), 40 * Nanos::PER_MILLI);
+        assert!(2 * rest_nanos(part, 1) <= super::super::SnapshotSettings::DEFAULT.silent_nanos);
     }
 
     #[test]

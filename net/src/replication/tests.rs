@@ -1,6 +1,7 @@
 //! Three shards' replication over three stores on simulated disks, joined by pipes that lose
 //! nothing: what a member does that was away for too long, and how a log replica comes to keep state.
 
+mod moves;
 mod reach;
 mod split;
 

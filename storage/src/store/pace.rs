@@ -155,6 +155,17 @@ impl Store {
         self.is_log_waiting() || used > DONE_AT || used * DONE_AT > self.checkpoint_progress()
     }
 
+    /// Whether writes wait for the checkpoint under way, or will if both go on like this. Work that can be put off
+    /// does well to leave them device and processor.
+    #[must_use]
+    pub fn are_writes_pressed(&self) -> bool {
+        if self.checkpoint.is_idle() || self.checkpoint.is_blocked() {
+            return false;
+        }
+        let spare = HEAD_START / 2.0;
+        self.room_used() > spare + (DONE_AT - spare) * self.checkpoint_progress()
+    }
+
     /// Whether writes wait for the log to be trimmed, or soon will.
     pub(super) fn is_log_waiting(&self) -> bool {
         let is_tight = self.log.free_bytes() < self.config.log.client_bytes() / TIGHT_PART;

@@ -146,7 +146,7 @@ pub struct SnapshotNote {
     pub from: u64,
     /// To whom.
     pub to: u64,
-    /// Of which transfer; 0 in an offer.
+    /// Of which transfer. In an offer the member that is best asked, or 0.
     pub transfer: u64,
     /// See [`NoteKind`].
     pub slot: u64,

@@ -186,6 +186,31 @@ fn writes_beyond_the_devices_speed_are_slowed_by_the_checkpoint_and_not_stopped(
     client.end();
 }
 
+#[test]
+fn writes_are_called_pressed_before_they_wait_and_not_where_the_device_has_time() {
+    let device = Device { nanos_each: 60_000, bytes_per_second: 20 << 20, flush_nanos: 3_000_000 };
+    // Of eight seconds with writes in one of every so many milliseconds: those that were called pressed, and those in
+    // which a write waited for the checkpoint, with a warning before and without.
+    let seen = |each_turn: usize, every: u64| {
+        let mut client = Client::new(config(), device, 20_000, 300);
+        client.run(2_000, 64);
+        client.run(2_000, 0);
+        let (first, mut pressed, mut waited) = (client.rig.store.checkpoint.number(), 0, [0, 0]);
+        for millis in 0..8_000_u64 {
+            let was_pressed = client.rig.store.are_writes_pressed();
+            client.run(1, if millis.is_multiple_of(every) { each_turn } else { 0 });
+            pressed += u64::from(was_pressed);
+            waited[usize::from(!was_pressed)] +=
+                u64::from(client.rig.store.admit_at_pace().is_err());
+        }
+        assert!(client.rig.store.checkpoint.number() >= first + 2);
+        (pressed, waited)
+    };
+    let (pressed, [warned, unwarned]) = seen(64, 1);
+    assert!(pressed > 4_000 && warned > 100 * unwarned.max(1), "{pressed} {warned} {unwarned}");
+    assert_eq!(seen(1, 20), (0, [0, 0]));
+}
+
 /// Bitmaps and superblocks, which are written one by one, count as well. Measured: 26 and 14 blocks a
 /// write; when pages of a merge did not wait for their neighbours, it was 10 where all are rewritten.
 #[test]
