@@ -26,6 +26,14 @@ fn number(of: &Value) -> f64 {
     of.as_f64().unwrap()
 }
 
+/// The p99.9 of a run's median second, in milliseconds: what single pauses of the disk do not decide.
+fn usual_p999(run: &Value) -> f64 {
+    let seconds = run["intervals"].as_array().unwrap().iter();
+    let mut all: Vec<f64> = seconds.filter_map(|second| second["p999_us"].as_f64()).collect();
+    all.sort_by(f64::total_cmp);
+    all[all.len() / 2] / 1e3
+}
+
 fn command(words: &str) -> Command {
     let mut command =
         Command::new(forebay().expect("`cargo build --release --workspace` makes it"));
@@ -127,9 +135,12 @@ impl Cluster {
         let [calm, moving] = [&before, &during].map(|run| number(&run["overall"]["p999_us"]) / 1e3);
         println!(
             "{name}, {rate}: began after {waited} s; {:.1} GB in {seconds:.0} s, {times:.2} times what they need; \
-             p99.9 {calm:.1} ms before, {:.2} times that meanwhile; {} errors",
+             p99.9 {calm:.1} ms before, {:.2} times that meanwhile; in the median second {:.1} ms, and {:.2} times \
+             that; {} errors",
             bytes / 1e9,
             moving / calm,
+            usual_p999(&before),
+            usual_p999(&during) / usual_p999(&before),
             during["errors"]
         );
         times <= 1.5 && moving <= 1.2 * calm && during["errors"] == 0
