@@ -26,14 +26,14 @@
 //! The receiver asks for one part at a time, and for the next when the store has room for it and its
 //! rate ([`SnapshotSettings::bytes_per_second`]) allows; the source keeps to the same rate over all
 //! that it serves (`Rate`). It gathers the next part before that is asked for, so that its disk works
-//! while the last one travels. Silence for [`SnapshotSettings::silent_nanos`] is answered by asking again; after
-//! `SILENT_MAX` times, or at a refusal that time does not mend, the next storage replica is asked, by
-//! a new transfer from the beginning.
+//! while the last one travels. Silence for [`SnapshotSettings::silent_nanos`] is answered by asking
+//! again; after `SILENT_MAX` times, or at a refusal that time does not mend, the next storage replica is
+//! asked, by a new transfer from the beginning.
 //!
 //! # Limits
-//! One fetch at a time on a shard; the other members wait in order. Everything that a peer says is
-//! checked against the member that it says to be and the shard that it came from; a part that was not
-//! asked for is dropped.
+//! One fetch at a time on a shard; the other members wait in order, but not for a move. Everything that a
+//! peer says is checked against the member that it says to be and the shard that it came from; a part
+//! that was not asked for is dropped.
 
 use std::collections::VecDeque;
 
@@ -533,7 +533,11 @@ impl Snapshots {
         if let Some(again) = members.repair(store, now) {
             self.wake_by(again);
         }
+        let waited = self.wanted.len();
         members.take_snapshot_needs(&mut self.wanted);
+        if self.wanted.iter().skip(waited).any(|(group, _)| !members.moves_here(*group)) {
+            self.put_off_move(members, store);
+        }
         if self.fetch.is_none() && !self.wanted.is_empty() && now < self.fetch_at {
             self.wake_by(self.fetch_at);
         }
@@ -554,6 +558,16 @@ impl Snapshots {
         }
         self.progress = store.install_progress();
         run_again
+    }
+
+    /// Lost replicas come first, and a copy that gives way may take long: it begins anew after them.
+    fn put_off_move(&mut self, members: &Members, store: &mut Store) {
+        let is_move = |fetch: &&Fetch| !fetch.complete && members.moves_here(fetch.group);
+        let Some(&Fetch { group, .. }) = self.fetch.as_ref().filter(is_move) else { return };
+        self.say_done(members);
+        store.cancel_install(group);
+        self.fetch = None;
+        self.wanted.push_back((group, None));
     }
 
     fn take_done(&mut self, members: &mut Members, store: &mut Store, now: Nanos) {

@@ -36,6 +36,12 @@ impl Members {
         known.is_some_and(|known| known.configuration.is_learner(id))
     }
 
+    /// The same of the member here, as far as it knows.
+    pub(super) fn moves_here(&self, group: GroupOrdinal) -> bool {
+        let member = self.list.get(group.0 as usize).and_then(Option::as_deref);
+        member.is_some_and(|member| self.is_learner(group, member.id))
+    }
+
     /// The only voter in the zone of a learner: the one that it replaces. A copy from there crosses no zones, and
     /// copies in different zones share no source. The leader names it: the learner reads the group's log from the
     /// beginning, and does not know for a while what it is itself.

@@ -2,6 +2,7 @@
 
 use forebay_core::message::peer::snapshot::PART_BYTES;
 
+use super::super::snapshot_needs::Want;
 use super::*;
 
 const NEW: MemberId = MemberId(999);
@@ -106,5 +107,24 @@ fn the_next_part_is_gathered_before_it_is_asked_for() {
     let ahead = world.served_bytes(leader) - arrived;
     assert_eq!(ahead / PART_BYTES as u64, 1, "{arrived} {ahead}");
     world.run(2_000, false);
+    world.assert_equal();
+}
+
+#[test]
+fn a_move_is_put_off_once_for_a_member_that_lacks_its_state() {
+    let (mut world, [leader, _, new]) = World::of_two(4);
+    world.set_rate(1 << 20);
+    let (peer, az) = (peer_of(new, ShardId(0)), Az(new as u16));
+    world.join(leader, new, Change::AddLearner { id: NEW, peer, az });
+    world.run(300, false);
+    let node = &mut world.nodes[new];
+    assert!(node.store.install_progress().is_some());
+    // It will never find a source.
+    let created = node.replication.create_joining(&mut node.store, GroupId(8), NEW, b"");
+    let want = Want { from: None, at_least: Slot(1) };
+    node.replication.members.wants(created.expect("there is room").0, want);
+    world.run(1, false);
+    assert_eq!(world.nodes[new].store.install_progress(), None);
+    world.run(4_000, false);
     world.assert_equal();
 }
