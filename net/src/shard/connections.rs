@@ -37,6 +37,7 @@ pub(super) struct Connection {
     room_bytes: usize,
     /// Room that it waits for, to send a large frame.
     wants_bytes: usize,
+    /// When it last sent something, or was last kept from that.
     heard_at: Nanos,
     /// It is in [`Pacing`].
     is_paced: bool,
@@ -141,7 +142,7 @@ impl Connections {
     }
 
     /// Lets those go on for which there is room by this time.
-    pub(super) fn make_room(&mut self, held_bytes: usize) {
+    pub(super) fn make_room(&mut self, held_bytes: usize, now: Nanos) {
         loop {
             let wanted = |conn: ConnId| {
                 let bytes = self.clients.kept(conn)?.wants_bytes;
@@ -149,7 +150,7 @@ impl Connections {
             };
             let Some((conn, bytes)) = self.room.next(held_bytes, wanted) else { return };
             let waiting = self.clients.kept_mut(conn).expect("it waits");
-            (waiting.room_bytes, waiting.wants_bytes) = (bytes, 0);
+            (waiting.room_bytes, waiting.wants_bytes, waiting.heard_at) = (bytes, 0, now);
             self.clients.may_go_on(conn);
         }
     }
@@ -238,8 +239,10 @@ impl Connections {
             self.has_stalled = false;
             for slot in 0..self.clients.slots() {
                 let conn = self.clients.at(slot);
-                if self.clients.kept(conn).is_some_and(|kept| kept.stalled > STALLED_PAUSE / 2) {
-                    self.has_stalled = true;
+                if let Some(kept) = self.clients.kept_mut(conn)
+                    && kept.stalled > STALLED_PAUSE / 2
+                {
+                    (kept.heard_at, self.has_stalled) = (now, true);
                     self.give_sign_of_life(conn);
                 }
             }
@@ -251,5 +254,37 @@ impl Connections {
     /// Adds a reply that is always alike.
     pub(super) fn reply_alike(&mut self, conn: ConnId, correlation: u64, template: &Template) {
         self.reply_by(conn, |outbox| template.append(outbox, correlation));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::limits::FRAME_BYTES_MAX;
+
+    use super::*;
+
+    fn at(seconds: u64) -> Nanos {
+        Nanos(seconds * Nanos::PER_SECOND)
+    }
+
+    #[test]
+    fn a_connection_is_not_idle_while_it_is_not_listened_to() {
+        const IDLE_NANOS: u64 = 3 * Nanos::PER_SECOND;
+        let (mut connections, conn) = (Connections::default(), ConnId { slot: 0, generation: 1 });
+        connections.opened(conn);
+        // It waits for room behind another one's frame.
+        assert!(connections.room.ask(ConnId { slot: 1, generation: 1 }, FRAME_BYTES_MAX));
+        assert!(!connections.room.ask(conn, FRAME_BYTES_MAX));
+        connections.kept_mut(conn).unwrap().wants_bytes = FRAME_BYTES_MAX;
+        connections.room.give_back(FRAME_BYTES_MAX);
+        connections.make_room(0, at(10));
+        assert_eq!(connections.idle_in_room(at(12), IDLE_NANOS), None);
+        assert_eq!(connections.idle_in_room(at(13), IDLE_NANOS), Some(conn));
+        // Its earlier writes wait for the store.
+        (0..=STALLED_PAUSE).for_each(|_| connections.stalled(conn));
+        (11..=20).for_each(|second| _ = connections.give_signs_to_stalled(at(second)));
+        connections.unstall_all();
+        assert_eq!(connections.idle_in_room(at(22), IDLE_NANOS), None);
+        assert_eq!(connections.idle_in_room(at(23), IDLE_NANOS), Some(conn));
     }
 }

@@ -14,7 +14,8 @@
 //! that is so would wait behind the frame. So it is answered before it is asked; also where the connection is
 //! paused because its writes wait for room in the store.
 //!
-//! Who begins a large frame and does not go on is cut off once somebody waits for that.
+//! Who begins a large frame and does not go on is cut off once somebody waits for that. Time in which the shard did
+//! not listen to it does not count.
 
 use std::collections::VecDeque;
 
@@ -108,7 +109,7 @@ impl Requests {
 
     /// Lets those go on that have waited for room. To be called at the end of a turn; says when to come again.
     pub(super) fn make_room(&mut self, now: Nanos) -> Option<Nanos> {
-        self.connections.make_room(self.waiting.counts().held_bytes);
+        self.connections.make_room(self.waiting.counts().held_bytes, now);
         for conn in self.connections.room().signs_due(now) {
             self.connections.give_sign_of_life(conn);
             if let Some(idle) = self.connections.idle_in_room(now, IDLE_NANOS) {
