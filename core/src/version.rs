@@ -11,6 +11,7 @@
 //! | 4 | those in which a partition on a lone node is a group of one member |
 //! | 5 | those in which partitions divide |
 //! | 6 | those in which members that live move, and nodes change their zones |
+//! | 7 | those that rebuild a replica range by range, and know of announced maintenance |
 
 use serde::{Deserialize, Serialize};
 
@@ -28,8 +29,10 @@ impl ClusterVersion {
     pub const SPLITS: ClusterVersion = ClusterVersion(5);
     /// From it on members move that live, groups may have learners, pages files holes, and snapshots origins.
     pub const MOVES: ClusterVersion = ClusterVersion(6);
+    /// From it on a replica is rebuilt range by range while it follows the log.
+    pub const REBUILDS: ClusterVersion = ClusterVersion(7);
     /// The newest that this program knows.
-    pub const NEWEST: ClusterVersion = ClusterVersion::MOVES;
+    pub const NEWEST: ClusterVersion = ClusterVersion::REBUILDS;
 
     /// The number by which greetings name it.
     #[must_use]
