@@ -4,7 +4,7 @@
 //! links around it could have. They exist in builds with the feature `planted-bugs` only, which no
 //! release has: there [`has`] is a constant no. One is planted for a thread, because a simulation is
 //! one thread, and its nodes are made again and again.
-//! `cargo test -p forebay-tools --test planted -- --nocapture` prints which simulated seed catches
+//! `cargo test -p forebay-simulator --test planted -- --nocapture` prints which simulated seed catches
 //! which. Rare moments have tests of their own, which must fail with the bug (`is_caught`).
 
 #[cfg(any(test, feature = "planted-bugs"))]

@@ -13,7 +13,7 @@
 //!   top ────────► every shard of a cluster, each second
 //!   inspect ────► a data directory's files, read-only
 //!   recover ────► a new cluster from the one data directory that is left
-//!   simulate ───► a simulated cluster, seed after seed (forebay_tools::simulate)
+//!   simulate ───► a simulated cluster, seed after seed (forebay_simulator)
 //! ```
 //!
 //! Standard output carries results only; progress and messages go to standard error. Exit codes tell a script

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Instant;
 
-use forebay_tools::simulate::{
-    self, Failure as Found, NANOS_MIN, Operations, Options, Outcome, Stats,
+use forebay_simulator::{
+    self as simulate, Failure as Found, NANOS_MIN, Operations, Options, Outcome, Stats,
 };
 use indicatif::{ProgressBar, ProgressStyle};
 

@@ -4,6 +4,7 @@
 //! its rules are simple on purpose; an exception is a line in one of the lists below, with its
 //! reason.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,14 +24,22 @@ const TOP_LEVEL: [&str; 11] = [
     "clippy.toml",
 ];
 
-/// Crates from the lowest to the highest; those of one rank do not know each other.
-const RANKS: [(&str, u8); 5] =
-    [("core", 0), ("storage", 1), ("net", 2), ("bench", 3), ("tools", 3)];
+/// Crates from the lowest to the highest, each by its folder; those of one rank do not know each other.
+const RANKS: [(&str, u8); 8] = [
+    ("tools/features", 0),
+    ("core", 1),
+    ("bench/peers", 1),
+    ("storage", 2),
+    ("net", 3),
+    ("tools/simulator", 4),
+    ("bench", 4),
+    ("tools", 5),
+];
 
 /// The only files with unsafe code, and what for.
 const UNSAFE: [(&str, &str); 18] = [
     ("bench/src/allocations.rs", "counting allocator"),
-    ("bench/src/engines/lmdb.rs", "a memory map"),
+    ("bench/peers/src/lmdb.rs", "a memory map"),
     ("bench/src/sys.rs", "system calls of the load generator"),
     ("net/src/lane/queue.rs", "single-producer queue"),
     ("net/src/lane/tests.rs", "its tests"),
@@ -257,7 +266,8 @@ fn the_shard_knows_no_ring_and_no_runtime() {
 fn no_reader_can_end_or_delay_a_node() {
     let sources = sources();
     let speaks = |source: &&Source| {
-        let folders = ["net/src/", "net/client/src/", "storage/src/", "tools/src/"];
+        let folders =
+            ["net/src/", "net/client/src/", "storage/src/", "tools/src/", "tools/simulator/src/"];
         folders.iter().any(|folder| source.path.starts_with(folder))
             // For tests that are skipped.
             && source.path != "net/src/ring/testing.rs"
@@ -295,6 +305,7 @@ fn arrows_between_crates_point_down() {
             };
             // A package may ask for features of its own in its tests.
             for (other, other_rank) in RANKS.into_iter().filter(|(other, _)| *other != folder) {
+                let other = other.rsplit('/').next().unwrap();
                 if dependencies.contains_key(&format!("forebay-{other}")) && other_rank >= rank {
                     findings.push(format!("{folder} {section}: forebay-{other}"));
                 }
@@ -304,16 +315,51 @@ fn arrows_between_crates_point_down() {
     assert_none("tools, bench → net → storage → core", findings);
 }
 
+/// The packages that Cargo resolves for these arguments of `cargo tree`, as `NAME VERSION [FEATURES]`.
+fn resolved(arguments: &str) -> BTreeSet<String> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--locked", "--prefix", "none", "--format", "{p} [{f}]"]);
+    let tree = cargo.args(arguments.split(' ')).current_dir(root()).output().unwrap();
+    assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
+    let packages = String::from_utf8(tree.stdout).unwrap();
+    packages.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
 #[test]
 fn an_application_builds_nothing_of_the_server() {
-    let arguments =
-        "tree --offline --package forebay-client --edges no-dev --prefix none".split(' ');
-    let tree = Command::new(env!("CARGO")).args(arguments).current_dir(root()).output().unwrap();
-    let packages = String::from_utf8(tree.stdout).unwrap();
-    assert!(has_word(&packages, "rustls"), "{}", String::from_utf8_lossy(&tree.stderr));
-    let of_servers = ["forebay-storage", "forebay-net", "io-uring", "glommio", "hyper"];
-    let findings = of_servers.into_iter().filter(|name| has_word(&packages, name));
+    let packages = resolved("--package forebay-client --edges no-dev");
+    let has = |name: &&str| packages.iter().any(|package| has_word(package, name));
+    assert!(has(&"rustls"), "{packages:?}");
+    let of_servers =
+        ["forebay-storage", "forebay-net", "forebay-features", "io-uring", "glommio", "hyper"];
+    let findings = of_servers.into_iter().filter(has);
     assert_none("what forebay-client depends on", findings.map(str::to_owned).collect());
+}
+
+#[test]
+fn every_package_shares_the_workspaces_build_of_its_dependencies() {
+    let mut findings = Vec::new();
+    let mut compare = |package: &str, edges: &str, all: &BTreeSet<String>| {
+        let own = resolved(&format!("--package {package} --edges {edges}"));
+        // The tests of forebay-core have the planted bugs without the feature.
+        for line in own.difference(all).filter(|line| !line.starts_with(&format!("{package} "))) {
+            let (name, _) = line.split_once('[').unwrap();
+            let wanted = all.iter().find(|other| other.starts_with(name)).unwrap();
+            findings.push(format!("-p {package} ({edges}) has {line}, --workspace has {wanted}"));
+        }
+    };
+    let name = |line: &String| line.split_once(' ').map(|(name, _)| name.to_owned());
+    let members = resolved("--workspace --depth 0");
+    let all = resolved("--workspace --edges normal,build,dev");
+    let has_tests = |name: &String| name != "forebay-example" && name != "forebay-features";
+    for package in members.iter().filter_map(name).filter(has_tests) {
+        compare(&package, "normal,build,dev", &all);
+    }
+    let all = resolved("--workspace --edges no-dev");
+    for package in ["forebay-tools", "forebay-bench", "forebay-example"] {
+        compare(package, "no-dev", &all);
+    }
+    assert_none("add the missing features to tools/features/Cargo.toml", findings);
 }
 
 #[test]

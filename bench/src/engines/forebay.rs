@@ -29,6 +29,7 @@ use forebay_core::time::Nanos;
 use forebay_net::machine::{Effects, Machine};
 use forebay_net::node::config::NodeConfig;
 use forebay_net::ring::{self, DurableMode, Ring, RingConfig};
+use forebay_peers::{Engine, Fault, Key, Pair, Parts, Reader, Setting};
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone};
 use forebay_storage::directory::DataDirectory;
 use forebay_storage::log::LogConfig;
@@ -36,9 +37,6 @@ use forebay_storage::store::{
     self, GroupDescriptor, GroupOrdinal, PageId, RangeEnd, Read, Refused, Store, StoreConfig,
     Visit, sole,
 };
-
-use super::engine::{Engine, Fault, Parts, Reader, Setting};
-use super::workload::{Key, Pair};
 
 const SHARD: ShardId = ShardId(0);
 const KEY: &str = "k";
@@ -312,7 +310,6 @@ impl Engine for Forebay {
         self.wait(Goal::Closed)
     }
 
-    #[cfg(test)]
     fn place(&self, key: &Key) -> Vec<u8> {
         let mut place = KeyBuf::new();
         place.set(&HASH_SEED, key, b"").expect("the key's length is allowed");

@@ -12,7 +12,8 @@ use std::io::{BufWriter, Read as _, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::engine::Fault;
+use forebay_peers::Fault;
+
 use super::workload::{Watch, Workload, disk_bytes};
 
 /// What it was told.

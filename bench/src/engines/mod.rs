@@ -7,7 +7,7 @@
 //!                  └─► what is asked of this project's engine: ratio, reached or missed
 //! ```
 //!
-//! `engine` is the seam, one file an engine; `workload` is what is done; `table` what is shown.
+//! [`forebay_peers`] has the interface and the other engines; `workload` is what is done; `table` what is shown.
 //! Durability is equal: every commit of every engine is on the device when the call returns.
 //! redb, LMDB and fjall are always built: the three and what they need take a minute of one core, once
 //! (measured, development profile). RocksDB takes more than all the rest of this workspace, and
@@ -21,13 +21,8 @@
 //! there: give free blocks beyond that back to the file system while the shard has nothing to merge.
 
 mod engine;
-mod fjall;
 mod forebay;
 mod ldb;
-mod lmdb;
-mod redb;
-#[cfg(feature = "rocksdb")]
-mod rocksdb;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -37,6 +32,7 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use forebay_peers::Setting;
 use serde::Serialize;
 
 use crate::amount::{count, count32, mib, millis, minutes};
@@ -50,7 +46,7 @@ use crate::stamps::device::Device;
 use crate::stamps::processes::{self, Busy};
 use crate::sys::Hardware;
 
-use engine::{EngineName, Setting};
+use engine::EngineName;
 use table::{EngineRounds, Verdict};
 use workload::{Counts, Cut, Measured, Phase, Row, Watch, Workload};
 

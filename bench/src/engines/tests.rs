@@ -5,11 +5,12 @@ use std::time::Instant;
 
 use clap::Parser as _;
 use forebay_net::ring::testing::{require_direct, require_io_uring};
+use forebay_peers::{Engine, Key, Pair, Setting, VALUE_BYTES};
 use proptest::prelude::*;
 
-use super::engine::{Engine, EngineName, Setting};
+use super::engine::EngineName;
 use super::table::{EngineRounds, markdown, title};
-use super::workload::{Counts, Cut, Key, Pair, Phase, Row, VALUE_BYTES, Watch, Workload};
+use super::workload::{Counts, Cut, Phase, Row, Watch, Workload};
 
 const MIB: u64 = 1 << 20;
 

@@ -35,19 +35,9 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
 use forebay_core::random;
+use forebay_peers::{Engine, Fault, KEY_BYTES, Key, Pair, Parts, VALUE_BYTES};
 
-use super::engine::{Engine, Fault, Parts};
 use crate::sys::thread_cpu_nanos;
-
-/// Bytes of a key.
-pub(crate) const KEY_BYTES: usize = 24;
-/// Bytes of a value.
-pub(crate) const VALUE_BYTES: usize = 150;
-
-/// A random key.
-pub(crate) type Key = [u8; KEY_BYTES];
-/// A key and its value.
-pub(crate) type Pair = (Key, [u8; VALUE_BYTES]);
 
 /// What is measured after the bulk load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -132,6 +132,7 @@ fn build_store() -> Result<(), BenchError> {
 fn profile_of(program: &Path) -> Option<&'static str> {
     match program.parent()?.file_name()?.to_str()? {
         "release" => Some("release"),
+        "dist" => Some("dist"),
         "debug" => Some("dev"),
         _ => None,
     }

@@ -1,17 +1,17 @@
 //! The mutation score of the simulator: bugs planted in the protocol and around it, and the seed
 //! that catches each of them.
 //!
-//! `cargo test -p forebay-tools --test planted -- --nocapture` prints the table for the bugs that few
+//! `cargo test -p forebay-simulator --test planted -- --nocapture` prints the table for the bugs that few
 //! seeds are enough for. `FOREBAY_SIMULATE_SEEDS=500` gives every bug so many seeds, the rare ones
-//! too, and `FOREBAY_SIMULATE_BUG=SkipSecondLook` looks at one bug only. A build with
-//! `--features planted-bugs` does the same with `forebay simulate --plant NAME`, with a trace.
+//! too, and `FOREBAY_SIMULATE_BUG=SkipSecondLook` looks at one bug only.
+//! A `forebay` built with `--features planted-bugs` does the same with `forebay simulate --plant NAME`, with a trace.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 
-use forebay_tools::simulate::{Failure, Options, Planted, run};
+use forebay_simulator::{Failure, Options, Planted, run};
 
 /// Seeds that each bug gets here.
 const SEEDS: u64 = 32;

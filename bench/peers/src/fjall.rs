@@ -2,17 +2,17 @@
 
 use ::fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable as _, Snapshot};
 
-use super::engine::{COMMIT_ITEMS_MAX, Engine, Fault, Reader, Setting};
-use super::workload::{Key, Pair};
+use crate::{COMMIT_ITEMS_MAX, Engine, Fault, Key, Pair, Reader, Setting};
 
-pub(crate) struct Fjall {
+/// A fjall database.
+pub struct Fjall {
     database: Database,
     items: Keyspace,
 }
 
 impl Fjall {
     /// A new database.
-    pub(crate) fn open(setting: &Setting<'_>) -> Result<Fjall, Fault> {
+    pub fn open(setting: &Setting<'_>) -> Result<Fjall, Fault> {
         let database = Database::builder(setting.dir).cache_size(setting.cache_bytes).open()?;
         let items = database.keyspace("items", KeyspaceCreateOptions::default)?;
         Ok(Fjall { database, items })

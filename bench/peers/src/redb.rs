@@ -2,18 +2,18 @@
 
 use ::redb::{Database, ReadOnlyTable, ReadableDatabase as _, TableDefinition, WriteTransaction};
 
-use super::engine::{Engine, Fault, Reader, Setting};
-use super::workload::{Key, Pair};
+use crate::{Engine, Fault, Key, Pair, Reader, Setting};
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("items");
 
-pub(crate) struct Redb {
+/// A redb database.
+pub struct Redb {
     database: Database,
 }
 
 impl Redb {
     /// A new database file.
-    pub(crate) fn open(setting: &Setting<'_>) -> Result<Redb, Fault> {
+    pub fn open(setting: &Setting<'_>) -> Result<Redb, Fault> {
         let cache_bytes = usize::try_from(setting.cache_bytes)?;
         let database =
             Database::builder().set_cache_size(cache_bytes).create(setting.dir.join("redb"))?;

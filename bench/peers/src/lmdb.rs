@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use heed::types::Bytes;
 use heed::{CompactionOption, Database, Env, EnvOpenOptions, RoTxn, RwTxn, WithTls};
 
-use super::engine::{Engine, Fault, Reader, Setting};
-use super::workload::{Key, Pair};
+use crate::{Engine, Fault, Key, Pair, Reader, Setting};
 
 /// Of LMDB itself.
-pub(crate) fn version() -> String {
+pub fn version() -> String {
     let version = heed::lmdb_version();
     format!("{}.{}.{}", version.major, version.minor, version.patch)
 }
@@ -20,7 +19,8 @@ pub(crate) fn version() -> String {
 const MAP_BYTES_PER_ITEM: u64 = 2048;
 const MAP_BYTES_MIN: u64 = 1 << 30;
 
-pub(crate) struct Lmdb {
+/// An LMDB environment.
+pub struct Lmdb {
     /// None only while the file is replaced.
     env: Option<Env>,
     database: Database<Bytes, Bytes>,
@@ -30,7 +30,7 @@ pub(crate) struct Lmdb {
 
 impl Lmdb {
     /// A new environment.
-    pub(crate) fn open(setting: &Setting<'_>) -> Result<Lmdb, Fault> {
+    pub fn open(setting: &Setting<'_>) -> Result<Lmdb, Fault> {
         let map_bytes = (setting.items * MAP_BYTES_PER_ITEM).next_multiple_of(MAP_BYTES_MIN);
         let map_bytes = usize::try_from(map_bytes)?;
         let env = open_env(setting.dir, map_bytes)?;

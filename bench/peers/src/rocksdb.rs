@@ -6,10 +6,10 @@ use ::rocksdb::{
     WaitForCompactOptions, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
-use super::engine::{COMMIT_ITEMS_MAX, Engine, Fault, Reader, Setting};
-use super::workload::{Key, Pair};
+use crate::{COMMIT_ITEMS_MAX, Engine, Fault, Key, Pair, Reader, Setting};
 
-pub(crate) struct Rocksdb {
+/// A RocksDB database.
+pub struct Rocksdb {
     database: DB,
     durable: WriteOptions,
 }
@@ -19,7 +19,7 @@ const FILTER_BITS: f64 = 10.0;
 
 impl Rocksdb {
     /// A new database.
-    pub(crate) fn open(setting: &Setting<'_>) -> Result<Rocksdb, Fault> {
+    pub fn open(setting: &Setting<'_>) -> Result<Rocksdb, Fault> {
         let cache_bytes = usize::try_from(setting.cache_bytes)?;
         let cache = Cache::new_lru_cache(cache_bytes);
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(

@@ -78,7 +78,7 @@
 //! `forebay simulate --seeds 1000` runs seeds on one thread, `--jobs 2` on two; a seed of a minute
 //! has at least five faults (twelve on average), a checkpoint of every node every ten seconds or sooner,
 //! and more than a hundred client operations a simulated second.
-//! `cargo test -p forebay-tools --test planted -- --nocapture` plants bugs and says which seed finds
+//! `cargo test -p forebay-simulator --test planted -- --nocapture` plants bugs and says which seed finds
 //! each.
 //!
 //! What limits its speed, measured (`perf record`; `valgrind --tool=cachegrind` with 32 KiB and 1 MiB of

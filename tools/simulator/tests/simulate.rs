@@ -1,6 +1,6 @@
 //! Fixed seeds of the simulator, and proof that its checkers bite.
 
-use forebay_tools::simulate::{FailureKind, NANOS_MIN, Options, Planted, minimise, run};
+use forebay_simulator::{FailureKind, NANOS_MIN, Options, Planted, minimise, run};
 
 fn short(seed: u64, nodes: usize) -> Options {
     Options { nanos: NANOS_MIN, ..Options::new(seed, nodes) }

@@ -178,7 +178,7 @@ fn overwritten(ops: &[Op], value: u64, answer: &Answer, until: u64) -> Option<St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulate::history::History;
+    use crate::history::History;
 
     fn answer(asked_at: u64, age_millis: u64, read: Read) -> Answer {
         Answer { host: 0, asked_at, answered_at: asked_at + 1, age_millis, read }
