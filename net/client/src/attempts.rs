@@ -18,6 +18,9 @@ use super::error::{ClientError, Lost, ProtocolError, UnknownCause};
 use super::exchange::NoReply;
 use super::wire::{Answer, Call, Received, Refusal};
 
+/// A busy node may miss a deadline that is this near.
+const LAST_MOMENT_NANOS: u64 = 500 * Nanos::PER_MILLI;
+
 /// See the module's docs.
 pub(super) struct Attempts<'a> {
     cluster: &'a Cluster,
@@ -65,6 +68,7 @@ impl<'a> Attempts<'a> {
         let mut failure = Failure::Late;
         let mut step = attempt.next(deadline.now(), &mut known);
         loop {
+            let sent = deadline.now();
             step = match step {
                 Step::Wait { nanos } => {
                     sleep(Duration::from_nanos(nanos)).await;
@@ -78,7 +82,9 @@ impl<'a> Attempts<'a> {
                     }
                     Err(NoAnswer::NotUnderstood(error)) => return Err(error),
                     Err(NoAnswer::Failed(event, why)) => {
-                        failure = why;
+                        if !self.is_cut_short(&failure, &why, sent) {
+                            failure = why;
+                        }
                         attempt.failed(to, event, deadline.now(), random(), &mut known)
                     }
                 },
@@ -119,6 +125,14 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Whether a read that was refused before was sent again too late to be answered. The refusal then tells the
+    /// application more than a timeout does. A write's outcome would be unknown.
+    fn is_cut_short(&self, before: &Failure, last: &Failure, sent: Nanos) -> bool {
+        matches!((before, last), (Failure::Refused(_), Failure::Late))
+            && !self.call.request.writes
+            && self.deadline.end().since(sent) < LAST_MOMENT_NANOS
+    }
+
     /// `why` is what came of the last attempt.
     fn error(&self, reason: Reason<Arc<Endpoint>>, why: Failure) -> ClientError {
         let unknown = |cause| ClientError::Unknown { cause };
@@ -128,7 +142,7 @@ impl<'a> Attempts<'a> {
                 connect_error(&at, error)
             }
             (Reason::Unreachable(at), _) => connect_error(&at, at.error()),
-            (Reason::Refused | Reason::Unknown, Failure::Refused(refusal)) => {
+            (Reason::Refused | Reason::Unknown | Reason::Timeout, Failure::Refused(refusal)) => {
                 refusal.into_error(self.call.request.writes)
             }
             (Reason::Unknown, Failure::Lost(lost)) => unknown(UnknownCause::Lost(lost)),

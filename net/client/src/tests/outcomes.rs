@@ -217,3 +217,26 @@ async fn a_frozen_node_is_noticed_before_the_deadline() {
     let error = table.put(&key(1)).timeout(Duration::from_millis(200)).send().await.unwrap_err();
     assert!(matches!(error, ClientError::Connect { .. }), "{error}");
 }
+
+#[tokio::test]
+async fn a_read_reports_its_refusal_when_the_deadline_cuts_the_next_attempt_short() {
+    let refuse_once = |asked: &Asked, nth| match nth {
+        0 => asked.refuse(ErrorCode::Overloaded, 1000),
+        _ => Act::Ignore,
+    };
+    let (short, long) = (Duration::from_millis(450), Duration::from_secs(2));
+    let table = async |timeout| {
+        let (node, _) = node(refuse_once).await;
+        (node.table(ClientConfig::default()).await.with_request_timeout(timeout), node)
+    };
+    let (read, _node) = table(short).await;
+    let error = read.get(&key(1)).send().await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::Overloaded), "{error}");
+    // An attempt that had enough time has timed out.
+    let (read, _node) = table(long).await;
+    let error = read.get(&key(1)).send().await.unwrap_err();
+    assert!(matches!(error, ClientError::Timeout { .. }), "{error}");
+    let (written, _node) = table(short).await;
+    let error = written.put(&key(1)).send().await.unwrap_err();
+    assert!(error.outcome_unknown(), "{error}");
+}
