@@ -1,9 +1,7 @@
-//! What limits of tables come to, measured: `cargo test --release -p forebay-bench --test admission_figures --
+//! What limits of tables come to, measured: `cargo test --release -p forebay-bench --test end_to_end admission_figures --
 //! --ignored --nocapture --test-threads 1`, after `cargo build --release --workspace`, on a machine that does nothing
 //! else. Each takes up to 3 minutes, prints its figures in a line, medians with the least and the most in brackets, and
 //! then fails if an aim is missed.
-
-mod support;
 
 use std::ops::Range;
 use std::path::Path;
@@ -11,7 +9,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
-use support::{Owned, Server, durable_dir, forebay, report, succeeds, tool};
+
+use crate::support::{Owned, Server, durable_dir, forebay, report, succeeds, tool};
 
 /// Partitions of the tables here.
 const PARTITIONS: u64 = 8;

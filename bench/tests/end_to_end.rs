@@ -1,6 +1,7 @@
 //! The tests of the real program. They are one test program, because each one more compiles `support` and the
 //! client again: `cargo test --workspace --test end_to_end compare::` runs those of one file.
 
+mod admission_figures;
 mod bad_input;
 mod compare;
 mod dynamodb;
@@ -11,6 +12,7 @@ mod hot_partition;
 mod interrupt;
 mod load;
 mod memcached;
+mod move_figures;
 mod redis;
 mod report;
 mod router_figures;

@@ -1,9 +1,7 @@
-//! What moves cost, measured: `cargo test --release -p forebay-bench --test move_figures -- --ignored --nocapture`,
+//! What moves cost, measured: `cargo test --release -p forebay-bench --test end_to_end move_figures -- --ignored --nocapture`,
 //! after `cargo build --release --workspace`. `FOREBAY_MOVES_GIGABYTES` is the table's size, 10 if it is not set; the
 //! disk needs six times as much. `FOREBAY_MOVES_MIB_PER_SECOND` is the rate of copies, 64 if it is not set, and
 //! `FOREBAY_MOVES_LOG_SEGMENTS` the nodes' `log_segments`, 16.
-
-mod support;
 
 use std::collections::HashMap;
 use std::net::TcpListener;
@@ -11,7 +9,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::{Owned, Server, durable_dir, forebay, report, signal, succeeds, tool};
+
+use crate::support::{Owned, Server, durable_dir, forebay, report, signal, succeeds, tool};
 
 const VALUE_BYTES: u64 = 4000;
 const LOOK: Duration = Duration::from_millis(500);

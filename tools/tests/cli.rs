@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use forebay_core::ids::{Lsn, ShardId};
+use forebay_core::version::ClusterVersion;
 use forebay_storage::block::BLOCK_BYTES;
 use forebay_storage::directory::{DataDirectory, Geometry, Request, check_direct_io};
 use forebay_storage::log::BatchKind;
@@ -160,9 +161,14 @@ fn a_directory_of_a_newer_program_is_refused() {
     let Some(dir) = scratch() else { return };
     drop(create(dir.path()));
     let node = dir.path().join("node.toml");
-    let text = fs::read_to_string(&node).unwrap().replace("format = 1", "format = 7");
-    fs::write(&node, text).unwrap();
-    refused(&["dev", "--data", dir.path().to_str().unwrap()], 16, &["format 7", "newer"]);
+    let newer = ClusterVersion::NEWEST.0 + 1;
+    let text = fs::read_to_string(&node).unwrap();
+    fs::write(&node, text.replace("format = 1", &format!("format = {newer}"))).unwrap();
+    refused(
+        &["dev", "--data", dir.path().to_str().unwrap()],
+        16,
+        &[&format!("format {newer}"), "newer"],
+    );
 }
 
 #[test]

@@ -8,6 +8,8 @@
 //! The directory's log and memory are as small as a node accepts, so that checkpoints, merges and
 //! the log's ring come round many times. A kill leaves what the kernel has: power loss, where
 //! unflushed sectors go, is the business of the crash images in storage.
+//!
+//! `FOREBAY_KILLS` sets the number of kills, and `FOREBAY_SEED` their moments.
 
 use std::fs::File;
 use std::path::Path;
@@ -44,6 +46,10 @@ fn kills_lose_no_acknowledged_write_of_two_shards() {
 
 fn kill_again_and_again(name: &str, shards: u16, kills: u32) {
     let Some(dir) = scratch() else { return };
+    let variable = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
+    let kills = variable("FOREBAY_KILLS").unwrap_or(kills);
+    let seed = variable("FOREBAY_SEED").unwrap_or(7);
+    println!("FOREBAY_SEED={seed}");
     let (data, file) = (dir.path().join("data"), dir.path().join("forebay.toml"));
     smallest_config(&file, &data, shards);
     let mut node = Node::configured(&file);
@@ -54,7 +60,7 @@ fn kill_again_and_again(name: &str, shards: u16, kills: u32) {
     let writer = |number| Writer::new(number, &table, ports.len(), KEYS_OF_WRITER);
     let mut writers: Vec<Writer> = (0..WRITERS).map(writer).collect();
     let tally = Tally::default();
-    let mut random = SmallRng::seed_from_u64(7);
+    let mut random = SmallRng::seed_from_u64(seed.into());
     let begun = Instant::now();
     let (mut killed, mut slowest_start, mut slowest_ack, mut slowest_release) =
         (0, Duration::ZERO, Duration::ZERO, Duration::ZERO);
@@ -62,6 +68,9 @@ fn kill_again_and_again(name: &str, shards: u16, kills: u32) {
     while killed < kills {
         let place = (node.native(), &ports[..]);
         let time = Duration::from_millis(random.random_range(20..LOAD_MILLIS_MAX));
+        // A slow machine writes too little for the checkpoints that are wanted, and waits for those of each second.
+        let behind = u64::from(killed + 2).saturating_sub(checkpoints_min(&node));
+        let time = time + Duration::from_secs(behind);
         let goal = (time, ACKNOWLEDGED_MIN, PATIENCE);
         let first = write_until(&mut writers, place, &tally, goal, || node.kill());
         slowest_ack = slowest_ack.max(first);
@@ -104,6 +113,13 @@ fn kill_again_and_again(name: &str, shards: u16, kills: u32) {
         println!("  the log came round {rounds:.1} times; {checkpoints} checkpoints");
         assert!(checkpoints >= f64::from(kills), "a checkpoint for every kill at least");
     }
+}
+
+/// The number of checkpoints of the shard that has made the fewest.
+fn checkpoints_min(node: &Node) -> u64 {
+    let status = node.status();
+    let shards = status["shards"].as_array().unwrap().iter();
+    shards.map(|shard| figure(shard, "checkpoint", "number") as u64).min().expect("it has shards")
 }
 
 fn figure(shard: &serde_json::Value, block: &str, name: &str) -> f64 {

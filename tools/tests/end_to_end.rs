@@ -1,5 +1,5 @@
 //! The tests of the real program. They are one test program, because each one more compiles `support` and the
-//! client again: `cargo test --workspace --test end_to_end bad_input::` runs those of one file.
+//! client again: `cargo test -p forebay-tools --test end_to_end bad_input::` runs those of one file.
 
 mod admission;
 mod bad_input;
@@ -36,9 +36,11 @@ mod scrub;
 mod serve;
 mod split;
 mod split_faults;
+mod stored;
 mod support;
 mod tls;
 mod told;
 mod transfer;
+mod upgrade;
 mod versions;
 mod walk;

@@ -9,8 +9,8 @@ use forebay_core::table::RANGES_MAX;
 use crate::support::client::{Answer, Client, create_table};
 use crate::support::nodes::Nodes;
 use crate::support::process::{Node, cpu_seconds};
-use crate::support::scratch;
-use crate::support::writers::{create as create_one, put_patiently};
+use crate::support::writers::{create as create_one, delete, put_patiently};
+use crate::support::{SATURATING, scratch};
 
 /// Requests on their way at a time.
 const PIPELINED: usize = 32;
@@ -73,11 +73,12 @@ fn a_restart_with_20_000_tables_takes_at_most_a_second_more() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_of_more_partitions_than_clients_are_told_of_serves_them() {
+    let _turn = SATURATING.lock().await;
     let (partitions, items) = (RANGES_MAX as u32 + 500, 300);
     let Some(dir) = scratch() else { return };
     let nodes = Nodes::start(dir.path(), 3);
     nodes.init(3);
-    let client = nodes.connect().await.with_request_timeout(Duration::from_secs(60));
+    let client = nodes.connect_patiently().await;
     let table = create_one(&client, "large", partitions).await;
     let described = table.description().partitions.len();
     assert!(described <= RANGES_MAX && described > RANGES_MAX / 2, "{described} ranges");
@@ -95,6 +96,6 @@ async fn a_table_of_more_partitions_than_clients_are_told_of_serves_them() {
         scanned += page.items.len();
     }
     assert_eq!(scanned as u64, items);
-    client.delete_table("large").await.expect("it is deleted");
+    delete(&client, "large").await;
     nodes.stop();
 }

@@ -12,8 +12,8 @@ use forebay_net::frame::SIGN_OF_LIFE;
 use crate::support::client::{Answer, Client as RawClient};
 use crate::support::nodes::Nodes;
 use crate::support::process::{Node, smallest_config};
-use crate::support::scratch;
 use crate::support::writers::create;
+use crate::support::{SATURATING, scratch};
 
 const MIB: u64 = 1 << 20;
 /// What a shard may use beside its configured memory.
@@ -35,6 +35,7 @@ fn peak_bytes(node: &Node) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batches_of_the_largest_items_take_no_more_memory_than_is_configured() {
+    let _turn = SATURATING.lock().await;
     let Some(dir) = scratch() else { return };
     let file = dir.path().join("node.toml");
     smallest_config(&file, &dir.path().join("data"), 1);
@@ -146,6 +147,7 @@ fn send_from_all(at: SocketAddr, table: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whole_batches_of_released_clients_take_no_more_either() {
+    let _turn = SATURATING.lock().await;
     let Some(dir) = scratch() else { return };
     let file = dir.path().join("node.toml");
     smallest_config(&file, &dir.path().join("data"), 1);
@@ -154,6 +156,7 @@ async fn whole_batches_of_released_clients_take_no_more_either() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nor_do_they_where_the_heap_is_in_huge_pages() {
+    let _turn = SATURATING.lock().await;
     let Some(dir) = scratch() else { return };
     released_clients_stay_within(512 * MIB + CONSTANT_BYTES, &config(dir.path(), 512)).await;
 }
@@ -172,6 +175,7 @@ async fn released_clients_stay_within(bound_bytes: u64, file: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nor_do_they_in_a_cluster() {
+    let _turn = SATURATING.lock().await;
     let Some(dir) = scratch() else { return };
     let nodes = Nodes::start(dir.path(), 3);
     nodes.init(3);

@@ -117,11 +117,9 @@ async fn a_client_sees_the_same_through_a_router() {
 
 /// `tools/upgrade` builds the example of the released client, which does every operation.
 #[test]
+#[ignore = "needs a released binary: tools/upgrade runs it"]
 fn the_released_client_does_through_routers_what_it_does_without() {
-    let Some(program) = std::env::var_os("FOREBAY_OLD_CLIENT") else {
-        eprintln!("SKIPPED: FOREBAY_OLD_CLIENT names no released client; run tools/upgrade");
-        return;
-    };
+    let program = crate::support::released("quickstart");
     let Some(dir) = scratch() else { return };
     let nodes = Nodes::start(dir.path(), 3);
     nodes.init(3);

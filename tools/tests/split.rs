@@ -63,16 +63,25 @@ fn routes(nodes: &Nodes, table: &str) -> Vec<serde_json::Value> {
 }
 
 /// The released client uses a table of its own all the time.
-fn released(at: &[std::net::SocketAddr], table: &str) -> Option<Child> {
-    let program = std::env::var_os("FOREBAY_OLD_STEADY")?;
+fn released(at: &[std::net::SocketAddr], table: &str) -> Child {
     let names: Vec<String> = at.iter().map(ToString::to_string).collect();
-    let mut command = Command::new(program);
+    let mut command = Command::new(crate::support::released("steady"));
     command.args([&names.join(","), table]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    Some(command.stderr(Stdio::piped()).spawn().expect("it starts"))
+    command.stderr(Stdio::piped()).spawn().expect("it starts")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tables_divide_under_load_and_nobody_notices() {
+    split_under_load(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: tools/upgrade runs it"]
+async fn the_released_client_notices_no_split() {
+    split_under_load(true).await;
+}
+
+async fn split_under_load(with_released_client: bool) {
     let Some(dir) = scratch() else { return };
     let nodes = Nodes::start(dir.path(), 3);
     nodes.init(3);
@@ -89,11 +98,8 @@ async fn tables_divide_under_load_and_nobody_notices() {
         steady.map(|(client, name)| (name, tokio::spawn(steady::run(client, name, stop.clone()))));
     let routers = ROUTERS.map(|place| front.node(place).native());
     let old = [(&nodes.natives[..], "old-direct"), (&routers, "old-routed")];
-    let old: Vec<(&str, Child)> =
-        old.into_iter().filter_map(|(at, name)| Some((name, released(at, name)?))).collect();
-    if old.is_empty() {
-        eprintln!("without the released client: FOREBAY_OLD_STEADY names none; run tools/upgrade");
-    }
+    let old = old.into_iter().filter(|_| with_released_client);
+    let old: Vec<(&str, Child)> = old.map(|(at, name)| (name, released(at, name))).collect();
     let names = || steady.iter().map(|(name, _)| *name).chain(old.iter().map(|(name, _)| *name));
     wait_for("there", || {
         names().all(|name| {

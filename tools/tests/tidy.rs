@@ -50,7 +50,7 @@ const UNSAFE: [(&str, &str); 18] = [
     ("net/src/ring/queues.rs", "submission entries"),
     ("net/src/ring/socket.rs", "sockets in flight"),
     ("net/src/ring/system.rs", "limits, eventfd, pinning"),
-    ("net/tests/counting/mod.rs", "counting allocator"),
+    ("net/tests/allocations/counting.rs", "counting allocator"),
     ("storage/src/block.rs", "aligned buffers"),
     ("storage/src/directory/sys.rs", "fallocate, statfs"),
     ("storage/src/maintenance/ordinary.rs", "scheduling policy"),
@@ -334,6 +334,13 @@ fn an_application_builds_nothing_of_the_server() {
         ["forebay-storage", "forebay-net", "forebay-features", "io-uring", "glommio", "hyper"];
     let findings = of_servers.into_iter().filter(has);
     assert_none("what forebay-client depends on", findings.map(str::to_owned).collect());
+}
+
+#[test]
+fn no_shipped_binary_has_planted_bugs() {
+    let mut packages = resolved("--workspace --edges no-dev");
+    packages.retain(|package| package.contains("planted-bugs"));
+    assert_none("only dev-dependencies may plant bugs", packages.into_iter().collect());
 }
 
 #[test]

@@ -7,36 +7,40 @@
 //! ```
 //!
 //! A second cluster mixes both programs in any order, kills them, and leaves nodes away for longer than logs
-//! reach, so that each program gets the other one's snapshots; `FOREBAY_SEED` draws another order.
+//! reach, so that each program gets the other one's snapshots; `FOREBAY_SEED` draws another order. A third one
+//! splits a table, limits it and drains nodes while it is mixed.
 //!
-//! `tools/upgrade` builds the released program from the repository's history and runs this.
+//! `tools/upgrade` builds the released program from the repository's history and runs this. The release may know
+//! the newest cluster version already, or an older one.
 
-mod support;
-
-use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
-use forebay_core::message::ErrorCode;
-use forebay_core::table::{KeySchema, KeyType};
 use forebay_core::version::ClusterVersion;
-use forebay_net::client::{Client, ClientError, Table};
+use forebay_net::client::{Client, Table};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use support::nodes::{
-    Layout, Members, Nodes, PATIENCE, Program, certificate_name, leads, wait_for,
-};
-use support::process::{code, stderr};
-use support::scratch;
-use support::writers::{Load, check, create};
 
-/// The released program, if there is one.
-fn released() -> Option<PathBuf> {
-    let path = std::env::var_os("FOREBAY_OLD").map(PathBuf::from);
-    if path.is_none() {
-        eprintln!("SKIPPED: FOREBAY_OLD names no released program; run tools/upgrade");
-    }
-    path
+use crate::support::nodes::{
+    Layout, Members, Nodes, PATIENCE, Program, certificate_name, leads, metric, wait_for,
+};
+use crate::support::process::{code, stderr, stdout};
+use crate::support::writers::{Load, check, create, delete, put_patiently};
+use crate::support::{released, scratch};
+
+/// The cluster version that a node's directory has.
+fn version_of(nodes: &Nodes, place: usize) -> ClusterVersion {
+    let file = std::fs::read_to_string(nodes.data_dir(place).join("node.toml")).unwrap();
+    let file: toml::Table = file.parse().unwrap();
+    file["format"].clone().try_into().expect("a number")
+}
+
+/// The output of an operator's command, which must succeed.
+#[track_caller]
+fn admin(nodes: &Nodes, words: &[&str]) -> String {
+    let output = nodes.admin(words);
+    assert_eq!(code(&output), 0, "{words:?}: {}", stderr(&output));
+    stdout(&output)
 }
 
 /// Waits until the node's members have what the leaders have by now, so that another node may go.
@@ -72,33 +76,14 @@ fn start(nodes: &mut Nodes, place: usize, program: &Program) {
     eprintln!("node {place} runs the {name} program after {:?}", begun.elapsed());
 }
 
-/// Does it again where nobody knows whether it was done: the leader may change at any time.
-async fn repeat<T>(mut act: impl AsyncFnMut() -> Result<T, ClientError>) -> Result<T, ClientError> {
-    loop {
-        match act().await {
-            Err(error) if error.outcome_unknown() => {}
-            done => return done,
-        }
-    }
-}
-
 /// Tables come and go, whoever runs what.
 async fn use_a_table(client: &Client, name: &str) {
-    let schema = KeySchema::partition_only("id", KeyType::S);
-    let create = async || client.create_table(name, schema.clone()).partitions(2).send().await;
-    let table = match repeat(create).await {
-        Err(error) if error.code() == Some(ErrorCode::TableExists) => client.table(name).await,
-        created => created,
-    };
-    let table = table.expect("it is created");
+    let table = create(client, name, 2).await;
     let item = Item::new().with("id", name).with("number", 1);
-    repeat(async || table.put(&item).send().await).await.expect("it is written");
+    put_patiently(&table, &item).await;
     let found = table.get(&Item::new().with("id", name)).consistent(true).send().await;
     assert_eq!(found.expect("it is read"), Some(item));
-    match repeat(async || client.delete_table(name).await).await {
-        Err(error) if error.code() == Some(ErrorCode::UnknownTable) => {}
-        deleted => deleted.expect("it is deleted"),
-    }
+    delete(client, name).await;
 }
 
 /// Writes until the logs do not reach back to what the node that is away has last applied.
@@ -118,11 +103,7 @@ async fn leave_behind(nodes: &Nodes, table: &Table, before: &Members) {
             async move {
                 for number in 0..60 {
                     let item = Item::new().with("id", format!("large-{writer}-{number}"));
-                    table
-                        .put(&item.with("body", body.as_str()))
-                        .send()
-                        .await
-                        .expect("it is written");
+                    put_patiently(&table, &item.with("body", body.as_str())).await;
                 }
             }
         };
@@ -133,24 +114,47 @@ async fn leave_behind(nodes: &Nodes, table: &Table, before: &Members) {
     }
 }
 
+/// Reads an item of a table of one partition from the replica on this node.
+async fn read_from(nodes: &Nodes, place: usize, table: &Table, key: &Item) -> Option<Item> {
+    let (node, shard) = (nodes.natives[place].to_string(), (256 * place).to_string());
+    let group = table.description().partitions[0].group.0;
+    // A new member may refuse to lead for a moment.
+    nodes.wait_for("led by that node", |groups| {
+        if groups.get(&group)?.iter().any(|(at, member)| *at == place && leads(member)) {
+            return Some(());
+        }
+        nodes.admin(&["move-leader", &node, "--group", &group.to_string(), "--to", &shard]);
+        std::thread::sleep(Duration::from_millis(200));
+        None
+    });
+    table.get(key).consistent(true).send().await.expect("it is read")
+}
+
 /// Both programs in any mixture, ended in any way, and away for longer than logs reach.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: tools/upgrade runs it"]
 async fn nodes_of_both_programs_are_killed_and_get_snapshots_from_each_other() {
-    let Some(old) = released() else { return };
+    let old = released("forebay");
     let Some(dir) = scratch() else { return };
     let seed = std::env::var("FOREBAY_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     println!("FOREBAY_SEED={seed}");
     let mut random = SmallRng::seed_from_u64(seed);
     let lines = "log_segment_bytes = \"16MiB\"\nlog_segments = 4\ncheckpoint_seconds = 1\n";
     let mut nodes = Layout::of(3).lines(lines).program(&old).start(dir.path());
-    let programs = [Some(old), None];
+    let (old, new) = (Some(old), None);
     nodes.init(3);
     let client = nodes.connect_patiently().await;
     let table = create(&client, "ledger", 2).await;
     let large = create(&client, "large", 1).await;
+    wait_until_level(&nodes, 0);
+    let version = version_of(&nodes, 0);
     let load = Load::begin_with_reads(&table, 0);
-    for step in 0..8 {
-        let place = random.random_range(0..3);
+    // The node, the program that it comes back with, and whether it needs a snapshot then. The first snapshot
+    // can only come from a released node, and the second only from a present one.
+    let fixed = [(0, &new, true), (1, &new, false), (2, &old, true)];
+    let drawn = [(&new, false), (&old, true), (&new, true), (&old, false), (&new, false)];
+    let drawn = drawn.map(|(program, lags)| (random.random_range(0..3), program, lags));
+    for (step, (place, program, lags)) in fixed.into_iter().chain(drawn).enumerate() {
         wait_until_level(&nodes, place);
         let before = nodes.members();
         if random.random_bool(0.6) {
@@ -158,17 +162,24 @@ async fn nodes_of_both_programs_are_killed_and_get_snapshots_from_each_other() {
         } else {
             nodes.end(place)
         }
-        // The program that comes back alternates, so both get the other one's snapshots.
-        if step % 4 < 2 {
+        let missed = Item::new().with("id", format!("missed-{step}"));
+        put_patiently(&large, &missed).await;
+        if lags {
             leave_behind(&nodes, &large, &before).await;
         }
-        start(&mut nodes, place, &programs[step % 2]);
+        start(&mut nodes, place, program);
+        if lags {
+            wait_for("filled by a snapshot", || {
+                metric(&nodes, place, "snapshots_installed_total") > 0
+            });
+            assert_eq!(read_from(&nodes, place, &large, &missed).await, Some(missed));
+        }
         use_a_table(&client, &format!("step-{step}")).await;
     }
     for place in 0..3 {
-        replace(&mut nodes, place, &None);
+        replace(&mut nodes, place, &new);
     }
-    finish(&mut nodes, &programs[0]);
+    finish(&mut nodes, &old, version);
     let written = load.end().await;
     check(&table, &written).await;
     nodes.wait_until_equal();
@@ -176,7 +187,7 @@ async fn nodes_of_both_programs_are_killed_and_get_snapshots_from_each_other() {
 }
 
 async fn upgrade(layout: Layout) {
-    let Some(old) = released() else { return };
+    let old = released("forebay");
     let Some(dir) = scratch() else { return };
     let mut nodes = layout.program(&old).start(dir.path());
     let (old, new) = (Some(old), None);
@@ -184,13 +195,14 @@ async fn upgrade(layout: Layout) {
     let client = nodes.connect_patiently().await;
     let table = create(&client, "ledger", 3).await;
     wait_until_level(&nodes, 0);
+    let version = version_of(&nodes, 0);
     let load = Load::begin_with_reads(&table, 0);
     let steps = [(0, &new), (1, &new), (2, &new), (1, &old), (1, &new)];
     for (step, (place, program)) in steps.into_iter().enumerate() {
         replace(&mut nodes, place, program);
         use_a_table(&client, &format!("step-{step}")).await;
     }
-    finish(&mut nodes, &old);
+    finish(&mut nodes, &old, version);
     // The operator's released program goes on working.
     nodes.operator = old;
     wait_until_level(&nodes, 0);
@@ -200,13 +212,18 @@ async fn upgrade(layout: Layout) {
     nodes.stop();
 }
 
-/// Puts the new version in force while a node is away, which may not come back with the released program.
-fn finish(nodes: &mut Nodes, old: &Program) {
+/// Activates the newest version while a node is away. That node may come back with the released program only if
+/// the release knows that version too.
+fn finish(nodes: &mut Nodes, old: &Program, released: ClusterVersion) {
     let away = 1;
+    assert_eq!(version_of(nodes, away), released, "only the operator raises it");
     nodes.end(away);
     nodes.operator = None;
-    let output = nodes.admin(&["finish-upgrade", &nodes.natives[0].to_string()]);
-    assert_eq!(code(&output), 0, "{}", stderr(&output));
+    admin(nodes, &["finish-upgrade", &nodes.natives[0].to_string()]);
+    if released == ClusterVersion::NEWEST {
+        start(nodes, away, old);
+        return replace(nodes, away, &None);
+    }
 
     // Its directory has not heard of it, so that program takes it, and is refused by the others.
     nodes.programs[away] = old.clone();
@@ -216,10 +233,7 @@ fn finish(nodes: &mut Nodes, old: &Program) {
 
     // Once it has heard, the directory refuses that program as well.
     replace(nodes, away, &None);
-    wait_for("told", || {
-        let file = std::fs::read_to_string(nodes.data_dir(away).join("node.toml"));
-        file.expect("it is there").contains(&format!("format = {}", ClusterVersion::NEWEST))
-    });
+    wait_for("told", || version_of(nodes, away) == ClusterVersion::NEWEST);
     nodes.end(away);
     nodes.programs[away] = old.clone();
     let (status, said) = nodes.try_start_as(away, &certificate_name(away)).unwrap_err();
@@ -234,11 +248,53 @@ fn metric_of(nodes: &Nodes, place: usize, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: tools/upgrade runs it"]
 async fn a_released_cluster_is_upgraded_under_load() {
     upgrade(Layout::of(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: tools/upgrade runs it"]
 async fn a_released_cluster_that_speaks_tls_is_upgraded_under_load() {
     upgrade(Layout::of(3).secured()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: tools/upgrade runs it"]
+async fn a_mixed_cluster_splits_limits_and_drains() {
+    let old = released("forebay");
+    let Some(dir) = scratch() else { return };
+    let mut nodes = Layout::of(4).program(&old).start(dir.path());
+    nodes.init(4);
+    let table = create(&nodes.connect_patiently().await, "ledger", 2).await;
+    nodes.wait_until_whole(3);
+    if version_of(&nodes, 0) < ClusterVersion::MOVES {
+        eprintln!("this release has no moves");
+        return drop(nodes.stop());
+    }
+    let load = Load::begin_with_reads(&table, 0);
+    for place in [0, 1] {
+        nodes.end(place);
+        nodes.programs[place] = None;
+        nodes.restart(place);
+        nodes.wait_until_whole(3);
+    }
+    let names: Vec<String> = nodes.natives.iter().map(ToString::to_string).collect();
+    // A released node is drained, and then a present one, whose replicas can only go to the released one.
+    for (place, operator) in [(3, None), (0, Some(old))] {
+        nodes.operator = operator;
+        let node = names[place].as_str();
+        admin(&nodes, &["split", node, "--table", "ledger"]);
+        admin(&nodes, &["drain", node]);
+        nodes.wait_until_whole(3);
+        admin(&nodes, &["drain", node, "--cancel"]);
+    }
+    let written = load.end().await;
+    check(&table, &written).await;
+    let limit = ["table", &names[0], "ledger", "--read-units", "2000", "--write-units", "500"];
+    let set = admin(&nodes, &limit);
+    assert!(set.contains("4 partition(s)") && set.contains("500 write units"), "{set}");
+    nodes.operator = None;
+    assert_eq!(admin(&nodes, &limit[..3]), set);
+    nodes.stop();
 }

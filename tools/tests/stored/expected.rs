@@ -15,7 +15,7 @@ use forebay_core::table::{KeyAttribute, KeySchema, KeyType};
 use forebay_net::client::Client;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::support::nodes::PATIENCE;
+use crate::support::nodes::PATIENCE;
 
 /// What a key may hold: the digest of an item, or nothing.
 pub(crate) type State = Option<u128>;

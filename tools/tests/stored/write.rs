@@ -1,5 +1,5 @@
-//! Writes the directories: run by hand once for each format, with the program that the variable
-//! `FOREBAY_OLD` names, into the directory that `FOREBAY_STORED` names (README.md has the command).
+//! Writes the directories: run by hand once for each format, with the release that the variable
+//! `FOREBAY_RELEASED` names, into the directory that `FOREBAY_STORED` names (README.md has the command).
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -12,13 +12,15 @@ use forebay_core::table::{KeySchema, KeyType};
 use forebay_net::client::{Client, Table};
 
 use super::expected::{Expected, Key, State, digest, key_of};
-use super::support::{self, http, text};
+use super::placement::Placement;
 use super::{
     CLUSTER_CLOSED, CLUSTER_KILLED, Case, LONE_CLOSED, LONE_KILLED, addresses, connect, stored,
 };
+use crate::support::process::{Node, stderr};
+use crate::support::{self, http, text};
 
 /// Maps and lists in each other, in the deepest item.
-const NESTED: usize = 32;
+const NESTED: usize = 31;
 /// Writers that a kill interrupts.
 const WRITERS: usize = 12;
 /// Between two writes of one of them, so that the log stays small.
@@ -80,14 +82,39 @@ fn nested(levels: usize) -> Value {
     }
 }
 
-/// Writes everything once, waits until a checkpoint has it, and changes some of it.
-async fn fill(client: &Client, checkpoints: impl Fn()) -> Vec<Book> {
+/// The binary that writes the directories.
+fn program() -> Command {
+    Command::new(support::released("forebay"))
+}
+
+/// Runs `forebay admin COMMAND ADDRESS ARGUMENTS` with that binary.
+fn admin(node: &Node, command: &str, arguments: &str) {
+    let address = addresses(node, "native")[0].to_string();
+    let mut program = program();
+    program.args(["admin", command, &address]).args(arguments.split_whitespace());
+    let output = program.output().unwrap();
+    assert!(output.status.success(), "{command} {arguments}: {}", stderr(&output));
+}
+
+/// Splits two tables, one of them inside a partition key, sets a limit, and drains a cluster's first node.
+fn rearrange(case: Case, node: &Node) {
+    admin(node, "split", "--table mixed");
+    admin(node, "split", "--table visits --at grace 3");
+    admin(node, "table", "visits --read-units 2000 --write-units 500");
+    if case.nodes > 1 {
+        admin(node, "drain", "");
+    }
+}
+
+/// Writes everything once, rearranges it, waits for a checkpoint of every shard, and changes some of it.
+async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
     let by = |name, key_type| KeySchema::partition_only(name, key_type);
     let mut mixed = Book::create(client, "mixed", by("id", KeyType::S), 4).await;
     let schema = by("user", KeyType::S).with_sort("day", KeyType::N);
     let mut visits = Book::create(client, "visits", schema, 2).await;
     let mut blobs = Book::create(client, "blobs", by("hash", KeyType::B), 1).await;
     let mut gone = Book::create(client, "gone", by("id", KeyType::N), 2).await;
+    let before = checkpoints(node);
     for round in 0..2 {
         let again = |number: u64| round == 0 || number.is_multiple_of(3);
         for number in (0..100).filter(|&number| again(number)) {
@@ -108,7 +135,9 @@ async fn fill(client: &Client, checkpoints: impl Fn()) -> Vec<Book> {
         if round == 0 {
             gone.put(&Item::new().with("id", 1)).await;
             mixed.put(&Item::new().with("id", "deepest").with("nested", nested(NESTED))).await;
-            checkpoints();
+            rearrange(case, node);
+            let is_later = || checkpoints(node).iter().zip(&before).all(|(now, then)| now > then);
+            support::nodes::wait_for("in a checkpoint", is_later);
         }
     }
     for number in (0..100).step_by(7) {
@@ -151,32 +180,35 @@ async fn write_until_killed(
     keys.into_iter().enumerate().map(|(at, states)| (key(at), states)).collect()
 }
 
-/// Waits until every shard has made a checkpoint that began after this call.
-fn wait_for_checkpoints(at: &[std::net::SocketAddr]) {
-    let numbers = || -> Vec<u64> {
-        let status = at.iter().map(|at| http::get(*at, "/status").body);
-        let status = status.map(|body| serde_json::from_str::<serde_json::Value>(&body).unwrap());
-        let number = |shard: &serde_json::Value| shard["checkpoint"]["number"].as_u64().unwrap();
-        let of = |status: serde_json::Value| -> Vec<u64> {
-            status["shards"].as_array().unwrap().iter().map(number).collect()
-        };
-        status.flat_map(of).collect()
+/// The number of each shard's last checkpoint.
+fn checkpoints(node: &Node) -> Vec<u64> {
+    let status = addresses(node, "http").into_iter().map(|at| http::get(at, "/status").body);
+    let status = status.map(|body| serde_json::from_str::<serde_json::Value>(&body).unwrap());
+    let number = |shard: &serde_json::Value| shard["checkpoint"]["number"].as_u64().unwrap();
+    let of = |status: serde_json::Value| -> Vec<u64> {
+        status["shards"].as_array().unwrap().iter().map(number).collect()
     };
-    let before = numbers();
-    let is_later = || numbers().iter().zip(&before).all(|(now, before)| *now > *before);
-    support::nodes::wait_for("in a checkpoint", is_later);
+    status.flat_map(of).collect()
 }
 
 async fn write(case: Case) {
-    let program =
-        || Command::new(std::env::var_os("FOREBAY_OLD").expect("the program to write with"));
     let format = stored().join(std::env::var_os("FOREBAY_STORED").expect("the directory's name"));
     std::fs::create_dir_all(&format).unwrap();
     let dir = support::scratch().expect("io_uring and O_DIRECT");
     let mut node = case.start(program(), dir.path());
-    let http = addresses(&node, "http");
     let client = connect(&node).await;
-    let mut books = fill(&client, || wait_for_checkpoints(&http)).await;
+    let mut books = fill(case, &node, &client).await;
+    let names: Vec<String> = books.iter().map(|book| book.table.name().to_owned()).collect();
+    let observe = |node: &Node| {
+        let mut found = None;
+        let drained = if case.nodes > 1 { vec![0] } else { vec![] };
+        support::nodes::wait_for("led everywhere, and drained", || {
+            found = Placement::observe(node, &names);
+            found.as_ref().is_some_and(|found| found.drained == drained)
+        });
+        found.expect("the wait has ended")
+    };
+    let placement;
     if case.killed {
         let over = Arc::new(AtomicBool::new(false));
         // No longer than the kill takes: nobody answers afterwards.
@@ -185,6 +217,9 @@ async fn write(case: Case) {
             |writer| tokio::spawn(write_until_killed(table.clone(), writer, Arc::clone(&over)));
         let writers: Vec<_> = (0..WRITERS).map(begin).collect();
         tokio::time::sleep(Duration::from_millis(500)).await;
+        // The kill comes right after a split.
+        admin(&node, "split", "--table mixed");
+        placement = observe(&node);
         over.store(true, Relaxed);
         node.kill();
         drop(node.end());
@@ -195,8 +230,11 @@ async fn write(case: Case) {
             }
         }
     } else {
+        placement = observe(&node);
         node.stop();
     }
+    let json = serde_json::to_string(&placement).unwrap() + "\n";
+    std::fs::write(format.join(case.name).with_extension("json"), json).unwrap();
     let tables = books.into_iter();
     let tables = tables.map(|book| (book.table.name().to_owned(), (book.schema, book.items)));
     let expected = Expected(tables.collect());
@@ -216,7 +254,7 @@ async fn write(case: Case) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "writes the stored directories anew, with the program that FOREBAY_OLD names"]
+#[ignore = "writes the stored directories anew, with the release that FOREBAY_RELEASED names"]
 async fn write_the_directories() {
     for case in [LONE_CLOSED, LONE_KILLED, CLUSTER_CLOSED, CLUSTER_KILLED] {
         write(case).await;

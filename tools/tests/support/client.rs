@@ -208,11 +208,6 @@ impl Client {
         self.call(&get(table, &key(k))).got()
     }
 
-    #[track_caller]
-    pub fn delete(&mut self, table: u64, k: &str) -> Answer {
-        self.call(&delete(table, &key(k)))
-    }
-
     /// Whether the node closes the connection, after answers that are handed to `on_answer`.
     pub fn is_closed_within(
         &mut self,

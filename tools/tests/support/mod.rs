@@ -4,8 +4,7 @@
 //!
 //! A test that needs io_uring, O_DIRECT or root says loudly that it was skipped; where the variable
 //! `CI` is set it fails instead, so that a machine without them cannot pass by skipping.
-#![allow(dead_code, reason = "every test binary uses another part of it")]
-#![allow(unreachable_pub, reason = "it is a module of several binaries, never of a library")]
+#![allow(unreachable_pub, reason = "it is a module of tests, never of a library")]
 
 pub mod client;
 pub mod disk;
@@ -17,10 +16,14 @@ pub mod process;
 pub mod steady;
 pub mod writers;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use forebay_net::ring::testing::{require_direct, require_io_uring};
 use tempfile::TempDir;
+use tokio::sync::Mutex;
+
+/// Held by a test that saturates the cores or the disk. Two of them side by side would cost leaders their leases.
+pub static SATURATING: Mutex<()> = Mutex::const_new(());
 
 /// Says that a test did not run, or fails where it must.
 pub fn skip(why: &str) {
@@ -33,6 +36,12 @@ pub fn skip(why: &str) {
 pub fn scratch() -> Option<TempDir> {
     let dir = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     (require_io_uring() && require_direct(dir.path())).then_some(dir)
+}
+
+/// A binary of a release, in the directory that `tools/released` has printed.
+pub fn released(name: &str) -> PathBuf {
+    let directory = std::env::var_os("FOREBAY_RELEASED");
+    Path::new(&directory.expect("FOREBAY_RELEASED is set, as by tools/upgrade")).join(name)
 }
 
 /// The path as text.

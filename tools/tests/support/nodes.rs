@@ -68,6 +68,14 @@ fn run(program: &Program) -> Command {
     program.as_ref().map_or_else(command, Command::new)
 }
 
+/// Whether the binary's configuration has this key. A release without it lacks the feature too.
+fn knows_key(program: &Program, key: &str) -> bool {
+    program.is_none() || {
+        let sample = run(program).args(["node", "--print-sample-config"]).output().unwrap();
+        stdout(&sample).contains(&format!("# {key} = "))
+    }
+}
+
 impl Layout {
     /// So many nodes, each in an AZ of its own, that speak plain text.
     pub fn of(count: usize) -> Layout {
@@ -274,13 +282,14 @@ impl Nodes {
         }
         let (peer, az) = (self.peers[place], self.zones[place]);
         config.push_str(&format!("[cluster]\npeer = \"{peer}\"\naz = {az}\n"));
-        // Programs of before wait for nobody, balance nothing, and know no such lines.
-        if self.programs[place].is_none() {
-            let lines = [
-                (self.layout.waits, "stop_wait_seconds = 0\n"),
-                (self.layout.balances, "balance = false\n"),
-            ];
-            config.extend(lines.iter().filter(|(is_on, _)| !is_on).map(|(_, line)| *line));
+        let lines = [
+            (self.layout.waits, "stop_wait_seconds", "0"),
+            (self.layout.balances, "balance", "false"),
+        ];
+        for (is_on, key, off) in lines {
+            if !is_on && knows_key(&self.programs[place], key) {
+                config.push_str(&format!("{key} = {off}\n"));
+            }
         }
         if let Some(relay) = &self.relay {
             config.push_str(&format!("advertise = \"{}\"\n", relay.addresses()[place]));

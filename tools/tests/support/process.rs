@@ -3,7 +3,10 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, TcpListener};
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net as unix;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -16,15 +19,34 @@ use super::http;
 /// How long a node may take to end after a signal.
 const END: Duration = Duration::from_secs(30);
 
+/// Ports that a process reserves at a time.
+const BLOCK_PORTS: u16 = 50;
+
 /// Addresses that nobody uses, for nodes that must know each other's before they start, and come back there.
 /// Their ports lie below those that the kernel gives to outgoing connections, one of which could hold the port of
-/// a node that is away. Processes look at different places.
+/// a node that is away.
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let start = std::process::id().wrapping_mul(101);
-    let places = std::iter::repeat_with(|| start.wrapping_add(NEXT.fetch_add(1, Relaxed)) % 10_000);
-    let addresses = places.map(|place| SocketAddr::from(([127, 0, 0, 1], 10_000 + place as u16)));
+    static RESERVED: Mutex<Range<u16>> = Mutex::new(0..0);
+    let mut reserved = RESERVED.lock().unwrap();
+    let ports = std::iter::repeat_with(|| {
+        if reserved.is_empty() {
+            *reserved = reserve_ports();
+        }
+        reserved.next().expect("a block has ports")
+    });
+    let addresses = ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     addresses.filter(|address| TcpListener::bind(address).is_ok()).take(count).collect()
+}
+
+/// Ports that no other test process takes until this one ends. The lock is the name of an abstract socket, which
+/// belongs to the network namespace as the ports do.
+fn reserve_ports() -> Range<u16> {
+    let lock = |first: &u16| {
+        let name = unix::SocketAddr::from_abstract_name(format!("forebay-test-ports-{first}"));
+        unix::UnixDatagram::bind_addr(&name.unwrap()).map(std::mem::forget).is_ok()
+    };
+    let first = (10_000..20_000).step_by(BLOCK_PORTS.into()).find(lock).expect("free ports");
+    first..first + BLOCK_PORTS
 }
 
 /// The command to be tested.

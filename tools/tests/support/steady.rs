@@ -1,7 +1,7 @@
 //! An application that uses a table all the time, and must find whatever it has stored: puts, batches, gets,
 //! queries in both directions and scans, one after the other, and no error.
 //!
-//! It needs nothing but the client. So `tools/upgrade` builds it with the released one, as a program of its own:
+//! It needs nothing but the client. So `tools/released` builds it with the released one, as a program of its own:
 //! `steady NODES TABLE`, which goes on until its standard input ends, and says how often it went round.
 
 use std::collections::BTreeMap;

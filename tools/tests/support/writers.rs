@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use forebay_core::item::{Item, Value};
+use forebay_core::message::ErrorCode;
 use forebay_core::table::{KeySchema, KeyType};
 use forebay_net::client::{Client, ClientError, Table};
 
@@ -22,23 +23,52 @@ const KEYS: u64 = 100;
 /// Writers of a load.
 const WRITERS: usize = 4;
 
+/// Repeats an operation while its outcome is unknown: on a busy machine a leader may lose its lease at any time.
+async fn repeat<T, F>(mut act: impl FnMut() -> F) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match act().await {
+            Err(error) if error.outcome_unknown() && Instant::now() < deadline => {}
+            done => return done,
+        }
+    }
+}
+
 /// Creates a table of items with a string `id`.
 pub async fn create(client: &Client, name: &str, partitions: u32) -> Table {
     let schema = KeySchema::partition_only("id", KeyType::S);
-    client.create_table(name, schema).partitions(partitions).send().await.expect("it is created")
+    let mut attempts = 0;
+    let created = repeat(|| {
+        attempts += 1;
+        client.create_table(name, schema.clone()).partitions(partitions).send()
+    });
+    match created.await {
+        Err(error) if attempts > 1 && error.code() == Some(ErrorCode::TableExists) => {
+            client.table(name).await.expect("an earlier attempt created it")
+        }
+        created => created.expect("it is created"),
+    }
 }
 
-/// Writes an item that nobody else writes, until that is acknowledged. A lead may lapse on a busy machine, and
-/// then the outcome of what was under way is not known.
-pub async fn put_patiently(table: &Table, item: &Item) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match table.put(item).send().await {
-            Ok(_) => return,
-            Err(ClientError::Unknown { .. }) if Instant::now() < deadline => {}
-            Err(error) => panic!("it is not written: {error}"),
-        }
+/// Deletes a table.
+pub async fn delete(client: &Client, name: &str) {
+    let mut attempts = 0;
+    let deleted = repeat(|| {
+        attempts += 1;
+        client.delete_table(name)
+    });
+    match deleted.await {
+        Err(error) if attempts > 1 && error.code() == Some(ErrorCode::UnknownTable) => {}
+        deleted => deleted.expect("it is deleted"),
     }
+}
+
+/// Writes an item that nobody else writes, until that is acknowledged.
+pub async fn put_patiently(table: &Table, item: &Item) {
+    repeat(|| table.put(item).send()).await.expect("it is written");
 }
 
 /// What a writer knows of each of its keys: the last number acknowledged, and those after it whose

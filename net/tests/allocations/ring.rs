@@ -1,17 +1,16 @@
 //! A warm ring allocates nothing: a counting allocator watches the ring's thread.
 
-mod counting;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::mpsc;
 
-use counting::{allocations, watched};
 use forebay_core::time::Nanos;
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_net::ring::testing::{require_direct, require_io_uring};
 use forebay_net::ring::{Ring, RingConfig, open_direct};
 use forebay_storage::block::{BlockBuf, DiskDone, DiskOp, Durability, OpId, ShardFile};
+
+use crate::counting::{allocations, watched};
 
 /// Writes a block durably for each message on its one connection, then echoes the message.
 struct Logged {

@@ -1,12 +1,9 @@
 //! A warm router allocates nothing for a Put or a Get, its questions to MemDS and their answers included.
 
-mod counting;
-
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use counting::{allocations, watched};
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::item::Item;
 use forebay_core::liveness::Peer;
@@ -21,6 +18,8 @@ use forebay_core::time::Nanos;
 use forebay_net::frame::{self, Frame};
 use forebay_net::machine::{ConnId, Effects, Machine, SendBuf};
 use forebay_net::router::{Router, RouterContext};
+
+use crate::counting::{allocations, watched};
 
 const CLIENTS: u32 = 8;
 const TABLE: u64 = 7;

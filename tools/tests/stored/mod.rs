@@ -8,10 +8,8 @@
 //!
 //! README.md beside this file says how the directories were made, and how the next format gets its own.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod expected;
+mod placement;
 mod write;
 
 use std::collections::BTreeMap;
@@ -24,14 +22,16 @@ use forebay_core::expression::UpdateExpression;
 use forebay_core::item::{Item, Value};
 use forebay_core::table::{KeySchema, KeyType};
 use forebay_net::client::{Client, ClientConfig};
-use support::process::{Node, piped, smallest_config};
-use support::{scratch, text};
+use placement::Placement;
+
+use crate::support::process::{Node, piped, smallest_config};
+use crate::support::{self, scratch, text};
 
 /// How a directory was written.
 #[derive(Clone, Copy, Debug)]
 struct Case {
     name: &'static str,
-    /// Three are one process of `forebay dev`, one is `forebay node`.
+    /// Of a new directory. Several are one process of `forebay dev`, one is `forebay node`.
     nodes: u16,
     shards: u16,
     /// By SIGKILL under writes, not by SIGTERM.
@@ -40,8 +40,8 @@ struct Case {
 
 const LONE_CLOSED: Case = Case { name: "lone-closed", nodes: 1, shards: 2, killed: false };
 const LONE_KILLED: Case = Case { name: "lone-killed", nodes: 1, shards: 1, killed: true };
-const CLUSTER_CLOSED: Case = Case { name: "cluster-closed", nodes: 3, shards: 1, killed: false };
-const CLUSTER_KILLED: Case = Case { name: "cluster-killed", nodes: 3, shards: 1, killed: true };
+const CLUSTER_CLOSED: Case = Case { name: "cluster-closed", nodes: 4, shards: 1, killed: false };
+const CLUSTER_KILLED: Case = Case { name: "cluster-killed", nodes: 4, shards: 1, killed: true };
 
 /// Where the formats' directories are.
 fn stored() -> PathBuf {
@@ -57,9 +57,12 @@ impl Case {
             smallest_config(&file, &data, self.shards);
             program.arg("node").arg("--config").arg(file);
         } else {
-            program.arg("dev").arg("--data").arg(data).args(["--nodes", &self.nodes.to_string()]);
+            program.arg("dev").arg("--data").arg(&data);
+            if !data.exists() {
+                program.args(["--nodes", &self.nodes.to_string()]);
+            }
             program.args(["--native", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
-            program.args(["--memory", "192MiB", "--log", "64MiB", "--checkpoint-seconds", "1"]);
+            program.args(["--memory", "256MiB", "--log", "64MiB", "--checkpoint-seconds", "1"]);
         }
         piped(&mut program);
         Node::spawn(program)
@@ -108,11 +111,20 @@ async fn opens_whole(case: Case) {
         assert!(tar.status().expect("tar is there").success(), "{}", archive.display());
         let items = std::fs::read_to_string(archive.with_extension("").with_extension("items"));
         let mut expected = Expected::parse(&items.expect("what must be there"));
+        // Format 1 has no splits, moves or limits, and allowed one more level of nesting.
+        let is_first = archive.starts_with(stored().join("format-1"));
+        let placement = (!is_first).then(|| {
+            let json = std::fs::read(archive.with_extension("").with_extension("json"));
+            serde_json::from_slice::<Placement>(&json.expect("where it must be")).unwrap()
+        });
 
         let node = case.start(support::process::command(), dir.path());
         let client = connect(&node).await;
         expected.check(&client).await;
-        updates_the_deepest(&client).await;
+        placement.iter().for_each(|placement| placement.check(&node));
+        if is_first {
+            updates_the_deepest(&client).await;
+        }
         // It goes on from there.
         let schema = KeySchema::partition_only("id", KeyType::S);
         let table = client.create_table("later", schema.clone()).send().await;
@@ -126,6 +138,7 @@ async fn opens_whole(case: Case) {
         let node = case.start(support::process::command(), dir.path());
         let client = connect(&node).await;
         expected.check(&client).await;
+        placement.iter().for_each(|placement| placement.check(&node));
         drop(client);
         node.stop();
     }

@@ -3,11 +3,8 @@
 //! The disk is one that forgets: every write succeeds at once, and nothing is ever read, because
 //! the cache holds all pages.
 
-mod counting;
-
 use std::sync::Arc;
 
-use counting::{allocations, watched};
 use forebay_core::admission::{Capacity, Caps};
 use forebay_core::ids::ShardId;
 use forebay_core::item::{Item, ItemRef};
@@ -25,6 +22,8 @@ use forebay_net::shard::{METRIC_NAMES, Shard, ShardContext};
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp};
 use forebay_storage::log::LogConfig;
 use forebay_storage::store::{self, BlockingDisk, StoreConfig};
+
+use crate::counting::{allocations, watched};
 
 struct Forgetful;
 

@@ -8,15 +8,12 @@
 //!
 //! Disks are memory, wires keep everything, and time goes by as it does under load. What a Put costs in
 //! instructions, over all three, without the kernel:
-//! `valgrind --tool=callgrind --toggle-collect='*watched*' target/…/group_allocations-… --test-threads=1`
+//! `valgrind --tool=callgrind --toggle-collect='*watched*' target/…/allocations-… group:: --test-threads=1`
 //! (the Puts are printed with `--nocapture`).
-
-mod counting;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use counting::{allocations, watched};
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::{
@@ -36,6 +33,8 @@ use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, ShardFile}
 use forebay_storage::log::LogConfig;
 use forebay_storage::marks;
 use forebay_storage::store::{self, BlockingDisk, StoreConfig};
+
+use crate::counting::{allocations, watched};
 
 const CONNECTIONS: u32 = 64;
 const PASSES: usize = 6;
