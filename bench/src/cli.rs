@@ -91,12 +91,14 @@ const HEAL_EXAMPLES: &str = "\
 Starts four `forebay node` processes, loads one group, reads and writes at fixed times, and kills one
 node for good. The aims: a log replica on the fourth node less than 2 s after detection (a node counts as
 dead after 5 s of silence), no operation fails, and p99.9 until the group is whole again is at most twice
-what it was before.
+what it was before. With --case restart or drain it measures the time until the group has three complete
+replicas again, without a time limit.
 
 Examples:
   forebay-bench heal                                            2 GB, some six minutes
   forebay-bench heal --gigabytes 0.1 --before 10 --after 10     one minute
-  forebay-bench heal --victim leader --report reports/heal";
+  forebay-bench heal --victim leader --report reports/heal
+  forebay-bench heal --case restart --value-bytes 20000 --rate 400 --puts 100 --distribution uniform";
 
 const ENGINES_EXAMPLES: &str = "\
 Examples:
@@ -147,7 +149,7 @@ pub(crate) enum Command {
     /// write is lost
     #[command(after_help = FAILOVER_EXAMPLES)]
     Failover(FailoverArgs),
-    /// Kill a node for good under load, and measure how its members are replaced; exit code 1 if an
+    /// Kill, restart or drain a node under load, and measure how its replica is rebuilt; exit code 1 if an
     /// acknowledged write is lost
     #[command(after_help = HEAL_EXAMPLES)]
     Heal(HealArgs),

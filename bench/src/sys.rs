@@ -183,8 +183,17 @@ pub(crate) fn allocate(file: &fs::File, offset: u64, bytes: u64) -> io::Result<(
 
 /// Bytes that the process has had written to disks, by all its threads; None where the kernel does not count.
 pub(crate) fn written_bytes(pid: u32) -> Option<u64> {
+    io_counter(pid, "write_bytes: ")
+}
+
+/// The same of bytes read from disks.
+pub(crate) fn read_bytes(pid: u32) -> Option<u64> {
+    io_counter(pid, "read_bytes: ")
+}
+
+fn io_counter(pid: u32, prefix: &str) -> Option<u64> {
     let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    io.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()
+    io.lines().find_map(|line| line.strip_prefix(prefix))?.parse().ok()
 }
 
 /// CPU time of a whole process, user and system, in microseconds (in clock ticks, 10 ms each).

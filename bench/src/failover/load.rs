@@ -194,7 +194,7 @@ impl Load {
     }
 
     /// From now on writes take more and more room, or not.
-    pub(super) fn grow(&self, grows: bool) {
+    pub(crate) fn grow(&self, grows: bool) {
         self.shared.state().grows = grows;
     }
 

@@ -23,7 +23,9 @@ pub(crate) struct Seen {
     pub(crate) role: String,
     pub(crate) lease: bool,
     pub(crate) chosen_slot: u64,
-    applied_slot: u64,
+    pub(crate) applied_slot: u64,
+    #[serde(default)]
+    pub(crate) needs_snapshot: bool,
     /// The last slot that it holds.
     #[serde(default)]
     pub(crate) last_slot: u64,

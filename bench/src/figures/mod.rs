@@ -9,6 +9,8 @@
 //! | control-flood | p99.9 while the operator HTTP is flooded | an unrelated server flooded alike; a CPU hog |
 //! | memory | resident peak; reads a second of ten times the memory | the device's random reads |
 //! | scale | puts and gets at 1k, 100k, 10M items; amplification | each other |
+//! | large-table | rate and evenness of saturated puts beyond memory | another binary |
+//! | table-size | the same from 0.1 to 20 times the memory, as a chart | another binary |
 //! | syscalls | io_uring_enter for each request | none: a count |
 //! | generator | the client's own CPU for each operation; its timing error | redis-benchmark; a known delay |
 //! | hop | time and CPU that a router adds | the nodes without one; a relay that only passes bytes on |
@@ -39,7 +41,9 @@ mod requests;
 mod scale;
 mod splits;
 mod syscalls;
+mod table_size;
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 pub(crate) use page_server::{PageArgs, serve_page};
@@ -71,6 +75,10 @@ pub(crate) enum Item {
     Memory,
     /// Cost as the number of items grows
     Scale,
+    /// Saturated puts on a table larger than memory
+    LargeTable,
+    /// Saturated puts against table size
+    TableSize,
     /// System calls for each request
     Syscalls,
     /// The load generator's own cost and timing error
@@ -88,7 +96,7 @@ pub(crate) enum Item {
 }
 
 impl Item {
-    const ALL: [Item; 14] = [
+    const ALL: [Item; 16] = [
         Item::Generator,
         Item::Puts,
         Item::Gets,
@@ -98,6 +106,8 @@ impl Item {
         Item::ControlFlood,
         Item::Memory,
         Item::Scale,
+        Item::LargeTable,
+        Item::TableSize,
         Item::Hop,
         Item::ConstantWork,
         Item::MemdsLoss,
@@ -116,7 +126,7 @@ pub(crate) struct FiguresArgs {
     #[arg(long, value_delimiter = ',', num_args = 1.., default_value = "1,16",
           value_parser = count32(1..=65_536))]
     pub(crate) depths: Vec<u32>,
-    /// Memory of the node that gets ten times as much data
+    /// Memory of the nodes that `memory` and `table-size` measure
     #[arg(long, value_name = "MIB", default_value_t = 128,
           value_parser = mib(32..=1 << 20))]
     pub(crate) memory_mib: u64,
@@ -128,6 +138,16 @@ pub(crate) struct FiguresArgs {
     #[arg(long, value_name = "MIB", default_value_t = 2048,
           value_parser = mib(32..=1 << 20))]
     pub(crate) scale_memory_mib: u64,
+    /// Records of `large-table`
+    #[arg(long, value_name = "RECORDS", default_value_t = 4_000_000,
+          value_parser = count(1000..=u64::MAX))]
+    pub(crate) table_records: u64,
+    /// Keep the data of `large-table` in DIR, and do not load what is already there
+    #[arg(long, value_name = "DIR")]
+    pub(crate) keep_data: Option<PathBuf>,
+    /// Another `forebay`, which `large-table` and `table-size` measure in turns with this one
+    #[arg(long, value_name = "PATH", value_parser = crate::fleet::program)]
+    pub(crate) against: Option<PathBuf>,
     /// Connections that flood the operator HTTP
     #[arg(long, default_value_t = 16, value_parser = count32(1..=64))]
     pub(crate) flood_connections: u32,
@@ -176,6 +196,8 @@ pub(crate) fn figures(args: &FiguresArgs) -> Result<(), BenchError> {
             Item::ControlFlood => control_flood::control_flood(&mut bench),
             Item::Memory => memory::memory(&mut bench),
             Item::Scale => scale::scale(&mut bench),
+            Item::LargeTable => table_size::large_table(&mut bench),
+            Item::TableSize => table_size::table_size(&mut bench),
             Item::Syscalls => syscalls::syscalls(&mut bench),
             Item::Generator => generator::generator(&mut bench),
             Item::Hop => hop::hop(&mut bench),

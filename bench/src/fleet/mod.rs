@@ -140,12 +140,20 @@ pub(crate) struct Place {
     pub(crate) forebay: Vec<String>,
     /// Another `forebay` than the one beside this program.
     pub(crate) program: Option<PathBuf>,
+    /// The data directory of `forebay dev`, if it is to outlive the member.
+    pub(crate) kept_data: Option<PathBuf>,
 }
 
 impl Place {
     /// Below this directory, on this core.
     pub(crate) fn at(data_dir: &Path, core: Option<usize>) -> Place {
-        Place { data_dir: data_dir.to_owned(), core, forebay: Vec::new(), program: None }
+        Place {
+            data_dir: data_dir.to_owned(),
+            core,
+            forebay: Vec::new(),
+            program: None,
+            kept_data: None,
+        }
     }
 
     /// The same place, for another `forebay`.

@@ -48,7 +48,7 @@ pub(super) fn certificates_part(directory: &Path) -> Result<String, BenchError> 
 fn start_dev(name: &str, place: &Place, tls: bool) -> Result<Member, BenchError> {
     let program = forebay(name, place)?;
     let dir = OwnedDir::create(&place.data_dir, name)?;
-    let data = dir.path().join("data");
+    let data = place.kept_data.clone().unwrap_or_else(|| dir.path().join("data"));
     let (scheme, part) = match tls {
         true => ("forebay+tls", certificates_part(&data.join("certificates"))?),
         false => ("forebay", String::new()),

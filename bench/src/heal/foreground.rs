@@ -16,13 +16,16 @@ use serde::Serialize;
 
 use super::report::{Row, WindowResult};
 use super::{CONNECTIONS, HealArgs, KEY_BYTES};
+use crate::compare::statistics::Spread;
 use crate::error::BenchError;
 use crate::generator::{self, Interval, Phase, Plan, Ramp, Shared};
+use crate::report::LatencySummary;
 use crate::target::forebay::Forebay;
 use crate::workload::{Mix, Mixed, OpKind, Shape, Sizes};
 
 /// Length of an interval.
 const INTERVAL_MILLIS: u64 = 250;
+const INTERVALS_PER_SECOND: u64 = 1_000 / INTERVAL_MILLIS;
 /// Longer than any heal that this waits for.
 const LONGEST_SECONDS: u64 = 24 * 3600;
 
@@ -34,7 +37,7 @@ pub(super) enum Window {
     WarmUp,
     /// All members live.
     Before,
-    /// From the death until the log replica is in place.
+    /// From the death until the log replica is in place, or the node is back.
     Dead,
     /// From then until the group is whole.
     Copying,
@@ -136,6 +139,9 @@ fn drive(
     let interval_nanos = plan.interval_millis * Nanos::PER_MILLI;
     let mut windows = Window::ALL.map(|_| Interval::nothing());
     let mut rows = Vec::new();
+    // The second under way with its window and intervals, and the p99 of each complete second.
+    let mut second = (Window::WarmUp, 0, Interval::nothing());
+    let mut p99s = Window::ALL.map(|_| Vec::new());
     let (first, threads) =
         generator::run_gathered(shared, target, plan, source, |samples, recycle| {
             let mut first = None;
@@ -144,6 +150,17 @@ fn drive(
                 let end = sample.from + interval_nanos;
                 let window = marks.lock().unwrap_or_else(PoisonError::into_inner).at(end);
                 windows[window as usize].add(&sample.interval);
+                if second.0 != window || second.1 == INTERVALS_PER_SECOND {
+                    second = (window, 0, Interval::nothing());
+                }
+                second.1 += 1;
+                second.2.add(&sample.interval);
+                if second.1 == INTERVALS_PER_SECOND {
+                    let LatencySummary { count, p99_us, .. } =
+                        LatencySummary::of(&second.2.overall());
+                    // A second without a reply has a p99 of at least a second.
+                    p99s[window as usize].push(if count == 0 { 1e6 } else { p99_us });
+                }
                 rows.push(Row::of(window, end.since(first), &sample.interval));
                 // A thread that has ended no longer wants its memory back.
                 let _ = recycle[sample.thread as usize].send(sample.interval);
@@ -158,7 +175,9 @@ fn drive(
         let from = marks.0.iter().find(|(marked, _)| marked == window).map(|(_, from)| *from);
         let next = marks.0.iter().map(|(_, from)| *from).find(|next| Some(*next) > from);
         let seconds = from.map_or(0.0, |from| next.unwrap_or(ended).since(from) as f64 / 1e9);
-        WindowResult::of(*window, seconds, interval)
+        let p99s = &p99s[*window as usize];
+        let median_second_p99_us = (!p99s.is_empty()).then(|| Spread::of(p99s).median);
+        WindowResult { median_second_p99_us, ..WindowResult::of(*window, seconds, interval) }
     });
     let mut results: Vec<WindowResult> = results.collect();
     let mut healing = windows[Window::Dead as usize].clone();

@@ -18,8 +18,11 @@
 //! node counts as detected when the group's leader or the system group's shows the first step of its
 //! replacement. The ledger's few Puts go to the same group through the native client, whose errors are
 //! what an application would have seen.
+//!
+//! A node that returns, and one that is drained, are in module `rebuild`.
 
 mod foreground;
+mod rebuild;
 mod report;
 mod steps;
 #[cfg(test)]
@@ -68,6 +71,8 @@ const LEDGER_KEYS: u32 = 512;
 const LEDGER_VALUE_BYTES: u32 = 100;
 /// Puts a second with a ledger.
 const LEDGER_RATE: u64 = 100;
+/// The nodes' snapshot rate for a loss, unless it is given.
+const LOSS_SNAPSHOT_MIB: u64 = 64;
 /// Foreground before the first window.
 const WARM_UP: Duration = Duration::from_secs(5);
 
@@ -81,9 +86,30 @@ pub(crate) enum Victim {
     Leader,
 }
 
+/// What happens to the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Case {
+    /// It is killed for good, and a spare node takes its place
+    Loss,
+    /// It is killed and started again after --absent, in a cluster of three
+    Restart,
+    /// It is drained while it serves
+    Drain,
+}
+
 /// `forebay-bench heal`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct HealArgs {
+    /// What happens to the node
+    #[arg(long, value_enum, default_value = "loss")]
+    pub(crate) case: Case,
+    /// Time from the kill to the restart
+    #[arg(long, value_name = "SECONDS", default_value_t = 40, value_parser = seconds(0..=86_400))]
+    pub(crate) absent: u64,
+    /// Records in the group, instead of --gigabytes
+    #[arg(long, conflicts_with = "gigabytes", value_parser = count(1..=u64::MAX))]
+    pub(crate) records: Option<u64>,
     /// Keys and values in the group, in 10^9 bytes
     #[arg(long, value_name = "GB", default_value_t = 2.0, value_parser = gigabytes)]
     pub(crate) gigabytes: f64,
@@ -113,13 +139,15 @@ pub(crate) struct HealArgs {
     /// Whose node dies
     #[arg(long, value_enum, default_value = "follower")]
     pub(crate) victim: Victim,
-    /// Nodes
+    /// Nodes; --case restart always has three
     #[arg(long, default_value_t = 4, value_parser = count32(4..=16))]
     pub(crate) nodes: u32,
-    /// The nodes' snapshot_bytes_per_second
-    #[arg(long, value_name = "MIB_PER_SECOND", default_value_t = 64,
-          value_parser = mib(1..=65_536))]
-    pub(crate) snapshot_mib: u64,
+    /// The nodes' snapshot_bytes_per_second [default: 64 for --case loss, else not set]
+    #[arg(long, value_name = "MIB_PER_SECOND", value_parser = mib(1..=65_536))]
+    pub(crate) snapshot_mib: Option<u64>,
+    /// Size of each node's log, rounded up to segments of 16 MiB [default: not set]
+    #[arg(long, value_name = "MIB", value_parser = mib(64..=1 << 20))]
+    pub(crate) log_mib: Option<u64>,
     /// Memory of each node
     #[arg(long, value_name = "MIB", default_value_t = 512,
           value_parser = mib(32..=1 << 20))]
@@ -140,28 +168,54 @@ pub(crate) struct HealArgs {
 
 impl HealArgs {
     fn records(&self) -> u64 {
-        let each = self.value_bytes + 2 * KEY_BYTES as u64;
-        ((self.gigabytes * 1e9) as u64 / each).max(1)
+        self.records.unwrap_or(((self.gigabytes * 1e9) as u64 / self.record_bytes()).max(1))
+    }
+
+    fn record_bytes(&self) -> u64 {
+        self.value_bytes + 2 * KEY_BYTES as u64
+    }
+
+    fn gigabytes(&self) -> f64 {
+        let of = |records| (records as f64 * self.record_bytes() as f64 / 1e6).round() / 1e3;
+        self.records.map_or(self.gigabytes, of)
+    }
+
+    fn nodes(&self) -> u32 {
+        if self.case == Case::Restart { 3 } else { self.nodes }
+    }
+
+    fn snapshot_mib(&self) -> Option<u64> {
+        self.snapshot_mib.or((self.case == Case::Loss).then_some(LOSS_SNAPSHOT_MIB))
+    }
+
+    /// For the nodes' configuration files.
+    fn config_lines(&self) -> String {
+        let rate =
+            self.snapshot_mib().map(|mib| format!("snapshot_bytes_per_second = \"{mib}MiB\"\n"));
+        let log = self.log_mib.map(|mib| format!("log_segments = {}\n", mib.div_ceil(16)));
+        rate.into_iter().chain(log).collect()
     }
 
     /// What a copy may take before this gives up: several times what its rate says.
     fn copy_max(&self) -> Duration {
-        let bytes_per_second = (self.snapshot_mib << 20) as f64;
-        Duration::from_secs_f64(4.0 * self.gigabytes * 1e9 / bytes_per_second + 240.0)
+        let bytes_per_second = (self.snapshot_mib.unwrap_or(LOSS_SNAPSHOT_MIB) << 20) as f64;
+        Duration::from_secs_f64(4.0 * self.gigabytes() * 1e9 / bytes_per_second + 240.0)
     }
 
     fn settings(&self) -> Settings {
         Settings {
-            gigabytes: self.gigabytes,
+            case: self.case,
+            gigabytes: self.gigabytes(),
             records: self.records(),
             value_bytes: self.value_bytes,
             rate: self.rate,
             puts_percent: self.puts,
             distribution: self.distribution.to_string(),
             victim: self.victim,
-            nodes: self.nodes,
+            nodes: self.nodes(),
             memory_mib: self.memory_mib,
-            snapshot_mib_per_second: self.snapshot_mib,
+            snapshot_mib_per_second: self.snapshot_mib(),
+            log_mib: self.log_mib,
         }
     }
 }
@@ -172,9 +226,9 @@ pub(crate) fn heal(args: &HealArgs) -> Result<(), BenchError> {
     let core = args.server_core.and_then(|core| share_cores(Some(core), None).0);
     let place = Place::at(&args.data_dir, core);
     let shape = Shape {
-        nodes: args.nodes as usize,
+        nodes: args.nodes() as usize,
         memory_mib: args.memory_mib,
-        lines: format!("snapshot_bytes_per_second = \"{}MiB\"\n", args.snapshot_mib),
+        lines: args.config_lines(),
         ..Shape::default()
     };
     let cluster = Cluster::start_of(NAME, &place, &shape)?;
@@ -192,6 +246,7 @@ pub(crate) fn heal(args: &HealArgs) -> Result<(), BenchError> {
         settings: args.settings(),
         loaded_seconds,
         steps: Steps::default(),
+        rebuilt: None,
         windows: Vec::new(),
         rows: Vec::new(),
         first_error: None,
@@ -234,7 +289,7 @@ fn fill(args: &HealArgs, target: &Arc<Forebay>) -> Result<f64, BenchError> {
         proofs: None,
         sequence: None,
     };
-    eprintln!("loading {} records, {} GB", order.records, args.gigabytes);
+    eprintln!("loading {} records, {} GB", order.records, args.gigabytes());
     loading::load_told(target, &order)
 }
 
@@ -268,15 +323,20 @@ async fn run(
     let mut bench = Bench { args, cluster, group, table, began: Instant::now() };
     bench.say("loaded; the foreground begins");
     let load = Load::new(LEDGER_KEYS, LEDGER_VALUE_BYTES);
+    // A key that is overwritten would hide a write that the rebuild has lost.
+    load.grow(args.case != Case::Loss);
     let writing = load.begin(&bench.table, LEDGER_RATE);
     let foreground = Foreground::begin(args, target, args.records());
-    let steps = bench.windows(&foreground).await;
+    let measured = bench.windows(&foreground, results).await;
     let ended = foreground.end()?;
     let log = writing.end().await;
     results.windows = ended.windows;
     results.rows = ended.rows;
     results.first_error = ended.first_error;
-    results.steps = steps?;
+    measured?;
+    if let Some(rebuilt) = results.rebuilt {
+        rebuild::let_lead(&bench, rebuilt).await?;
+    }
     results.ledger = LedgerResult {
         acknowledged: log.successes.len() as u64,
         unknown: log.unknown,
@@ -299,7 +359,11 @@ impl Bench<'_> {
     }
 
     /// One window after the other.
-    async fn windows(&mut self, foreground: &Foreground) -> Result<Steps, BenchError> {
+    async fn windows(
+        &mut self,
+        foreground: &Foreground,
+        results: &mut Results,
+    ) -> Result<(), BenchError> {
         tokio::time::sleep(WARM_UP).await;
         foreground.mark(Window::Before);
         tokio::time::sleep(Duration::from_secs(self.args.before)).await;
@@ -310,14 +374,25 @@ impl Bench<'_> {
             Victim::Leader => leader,
             Victim::Follower => follower.expect("a group of three has followers"),
         };
-        foreground.mark(Window::Dead);
-        let killed = Instant::now();
-        self.cluster.kill(victim);
-        let what = if victim == leader { "the leader" } else { "a follower" };
-        self.say(&format!("node {}, {what}, is killed", victim + 1));
-        let steps = steps::follow(self, victim, killed, foreground).await?;
+        match self.args.case {
+            Case::Loss => {
+                foreground.mark(Window::Dead);
+                let killed = Instant::now();
+                self.cluster.kill(victim);
+                let what = if victim == leader { "the leader" } else { "a follower" };
+                self.say(&format!("node {}, {what}, is killed", victim + 1));
+                results.steps = steps::follow(self, victim, killed, foreground).await?;
+            }
+            Case::Restart => {
+                results.rebuilt = Some(rebuild::restart(self, victim, foreground).await?)
+            }
+            Case::Drain => results.rebuilt = Some(rebuild::drain(self, victim, foreground)?),
+        }
+        if let Some(rebuilt) = results.rebuilt {
+            self.say(&format!("three complete replicas after {:.1} s", rebuilt.seconds));
+        }
         foreground.mark(Window::After);
         tokio::time::sleep(Duration::from_secs(self.args.after)).await;
-        Ok(steps)
+        Ok(())
     }
 }

@@ -4,9 +4,10 @@ use std::fmt::Write as _;
 
 use serde::Serialize;
 
-use super::Victim;
 use super::foreground::Window;
+use super::rebuild::Rebuilt;
 use super::steps::Steps;
+use super::{Case, Victim};
 use crate::compare::table::{Table, whole};
 use crate::failover::load::Verdict;
 use crate::generator::{Cause, Interval};
@@ -24,6 +25,7 @@ const KINDS: [OpKind; 2] = [OpKind::Get, OpKind::Put];
 /// What was asked for.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Settings {
+    pub(super) case: Case,
     pub(super) gigabytes: f64,
     pub(super) records: u64,
     pub(super) value_bytes: u64,
@@ -33,7 +35,8 @@ pub(super) struct Settings {
     pub(super) victim: Victim,
     pub(super) nodes: u32,
     pub(super) memory_mib: u64,
-    pub(super) snapshot_mib_per_second: u64,
+    pub(super) snapshot_mib_per_second: Option<u64>,
+    pub(super) log_mib: Option<u64>,
 }
 
 /// The foreground in one interval.
@@ -65,6 +68,8 @@ pub(super) struct WindowResult {
     pub(super) seconds: f64,
     /// By operation, and of all together.
     pub(super) latencies: Vec<(String, LatencySummary)>,
+    /// Of all operations together; None without a complete second.
+    pub(super) median_second_p99_us: Option<f64>,
     pub(super) errors: u64,
     /// By cause, those that occurred.
     pub(super) causes: Vec<(&'static str, u64)>,
@@ -104,6 +109,7 @@ impl WindowResult {
             name: name.to_owned(),
             seconds,
             latencies,
+            median_second_p99_us: None,
             errors: counters.errors_before_end(),
             causes: causes.filter(|(_, count)| *count > 0).collect(),
             late_for_depth: counters.late_for_depth,
@@ -140,6 +146,8 @@ pub(super) struct Results {
     pub(super) settings: Settings,
     pub(super) loaded_seconds: f64,
     pub(super) steps: Steps,
+    /// Of a restart or a drain, which have no steps.
+    pub(super) rebuilt: Option<Rebuilt>,
     pub(super) windows: Vec<WindowResult>,
     pub(super) rows: Vec<Row>,
     pub(super) first_error: Option<String>,
@@ -169,9 +177,10 @@ impl Results {
     pub(super) fn markdown(&self) -> String {
         let Settings { rate, puts_percent, value_bytes, records, nodes, memory_mib, .. } =
             &self.settings;
+        let mib = |mib: Option<u64>| mib.map_or("not set".to_owned(), |mib| format!("{mib} MiB"));
         let mut page = format!(
             "# Heal\n\nmachine: {}; {}  \n{nodes} nodes of {memory_mib} MiB; one group, {} records of \
-             {value_bytes} B values, {} GB, loaded in {:.0} s; snapshot_bytes_per_second {} MiB  \n\
+             {value_bytes} B values, {} GB, loaded in {:.0} s; snapshot_bytes_per_second {}; log size {}  \n\
              foreground: {} operations a second at fixed times, {puts_percent} % Puts, {} records, \
              latency from the intended start\n\n```\n{}\n```\n\n",
             self.hardware,
@@ -179,12 +188,23 @@ impl Results {
             whole(*records as f64),
             self.settings.gigabytes,
             self.loaded_seconds,
-            self.settings.snapshot_mib_per_second,
+            mib(self.settings.snapshot_mib_per_second),
+            mib(self.settings.log_mib),
             whole(*rate as f64),
             self.settings.distribution,
             self.commands.join("\n")
         );
-        page.push_str(&self.steps_table());
+        let rebuilt = |since: &str| match self.rebuilt {
+            Some(Rebuilt { node, seconds }) => format!(
+                "Three complete replicas {seconds:.1} s after {since}. The ledger is read from the new one, on node {node}.\n"
+            ),
+            None => "The replica was not rebuilt.\n".to_owned(),
+        };
+        page.push_str(&match self.settings.case {
+            Case::Loss => self.steps_table(),
+            Case::Restart => rebuilt("the node's return"),
+            Case::Drain => rebuilt("the start of the drain"),
+        });
         page.push('\n');
         page.push_str(&self.latency_table());
         self.write_rest(&mut page);
@@ -265,7 +285,19 @@ impl Results {
 
     fn write_rest(&self, page: &mut String) {
         let mut say = |words: String| page.push_str(&format!("\n{words}\n"));
-        for kind in KINDS.map(OpKind::label) {
+        let p99 = |window: &str| self.window(window)?.median_second_p99_us;
+        if let (Some(before), Some(copying), Some(after)) =
+            (p99("before"), p99("copying"), p99("after"))
+        {
+            say(format!(
+                "The median second's p99: {copying:.0} us during the copy, {:.2} times the {before:.0} us \
+                 before it; {after:.0} us afterwards.",
+                copying / before
+            ));
+        }
+        for kind in
+            KINDS.map(OpKind::label).into_iter().filter(|_| self.settings.case == Case::Loss)
+        {
             if let Some(ratio) = self.tail_ratio(HEALING, kind) {
                 let verdict = if ratio <= TAIL_AIM { "reached" } else { "missed" };
                 say(format!(

@@ -45,6 +45,17 @@ fn steps_are_what_the_members_say_one_after_the_other() {
     assert_eq!(steps.whole_s, Some(9.0));
 }
 
+#[test]
+fn a_replica_is_complete_only_when_it_has_caught_up_and_needs_no_snapshot() {
+    let is_complete = |more: &str, node, chosen_slot| {
+        rebuild::is_complete(&seen(&format!("[[1, {{{LEADER}{more}}}]]")), node, chosen_slot)
+    };
+    assert!(is_complete("", 1, 90));
+    assert!(!is_complete("", 1, 91) && !is_complete("", 2, 90));
+    assert!(!is_complete(", \"needs_snapshot\": true", 1, 90));
+    assert!(!is_complete(", \"snapshot_bytes\": [100, 100]", 1, 90));
+}
+
 fn window(name: &str, put_us: u64) -> WindowResult {
     let mut interval = Interval::new(|kind| kind == OpKind::Put, true);
     interval.latencies[OpKind::Put as usize].as_mut().unwrap().record(put_us * 1000).unwrap();
@@ -69,6 +80,7 @@ fn the_page_shows_what_was_reached_and_what_was_missed() {
             log_replica_s: Some(5.6),
             ..Steps::default()
         },
+        rebuilt: None,
         windows: vec![window("before", 1000), window("healing", 1500)],
         rows: Vec::new(),
         first_error: None,

@@ -42,6 +42,13 @@ fn human_count(count: f64) -> String {
     }
 }
 
+/// A logarithmic axis of plain numbers.
+pub(crate) fn log_axis(label: &str, values: impl Iterator<Item = f64>) -> Axis {
+    let scale = Scale::log_over(values);
+    let ticks = scale.ticks(9).into_iter().map(|value| (value, human_count(value))).collect();
+    Axis { label: label.to_owned(), scale, ticks }
+}
+
 fn latency_axis(values: impl Iterator<Item = f64>) -> Axis {
     let scale = Scale::log_over(values);
     let ticks = scale.ticks(9).into_iter().map(|us| (us, human_time(us))).collect();

@@ -1,0 +1,101 @@
+//! `heal --case restart` and `--case drain`: the time until a group has three complete replicas again.
+//!
+//! Neither has a time limit. In the end the new replica becomes the leader, so that the ledger is verified against it.
+
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use super::foreground::{Foreground, Window};
+use super::{Bench, LEADER_MAX};
+use crate::error::BenchError;
+use crate::failover::observe::{self, Seen};
+
+const LOOK: Duration = Duration::from_millis(250);
+/// Between two lines of progress.
+const PROGRESS: Duration = Duration::from_secs(10);
+
+/// What was measured.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Rebuilt {
+    /// The node that has the new replica, from 1.
+    pub(super) node: usize,
+    /// From the start of the node's process, or of the drain.
+    pub(super) seconds: f64,
+}
+
+/// Kills the node, starts it again after `--absent`, and waits until its replica is complete.
+pub(super) async fn restart(
+    bench: &mut Bench<'_>,
+    node: usize,
+    foreground: &Foreground,
+) -> Result<Rebuilt, BenchError> {
+    foreground.mark(Window::Dead);
+    bench.cluster.kill(node);
+    bench.say(&format!("node {} is killed", node + 1));
+    tokio::time::sleep(Duration::from_secs(bench.args.absent)).await;
+    foreground.mark(Window::Copying);
+    let (returned, mut chosen_slot) = (Instant::now(), u64::MAX);
+    bench.cluster.run(node)?;
+    bench.say(&format!("node {} is back", node + 1));
+    let mut said = returned;
+    loop {
+        let seen = observe::members(&bench.cluster, bench.group)?;
+        if is_complete(&seen, node, chosen_slot) {
+            return Ok(Rebuilt { node: node + 1, seconds: returned.elapsed().as_secs_f64() });
+        }
+        chosen_slot = seen
+            .iter()
+            .find(|(_, seen)| seen.lease)
+            .map_or(u64::MAX, |(_, leader)| leader.chosen_slot);
+        if said.elapsed() >= PROGRESS {
+            said = Instant::now();
+            bench.say(&observe::in_words(&seen));
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Whether the node's replica needs no snapshot, and has applied what was chosen at the previous look.
+pub(super) fn is_complete(seen: &[(usize, Seen)], node: usize, chosen_slot: u64) -> bool {
+    seen.iter().any(|(at, seen)| {
+        let is_copying = seen.needs_snapshot || seen.snapshot_bytes.is_some();
+        *at == node && !is_copying && seen.applied_slot >= chosen_slot
+    })
+}
+
+/// Drains the node, and waits until it is empty.
+pub(super) fn drain(
+    bench: &Bench<'_>,
+    node: usize,
+    foreground: &Foreground,
+) -> Result<Rebuilt, BenchError> {
+    let holders = || {
+        let seen = observe::members(&bench.cluster, bench.group);
+        seen.map(|seen| seen.into_iter().map(|(node, _)| node).collect::<Vec<_>>())
+    };
+    let before = holders()?;
+    foreground.mark(Window::Copying);
+    bench.say(&format!("node {} is being drained", node + 1));
+    let began = Instant::now();
+    bench.cluster.admin(["drain", &bench.cluster.natives()[node].to_string()])?;
+    let seconds = began.elapsed().as_secs_f64();
+    let new = holders()?.into_iter().find(|node| !before.contains(node));
+    let words = "no other node has taken the replica".to_owned();
+    let new = new.ok_or(BenchError::Refused { what: "the drain", words })?;
+    Ok(Rebuilt { node: new + 1, seconds })
+}
+
+/// Transfers the leadership to the new replica.
+pub(super) async fn let_lead(bench: &Bench<'_>, rebuilt: Rebuilt) -> Result<(), BenchError> {
+    let (cluster, node, began) = (&bench.cluster, rebuilt.node - 1, Instant::now());
+    while observe::leader(cluster, bench.group, LEADER_MAX).await? != node {
+        let transfer = observe::hand_over(cluster, bench.group, node).await;
+        if began.elapsed() > LEADER_MAX {
+            let words = transfer.err().map_or_else(String::new, |error| error.to_string());
+            return Err(BenchError::NotInTime { what: "making the new replica the leader", words });
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    Ok(())
+}
