@@ -93,11 +93,21 @@ pub enum Flaw {
     LeaveOnlyLogs,
     /// Room goes back to the file system before the superblocks say so.
     PunchEarly,
+    /// A rebuild overwrites keys that the log has changed since the request.
+    OverwriteNewer,
+    /// A rebuild keeps items that the source does not have.
+    KeepDeleted,
+    /// A rebuild goes on after a gap in its log, as if it had seen every entry.
+    IgnoreGap,
+    /// A rebuilt replica counts as complete whatever its digest is.
+    SkipVerification,
+    /// A replica gives up its state although the group may still need it.
+    DropNeededState,
 }
 
 impl Flaw {
     /// All of them.
-    pub const ALL: [Flaw; 40] = [
+    pub const ALL: [Flaw; 45] = [
         Flaw::ReplyUnchosen,
         Flaw::SkipSecondLook,
         Flaw::LostIsRefused,
@@ -138,6 +148,11 @@ impl Flaw {
         Flaw::IgnoreRevealed,
         Flaw::LeaveOnlyLogs,
         Flaw::PunchEarly,
+        Flaw::OverwriteNewer,
+        Flaw::KeepDeleted,
+        Flaw::IgnoreGap,
+        Flaw::SkipVerification,
+        Flaw::DropNeededState,
     ];
 }
 

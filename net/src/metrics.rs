@@ -29,7 +29,7 @@ use crate::control::status::PartitionStatus;
 use crate::link::greet::REFUSED_BY_PEER;
 use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::refusals::RefusalDetails;
-use crate::replication::{MovesStatus, TableHeat};
+use crate::replication::{CopyStatus, MovesStatus, TableHeat};
 
 /// Groups led by a shard that could not outlive the loss of another member, for one reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -201,6 +201,7 @@ macro_rules! shard_metrics {
             heat: Mutex<Vec<TableHeat>>,
             leave: Mutex<LeaveNote>,
             moves: Mutex<Option<MovesStatus>>,
+            copies: Mutex<Vec<CopyStatus>>,
             $( #[doc = $help] pub $field: $kind, )*
         }
 
@@ -224,6 +225,7 @@ macro_rules! shard_metrics {
                     heat: Mutex::default(),
                     leave: Mutex::default(),
                     moves: Mutex::default(),
+                    copies: Mutex::default(),
                     $( $field: $kind::default(), )*
                 }
             }
@@ -616,6 +618,19 @@ impl ShardMetrics {
     #[must_use]
     pub fn moves(&self) -> Option<MovesStatus> {
         self.moves.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Publishes the copies that this shard receives or waits for. Never blocks, like the others.
+    pub fn publish_copies(&self, copies: Vec<CopyStatus>) {
+        if let Ok(mut held) = self.copies.try_lock() {
+            *held = copies;
+        }
+    }
+
+    /// The copies as last published.
+    #[must_use]
+    pub fn copies(&self) -> Vec<CopyStatus> {
+        self.copies.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The partitions as last published.

@@ -84,8 +84,8 @@ data = "/var/lib/forebay"
 # A checkpoint that nobody waits for rests so long between its steps while clients write; 0: never.
 # checkpoint_rest_microseconds = 4000
 
-# In a cluster, what each shard sends, and what it fetches, when a member needs another one's state:
-# bytes a second. Slower leaves more to requests; too slow, and the logs have gone on meanwhile.
+# In a cluster, limits what each shard sends, and what it receives, to rebuild or move a replica: bytes a
+# second. Without it the rate follows the need. A low limit leaves groups short of a replica for longer.
 # snapshot_bytes_per_second = "64MiB"
 
 # Every page of every tree is read from the disk and checked once in this time, in the background, so that
@@ -371,7 +371,7 @@ impl FileConfig {
             set(&mut config.balance, file.balance);
             set(&mut config.stop_wait_seconds, file.stop_wait_seconds);
         }
-        set(&mut config.snapshot_bytes_per_second, bytes(self.snapshot_bytes_per_second));
+        config.snapshot_bytes_per_second = bytes(self.snapshot_bytes_per_second);
         set(&mut config.scrub_seconds, self.scrub_seconds);
         set(&mut config.compare_seconds, self.compare_seconds);
         set(&mut config.split_bytes, bytes(self.split_bytes));

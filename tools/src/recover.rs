@@ -194,12 +194,14 @@ fn describe(text: &mut String, what: &str, group: &GroupRemains) {
     }
     line(text, words);
     if let Some(after) = group.log_only_after {
-        line(
-            text,
-            format!(
-                "    MISSING: everything up to slot {after}; this node kept only the log behind it"
+        let words = match items {
+            0 => format!("everything up to slot {after}; this node kept only the log behind it"),
+            _ => format!(
+                "some writes up to slot {after}; this replica was being rebuilt, so its items are of \
+                 different times, and some may be absent"
             ),
-        );
+        };
+        line(text, format!("    MISSING: {words}"));
     }
     if *missing > 0 {
         line(text, format!("    MISSING: {missing} write(s) that cannot be read"));

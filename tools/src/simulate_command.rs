@@ -30,6 +30,7 @@ const EXAMPLES: &str = "Examples:
   forebay simulate --restarts --seeds 100   one node after the other is restarted: writes go on
   forebay simulate --splits --seeds 100     partitions divide, and things go wrong meanwhile
   forebay simulate --moves --nodes 4        nodes are emptied, and things go wrong meanwhile
+  forebay simulate --rebuilds --seeds 100   replicas are rebuilt from short logs, and things go wrong meanwhile
   forebay simulate --routers --seeds 100    routers, MemDS and GAC servers beside the nodes
   forebay simulate --seeds 10000 --jobs 2   on two threads, a seed each
 
@@ -80,6 +81,9 @@ pub(crate) struct Args {
     /// Empty one node after the other, and have something go wrong at each step of a move; with --nodes 4
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers"])]
     moves: bool,
+    /// Rebuild replicas slowly from short logs, and have something go wrong between the parts of each copy
+    #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves"])]
+    rebuilds: bool,
     /// Threads, each with a seed of its own
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
@@ -154,6 +158,7 @@ impl Totals {
         sum.changes += stats.changes;
         sum.hand_overs += stats.hand_overs;
         sum.moves += stats.moves;
+        sum.long_rebuilds += stats.long_rebuilds;
         sum.splits += stats.splits;
         sum.restarts += stats.restarts;
         sum.snapshots += stats.snapshots;
@@ -216,6 +221,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.restarts, ", restarts only"),
         (args.splits, ", splits only"),
         (args.moves, ", with moves"),
+        (args.rebuilds, ", with slow rebuilds"),
         (args.routers, ", with routers"),
     ];
     let kind = kinds.iter().find(|(given, _)| *given).map_or("", |(_, words)| *words);
@@ -310,6 +316,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         restarts: args.restarts,
         splits: args.splits,
         moves: args.moves,
+        rebuilds: args.rebuilds,
         routers: args.routers,
         trace: args.trace,
         #[cfg(feature = "planted-bugs")]
@@ -436,6 +443,9 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
     if stats.moves > 0 {
         say(&format!("moves     {} members moved\n", stats.moves));
     }
+    if stats.long_rebuilds > 0 {
+        say(&format!("rebuilds  {} outlasted the log\n", stats.long_rebuilds));
+    }
     if stats.keys_routed > 0 {
         let Stats { keys_routed, roles_killed, limited_units, throttled, hot_splits, .. } = stats;
         say(&format!(
@@ -486,6 +496,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.restarts, " --restarts"),
         (args.splits, " --splits"),
         (args.moves, " --moves"),
+        (args.rebuilds, " --rebuilds"),
         (args.routers, " --routers"),
     ];
     let kind = kinds.into_iter().find(|(given, _)| *given).map_or("", |(_, name)| name);

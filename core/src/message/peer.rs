@@ -9,6 +9,7 @@
 //!          ── TableStep ─────────────────►             members are to be made or dropped; they were
 //!          ── MemberStep ────────────────►             members of groups are watched and replaced
 //!          ── Snapshot… ─────────────────►             a whole state, part by part
+//!          ── Range… ────────────────────►             the key ranges in which two replicas differ
 //!          ── DigestStep ────────────────►             replicas are compared
 //!          ── LeaveStep ─────────────────►             a node is about to stop
 //!          ── KeepAlive ─────────────────►             when there was nothing else to say
@@ -30,6 +31,7 @@
 //! | DigestStep, LeaveStep | fixed size |
 //! | TableStep, MemberStep | a body of [`DESCRIPTION_BYTES_MAX`] |
 //! | SnapshotPart | [`snapshot::PART_BYTES_MAX`] of entries |
+//! | RangeRequest, RangeResponse | [`ranges::RANGES_MAX`] ranges; [`ranges::RESPONSE_BYTES`] and one item |
 //! | Promise in it | [`RUNS_MAX`] runs, [`CONFIGURATIONS_MAX`] configurations |
 
 mod batch;
@@ -42,6 +44,7 @@ mod leave;
 mod load;
 mod member;
 mod pair;
+pub mod ranges;
 pub mod snapshot;
 mod table;
 #[cfg(test)]
@@ -67,7 +70,7 @@ pub use pair::{
     Ack, Answer, ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedHeartbeat, ArchivedKeepAlive,
     Ask, CLAIMS_MAX, Heartbeat, KeepAlive,
 };
-
+pub use ranges::{Differences, RangeRequest, RangeResponse, Ranges};
 pub use snapshot::{
     NoteKind, SnapshotAsk, SnapshotHead, SnapshotMessage, SnapshotNote, SnapshotPart,
 };
@@ -117,6 +120,10 @@ pub enum PeerKind {
     SnapshotPart = 0x4042,
     /// [`SnapshotNote`]
     SnapshotNote = 0x4043,
+    /// [`RangeRequest`]
+    RangeRequest = 0x4044,
+    /// [`RangeResponse`]
+    RangeResponse = 0x4045,
     /// [`DigestStep`]
     DigestStep = 0x4061,
     /// [`Standing`]
@@ -129,7 +136,7 @@ pub enum PeerKind {
 
 impl PeerKind {
     /// Every kind.
-    pub const ALL: [PeerKind; 18] = [
+    pub const ALL: [PeerKind; 20] = [
         PeerKind::Hello,
         PeerKind::Welcome,
         PeerKind::HelloRefused,
@@ -144,6 +151,8 @@ impl PeerKind {
         PeerKind::SnapshotAsk,
         PeerKind::SnapshotPart,
         PeerKind::SnapshotNote,
+        PeerKind::RangeRequest,
+        PeerKind::RangeResponse,
         PeerKind::DigestStep,
         PeerKind::Standing,
         PeerKind::Remembered,
@@ -180,7 +189,7 @@ macro_rules! peer_messages {
 
 peer_messages! { Hello, Welcome, HelloRefused, KeepAlive, Heartbeat<'a>, Ack, Ask, Answer<'a>,
 TableStep<'a>, SnapshotAsk<'a>, SnapshotPart<'a>, SnapshotNote, DigestStep, Standing, Remembered,
-LeaveStep, }
+LeaveStep, RangeRequest<'a>, RangeResponse<'a>, }
 
 impl PeerMessage for MemberFrame<'_> {
     const KIND: PeerKind = PeerKind::MemberStep;

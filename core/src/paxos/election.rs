@@ -113,6 +113,7 @@ impl Replica {
         self.my_role() == Some(MemberRole::Storage)
             && self.was_member
             && !self.damaged
+            && !self.stateless
             && self.applied >= self.trimmed
     }
 

@@ -11,7 +11,7 @@
 
 use super::effect::Effect;
 use super::input::At;
-use super::membership::MemberId;
+use super::membership::{MemberId, MemberRole};
 use super::message::{ConfigurationAt, Message, Offered, Refusal};
 use super::offered::{discard, discard_handle, held_of};
 use super::planted::Bug;
@@ -184,7 +184,11 @@ impl Replica {
         if base <= self.acceptor.stream_slot() {
             return;
         }
-        if self.keeps_state() {
+        // **Rule (trimming).** The leader also tells a storage replica of slots that it cannot read. Others may
+        // need those from this log.
+        let role_at_base = configuration.configuration.find(self.id).map(|member| member.role);
+        let is_storage = [self.my_role(), role_at_base].contains(&Some(MemberRole::Storage));
+        if self.keeps_state() || (is_storage && base > self.may_trim) {
             effects.push(Effect::NeedsSnapshot { from, at_least: base });
         } else {
             self.begin_after(base, configuration);

@@ -97,6 +97,8 @@ pub struct Replica {
     pub(super) failed: bool,
     /// Its state is damaged and waits to be replaced.
     pub(super) damaged: bool,
+    /// See [`Replica::drop_state`].
+    pub(super) stateless: bool,
     pub(super) role: Role,
     pub(super) election_at: Option<Nanos>,
     /// To be elected, since a leader was heard last.
@@ -231,6 +233,7 @@ impl Replica {
             removed: false,
             failed: false,
             damaged: false,
+            stateless: false,
             role: Role::Following,
             election_at: None,
             attempts: 0,
@@ -392,6 +395,26 @@ impl Replica {
         self.answer_due = true;
     }
 
+    /// Whether the group's durable checkpoints make this member's state unnecessary: it has none, or two other
+    /// storage replicas are beyond its checkpoint. Until then no log is trimmed past that checkpoint, and the member
+    /// may be needed to lead.
+    #[must_use]
+    pub fn is_state_superseded(&self) -> bool {
+        self.may_trim > self.checkpoint
+    }
+
+    /// The member has no complete state, whatever role its group gives it, until [`Input::SnapshotInstalled`]. It
+    /// acts as a log replica: it keeps its promises, votes, never leads, and vouches for no checkpoint.
+    ///
+    /// # Panics
+    /// If it leads, or is a candidate.
+    pub fn drop_state(&mut self) {
+        assert!(matches!(self.role, Role::Following), "only a follower drops its state");
+        self.answer_due |= self.applied > Slot(0);
+        (self.stateless, self.applied, self.checkpoint) = (true, Slot(0), Slot(0));
+        self.release();
+    }
+
     /// Takes an input and appends what follows from it to `effects`.
     pub fn step(&mut self, input: Input<'_>, at: At<'_>, effects: &mut Vec<Effect>) {
         if self.failed || self.removed {
@@ -442,6 +465,8 @@ impl Replica {
         assert!(slot >= self.applied, "slots are applied in order");
         assert!(slot <= self.acceptor.chosen(), "only chosen slots are applied");
         assert!(slot == self.applied || self.applied >= self.trimmed, "slots are missing between");
+        // The leader counts it as a storage replica from its first report of a state on.
+        self.answer_due |= self.applied == Slot(0);
         self.applied = slot;
         // The leader waits for a log replica to have caught up, and an idle group sends nothing else.
         self.answer_due |=
@@ -456,6 +481,7 @@ impl Replica {
         if slot > self.acceptor.chosen() {
             self.begin_after(slot, configuration);
         }
+        self.stateless = false;
         self.applied = slot;
         self.checkpoint = slot;
         self.known_chosen = self.known_chosen.max(slot);
@@ -491,7 +517,7 @@ impl Replica {
     /// Whether entries are applied here: on storage replicas, and on log replicas that are on their
     /// way to become one.
     pub(super) fn keeps_state(&self) -> bool {
-        self.applied > Slot(0) || self.my_role() == Some(MemberRole::Storage)
+        self.applied > Slot(0) || (!self.stateless && self.my_role() == Some(MemberRole::Storage))
     }
 
     pub(super) fn my_role(&self) -> Option<MemberRole> {

@@ -408,6 +408,10 @@ impl Replica {
         let mut sent = false;
         if progress.introduce || (progress.probed && progress.next <= gone) {
             if fresh {
+                if progress.probed && !progress.introduce && progress.told_trim < trim {
+                    // By the trim slot a storage replica knows whether the group still needs its state.
+                    self.send_chosen(progress, effects);
+                }
                 self.send_trimmed(progress, effects);
                 sent = true;
             }

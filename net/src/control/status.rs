@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::unserved::Unserved;
 use crate::link::{hello_refusal_names, link_refusal_names};
 use crate::metrics::{Counter, LatencyHistogram, RiskNote, ShardMetrics, ShardPhase};
-use crate::replication::{ComparisonStatus, MovesStatus};
+use crate::replication::{ComparisonStatus, CopyStatus, MovesStatus};
 
 /// Can the node serve?
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -292,6 +292,9 @@ pub struct ReplicationStatus {
     pub members_without_leader: u64,
     pub members_log_only: u64,
     pub members_awaiting_snapshot: u64,
+    /// The first of them: the one that receives its copy, then those that wait.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copies: Vec<CopyStatus>,
     /// Groups that are led here and could not outlive the loss of another member, by reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub at_risk: Vec<RiskStatus>,
@@ -342,6 +345,7 @@ impl ReplicationStatus {
             members_without_leader: m.members_without_leader.get(),
             members_log_only: m.members_log_only.get(),
             members_awaiting_snapshot: m.members_awaiting_snapshot.get(),
+            copies: m.copies(),
             at_risk: m
                 .risks()
                 .iter()

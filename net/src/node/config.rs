@@ -128,7 +128,7 @@ const CAP_MAX: u64 = 10_000_000;
 /// Less than what supervisors give a process before they kill it, 90 s for most.
 const STOP_WAIT_SECONDS: u32 = 60;
 
-/// Slower, a snapshot would outlast every log.
+/// Slower, a large partition would lack a replica for days.
 const SNAPSHOT_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 
 /// A node's place in a cluster.
@@ -194,8 +194,8 @@ pub struct NodeConfig {
     /// When checkpoints happen.
     pub checkpoint: CheckpointPacing,
     /// What each shard serves, and what it fetches, of snapshots for members of replicated groups, in
-    /// bytes a second.
-    pub snapshot_bytes_per_second: u64,
+    /// bytes a second. None: the rate follows the need.
+    pub snapshot_bytes_per_second: Option<u64>,
     /// Every page is read from the disk, and checked, once in this time; 0: only those that are asked for.
     pub scrub_seconds: u32,
     /// The replicas of each group that is led here are compared once in this time, at most; 0: never.
@@ -347,12 +347,9 @@ impl NodeConfig {
         within("busy_poll_microseconds", self.busy_poll_microseconds.into(), 0, 1_000_000)?;
         within("connections_max", self.connections_max.into(), 1, 1 << 20)?;
         within("registered_bytes", self.registered_bytes, 0, 1 << 30)?;
-        within(
-            "snapshot_bytes_per_second",
-            self.snapshot_bytes_per_second,
-            SNAPSHOT_BYTES_PER_SECOND_MIN,
-            1 << 40,
-        )?;
+        if let Some(rate) = self.snapshot_bytes_per_second {
+            within("snapshot_bytes_per_second", rate, SNAPSHOT_BYTES_PER_SECOND_MIN, 1 << 40)?;
+        }
         within("scrub_seconds", self.scrub_seconds.into(), 0, SCRUB_SECONDS_MAX.into())?;
         within("compare_seconds", self.compare_seconds.into(), 0, SCRUB_SECONDS_MAX.into())?;
         if self.split_bytes > 0 {

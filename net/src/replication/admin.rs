@@ -13,7 +13,7 @@ use forebay_core::routing::{PartitionRecord, Separator};
 use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
-use super::{ComparisonStatus, Topology, TopologyNode};
+use super::{ComparisonStatus, CopyStatus, Topology, TopologyNode};
 
 /// Bytes of a command or an answer, at most.
 pub const ADMIN_BYTES_MAX: usize = 1 << 20;
@@ -194,6 +194,9 @@ pub struct GroupDescription {
     /// How much of a snapshot has arrived: bytes, and of how many.
     #[serde(default)]
     pub snapshot_bytes: Option<(u64, u64)>,
+    /// The copy that it receives, or waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyStatus>,
     /// By the group's leader: when its replicas were compared last, and what that came to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared: Option<ComparisonStatus>,
@@ -234,6 +237,9 @@ pub struct MoveStatus {
     pub bytes: u64,
     /// For so long.
     pub seconds: u64,
+    /// How far the copy is. The shard `to` knows that, and `forebay admin moves` asks it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyStatus>,
 }
 
 /// A node that is to be emptied.

@@ -236,14 +236,22 @@ impl Comparisons {
         &mut self,
         members: &mut Members,
         store: &mut Store,
-        (from, route): (Peer, Route),
+        (group, from, route): (GroupOrdinal, Peer, Route),
         slot: Slot,
         message: DigestMessage,
     ) {
-        let Some(group) = members.addressee(route, from) else { return };
         let member = members.find(group).expect("it was found");
         let told = match message {
             DigestMessage::Ask => {
+                // A member that is rebuilt asks too, again and again, and waits for the checkpoint. Two of them
+                // would take the store's one slot from each other for ever.
+                let is_rebuilt = member.replica.follows() != Some(route.from);
+                if let Some(pending) = store.pending_digest(group).filter(|_| is_rebuilt) {
+                    store.want_checkpoint();
+                    if pending != slot {
+                        return;
+                    }
+                }
                 let back = Route { group: route.group, from: route.to, to: route.from };
                 member.compared.asked = Some((slot, back, from));
                 // What was told counts once the state has gone on: only then nobody can look again.

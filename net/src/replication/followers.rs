@@ -90,6 +90,7 @@ impl Members {
         let able = members.filter(|other| {
             other.id != member.id
                 && other.role == MemberRole::Storage
+                && !member.is_incomplete(other)
                 && self.liveness.reaches(other.peer, now)
                 && self.flow.is_well(other.peer)
         });

@@ -7,27 +7,25 @@ use forebay_core::liveness::{Liveness, PairEffect, Peer};
 use forebay_core::message::Lag;
 use forebay_core::message::peer::{GroupMessage, Route};
 use forebay_core::paxos::{
-    At, Configuration, Effect, Figures, Input, Member as ConfiguredMember, MemberId, MemberRole,
-    Message, NotBegun, NotProposed as Unready, NotServed, Offered, PersistId, Refusal, Replica,
+    At, Configuration, Effect, Input, Member as ConfiguredMember, MemberId, MemberRole, Message,
+    NotBegun, NotProposed as Unready, NotServed, Offered, PersistId, Refusal, Replica,
 };
 use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{AcceptedEntry, GroupOrdinal, Refused, Store};
 
 use super::arrivals::{Arrivals, Late};
-use super::compare::{Compared, Comparison};
+use super::compare::Compared;
 use super::flow::Flow;
 use super::followers::Ahead;
 use super::fresh::{Fresh, Lead};
 use super::halves::settle_origin;
-use super::membership::{MemberState, Watched};
+use super::ignored::IgnoredMessages;
+use super::membership::Watched;
 use super::outbox::Outbox;
 use super::risks::Risk;
-use super::snapshot::SnapshotStatus;
+use super::snapshot::{Progress, Want};
 use super::trim::Trimming;
-
-use super::ignored::IgnoredMessages;
-use super::snapshot_needs::Want;
 use super::witness::Witnesses;
 use super::{Event, TURN_STEPS_MAX};
 
@@ -48,37 +46,6 @@ pub enum NotProposed {
     NotNow,
 }
 
-/// A member as operators see it.
-#[derive(Clone, Copy, Debug)]
-pub struct MemberStatus {
-    /// The group.
-    pub group: GroupId,
-    /// Its place on the shard.
-    pub ordinal: GroupOrdinal,
-    /// The member.
-    pub id: MemberId,
-    /// What it keeps.
-    pub role: MemberRole,
-    /// How it stands to its group.
-    pub state: MemberState,
-    /// A change of the members is on its way, as far as it knows.
-    pub changing: bool,
-    /// Whether it leads and serves.
-    pub serves: bool,
-    /// The shard that leads, as far as it knows.
-    pub leader: Option<Peer>,
-    /// What it needs next has left the logs of the others: it waits for a snapshot.
-    pub needs_snapshot: bool,
-    /// Its state is damaged, and is read by nobody until it is replaced.
-    pub damaged: bool,
-    /// It is getting one.
-    pub snapshot: Option<SnapshotStatus>,
-    /// What the last comparison of the group's replicas came to, if this member leads.
-    pub comparison: Option<Comparison>,
-    /// Its replica's own.
-    pub figures: Figures,
-}
-
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) group: GroupId,
@@ -92,6 +59,7 @@ pub(super) struct Member {
     pub(super) serves: bool,
     /// What it needs has left the logs.
     pub(super) want: Option<Want>,
+    pub(super) progress: Option<Box<Progress>>,
     /// Its state is damaged, and waits for another one.
     pub(super) stopped: bool,
     /// A leader whose state is damaged, or that does not reach all, does not hand over again before.
@@ -130,6 +98,8 @@ pub(super) struct Members {
     pub(super) by_group: IdMap<GroupId, GroupOrdinal>,
     /// Members that need snapshots, since the last look.
     pub(super) snapshot_needs: Vec<GroupOrdinal>,
+    /// Storage replicas among them, also if they needed one before: their state may have become unnecessary.
+    pub(super) outdated: Vec<GroupOrdinal>,
     /// Members whose damaged state is to be stopped.
     pub(super) damaged: Vec<GroupOrdinal>,
     /// Leaders that may have something to report.
@@ -154,7 +124,7 @@ pub(super) struct Members {
     pub(super) risks: Vec<Risk>,
     /// What the store has reported and no replica has heard yet.
     persisted: VecDeque<(GroupOrdinal, PersistId)>,
-    checkpointed: VecDeque<(GroupOrdinal, Slot)>,
+    pub(super) checkpointed: VecDeque<(GroupOrdinal, Slot)>,
     /// Empty between two looks at the store.
     reported: Reported,
     /// Of reports, in this turn.
@@ -192,6 +162,7 @@ impl Members {
             list: Vec::new(),
             by_group: IdMap::default(),
             snapshot_needs: Vec::new(),
+            outdated: Vec::new(),
             damaged: Vec::new(),
             news: Vec::new(),
             touched: Vec::new(),
@@ -226,9 +197,12 @@ impl Members {
         group: GroupId,
         ordinal: GroupOrdinal,
         role: MemberRole,
-        replica: Replica,
+        mut replica: Replica,
         may_trim: Slot,
     ) {
+        if role == MemberRole::Log {
+            replica.drop_state();
+        }
         let index = ordinal.0 as usize;
         if self.list.len() <= index {
             self.list.resize_with(index + 1, || None);
@@ -243,6 +217,7 @@ impl Members {
             checkpoint: Slot(0),
             serves: false,
             want: None,
+            progress: None,
             stopped: false,
             hand_over_at: Nanos(0),
             touched: false,
@@ -312,26 +287,6 @@ impl Members {
 
     pub(super) fn takes_over(&self, ordinal: GroupOrdinal, now: Nanos) -> bool {
         self.get(ordinal).replica.takes_over(now)
-    }
-
-    pub(super) fn statuses(&self) -> impl Iterator<Item = MemberStatus> + '_ {
-        let members = self.list.iter().enumerate();
-        let members = members.filter_map(|(index, member)| Some((index, member.as_deref()?)));
-        members.map(|(index, member)| MemberStatus {
-            group: member.group,
-            ordinal: GroupOrdinal(index as u32),
-            id: member.id,
-            role: member.role,
-            state: member.state(),
-            changing: member.replica.is_changing(),
-            serves: member.serves,
-            leader: member.replica.leader().and_then(|id| member.replica.peer_of(id)),
-            needs_snapshot: member.want.is_some(),
-            damaged: member.stopped,
-            snapshot: None,
-            comparison: member.compared.last.filter(|_| member.serves),
-            figures: member.replica.figures(),
-        })
     }
 
     /// The group gets a tick before the turn ends.
@@ -727,6 +682,13 @@ impl Members {
         member.lease = (Nanos(0), Nanos(0));
         let (before, due) = (member.due, member.replica.next_due());
         member.due = due;
+        // No leader offers a copy to a storage replica that was demoted before a restart.
+        if member.role == MemberRole::Log && member.want.is_none() && member.is_promoted() {
+            self.wants(
+                ordinal,
+                Want { from: None, at_least: store.trimmed_slot(ordinal).max(Slot(1)) },
+            );
+        }
         if before != due {
             if let Some(before) = before {
                 self.due.remove(&(before, ordinal));

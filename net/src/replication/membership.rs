@@ -24,6 +24,7 @@ use forebay_core::paxos::{
 };
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, MemberDescriptor, Refused, Store, Ticket};
 
 use super::Replication;
@@ -115,7 +116,12 @@ impl Watched {
 }
 
 impl Member {
-    fn report(&self, me: Peer, liveness: &Liveness, now: Nanos) -> Option<GroupReport> {
+    fn report(
+        &self,
+        (me, version): (Peer, ClusterVersion),
+        liveness: &Liveness,
+        now: Nanos,
+    ) -> Option<GroupReport> {
         let at = *self.replica.configuration()?;
         let mut marks = Marks::default();
         for (place, member) in at.configuration.members().iter().enumerate() {
@@ -125,6 +131,9 @@ impl Member {
             if self.watched.is_lost(member.id, now) {
                 marks.set_lost(place);
             }
+            if version >= ClusterVersion::REBUILDS && self.is_incomplete(member) {
+                marks.set_incomplete();
+            }
         }
         if self.replica.is_changing() {
             marks.set_changing();
@@ -133,10 +142,16 @@ impl Member {
         Some(GroupReport { group: self.group, ballot, at, marks })
     }
 
+    /// Whether another storage replica of the group, which this member leads, has reported that it has no state.
+    pub(super) fn is_incomplete(&self, other: &ConfiguredMember) -> bool {
+        let progress = self.replica.progress_of(other.id).filter(|progress| progress.answered);
+        other.role == MemberRole::Storage && progress.is_some_and(|it| it.applied == Slot(0))
+    }
+
     /// Reports if there is something to report. Whether to look again.
     fn tell_news(
         &mut self,
-        me: Peer,
+        me: (Peer, ClusterVersion),
         watcher: Watcher,
         liveness: &Liveness,
         now: Nanos,
@@ -196,7 +211,7 @@ impl Member {
     }
 
     /// Whether its group relies on its state.
-    fn is_promoted(&self) -> bool {
+    pub(super) fn is_promoted(&self) -> bool {
         let known = self.replica.configuration();
         let listed = known.and_then(|known| known.configuration.find(self.id));
         listed.is_some_and(|listed| listed.role == MemberRole::Storage)
@@ -210,7 +225,7 @@ impl Member {
         match (self.watched.removed, self.is_listed()) {
             (true, _) => MemberState::Removed,
             (false, false) => MemberState::Joining,
-            (false, true) if self.role == MemberRole::Storage && !self.is_promoted() => {
+            (false, true) if (self.role == MemberRole::Storage) != self.is_promoted() => {
                 MemberState::Filling
             }
             (false, true) => MemberState::Listed,
@@ -366,7 +381,7 @@ impl Replication {
     /// What is to be told to the leader of the system group, to whom. It costs what has changed since
     /// the last look, not what is led: ten thousand idle groups are not looked at.
     pub fn reports(&mut self, now: Nanos, reports: &mut Vec<(Peer, GroupReport)>) {
-        let (Some(watcher), me) = (self.watcher, self.me.peer) else { return };
+        let (Some(watcher), me) = (self.watcher, (self.me.peer, self.version())) else { return };
         let liveness = &self.members.liveness;
         let reached = liveness.peers().filter(|peer| liveness.reaches(*peer, now)).collect();
         let reporting = Reporting { watcher: self.watcher, reached };

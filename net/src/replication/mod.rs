@@ -43,7 +43,7 @@
 //! A group's entries may leave the log when two storage replicas' checkpoints have them. They stay
 //! until they take too much of it ([`Store::may_keep`]), or would soon have to be copied to its head
 //! ([`Store::old_slots`]): a member that was away for a while is caught up from them.
-//! What has left the logs a member gets by a snapshot ([`snapshot`]).
+//! What has left the logs a member gets by a rebuild or a snapshot ([`snapshot`]).
 //!
 //! # Replicas that differ
 //! Their contents are compared at equal slots all the time, and a wrong one is replaced (module `compare`).
@@ -53,6 +53,7 @@
 mod admin;
 mod arrivals;
 mod compare;
+mod dispatch;
 mod flow;
 mod followers;
 mod forsaken;
@@ -68,9 +69,8 @@ mod outbox;
 mod repair;
 mod risks;
 pub mod snapshot;
-mod snapshot_needs;
-mod snapshot_rate;
 mod splitting;
+mod status;
 #[cfg(test)]
 mod tests;
 mod trim;
@@ -79,13 +79,10 @@ mod witness;
 use std::sync::Arc;
 
 use forebay_core::admission::Units;
-use forebay_core::ids::{GroupId, Lsn, Slot, TableId};
-use forebay_core::liveness::{Liveness, LivenessSettings, PairEffect, PairMessage, Peer};
+use forebay_core::ids::{GroupId, Slot, TableId};
+use forebay_core::liveness::{Liveness, LivenessSettings, PairEffect, Peer};
 use forebay_core::message::Lag;
-use forebay_core::message::peer::{
-    Authentication, DigestMessage, GroupMessage, Identity, LeaveMessage, MemberStep, Remembered,
-    Route, SnapshotMessage, Standing, StepKind, TableStep,
-};
+use forebay_core::message::peer::{Authentication, Identity, MemberStep, StepKind, TableStep};
 use forebay_core::paxos::{
     At, Configuration, Member, MemberId, MemberRole, NotServed, Replica, Settings,
 };
@@ -93,11 +90,9 @@ use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::marks;
-use forebay_storage::store::{
-    GroupOrdinal, InstallProgress, MemberDescriptor, Refused, Store, Ticket,
-};
+use forebay_storage::store::{GroupOrdinal, MemberDescriptor, Refused, Store, Ticket};
 
-use crate::link::{LinkCounters, LinkEvent, LinkSettings, Links, NOBODY, Sink};
+use crate::link::{LinkCounters, LinkEvent, LinkSettings, Links, NOBODY};
 use crate::machine::{CloseReason, ConnId, Effects, SendBuf};
 use crate::refusals::RefusalDetails;
 use crate::system::node_of;
@@ -117,12 +112,13 @@ pub use compare::{CompareSettings, Comparison, ComparisonStatus, Difference};
 pub use identity::ReplicationIdentity;
 pub use ignored::IgnoredMessages;
 pub use leaving::Leave;
-pub use member::{MemberStatus, NotProposed};
+pub use member::NotProposed;
 pub use membership::MemberState;
 pub use names::NameError;
 pub use risks::{Cause, Risk};
-pub use snapshot::{Promotion, SnapshotSettings, SnapshotStatus};
+pub use snapshot::{CopyStatus, Promotion, SnapshotSettings};
 pub use splitting::{NotDivided, SplitOrder};
+pub use status::MemberStatus;
 
 // Who is in the cluster: what operators and nodes say to each other is made of it.
 pub use crate::system::{
@@ -259,7 +255,7 @@ impl Replication {
             self.links.set_peer(info, now);
             self.members.liveness.add_peer(Peer(info.expected.peer), now);
         }
-        self.snapshots.tells_origins = topology.version >= ClusterVersion::MOVES;
+        self.snapshots.version = topology.version;
         self.topology = Some(topology);
         if !told && self.tells_witnesses() {
             let links = &self.links;
@@ -405,21 +401,6 @@ impl Replication {
         self.members.takes_over(group, now)
     }
 
-    /// Every member here, for operators.
-    pub fn statuses(&self) -> impl Iterator<Item = MemberStatus> + '_ {
-        self.members.statuses().map(|status| {
-            let of = |progress: &InstallProgress| progress.group == status.ordinal;
-            let progress = self.snapshots.progress.filter(of);
-            let snapshot = progress.map(|progress| SnapshotStatus {
-                items: progress.items,
-                items_total: progress.items_total,
-                bytes: progress.bytes,
-                bytes_total: progress.bytes_total,
-            });
-            MemberStatus { snapshot, ..status }
-        })
-    }
-
     /// How fast snapshots are served and fetched.
     pub fn set_snapshot_settings(&mut self, settings: SnapshotSettings) {
         self.snapshots.set_settings(settings);
@@ -459,7 +440,7 @@ impl Replication {
                 Err(format!("this shard does not lead, or member {} is not known", member.0))
             }
             Promotion::Waiting => {
-                self.snapshots.offer(group, member, now);
+                self.snapshots.offers.add(group, member, now);
                 Ok(())
             }
             Promotion::CatchingUp { .. } | Promotion::Ready => Ok(()),
@@ -474,7 +455,7 @@ impl Replication {
 
     /// Tells it no more; what it has begun it goes on with.
     pub fn end_promotion(&mut self, group: GroupOrdinal, member: MemberId) {
-        self.snapshots.withdraw(group, member);
+        self.snapshots.offers.withdraw(group, member);
     }
 
     /// Whether this member leads the group and holds the lease at this moment.
@@ -583,19 +564,6 @@ impl Replication {
         self.links.owns(conn)
     }
 
-    /// Bytes arrived on a link's connection.
-    pub fn received(&mut self, store: &mut Store, conn: ConnId, bytes: &[u8], now: Nanos) {
-        let mut arrival = Arrival {
-            members: &mut self.members,
-            snapshots: &mut self.snapshots,
-            comparisons: &mut self.comparisons,
-            leaving: &mut self.leaving,
-            store,
-            now,
-        };
-        self.links.received(conn, bytes, now, &mut arrival);
-    }
-
     /// The units of writes, by the sizes of their entries, that members took in here since the last call and that
     /// others lead.
     pub fn taken_in(&mut self) -> Units {
@@ -650,15 +618,7 @@ impl Replication {
         self.tell_witnesses(store);
         self.look_for_witnesses(store, now);
         self.members.take_done(store, now);
-        let mut arrival = Arrival {
-            members: &mut self.members,
-            snapshots: &mut self.snapshots,
-            comparisons: &mut self.comparisons,
-            leaving: &mut self.leaving,
-            store: &mut *store,
-            now,
-        };
-        fx.run_again |= self.links.take_waiting(now, &mut arrival);
+        fx.run_again |= self.take_waiting(store, now);
         let takes_part = !self.members.witnesses.waits();
         if takes_part {
             self.members.take_late(store, now);
@@ -725,76 +685,5 @@ impl Replication {
         fx.run_again |= self.members.has_events() || (self.members.is_behind() && !waits);
         fx.run_again |= self.members.outbox.may_read();
         self.links.sleeps_until(if fx.run_again { now } else { wake_at.max(now) });
-    }
-}
-
-/// Takes what peers say while the links read it.
-struct Arrival<'a> {
-    members: &'a mut Members,
-    snapshots: &'a mut Snapshots,
-    comparisons: &'a mut Comparisons,
-    leaving: &'a mut Leaving,
-    store: &'a mut Store,
-    now: Nanos,
-}
-
-impl Sink for Arrival<'_> {
-    fn pair(&mut self, from: Peer, message: &PairMessage) {
-        let Members { liveness, pair_effects, ignored, .. } = &mut *self.members;
-        ignored.look_at(liveness, from, message);
-        liveness.receive(from, message, self.now, pair_effects);
-    }
-
-    fn group(&mut self, from: Peer, message: &GroupMessage<'_>) {
-        if self.members.witnesses.waits()
-            || !self.members.witnesses.knows(from)
-            || self.store.failure().is_some()
-        {
-            // Lost, as any message may be.
-            return;
-        }
-        self.members.receive(self.store, from, message, self.now);
-    }
-
-    fn snapshot(&mut self, from: Peer, route: Route, transfer: u64, message: SnapshotMessage<'_>) {
-        let (members, store) = (&mut *self.members, &mut *self.store);
-        self.snapshots.receive(members, store, from, (route, transfer), message, self.now);
-    }
-
-    fn digest(&mut self, from: Peer, route: Route, slot: Slot, message: DigestMessage) {
-        let (members, store) = (&mut *self.members, &mut *self.store);
-        self.comparisons.receive(members, store, (from, route), slot, message);
-    }
-
-    fn leave(&mut self, from: Peer, message: LeaveMessage) {
-        self.leaving.receive(from, message, self.now);
-    }
-
-    fn table(&mut self, from: Peer, step: StepKind, table: TableId, description: &[u8]) {
-        let description = description.to_vec();
-        self.members.events.push(Event::Table { from, step, table, description });
-    }
-
-    fn member(&mut self, from: Peer, step: MemberStep) {
-        self.members.events.push(Event::Member(from, step));
-    }
-
-    fn greeted(&mut self, from: Peer, incarnation: u64) {
-        let Members { liveness, pair_effects, .. } = &mut *self.members;
-        liveness.greeted(from, incarnation, pair_effects);
-    }
-
-    fn standing(&mut self, from: Peer, standing: Standing) {
-        let Standing { incarnation, durable_lsn } = standing;
-        self.store.remember(from, marks::Seen { incarnation, durable_lsn: Lsn(durable_lsn) });
-    }
-
-    fn remembered(&mut self, from: Peer, remembered: Remembered) {
-        let Remembered { incarnation, durable_lsn } = remembered;
-        if incarnation > 0 {
-            self.store
-                .compare_with(from, marks::Seen { incarnation, durable_lsn: Lsn(durable_lsn) });
-        }
-        self.members.witnesses.has_heard(from);
     }
 }

@@ -4,7 +4,7 @@
 //!   Store: a page is damaged ─► leads? ─ yes ─► hands over to a storage replica whose state is near
 //!                                 │ no                    │ nobody: it goes on to serve what it can read
 //!                                 ▼                       ▼
-//!                     follows a leader ─► its state is stopped ─► wants a snapshot ─► whole
+//!                     follows a leader ─► its state is stopped ─► wants a copy ─► complete
 //! ```
 //!
 //! The store says what a damaged state is and what becomes of it ([`forebay_storage`]'s `store::repair`).
@@ -22,7 +22,7 @@ use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::Replication;
 use super::member::Members;
-use super::snapshot_needs::Want;
+use super::snapshot::Want;
 
 /// A member that cannot be stopped yet is looked at again after this.
 const AGAIN_NANOS: u64 = 100 * Nanos::PER_MILLI;

@@ -114,12 +114,13 @@ impl Members {
         let (mut well, mut keep_state, mut causes) = (0, 0, Vec::new());
         for other in voters.filter(|other| gone != Some(other.peer)) {
             let cause = self.what_ails(member, other, figures.trimmed_slot, now);
+            let is_complete = other.role == MemberRole::Storage && !member.is_incomplete(other);
             if cause.is_none() {
                 well += 1;
-                keep_state += usize::from(other.role == MemberRole::Storage);
+                keep_state += usize::from(is_complete);
             }
             // A member that keeps the log only is on its way to more.
-            let cause = cause.or((other.role == MemberRole::Log).then_some(Cause::Copying));
+            let cause = cause.or((!is_complete).then_some(Cause::Copying));
             causes.extend(cause.map(|cause| (cause, Some(other.peer))));
         }
         let more = usize::from(gone.is_none());

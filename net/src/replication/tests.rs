@@ -3,6 +3,8 @@
 
 mod moves;
 mod reach;
+mod rebuild;
+mod snapshot;
 mod split;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,7 +17,7 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, ShardFile};
 use forebay_storage::log::LogConfig;
 use forebay_storage::sim_disk::{SimDisk, SimRandom};
-use forebay_storage::store::{self, BlockingDisk, Opened, RangeEnd, Read, StoreConfig, Visit};
+use forebay_storage::store::{self, BlockingDisk, RangeEnd, Read, StoreConfig, Visit};
 
 use super::*;
 
@@ -90,6 +92,27 @@ fn topology() -> Topology {
     Topology { cluster_id: [9; 16], version, secured: false, nodes: (0..NODES).map(node).collect() }
 }
 
+fn open(number: usize, config: StoreConfig, disk: &mut SimDisk, now: Nanos) -> Store {
+    let blocks = config.log.batch_bytes_max as usize / BLOCK_BYTES;
+    let buffers = (0..config.log.buffers_wanted()).map(|_| BlockBuf::zeroed(blocks)).collect();
+    let (id, disk) = (number as u128 + 1, &mut Blocking(disk));
+    store::open(config, id, buffers, disk, now, 1, &mut |_| {}).expect("the disk is intact").store
+}
+
+fn start(number: usize, store: &Store, seed: u64, now: Nanos) -> Replication {
+    let topology = topology();
+    let me = ReplicationIdentity {
+        cluster_id: topology.cluster_id,
+        node_id: topology.nodes[number].node_id,
+        peer: peer_of(number, ShardId(0)),
+        shard: 0,
+        az: number as u16,
+    };
+    let mut replication = Replication::new(me, store, seed + number as u64, now);
+    replication.set_topology(Arc::new(topology), now);
+    replication
+}
+
 struct Node {
     replication: Replication,
     store: Store,
@@ -132,6 +155,10 @@ struct World {
     number: u64,
     /// One in so many turns of the leader has a write.
     write_one_in: usize,
+    /// What is written: so many keys, items of these sizes, and now and then a delete.
+    keys: u64,
+    item_bytes: std::ops::Range<usize>,
+    deletes: bool,
     /// The key whose page was damaged.
     hit: Option<Vec<u8>>,
 }
@@ -143,21 +170,9 @@ impl World {
 
     fn with_stores(roles: [MemberRole; NODES], seed: u64, config: StoreConfig) -> World {
         let now = Nanos(Nanos::PER_SECOND);
-        let topology = Arc::new(topology());
         let node = |number: usize| {
             let mut disk = SimDisk::new(config.log.capacity_bytes(), 2 * BLOCK_BYTES as u64);
-            let blocks = config.log.batch_bytes_max as usize / BLOCK_BYTES;
-            let buffers = (0..config.log.buffers_wanted()).map(|_| BlockBuf::zeroed(blocks));
-            let opened = store::open(
-                config,
-                number as u128 + 1,
-                buffers.collect(),
-                &mut Blocking(&mut disk),
-                now,
-                1,
-                &mut |_| {},
-            );
-            let Opened { mut store, .. } = opened.expect("a blank disk is formatted");
+            let mut store = open(number, config, &mut disk, now);
             let (group, _) = store
                 .create_member(MemberDescriptor {
                     group: GROUP,
@@ -167,15 +182,7 @@ impl World {
                     payload: b"",
                 })
                 .expect("there is room");
-            let me = ReplicationIdentity {
-                cluster_id: topology.cluster_id,
-                node_id: topology.nodes[number].node_id,
-                peer: peer_of(number, ShardId(0)),
-                shard: 0,
-                az: number as u16,
-            };
-            let mut replication = Replication::new(me, &store, seed + number as u64, now);
-            replication.set_topology(Arc::clone(&topology), now);
+            let replication = start(number, &store, seed, now);
             Node {
                 replication,
                 store,
@@ -197,6 +204,9 @@ impl World {
             items: BTreeMap::new(),
             number: 0,
             write_one_in: 1,
+            keys: 300,
+            item_bytes: 2000..6000,
+            deletes: false,
             hit: None,
         }
     }
@@ -207,7 +217,7 @@ impl World {
         ConnId { slot: found.next_slot, generation: 0 }
     }
 
-    fn turn(&mut self, index: usize, put: Option<(&[u8], &[u8])>) -> bool {
+    fn turn(&mut self, index: usize, put: Option<(&[u8], Option<&[u8]>)>) -> bool {
         let now = self.now;
         let node = &mut self.nodes[index];
         for (conn, buffer) in std::mem::take(&mut node.sent) {
@@ -238,7 +248,7 @@ impl World {
         let proposed = put.is_some_and(|(key, item)| {
             let (group, store) = (node.group, &mut node.store);
             !node.replication.holds_writes()
-                && node.replication.propose(store, group, key, Some(item)).is_ok()
+                && node.replication.propose(store, group, key, item).is_ok()
         });
         node.replication.propose_all(&mut node.store, now);
         node.store.turn(now, &mut node.fx.disk);
@@ -291,11 +301,15 @@ impl World {
                     continue;
                 }
                 self.number += 1;
-                let key = format!("key-{:05}", self.number * 7919 % 300).into_bytes();
-                let bytes = 2000 + self.random.below(4000);
+                let key = format!("key-{:05}", self.number * 7919 % self.keys).into_bytes();
+                let bytes = self.item_bytes.start + self.random.below(self.item_bytes.len());
                 let item = format!("{:08}-{}", self.number, "x".repeat(bytes)).into_bytes();
-                if self.turn(index, Some((&key, &item))) {
-                    self.items.insert(key, item);
+                let item = Some(item).filter(|_| !(self.deletes && self.random.chance(1, 8)));
+                if self.turn(index, Some((&key, item.as_deref()))) {
+                    match item {
+                        Some(item) => self.items.insert(key, item),
+                        None => self.items.remove(&key),
+                    };
                 }
             }
         }
@@ -324,6 +338,35 @@ impl World {
                 node.replication.closed(conn, CloseReason::Peer, self.now);
             }
         }
+    }
+
+    /// The node loses what it has not flushed, and starts again.
+    fn cut_power(&mut self, index: usize) {
+        (0..NODES).for_each(|other| self.disconnect(index, other));
+        let (now, node) = (self.now, &mut self.nodes[index]);
+        let settings = node.replication.snapshots.settings;
+        node.disk = node.disk.after_power_cut(&mut self.random);
+        node.store = open(index, store_config(), &mut node.disk, now);
+        node.group = node.store.group(GROUP).expect("its creation was durable");
+        node.replication = start(index, &node.store, self.random.bits() >> 1, now);
+        node.replication.set_snapshot_settings(settings);
+    }
+
+    fn set_version(&mut self, version: ClusterVersion) {
+        let topology = Arc::new(Topology { version, ..topology() });
+        self.nodes
+            .iter_mut()
+            .for_each(|it| it.replication.set_topology(topology.clone(), self.now));
+    }
+
+    fn set_rate(&mut self, bytes_per_second: u64) {
+        let bytes_per_second = Some(bytes_per_second);
+        let settings = SnapshotSettings { bytes_per_second, ..SnapshotSettings::DEFAULT };
+        self.nodes.iter_mut().for_each(|node| node.replication.set_snapshot_settings(settings));
+    }
+
+    fn served_bytes(&self, node: usize) -> u64 {
+        self.nodes[node].store.stats().snapshot_served_bytes
     }
 
     fn leader(&self) -> Option<usize> {
@@ -379,6 +422,28 @@ impl World {
         }
     }
 
+    /// The node misses some entries, one of which is then corrupt in the leader's log.
+    fn miss_what_the_leader_cannot_read(&mut self, away: usize) {
+        self.write_one_in = 16;
+        let leader = self.leader().expect("somebody leads");
+        self.run(100, false);
+        self.nodes[away].away = true;
+        self.nodes[away].inbox.clear();
+        let (chosen, log) = (self.status(away).figures.chosen_slot, store_config().log);
+        let durable = |world: &World| world.nodes[leader].store.stats().durable_lsn.0;
+        let first = durable(self);
+        self.run(200, true);
+        self.run(20, false);
+        let half = forebay_core::ids::Lsn(first + (durable(self) - first) / 2);
+        self.nodes[leader].disk.flip_bit(ShardFile::Log, log.offset_bytes(half), 3);
+        let status = self.status(leader);
+        assert!(
+            status.serves && status.figures.trimmed_slot <= chosen,
+            "its log has it: {status:?}"
+        );
+        self.nodes[away].away = false;
+    }
+
     fn leave_behind(&mut self) -> usize {
         let away = (self.await_leader(true) + 1) % NODES;
         self.nodes[away].away = true;
@@ -394,76 +459,6 @@ impl World {
         }
         panic!("the others trim nothing: {:?}", self.nodes[(away + 1) % NODES].store.stats());
     }
-}
-
-#[test]
-fn a_member_that_finds_nothing_in_the_logs_gets_a_snapshot_while_writes_go_on() {
-    let mut world = World::new([MemberRole::Storage; NODES], 1);
-    let away = world.leave_behind();
-    // At a rate at which the logs reach back for longer than the snapshot takes.
-    world.write_one_in = 16;
-    let mut seen = false;
-    for _ in 0..300 {
-        world.run(10, true);
-        seen |= world.status(away).needs_snapshot;
-        if seen && !world.status(away).needs_snapshot {
-            break;
-        }
-    }
-    let status = world.status(away);
-    assert!(seen && !status.needs_snapshot, "{status:?}");
-    assert!(world.nodes[away].store.stats().snapshots_installed >= 1);
-    world.assert_equal();
-}
-
-#[test]
-fn another_source_is_asked_when_the_first_serves_nothing() {
-    let mut world = World::new([MemberRole::Storage; NODES], 2);
-    let away = world.leave_behind();
-    // As many as it holds at a time, by somebody who does not read.
-    let leader = world.leader().expect("somebody leads");
-    let mut pinned = 0;
-    for _ in 0..400 {
-        let now = world.now;
-        let node = &mut world.nodes[leader];
-        // All before the member that was away has asked.
-        while node.store.pin_snapshot(node.group, Slot(1), now).is_ok() {
-            pinned += 1;
-        }
-        world.run(10, false);
-    }
-    assert!(pinned >= 4);
-    let other = (0..NODES).find(|node| *node != leader && *node != away).expect("three");
-    let served = |world: &World, node: usize| world.nodes[node].store.stats().snapshot_served_bytes;
-    let status = world.status(away);
-    let both = [leader, other].map(|node| served(&world, node));
-    assert!(both[1] > 0 && !status.needs_snapshot, "{pinned} {both:?} {status:?}");
-    world.assert_equal();
-}
-
-#[test]
-fn a_log_replica_that_is_told_to_keeps_state_and_catches_up() {
-    let roles = [MemberRole::Storage, MemberRole::Storage, MemberRole::Log];
-    let mut world = World::new(roles, 3);
-    world.run(1500, true);
-    assert_eq!(world.status(2).role, MemberRole::Log);
-    let mut ready = false;
-    for _ in 0..500 {
-        if let Some(leader) = world.leader() {
-            let now = world.now;
-            let node = &mut world.nodes[leader];
-            node.replication.begin_promotion(node.group, member(2), now).expect("it leads");
-            ready = node.replication.promotion(node.group, member(2)) == Promotion::Ready;
-        }
-        if ready {
-            break;
-        }
-        world.run(10, true);
-    }
-    assert!(ready, "{:?}", world.status(2));
-    assert_eq!(world.status(2).role, MemberRole::Storage);
-    world.run(300, true);
-    world.assert_equal();
 }
 
 #[test]
@@ -563,39 +558,6 @@ fn followers_ask_in_their_turn_whether_they_are_members_still() {
         let expected = if number == leader { vec![] } else { vec![member(number)] };
         assert_eq!(asked, expected);
     }
-}
-
-#[test]
-fn a_member_that_needs_what_its_leader_cannot_read_of_its_log_gets_a_snapshot() {
-    let mut world = World::new([MemberRole::Storage; NODES], 12);
-    let leader = world.await_leader(true);
-    world.write_one_in = 16;
-    let away = (leader + 1) % NODES;
-    world.run(100, false);
-    world.nodes[away].away = true;
-    world.nodes[away].inbox.clear();
-    let (applied, log) = (world.status(away).figures.applied_slot, store_config().log);
-    let durable = |world: &World| world.nodes[leader].store.stats().durable_lsn.0;
-    let first = durable(&world);
-    world.run(200, true);
-    world.run(20, false);
-    let half = forebay_core::ids::Lsn(first + (durable(&world) - first) / 2);
-    world.nodes[leader].disk.flip_bit(ShardFile::Log, log.offset_bytes(half), 3);
-    let status = world.status(leader);
-    assert!(status.serves && status.figures.trimmed_slot <= applied, "its log has it: {status:?}");
-    world.nodes[away].away = false;
-    let lacks = |world: &World| {
-        world.status(away).figures.applied_slot < world.status(leader).figures.chosen_slot
-    };
-    for _ in 0..500 {
-        world.run(10, false);
-        if !lacks(&world) {
-            break;
-        }
-    }
-    assert!(!lacks(&world), "{:?}", world.status(away));
-    assert!(world.nodes[away].store.stats().snapshots_installed >= 1);
-    world.assert_equal();
 }
 
 #[test]

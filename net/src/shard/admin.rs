@@ -23,7 +23,7 @@ use super::request::Outcome;
 use super::requests::Requests;
 use super::waiting::Wait;
 use crate::replication::{
-    ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, GroupDescription, Joined, MemberState,
+    ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, CopyStatus, GroupDescription, Joined, MemberState,
     MemberStatus, NodeDescription, NodeSeen, NotDivided, TableCapacity, Topology,
 };
 
@@ -293,6 +293,7 @@ impl Control {
             self.system.leader().map_or_else(HashMap::new, |lead| {
                 lead.placement.spares().map(|(group, spare)| (group, spare.peer.0)).collect()
             });
+        let copy = |status: &MemberStatus| replication.copy_status(status.ordinal);
         let describe = |status: MemberStatus| GroupDescription {
             group: status.group.0,
             table: groups.tables.name_of(status.ordinal).map(str::to_owned),
@@ -321,7 +322,10 @@ impl Control {
             needs_snapshot: status.needs_snapshot,
             damaged: status.damaged,
             forsaken: !status.serves && replication.is_forsaken(status.ordinal, groups.now),
-            snapshot_bytes: status.snapshot.map(|of| (of.bytes, of.bytes_total)),
+            snapshot_bytes: copy(&status)
+                .filter(CopyStatus::has_begun)
+                .map(|of| (of.bytes, of.bytes_total)),
+            copy: copy(&status),
             compared: status.comparison.map(|comparison| comparison.status(groups.now)),
         };
         replication.statuses().map(describe).collect()

@@ -204,8 +204,8 @@ impl Shard {
         }
     }
 
-    /// How fast snapshots for members of replicated groups are served and fetched.
-    pub fn set_snapshot_bytes_per_second(&mut self, bytes_per_second: u64) {
+    /// How fast snapshots for members of replicated groups are served and fetched; None: as fast as needed.
+    pub fn set_snapshot_bytes_per_second(&mut self, bytes_per_second: Option<u64>) {
         self.control.snapshots.bytes_per_second = bytes_per_second;
         if let Some(replication) = self.groups.replication.as_deref_mut() {
             replication.set_snapshot_settings(self.control.snapshots);

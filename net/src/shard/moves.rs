@@ -111,6 +111,7 @@ impl Control {
             to: name(under_way.to),
             bytes: placement.balance.load(group).bytes,
             seconds: now.since(under_way.since) / Nanos::PER_SECOND,
+            copy: None,
         };
         let hears = |peer| replication.missed_nanos(peer, now) < DEAD_AFTER_NANOS;
         let drain = |place: usize| {

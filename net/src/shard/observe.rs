@@ -302,6 +302,7 @@ fn observe_members(
     metrics.groups_leaderless.set(leaderless.len() as u64);
     metrics.members_log_only.set(log_only);
     metrics.members_awaiting_snapshot.set(awaiting);
+    metrics.publish_copies(replication.copies().take(COPIES_LISTED_MAX).collect());
     metrics.member_lag_slots_max.set(lag_max);
     metrics.protocol_errors.set_total(protocol_errors);
     metrics.members_contradicted.set(replication.contradicted().count() as u64);
@@ -341,6 +342,9 @@ pub(super) fn observe_leave(metrics: &ShardMetrics, replication: &Replication) {
     };
     metrics.publish_leave(note);
 }
+
+/// Copies that the status lists for one shard.
+const COPIES_LISTED_MAX: usize = 8;
 
 /// Tells operators which groups could not outlive another loss: always in the status, and in one line of the
 /// log when it begins, and when it is over.

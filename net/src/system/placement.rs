@@ -411,6 +411,7 @@ impl Placement {
         let members = report.at.configuration.members();
         let storage = members.iter().filter(|member| member.role == MemberRole::Storage);
         storage.count() >= MEMBERS_WANTED
+            && !report.marks.is_incomplete()
             && written >= report.at.slot
             && members.iter().all(|listed| listed.id != member)
             && known.spare.is_none_or(|spare| spare.member != member)

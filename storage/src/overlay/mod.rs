@@ -125,7 +125,7 @@ pub struct Fill {
 
 /// The hash of a group's key, under which overlay and [`InFlight`] keep it. It is seeded with the
 /// partition key's keyed hash, which clients do not know.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyHash(u64);
 
 impl KeyHash {

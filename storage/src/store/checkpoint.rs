@@ -571,6 +571,7 @@ impl Store {
         if self.overlay.is_frozen() {
             self.overlay.drop_frozen();
         }
+        self.snapshots.rebuild.iter_mut().for_each(|rebuild| rebuild.superblock_durable());
         let mut parts = std::mem::take(&mut self.checkpoint.parts);
         for part in parts.drain(..) {
             if self.commits_install(part.group) {

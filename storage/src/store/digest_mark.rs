@@ -25,6 +25,7 @@ use forebay_core::planted::{self, Flaw};
 
 use super::{GroupOrdinal, Store};
 use crate::overlay::{EntryRef, KeyHash, Overlay, Staged};
+use crate::tree::TreeRef;
 
 /// A slot whose digest is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +53,19 @@ fn digest_of(entry: &EntryRef<'_>) -> Digest {
 }
 
 impl DigestMark {
+    pub(in crate::store) fn at(slot: Slot) -> DigestMark {
+        DigestMark { slot, frozen: false, correction: Digest::EMPTY }
+    }
+
+    /// The digest at the mark's slot, from the tree that the frozen generation was merged into.
+    pub(in crate::store) fn digest_of(self, tree: &TreeRef) -> Digest {
+        let correction = match planted::has(Flaw::TellOtherSlot) {
+            true => Digest::EMPTY,
+            false => self.correction,
+        };
+        Digest(tree.totals().digest) + correction
+    }
+
     /// The state at `applied` begins its way to the tree.
     pub(in crate::store) fn freeze(&mut self, applied: Slot) {
         self.frozen = self.slot <= applied;
@@ -102,8 +116,7 @@ impl Store {
             Some(_) if checkpoint == slot => Some(Digest(tree.digest)),
             Some(member) if slot >= applied => {
                 if member.digest_mark.is_none_or(|mark| mark.slot != slot) {
-                    let correction = Digest::EMPTY;
-                    member.digest_mark = Some(DigestMark { slot, frozen: false, correction });
+                    member.digest_mark = Some(DigestMark::at(slot));
                 }
                 return;
             }
@@ -114,6 +127,13 @@ impl Store {
         self.digests.push(DigestAt { group, slot, digest });
     }
 
+    /// The slot whose digest the next checkpoints will tell: it was asked for, and is applied.
+    #[must_use]
+    pub fn pending_digest(&self, group: GroupOrdinal) -> Option<Slot> {
+        let member = self.groups.get(group).member.as_deref()?;
+        member.digest_mark.map(|mark| mark.slot).filter(|slot| *slot <= member.applied())
+    }
+
     /// What has become known of the slots that were asked for.
     pub fn take_digests(&mut self, digests: &mut Vec<DigestAt>) {
         digests.append(&mut self.digests);
@@ -122,16 +142,18 @@ impl Store {
     /// A checkpoint of the group is durable.
     pub(in crate::store) fn settle_digest(&mut self, group: GroupOrdinal) {
         let state = self.groups.get_mut(group);
-        let (checkpoint, tree) = (state.checkpoint_slot, state.checkpoint_tree.totals());
-        let Some(member) = state.member.as_deref_mut() else { return };
+        let (checkpoint, tree) = (state.checkpoint_slot, state.checkpoint_tree);
+        // A log replica's mark belongs to its rebuild.
+        let Some(member) = state.member.as_deref_mut().filter(|member| member.keeps_state()) else {
+            return;
+        };
         let known = |mark: &mut DigestMark| mark.frozen || mark.slot == checkpoint;
-        if let Some(DigestMark { slot, correction, .. }) = member.digest_mark.take_if(known) {
-            let correction = match planted::has(Flaw::TellOtherSlot) {
-                true => Digest::EMPTY,
-                false => correction,
-            };
-            let digest = Some(Digest(tree.digest) + correction);
-            self.digests.push(DigestAt { group, slot, digest });
+        if let Some(mark) = member.digest_mark.take_if(known) {
+            self.digests.push(DigestAt {
+                group,
+                slot: mark.slot,
+                digest: Some(mark.digest_of(&tree)),
+            });
         }
     }
 
@@ -147,8 +169,6 @@ impl Store {
     /// checksums. False if there is no room for it.
     pub fn forge(&mut self, group: GroupOrdinal, key: &[u8], item: &[u8]) -> bool {
         let slot = self.applied_slot(group);
-        let forged = self.apply_again(group, slot, key, Some(item)).is_ok();
-        self.groups.get_mut(group).changed |= forged;
-        forged
+        self.apply_again(group, slot, key, Some(item)).is_ok()
     }
 }

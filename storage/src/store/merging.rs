@@ -8,6 +8,8 @@
 use std::ops::Bound;
 
 use forebay_core::digest::Digest;
+use forebay_core::ids::Slot;
+use forebay_core::paxos::MemberRole;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 
@@ -109,8 +111,10 @@ impl MergeInput for CatalogInput<'_> {
 }
 
 /// What the checkpoint under way stores of a group.
-fn catalog_entry(state: &GroupState) -> CatalogEntry {
-    let (applied_slot, tree, payload) = (state.frozen_slot, state.tree, state.payload.clone());
+/// `rebuilt` is the slot at which a rebuild makes a storage replica of it.
+fn catalog_entry(state: &GroupState, rebuilt: Option<Slot>) -> CatalogEntry {
+    let applied_slot = rebuilt.unwrap_or(state.frozen_slot);
+    let (tree, payload) = (state.tree, state.payload.clone());
     let Some(member) = &state.member else {
         return CatalogEntry {
             members: 1,
@@ -137,7 +141,7 @@ fn catalog_entry(state: &GroupState) -> CatalogEntry {
         tree,
         member: Some(CatalogMember {
             id: member.id,
-            role: member.role,
+            role: if rebuilt.is_some() { MemberRole::Storage } else { member.role },
             chosen_origin: frozen.chosen_origin,
             trimmed_slot: frozen.trimmed,
             last_slot: frozen.last,
@@ -203,6 +207,7 @@ impl Store {
             }
             self.space.drop_frozen_aside();
         }
+        self.decide_rebuild();
         self.list_catalog_changes();
         self.checkpoint.merge.reset(self.catalog);
         self.checkpoint.phase = Phase::Catalog;
@@ -259,9 +264,21 @@ impl Store {
                     && let Some(page) = self.checkpoint.merge.missing().first().copied()
                 {
                     self.suspect(group, page);
+                    self.lose_if_log_replica(group, page, work);
                 }
                 None
             }
+        }
+    }
+
+    /// A log replica's items are only a head start for its rebuild: no checkpoint waits for a page of theirs that has
+    /// failed twice.
+    fn lose_if_log_replica(&mut self, group: GroupOrdinal, page: PageRef, work: &mut Work) {
+        let member = self.groups.get(group).member.as_deref();
+        if member.is_some_and(|it| !it.keeps_state() && it.damaged_pages.contains(&page.id)) {
+            self.checkpoint.merge.lose(page);
+            self.note_lost_page(group, page);
+            work.run_again = true;
         }
     }
 
@@ -365,9 +382,11 @@ impl Store {
         for part in &self.checkpoint.parts {
             let state = self.groups.get(part.group);
             let key = catalog_key(state.id);
+            let rebuilt =
+                self.snapshots.rebuild.as_ref().and_then(|it| it.committed_slot(part.group));
             let entry = (!part.drop).then(|| match self.commits_install(part.group) {
                 true => self.installed_entry(state).encode(),
-                false => catalog_entry(state).encode(),
+                false => catalog_entry(state, rebuilt).encode(),
             });
             if entry.is_some() || state.in_catalog {
                 self.checkpoint.catalog_changes.push((key, entry));

@@ -72,7 +72,8 @@ pub use recovery::{
 pub use repair::LostMember;
 pub use scrub::ScrubStats;
 pub use snapshot::{
-    InstallError, InstallProgress, InstallStage, Installed, NotPinned, SnapshotPin, SnapshotRead,
+    InstallError, InstallProgress, InstallStage, Installed, NewPass, NotPinned, RangeRead,
+    RangeReader, RebuildNeed, RebuildPurpose, SnapshotPin, SnapshotRead,
 };
 pub use split::Divided;
 pub use stats::{GroupFigures, StoreStats};
@@ -392,6 +393,13 @@ impl Store {
     }
 
     fn admit(&self, bytes: usize, runs: Runs, frees_space: bool) -> Result<(), Refused> {
+        self.admit_entry(bytes)?;
+        self.admit_at_pace()?;
+        self.admit_to_disk(runs.single_bytes(bytes), runs, frees_space)
+    }
+
+    /// Refuses what no waiting would let in.
+    fn admit_entry(&self, bytes: usize) -> Result<(), Refused> {
         if self.failure.is_some() {
             return Err(Refused::Failed);
         }
@@ -401,8 +409,7 @@ impl Store {
         if bytes > self.entry_bytes_max {
             return Err(Refused::TooLarge { bytes });
         }
-        self.admit_at_pace()?;
-        self.admit_to_disk(runs.single_bytes(bytes), runs, frees_space)
+        Ok(())
     }
 
     fn log_refused(&mut self, error: AppendError) -> Refused {
@@ -492,6 +499,7 @@ impl Store {
             self.expire_pins(now, &mut work);
             self.step_behind(now, &mut work);
             self.step_install(now, &mut work);
+            self.step_rebuild(now, &mut work);
             self.step_checkpoint(now, &mut work);
             // Whoever waits for room asks for none.
             work.run_again |= !self.overlay.has_room(TYPICAL_ENTRY_BYTES) && self.reclaim_memory();

@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 use std::ops::Bound;
 
+use forebay_core::digest::Digest;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 
@@ -182,24 +183,17 @@ impl Store {
         descending: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
     ) -> RangeEnd {
-        let mut lower = match from {
+        let lower = match from {
             Bound::Included(key) => key.to_vec(),
             Bound::Excluded(key) => just_after(key),
             Bound::Unbounded => Vec::new(),
         };
-        let mut upper = match to {
+        let upper = match to {
             Bound::Included(key) => Some(just_after(key)),
             Bound::Excluded(key) => Some(key.to_vec()),
             Bound::Unbounded => None,
         };
-        // Beyond its borders a state may have the items of another group.
-        let (first, end) = self.groups.borders(group);
-        if lower.as_slice() < first {
-            lower = first.to_vec();
-        }
-        if let Some(end) = end.filter(|end| upper.as_deref().is_none_or(|upper| *end < upper)) {
-            upper = Some(end.to_vec());
-        }
+        let (lower, upper) = self.within_borders(group, lower, upper);
         if upper.as_ref().is_some_and(|upper| *upper <= lower) {
             return RangeEnd::Exhausted;
         }
@@ -209,7 +203,16 @@ impl Store {
             Bound::Included(&lower[..]),
             upper.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
         );
-        match self.range_to_end(group, bounds, descending, &mut cursor, visit) {
+        let walked = self.walk_range(group, bounds, descending, &mut cursor, |key, value, _| {
+            let item = match value {
+                Value::Inline(item) => item,
+                Value::Overflow(extent) => {
+                    walk::overflow(&self.cache, &extent).ok_or(extent.page)?
+                }
+            };
+            Ok(visit(key, item))
+        });
+        match walked {
             Ok(end) => end,
             Err(page) if self.is_damaged(page) => {
                 self.suspect(group, page);
@@ -226,13 +229,32 @@ impl Store {
         }
     }
 
-    fn range_to_end(
+    /// The part of a range that is the group's: beyond its borders a state may have the items of another group.
+    pub(super) fn within_borders(
+        &self,
+        group: GroupOrdinal,
+        mut lower: Vec<u8>,
+        mut upper: Option<Vec<u8>>,
+    ) -> (Vec<u8>, Option<Vec<u8>>) {
+        let (first, end) = self.groups.borders(group);
+        if lower.as_slice() < first {
+            lower = first.to_vec();
+        }
+        if let Some(end) = end.filter(|end| upper.as_deref().is_none_or(|upper| *end < upper)) {
+            upper = Some(end.to_vec());
+        }
+        (lower, upper)
+    }
+
+    /// Visits the overlay's items and the tree's in key order, the tree's with their digests. The error is a page
+    /// that the cursor or the visitor misses.
+    pub(super) fn walk_range(
         &self,
         group: GroupOrdinal,
         (from, to): (Bound<&[u8]>, Bound<&[u8]>),
         descending: bool,
         cursor: &mut Cursor,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
+        mut visit: impl FnMut(&[u8], Value<'_>, Option<Digest>) -> Result<Visit, PageRef>,
     ) -> Result<RangeEnd, PageRef> {
         let tree = &self.groups.get(group).tree;
         let mut newer =
@@ -241,13 +263,13 @@ impl Store {
             let step = match cursor.next(&self.cache, tree) {
                 Step::Missing(page) => return Err(page),
                 Step::End => None,
-                Step::Entry { key, value } => Some((key, value)),
+                Step::Entry { key, value, digest } => Some((key, value, digest)),
             };
             // Overlay entries up to and including the tree's next key come first; one of the same
             // key replaces it.
             let mut replaced = false;
             while let Some(entry) = newer.peek() {
-                let order = step.map_or(Ordering::Less, |(key, _)| {
+                let order = step.map_or(Ordering::Less, |(key, ..)| {
                     let order = entry.key.cmp(key);
                     if descending { order.reverse() } else { order }
                 });
@@ -257,22 +279,13 @@ impl Store {
                 let EntryRef { key, item, .. } = newer.next().expect("just peeked");
                 replaced |= order.is_eq();
                 if let Some(item) = item
-                    && visit(key, item) == Visit::Stop
+                    && visit(key, Value::Inline(item), None)? == Visit::Stop
                 {
                     return Ok(RangeEnd::Stopped);
                 }
             }
-            let Some((key, value)) = step else { return Ok(RangeEnd::Exhausted) };
-            if replaced {
-                continue;
-            }
-            let item = match value {
-                Value::Inline(item) => item,
-                Value::Overflow(extent) => {
-                    walk::overflow(&self.cache, &extent).ok_or(extent.page)?
-                }
-            };
-            if visit(key, item) == Visit::Stop {
+            let Some((key, value, digest)) = step else { return Ok(RangeEnd::Exhausted) };
+            if !replaced && visit(key, value, Some(digest))? == Visit::Stop {
                 return Ok(RangeEnd::Stopped);
             }
         }
@@ -350,7 +363,7 @@ impl Store {
 }
 
 /// The smallest key after `key`.
-fn just_after(key: &[u8]) -> Vec<u8> {
+pub(super) fn just_after(key: &[u8]) -> Vec<u8> {
     let mut after = Vec::with_capacity(key.len() + 1);
     after.extend_from_slice(key);
     after.push(0);

@@ -313,7 +313,7 @@ impl Opening {
             let missing = match cursor.next(&self.cache, &catalog) {
                 Step::End => return Ok(()),
                 Step::Missing(page) => page,
-                Step::Entry { key, value } => {
+                Step::Entry { key, value, .. } => {
                     let entry = match value {
                         crate::tree::Value::Inline(bytes) => Some(bytes),
                         crate::tree::Value::Overflow(extent) => {

@@ -3,9 +3,9 @@
 //! ```text
 //!   a page fails its checksum ─► suspect ─ read again, fails again ─► damaged ─► take_damaged
 //!      (a read, a merge,                                                            │ the shell: lead handed over
-//!       a snapshot's source)                                                        ▼
-//!       a snapshot of another member ◄── the other groups' checkpoints go on ◄── stop_state
-//!         └─► installed like any other: the state is whole
+//!       a copy's source)                                                            ▼
+//!    a rebuild from another member  ◄── the other groups' checkpoints go on ◄── stop_state
+//!         └─► the state is complete again
 //!
 //!   a log batch below durable_lsn is bad ─┬─ before the checkpoint's point ─► unknown slots ─► the others' logs
 //!                                         └─ behind it ─► members lost ─► reborn under new identities
@@ -19,15 +19,7 @@
 //! for that moment only. If it fails again, the member's state is damaged. The shell sees to it that it
 //! does not lead ([`Store::take_damaged`]) and then stops its state ([`Store::stop_state`]): the member
 //! votes and logs as before, lets go of what is chosen like a log replica, serves nobody, and is as one
-//! that was away: it gets a snapshot, and what comes after that from its own log
-//! ([`super::snapshot`]). Until a checkpoint has the new state, the catalog says what was there before,
-//! so every crash state is one of the two.
-//!
-//! *The whole state, not the damaged range.* A range of another member's tree is of another slot than
-//! the rest of this one's, and whatever joins the two would be a second way of becoming whole, with
-//! crash states of its own, for a fault that one disk in many has once in years. A snapshot is bounded
-//! in rate, verified as a whole by its digest, and the same code that every member left behind uses.
-//! Its price is the group's size, at most the 10 GB of a partition.
+//! that was away: it is rebuilt, or gets a snapshot ([`super::snapshot`]).
 //!
 //! A checkpoint does not wait for a page that will not come: a stopped member's part of it is passed
 //! over. One that leads and finds nobody to hand over to is not stopped: it goes on to serve what it
@@ -138,7 +130,7 @@ impl Store {
     /// A page of the group could not be had.
     pub(super) fn suspect(&self, group: GroupOrdinal, page: PageRef) {
         let state = self.groups.get(group);
-        let member = state.member.as_deref().filter(|member| member.keeps_state());
+        let member = state.member.as_deref();
         let is_told = |m: &MemberState| {
             !(state.dropped || m.stopped || m.lost) && (!m.is_sole() || m.is_unneeded)
         };
@@ -196,7 +188,9 @@ impl Store {
             return;
         }
         member.damaged_pages.push(page.id);
-        if member.damaged_pages.len() == 1 && !member.differs {
+        if !member.keeps_state() {
+            self.note_corrupt_page(group);
+        } else if member.damaged_pages.len() == 1 && !member.differs {
             self.repair.damaged.push(group);
             let then = match member.is_unneeded {
                 true => "its table is being deleted",
@@ -378,7 +372,12 @@ impl Store {
             // Whoever was told of it before has forgotten the earlier member.
             self.repair.damaged.push(group);
         }
+        let is_log = !reborn.keeps_state();
         (state.payload, state.changed) = (payload.to_vec(), true);
+        if is_log {
+            // What a rebuild has left in the overlay may be of slots that the new member has yet to reach.
+            self.drop_entries(group);
+        }
         Ok((group, self.enqueue(position, group, PendingEntry::GroupCreate)))
     }
 

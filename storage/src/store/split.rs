@@ -417,6 +417,7 @@ impl Store {
         if upper == Upper::Stays {
             return;
         }
+        self.reset_verification(parent);
         self.withdraw(parent, split.cut().as_bytes());
         // **Rule S9 (one at a time).** The next split waits for the checkpoint that follows.
         self.checkpoint.divided = true;

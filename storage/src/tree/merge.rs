@@ -161,6 +161,8 @@ pub struct Merge {
     stats: MergeStats,
     /// What of the old tree it is about, if not all.
     within: Option<Within>,
+    /// See [`Merge::lose`].
+    lost: Option<PageRef>,
     /// Its pages are borrowed: no checkpoint holds them until somebody adopts them.
     borrows: bool,
 }
@@ -199,6 +201,7 @@ impl Merge {
             spare_keys: Vec::new(),
             stats: MergeStats::default(),
             within: None,
+            lost: None,
             borrows: false,
         }
     }
@@ -223,7 +226,7 @@ impl Merge {
         self.tree = tree;
         self.state = State::Start;
         self.appending = false;
-        self.within = None;
+        (self.within, self.lost) = (None, None);
         self.stats = MergeStats::default();
     }
 
@@ -241,6 +244,12 @@ impl Merge {
         &self.missing
     }
 
+    /// The page that the merge misses cannot be read: the new tree will lack the items below it. The blocks that only
+    /// this page refers to stay allocated.
+    pub fn lose(&mut self, page: PageRef) {
+        self.lost = Some(page);
+    }
+
     /// Blocks of the old tree that the new one will not hold, as far as the merge has come.
     #[must_use]
     pub fn replaced_blocks(&self) -> u64 {
@@ -256,7 +265,7 @@ impl Merge {
     /// Gives up: what was written is freed, the old tree stays.
     pub fn abandon(&mut self, cache: &mut PageCache, space: &mut SpaceMap) {
         for open in self.open.drain(..) {
-            cache.unpin(open.frame);
+            open.frame.into_iter().for_each(|frame| cache.unpin(frame));
         }
         assert!(!self.borrows, "whoever borrowed gives back");
         for (id, blocks) in self.allocated.drain(..) {
@@ -346,6 +355,9 @@ impl Merge {
         bounds: Option<(Vec<u8>, Option<Vec<u8>>)>,
         cut: Cut,
     ) -> Option<usize> {
+        if self.lost == Some(child.page) {
+            return Some(self.open_lost(child, bounds.unwrap_or_default(), cut));
+        }
         let Some(frame) = cache.pin(&child.page) else {
             self.missing.clear();
             self.missing.push(child.page);
@@ -362,7 +374,7 @@ impl Merge {
         }
         self.open.push(Open {
             child,
-            frame,
+            frame: Some(frame),
             begin: inside.start,
             index: inside.start,
             count: inside.end,
@@ -377,9 +389,30 @@ impl Merge {
         Some(PAGE_OPEN_COST)
     }
 
+    /// Enters a lost page as if it led to one empty leaf.
+    fn open_lost(
+        &mut self,
+        child: ChildRef,
+        bounds: (Vec<u8>, Option<Vec<u8>>),
+        cut: Cut,
+    ) -> usize {
+        for level in (0..=child.page.level).rev() {
+            let (fence, upper) = bounds.clone();
+            let builder = self.builder(usize::from(level));
+            if level == 0 && builder.is_empty() {
+                builder.set_fence(&fence);
+            }
+            // Only the topmost is a page that can be freed.
+            let cut = Cut { below: cut.below || level < child.page.level, ..cut };
+            let child = ChildRef { page: PageRef { level, ..child.page }, ..child };
+            self.open.push(Open::lost(child, fence, upper, cut));
+        }
+        PAGE_OPEN_COST
+    }
+
     /// Lets go of a page of the path.
     fn leave(&mut self, open: Open, cache: &mut PageCache) {
-        cache.unpin(open.frame);
+        open.frame.into_iter().for_each(|frame| cache.unpin(frame));
         // The root's fence is empty, and not one of the spare ones.
         let keys = [Some(open.fence), open.upper].into_iter().flatten();
         self.spare_keys.extend(keys.filter(|key| key.capacity() > 0));
@@ -430,7 +463,7 @@ impl Merge {
         let level = usize::from(open.child.page.level);
         let (lower, upper) = self.builders.split_at_mut(level);
         let carrying = lower.iter().any(|builder| !builder.is_empty());
-        let view = PageView::new(cache.pinned(open.frame));
+        let view = open.view(cache);
         let next_key = input.peek().map(|(key, _)| key);
         // The first child to enter: the next one while entries wait below, else the next change's.
         let enter = if carrying {
@@ -457,13 +490,13 @@ impl Merge {
             return Some(1 + passed / 2);
         }
         let child = view.child(enter);
-        if !cache.contains(&child.page) {
+        if !cache.contains(&child.page) && self.lost != Some(child.page) {
             self.find_missing(input, cache, depth);
             return None;
         }
         let (mut fence, mut bound) = (self.spare_key(), self.spare_key());
         let open = &self.open[depth];
-        let view = PageView::new(cache.pinned(open.frame));
+        let view = open.view(cache);
         let cut = self.within.as_ref().map_or(Cut::default(), |w| open.cut_of(&view, w, enter));
         if enter == open.begin {
             fence.extend_from_slice(&open.fence);
@@ -489,7 +522,7 @@ impl Merge {
     /// Lists the child at the path's end and the children that the changes after it fall into.
     fn find_missing<I: MergeInput>(&mut self, input: &I, cache: &PageCache, depth: usize) {
         let open = &self.open[depth];
-        let view = PageView::new(cache.pinned(open.frame));
+        let view = open.view(cache);
         // No more than will surely still be here when the merge comes to them.
         let max = READ_AHEAD_MAX.min(cache.room_blocks() / 8).max(1);
         let mut i = open.index;
@@ -521,7 +554,7 @@ impl Merge {
         let open = self.open.last_mut().expect("the path ends in a leaf");
         let next =
             input.peek().filter(|(key, _)| open.upper.as_deref().is_none_or(|upper| *key < upper));
-        let view = PageView::new(cache.pinned(open.frame));
+        let view = open.view(cache);
         let Some((key, change)) = next else {
             // No change left here: the rest as it is.
             let rest = open.count - open.index;
@@ -680,7 +713,7 @@ impl Merge {
         let parent = &self.open[self.open.len() - 2];
         let Some((key, _)) = input.peek() else { return false };
         if parent.index + 1 < parent.count {
-            let view = PageView::new(cache.pinned(parent.frame));
+            let view = parent.view(cache);
             return view.compare(parent.index + 1, key).is_gt();
         }
         parent.index < parent.count && parent.upper.as_deref().is_none_or(|upper| key < upper)

@@ -14,8 +14,8 @@ use std::ops::Range;
 
 use super::ChildRef;
 use super::build::Builder;
-use super::page::PageView;
-use crate::cache::FrameId;
+use super::page::{HEADER_BYTES, PageView};
+use crate::cache::{FrameId, PageCache};
 
 /// On which sides a page reaches out of the part that is merged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,7 +58,8 @@ impl Within {
 /// A page of the old tree that the merge is in.
 pub(super) struct Open {
     pub(super) child: ChildRef,
-    pub(super) frame: FrameId,
+    /// None for a lost page, which counts as empty.
+    pub(super) frame: Option<FrameId>,
     /// First entry that the merge is about.
     pub(super) begin: usize,
     /// Next entry to be looked at, and where they end.
@@ -77,6 +78,17 @@ pub(super) struct Open {
 }
 
 impl Open {
+    /// A page that cannot be read. It has no entries, and the new tree does not hold it.
+    pub(super) fn lost(child: ChildRef, fence: Vec<u8>, upper: Option<Vec<u8>>, cut: Cut) -> Open {
+        let (begin, index, count) = (0, 0, 0);
+        let (frame, changed, pushed, opened_clean) = (None, true, false, false);
+        Open { child, frame, begin, index, count, fence, upper, changed, pushed, opened_clean, cut }
+    }
+
+    pub(super) fn view<'c>(&self, cache: &'c PageCache) -> PageView<'c> {
+        PageView::new(self.frame.map_or(&[0; HEADER_BYTES], |frame| cache.pinned(frame)))
+    }
+
     /// On which sides a child reaches out.
     pub(super) fn cut_of(&self, view: &PageView<'_>, within: &Within, index: usize) -> Cut {
         let is_first = self.cut.below && index == self.begin;

@@ -9,6 +9,8 @@
 //! on where it was; if the tree has another root by then (a checkpoint came between), or a page of
 //! its path was evicted, it finds its place again by key.
 
+use forebay_core::digest::Digest;
+
 use super::page::{PageView, overflow_item};
 use super::{LEVELS_MAX, OverflowRef, PageRef, TreeRef, Value};
 use crate::cache::PageCache;
@@ -140,6 +142,8 @@ pub enum Step<'k, 'c> {
         key: &'k [u8],
         /// Its item.
         value: Value<'c>,
+        /// Of key and item, as the leaf has it.
+        digest: Digest,
     },
     /// Read this page (and perhaps [`Cursor::read_ahead`]'s) and step again.
     Missing(PageRef),
@@ -237,7 +241,8 @@ impl Cursor {
             self.key.clear();
             view.key_into(entry, &mut self.key);
             self.started = true;
-            return Step::Entry { key: &self.key, value: view.value(entry) };
+            let (value, digest) = (view.value(entry), Digest(view.digest(entry)));
+            return Step::Entry { key: &self.key, value, digest };
         }
     }
 
@@ -331,6 +336,20 @@ impl Cursor {
             self.path.push((page, index));
             page = view.child_page(index);
         }
+    }
+
+    /// After `Missing` of a forward cursor: a key in the cursor's range that leads to the missing page.
+    #[must_use]
+    pub fn key_of_missing(&self, cache: &PageCache) -> Vec<u8> {
+        let mut key = self.lower.clone();
+        let parents = self.path.iter().map_while(|(page, index)| Some((cache.get(page)?, *index)));
+        for (view, index) in parents.map(|(bytes, index)| (PageView::new(bytes), index)) {
+            if view.level() > 0 && index > 0 && view.compare(index, &key).is_gt() {
+                key.clear();
+                view.key_into(index, &mut key);
+            }
+        }
+        key
     }
 
     /// After `Missing`: up to `max` absent siblings that the cursor will come to next. After an entry: the absent

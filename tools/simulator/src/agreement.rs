@@ -109,6 +109,11 @@ impl Agreement {
         Ok(())
     }
 
+    /// The member is a log replica: if it had a state, it has given that up to be rebuilt.
+    pub(super) fn has_no_state(&mut self, whose: Whose) {
+        self.said.remove(&whose);
+    }
+
     /// A member's state of this group is not what was written.
     pub(super) fn distrust(&mut self, group: GroupId) {
         self.distrusted.insert(group.0);

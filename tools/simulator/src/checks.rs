@@ -5,6 +5,8 @@
 //!            five times a second: invariants      2 s     20 s     40 s
 //! ```
 
+use forebay_core::paxos::MemberRole;
+
 use super::agreement::Whose;
 use super::linearizability::{self, Verdict};
 use super::queue::What;
@@ -87,10 +89,13 @@ impl World {
             for (ordinal, descriptor) in store.groups() {
                 let mut members = store.members();
                 let member = members.find(|(other, _, _)| *other == ordinal);
-                let (group, member) = (descriptor.id.0, member.map_or(0, |(_, id, _)| id.0));
-                let whose = Whose { node: number, group, member };
+                let (group, id) = (descriptor.id.0, member.map_or(0, |(_, id, _)| id.0));
+                let whose = Whose { node: number, group, member: id };
                 if let Some(origin) = store.lineage(ordinal).and_then(|lineage| lineage.origin()) {
                     self.agreement.descends(group, origin.parent);
+                }
+                if member.is_some_and(|(_, _, role)| role == MemberRole::Log) {
+                    self.agreement.has_no_state(whose);
                 }
                 let observed = self.agreement.observe(whose, &store.group_figures(ordinal));
                 differs = differs.or(observed.err());
@@ -113,6 +118,9 @@ impl World {
         self.look_at_repair();
         if self.options.moves {
             self.order_drains();
+        }
+        if self.options.rebuilds {
+            self.pace_copies();
         }
         if self.now.is_multiple_of(TAKE_IN_NANOS) {
             self.take_in();
@@ -147,6 +155,12 @@ impl World {
             let number = node.number;
             if different > 0 && !expected {
                 return Some(format!("node {number} finds replicas to differ that are the same"));
+            }
+            // The verification would hide every fault of a rebuild: it only makes another attempt.
+            if node.shard.as_ref()?.store().stats().rebuilds_different > 0 && !expected {
+                return Some(format!(
+                    "node {number} has rebuilt a replica that is not its source's"
+                ));
             }
             let (group, _, _) = replication.contradicted().next()?;
             Some(format!("node {number} finds the log of group {group} contradicted"))

@@ -45,7 +45,7 @@ const ORDER_NANOS: (u64, u64) = (3 * SECOND, 14 * SECOND);
 /// Before the operator says it again, where it was refused, and where it was not.
 const AGAIN_NANOS: (u64, u64) = (30 * MILLI, 1_500 * MILLI);
 
-/// How far a split is, or a move.
+/// How far a split is, a move, or a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Moment {
     /// An operator wants it.
@@ -68,6 +68,10 @@ pub enum Moment {
     Promoted,
     /// A member has heard that it is one no more.
     Removed,
+    /// A member has received a part of its copy.
+    Copied,
+    /// It has all of it, and is about to count as a storage replica.
+    Verifying,
 }
 
 const MOMENTS: [Moment; 6] = [

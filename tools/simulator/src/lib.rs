@@ -21,6 +21,7 @@
 //! | `plots` | faults that wait for the moment that a Rule is about |
 //! | `divisions` | partitions that divide, and what happens meanwhile |
 //! | `moves` | nodes that are emptied, and what happens meanwhile |
+//! | `rebuilds` | copies that outlast the logs, and what happens meanwhile |
 //! | `world`, `connections`, `queue` | events by time |
 //! | `checks` | what is looked at when |
 //! | `shell` | what drives a state machine |
@@ -54,7 +55,8 @@
 //! | an eventual read holds what was acknowledged before its reported age, within 100 ms; older than asked for, it is refused | in the end, all answers | `staleness` |
 //! | two members never hold different chosen entries in one slot | each entry that is applied, after restarts too | `agreement` |
 //! | replicas at the same slot have the same content digest | each checkpoint | `agreement` |
-//! | a member takes back no checkpoint | each checkpoint | `agreement` |
+//! | a member takes back no checkpoint, unless it gives up its state | each checkpoint | `agreement` |
+//! | a rebuild arrives at its source's digest at the first attempt | five times a second | `checks` |
 //! | replicas that are the same are never said to differ, nor logs to contradict each other | five times a second | `checks` |
 //! | a state that was forged is found and replaced: all replicas are the same in the end | once | `membership` |
 //! | no two members hold a lease for a group at one moment | each beginning of a lead, and five times a second | `leases` |
@@ -116,6 +118,7 @@ mod once;
 mod plan;
 mod plots;
 mod queue;
+mod rebuilds;
 mod repair;
 mod restarts;
 mod roles;
@@ -232,6 +235,8 @@ pub struct Options {
     pub splits: bool,
     /// Nodes are emptied, and things go wrong in the middle of that. It takes four.
     pub moves: bool,
+    /// Replicas are rebuilt slowly from short logs, and things go wrong in the middle of that.
+    pub rebuilds: bool,
     /// Routers, MemDS and GAC servers stand beside the nodes, and go wrong as well.
     pub routers: bool,
     /// For tests of the checkers.
@@ -256,6 +261,7 @@ impl Options {
             restarts: false,
             splits: false,
             moves: false,
+            rebuilds: false,
             routers: false,
             planted: None,
             trace: false,
@@ -275,6 +281,8 @@ impl Options {
             Plan::draw_splits(self.seed, self.nanos)
         } else if self.moves {
             Plan::draw_moves(self.seed, self.nodes, self.nanos)
+        } else if self.rebuilds {
+            Plan::draw_rebuilds(self.seed, self.nodes, self.nanos)
         } else if self.routers {
             Plan::draw_routers(self.seed, self.nodes, self.nanos)
         } else {
@@ -386,6 +394,8 @@ pub struct Stats {
     pub splits: u64,
     /// Members that have moved while they lived.
     pub moves: u64,
+    /// Copies that ended although the member's log was trimmed past their first slot meanwhile.
+    pub long_rebuilds: u64,
     /// Times that a member began to lead and serve.
     pub elections: u64,
     /// Leads without their lease, as seen five times a second.

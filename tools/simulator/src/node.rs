@@ -67,7 +67,7 @@ pub(super) struct Variant {
     pub(super) shape: Shape,
     /// Of a log of [`SEGMENTS`]: a small one fills up within seconds and lets go of entries, so that
     /// who was away for longer needs a snapshot; a large one holds most of a run.
-    segment_bytes: u64,
+    pub(super) segment_bytes: u64,
     /// The fourth node shares the first one's zone.
     shares_zone: bool,
     /// See [`StoreConfig::marker_nanos`]: nearly every write's batch gets a marker, or few do.

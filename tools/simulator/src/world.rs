@@ -35,6 +35,7 @@ use super::node::{DataCopy, Down, Node, Shape, Variant};
 use super::once::Once;
 use super::plan::{Plan, Planned};
 use super::queue::{Event, Queue, What};
+use super::rebuilds::{self, Rebuilds};
 use super::repair::{self, Repair};
 use super::restarts::Script;
 use super::roles::{self, Role};
@@ -82,6 +83,7 @@ pub(super) struct World {
     /// Partitions that are being divided, and what waits for that.
     pub(super) divisions: Divisions,
     pub(super) moves: Moves,
+    pub(super) rebuilds: Rebuilds,
     /// It restarts one node after the other.
     pub(super) script: Option<Script>,
     pub(super) leases: Leases,
@@ -115,6 +117,9 @@ impl World {
         let mut variant = Variant::draw(shape, &mut random);
         variant.limited = options.routers.then(|| roles::limits(seed)).flatten();
         variant.moves = options.moves;
+        if options.rebuilds {
+            variant.segment_bytes = rebuilds::SEGMENT_BYTES;
+        }
         let upgrade = Upgrade::draw(options);
         let version = match &upgrade {
             Some(_) => ClusterVersion::RELEASED,
@@ -169,6 +174,7 @@ impl World {
             plots: Vec::new(),
             divisions: Divisions::default(),
             moves: Moves::default(),
+            rebuilds: Rebuilds::default(),
             script: None,
             leases: Leases::default(),
             repair: Repair::default(),
@@ -526,6 +532,9 @@ impl World {
         }
         if self.options.moves {
             self.moves_look(number);
+        }
+        if self.options.rebuilds {
+            self.rebuilds_look(number);
         }
         self.note_growth(number);
         if let Some(message) = differs {

@@ -98,7 +98,12 @@ const BY_THE_CORE: [(&str, &str); 9] = [
 ];
 
 /// Bugs that need a rare moment, and tests of other packages that make it.
-const BY_OTHER_TESTS: [(&str, &str); 10] = [
+const BY_OTHER_TESTS: [(&str, &str); 15] = [
+    ("OverwriteNewer", "planted_bugs_of_a_pass_are_caught"),
+    ("KeepDeleted", "planted_bugs_of_a_pass_are_caught"),
+    ("IgnoreGap", "planted_bugs_of_rebuilds_are_caught"),
+    ("SkipVerification", "planted_bugs_of_rebuilds_are_caught"),
+    ("DropNeededState", "planted_bugs_of_rebuilds_are_caught"),
     ("IgnoreRevealed", "a_candidate_that_ignores_new_members_is_caught"),
     ("LeaveOnlyLogs", "a_group_of_log_replicas_is_caught"),
     ("LearnerVotes", "a_learner_that_votes_is_caught"),

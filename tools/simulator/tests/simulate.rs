@@ -85,6 +85,17 @@ fn nodes_are_emptied_whatever_happens_meanwhile() {
 }
 
 #[test]
+fn replicas_are_rebuilt_from_short_logs_whatever_happens_meanwhile() {
+    let mut outlasted = 0;
+    for (seed, nodes) in [(0, 3), (1, 3), (2, 3), (3, 4), (4, 4)] {
+        let outcome = run(&Options { rebuilds: true, ..Options::new(seed, nodes) });
+        assert_eq!(outcome.failure, None, "seed {seed}");
+        outlasted += outcome.stats.long_rebuilds;
+    }
+    assert!(outlasted >= 5, "{outlasted}");
+}
+
+#[test]
 fn what_a_disk_damages_is_made_good_by_the_other_nodes() {
     // Most of what is damaged is not in use: until some of it was, about one seed in three.
     let (mut damages, mut found) = (0, 0);

@@ -8,6 +8,7 @@
 //! The order is the cluster's own: it is carried out whether somebody watches or not, and whoever asks again goes on
 //! watching.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,7 @@ use forebay_core::size::{ByteSize, duration};
 use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{AdminAnswer, AdminCommand, DrainStatus, MovesStatus, Topology};
 
-use super::exchange::{ask, resolve};
+use super::exchange::{ask, ask_all, resolve};
 use super::orders::{find, list_of};
 use super::{describe, is_final, unexpected};
 use crate::exit::{Exit, Failure};
@@ -144,6 +145,20 @@ pub(super) fn drain(name: &str, cluster: Option<&str>, cancel: bool) -> Result<(
     }
 }
 
+/// Asks the shards that receive how far their copies are. One that does not respond has no progress to show.
+fn add_copies(moves: &mut MovesStatus) {
+    let shards: BTreeSet<SocketAddr> =
+        moves.moves.iter().filter_map(|one| one.to.parse().ok()).collect();
+    let shards = Vec::from_iter(shards);
+    for (shard, answer) in shards.iter().zip(ask_all(&shards, &AdminCommand::Groups)) {
+        let Ok(AdminAnswer::Groups(groups)) = answer else { continue };
+        for one in moves.moves.iter_mut().filter(|one| one.to == shard.to_string()) {
+            let member = groups.iter().find(|member| member.group == one.group);
+            one.copy = member.and_then(|member| member.copy.clone());
+        }
+    }
+}
+
 /// How fast a node becomes empty.
 #[derive(Debug, Default)]
 struct Progress {
@@ -178,7 +193,8 @@ impl Progress {
 /// Shows what moves in a cluster.
 pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
     let (cluster, _) = cluster_of(name)?;
-    let moves = cluster.moves()?;
+    let mut moves = cluster.moves()?;
+    add_copies(&mut moves);
     if json {
         let json = serde_json::to_string_pretty(&moves).expect("plain data serializes");
         crate::say(&(json + "\n"));

@@ -171,6 +171,9 @@ fn on_their_way(member: &GroupDescription, topology: &Topology) -> String {
              stops;\n  start whatever node still has its data, or see `forebay recover --help`\n",
         );
     }
+    if let Some(copy) = &member.copy {
+        words.push_str(&format!("  incomplete: {copy}\n"));
+    }
     if member.changing && member.role == "leading" {
         words.push_str("  a change of its members is on its way\n");
     }
@@ -317,6 +320,7 @@ mod tests {
             damaged: false,
             forsaken: false,
             snapshot_bytes: None,
+            copy: None,
             compared: None,
         }
     }

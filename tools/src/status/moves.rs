@@ -21,9 +21,10 @@ pub(crate) fn render_moves(text: &mut String, moves: &MovesStatus) {
             one.to.clone(),
             size(one.bytes),
             duration(one.seconds as f64),
+            one.copy.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
         ]
     };
-    let header = ["group", "table", "from", "to", "bytes", "for"];
+    let header = ["group", "table", "from", "to", "bytes", "for", "progress"];
     block(text, "members on their way", &header, moves.moves.iter().map(on_its_way).collect());
     let drain = |one: &DrainStatus| {
         let refused = one.refused.clone().unwrap_or_else(|| "-".to_owned());

@@ -231,6 +231,12 @@ fn replication(text: &mut String, status: &NodeStatus) {
         let header = ["shard", "groups", "because", "for", "among them"];
         block(text, "COULD NOT OUTLIVE ANOTHER LOSS", &header, at_risk);
     }
+    let copies = shards().flat_map(|(shard, r)| {
+        r.copies
+            .iter()
+            .map(move |copy| vec![shard.to_string(), copy.group.to_string(), copy.to_string()])
+    });
+    block(text, "incomplete replicas", &["shard", "group", "progress"], copies.collect());
     let moves = shards().filter_map(|(_, r)| r.moves.as_ref());
     moves.for_each(|moves| super::moves::render_moves(text, moves));
     let header = [

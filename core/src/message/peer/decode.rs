@@ -16,6 +16,7 @@ use super::hello::{
 use super::leave::{ArchivedLeaveStep, LeaveMessage};
 use super::member::{ArchivedMemberFrame, MemberStep};
 use super::pair::{ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedHeartbeat, ArchivedKeepAlive};
+use super::ranges::{ArchivedRangeRequest, ArchivedRangeResponse};
 use super::snapshot::{
     ArchivedSnapshotAsk, ArchivedSnapshotNote, ArchivedSnapshotPart, SnapshotMessage,
 };
@@ -135,6 +136,14 @@ pub fn decode(kind: u16, version: u16, payload: &[u8]) -> Result<PeerFrame<'_>, 
         PeerKind::SnapshotNote => {
             let (route, of, note) = payload.access::<ArchivedSnapshotNote>()?.check()?;
             PeerFrame::Snapshot(route, of, note)
+        }
+        PeerKind::RangeRequest => {
+            let (route, of, ranges) = payload.access::<ArchivedRangeRequest<'_>>()?.check()?;
+            PeerFrame::Snapshot(route, of, ranges)
+        }
+        PeerKind::RangeResponse => {
+            let (route, of, found) = payload.access::<ArchivedRangeResponse<'_>>()?.check()?;
+            PeerFrame::Snapshot(route, of, found)
         }
         PeerKind::DigestStep => {
             let (route, slot, message) = payload.access::<ArchivedDigestStep>()?.check()?;

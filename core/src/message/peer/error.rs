@@ -117,6 +117,12 @@ pub enum PeerError {
         /// How many.
         bytes: usize,
     },
+    /// A request's ranges are missing, too many, or out of order.
+    #[error("{bytes} bytes are no list of key ranges")]
+    Ranges {
+        /// How many.
+        bytes: usize,
+    },
 }
 
 impl PeerError {
@@ -127,7 +133,7 @@ impl PeerError {
     }
 
     /// All names, in the order of [`PeerError::index`].
-    pub const NAMES: [&'static str; 15] = [
+    pub const NAMES: [&'static str; 16] = [
         "kind",
         "message_version",
         "archive",
@@ -143,6 +149,7 @@ impl PeerError {
         "configuration",
         "split",
         "partition",
+        "ranges",
     ];
 
     /// Place in tables of counters.
@@ -164,6 +171,7 @@ impl PeerError {
             PeerError::Configuration { .. } => 12,
             PeerError::Split { .. } => 13,
             PeerError::Partition { .. } => 14,
+            PeerError::Ranges { .. } => 15,
         }
     }
 }

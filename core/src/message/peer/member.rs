@@ -54,7 +54,7 @@
 //! | `ballot` | Report, Noted; Watch: of the system group; Topology: the list's mark, 0 from 3cbff81; Unborn: an epoch |
 //! | `peer` | Add, Learn, HandOver; Unsettled: who asks |
 //! | `az` | Add, Learn, SetAz |
-//! | `marks` | Report, Noted: bits 0 to 6 unreached, 8 to 14 lost members, by place; bit 16 a change is on its way |
+//! | `marks` | Report, Noted: bits 0 to 6 unreached, 8 to 14 lost members, by place; bit 16 a change is on its way; bit 17 a storage replica is incomplete |
 //! | `body` | Create: a payload; Report: a configuration; Topology: JSON, or nothing; Unborn, Unsettled: the other half |
 //!
 //! Partition has all in its body, a bare [`PartitionRecord`]; Recorded has the epoch as its ballot. Loads has the
@@ -96,6 +96,7 @@ pub struct Marks(u32);
 
 const LOST_SHIFT: u32 = 8;
 const CHANGING: u32 = 1 << 16;
+const INCOMPLETE: u32 = 1 << 17;
 const PLACES: u32 = (1 << MEMBERS_MAX) - 1;
 
 const _: () = assert!(PLACES < 1 << LOST_SHIFT && PLACES << LOST_SHIFT < CHANGING);
@@ -114,6 +115,17 @@ impl Marks {
     /// A change is on its way: no other can begin.
     pub fn set_changing(&mut self) {
         self.0 |= CHANGING;
+    }
+
+    /// A storage replica reports no state: it is being rebuilt. Since cluster version 7.
+    pub fn set_incomplete(&mut self) {
+        self.0 |= INCOMPLETE;
+    }
+
+    /// See [`Marks::set_incomplete`].
+    #[must_use]
+    pub fn is_incomplete(self) -> bool {
+        self.0 & INCOMPLETE != 0
     }
 
     /// See [`Marks::set_unreached`].

@@ -34,6 +34,7 @@ use rkyv::{Archive, Serialize};
 use super::batch::Route;
 use super::error::PeerError;
 use super::group::SLOT_MAX;
+use super::ranges::{Differences, Ranges};
 use crate::digest::Digest;
 use crate::ids::{Ballot, GroupId, Slot};
 use crate::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX, FRAME_BYTES_MAX};
@@ -216,6 +217,32 @@ pub enum SnapshotMessage<'a> {
         /// See [`NoteKind`].
         slot: Slot,
     },
+    /// A receiver that is rebuilt asks for the ranges that differ.
+    Ranges(Ranges<'a>),
+    /// The source's response.
+    Differences(Differences<'a>),
+}
+
+pub(super) fn checked_key(key: &[u8]) -> Result<&[u8], PeerError> {
+    let (count, max) = (key.len(), ENCODED_KEY_BYTES_MAX);
+    if count > max {
+        Err(PeerError::TooMany { what: "bytes of a key", count, max })
+    } else {
+        Ok(key)
+    }
+}
+
+/// The bytes, if they are complete entries and at most `max`.
+pub(super) fn checked_entries(bytes: &[u8], max: usize) -> Result<&[u8], PeerError> {
+    let count = bytes.len();
+    if count > max {
+        return Err(PeerError::TooMany { what: "bytes of a part", count, max });
+    }
+    let known: usize = entries(bytes).map(|(key, item)| entry_bytes(key, item)).sum();
+    if known != count {
+        return Err(PeerError::EntryBytes { expected: known as u64, found: count });
+    }
+    Ok(bytes)
 }
 
 pub(super) fn checked_route(group: u64, from: u64, to: u64) -> Result<Route, PeerError> {
@@ -236,12 +263,8 @@ impl ArchivedSnapshotAsk<'_> {
     pub(super) fn check(&self) -> Result<Checked<'_>, PeerError> {
         let route =
             checked_route(self.group.to_native(), self.from.to_native(), self.to.to_native())?;
-        let (count, max) = (self.after.len(), ENCODED_KEY_BYTES_MAX);
-        if count > max {
-            return Err(PeerError::TooMany { what: "bytes of a key", count, max });
-        }
         let at_least = checked_slot("of a snapshot", self.at_least.to_native())?;
-        let (part, after) = (self.part.to_native(), &*self.after);
+        let (part, after) = (self.part.to_native(), checked_key(&self.after)?);
         Ok((route, self.transfer.to_native(), SnapshotMessage::Ask { at_least, part, after }))
     }
 }
@@ -263,17 +286,7 @@ impl ArchivedSnapshotPart<'_> {
         if !lineage.is_empty() && Lineage::decode(lineage).is_none() {
             return Err(PeerError::Split { bytes: lineage.len() });
         }
-        let (count, max) = (self.entries.len(), PART_BYTES_MAX);
-        if count > max {
-            return Err(PeerError::TooMany { what: "bytes of a part", count, max });
-        }
-        let mut known = 0;
-        for (key, item) in entries(&self.entries) {
-            known += ENTRY_HEAD_BYTES + key.len() + item.len();
-        }
-        if known != count {
-            return Err(PeerError::EntryBytes { expected: known as u64, found: count });
-        }
+        let entries = checked_entries(&self.entries, PART_BYTES_MAX)?;
         let (low, high) = (self.digest_low.to_native(), self.digest_high.to_native());
         let head = SnapshotHead {
             slot,
@@ -283,7 +296,7 @@ impl ArchivedSnapshotPart<'_> {
             bytes: self.bytes.to_native(),
             digest: Digest(u128::from(high) << 64 | u128::from(low)),
         };
-        let (part, last, entries) = (self.part.to_native(), self.last, &*self.entries);
+        let (part, last) = (self.part.to_native(), self.last);
         let message = SnapshotMessage::Part { head, lineage, part, last, entries };
         Ok((route, self.transfer.to_native(), message))
     }
@@ -330,6 +343,12 @@ impl<'a> SnapshotPart<'a> {
             entries,
         }
     }
+}
+
+/// The bytes that an entry takes in a part.
+#[must_use]
+pub fn entry_bytes(key: &[u8], item: &[u8]) -> usize {
+    ENTRY_HEAD_BYTES + key.len() + item.len()
 }
 
 /// Appends an entry to a part.

@@ -71,6 +71,9 @@ macro_rules! bytes_of {
     };
 }
 
+// After the macro, which it uses.
+mod ranges;
+
 fn read(kind: PeerKind, payload: &[u8]) -> Result<PeerFrame<'_>, PeerError> {
     decode(kind as u16, kind.version(), payload)
 }
@@ -148,7 +151,7 @@ fn golden_bytes_of_the_handshake() {
         "0400",                             // shard
         "0500",                             // az
         "0100",                             // protocol_oldest
-        "0600",                             // protocol_newest
+        "0700",                             // protocol_newest
         "01",                               // authentication
         "00000000000000",                   // padding
     );
@@ -156,7 +159,7 @@ fn golden_bytes_of_the_handshake() {
     let welcome = Welcome { hello, protocol: 1 };
     assert_eq!(hex(&bytes_of!(&welcome)), format!("{golden}{}", "0100000000000000"));
     let refused = HelloRefused::of(HelloRefusal::Crossing);
-    assert_eq!(hex(&bytes_of!(&refused)), "0b0001000600");
+    assert_eq!(hex(&bytes_of!(&refused)), "0b0001000700");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use forebay_core::message::peer::snapshot::PART_BYTES;
 
-use super::super::snapshot_needs::Want;
+use super::super::snapshot::Want;
 use super::*;
 
 const NEW: MemberId = MemberId(999);
@@ -13,6 +13,8 @@ impl World {
         let mut config = store_config();
         config.log.segments = 32;
         let mut world = World::with_stores([MemberRole::Storage; NODES], seed, config);
+        // More than the log holds, from which a new member gets the newest items.
+        world.keys = 3_000;
         let leader = world.await_leader(true);
         let (follower, free) = ((leader + 1) % NODES, (leader + 2) % NODES);
         world.remove(leader, free);
@@ -48,13 +50,11 @@ impl World {
         node.replication.begin_promotion(node.group, NEW, now).expect("it leads");
     }
 
-    fn set_rate(&mut self, bytes_per_second: u64) {
-        let settings = SnapshotSettings { bytes_per_second, ..SnapshotSettings::DEFAULT };
-        self.nodes.iter_mut().for_each(|node| node.replication.set_snapshot_settings(settings));
-    }
-
-    fn served_bytes(&self, node: usize) -> u64 {
-        self.nodes[node].store.stats().snapshot_served_bytes
+    fn finish(&mut self) {
+        self.set_rate(64 << 20);
+        self.nodes.iter_mut().for_each(|node| node.disk_ops = 8);
+        self.run(4_000, false);
+        self.assert_equal();
     }
 }
 
@@ -86,8 +86,7 @@ fn a_copy_for_a_move_gives_way_to_pressed_writes_and_one_for_a_lost_member_does_
         world.nodes[leader].disk_ops = 1;
         world.run(400, writes);
         let served = world.served_bytes(leader);
-        world.run(4_000, false);
-        world.assert_equal();
+        world.finish();
         served
     };
     let [pressed, calm, healing] = [(true, true), (true, false), (false, true)]
@@ -98,6 +97,7 @@ fn a_copy_for_a_move_gives_way_to_pressed_writes_and_one_for_a_lost_member_does_
 #[test]
 fn the_next_part_is_gathered_before_it_is_asked_for() {
     let (mut world, [leader, _, new]) = World::of_two(3);
+    world.set_version(ClusterVersion::MOVES);
     world.set_rate(1 << 20);
     let (peer, az) = (peer_of(new, ShardId(0)), Az(new as u16));
     world.join(leader, new, Change::AddLearner { id: NEW, peer, az });
@@ -106,8 +106,7 @@ fn the_next_part_is_gathered_before_it_is_asked_for() {
     let arrived = world.nodes[new].store.install_progress().expect("it is under way").bytes;
     let ahead = world.served_bytes(leader) - arrived;
     assert_eq!(ahead / PART_BYTES as u64, 1, "{arrived} {ahead}");
-    world.run(2_000, false);
-    world.assert_equal();
+    world.finish();
 }
 
 #[test]
@@ -125,6 +124,5 @@ fn a_move_is_put_off_once_for_a_member_that_lacks_its_state() {
     node.replication.members.wants(created.expect("there is room").0, want);
     world.run(1, false);
     assert_eq!(world.nodes[new].store.install_progress(), None);
-    world.run(4_000, false);
-    world.assert_equal();
+    world.finish();
 }

@@ -52,8 +52,8 @@ fn another_group_serves_the_upper_half_within_moments() {
     let begun = world.split_within(leader, 2_000);
     let refused = NotDivided::NotNow(NotSplit::NotProposed(Unready::Dividing));
     assert_eq!(world.split(leader), Err(refused), "an order that comes twice");
-    assert!(!world.turn(leader, Some((b"key-00299", b"fenced"))));
-    assert!(world.turn(leader, Some((b"key-00001", b"served throughout"))));
+    assert!(!world.turn(leader, Some((b"key-00299", Some(b"fenced")))));
+    assert!(world.turn(leader, Some((b"key-00001", Some(b"served throughout")))));
     world.items.insert(b"key-00001".to_vec(), b"served throughout".to_vec());
     let begun_at = world.now;
     let child = loop {
@@ -73,7 +73,7 @@ fn another_group_serves_the_upper_half_within_moments() {
     let lower = |key: &Vec<u8>| key.as_slice() < CUT;
     world.with(child, |world| {
         let leader = world.leader().expect("it was led a moment ago");
-        assert!(world.turn(leader, Some((b"key-00299", b"elsewhere"))));
+        assert!(world.turn(leader, Some((b"key-00299", Some(b"elsewhere")))));
         world.items.insert(b"key-00299".to_vec(), b"elsewhere".to_vec());
         let whole = world.items.clone();
         world.items.retain(|key, _| !lower(key));
@@ -219,14 +219,11 @@ impl World {
 #[test]
 fn who_has_yet_to_pass_a_split_is_not_lost_to_the_child() {
     let mut world = World::new([MemberRole::Storage; NODES], 13);
+    // A rebuild passes the split at once.
+    world.set_version(ClusterVersion::MOVES);
     let away = world.split_without_one();
     let child = world.child(away);
-    let pace = |world: &mut World, bytes_per_second| {
-        let settings = SnapshotSettings { bytes_per_second, ..SnapshotSettings::DEFAULT };
-        let nodes = world.nodes.iter_mut();
-        nodes.for_each(|node| node.replication.set_snapshot_settings(settings));
-    };
-    pace(&mut world, 60_000);
+    world.set_rate(60_000);
     world.nodes[away].away = false;
     let returned_at = world.now;
     while world.nodes[away].store.group(child.0).is_none() {
@@ -237,7 +234,7 @@ fn who_has_yet_to_pass_a_split_is_not_lost_to_the_child() {
     let took = world.now.since(returned_at);
     assert!(took > crate::replication::DEAD_AFTER_NANOS + Nanos::PER_SECOND, "{took} ns");
     assert!(world.nodes[away].replication.ignored().misdirected() > 0, "nobody asked for it");
-    pace(&mut world, 64 << 20);
+    world.set_rate(64 << 20);
     world.run(3_000, false);
     assert!(!world.is_lost(child));
 }
@@ -262,20 +259,28 @@ fn a_member_that_its_shard_will_never_make_is_lost_to_the_child() {
 }
 
 #[test]
-fn who_was_away_makes_the_childs_member_with_a_snapshot_and_gets_one_for_it_too() {
-    let mut world = World::new([MemberRole::Storage; NODES], 12);
-    let away = world.split_without_one();
-    let (child, _) = world.child(away);
-    world.nodes[away].away = false;
-    world.run(6_000, true);
-    let lower = |key: &Vec<u8>| key.as_slice() < CUT;
-    let whole = world.items.clone();
-    world.items.retain(|key, _| !lower(key));
-    world.with(child, World::assert_equal);
-    world.items = whole;
-    world.items.retain(|key, _| lower(key));
-    world.assert_equal();
-    assert!(world.nodes[away].store.stats().snapshots_installed >= 2);
+fn who_was_away_makes_the_childs_member_and_gets_the_state_of_both_halves() {
+    for version in [ClusterVersion::MOVES, ClusterVersion::REBUILDS] {
+        let mut world = World::new([MemberRole::Storage; NODES], 12);
+        world.set_version(version);
+        world.run(1_500, true);
+        let away = world.split_without_one();
+        let (child, _) = world.child(away);
+        world.nodes[away].away = false;
+        world.run(6_000, true);
+        let lower = |key: &Vec<u8>| key.as_slice() < CUT;
+        let whole = world.items.clone();
+        world.items.retain(|key, _| !lower(key));
+        world.with(child, World::assert_equal);
+        world.items = whole;
+        world.items.retain(|key, _| lower(key));
+        world.assert_equal();
+        let node = &world.nodes[away];
+        assert!(node.store.stats().snapshots_installed >= 2);
+        // The parent's tree has kept nothing of the upper half.
+        assert_eq!(node.store.group_figures(node.group).items, world.items.len() as u64);
+        assert_eq!(node.store.stats().rebuilds_different, 0);
+    }
 }
 
 #[test]

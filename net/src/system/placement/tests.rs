@@ -650,6 +650,13 @@ fn old_reports_and_other_clusters_groups_are_ignored() {
     assert!(world.placement.may_drop(GroupId(99), MemberId(1), Slot(0)), "its group is gone");
     assert!(!world.placement.may_drop(GroupId(0), MemberId(1), Slot(0)), "it is listed");
     assert!(world.placement.may_drop(GroupId(0), MemberId(77), Slot(0)));
+    let mut rebuilding = newest;
+    rebuilding.marks.set_incomplete();
+    world.placement.reported(Peer(0), rebuilding);
+    assert!(
+        !world.placement.may_drop(GroupId(0), MemberId(77), Slot(0)),
+        "two replicas are complete"
+    );
 }
 
 #[test]

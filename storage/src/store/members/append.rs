@@ -6,7 +6,7 @@ use forebay_core::paxos::{Configuration, ConfigurationAt, EntryKind, Handle, Per
 use forebay_core::planted::{self, Flaw};
 use forebay_core::split::Lineage;
 
-use super::super::{GroupOrdinal, PendingEntry, Store};
+use super::super::{GroupOrdinal, NewPass, PendingEntry, Store};
 use super::{A_MEMBER, AcceptedEntry, check_base, entry_at, held};
 use crate::log::format::{ORIGIN_BYTES, record_bytes};
 use crate::log::{AppendError, RecordHeader, RecordKind};
@@ -62,6 +62,7 @@ impl Store {
         let before = member.history_bytes();
         let gone = member.begin_after(base, at);
         self.discard_passed(&gone);
+        self.begin_new_pass(group, NewPass::LogGap);
         self.history_changed(group, before);
         let state = self.groups.get(group);
         let keeps_state = state.member.as_ref().is_some_and(|member| member.keeps_state());

@@ -166,7 +166,7 @@ impl Store {
         key: &[u8],
         item: Option<&[u8]>,
     ) -> Result<Handle, Refused> {
-        let runs = match self.member(group).keeps_state() {
+        let runs = match self.member(group).keeps_state() || self.is_rebuilding(group) {
             true => Runs::of(key, item),
             false => Runs::default(),
         };
@@ -331,6 +331,7 @@ impl Store {
         let member = state.member.as_deref_mut().expect(A_MEMBER);
         let (before, applied_before) = (member.released(), member.applied());
         let id = state.id;
+        let mut rebuild = self.snapshots.rebuild.as_deref_mut().filter(|it| it.is_of(group));
         let (mut near, mut split) = (0, None);
         while split.is_none() && !(is_replaced && member.splits_next()) {
             if near == 0 && member.keeps_state() {
@@ -365,7 +366,8 @@ impl Store {
             if accepted.kind == EntryKind::Split {
                 split = Some((slot, staged_split(&self.overlay, staged), follows));
                 self.overlay.abandon(staged);
-            } else if follows {
+            } else if follows || rebuild.is_some() {
+                rebuild.iter_mut().for_each(|rebuild| rebuild.note_written(hash));
                 let mark = member.digest_mark.as_mut();
                 digest_mark::apply(&mut self.overlay, mark, staged, hash);
             } else {

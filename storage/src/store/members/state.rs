@@ -217,6 +217,11 @@ impl MemberState {
         self.role == MemberRole::Storage
     }
 
+    /// The member keeps the log only from here on.
+    pub(in crate::store) fn demote(&mut self) {
+        (self.role, self.state_slot, self.stopped) = (MemberRole::Log, Slot(0), false);
+    }
+
     /// Whether something is known to be wrong with its state.
     pub(in crate::store) fn is_damaged(&self) -> bool {
         self.differs || !self.damaged_pages.is_empty()
@@ -479,7 +484,8 @@ impl MemberState {
 
     /// Fixes what the checkpoint that begins now stores.
     pub(in crate::store) fn freeze(&mut self) {
-        let applied = self.applied();
+        // A log replica has a mark while it is rebuilt, and then applies what it releases.
+        let applied = if self.keeps_state() { self.state_slot } else { self.released };
         self.digest_mark.iter_mut().for_each(|mark| mark.freeze(applied));
         let chosen = self.released.max(self.state_slot);
         let configurations = self.configurations.iter().filter(|at| at.slot <= chosen);

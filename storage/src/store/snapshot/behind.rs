@@ -195,8 +195,21 @@ impl Store {
         key: &[u8],
         item: Option<&[u8]>,
     ) -> Result<(), Refused> {
-        let runs = Runs::of(key, item);
-        self.admit(key.len() + item.map_or(0, <[u8]>::len), runs, item.is_none())?;
+        self.admit_at_pace()?;
+        self.apply_unpaced(group, slot, key, item)
+    }
+
+    /// Puts an item into the state, or deletes it, if memory and disk have room.
+    pub(super) fn apply_unpaced(
+        &mut self,
+        group: GroupOrdinal,
+        slot: Slot,
+        key: &[u8],
+        item: Option<&[u8]>,
+    ) -> Result<(), Refused> {
+        let (runs, bytes) = (Runs::of(key, item), key.len() + item.map_or(0, <[u8]>::len));
+        self.admit_entry(bytes)?;
+        self.admit_to_disk(runs.single_bytes(bytes), runs, item.is_none())?;
         self.set_aside(runs, item.is_none())?;
         let number = self.groups.in_overlay(group);
         let Ok(staged) = self.overlay.stage(number, slot, key, item) else {
@@ -204,8 +217,9 @@ impl Store {
             self.checkpoint.hasten();
             return Err(Refused::Overloaded);
         };
-        let member = self.groups.get_mut(group).member.as_deref_mut();
-        let mark = member.and_then(|member| member.digest_mark.as_mut());
+        let state = self.groups.get_mut(group);
+        state.changed = true;
+        let mark = state.member.as_deref_mut().and_then(|member| member.digest_mark.as_mut());
         digest_mark::apply(&mut self.overlay, mark, staged, KeyHash::of(number, key));
         Ok(())
     }

@@ -31,6 +31,7 @@ use super::super::groups::GroupState;
 use super::super::room::RESERVE_BLOCKS;
 use super::super::{GroupOrdinal, Refused, Store, Work};
 use super::digest_of;
+use super::rebuild::Rebuild;
 use crate::block::BLOCK_BYTES;
 use crate::space::Runs;
 use crate::tree::merge::{Change, Merge, MergeInput, MergeStep};
@@ -98,6 +99,16 @@ pub enum InstallError {
         /// Announced.
         expected_digest: Digest,
     },
+    /// The rebuilt state is not the source's: try another source.
+    #[error("the digest at slot {slot} is {digest}, and the source's is {expected}")]
+    Digest {
+        /// Where both were compared.
+        slot: Slot,
+        /// Of the rebuilt state.
+        digest: Digest,
+        /// Of the source.
+        expected: Digest,
+    },
     /// Free space on the disk; then it is tried again.
     #[error("the disk is full")]
     DiskFull,
@@ -132,6 +143,8 @@ pub struct InstallProgress {
     pub bytes: u64,
     /// Bytes of keys and items in the whole snapshot.
     pub bytes_total: u64,
+    /// Bytes that a rebuild has taken of the room for which writes were waiting.
+    pub contended_bytes: u64,
 }
 
 /// A snapshot that is the member's state now.
@@ -237,6 +250,7 @@ impl Store {
             self.snapshots.wants_room = true;
             return Err(InstallError::DiskFull);
         }
+        self.end_rebuild();
         self.snapshots.failed = None;
         self.snapshots.wants_room = false;
         self.snapshots.install = Some(Box::new(Install {
@@ -354,10 +368,12 @@ impl Store {
         Ok(())
     }
 
-    /// How far the install is, if one is under way.
+    /// How far the install or the rebuild is, if one is under way.
     #[must_use]
     pub fn install_progress(&self) -> Option<InstallProgress> {
-        let install = self.snapshots.install.as_deref()?;
+        let Some(install) = self.snapshots.install.as_deref() else {
+            return self.snapshots.rebuild.as_deref().map(Rebuild::progress);
+        };
         let stage = match install.stage {
             Stage::Loading => InstallStage::Loading,
             _ => InstallStage::Committing,
@@ -370,6 +386,7 @@ impl Store {
             items_total: install.head.items,
             bytes: install.bytes,
             bytes_total: install.head.bytes,
+            contended_bytes: 0,
         })
     }
 
@@ -381,7 +398,9 @@ impl Store {
     /// A log replica trims no further while it is to become a storage replica.
     #[must_use]
     pub fn trim_limit(&self, group: GroupOrdinal) -> Option<Slot> {
-        let install = self.install_of(group)?;
+        let Some(install) = self.install_of(group) else {
+            return self.snapshots.rebuild.as_deref()?.trim_limit(group);
+        };
         let is_log = !self.member(group).keeps_state();
         is_log.then_some(install.head.slot)
     }
@@ -452,6 +471,7 @@ impl Store {
     pub(in crate::store) fn install_is_durable(&self) -> bool {
         let durable = |install: &Install| matches!(install.stage, Stage::Durable);
         self.snapshots.install.as_deref().is_some_and(durable)
+            || self.snapshots.rebuild.as_deref().is_some_and(Rebuild::is_durable)
     }
 
     /// A turn's worth.
@@ -727,7 +747,7 @@ impl Store {
         if !self.install_is_durable() {
             return None;
         }
-        let install = self.snapshots.install.take().expect("just looked");
+        let Some(install) = self.snapshots.install.take() else { return self.take_rebuilt() };
         let Install { group, head, tree, lineage, children, .. } = *install;
         self.forget_digest(group);
         let SnapshotHead { slot, origin, configuration, .. } = head;
@@ -736,6 +756,7 @@ impl Store {
         let member = state.member.as_deref_mut().expect("a member gets snapshots");
         let before = member.history_bytes();
         let replaced = std::mem::take(&mut member.stopped);
+        let was_demoted_for_damage = !member.keeps_state() && member.is_damaged();
         let overtaken = member.keeps_state() && member.applied() >= slot && !replaced;
         let known = replaced && member.applied() == slot;
         let mut gone = Vec::new();
@@ -760,7 +781,7 @@ impl Store {
         if overtaken || known {
             self.checkpointed.push((group, slot));
         }
-        if replaced {
+        if replaced || was_demoted_for_damage {
             self.repaired(group);
         }
         for child in children {

@@ -1,4 +1,15 @@
-//! Snapshots: a member gets the state of another one.
+//! How a member gets the state of another one: by a rebuild, or by a snapshot.
+//!
+//! | | [`rebuild`] | snapshot (below) |
+//! |---|---|---|
+//! | what travels | the key ranges that differ | all items, as of one slot |
+//! | the old state | is updated in place | stays complete until the new one is durable |
+//! | the logs | need to keep nothing | must keep everything after the snapshot's slot |
+//! | used | from cluster version 7 on | before, and while the group may need the old state |
+//!
+//! While the group may need a member's old state, no log is trimmed past it, so no snapshot is overtaken either.
+//!
+//! # Snapshots
 //!
 //! ```text
 //!   source                                        receiver
@@ -38,13 +49,13 @@
 //!
 //! **Digest.** What was built must have the items, the bytes and the content digest that the source's
 //! root had. If not, it is given up and counted, and the shell asks another source.
-//!
-//! Left out: sending only what differs. Root digests make that possible, a subtree at a time. Without
-//! it a snapshot must be done before the logs at the source have gone on past it: see
-//! [`super::Store::may_keep`].
 
 pub(super) mod behind;
 pub(super) mod install;
+mod pass;
+mod ranges;
+mod rebuild;
+mod scan;
 pub(super) mod send;
 
 use forebay_core::digest::Digest;
@@ -52,9 +63,12 @@ use forebay_core::digest::Digest;
 use super::{GroupOrdinal, Store};
 use behind::Behind;
 use install::Install;
+use rebuild::Rebuild;
 use send::Pin;
 
 pub use install::{InstallError, InstallProgress, InstallStage, Installed};
+pub use ranges::{RangeRead, RangeReader};
+pub use rebuild::{NewPass, RebuildNeed, RebuildPurpose};
 pub use send::{NotPinned, SnapshotPin, SnapshotRead};
 
 /// What the store keeps of them.
@@ -63,6 +77,7 @@ pub(super) struct Snapshots {
     pins: Vec<Pin>,
     pins_issued: u64,
     install: Option<Box<Install>>,
+    pub(super) rebuild: Option<Box<Rebuild>>,
     failed: Option<(GroupOrdinal, InstallError)>,
     /// One was refused or given up because the disk was full.
     wants_room: bool,
@@ -71,12 +86,17 @@ pub(super) struct Snapshots {
     pub(super) installed: u64,
     pub(super) given_up: u64,
     pub(super) served_bytes: u64,
+    /// Rebuilds whose digest was not the source's.
+    pub(super) failed_verifications: u64,
 }
 
 impl Store {
-    /// The group leaves this shard.
+    /// The group leaves this shard, or its member gives up its state.
     pub(super) fn end_snapshots_of(&mut self, group: GroupOrdinal) {
         self.drop_install_of(group);
+        if self.is_rebuilding(group) {
+            self.end_rebuild();
+        }
         let pins = self.snapshots.pins.iter().filter(|pin| pin.group == group);
         let ids: Vec<SnapshotPin> = pins.map(|pin| pin.id).collect();
         ids.into_iter().for_each(|id| self.release_snapshot(id));

@@ -236,7 +236,7 @@ impl Store {
                     building.done = Some(true);
                     return Ok(true);
                 }
-                Step::Entry { key, value } => (key, value),
+                Step::Entry { key, value, .. } => (key, value),
             };
             match value {
                 Value::Inline(item) => push_entry(key, item, &mut building.entries),

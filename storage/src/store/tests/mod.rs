@@ -23,6 +23,7 @@ mod marks;
 mod member;
 mod model;
 mod pacing;
+mod rebuild;
 mod remains;
 mod repair;
 mod room;

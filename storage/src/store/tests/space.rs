@@ -9,7 +9,7 @@ use crate::store::split::Division;
 use crate::tree::{PageRef, TreeRef, verify};
 
 /// The bytes of an extent as a later read would find them.
-fn read(disk: &mut SimDisk, page: &PageRef) -> Result<BlockBuf, DiskError> {
+pub(super) fn read(disk: &mut SimDisk, page: &PageRef) -> Result<BlockBuf, DiskError> {
     let done = Blocking(disk).carry_out(DiskOp::Read {
         op: OpId(1),
         file: ShardFile::Pages,

@@ -326,7 +326,7 @@ impl Store {
                     }
                     self.read(&page);
                 }
-                Step::Entry { key, value } => {
+                Step::Entry { key, value, .. } => {
                     let key = key.to_vec();
                     let item = match value {
                         Value::Inline(item) => item.to_vec(),

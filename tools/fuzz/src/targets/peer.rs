@@ -46,8 +46,18 @@ pub fn run(data: &[u8]) {
 
 /// Every byte of a part is of an entry within its limits.
 fn check_snapshot(message: &SnapshotMessage<'_>) {
-    let SnapshotMessage::Part { head, entries, .. } = message else { return };
-    assert!(head.configuration.slot <= head.slot);
+    let entries = match message {
+        SnapshotMessage::Part { head, entries, .. } => {
+            assert!(head.configuration.slot <= head.slot);
+            entries
+        }
+        SnapshotMessage::Ranges(ranges) => {
+            assert!((1..=ranges::RANGES_MAX).contains(&ranges.iter().count()));
+            &ranges.digests
+        }
+        SnapshotMessage::Differences(found) => &found.entries,
+        SnapshotMessage::Ask { .. } | SnapshotMessage::Note { .. } => return,
+    };
     let mut again = Vec::new();
     snapshot::entries(entries).for_each(|(key, item)| snapshot::push_entry(key, item, &mut again));
     assert_eq!(again, *entries);
@@ -242,6 +252,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
         bytes: 18,
         digest,
     };
+    let (slot, digests) = (Slot(4), &mut Vec::new());
+    ranges::push_range(Some(b"last"), digest, digests);
+    ranges::push_range(None, digest, digests);
+    let ranges = Ranges { at_least: slot, response_bytes: 5, after: b"key", digests };
+    let found =
+        Differences { slot, items_total: 2, bytes_total: 18, covered: 2, equal: 1, entries: &part };
     macro_rules! add {
         ($($message:expr),* $(,)?) => {$({
             let mut out = SendBuf::new();
@@ -264,6 +280,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         SnapshotAsk { group: 1, from: 2, to: 3, transfer: 4, at_least: 5, part: 6, after: b"key" },
         SnapshotPart::new(snapshot_route, 4, &head, (0, true), &part, &mut Vec::new()),
         SnapshotNote { group: 1, from: 2, to: 3, transfer: 4, slot: 5, note: 1 },
+        ranges.to_wire(snapshot_route, 4),
+        found.to_wire(snapshot_route, 4),
         DigestStep::new(snapshot_route, Slot(4), DigestMessage::Tells(digest)),
         LeaveStep::new(LeaveMessage::Answers(LeaveAnswer {
             groups: 1,

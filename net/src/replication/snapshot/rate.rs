@@ -1,4 +1,4 @@
-//! When the next part of a snapshot may go.
+//! The rate of a copy, and when its next part may go.
 //!
 //! The receiver takes no parts while a checkpoint waits for its last pages, which under load is much of the time.
 //! And between one copy and the next of a series lie a checkpoint and changes of members. Such pauses are made up for,
@@ -11,6 +11,15 @@
 
 use forebay_core::time::Nanos;
 
+use super::SnapshotSettings;
+
+/// The rate of a move, and the least of any copy: on NVMe and a data centre's network it takes a few percent of device,
+/// link and processor.
+const BASE_BYTES_PER_SECOND: u64 = 64 << 20;
+/// A group is to lack a replica no longer than this, however large it is.
+const EXPOSURE_SECONDS: u64 = 60;
+/// Of the members that wait for the same shard, so many raise the rate.
+const WAITING_MAX: usize = 3;
 /// Longer pauses are made up for no more than this.
 const OWED_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
 /// A copy that begins so soon after the last part is of the same series.
@@ -22,12 +31,22 @@ const GIVEN_WAY_PART: u64 = 4;
 /// Well within what a receiver takes for silence.
 const REST_NANOS_MAX: u64 = 250 * Nanos::PER_MILLI;
 
+/// The rate of a copy of `bytes_total` if the operator has set none. `waiting` members get theirs after it.
+pub(super) fn needed(is_move: bool, bytes_total: u64, waiting: usize) -> u64 {
+    if is_move {
+        return BASE_BYTES_PER_SECOND;
+    }
+    let alone = BASE_BYTES_PER_SECOND.max(bytes_total / EXPOSURE_SECONDS);
+    alone * (1 + waiting.min(WAITING_MAX) as u64)
+}
+
 fn nanos_of(bytes: usize, bytes_per_second: u64) -> u64 {
     (bytes as u128 * u128::from(Nanos::PER_SECOND) / u128::from(bytes_per_second.max(1))) as u64
 }
 
 /// From such a part to the next, of a copy that gives way.
-pub(super) fn rest_nanos(bytes: usize, bytes_per_second: u64) -> u64 {
+pub(super) fn rest_nanos(bytes: usize, settings: SnapshotSettings) -> u64 {
+    let bytes_per_second = settings.bytes_per_second.unwrap_or(BASE_BYTES_PER_SECOND);
     (GIVEN_WAY_PART * nanos_of(bytes, bytes_per_second)).min(REST_NANOS_MAX)
 }
 
@@ -90,8 +109,17 @@ mod tests {
     #[test]
     fn a_copy_that_gives_way_is_never_taken_for_silent() {
         let part = forebay_core::message::peer::snapshot::PART_BYTES;
-        assert_eq!(rest_nanos(part, 100 * part as u64), 40 * Nanos::PER_MILLI);
-        assert!(2 * rest_nanos(part, 1) <= super::super::SnapshotSettings::DEFAULT.silent_nanos);
+        let at =
+            |rate| SnapshotSettings { bytes_per_second: Some(rate), ..SnapshotSettings::DEFAULT };
+        assert_eq!(rest_nanos(part, at(100 * part as u64)), 40 * Nanos::PER_MILLI);
+        assert!(2 * rest_nanos(part, at(1)) <= SnapshotSettings::DEFAULT.silent_nanos);
+    }
+
+    #[test]
+    fn the_rate_grows_with_what_is_missing_and_not_for_a_move() {
+        let mib = |is_move, gib: u64, waiting| needed(is_move, gib << 30, waiting) >> 20;
+        assert_eq!([mib(false, 1, 0), mib(false, 15, 0), mib(false, 1, 100)], [64, 256, 256]);
+        assert_eq!(mib(true, 15, 100), 64);
     }
 
     #[test]

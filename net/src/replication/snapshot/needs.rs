@@ -6,46 +6,52 @@ use forebay_core::ids::Slot;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::Route;
 use forebay_core::paxos::{MemberId, MemberRole};
+use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
-use super::member::{Member, Members};
-use super::snapshot::Promotion;
+use super::super::member::{A_MEMBER, Member, Members};
+use super::{Progress, Promotion};
 
 /// What a member needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Want {
+pub(in crate::replication) struct Want {
     /// Who said so, and so has it.
-    pub(super) from: Option<MemberId>,
+    pub(in crate::replication) from: Option<MemberId>,
     /// A snapshot of an earlier slot is of no use.
-    pub(super) at_least: Slot,
+    pub(in crate::replication) at_least: Slot,
 }
 
 impl Member {
     /// Where another member lives: by a configuration, or by what it wrote. Of a member that was away for
     /// long the second may be all that is true.
-    pub(super) fn peer_of(&self, id: MemberId) -> Option<Peer> {
+    pub(in crate::replication) fn peer_of(&self, id: MemberId) -> Option<Peer> {
         let stranger = || self.strangers.iter().find(|(stranger, _)| *stranger == id);
         self.replica.peer_of(id).or_else(|| stranger().map(|(_, peer)| *peer))
     }
 }
 
 impl Members {
-    /// Whether that member of the group comes for a move, and not in the place of a lost one.
-    pub(super) fn is_learner(&self, group: GroupOrdinal, id: MemberId) -> bool {
-        let known = self.get(group).replica.configuration();
-        known.is_some_and(|known| known.configuration.is_learner(id))
+    /// Whether that member of the group comes for a move, and no log replica stands in for a missing storage replica.
+    pub(in crate::replication) fn is_move(&self, group: GroupOrdinal, id: MemberId) -> bool {
+        let Some(known) = self.get(group).replica.configuration() else { return false };
+        let mut voters = known.configuration.voters();
+        known.configuration.is_learner(id) && voters.all(|voter| voter.role == MemberRole::Storage)
     }
 
     /// The same of the member here, as far as it knows.
-    pub(super) fn moves_here(&self, group: GroupOrdinal) -> bool {
+    pub(in crate::replication) fn moves_here(&self, group: GroupOrdinal) -> bool {
         let member = self.list.get(group.0 as usize).and_then(Option::as_deref);
-        member.is_some_and(|member| self.is_learner(group, member.id))
+        member.is_some_and(|member| self.is_move(group, member.id))
     }
 
     /// The only voter in the zone of a learner: the one that it replaces. A copy from there crosses no zones, and
     /// copies in different zones share no source. The leader names it: the learner reads the group's log from the
     /// beginning, and does not know for a while what it is itself.
-    pub(super) fn neighbour(&self, group: GroupOrdinal, learner: MemberId) -> Option<MemberId> {
+    pub(in crate::replication) fn neighbour(
+        &self,
+        group: GroupOrdinal,
+        learner: MemberId,
+    ) -> Option<MemberId> {
         let known = &self.get(group).replica.configuration()?.configuration;
         let az = known.find(learner).filter(|_| known.is_learner(learner))?.az;
         let mut near = known.voters().filter(|other| other.az == az);
@@ -53,7 +59,11 @@ impl Members {
     }
 
     /// The member that a message about a snapshot is for, if it is what it says to be.
-    pub(super) fn addressee(&mut self, route: Route, from: Peer) -> Option<GroupOrdinal> {
+    pub(in crate::replication) fn addressee(
+        &mut self,
+        route: Route,
+        from: Peer,
+    ) -> Option<GroupOrdinal> {
         let group = self.by_group.get(&route.group).copied();
         let member = group.and_then(|group| self.find(group));
         let fits = member.is_some_and(|member| {
@@ -66,51 +76,65 @@ impl Members {
     }
 
     /// The way to another member of a group.
-    pub(super) fn route_to(&self, group: GroupOrdinal, to: MemberId) -> Option<(Route, Peer)> {
+    pub(in crate::replication) fn route_to(
+        &self,
+        group: GroupOrdinal,
+        to: MemberId,
+    ) -> Option<(Route, Peer)> {
         let member = self.list.get(group.0 as usize)?.as_deref()?;
         let peer = member.peer_of(to)?;
         Some((Route { group: member.group, from: member.id, to }, peer))
     }
 
-    pub(super) fn want(&self, group: GroupOrdinal) -> Option<Want> {
+    pub(in crate::replication) fn want(&self, group: GroupOrdinal) -> Option<Want> {
         self.list.get(group.0 as usize)?.as_deref()?.want
     }
 
     /// The member needs a snapshot.
-    pub(super) fn wants(&mut self, group: GroupOrdinal, want: Want) {
+    pub(in crate::replication) fn wants(&mut self, group: GroupOrdinal, want: Want) {
         let Some(member) = self.find(group) else { return };
         let fresh = member.want.is_none();
         let at_least = member.want.map_or(want.at_least, |known| known.at_least.max(want.at_least));
         member.want = Some(Want { from: want.from, at_least });
+        if member.role == MemberRole::Storage {
+            self.outdated.push(group);
+        }
         if fresh {
             self.snapshot_needs.push(group);
         }
     }
 
+    /// What is remembered of the copy for a member that needs one.
+    pub(super) fn progress(&mut self, group: GroupOrdinal, now: Nanos) -> &mut Progress {
+        let member = self.find(group).expect(A_MEMBER);
+        member.progress.get_or_insert_with(|| Box::new(Progress::new(member.group, now)))
+    }
+
     /// It does not need it any more.
-    pub(super) fn satisfied(&mut self, group: GroupOrdinal) {
+    pub(in crate::replication) fn satisfied(&mut self, group: GroupOrdinal) {
         if let Some(member) = self.find(group) {
-            member.want = None;
+            (member.want, member.progress) = (None, None);
         }
     }
 
-    pub(super) fn take_snapshot_needs(
+    pub(in crate::replication) fn take_snapshot_needs(
         &mut self,
         wanted: &mut VecDeque<(GroupOrdinal, Option<MemberId>)>,
     ) {
         wanted.extend(self.snapshot_needs.drain(..).map(|group| (group, None)));
     }
 
-    pub(super) fn installed(&mut self, group: GroupOrdinal) {
+    pub(in crate::replication) fn installed(&mut self, group: GroupOrdinal, now: Nanos) {
         if let Some(member) = self.find(group) {
             (member.want, member.role) = (None, MemberRole::Storage);
             member.compared.forget_told();
+            member.progress.take().into_iter().for_each(|progress| progress.finish(now));
         }
         self.set_stopped(group, false);
     }
 
     /// A leader wants this log replica to keep state, by a copy from `source` for choice.
-    pub(super) fn offered(
+    pub(in crate::replication) fn offered(
         &mut self,
         store: &Store,
         group: GroupOrdinal,
@@ -127,7 +151,7 @@ impl Members {
     }
 
     /// Other storage replicas of the group, by the newest configuration that is known.
-    pub(super) fn sources(&self, group: GroupOrdinal) -> Vec<MemberId> {
+    pub(in crate::replication) fn sources(&self, group: GroupOrdinal) -> Vec<MemberId> {
         let Some(member) = self.list.get(group.0 as usize).and_then(Option::as_deref) else {
             return Vec::new();
         };
@@ -147,11 +171,15 @@ impl Members {
     }
 
     /// Whether this member leads, and the other one is a log replica that keeps no state yet.
-    pub(super) fn promotes(&self, group: GroupOrdinal, other: MemberId) -> bool {
+    pub(in crate::replication) fn promotes(&self, group: GroupOrdinal, other: MemberId) -> bool {
         matches!(self.promotion(group, other), Promotion::Waiting)
     }
 
-    pub(super) fn promotion(&self, group: GroupOrdinal, other: MemberId) -> Promotion {
+    pub(in crate::replication) fn promotion(
+        &self,
+        group: GroupOrdinal,
+        other: MemberId,
+    ) -> Promotion {
         let member = self.list.get(group.0 as usize).and_then(Option::as_deref);
         let Some(member) = member.filter(|member| member.serves) else { return Promotion::NotHere };
         let Some(progress) = member.replica.progress_of(other) else { return Promotion::NotHere };

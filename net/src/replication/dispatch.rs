@@ -1,0 +1,117 @@
+//! Hands each message that arrives on a link to the part of replication that it is for.
+
+use forebay_core::ids::{Lsn, Slot, TableId};
+use forebay_core::liveness::{PairMessage, Peer};
+use forebay_core::message::peer::{
+    DigestMessage, GroupMessage, LeaveMessage, MemberStep, Remembered, Route, SnapshotMessage,
+    Standing, StepKind,
+};
+use forebay_core::time::Nanos;
+use forebay_storage::marks;
+use forebay_storage::store::Store;
+
+use super::compare::Comparisons;
+use super::leaving::Leaving;
+use super::member::Members;
+use super::snapshot::Snapshots;
+use super::{Event, Replication};
+use crate::link::{Links, Sink};
+use crate::machine::ConnId;
+
+impl Replication {
+    /// Bytes arrived on a link's connection.
+    pub fn received(&mut self, store: &mut Store, conn: ConnId, bytes: &[u8], now: Nanos) {
+        let (links, mut arrival) = self.arrival(store, now);
+        links.received(conn, bytes, now, &mut arrival);
+    }
+
+    /// Takes messages that the links have kept for a later turn. Whether more are waiting.
+    pub(super) fn take_waiting(&mut self, store: &mut Store, now: Nanos) -> bool {
+        let (links, mut arrival) = self.arrival(store, now);
+        links.take_waiting(now, &mut arrival)
+    }
+
+    fn arrival<'a>(&'a mut self, store: &'a mut Store, now: Nanos) -> (&'a mut Links, Arrival<'a>) {
+        let Replication { links, members, snapshots, comparisons, leaving, .. } = self;
+        (links, Arrival { members, snapshots, comparisons, leaving, store, now })
+    }
+}
+
+/// Takes what peers say while the links read it.
+struct Arrival<'a> {
+    members: &'a mut Members,
+    snapshots: &'a mut Snapshots,
+    comparisons: &'a mut Comparisons,
+    leaving: &'a mut Leaving,
+    store: &'a mut Store,
+    now: Nanos,
+}
+
+impl Sink for Arrival<'_> {
+    fn pair(&mut self, from: Peer, message: &PairMessage) {
+        let Members { liveness, pair_effects, ignored, .. } = &mut *self.members;
+        ignored.look_at(liveness, from, message);
+        liveness.receive(from, message, self.now, pair_effects);
+    }
+
+    fn group(&mut self, from: Peer, message: &GroupMessage<'_>) {
+        if self.members.witnesses.waits()
+            || !self.members.witnesses.knows(from)
+            || self.store.failure().is_some()
+        {
+            // Lost, as any message may be.
+            return;
+        }
+        self.members.receive(self.store, from, message, self.now);
+    }
+
+    fn snapshot(&mut self, from: Peer, route: Route, transfer: u64, message: SnapshotMessage<'_>) {
+        let (members, store) = (&mut *self.members, &mut *self.store);
+        self.snapshots.receive(members, store, from, (route, transfer), message, self.now);
+    }
+
+    fn digest(&mut self, from: Peer, route: Route, slot: Slot, message: DigestMessage) {
+        let (members, store) = (&mut *self.members, &mut *self.store);
+        let Some(group) = members.addressee(route, from) else { return };
+        self.comparisons.receive(members, store, (group, from, route), slot, message);
+        self.snapshots.receive_digest(
+            members,
+            store,
+            (group, route.from),
+            (slot, message),
+            self.now,
+        );
+    }
+
+    fn leave(&mut self, from: Peer, message: LeaveMessage) {
+        self.leaving.receive(from, message, self.now);
+    }
+
+    fn table(&mut self, from: Peer, step: StepKind, table: TableId, description: &[u8]) {
+        let description = description.to_vec();
+        self.members.events.push(Event::Table { from, step, table, description });
+    }
+
+    fn member(&mut self, from: Peer, step: MemberStep) {
+        self.members.events.push(Event::Member(from, step));
+    }
+
+    fn greeted(&mut self, from: Peer, incarnation: u64) {
+        let Members { liveness, pair_effects, .. } = &mut *self.members;
+        liveness.greeted(from, incarnation, pair_effects);
+    }
+
+    fn standing(&mut self, from: Peer, standing: Standing) {
+        let Standing { incarnation, durable_lsn } = standing;
+        self.store.remember(from, marks::Seen { incarnation, durable_lsn: Lsn(durable_lsn) });
+    }
+
+    fn remembered(&mut self, from: Peer, remembered: Remembered) {
+        let Remembered { incarnation, durable_lsn } = remembered;
+        if incarnation > 0 {
+            self.store
+                .compare_with(from, marks::Seen { incarnation, durable_lsn: Lsn(durable_lsn) });
+        }
+        self.members.witnesses.has_heard(from);
+    }
+}

@@ -1,0 +1,122 @@
+//! Reads a group's keys with their digests, a slice at a time, for both ends of a rebuild.
+//!
+//! A leaf holds the digest of each item, so a scan reads no overflow extent unless its visitor asks for one.
+
+use std::ops::Bound;
+
+use forebay_core::digest::Digest;
+
+use super::super::read::just_after;
+use super::super::{GroupOrdinal, RangeEnd, Store, Visit};
+use crate::cache::PageCache;
+use crate::tree::walk::{Cursor, Direction};
+use crate::tree::{PageRef, Value};
+
+/// Entries that one turn handles.
+const SLICE_ENTRIES: usize = 1024;
+/// Bytes that one turn copies, about.
+const SLICE_BYTES: usize = 128 << 10;
+/// Pages fetched ahead of a scan.
+const READ_AHEAD_PAGES: usize = 64;
+/// They take at most this part of a small cache, or they would evict the page that the scan waits for.
+const READ_AHEAD_CACHE_PART: usize = 32;
+
+/// The work done in one turn, which keeps the shard's turns short.
+#[derive(Debug, Default)]
+pub(super) struct Slice {
+    entries: usize,
+    bytes: usize,
+}
+
+impl Slice {
+    /// Counts an entry of which `bytes` were copied.
+    pub(super) fn spend(&mut self, bytes: usize) -> Visit {
+        self.entries += 1;
+        self.bytes += bytes;
+        if self.is_used() { Visit::Stop } else { Visit::Continue }
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        self.entries >= SLICE_ENTRIES || self.bytes >= SLICE_BYTES
+    }
+}
+
+/// Why a scan ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ScanEnd {
+    Exhausted,
+    Stopped,
+    /// A page is being read: scan again from the last visited key.
+    Waits,
+    Corrupt(Corrupt),
+}
+
+/// A page that a scan cannot read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Corrupt {
+    pub(super) page: PageRef,
+    /// In the range of the scan and of the page.
+    pub(super) key: Vec<u8>,
+    /// All of the page lies beyond where the scan began.
+    pub(super) is_ahead: bool,
+}
+
+/// A range of a group's keys.
+#[derive(Debug)]
+pub(super) struct Scan {
+    group: GroupOrdinal,
+    lower: Vec<u8>,
+    upper: Option<Vec<u8>>,
+}
+
+impl Scan {
+    /// The keys after `after` and up to `last`, within the group's borders.
+    pub(super) fn new(
+        store: &Store,
+        group: GroupOrdinal,
+        after: &[u8],
+        last: Option<&[u8]>,
+    ) -> Scan {
+        let (lower, upper) = store.within_borders(group, just_after(after), last.map(just_after));
+        Scan { group, lower, upper }
+    }
+
+    /// Visits each key with its item and digest. A visitor that needs an absent extent returns its page.
+    pub(super) fn run(
+        self,
+        store: &mut Store,
+        mut visit: impl FnMut(&PageCache, &[u8], Value<'_>, Digest) -> Result<Visit, PageRef>,
+    ) -> ScanEnd {
+        let Scan { group, lower, upper } = self;
+        if upper.as_ref().is_some_and(|upper| *upper <= lower) {
+            return ScanEnd::Exhausted;
+        }
+        let mut cursor = Cursor::new(&lower, upper.as_deref(), Direction::Forward);
+        let end = upper.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let bounds = (Bound::Included(&lower[..]), end);
+        let walked = store.walk_range(group, bounds, false, &mut cursor, |key, value, digest| {
+            let digest = match (digest, value) {
+                (None, Value::Inline(item)) => Digest::of(key, item),
+                _ => digest.expect("a leaf has the digests of its items"),
+            };
+            visit(&store.cache, key, value, digest)
+        });
+        match walked {
+            Ok(RangeEnd::Exhausted) => ScanEnd::Exhausted,
+            Ok(_) => ScanEnd::Stopped,
+            Err(page) if store.is_damaged(page) => {
+                store.suspect(group, page);
+                let key = cursor.key_of_missing(&store.cache);
+                ScanEnd::Corrupt(Corrupt { page, is_ahead: key > lower, key })
+            }
+            Err(page) => {
+                let mut ahead = Vec::new();
+                let pages = READ_AHEAD_PAGES.min(store.cache.blocks() / READ_AHEAD_CACHE_PART);
+                cursor.read_ahead(&store.cache, pages, &mut ahead);
+                store.fetch(page);
+                ahead.into_iter().for_each(|page| store.fetch_if_room(page));
+                ScanEnd::Waits
+            }
+        }
+    }
+}
