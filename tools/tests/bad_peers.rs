@@ -2,7 +2,7 @@
 //! counted, spoken of in the log, and disturbs nobody.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use forebay_net::replication::Topology;
 use crate::support::nodes::{Nodes, PATIENCE, wait_for};
 use crate::support::process::{code, forebay, stdout};
 use crate::support::writers::{Load, check, create, longest_gap};
-use crate::support::{http, scratch};
+use crate::support::{http, read_some, scratch};
 
 /// A start of a node that no real one comes to.
 const LATE: u64 = 1 << 40;
@@ -73,7 +73,7 @@ impl Stranger {
                     _ => panic!("kind {}", first.kind),
                 }
             }
-            let count = self.0.read(&mut chunk).unwrap();
+            let count = read_some(&mut self.0, &mut chunk).unwrap();
             assert!(count > 0, "closed without an answer");
             bytes.extend_from_slice(&chunk[..count]);
         }
@@ -83,7 +83,7 @@ impl Stranger {
     fn is_closed(&mut self) {
         let mut chunk = [0; 4096];
         loop {
-            match self.0.read(&mut chunk) {
+            match read_some(&mut self.0, &mut chunk) {
                 Ok(0) => return,
                 Ok(_) => {}
                 Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return,

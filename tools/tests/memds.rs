@@ -18,8 +18,8 @@ use forebay_net::memds::{MemdsConfig, MemdsServer};
 use crate::support::http::get;
 use crate::support::nodes::{Nodes, PATIENCE, wait_for};
 use crate::support::process::{Node, code, forebay, refused, stderr, stdout};
-use crate::support::scratch;
 use crate::support::writers::create;
+use crate::support::{read_some, scratch};
 
 /// Where a key is, as a server says.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,7 +57,7 @@ where
     let (mut inbox, mut bytes) = (Inbox::default(), vec![0; 64 * 1024]);
     let (mut read, mut answer) = (Some(read), None);
     while answer.is_none() {
-        let count = stream.read(&mut bytes).expect("it answers");
+        let count = read_some(&mut stream, &mut bytes).expect("it answers");
         assert!(count > 0, "{at} closed the connection");
         let received = inbox.receive(&bytes[..count], |frame| {
             assert_eq!(frame.correlation, 7);
@@ -236,7 +236,7 @@ fn fake_node(answer: impl Fn(&[u8]) -> Vec<u8> + Send + 'static) -> SocketAddr {
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let mut bytes = [0; 4096];
-            while let Ok(count @ 1..) = stream.read(&mut bytes) {
+            while let Ok(count @ 1..) = read_some(&mut stream, &mut bytes) {
                 // The other side may have left.
                 let _ = stream.write_all(&answer(&bytes[..count]));
             }

@@ -1,7 +1,6 @@
 //! Certificates on real processes: clusters whose links and clients speak TLS, nodes and clients that
 //! show the wrong certificate, and the words that each is told.
 
-use std::io::Read as _;
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -17,7 +16,7 @@ use crate::support::process::{
     Node, code, command, forebay, free_addresses, piped, refused, stderr, stdout,
 };
 use crate::support::writers::{create, put_patiently};
-use crate::support::{scratch, text};
+use crate::support::{read_some, scratch, text};
 
 fn refusals(node: &Node, reason: &str) -> u64 {
     node.metric(&format!("forebay_tls_refusals_total{{reason=\"{reason}\"}}"))
@@ -162,7 +161,7 @@ async fn a_node_for_development_makes_its_own_certificates_and_keeps_them() {
     let again = Client::connect(node.native(), client_secured(&certificates)).await.unwrap();
     assert!(again.table("kept").await.is_ok());
     silent.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    assert_eq!(silent.read(&mut [0; 10]).unwrap(), 0, "it is given up");
+    assert_eq!(read_some(&mut silent, &mut [0; 10]).unwrap(), 0, "it is given up");
     drop((client, again, table));
     let said = node.stop();
     for words in ["clients show the certificate in", "TLS: not_tls", "were read again"] {
@@ -320,7 +319,7 @@ async fn a_clients_certificate_gives_no_commands_and_makes_no_peer() {
     let stream = TcpStream::connect(nodes.peer(0)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     if let Ok(mut stream) = tls.wrap(stream) {
-        assert!(!matches!(stream.read(&mut [0; 10]), Ok(1..)));
+        assert!(!matches!(read_some(&mut stream, &mut [0; 10]), Ok(1..)));
     }
     wait_for("it is refused and counted", || refusals(nodes.node(0), "wrong_role") == 1).await;
     put_patiently(&table, &item(2)).await;

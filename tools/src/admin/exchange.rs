@@ -1,6 +1,6 @@
 //! One command to one node, over the native protocol.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::OnceLock;
@@ -107,7 +107,11 @@ pub(super) fn ask(address: SocketAddr, command: &AdminCommand) -> Result<AdminAn
     stream.write_all(&request).map_err(unreachable)?;
     let (mut inbox, mut bytes, mut answer) = (Inbox::default(), vec![0; 64 * 1024], None);
     while answer.is_none() {
-        let read = stream.read(&mut bytes).map_err(unreachable)?;
+        let read = match stream.read(&mut bytes) {
+            // The command was suspended and resumed.
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            read => read.map_err(unreachable)?,
+        };
         if read == 0 {
             let closed = format!("{address} closed the connection; is it a forebay node?");
             return Err(Failure::new(Exit::Unreachable, closed));

@@ -1,6 +1,6 @@
 //! A blocking client of the native protocol: what is sent is what is asked, nothing is retried.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -125,12 +125,7 @@ impl Client {
         self.received.copy_within(self.taken.., 0);
         self.received.resize(left + 64 * 1024, 0);
         self.taken = 0;
-        let got = loop {
-            match self.stream.read(&mut self.received[left..]) {
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                got => break got,
-            }
-        };
+        let got = super::read_some(&mut self.stream, &mut self.received[left..]);
         self.received.resize(left + got.as_ref().map_or(0, |bytes| *bytes), 0);
         match got {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),

@@ -16,6 +16,7 @@ pub mod process;
 pub mod steady;
 pub mod writers;
 
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use forebay_net::ring::testing::{require_direct, require_io_uring};
@@ -24,6 +25,16 @@ use tokio::sync::Mutex;
 
 /// Held by a test that saturates the cores or the disk. Two of them side by side would cost leaders their leases.
 pub static SATURATING: Mutex<()> = Mutex::const_new(());
+
+/// One read. On a socket with a timeout any signal interrupts it, such as the exit of another test's child.
+pub fn read_some(stream: &mut impl Read, bytes: &mut [u8]) -> io::Result<usize> {
+    loop {
+        match stream.read(bytes) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            read => return read,
+        }
+    }
+}
 
 /// Says that a test did not run, or fails where it must.
 pub fn skip(why: &str) {

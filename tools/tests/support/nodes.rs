@@ -11,7 +11,7 @@
 //! A node is known by its *place*: its number here, and the place in the cluster that it was made with.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -557,7 +557,7 @@ pub fn ask(at: SocketAddr, command: &AdminCommand) -> AdminAnswer {
     stream.write_all(&out).expect("it is sent");
     let (mut inbox, mut bytes, mut answer) = (Inbox::default(), vec![0; 64 * 1024], None);
     while answer.is_none() {
-        let read = stream.read(&mut bytes).expect("it is answered");
+        let read = super::read_some(&mut stream, &mut bytes).expect("it is answered");
         assert!(read > 0, "{at} closed the connection");
         let received = inbox.receive(&bytes[..read], |frame| {
             assert_eq!(Kind::from_wire(frame.kind), Some(Kind::AdminReply));
