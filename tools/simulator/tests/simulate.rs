@@ -54,6 +54,11 @@ fn seeds_that_have_found_a_fault_are_clean() {
 }
 
 #[test]
+fn a_rebuild_waits_for_a_checkpoint_that_has_skipped_its_state() {
+    assert_eq!(run(&Options { damage: true, ..Options::new(8087, 3) }).failure, None);
+}
+
+#[test]
 fn members_are_replaced_data_deleted_and_nodes_taken_in_again() {
     let (mut changes, mut snapshots, mut deletions, mut taken_in) = (0, 0, 0, 0);
     let mut hand_overs = 0;

@@ -198,6 +198,10 @@ impl Store {
         if self.is_dividing(group) || self.is_committing_install(group) {
             return false;
         }
+        // The merge may have skipped a stopped state. Its frozen entries would vanish after a pass had compared them.
+        if self.is_stopped(group) && self.overlay.is_frozen() {
+            return false;
+        }
         self.forget_digest(group);
         self.end_snapshots_of(group);
         self.repair.forget(group);
