@@ -92,14 +92,17 @@ pub enum DiskOp {
         /// Which file.
         file: ShardFile,
     },
-    /// Make the file at least this long, and without holes up to there. The new space reads as zeros.
+    /// Allocate `offset_bytes..end_bytes`, and extend the file to its end if it is shorter. New space reads as zeros.
+    /// XFS needs free space for the whole range, even for the parts that are already allocated.
     Grow {
         /// Returned with the completion.
         op: OpId,
         /// Which file.
         file: ShardFile,
-        /// Its new length.
-        file_bytes: u64,
+        /// Where the range begins: in a hole, or at the end of the file.
+        offset_bytes: u64,
+        /// Where it ends.
+        end_bytes: u64,
     },
     /// Give a part of the file to the file system. It reads as zeros, and the file is as long as before.
     Punch {

@@ -78,6 +78,8 @@ pub use anew::{Plan, Remaking};
 pub use error::DirectoryError;
 pub use files::ShardFiles;
 pub use presence::Presence;
+pub use sys::is_allocated;
+use sys::preallocate;
 
 /// The newest format that this program reads and writes.
 pub const FORMAT: u32 = ClusterVersion::NEWEST.0;
@@ -499,7 +501,7 @@ pub fn create_shard(
     let pages_path = shard_path.join("pages");
     let mut options = OpenOptions::new();
     let pages = direct(options.write(true).create(true).truncate(true), &pages_path)?;
-    preallocate(&pages, PAGES_BYTES_INITIAL)
+    preallocate(&pages, 0..PAGES_BYTES_INITIAL)
         .map_err(|source| full_or_io(&pages_path, PAGES_BYTES_INITIAL, source))?;
     pages.sync_all().map_err(|source| full_or_io(&pages_path, PAGES_BYTES_INITIAL, source))?;
     sync_directory(shard_path)
@@ -515,7 +517,7 @@ pub fn create_prewritten(
     assert!(bytes > 0 && bytes.is_multiple_of(BLOCK_BYTES as u64));
     let mut options = OpenOptions::new();
     let file = direct(options.read(true).write(true).create(true).truncate(true), path)?;
-    preallocate(&file, bytes).map_err(|source| full_or_io(path, bytes, source))?;
+    preallocate(&file, 0..bytes).map_err(|source| full_or_io(path, bytes, source))?;
     let zeros = BlockBuf::zeroed(PREWRITE_BYTES / BLOCK_BYTES);
     let mut written_bytes = 0;
     while written_bytes < bytes {
@@ -538,7 +540,13 @@ pub fn check_direct_io(path: &Path) -> Result<(), DirectoryError> {
     let probe = path.join(format!(".forebay-direct-{}", std::process::id()));
     let opened = direct(OpenOptions::new().write(true).create(true).truncate(true), &probe);
     let _ = fs::remove_file(&probe);
-    opened.map(drop)
+    match opened {
+        // A full XFS rejects even an empty file, and a node must still start.
+        Err(DirectoryError::DiskFull { .. }) if path.join(LOCK).exists() => {
+            direct(OpenOptions::new().read(true), &path.join(LOCK)).map(drop)
+        }
+        opened => opened.map(drop),
+    }
 }
 
 /// Refuses a log that the caller could not open.
@@ -576,9 +584,8 @@ fn lock(path: &Path) -> Result<File, DirectoryError> {
         let holder = text.trim().parse().ok();
         return Err(DirectoryError::InUse { path: path.to_owned(), holder });
     }
-    // Only for the other process's error message; a stale number harms nobody.
-    lock.set_len(0).map_err(at(&file))?;
-    write!(&lock, "{}", std::process::id()).map_err(at(&file))?;
+    // Only for the other process's error message; a stale number harms nobody, and a full disk may reject it.
+    let _ = lock.set_len(0).and_then(|()| write!(&lock, "{}", std::process::id()));
     Ok(lock)
 }
 
@@ -651,11 +658,6 @@ fn refuse_foreign_files(path: &Path) -> Result<(), DirectoryError> {
         }
     }
     Ok(())
-}
-
-/// Reserves the file's first `bytes` bytes on the device, and makes it that long.
-pub fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
-    sys::fallocate(file, bytes)
 }
 
 fn direct(options: &mut OpenOptions, path: &Path) -> Result<File, DirectoryError> {

@@ -304,7 +304,7 @@ enum Work {
     Read { offset_bytes: u64, buf: BlockBuf },
     Write { write: u64, offset_bytes: u64, bytes: usize, buf: BlockBuf, durability: Durability },
     Flush { before: u64, file_bytes: u64 },
-    Grow { file_bytes: u64 },
+    Grow { offset_bytes: u64, end_bytes: u64 },
     Punch,
 }
 
@@ -470,10 +470,10 @@ impl SimDisk {
                 self.file_mut(file).holes.extend(blocks);
                 (op, file, None, Work::Punch)
             }
-            DiskOp::Grow { op, file, file_bytes } => {
-                assert_eq!(file_bytes % BLOCK_BYTES as u64, 0, "misaligned growth");
+            DiskOp::Grow { op, file, offset_bytes, end_bytes } => {
+                assert_eq!((offset_bytes | end_bytes) % BLOCK_BYTES as u64, 0, "misaligned growth");
                 let fault = self.file_mut(file).take_fault(|f| matches!(f, Fault::Grow(_)));
-                (op, file, fault, Work::Grow { file_bytes })
+                (op, file, fault, Work::Grow { offset_bytes, end_bytes })
             }
         };
         assert!(self.in_flight.iter().all(|other| other.op != op), "operation id in use");
@@ -611,16 +611,15 @@ impl SimDisk {
                 (None, errno.map_or(Ok(()), Err))
             }
             Work::Punch => (None, Ok(())),
-            Work::Grow { file_bytes } => {
-                let end = file_bytes / BLOCK_BYTES as u64;
-                let fills = file.holes.first().is_some_and(|hole| *hole < end);
-                let is_full =
-                    file_bytes > file.bytes_max || (fills && file.bytes >= file.bytes_max);
-                let full = is_full.then_some(ENOSPC);
-                let errno = errno.or(full);
+            Work::Grow { offset_bytes, end_bytes } => {
+                assert!(offset_bytes <= file.bytes, "growth would leave a gap");
+                let blocks = offset_bytes / BLOCK_BYTES as u64..end_bytes / BLOCK_BYTES as u64;
+                let fills = file.holes.range(blocks.clone()).next().is_some();
+                let is_full = end_bytes > file.bytes_max || (fills && file.bytes >= file.bytes_max);
+                let errno = errno.or(is_full.then_some(ENOSPC));
                 if errno.is_none() {
-                    file.bytes = file.bytes.max(file_bytes);
-                    file.holes = file.holes.split_off(&end);
+                    file.bytes = file.bytes.max(end_bytes);
+                    file.holes.retain(|hole| !blocks.contains(hole));
                 }
                 (None, errno.map_or(Ok(()), Err))
             }

@@ -540,10 +540,10 @@ impl SpaceMap {
         if (1..=SLOTS).contains(&(target % REGION_BLOCKS)) {
             target += SLOTS;
         }
-        let target = self.end_of_holes(step).unwrap_or(target);
-        self.growing = Some(Growth { file_blocks: target, step, least });
-        let file_bytes = target * BLOCK_BYTES as u64;
-        Some(DiskOp::Grow { op, file: ShardFile::Pages, file_bytes })
+        let range = self.lowest_holes(step).unwrap_or(self.file_blocks..target);
+        self.growing = Some(Growth { file_blocks: range.end, step, least });
+        let [offset_bytes, end_bytes] = [range.start, range.end].map(|at| at * BLOCK_BYTES as u64);
+        Some(DiskOp::Grow { op, file: ShardFile::Pages, offset_bytes, end_bytes })
     }
 
     /// Takes the end of a growth. False: it was refused, and a smaller step is to be tried at once.

@@ -2,7 +2,7 @@
 //! back when there is room.
 //!
 //! ```text
-//!   ext4 on a loop device, 144 MiB
+//!   ext4 or XFS on a loop device, 144 MiB
 //!   ┌──────────┬────────────────────────────┬────────────┐
 //!   │ log      │ pages: grow until refused  │ filler     │
 //!   └──────────┴────────────────────────────┴────────────┘
@@ -15,9 +15,12 @@ use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_core::message::ErrorCode;
+use forebay_storage::block::{DiskOp, OpId, ShardFile};
+use forebay_storage::directory::{ShardFiles, create_shard};
+use forebay_storage::store::BlockingDisk;
 
 use crate::support::client::{self, Answer, Client};
-use crate::support::disk::SmallDisk;
+use crate::support::disk::{FileSystem, SmallDisk};
 use crate::support::nodes::wait_for;
 use crate::support::process::{Node, bench, code, forebay, smallest_config, stderr, stdout};
 use crate::support::{http, scratch};
@@ -156,12 +159,36 @@ fn put_when_there_is_room(shape: Shape, client: &mut Client, table: u64, number:
 
 #[test]
 fn a_full_disk_refuses_puts_by_name_and_keeps_everything() {
-    fill_and_free(Shape::OneBlock);
+    fill_and_free(FileSystem::Ext4, Shape::OneBlock);
 }
 
 #[test]
 fn a_full_disk_in_pieces_refuses_puts_by_name_and_keeps_everything() {
-    fill_and_free(Shape::Runs);
+    fill_and_free(FileSystem::Ext4, Shape::Runs);
+}
+
+#[test]
+fn a_full_xfs_in_pieces_refuses_puts_by_name_and_keeps_everything() {
+    fill_and_free(FileSystem::Xfs, Shape::Runs);
+}
+
+/// After a crash, recovery allocates again what the file gained since the last checkpoint.
+#[test]
+fn growth_into_allocated_blocks_succeeds_on_a_full_disk() {
+    for file_system in [FileSystem::Ext4, FileSystem::Xfs] {
+        let Some(dir) = scratch() else { return };
+        let Some(disk) = SmallDisk::of(file_system, &dir.path().join("image"), 16 << 20) else { return };
+        create_shard(disk.path(), 1 << 20, &mut |_| {}).unwrap();
+        let mut files = ShardFiles::open(disk.path()).unwrap();
+        let mut grow = |offset_bytes, end_bytes| {
+            let grow = DiskOp::Grow { op: OpId(1), file: ShardFile::Pages, offset_bytes, end_bytes };
+            files.carry_out(grow).result.map_err(|error| error.errno)
+        };
+        assert_eq!(grow(0, 12 << 20), Ok(()));
+        fill_the_rest(disk.path());
+        assert_eq!(grow(8 << 20, 12 << 20), Ok(()), "{file_system:?}");
+        assert_eq!(grow(8 << 20, 13 << 20), Err(libc::ENOSPC), "{file_system:?}");
+    }
 }
 
 #[test]
@@ -180,9 +207,9 @@ fn a_load_ends_at_a_full_disk_and_says_so() {
     }
 }
 
-fn fill_and_free(shape: Shape) {
+fn fill_and_free(file_system: FileSystem, shape: Shape) {
     let Some(dir) = scratch() else { return };
-    let Some(disk) = SmallDisk::new(&dir.path().join("image"), DISK_BYTES) else { return };
+    let Some(disk) = SmallDisk::of(file_system, &dir.path().join("image"), DISK_BYTES) else { return };
     let filler = disk.path().join("filler");
     let mut file = File::create(&filler).unwrap();
     for _ in 0..FILLER_BYTES >> 20 {
@@ -200,6 +227,7 @@ fn fill_and_free(shape: Shape) {
     assert!(load(&node, "1").is_none_or(|(code, _)| code == 0));
     let mut stored = fill(shape, &mut client, table, 0);
     assert!(stored.len() > 1000, "{} items fill the disk", stored.len());
+    assert!(disk.free_bytes() < 1 << 20, "\"full\" with {} bytes free", disk.free_bytes());
     // The pages file grows in steps; what a step could not take is left to other files.
     fill_the_rest(disk.path());
     stored.extend(fill(shape, &mut client, table, 1 << 20));
@@ -238,6 +266,8 @@ fn fill_and_free(shape: Shape) {
 
     // What deletes free is used again, without any help from the file system. Half of the large items go, too:
     // small ones leave no runs for others, and those that came last are all small.
+    let pages_bytes = || fs::metadata(data.join("shard-0/pages")).unwrap().len();
+    let full_bytes = pages_bytes();
     let (more, kept) = stored.iter().partition(|number| **number / 8 % 2 == 0);
     stored = kept;
     let more: Vec<u64> = more;
@@ -246,7 +276,7 @@ fn fill_and_free(shape: Shape) {
     let after_deletes = put_when_there_is_room(shape, &mut client, table, 1 << 40);
     stored.push(1 << 40);
     stored.extend(fill(shape, &mut client, table, 1 << 41));
-    assert_eq!(disk.free_bytes(), 0, "all of it without another byte of the disk");
+    assert_eq!(pages_bytes(), full_bytes, "all of it without another byte of the disk");
 
     // And so is what other files give back.
     fs::remove_file(&filler).unwrap();
@@ -298,7 +328,8 @@ fn load(node: &Node, records: &str) -> Option<(i32, String)> {
 
 /// Writes another file until the file system takes nothing more.
 fn fill_the_rest(at: &std::path::Path) {
-    let mut file = File::create(at.join("rest")).unwrap();
+    // A full XFS rejects even an empty file.
+    let Ok(mut file) = File::create(at.join("rest")) else { return };
     for bytes in [1 << 20, 4096, 1] {
         while file.write_all(&vec![9; bytes]).is_ok() {}
     }

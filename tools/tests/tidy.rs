@@ -52,7 +52,7 @@ const UNSAFE: [(&str, &str); 18] = [
     ("net/src/ring/system.rs", "limits, eventfd, pinning"),
     ("net/tests/allocations/counting.rs", "counting allocator"),
     ("storage/src/block.rs", "aligned buffers"),
-    ("storage/src/directory/sys.rs", "fallocate, statfs"),
+    ("storage/src/directory/sys.rs", "fallocate, FIEMAP, statfs"),
     ("storage/src/maintenance/ordinary.rs", "scheduling policy"),
     ("storage/src/touch.rs", "prefetch"),
     ("tools/src/probe_disk/ring.rs", "disk operations in flight"),

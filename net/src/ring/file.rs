@@ -18,6 +18,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use forebay_storage::block::{BLOCK_BYTES, DiskDone, DiskError, DiskOp, Durability, ShardFile};
+use forebay_storage::directory::is_allocated;
 use io_uring::types::{Fixed, FsyncFlags};
 use io_uring::{opcode, squeue};
 
@@ -87,8 +88,8 @@ impl Shell {
             DiskOp::Punch { op, file, offset_bytes, bytes } => {
                 transfer(op, DiskKind::Punch, file, offset_bytes, None, bytes as usize)
             }
-            DiskOp::Grow { op, file, file_bytes } => {
-                DiskFlight::bare(op, DiskKind::Grow, file, file_bytes)
+            DiskOp::Grow { op, file, offset_bytes, end_bytes } => {
+                DiskFlight::bare(op, DiskKind::Grow { end_bytes }, file, offset_bytes)
             }
         };
         assert!(self.has_file[flight.file as usize], "the ring was made without this file");
@@ -111,7 +112,7 @@ impl Shell {
                 .offset(flight.offset_bytes)
                 .mode(libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE)
                 .build(),
-            DiskKind::Grow => opcode::Fallocate::new(file, flight.offset_bytes).build(),
+            DiskKind::Grow { end_bytes } => opcode::Fallocate::new(file, end_bytes - flight.offset_bytes).offset(flight.offset_bytes).build(),
         };
         let entry = entry.user_data(key.user_data());
         if flight.kind == DiskKind::WriteThenSync {
@@ -153,6 +154,7 @@ impl Shell {
                 return None;
             }
             Verdict::Done => Ok(()),
+            Verdict::Failed(libc::ENOSPC) if flight.grows_into_allocated(self.pages.as_ref()) => Ok(()),
             Verdict::Failed(errno) => {
                 add(&self.counters.disk_errors, 1);
                 Err(DiskError { errno })
@@ -192,6 +194,13 @@ impl DiskFlight {
         }
     }
 
+    /// Whether this is a growth of the pages file by blocks that it already has. The ring has no operation
+    /// for the check, so it is a system call, made only on a full disk.
+    fn grows_into_allocated(&self, pages: Option<&File>) -> bool {
+        let (DiskKind::Grow { end_bytes }, Some(pages)) = (self.kind, pages) else { return false };
+        self.file == fixed_index(ShardFile::Pages) && is_allocated(pages, self.offset_bytes..end_bytes)
+    }
+
     fn read_entry(&mut self) -> squeue::Entry {
         let (file, moved) = (Fixed(self.file), self.moved as usize);
         let (left, offset) = (self.bytes - self.moved, self.offset_bytes + u64::from(self.moved));
@@ -225,7 +234,7 @@ impl DiskFlight {
         self.attempts += 1;
         let may_retry = self.attempts < ATTEMPTS_MAX;
         match self.kind {
-            DiskKind::Flush | DiskKind::Grow | DiskKind::Punch => {
+            DiskKind::Flush | DiskKind::Grow { .. } | DiskKind::Punch => {
                 if self.kind != DiskKind::Flush && interrupted && may_retry {
                     return Verdict::Again { short: false };
                 }

@@ -134,6 +134,8 @@ struct Shell {
     listeners: Vec<Listener>,
     buffers: ReceiveBuffers,
     has_file: [bool; 3],
+    /// For the one query that a fixed file cannot answer: which blocks are allocated.
+    pages: Option<std::fs::File>,
     durable: DurableMode,
     close_linger_nanos: u64,
     farewell: &'static [u8],
@@ -219,6 +221,8 @@ impl Ring {
             .and_then(|()| uring.submitter().register_files_update(0, &fds).map(drop))
             .map_err(|e| RingError::system("register_files", e))?;
 
+        let pages = config.files.into_iter().find(|(file, _)| *file == ShardFile::Pages);
+
         let counters = Arc::new(RingCounters::default());
         let shell = Shell {
             ops: OpSlab::with_capacity(1024),
@@ -226,6 +230,7 @@ impl Ring {
             listeners,
             buffers,
             has_file,
+            pages: pages.map(|(_, open)| open),
             durable: config.durable,
             close_linger_nanos: config.close_linger.as_nanos() as u64,
             farewell: config.farewell,

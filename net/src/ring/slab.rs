@@ -60,7 +60,7 @@ pub(super) enum DiskKind {
     /// A write and a linked fdatasync: two completions.
     WriteThenSync,
     Flush,
-    Grow,
+    Grow { end_bytes: u64 },
     Punch,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct DiskFlight {
     pub(super) kind: DiskKind,
     /// Index among the ring's fixed files.
     pub(super) file: u32,
-    /// Where the transfer starts; for Grow, the file's new length.
+    /// Where the transfer or the range starts.
     pub(super) offset_bytes: u64,
     pub(super) buf: Option<BlockBuf>,
     /// How much is to be moved, and how much has been.

@@ -611,11 +611,11 @@ fn blocks_written_are_read_back_in_both_durable_modes_with_and_without_registere
                 let offset_bytes = index as u64 * 4 * BLOCK_BYTES as u64;
                 DiskOp::Read { op: OpId(30 + index as u64), file: PAGES, offset_bytes, buf }
             });
-            let file_bytes = 64 * BLOCK_BYTES as u64;
+            let end_bytes = 64 * BLOCK_BYTES as u64;
             let done = run_disk(
                 &mut ring,
                 vec![
-                    vec![DiskOp::Grow { op: OpId(1), file: PAGES, file_bytes }],
+                    vec![DiskOp::Grow { op: OpId(1), file: PAGES, offset_bytes: 0, end_bytes }],
                     writes.collect(),
                     vec![DiskOp::Flush { op: OpId(20), file: PAGES }],
                     reads.collect(),
@@ -630,7 +630,7 @@ fn blocks_written_are_read_back_in_both_durable_modes_with_and_without_registere
                 assert!(buf[3 * BLOCK_BYTES..].iter().all(|byte| *byte == 0));
             }
             let length = std::fs::metadata(dir.path().join("pages")).expect("exists").len();
-            assert_eq!(length, file_bytes);
+            assert_eq!(length, end_bytes);
         }
     }
 }
@@ -642,11 +642,11 @@ fn a_read_past_the_end_fails_by_name_and_returns_its_buffer() {
         return;
     }
     let mut ring = disk_ring(dir.path(), DurableMode::Dsync);
-    let file_bytes = 2 * BLOCK_BYTES as u64;
+    let end_bytes = 2 * BLOCK_BYTES as u64;
     let done = run_disk(
         &mut ring,
         vec![
-            vec![DiskOp::Grow { op: OpId(1), file: PAGES, file_bytes }],
+            vec![DiskOp::Grow { op: OpId(1), file: PAGES, offset_bytes: 0, end_bytes }],
             vec![DiskOp::Read {
                 op: OpId(2),
                 file: PAGES,

@@ -73,8 +73,8 @@ impl BlockingDisk for Memory {
                 self.file(to)[offset_bytes as usize..][..bytes].copy_from_slice(&buf[..bytes]);
                 (op, Some(buf))
             }
-            DiskOp::Grow { op, file: of, file_bytes } => {
-                self.file(of).resize(file_bytes as usize, 0);
+            DiskOp::Grow { op, file: of, end_bytes, .. } => {
+                self.file(of).resize(end_bytes as usize, 0);
                 (op, None)
             }
             DiskOp::Flush { op, .. } | DiskOp::Punch { op, .. } => (op, None),

@@ -100,8 +100,8 @@ fn address(port: u16, node: usize) -> SocketAddr {
 fn empty_disk() -> SimDisk {
     let config = SimConfig::SMALL;
     let mut disk = SimDisk::new(config.segment_bytes * u64::from(config.segments), 0);
-    let file_bytes = 64 * BLOCK_BYTES as u64;
-    let grow = DiskOp::Grow { op: OpId(1), file: ShardFile::Pages, file_bytes };
+    let end_bytes = 64 * BLOCK_BYTES as u64;
+    let grow = DiskOp::Grow { op: OpId(1), file: ShardFile::Pages, offset_bytes: 0, end_bytes };
     Blocking(&mut disk).carry_out(grow);
     disk
 }

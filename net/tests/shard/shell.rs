@@ -536,7 +536,8 @@ impl Sim {
                 let grow = DiskOp::Grow {
                     op: OpId(1),
                     file: ShardFile::Pages,
-                    file_bytes: 64 * BLOCK_BYTES as u64,
+                    offset_bytes: 0,
+ end_bytes: 64 * BLOCK_BYTES as u64,
                 };
                 Blocking(&mut disk).carry_out(grow);
                 disk

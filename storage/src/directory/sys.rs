@@ -5,26 +5,73 @@ use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Reserves the file's first `bytes` bytes on the device, and makes it at least that long.
-pub(super) fn fallocate(file: &File, bytes: u64) -> io::Result<()> {
-    let length = libc::off_t::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
+/// Allocates a range of the file on the device, and extends the file to its end if it is shorter.
+pub(super) fn preallocate(file: &File, bytes: Range<u64>) -> io::Result<()> {
+    let end = libc::off_t::try_from(bytes.end).map_err(|_| io::ErrorKind::FileTooLarge)?;
+    let offset = bytes.start as libc::off_t;
     loop {
         // SAFETY: the descriptor is open as long as `file` is borrowed; no memory is passed.
-        if unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } == 0 {
+        if unsafe { libc::fallocate(file.as_raw_fd(), 0, offset, end - offset) } == 0 {
             return Ok(());
         }
         let error = io::Error::last_os_error();
         match error.raw_os_error() {
             Some(libc::EINTR) => {}
+            Some(libc::ENOSPC) if is_allocated(file, bytes.clone()) => return Ok(()),
             // Some file systems cannot reserve; the prewriting that follows allocates all the same.
-            Some(libc::EOPNOTSUPP) => return file.set_len(bytes.max(file.metadata()?.len())),
+            Some(libc::EOPNOTSUPP) => return file.set_len(bytes.end.max(file.metadata()?.len())),
             _ => return Err(error),
         }
     }
+}
+
+/// Whether the whole range is within the file and allocated; false if the file system cannot tell.
+///
+/// Recovery allocates again what the pages file gained after the last checkpoint. On a full disk XFS
+/// rejects that with ENOSPC, although the file already has those blocks.
+#[must_use]
+pub fn is_allocated(file: &File, bytes: Range<u64>) -> bool {
+    let mut at = bytes.start;
+    while at < bytes.end {
+        match next_extent(file, at..bytes.end) {
+            Some(extent) if extent.contains(&at) => at = extent.end,
+            _ => return false,
+        }
+    }
+    file.metadata().is_ok_and(|metadata| metadata.len() >= bytes.end)
+}
+
+/// The first extent that overlaps the range. SEEK_HOLE would report unwritten extents as holes.
+fn next_extent(file: &File, bytes: Range<u64>) -> Option<Range<u64>> {
+    /// `struct fiemap` of linux/fiemap.h, followed by one `struct fiemap_extent`.
+    #[derive(Default)]
+    #[repr(C)]
+    struct Fiemap {
+        start: u64,
+        length: u64,
+        flags: u32,
+        mapped_extents: u32,
+        extent_count: u32,
+        reserved: u32,
+        extent_logical: u64,
+        extent_physical: u64,
+        extent_length: u64,
+        extent_rest: [u64; 4],
+    }
+    const _: () = assert!(size_of::<Fiemap>() == 32 + 56);
+    const FS_IOC_FIEMAP: libc::Ioctl = libc::_IOWR::<[u8; 32]>(b'f' as u32, 11);
+
+    let (start, length) = (bytes.start, bytes.end - bytes.start);
+    let mut map = Fiemap { start, length, extent_count: 1, ..Fiemap::default() };
+    // SAFETY: the descriptor is open, and `map` has space for the one extent that it requests.
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP, &raw mut map) };
+    let extent = map.extent_logical..map.extent_logical + map.extent_length;
+    (result == 0 && map.mapped_extents == 1).then_some(extent)
 }
 
 /// Whether `path` is on tmpfs or ramfs.

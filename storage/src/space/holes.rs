@@ -79,13 +79,18 @@ impl SpaceMap {
         })
     }
 
-    /// Where the lowest holes end that have so many blocks, or all of them; None if there is none.
-    pub(super) fn end_of_holes(&self, blocks: u64) -> Option<u64> {
+    /// The lowest run of adjacent holes, cut off once it has `blocks`; None if there is no hole.
+    pub(super) fn lowest_holes(&self, blocks: u64) -> Option<Range<u64>> {
         let regions = self.regions.iter().enumerate();
-        let ends = regions.flat_map(|(index, region)| {
-            region.holes.iter().map(move |chunk| first_block(index, chunk + 1))
+        let mut starts = regions.flat_map(|(index, region)| {
+            region.holes.iter().map(move |chunk| first_block(index, chunk))
         });
-        ends.take(blocks.div_ceil(CHUNK_BLOCKS) as usize).last()
+        let start = starts.next()?;
+        let mut end = start + CHUNK_BLOCKS;
+        while end - start < blocks && starts.next() == Some(end) {
+            end += CHUNK_BLOCKS;
+        }
+        Some(start..end)
     }
 
     /// The file has no holes before this block.

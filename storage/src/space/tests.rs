@@ -198,6 +198,25 @@ fn a_lost_or_damaged_bitmap_write_is_found() {
     }
 }
 
+fn grown_blocks(op: &DiskOp) -> std::ops::Range<u64> {
+    let DiskOp::Grow { offset_bytes, end_bytes, .. } = op else { panic!("{op:?}") };
+    offset_bytes / BLOCK_BYTES as u64..end_bytes / BLOCK_BYTES as u64
+}
+
+#[test]
+fn growth_covers_no_block_that_is_already_allocated() {
+    let mut map = SpaceMap::new(SHARD);
+    grow(&mut map, 1);
+    let end = map.file_blocks();
+    [2, 3, 9].into_iter().for_each(|chunk| assert!(map.make_hole(0, chunk)));
+    let ranges = [(); 3].map(|()| {
+        let op = map.grow(1, 1, OpId(1)).unwrap();
+        assert_eq!(map.grown(Ok(())), Ok(true));
+        grown_blocks(&op)
+    });
+    assert_eq!(ranges, [128..256, 576..640, end..end + GROW_BLOCKS_MIN]);
+}
+
 #[test]
 fn refused_growth_is_tried_in_smaller_steps_then_named_and_changes_nothing() {
     let mut map = SpaceMap::new(SHARD);
@@ -207,8 +226,9 @@ fn refused_growth_is_tried_in_smaller_steps_then_named_and_changes_nothing() {
     let mut steps = Vec::new();
     loop {
         let op = map.grow(100, 5_000, OpId(1)).expect("none is under way");
-        let DiskOp::Grow { file_bytes, .. } = op else { panic!("{op:?}") };
-        steps.push(file_bytes / BLOCK_BYTES as u64 - blocks);
+        let range = grown_blocks(&op);
+        assert_eq!(range.start, blocks);
+        steps.push(range.end - blocks);
         assert!(map.grow(1, 1, OpId(2)).is_none(), "one at a time");
         match map.grown(Err(error)) {
             Ok(grown) => assert!(!grown),

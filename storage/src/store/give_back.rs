@@ -99,7 +99,8 @@ impl Store {
     pub(super) fn punched(&mut self, result: Result<(), DiskError>, now: Nanos) {
         self.give_back.punch = None;
         self.give_back.marked.iter_mut().for_each(|(_, at)| *at = now + PAUSE_NANOS);
-        if let Err(error) = result {
+        // XFS needs a few free blocks to punch a hole, so a full disk says nothing about the next one.
+        if let Some(error) = result.err().filter(|error| error.errno != libc::ENOSPC) {
             self.give_back.period_nanos = None;
             tracing::warn!(
                 "shard {}: the file system takes no room back ({error}); the shard keeps it",

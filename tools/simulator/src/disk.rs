@@ -170,7 +170,7 @@ impl Disk {
             }
             // Growth to nothing: done, and nothing is flushed by it.
             DiskOp::Flush { op, file } if self.lies => {
-                self.sim.submit(DiskOp::Grow { op, file, file_bytes: 0 });
+                self.sim.submit(DiskOp::Grow { op, file, offset_bytes: 0, end_bytes: 0 });
             }
             op => self.sim.submit(op),
         }

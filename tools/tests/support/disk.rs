@@ -8,15 +8,31 @@ use tempfile::TempDir;
 
 use super::{skip, text};
 
-/// A small ext4, unmounted at the end.
+/// mkfs.xfs makes no file system below 300 MB.
+const XFS_BYTES_MIN: u64 = 320 << 20;
+
+/// The file systems that the manual recommends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileSystem {
+    Ext4,
+    Xfs,
+}
+
+/// A small file system, unmounted at the end.
 pub struct SmallDisk {
     mount: TempDir,
 }
 
 impl SmallDisk {
-    /// Makes the image file and mounts it; None with a word about what is missing.
+    /// Makes an ext4 image and mounts it; None with a word about what is missing.
     pub fn new(image: &Path, bytes: u64) -> Option<SmallDisk> {
-        File::create(image).unwrap().set_len(bytes).unwrap();
+        SmallDisk::of(FileSystem::Ext4, image, bytes)
+    }
+
+    /// The same with either file system. At most `bytes` are free on it.
+    pub fn of(file_system: FileSystem, image: &Path, bytes: u64) -> Option<SmallDisk> {
+        let least = if file_system == FileSystem::Xfs { XFS_BYTES_MIN } else { 0 };
+        File::create(image).unwrap().set_len(bytes.max(least)).unwrap();
         let mount = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let run = |program: &str, args: &[&str]| match Command::new(program).args(args).output() {
             Ok(output) if output.status.success() => Ok(()),
@@ -24,10 +40,20 @@ impl SmallDisk {
             Err(error) => Err(format!("{program}: {error}")),
         };
         let (image, at) = (text(image), text(mount.path()));
-        // No blocks kept for root: a full disk is to be full for everybody.
-        let made = run("mkfs.ext4", &["-q", "-F", "-m", "0", image]);
+        let made = match file_system {
+            // No blocks kept for root: a full disk is to be full for everybody.
+            FileSystem::Ext4 => run("mkfs.ext4", &["-q", "-F", "-m", "0", image]),
+            FileSystem::Xfs => run("mkfs.xfs", &["-q", "-f", image]),
+        };
         match made.and_then(|()| run("mount", &["-o", "loop", image, at])) {
-            Ok(()) => Some(SmallDisk { mount }),
+            Ok(()) => {
+                let disk = SmallDisk { mount };
+                if let excess @ 1.. = disk.free_bytes().saturating_sub(bytes) {
+                    let ballast = disk.path().join("ballast");
+                    run("fallocate", &["-l", &excess.to_string(), text(&ballast)]).unwrap();
+                }
+                Some(disk)
+            }
             Err(why) => {
                 skip(&format!("this test mounts a small file system: {}", why.trim()));
                 None
