@@ -13,7 +13,8 @@
 //! a hand passes over the frames and takes the first clean, unpinned one that was not used since it
 //! last passed. An interior page has more chances than a leaf: it leads to a hundred of them, so to miss
 //! it costs another read of a leaf's price. The first use of a page, by whoever had it read, gives it
-//! none. Dirty pages are written from copies, so that they stay readable meanwhile and
+//! none. A merge does not flush the cache: the pages that only it has used leave as soon as it has replaced
+//! them, and its new interior pages start with their chances. Dirty pages are written from copies, so that they stay readable meanwhile and
 //! neighbours leave in one larger write; a frame stays until its write is done.
 //!
 //! Memory: single blocks come from one arena and are recycled without the allocator; larger extents
@@ -277,8 +278,7 @@ impl PageCache {
             Some(index) => {
                 let frame = &self.frames[index as usize];
                 self.hits.set(self.hits.get() + 1);
-                let interior = (1..LEVEL_OVERFLOW).contains(&page.level);
-                let chances = if interior { INTERIOR_CHANCES } else { LEAF_CHANCES };
+                let chances = if is_interior(page) { INTERIOR_CHANCES } else { LEAF_CHANCES };
                 if frame.chances.get() != chances {
                     // Who had the page read is not yet a second user.
                     let first_use = frame.chances.get() == UNUSED;
@@ -325,6 +325,23 @@ impl PageCache {
     #[must_use]
     pub fn contains(&self, page: &PageRef) -> bool {
         self.find(page).is_some()
+    }
+
+    /// The page's bytes, if they are here; does not count as a use.
+    #[must_use]
+    pub fn peek(&self, page: &PageRef) -> Option<&[u8]> {
+        self.frames[self.find(page)? as usize].buf.as_deref()
+    }
+
+    /// A merge has replaced the page, which serves reads only until that merge ends. It loses its chances, or is
+    /// dropped at once if it was read for the merge and no request has used it.
+    pub fn retire(&mut self, page: &PageRef, was_read_for_merge: bool) {
+        let Some(index) = self.find(page) else { return };
+        let frame = &self.frames[index as usize];
+        let is_unused = frame.chances.replace(0) == UNUSED;
+        if was_read_for_merge && is_unused && frame.state == State::Clean && frame.pins == 0 {
+            self.release(index);
+        }
     }
 
     /// Keeps the page's frame until [`PageCache::unpin`]; None if the page is absent.
@@ -476,6 +493,10 @@ impl PageCache {
         self.dirty_frames += 1;
         self.dirty_bytes += buf.len();
         let index = self.place(page, Some(buf), State::Dirty);
+        if is_interior(&page) {
+            // The next merge needs nearly all of them again.
+            self.frames[index as usize].chances.set(INTERIOR_CHANCES);
+        }
         self.write_queue.push_back(index);
     }
 
@@ -678,6 +699,10 @@ impl PageCache {
         }
         None
     }
+}
+
+fn is_interior(page: &PageRef) -> bool {
+    (1..LEVEL_OVERFLOW).contains(&page.level)
 }
 
 /// What an extent of several blocks costs: the allocator's alignment may waste a block.

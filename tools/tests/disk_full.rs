@@ -177,11 +177,14 @@ fn a_full_xfs_in_pieces_refuses_puts_by_name_and_keeps_everything() {
 fn growth_into_allocated_blocks_succeeds_on_a_full_disk() {
     for file_system in [FileSystem::Ext4, FileSystem::Xfs] {
         let Some(dir) = scratch() else { return };
-        let Some(disk) = SmallDisk::of(file_system, &dir.path().join("image"), 16 << 20) else { return };
+        let Some(disk) = SmallDisk::of(file_system, &dir.path().join("image"), 16 << 20) else {
+            return;
+        };
         create_shard(disk.path(), 1 << 20, &mut |_| {}).unwrap();
         let mut files = ShardFiles::open(disk.path()).unwrap();
         let mut grow = |offset_bytes, end_bytes| {
-            let grow = DiskOp::Grow { op: OpId(1), file: ShardFile::Pages, offset_bytes, end_bytes };
+            let grow =
+                DiskOp::Grow { op: OpId(1), file: ShardFile::Pages, offset_bytes, end_bytes };
             files.carry_out(grow).result.map_err(|error| error.errno)
         };
         assert_eq!(grow(0, 12 << 20), Ok(()));
@@ -209,7 +212,9 @@ fn a_load_ends_at_a_full_disk_and_says_so() {
 
 fn fill_and_free(file_system: FileSystem, shape: Shape) {
     let Some(dir) = scratch() else { return };
-    let Some(disk) = SmallDisk::of(file_system, &dir.path().join("image"), DISK_BYTES) else { return };
+    let Some(disk) = SmallDisk::of(file_system, &dir.path().join("image"), DISK_BYTES) else {
+        return;
+    };
     let filler = disk.path().join("filler");
     let mut file = File::create(&filler).unwrap();
     for _ in 0..FILLER_BYTES >> 20 {

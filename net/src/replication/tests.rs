@@ -2,6 +2,7 @@
 //! nothing: what a member does that was away for too long, and how a log replica comes to keep state.
 
 mod moves;
+mod pacing;
 mod reach;
 mod rebuild;
 mod snapshot;

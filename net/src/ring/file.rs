@@ -112,7 +112,11 @@ impl Shell {
                 .offset(flight.offset_bytes)
                 .mode(libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE)
                 .build(),
-            DiskKind::Grow { end_bytes } => opcode::Fallocate::new(file, end_bytes - flight.offset_bytes).offset(flight.offset_bytes).build(),
+            DiskKind::Grow { end_bytes } => {
+                opcode::Fallocate::new(file, end_bytes - flight.offset_bytes)
+                    .offset(flight.offset_bytes)
+                    .build()
+            }
         };
         let entry = entry.user_data(key.user_data());
         if flight.kind == DiskKind::WriteThenSync {
@@ -154,7 +158,9 @@ impl Shell {
                 return None;
             }
             Verdict::Done => Ok(()),
-            Verdict::Failed(libc::ENOSPC) if flight.grows_into_allocated(self.pages.as_ref()) => Ok(()),
+            Verdict::Failed(libc::ENOSPC) if flight.grows_into_allocated(self.pages.as_ref()) => {
+                Ok(())
+            }
             Verdict::Failed(errno) => {
                 add(&self.counters.disk_errors, 1);
                 Err(DiskError { errno })
@@ -198,7 +204,8 @@ impl DiskFlight {
     /// for the check, so it is a system call, made only on a full disk.
     fn grows_into_allocated(&self, pages: Option<&File>) -> bool {
         let (DiskKind::Grow { end_bytes }, Some(pages)) = (self.kind, pages) else { return false };
-        self.file == fixed_index(ShardFile::Pages) && is_allocated(pages, self.offset_bytes..end_bytes)
+        self.file == fixed_index(ShardFile::Pages)
+            && is_allocated(pages, self.offset_bytes..end_bytes)
     }
 
     fn read_entry(&mut self) -> squeue::Entry {

@@ -65,7 +65,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use forebay_core::time::Nanos;
-use forebay_storage::block::BlockBuf;
+use forebay_storage::block::{BlockBuf, ShardFile};
 use io_uring::types::{CancelBuilder, Fixed};
 use io_uring::{IoUring, cqueue, opcode};
 
@@ -135,7 +135,7 @@ struct Shell {
     buffers: ReceiveBuffers,
     has_file: [bool; 3],
     /// For the one query that a fixed file cannot answer: which blocks are allocated.
-    pages: Option<std::fs::File>,
+    pages: Option<File>,
     durable: DurableMode,
     close_linger_nanos: u64,
     farewell: &'static [u8],

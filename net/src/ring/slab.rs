@@ -60,7 +60,9 @@ pub(super) enum DiskKind {
     /// A write and a linked fdatasync: two completions.
     WriteThenSync,
     Flush,
-    Grow { end_bytes: u64 },
+    Grow {
+        end_bytes: u64,
+    },
     Punch,
 }
 

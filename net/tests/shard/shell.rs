@@ -537,7 +537,7 @@ impl Sim {
                     op: OpId(1),
                     file: ShardFile::Pages,
                     offset_bytes: 0,
- end_bytes: 64 * BLOCK_BYTES as u64,
+                    end_bytes: 64 * BLOCK_BYTES as u64,
                 };
                 Blocking(&mut disk).carry_out(grow);
                 disk

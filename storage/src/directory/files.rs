@@ -94,7 +94,9 @@ impl ShardFiles {
             DiskOp::Flush { file, .. } => self.file(*file)?.sync_data(),
             // Only a shard that serves gives room back.
             DiskOp::Punch { .. } => Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP)),
-            DiskOp::Grow { file, offset_bytes, end_bytes, .. } => preallocate(self.file(*file)?, *offset_bytes..*end_bytes),
+            DiskOp::Grow { file, offset_bytes, end_bytes, .. } => {
+                preallocate(self.file(*file)?, *offset_bytes..*end_bytes)
+            }
         }
     }
 }

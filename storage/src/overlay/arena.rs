@@ -196,6 +196,11 @@ impl Arena {
         }
     }
 
+    /// Unused bytes of the open chunk.
+    pub(super) fn open_room(&self) -> usize {
+        self.open.map_or(0, |open| self.room(open))
+    }
+
     fn class(&self, chunk_bytes: usize) -> usize {
         chunk_bytes / self.unit_bytes
     }

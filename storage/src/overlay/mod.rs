@@ -559,6 +559,16 @@ impl Overlay {
         let part = |bytes: usize| bytes as f64 / self.config.generation_bytes_max as f64;
         Fill { active: part(self.active.bytes()), frozen: part(self.frozen.bytes()) }
     }
+
+    /// The used part of what the active generation is sure to hold. It rises with every entry, whereas
+    /// [`Overlay::fill`] rises by a whole chunk at a time.
+    #[must_use]
+    pub fn active_used(&self) -> f64 {
+        let OverlayConfig { generation_bytes_max, chunk_bytes } = self.config;
+        // The last chunk may not fit.
+        let usable_bytes = generation_bytes_max - chunk_bytes.min(generation_bytes_max / 2);
+        self.active.bytes().saturating_sub(self.arena.open_room()) as f64 / usable_bytes as f64
+    }
 }
 
 impl std::fmt::Debug for Overlay {

@@ -80,7 +80,12 @@ fn a_failed_flush_dooms_what_it_should_have_covered() {
 fn growth_is_lost_or_kept_until_flushed_and_stops_at_the_limit() {
     let mut disk = SimDisk::new(0, 0);
     disk.set_bytes_max(ShardFile::Log, 8192);
-    let grow = |op, end_bytes| DiskOp::Grow { op: OpId(op), file: ShardFile::Log, offset_bytes: 0, end_bytes };
+    let grow = |op, end_bytes| DiskOp::Grow {
+        op: OpId(op),
+        file: ShardFile::Log,
+        offset_bytes: 0,
+        end_bytes,
+    };
     disk.submit(grow(1, 4096));
     disk.submit(grow(2, 12288));
     assert!(disk.complete_next().is_some_and(|done| done.result.is_ok()));

@@ -37,6 +37,7 @@ use forebay_core::time::Nanos;
 
 use super::leisure;
 use super::pace::Begun;
+use super::pacer::Pacer;
 use super::room::Merging;
 use super::split::Division;
 use super::{GroupOrdinal, Store, StoreFailure, TYPICAL_ENTRY_BYTES, Work};
@@ -99,6 +100,8 @@ pub(super) struct Checkpoint {
     pub(super) phase: Phase,
     pub(super) merge: Merge,
     pub(super) cursor: Option<FrozenCursor>,
+    /// Pages that the merge needs soon; empty between turns.
+    pub(super) read_ahead: Vec<PageRef>,
     pub(super) parts: Vec<Part>,
     /// A group was divided since it began.
     pub(super) divided: bool,
@@ -120,6 +123,7 @@ pub(super) struct Checkpoint {
     pub(super) merged_entries: usize,
     pub(super) units_used: usize,
     pub(super) begun: Begun,
+    pub(super) pacer: Pacer,
     pub(super) merging: Merging,
     /// The last one merged nothing, to make room for the next, which follows at once.
     pub(super) cleared: bool,
@@ -160,6 +164,7 @@ impl Checkpoint {
             phase: Phase::Idle,
             merge: Merge::new(TreeRef::EMPTY),
             cursor: None,
+            read_ahead: Vec::new(),
             parts: Vec::new(),
             divided: false,
             cuts_at: None,
@@ -175,6 +180,7 @@ impl Checkpoint {
             merged_entries: 0,
             units_used: 0,
             begun: Begun::default(),
+            pacer: Pacer::default(),
             merging: Merging::default(),
             cleared: false,
             paid_writes: 0,
@@ -257,6 +263,7 @@ impl Store {
             self.checkpoint.paid_writes = self.writes_begun();
             return;
         }
+        self.step_pace(now, work);
         let is_at_leisure = self.is_at_leisure(now);
         let budget = if is_at_leisure { self.whole_slice_units() } else { self.slice_units() };
         self.checkpoint.paid_writes = self.writes_begun();
@@ -274,6 +281,7 @@ impl Store {
             Phase::Flushing { .. } | Phase::Superblock { .. } => {}
             Phase::Logging { root } => self.write_superblock_when_logged(root),
         }
+        self.start_read_ahead();
         match is_at_leisure {
             true => self.write_pages_up_to(PAGE_WRITES_MAX, leisure::STEP_BYTES),
             false => self.write_pages(),
@@ -288,6 +296,8 @@ impl Store {
 
     /// Begins a checkpoint if one is due; otherwise says when to look again.
     fn begin_if_due(&mut self, now: Nanos, work: &mut Work) -> bool {
+        let is_saturated = self.checkpoint.pacer.take_saturated();
+        work.run_again |= is_saturated;
         // Between a superblock with a snapshot and the shell's taking it, memory and disk differ.
         if self.install_is_durable() {
             work.run_again = true;
@@ -296,7 +306,7 @@ impl Store {
         let config = &self.config;
         let changed = self.overlay.active_entries() > 0 || self.groups.any_changed();
         let due_at = self.checkpoint.finished_at + config.checkpoint_interval_nanos;
-        let paced = !config.checkpoints_off && (now >= due_at || self.is_filling());
+        let paced = !config.checkpoints_off && (now >= due_at || is_saturated || self.is_filling());
         let cuts_at = self.checkpoint.cuts_at;
         let is_needed = self.checkpoint.format
             || cuts_at.is_some_and(|at| now >= at)
@@ -365,7 +375,7 @@ impl Store {
         checkpoint.phase = Phase::Merging;
         self.freeze_history(point);
         self.freeze_install();
-        self.begin_pace();
+        self.begin_pace(now);
         true
     }
 
@@ -381,7 +391,7 @@ impl Store {
         checkpoint.begun_at = now;
         (checkpoint.frozen_entries, checkpoint.merged_entries) = (0, 0);
         checkpoint.phase = Phase::Writing;
-        self.begin_pace();
+        self.begin_pace(now);
     }
 
     /// Whether memory or log are as full as they should be when a checkpoint begins.
@@ -563,7 +573,9 @@ impl Store {
     }
 
     fn superblock_durable(&mut self, superblock: Superblock, now: Nanos) {
-        self.checkpoint.was_pressed = self.room_used() > leisure::PRESSED_AT;
+        let used = self.room_used();
+        self.checkpoint.was_pressed = used > leisure::PRESSED_AT;
+        self.checkpoint.pacer.end(used, now);
         let older = std::mem::replace(&mut self.superblock, superblock);
         assert!(superblock.checkpoint > older.checkpoint, "checkpoints are numbered upwards");
         self.space.superblock_durable(superblock.checkpoint);

@@ -244,6 +244,7 @@ impl Store {
         let mut input = FrozenInput::new(&self.overlay, cursor, (number, end), mark);
         let step = checkpoint.merge.step(&mut input, &mut self.cache, &mut self.space, budget);
         checkpoint.merged_entries += input.taken;
+        checkpoint.read_ahead.extend(checkpoint.merge.read_ahead(&input, &self.cache));
         match step {
             MergeStep::Progress => {
                 checkpoint.units_used += budget;
@@ -261,7 +262,7 @@ impl Store {
             other => {
                 self.merge_blocked(other, now, work);
                 if self.checkpoint.blocked
-                    && let Some(page) = self.checkpoint.merge.missing().first().copied()
+                    && let MergeStep::Missing(page) = other
                 {
                     self.suspect(group, page);
                     self.lose_if_log_replica(group, page, work);
@@ -280,6 +281,13 @@ impl Store {
             self.note_lost_page(group, page);
             work.run_again = true;
         }
+    }
+
+    /// Starts the reads that this turn's merge steps have requested.
+    pub(super) fn start_read_ahead(&mut self) {
+        let mut pages = std::mem::take(&mut self.checkpoint.read_ahead);
+        pages.drain(..).for_each(|page| self.fetch_if_room(page));
+        self.checkpoint.read_ahead = pages;
     }
 
     /// What the merge under way reads is of no use any more.
@@ -301,28 +309,17 @@ impl Store {
 
     fn merge_blocked(&mut self, step: MergeStep, now: Nanos, work: &mut Work) {
         self.checkpoint.blocked = match step {
-            MergeStep::Missing => {
-                let first = self.checkpoint.merge.missing().first();
-                first.is_some_and(|page| self.is_damaged(*page))
-            }
+            MergeStep::Missing(page) => self.is_damaged(page),
             MergeStep::NeedSpace(_) => self.is_disk_full(),
             _ => false,
         };
         match step {
-            MergeStep::Missing => {
-                let missing: Vec<PageRef> = self.checkpoint.merge.missing().to_vec();
-                if let Some((first, ahead)) = missing.split_first() {
-                    // A page that cannot be had stops the checkpoint, not the shard: it is tried
-                    // again and again, at a bounded rate.
-                    if let Some(until) = self.damaged_until(*first) {
-                        return work.wake_by(until);
-                    }
-                    self.fetch(*first);
-                    for page in ahead {
-                        self.fetch_if_room(*page);
-                    }
-                }
-            }
+            MergeStep::Missing(page) => match self.damaged_until(page) {
+                // A page that cannot be had stops the checkpoint, not the shard: it is tried
+                // again and again, at a bounded rate.
+                Some(until) => work.wake_by(until),
+                None => _ = self.fetch(page),
+            },
             // The writes that make room are on their way, or start in this turn.
             MergeStep::CacheFull => {}
             // Everything admitted has its room: this is recovery on a disk that was filled since.
@@ -403,7 +400,9 @@ impl Store {
             changes: &checkpoint.catalog_changes,
             next: &mut checkpoint.next_change,
         };
-        match checkpoint.merge.step(&mut input, &mut self.cache, &mut self.space, budget) {
+        let step = checkpoint.merge.step(&mut input, &mut self.cache, &mut self.space, budget);
+        checkpoint.read_ahead.extend(checkpoint.merge.read_ahead(&input, &self.cache));
+        match step {
             MergeStep::Progress => work.run_again = true,
             MergeStep::Done(tree) => {
                 self.catalog = tree;

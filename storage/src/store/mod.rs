@@ -29,6 +29,7 @@ mod marking;
 mod members;
 mod merging;
 mod pace;
+mod pacer;
 mod read;
 mod recovery;
 mod repair;

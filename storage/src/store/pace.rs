@@ -1,28 +1,26 @@
 //! How much merge work a turn does, and when writes wait for it.
 //!
-//! ```text
-//!   room at the checkpoint's begin   ├───────── of the log, and of the active generation ─────────┤
-//!   may be used                      ├── head start ──┤··· the rest, as the checkpoint proceeds ···┤
-//! ```
+//! The *room* of a checkpoint is what new writes may use until it ends: the active generation, and the log's free
+//! space, whichever runs out first.
 //!
 //! **Writes pay.** What is left to merge, divided by the writes that still fit the log and the active
 //! generation, is the work that each write of a turn must pay for. So the merge is done before
 //! either is full, at any rate of writes that processor and device can follow; an idle shard works
 //! in slices of the configured length.
 //!
-//! **Writes wait.** Beyond that rate, writes may use up the room only as the checkpoint proceeds. So
-//! they slow down to its speed from the start, each a little, where they would otherwise run at full
-//! speed into a full log and then stand still.
+//! **Writes wait.** Beyond that rate, the [pacer](super::pacer) releases the room at the measured speed of the
+//! checkpoint, so that each write waits a little. A follower's entries pass the same admission, and its
+//! acknowledgements pace the leader.
 //!
 //! Both need room: checkpoints begin while half of the log is free. Then no write waits longer than
-//! the device needs for what it can have in flight, whatever its speed and theirs: 20 ms on a
-//! simulated device of 20 MB/s whose checkpoints take 450 ms. With checkpoints that begin in a log
-//! that is nine tenths full it was up to twice what is in flight.
+//! the device needs for what it can have in flight, whatever its speed and theirs.
 
 use forebay_core::ids::Lsn;
+use forebay_core::time::Nanos;
 
 use super::checkpoint::Phase;
-use super::{Refused, Store};
+use super::pacer::{DONE_AT, HEAD_START};
+use super::{Refused, Store, Work};
 
 /// A unit of merge work is about 100 ns.
 const UNITS_PER_MICRO: usize = 10;
@@ -34,10 +32,11 @@ const SLICE_UNITS_MIN: usize = 200;
 const UNITS_PER_WRITE_MAX: usize = 60;
 /// First guess of the work for each entry, until the merge has shown it.
 const UNITS_PER_ENTRY_GUESS: usize = 12;
-/// The merge should be done when this part of the room is used.
-const DONE_AT: f64 = 0.8;
-/// What writes may use before the checkpoint has done anything.
-const HEAD_START: f64 = 0.25;
+/// The log holds the writes of three checkpoints. If one used more than its third, the next two would have less, and
+/// the write rate would oscillate.
+const CHECKPOINTS_IN_LOG: u64 = 3;
+/// In a cluster an entry stays until two replicas' checkpoints contain it, which takes up to two checkpoints more.
+const CHECKPOINTS_IN_REPLICATED_LOG: u64 = 5;
 /// With less than this part of the log free, a checkpoint's pages hurry. One that took its time would leave the next
 /// no more room than it had itself, and that is too little for a slow flush: writes would stand still at a full log.
 const TIGHT_PART: u64 = 6;
@@ -53,24 +52,43 @@ const WRITES_KNOWN: u64 = 1_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Begun {
     end_lsn: Lsn,
-    log_free_bytes: u64,
+    log_room_bytes: u64,
     writes: u64,
     written_bytes: u64,
 }
 
 impl Store {
     /// To be called as a checkpoint begins.
-    pub(super) fn begin_pace(&mut self) {
+    pub(super) fn begin_pace(&mut self, now: Nanos) {
+        let log = &self.config.log;
+        // Admission keeps room for a batch.
+        let free_bytes = self.log.free_bytes().saturating_sub(log.largest_batch_bytes());
+        let is_replicated = self.members > 0 && !self.stands_alone;
+        let checkpoints =
+            if is_replicated { CHECKPOINTS_IN_REPLICATED_LOG } else { CHECKPOINTS_IN_LOG };
         self.checkpoint.begun = Begun {
             end_lsn: self.log.end_lsn(),
-            // Admission keeps room for a batch.
-            log_free_bytes: self
-                .log
-                .free_bytes()
-                .saturating_sub(self.config.log.largest_batch_bytes()),
+            log_room_bytes: free_bytes.min(log.client_bytes() / checkpoints),
             writes: self.writes_begun(),
             written_bytes: self.checkpoint.written_bytes,
         };
+        let used = self.room_used();
+        self.checkpoint.pacer.begin(self.checkpoint.frozen_entries, used, now);
+    }
+
+    /// Releases more of the room, and has the shard come back while writes may be waiting for that.
+    pub(super) fn step_pace(&mut self, now: Nanos, work: &mut Work) {
+        let was_holding = self.admit_at_pace().is_err();
+        if now >= self.checkpoint.pacer.next_tick() {
+            let phase = &self.checkpoint.phase;
+            let is_merging = matches!(phase, Phase::Merging | Phase::Catalog | Phase::Writing);
+            let progress = is_merging.then(|| self.checkpoint_progress());
+            self.checkpoint.pacer.tick(progress, now);
+        }
+        match self.admit_at_pace() {
+            Ok(()) => work.run_again |= was_holding,
+            Err(_) => work.wake_by(self.checkpoint.pacer.next_tick()),
+        }
     }
 
     /// How far a follower with a store like this one may be behind its leader: what arrives too early
@@ -118,7 +136,7 @@ impl Store {
         let used_bytes = self.log.end_lsn().0 - begun.end_lsn.0;
         let record_bytes =
             if writes < WRITES_KNOWN { entry_bytes } else { (used_bytes / writes).max(1) };
-        let log = begun.log_free_bytes as f64 * DONE_AT - used_bytes as f64;
+        let log = begun.log_room_bytes as f64 * DONE_AT - used_bytes as f64;
         in_overlay.min(log / record_bytes as f64).max(1.0) as usize
     }
 
@@ -141,8 +159,8 @@ impl Store {
     pub(super) fn room_used(&self) -> f64 {
         let begun = &self.checkpoint.begun;
         let of_log = (self.log.end_lsn().0 - begun.end_lsn.0) as f64
-            / (begun.log_free_bytes as f64).max(1.0);
-        of_log.max(self.overlay.fill().active)
+            / (begun.log_room_bytes as f64).max(1.0);
+        of_log.max(self.overlay.active_used())
     }
 
     /// Whether writes come faster than the checkpoint proceeds, or wait for its end: its page writes hurry then. The
@@ -152,7 +170,8 @@ impl Store {
             return false;
         }
         let used = self.room_used();
-        self.is_log_waiting() || used > DONE_AT || used * DONE_AT > self.checkpoint_progress()
+        let is_late = used > DONE_AT || used * DONE_AT > self.checkpoint_progress();
+        is_late || self.is_log_waiting() || self.are_writes_pressed()
     }
 
     /// Whether writes wait for the checkpoint under way, or will if both go on like this. Work that can be put off
@@ -162,8 +181,7 @@ impl Store {
         if self.checkpoint.is_idle() || self.checkpoint.is_blocked() {
             return false;
         }
-        let spare = HEAD_START / 2.0;
-        self.room_used() > spare + (DONE_AT - spare) * self.checkpoint_progress()
+        self.room_used() + HEAD_START / 2.0 > self.checkpoint.pacer.allowed()
     }
 
     /// Whether writes wait for the log to be trimmed, or soon will.
@@ -174,16 +192,18 @@ impl Store {
 
     /// Lets a write wait that is too far ahead of the checkpoint.
     pub(super) fn admit_at_pace(&self) -> Result<(), Refused> {
-        // Nobody knows when a blocked one goes on: then the room counts, to its end.
         let checkpoint = &self.checkpoint;
+        if checkpoint.pacer.is_saturated() {
+            return Err(Refused::Overloaded);
+        }
+        // Nobody knows when a blocked one goes on: then the room counts, to its end.
         if checkpoint.is_idle() || checkpoint.is_blocked() {
             return Ok(());
         }
-        let used = self.room_used();
-        if used <= HEAD_START {
-            return Ok(());
+        if self.room_used() <= checkpoint.pacer.allowed() {
+            Ok(())
+        } else {
+            Err(Refused::Overloaded)
         }
-        let allowed = HEAD_START + (1.0 - HEAD_START) * self.checkpoint_progress();
-        if used <= allowed { Ok(()) } else { Err(Refused::Overloaded) }
     }
 }

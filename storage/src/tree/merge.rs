@@ -47,14 +47,12 @@ use super::build::{Builder, Fill};
 use super::open::{Cut, Open, Within, first_separator, push_old};
 use super::page::{PAGE_BLOCKS_MAX, PageView};
 use super::place::{Blocked, Room, new_page, store_item};
+use super::read_ahead::ReadAhead;
 use super::{ChildRef, LEVELS_MAX, PageRef, TreeRef, Value};
 use crate::block::BLOCK_BYTES;
 use crate::cache::PageCache;
 use crate::space::SpaceMap;
 use forebay_core::digest::Digest;
-
-/// Pages asked for at once when one is missing.
-pub const READ_AHEAD_MAX: usize = 32;
 
 /// Budget units: one is about 100 ns.
 const PAGE_OPEN_COST: usize = 3;
@@ -107,8 +105,8 @@ pub trait MergeInput {
 pub enum MergeStep {
     /// The budget is used: step again.
     Progress,
-    /// Read [`Merge::missing`]'s pages: the first is needed, the others soon. Then step again.
-    Missing,
+    /// Read this page, and those of [`Merge::read_ahead`]. Then step again.
+    Missing(PageRef),
     /// The cache has no room: carry out its writes ([`PageCache::next_write`]), then step again.
     CacheFull,
     /// The file has no run of this many blocks: let it grow ([`SpaceMap::grow`]), then step again.
@@ -149,13 +147,14 @@ pub struct Merge {
     builders: Vec<Builder>,
     /// The last change went after every key of the tree: more of the same may follow.
     appending: bool,
-    missing: Vec<PageRef>,
+    /// The page that stopped the last action.
+    missing: PageRef,
+    read_ahead: ReadAhead,
     allocated: Vec<(u64, u16)>,
     freed: Vec<(u64, u16)>,
     /// Of `freed`.
     replaced_blocks: u64,
     separator: Vec<u8>,
-    key: Vec<u8>,
     /// Fences and bounds of pages that were left.
     spare_keys: Vec<Vec<u8>>,
     stats: MergeStats,
@@ -192,12 +191,12 @@ impl Merge {
             open: Vec::new(),
             builders: Vec::new(),
             appending: false,
-            missing: Vec::new(),
+            missing: PageRef::default(),
+            read_ahead: ReadAhead::default(),
             allocated: Vec::new(),
             freed: Vec::new(),
             replaced_blocks: 0,
             separator: Vec::new(),
-            key: Vec::new(),
             spare_keys: Vec::new(),
             stats: MergeStats::default(),
             within: None,
@@ -227,6 +226,7 @@ impl Merge {
         self.state = State::Start;
         self.appending = false;
         (self.within, self.lost) = (None, None);
+        self.read_ahead.reset();
         self.stats = MergeStats::default();
     }
 
@@ -238,10 +238,9 @@ impl Merge {
         self.within = Some(Within::new(first, end));
     }
 
-    /// The pages that [`MergeStep::Missing`] is about.
-    #[must_use]
-    pub fn missing(&self) -> &[PageRef] {
-        &self.missing
+    /// Pages that the merge will need soon. Each is named once; call this after every step.
+    pub fn read_ahead<I: MergeInput>(&mut self, input: &I, cache: &PageCache) -> &[PageRef] {
+        self.read_ahead.refill(&self.tree, input, cache)
     }
 
     /// The page that the merge misses cannot be read: the new tree will lack the items below it. The blocks that only
@@ -301,7 +300,10 @@ impl Merge {
             };
             match cost {
                 Ok(Some(cost)) => left = left.saturating_sub(cost),
-                Ok(None) => return MergeStep::Missing,
+                Ok(None) => {
+                    self.read_ahead.start();
+                    return MergeStep::Missing(self.missing);
+                }
                 Err(blocked) => return blocked.into(),
             }
         }
@@ -359,8 +361,7 @@ impl Merge {
             return Some(self.open_lost(child, bounds.unwrap_or_default(), cut));
         }
         let Some(frame) = cache.pin(&child.page) else {
-            self.missing.clear();
-            self.missing.push(child.page);
+            self.missing = child.page;
             return None;
         };
         let view = PageView::new(cache.pinned(frame));
@@ -383,6 +384,7 @@ impl Merge {
             changed: cut != Cut::default(),
             pushed: false,
             opened_clean,
+            was_read_ahead: self.read_ahead.enter(&child.page),
             cut,
         });
         self.stats.pages_read += 1;
@@ -424,7 +426,9 @@ impl Merge {
             self.freed.push((open.child.page.id, open.child.page.blocks));
             self.replaced_blocks += u64::from(open.child.page.blocks);
         }
+        let (page, was_read_ahead) = (open.child.page, open.was_read_ahead);
         self.leave(open, cache);
+        cache.retire(&page, was_read_ahead);
     }
 
     /// Room for a key: a merge goes through many pages, and allocates for none of them once warm.
@@ -491,7 +495,7 @@ impl Merge {
         }
         let child = view.child(enter);
         if !cache.contains(&child.page) && self.lost != Some(child.page) {
-            self.find_missing(input, cache, depth);
+            self.missing = child.page;
             return None;
         }
         let (mut fence, mut bound) = (self.spare_key(), self.spare_key());
@@ -517,30 +521,6 @@ impl Merge {
         let cost = self.open_page(cache, child, Some((fence, bound)), cut);
         debug_assert!(cost.is_some());
         cost
-    }
-
-    /// Lists the child at the path's end and the children that the changes after it fall into.
-    fn find_missing<I: MergeInput>(&mut self, input: &I, cache: &PageCache, depth: usize) {
-        let open = &self.open[depth];
-        let view = open.view(cache);
-        // No more than will surely still be here when the merge comes to them.
-        let max = READ_AHEAD_MAX.min(cache.room_blocks() / 8).max(1);
-        let mut i = open.index;
-        self.missing.clear();
-        self.missing.push(view.child_page(i));
-        while self.missing.len() < max && i + 1 < open.count {
-            self.key.clear();
-            view.key_into(i + 1, &mut self.key);
-            let Some(key) = input.first_key_from(&self.key) else { return };
-            if open.upper.as_deref().is_some_and(|upper| key >= upper) {
-                return;
-            }
-            i = view.child_index(key).max(i + 1);
-            let page = view.child_page(i);
-            if !cache.expects(&page) {
-                self.missing.push(page);
-            }
-        }
     }
 
     /// Mixes the open leaf's entries with the changes.

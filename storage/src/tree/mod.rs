@@ -45,6 +45,7 @@ pub mod merge;
 mod open;
 pub mod page;
 mod place;
+mod read_ahead;
 pub mod verify;
 pub mod walk;
 

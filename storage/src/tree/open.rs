@@ -74,6 +74,8 @@ pub(super) struct Open {
     pub(super) pushed: bool,
     /// The builder of the page's level was empty when the page was opened.
     pub(super) opened_clean: bool,
+    /// The page is in the cache only because this merge had it read.
+    pub(super) was_read_ahead: bool,
     pub(super) cut: Cut,
 }
 
@@ -82,7 +84,20 @@ impl Open {
     pub(super) fn lost(child: ChildRef, fence: Vec<u8>, upper: Option<Vec<u8>>, cut: Cut) -> Open {
         let (begin, index, count) = (0, 0, 0);
         let (frame, changed, pushed, opened_clean) = (None, true, false, false);
-        Open { child, frame, begin, index, count, fence, upper, changed, pushed, opened_clean, cut }
+        Open {
+            child,
+            frame,
+            begin,
+            index,
+            count,
+            fence,
+            upper,
+            changed,
+            pushed,
+            opened_clean,
+            was_read_ahead: false,
+            cut,
+        }
     }
 
     pub(super) fn view<'c>(&self, cache: &'c PageCache) -> PageView<'c> {

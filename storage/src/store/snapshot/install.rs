@@ -526,7 +526,7 @@ impl Store {
                 }
                 self.grow(run, run.max(RESERVE_BLOCKS), now, work);
             }
-            MergeStep::Missing => unreachable!("a new tree has nothing to read"),
+            MergeStep::Missing(_) => unreachable!("a new tree has nothing to read"),
             MergeStep::Done(tree) => {
                 install.tree = tree;
                 install.pages = install.merge.take_allocated();

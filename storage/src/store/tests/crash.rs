@@ -96,6 +96,15 @@ impl Watch {
         }
     }
 
+    /// Waits while the checkpoint under way paces writes.
+    fn put(&mut self, group: u64, key: &[u8], bytes: usize) {
+        while let Err(refused) = self.rig.put(group, key, bytes) {
+            assert!(refused == Refused::Overloaded && self.points < 10_000, "{refused}");
+            self.turn();
+            self.complete();
+        }
+    }
+
     fn checkpoint(&mut self) {
         let before = self.rig.store.checkpoint.number();
         self.rig.now.0 += 2 * self.rig.config.checkpoint_interval_nanos;
@@ -202,7 +211,7 @@ fn checkpoints_with_writes_in_flight_survive_every_crash_state() {
         for round in 0..3 {
             for number in 0..6 {
                 let bytes = [60, 1400, 3000, 10][(number + round) % 4];
-                watch.rig.put(group, &key(number * 3 + round), bytes).expect("room");
+                watch.put(group, &key(number * 3 + round), bytes);
             }
             let before = watch.rig.store.checkpoint.number();
             watch.rig.now.0 += 2 * watch.rig.config.checkpoint_interval_nanos;
@@ -231,21 +240,21 @@ fn groups_created_and_dropped_survive_every_crash_state() {
         let second = watch.rig.create();
         watch.turn();
         for number in 0..4 {
-            watch.rig.put(first, &key(number), 300).expect("room");
-            watch.rig.put(second, &key(number), 1500).expect("room");
+            watch.put(first, &key(number), 300);
+            watch.put(second, &key(number), 1500);
             watch.turn();
         }
         watch.checkpoint();
-        watch.rig.put(second, &key(9), 10).expect("room");
+        watch.put(second, &key(9), 10);
         watch.turn();
         watch.rig.drop_group(second);
         watch.turn();
         let third = watch.rig.create();
-        watch.rig.put(third, &key(1), 10).expect("room");
+        watch.put(third, &key(1), 10);
         watch.checkpoint();
         watch.rig.drop_group(first);
         let fourth = watch.rig.create();
-        watch.rig.put(fourth, &key(2), 2000).expect("room");
+        watch.put(fourth, &key(2), 2000);
         watch.checkpoint();
         watch.settle();
         watch.report("groups");

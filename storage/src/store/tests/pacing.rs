@@ -170,7 +170,6 @@ fn config() -> StoreConfig {
     config
 }
 
-/// The longest wait, measured: 20.0 ms of simulated time, while checkpoints take 454 ms each.
 #[test]
 fn writes_beyond_the_devices_speed_are_slowed_by_the_checkpoint_and_not_stopped() {
     let device = Device { nanos_each: 60_000, bytes_per_second: 20 << 20, flush_nanos: 3_000_000 };
@@ -182,7 +181,27 @@ fn writes_beyond_the_devices_speed_are_slowed_by_the_checkpoint_and_not_stopped(
     println!("{seen:?}, mean {mean}");
     assert!(seen.checkpoints >= 10 && seen.checkpoint_nanos_max > 300 * Nanos::PER_MILLI);
     assert!(seen.wait_nanos_max <= 30 * Nanos::PER_MILLI);
-    assert!(least * 4 >= mean, "{least} writes in one tenth of a second, {mean} in most");
+    assert!(least * 3 >= 2 * mean, "{least} writes in one tenth of a second, {mean} in most");
+    client.end();
+}
+
+/// Here the overlay is the limit, not the log, and it takes its memory in chunks of 2,000 entries.
+#[test]
+fn saturated_writes_to_a_table_larger_than_memory_are_even() {
+    let device =
+        Device { nanos_each: 20_000, bytes_per_second: 400 << 20, flush_nanos: 10_000_000 };
+    let mut config = StoreConfig { overlay_generation_bytes: 16 << 20, ..config() };
+    (config.log.segments, config.cache_bytes, config.overlay_fill_percent) = (80, 8 << 20, 75);
+    let mut client = Client::new(config, device, 60_000, 900);
+    client.run(2_500, 64);
+    let seen = client.run(2_500, 64);
+    let mean = seen.taken.iter().sum::<u64>() / seen.taken.len() as u64;
+    assert!(
+        seen.checkpoints >= 3 && seen.checkpoint_nanos_max > 300 * Nanos::PER_MILLI,
+        "{seen:?}"
+    );
+    assert!(seen.wait_nanos_max <= 15 * Nanos::PER_MILLI, "{seen:?}");
+    assert!(seen.taken.iter().all(|taken| taken.abs_diff(mean) <= mean / 3), "{seen:?}");
     client.end();
 }
 

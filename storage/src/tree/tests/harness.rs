@@ -213,12 +213,9 @@ impl Store {
             let budget = 1 + self.random.below(300);
             match self.merge.step(&mut input, &mut self.cache, &mut self.space, budget) {
                 MergeStep::Progress => {}
-                MergeStep::Missing => {
-                    let missing = self.merge.missing().to_vec();
-                    assert!(!missing.is_empty());
-                    for page in missing.iter().rev() {
-                        self.read(page);
-                    }
+                MergeStep::Missing(page) => {
+                    let ahead = self.merge.read_ahead(&input, &self.cache).to_vec();
+                    ahead.iter().rev().chain([&page]).for_each(|page| self.read(page));
                 }
                 MergeStep::CacheFull => self.write_pages(),
                 MergeStep::NeedSpace(blocks) => self.grow(blocks).unwrap(),

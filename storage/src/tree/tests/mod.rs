@@ -7,3 +7,4 @@ mod harness;
 mod model;
 mod packing;
 mod pages;
+mod read_ahead;

@@ -223,10 +223,7 @@ fn a_full_disk_stops_the_merge_and_abandoning_it_loses_nothing() {
     let blocks = loop {
         match store.merge.step(&mut input, &mut store.cache, &mut store.space, 1_000) {
             MergeStep::Progress => {}
-            MergeStep::Missing => {
-                let missing = store.merge.missing().to_vec();
-                missing.iter().for_each(|page| store.read(page));
-            }
+            MergeStep::Missing(page) => store.read(&page),
             MergeStep::CacheFull => store.write_pages(),
             MergeStep::NeedSpace(blocks) => break blocks,
             MergeStep::Done(_) => panic!("the file cannot hold it"),

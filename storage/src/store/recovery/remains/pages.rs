@@ -376,7 +376,7 @@ fn load(
                 let grow = space.grow(run, run, OpId(issued)).expect("one growth at a time");
                 space.grown(disk.carry_out(grow).result)?;
             }
-            MergeStep::Missing => unreachable!("a new tree has nothing to read"),
+            MergeStep::Missing(_) => unreachable!("a new tree has nothing to read"),
             MergeStep::Done(tree) => return Ok(tree),
         }
     }

@@ -1,0 +1,38 @@
+//! Followers whose merges are slower than the leader's.
+
+use super::*;
+
+#[test]
+fn followers_that_merge_slowly_slow_the_leader_evenly() {
+    // Log and overlay in the proportion of the defaults.
+    let mut config = StoreConfig { overlay_generation_bytes: 4 << 20, ..store_config() };
+    (config.log.segments, config.overlay_fill_percent) = (64, 75);
+    config.checkpoint_interval_nanos = 3_600 * Nanos::PER_SECOND;
+    let mut world = World::with_stores([MemberRole::Storage; NODES], 5, config);
+    let leader = world.await_leader(false);
+    // 400 writes are offered, 16 at a time.
+    let mut tenth_of_a_second = |are_followers_slow: bool| {
+        let mut taken = 0;
+        for turn in 0..400 {
+            world.now = world.now + Nanos::PER_MILLI / 4;
+            for _ in 0..if turn % 16 == 0 { 16 } else { 0 } {
+                let key = world.random.bits().to_be_bytes();
+                let Node { replication, store, group, .. } = &mut world.nodes[leader];
+                let is_taken = !replication.holds_writes()
+                    && replication.propose(store, *group, &key, Some(&[7; 900])).is_ok();
+                taken += u64::from(is_taken);
+            }
+            for index in 0..NODES {
+                world.nodes[index].disk_ops =
+                    if are_followers_slow && index != leader { turn % 2 } else { 32 };
+                world.turn(index, None);
+            }
+        }
+        taken
+    };
+    (0..25).for_each(|_| _ = tenth_of_a_second(false));
+    let taken: Vec<u64> = (0..90).map(|_| tenth_of_a_second(true)).skip(45).collect();
+    let mean = taken.iter().sum::<u64>() / taken.len() as u64;
+    assert!((50..350).contains(&mean), "the followers are the limit: {taken:?}");
+    assert!(taken.iter().all(|taken| taken.abs_diff(mean) <= mean / 3), "{taken:?}");
+}
