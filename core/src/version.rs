@@ -31,6 +31,8 @@ impl ClusterVersion {
     pub const MOVES: ClusterVersion = ClusterVersion(6);
     /// From it on a replica is rebuilt range by range while it follows the log.
     pub const REBUILDS: ClusterVersion = ClusterVersion(7);
+    /// From it on operators can announce maintenance, and members are demoted to learners.
+    pub const MAINTENANCE: ClusterVersion = ClusterVersion(7);
     /// The newest that this program knows.
     pub const NEWEST: ClusterVersion = ClusterVersion::REBUILDS;
 

@@ -141,7 +141,7 @@ data = "/var/lib/forebay"
 # Availability zone; members of a group stand in different ones where there are enough.
 # az = 0
 # A node that was not heard for so long is taken for lost: its members are replaced on other nodes, by
-# full copies in the end. Longer leaves time for maintenance, and leaves groups with two of three members
+# full copies in the end (but see `forebay admin maintenance`). Longer leaves groups with two of three members
 # meanwhile. The same for all nodes: whichever leads the system group decides.
 # replace_after_seconds = 5
 # Members and leads of groups are spread over the nodes without being asked: so a node that joins takes its share.

@@ -1,9 +1,9 @@
-//! Nodes are emptied while they serve, and take their share when they join.
+//! Nodes are emptied while they serve, are absent for maintenance, and take their share when they join.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use crate::support::nodes::{Layout, Members, Nodes, members_of, wait_for};
+use crate::support::nodes::{Layout, Members, Nodes, members_of, metric, wait_for};
 use crate::support::process::{code, command, stderr, stdout};
 use crate::support::scratch;
 use crate::support::writers::{Load, check, create};
@@ -85,6 +85,37 @@ fn a_node_that_the_others_cannot_replace_is_refused_by_name() {
     assert!(said.contains("nodes to be emptied") && said.contains(&names[1]), "{said}");
     let cancel = ["drain", &names[1], "--cluster", &names[0], "--cancel"];
     assert!(admin(&nodes, &cancel, 0).contains("keeps what it has"));
+    nodes.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_in_maintenance_gets_its_replicas_back_and_nothing_is_copied_elsewhere() {
+    let Some(dir) = scratch() else { return };
+    let mut nodes = Layout::of(4).start(dir.path());
+    nodes.init(3);
+    let names: Vec<String> = nodes.natives.iter().map(ToString::to_string).collect();
+    let table = create(&nodes.connect_to(0..3).await, "ledger", 2).await;
+    admin(&nodes, &["join", &names[3], "--cluster", &names[0]], 0);
+    nodes.wait_until_whole(3);
+    let load = Load::begin_with_reads(&table, 0);
+    admin(&nodes, &["maintenance", &names[1], "--for", "10min"], 0);
+    nodes.end(1);
+    let spare_keeps = |leader: &serde_json::Value| {
+        members_of(leader).into_iter().find(|(place, _)| *place == 3).map(|(_, keeps)| keeps)
+    };
+    nodes.wait_until("log replicas", |leader| spare_keeps(leader).is_some());
+    // The log replicas vote: the groups survive the loss of another node.
+    nodes.kill(2);
+    nodes.wait_for("a leader for each group", |groups| (copies(groups) == [2; 3]).then_some(()));
+    wait_for("shown", || admin(&nodes, &["nodes", &names[0]], 0).contains("in maintenance for"));
+    nodes.restart(2);
+    nodes.restart(1);
+    nodes.wait_until("the old members", |leader| spare_keeps(leader).is_none());
+    nodes.wait_until_whole(3);
+    assert_eq!(metric(&nodes, 3, "snapshots_installed_total"), 0);
+    admin(&nodes, &["maintenance", &names[1], "--end"], 0);
+    assert!(!admin(&nodes, &["moves", &names[0]], 0).contains("maintenance"));
+    check(&table, &load.end().await).await;
     nodes.stop();
 }
 

@@ -10,7 +10,7 @@
 //! proposed behind it until then. A split counts as a configuration, too, with the members that were: so
 //! the slot of the one in force says whether another split came between.
 
-use super::membership::{Configuration, MemberId};
+use super::membership::{Configuration, MemberId, MemberRole};
 use super::message::ConfigurationAt;
 use crate::ids::Slot;
 
@@ -38,6 +38,12 @@ impl Configurations {
     /// Whether this is the only member of every configuration that is known.
     pub(crate) fn is_sole(&self, id: MemberId) -> bool {
         !self.known.is_empty() && self.known.iter().all(|at| at.configuration.is_sole(id))
+    }
+
+    /// Whether any known configuration lists this member as a storage replica.
+    pub(crate) fn ever_stores(&self, id: MemberId) -> bool {
+        let mut listed = self.known.iter().filter_map(|at| at.configuration.find(id));
+        listed.any(|member| member.role == MemberRole::Storage)
     }
 
     /// The newest that is known to be chosen.

@@ -285,7 +285,9 @@ impl Replica {
         let new = known.configuration.changed(change, cluster_azs)?;
         let Role::Leading(leadership) = &self.role else { unreachable!("just looked") };
         match change {
-            Change::Remove { id } if id == self.id => return Err(NotBegun::RemovesLeader),
+            Change::Remove { id } | Change::Demote { id } if id == self.id => {
+                return Err(NotBegun::RemovesLeader);
+            }
             Change::Promote { id } if !self.may_promote(id) => {
                 let applied = leadership.progress(id).map_or(Slot(0), |p| p.applied).0;
                 let chosen = self.acceptor.chosen().0;

@@ -23,6 +23,13 @@
 //!   2 of 3 votes               2 of 3                    3 of 4                   2 of 3
 //! ```
 //!
+//! A member whose node is in announced maintenance is *demoted* to a learner instead of removed. It loses its vote
+//! exactly as a removed one does, but keeps its identity and state, so it only has to catch up:
+//!
+//! ```text
+//!   {A B C}   demote C   {A B} c   add d   {A B d} c   promote c   {A B C d}   remove d   {A B C}
+//! ```
+//!
 //! Invariants of [`Configuration`]: ids, numbers and shards are distinct; at least one member is a
 //! storage replica; learners are log replicas; where the cluster has three AZs or more, no two voters
 //! share one, but for a promoted learner and the one that is about to leave, and for one whose node has moved.
@@ -104,6 +111,11 @@ pub enum Change {
     },
     /// A log replica that has the snapshot and the log after it becomes a storage replica.
     Promote {
+        /// Which.
+        id: MemberId,
+    },
+    /// A storage replica becomes a learner. It keeps its state, on which the group no longer relies.
+    Demote {
         /// Which.
         id: MemberId,
     },
@@ -349,6 +361,14 @@ impl Configuration {
                 }
                 new.members[index].role = MemberRole::Storage;
                 new.learners &= !(1 << index);
+            }
+            Change::Demote { id } => {
+                let index = new.index(id)?;
+                if new.members[index].role == MemberRole::Log {
+                    return Err(ChangeRefused::Unknown { id: id.0 });
+                }
+                new.members[index].role = MemberRole::Log;
+                new.learners |= 1 << index;
             }
             Change::SetAz { id, az } => new.members[new.index(id)?].az = az,
             Change::Remove { id } => new.remove(new.index(id)?),

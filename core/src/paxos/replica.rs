@@ -515,9 +515,9 @@ impl Replica {
     }
 
     /// Whether entries are applied here: on storage replicas, and on log replicas that are on their
-    /// way to become one.
+    /// way to become one, or were demoted, even before they had applied anything.
     pub(super) fn keeps_state(&self) -> bool {
-        self.applied > Slot(0) || (!self.stateless && self.my_role() == Some(MemberRole::Storage))
+        self.applied > Slot(0) || (!self.stateless && self.configurations.ever_stores(self.id))
     }
 
     pub(super) fn my_role(&self) -> Option<MemberRole> {

@@ -62,6 +62,13 @@ pub enum AdminCommand {
         /// It is to be so no longer.
         cancel: bool,
     },
+    /// This node may be absent for maintenance. Only for the shard that leads the system group.
+    Maintenance {
+        /// Which.
+        node_id: [u8; 16],
+        /// For how long from now; 0 ends the maintenance.
+        seconds: u32,
+    },
     /// Which members and leads move? Only for the shard that leads the system group.
     Moves,
     /// These shards' data are gone: another node answers at their addresses. Replaces what was said before.
@@ -220,6 +227,20 @@ pub struct MovesStatus {
     pub moves: Vec<MoveStatus>,
     /// Nodes that are to be emptied.
     pub drains: Vec<DrainStatus>,
+    /// Nodes in maintenance.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub maintenance: Vec<MaintenanceStatus>,
+}
+
+/// A node whose absence is announced.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MaintenanceStatus {
+    /// Its place in the list of nodes.
+    pub place: usize,
+    /// Where it listens.
+    pub node: String,
+    /// Until its replicas are rebuilt elsewhere, if it is still absent then.
+    pub seconds_left: u64,
 }
 
 /// A member on its way.

@@ -354,7 +354,7 @@ impl Replication {
         let Some(known) = known.filter(|_| !member.replica.is_changing()) else {
             return Err(format!("it was planned with the members of slot {slot}, and others are"));
         };
-        if let Change::Remove { id } = change {
+        if let Change::Remove { id } | Change::Demote { id } = change {
             member.check_removal(&known.configuration, id, at.liveness, now)?;
         }
         if !member.replica.holds_lease(at) {

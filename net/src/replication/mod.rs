@@ -103,11 +103,7 @@ use leaving::Leaving;
 use member::Members;
 use snapshot::Snapshots;
 
-pub use admin::{
-    ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, DrainStatus, GroupDescription, HEAT_MAX, MOVES_MAX,
-    MoveStatus, MovesStatus, NodeDescription, NodeSeen, PartitionHeat, ROUTES_PAGE,
-    RouteDescription, RoutesPage, ShardLoad, SplitNote, TableCapacity, TableHeat, TableLoad,
-};
+pub use admin::*;
 pub use compare::{CompareSettings, Comparison, ComparisonStatus, Difference};
 pub use identity::ReplicationIdentity;
 pub use ignored::IgnoredMessages;

@@ -109,6 +109,16 @@ impl Control {
                 }
                 accepted(begun)
             }
+            AdminCommand::Maintenance { node_id, seconds } => {
+                // The request runs again when its item is chosen, and must come to the same end time.
+                let until = caller.asked_at + u64::from(seconds) * Nanos::PER_SECOND;
+                let (lead, _) = self.leads_system(groups, requests)?;
+                let begun = lead.announce_maintenance(&node_id, until, groups.now);
+                if let (_, Some(behind)) = self.leads_system(groups, requests)? {
+                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+                }
+                accepted(begun)
+            }
             AdminCommand::Moves => match self.describe_moves(groups) {
                 Some(moves) => AdminAnswer::Moves(moves),
                 None => AdminAnswer::Refused(NO_LEADER.to_owned()),

@@ -237,6 +237,17 @@ impl Shard {
         self.control.drain(&mut self.groups, &mut self.requests, node_id, cancel)
     }
 
+    /// Announces that a node may be absent for so long; 0 ends its maintenance.
+    ///
+    /// # Errors
+    /// Nothing was begun, for this reason, for people.
+    pub fn announce_maintenance(&mut self, node_id: &[u8; 16], nanos: u64) -> Result<(), String> {
+        let now = self.groups.now;
+        let led = self.control.leads_system(&mut self.groups, &mut self.requests);
+        let (lead, _) = led.map_err(|_| super::nodes::NO_LEADER)?;
+        lead.announce_maintenance(node_id, now + nanos, now)
+    }
+
     /// Whether the shard can serve everything it has.
     #[must_use]
     pub fn is_ready(&self) -> bool {

@@ -294,6 +294,11 @@ impl Control {
                     self.change(groups, ordinal, slot, Change::Promote { id }, now);
                 }
             }
+            MemberStep::Demote { group, slot, member: id } => {
+                if let Some(ordinal) = groups.running(group) {
+                    self.change(groups, ordinal, slot, Change::Demote { id }, now);
+                }
+            }
             MemberStep::SetAz { group, slot, member: id, az } => {
                 if let Some(ordinal) = groups.running(group) {
                     self.change(groups, ordinal, slot, Change::SetAz { id, az }, now);

@@ -19,7 +19,7 @@ use super::groups::Groups;
 use super::metering::Metering;
 use super::nodes::NO_LEADER;
 use super::requests::Requests;
-use crate::replication::{DrainStatus, MOVES_MAX, MoveStatus, MovesStatus};
+use crate::replication::{DrainStatus, MOVES_MAX, MaintenanceStatus, MoveStatus, MovesStatus};
 use crate::system::{DEAD_AFTER_NANOS, UnderWay, peer_of};
 
 /// Between two messages about what groups weigh.
@@ -125,6 +125,11 @@ impl Control {
                 refused: refused.map(|refusal| refusal.to_string()),
             }
         };
+        let maintenance = |(place, until): (usize, Nanos)| MaintenanceStatus {
+            place,
+            node: name(peer_of(place, ShardId(0))),
+            seconds_left: until.since(now).div_ceil(Nanos::PER_SECOND),
+        };
         let moved = placement.moved();
         Some(MovesStatus {
             members_moved: moved.members,
@@ -133,6 +138,7 @@ impl Control {
             moving,
             moves: moves.into_iter().take(MOVES_MAX).map(describe).collect(),
             drains: lead.drains().map(drain).collect(),
+            maintenance: placement.maintenance(now).map(maintenance).collect(),
         })
     }
 }

@@ -272,6 +272,7 @@ impl Control {
             topology: replication.and_then(|replication| replication.topology()).cloned(),
             replace_after_nanos: self.system.replace_after_nanos,
             balances: self.system.balances,
+            unix_millis_at_zero: groups.context.unix_millis_at_zero,
         };
         // The next lead draws others.
         self.system.random_seed = self.system.random_seed.wrapping_mul(0x5851_f42d_4c95_7f2d) | 1;

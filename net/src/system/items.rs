@@ -6,6 +6,7 @@
 //! | `/partitions/` and the table's id, 16 hex digits | lowest hash, group, big-endian | `record`: a [`PartitionRecord`] |
 //! | `/nodes` | | `json`: the [list of nodes](Topology) |
 //! | `/drains` | | `json`: the ids of nodes that are to be emptied. Since version 6 of the cluster |
+//! | `/maintenance` | | `json`: pairs of a node's id and the end of its maintenance, in Unix milliseconds. Since version 7 |
 //!
 //! No table has a name with a slash. All partitions of a table stand together, in the order of their keys
 //! but for those that share a hash, and a partition keeps its key when its upper part is cut off.
@@ -31,6 +32,8 @@ use super::catalog::Partitions;
 pub(crate) const NODES_KEY: &str = "/nodes";
 /// Key of the nodes that are to be emptied.
 pub(super) const DRAINS_KEY: &str = "/drains";
+/// Key of the nodes in maintenance.
+pub(super) const MAINTENANCE_KEY: &str = "/maintenance";
 const PARTITIONS_KEY: &str = "/partitions/";
 const JSON: &str = "json";
 const NAME: &str = "name";
@@ -74,6 +77,13 @@ pub(super) fn drains_item(nodes: &BTreeSet<[u8; 16]>) -> Vec<u8> {
     item.to_bytes().expect("the ids of all nodes that a cluster may have fit")
 }
 
+/// The item of the nodes in maintenance.
+pub(super) fn maintenance_item(nodes: &BTreeMap<[u8; 16], u64>) -> Vec<u8> {
+    let json = serde_json::to_vec(&Vec::from_iter(nodes)).expect("plain data serializes");
+    let item = Item::new().with(NAME, MAINTENANCE_KEY).with(JSON, json);
+    item.to_bytes().expect("all nodes that a cluster may have fit")
+}
+
 /// What an item of the system group says.
 #[derive(Debug)]
 pub(crate) enum Known {
@@ -81,6 +91,8 @@ pub(crate) enum Known {
     Nodes(Option<Topology>),
     /// Nodes that are to be emptied.
     Drains(BTreeSet<[u8; 16]>),
+    /// Nodes in maintenance, and until when.
+    Maintenance(Vec<([u8; 16], u64)>),
     /// A table, whose partitions have items of their own.
     Table(TableRecord),
     /// A table with its partitions.
@@ -106,6 +118,9 @@ pub(crate) fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     if name == Some(DRAINS_KEY.as_bytes()) {
         return read_json(item).map(Known::Drains);
     }
+    if name == Some(MAINTENANCE_KEY.as_bytes()) {
+        return read_json(item).map(Known::Maintenance);
+    }
     if is_partition(key) {
         let Some(ValueRef::B(record)) = item.as_map().get(RECORD) else { return None };
         return PartitionRecord::from_bytes(record).map(Known::Partition);
@@ -127,7 +142,7 @@ pub(crate) fn read_tables<'a>(
     };
     for known in items.filter_map(|(key, item)| read(key, item)) {
         match known {
-            Known::Nodes(_) | Known::Drains(_) => {}
+            Known::Nodes(_) | Known::Drains(_) | Known::Maintenance(_) => {}
             Known::Table(record) => _ = tables.insert(record.id, record),
             Known::Partition(record) => add(record),
             Known::Whole(table) => {

@@ -57,6 +57,11 @@ impl SystemState {
                 self.set_drains(nodes);
                 Ok((1, None))
             }
+            Known::Maintenance(nodes) => {
+                self.maintenance = nodes.into_iter().collect();
+                self.apply_maintenance();
+                Ok((1, None))
+            }
             Known::Table(record) => {
                 loading.tables.insert(record.id, (record, malformed.item, false));
                 Ok((1, None))

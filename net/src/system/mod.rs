@@ -21,6 +21,7 @@
 //! | `placement` | which members groups should have |
 //! | `balance` | where members and leads should go |
 //! | `drains` | nodes that are to be emptied |
+//! | `maintenance` | nodes whose absence is announced |
 //! | `nodes` | how the list of nodes may change |
 //! | `topology` | who is in the cluster, and where |
 //!
@@ -44,6 +45,7 @@ mod divided;
 mod drains;
 mod items;
 mod loading;
+mod maintenance;
 mod members;
 mod nodes;
 mod placement;
@@ -169,6 +171,8 @@ pub(crate) struct Begin {
     pub(crate) replace_after_nanos: u64,
     /// Members and leads are spread over the nodes without being asked.
     pub(crate) balances: bool,
+    /// Wall-clock milliseconds since 1970 at zero of the shard's clock.
+    pub(crate) unix_millis_at_zero: u64,
 }
 
 /// See the module's docs.
@@ -183,6 +187,9 @@ pub(crate) struct SystemState {
     balances: bool,
     /// Nodes that are to be emptied.
     drains: BTreeSet<[u8; 16]>,
+    /// Nodes in maintenance, and until when, in wall-clock milliseconds: the next leader has another clock.
+    maintenance: BTreeMap<[u8; 16], u64>,
+    unix_millis_at_zero: u64,
     loading: Option<Loading>,
     catalog: Catalog,
     pub(crate) placement: Placement,
@@ -216,6 +223,8 @@ impl SystemState {
             version: ClusterVersion::RELEASED,
             balances: begin.balances,
             drains: BTreeSet::new(),
+            maintenance: BTreeMap::new(),
+            unix_millis_at_zero: begin.unix_millis_at_zero,
             loading: Some(Loading::default()),
             catalog: Catalog::default(),
             placement: Placement::new(begin.replace_after_nanos),
@@ -245,6 +254,7 @@ impl SystemState {
         self.placement.set_moves(self.version >= ClusterVersion::MOVES, self.balances);
         self.topology = Some(topology);
         self.apply_drains();
+        self.apply_maintenance();
     }
 
     /// Of the seed that the node drew from the operating system.

@@ -32,12 +32,12 @@
 //! **Members that live** move, too, when a node is to be emptied, or for balance (module `moving`): what they need is
 //! decided by [the balance](super::balance), after everything that was lost is there again.
 //!
+//! **Members on a node in maintenance** are not replaced by a copy: see module `maintenance`.
+//!
 //! Invariants, asserted: an order to a group's leader names the configuration that it was made of;
 //! no member is removed but a dead one, or one of four; no group is left with log replicas only.
-//!
-//! Left out: telling a node that is stopped for maintenance from a dead one: `replace_after_seconds` of the
-//! configuration is for both.
 
+mod maintenance;
 mod moving;
 mod relief;
 mod room;
@@ -162,6 +162,8 @@ pub(crate) struct Placement {
     occupied: Vec<(GroupId, Peer, Nanos)>,
     /// Groups that each shard leads, as far as was reported.
     leads: BTreeMap<Peer, u32>,
+    /// Until when each node is in maintenance, by place.
+    maintenance: BTreeMap<usize, Nanos>,
     relief: Relief,
     pub(crate) balance: Balance,
     moving: Moving,
@@ -237,6 +239,7 @@ impl Placement {
             looked_at: None,
             occupied: Vec::new(),
             leads: BTreeMap::new(),
+            maintenance: BTreeMap::new(),
             relief: Relief::default(),
             balance: Balance::default(),
             moving: Moving::default(),
@@ -427,6 +430,7 @@ impl Placement {
         orders: &mut Vec<(Peer, MemberStep)>,
     ) -> bool {
         self.look(now, see);
+        self.expire_maintenance(now);
         self.occupied.retain(|(_, _, until)| now < *until);
         if let Some(from) = self.all_from.take() {
             let mut all = self.groups.range(from..).map(|(id, _)| *id);
@@ -573,6 +577,7 @@ impl Placement {
             let unreached = report.marks.is_unreached(*place);
             let silent =
                 unreached && (self.is_gone(member.peer) || self.is_lost_to(members, member));
+            let silent = silent && !self.is_awaited(configuration, member);
             member.peer != leader && (report.marks.is_lost(*place) || silent)
         };
         let dead = members.iter().enumerate().find(gone).map(|(_, member)| *member);
@@ -591,7 +596,8 @@ impl Placement {
         }
         let nodes = self.nodes.iter().filter(|node| node.shards > 0).count();
         if dead.is_none() && (left.len() >= MEMBERS_WANTED || nodes < MEMBERS_WANTED) {
-            return self.next_of_whole(id, &left);
+            let after_demotion = self.next_after_demotion(id, &left);
+            return after_demotion.unwrap_or_else(|| self.next_of_whole(id, &left));
         }
         // Who learns already takes the place at once, if it may stand there.
         let learner = learner.filter(|learner| self.is_free(id, learner.peer, &left));
@@ -629,18 +635,26 @@ impl Placement {
             }
         }
         let dead = dead.expect("the group has enough members, or one to remove");
-        let order = MemberStep::Remove { group: id, slot, member: dead.id };
+        let order = match self.is_to_be_demoted(&report, &dead) {
+            true => MemberStep::Demote { group: id, slot, member: dead.id },
+            false => MemberStep::Remove { group: id, slot, member: dead.id },
+        };
         Next::Order(leader, order, RETRY_NANOS)
     }
 
     /// Whether a new member of the group may be on that shard, next to the members `left`.
     fn is_free(&self, group: GroupId, peer: Peer, left: &[Member]) -> bool {
-        let node = node_of(peer);
         let occupied = self.occupied.iter().any(|(id, at, _)| (*id, *at) == (group, peer));
+        self.heard.contains(&peer) && !occupied && self.fits_beside(peer, left)
+    }
+
+    /// Whether the shard shares no node with these members, and no AZ where there are enough.
+    fn fits_beside(&self, peer: Peer, members: &[Member]) -> bool {
+        let node = node_of(peer);
         let shares = |member: &Member| {
             node_of(member.peer) == node || (self.azs() >= 3 && member.az == self.nodes[node].az)
         };
-        self.heard.contains(&peer) && !occupied && !left.iter().any(shares)
+        !members.iter().any(shares)
     }
 
     fn azs(&self) -> usize {

@@ -3,6 +3,7 @@
 
 mod divided;
 mod drains;
+mod maintenance;
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -194,6 +195,7 @@ fn begin(version: ClusterVersion, random_seed: u64) -> SystemState {
         topology: Some(topology(version)),
         replace_after_nanos: DEAD_AFTER_NANOS,
         balances: false,
+        unix_millis_at_zero: 1_000_000,
     })
 }
 

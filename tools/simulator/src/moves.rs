@@ -31,10 +31,16 @@ const PART: u64 = 0x6d_6f76_6573;
 pub(super) const GIVE_BACK_NANOS: u64 = 3 * SECOND;
 /// A node may be taken for lost for so long after somebody has missed it.
 const SUSPECT_NANOS: u64 = 10 * SECOND;
+const MAINTENANCE_NANOS: u64 = 12 * SECOND;
 const MOMENTS: [Moment; 4] = [Moment::Created, Moment::Learning, Moment::Promoted, Moment::Removed];
 
 fn has_all_faults(seed: u64) -> bool {
     seed % 2 == 1
+}
+
+/// Each new drain comes with announced maintenance for all nodes, so absent members are demoted, not removed.
+fn has_maintenance(seed: u64) -> bool {
+    seed % 4 == 3
 }
 
 impl Plan {
@@ -112,6 +118,11 @@ impl World {
         }
         if std::mem::replace(&mut self.moves.agreed, agreed) != agreed {
             self.trace.say(now, || format!("node {leader} has {agreed:?} emptied"));
+            for place in (0..self.options.nodes).filter(|_| has_maintenance(self.options.seed)) {
+                let id = self.nodes[place].node_id();
+                let shard = self.nodes[leader].shard.as_mut().expect("it leads");
+                let _ = shard.announce_maintenance(&id, MAINTENANCE_NANOS);
+            }
         }
         self.turn_soon(leader);
     }

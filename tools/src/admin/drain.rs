@@ -29,7 +29,7 @@ const LOOK: Duration = Duration::from_secs(1);
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// The cluster's nodes, one of which knows who leads the system group.
-struct Cluster {
+pub(super) struct Cluster {
     nodes: Vec<SocketAddr>,
 }
 
@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     /// The leader's answer, once one gives it.
-    fn ask(&self, command: &AdminCommand) -> Result<(SocketAddr, AdminAnswer), Failure> {
+    pub(super) fn ask(&self, command: &AdminCommand) -> Result<(SocketAddr, AdminAnswer), Failure> {
         let begun = Instant::now();
         loop {
             let answer = self.leader().and_then(|leader| Ok((leader, ask(leader, command)?)));
@@ -84,11 +84,29 @@ impl Cluster {
     }
 }
 
+/// The cluster of the node that a command is about, found through that node or through `--cluster`.
+pub(super) fn cluster_around(
+    name: &str,
+    cluster: Option<&str>,
+) -> Result<(Cluster, Topology), Failure> {
+    cluster_of(cluster.unwrap_or(name)).map_err(|failure| {
+        let hint = "; if that node does not answer, name another one: --cluster HOST:PORT";
+        let hint = if cluster.is_none() && failure.exit == Exit::Unreachable { hint } else { "" };
+        Failure::new(failure.exit, format!("{}{hint}", failure.message))
+    })
+}
+
 /// The cluster that a node is in.
 fn cluster_of(name: &str) -> Result<(Cluster, Topology), Failure> {
     let address = resolve(name)?;
     let known = describe(address)?;
     let list = list_of(address, &known)?.clone();
+    let others = list.nodes.iter().filter_map(|node| node.native.first().copied());
+    let nodes = std::iter::once(address).chain(others.filter(|other| *other != address)).collect();
+    Ok((Cluster { nodes }, list))
+}
+
+fn needs_moves(list: &Topology) -> Result<(), Failure> {
     if list.version < ClusterVersion::MOVES {
         let message = format!(
             "members that live move from version {} of the cluster on, and {} is in force: see `forebay admin \
@@ -98,18 +116,13 @@ fn cluster_of(name: &str) -> Result<(Cluster, Topology), Failure> {
         );
         return Err(Failure::new(Exit::Usage, message));
     }
-    let others = list.nodes.iter().filter_map(|node| node.native.first().copied());
-    let nodes = std::iter::once(address).chain(others.filter(|other| *other != address)).collect();
-    Ok((Cluster { nodes }, list))
+    Ok(())
 }
 
 /// Has a node emptied, and watches; or has it keep what it has.
 pub(super) fn drain(name: &str, cluster: Option<&str>, cancel: bool) -> Result<(), Failure> {
-    let (cluster, list) = cluster_of(cluster.unwrap_or(name)).map_err(|failure| {
-        let hint = "; if that node does not answer, name another one: --cluster HOST:PORT";
-        let hint = if cluster.is_none() && failure.exit == Exit::Unreachable { hint } else { "" };
-        Failure::new(failure.exit, format!("{}{hint}", failure.message))
-    })?;
+    let (cluster, list) = cluster_around(name, cluster)?;
+    needs_moves(&list)?;
     let node_id = find(&list, name)?;
     let command = AdminCommand::Drain { node_id, cancel };
     match cluster.ask(&command)? {
@@ -192,7 +205,8 @@ impl Progress {
 
 /// Shows what moves in a cluster.
 pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
-    let (cluster, _) = cluster_of(name)?;
+    let (cluster, list) = cluster_of(name)?;
+    needs_moves(&list)?;
     let mut moves = cluster.moves()?;
     add_copies(&mut moves);
     if json {

@@ -8,6 +8,7 @@
 //! | `table`, `heat` | how much of a table may be used, and how much is |
 //! | `split` | two partitions of one |
 //! | `drain` | a node is emptied; what moves |
+//! | `maintenance` | a node's absence is announced |
 //! | `orders` | what only the leader of the system group can do |
 
 mod drain;
@@ -16,6 +17,7 @@ mod groups;
 mod heat;
 mod init;
 mod join;
+mod maintenance;
 mod nodes;
 mod orders;
 mod rejoin;
@@ -39,6 +41,7 @@ const EXAMPLES: &str = "Examples:
   forebay admin init 10.0.0.1:4700 10.0.0.2:4700 10.0.0.3:4700
   forebay admin join 10.0.0.4:4700 --cluster 10.0.0.1:4700  one more node, which takes its share
   forebay admin drain 10.0.0.1:4700                        empty a node, before it goes for good
+  forebay admin maintenance 10.0.0.1:4700 --for 15min      reboot a node without a rebuild elsewhere
   forebay admin nodes 10.0.0.1:4700                        who is in the cluster, who is not heard
   forebay admin groups 10.0.0.1:4700                       members, leaders, leases, lag, changes
   forebay admin move-leader 10.0.0.1:4700 --group 0 --to 10.0.0.2:4700
@@ -83,6 +86,15 @@ const DRAIN_EXAMPLES: &str = "Examples:
 It goes on whether this command runs or not; asked for again, it shows how far it is. It is refused where the other
 nodes are too few, lack a zone or have no room: let another one join first. An empty node may be stopped, and struck
 out with `forebay admin forget`.";
+
+const MAINTENANCE_EXAMPLES: &str = "Examples:
+  forebay admin maintenance 10.0.0.3:4700 --for 15min
+  forebay admin maintenance 10.0.0.3:4700 --for 2h --cluster 10.0.0.1:4700    extend it while the node is down
+  forebay admin maintenance 10.0.0.3:4700 --end
+
+While the node is absent, log replicas on spare nodes vote in its place, and its groups have two storage replicas.
+When it returns, its replicas catch up and take their places back. If it is still absent when the maintenance ends,
+its replicas are rebuilt elsewhere.";
 
 const TABLE_EXAMPLES: &str = "Examples:
   forebay admin table 10.0.0.1:4700 orders                                        what it has
@@ -186,6 +198,22 @@ enum Command {
         #[arg(long)]
         cancel: bool,
     },
+    /// Announce that a node will be absent, so that its replicas are not rebuilt elsewhere meanwhile
+    #[command(after_help = MAINTENANCE_EXAMPLES)]
+    #[command(group = clap::ArgGroup::new("time").required(true))]
+    Maintenance {
+        /// Where the node listens for clients, or its id
+        node: String,
+        /// For how long from now, such as 90s, 15min or 2h; at most 7d
+        #[arg(long = "for", value_name = "TIME", group = "time", value_parser = maintenance::seconds)]
+        seconds: Option<u32>,
+        /// End the maintenance now
+        #[arg(long, group = "time")]
+        end: bool,
+        /// Another node of the cluster, to be asked if this one does not answer
+        #[arg(long, value_name = "HOST:PORT")]
+        cluster: Option<String>,
+    },
     /// Show which members move to other nodes, and what has moved
     Moves {
         /// Any node of the cluster
@@ -287,6 +315,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Command::EndPlainText { node } => orders::end_plain_text(node),
         Command::Forget { node, cluster } => orders::forget(node, cluster),
         Command::Drain { node, cluster, cancel } => drain::drain(node, cluster.as_deref(), *cancel),
+        Command::Maintenance { node, seconds, cluster, .. } => {
+            maintenance::announce(node, cluster.as_deref(), seconds.unwrap_or(0))
+        }
         Command::Moves { node, json } => drain::show(node, *json),
         Command::Groups { node, json } => groups::show(node, *json),
         Command::Routes { at, table, json } => routes::show(at, table.as_deref(), *json),

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::exchange::ask_all;
 use super::groups::Cluster;
+use super::maintenance;
 use crate::exit::Failure;
 use forebay_core::size::duration;
 
@@ -34,6 +35,9 @@ struct Line {
     unreachable_millis: u64,
     /// What it does for groups; None if it was not asked, or did not answer.
     roles: Option<Roles>,
+    /// What is left of its announced maintenance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    maintenance_seconds_left: Option<u64>,
 }
 
 /// What a node does for the cluster's groups.
@@ -123,6 +127,7 @@ fn line(place: usize, node: &TopologyNode, seen: Option<&NodeSeen>) -> Line {
         version: seen.shown,
         unreachable_millis: seen.missed_millis,
         roles: None,
+        maintenance_seconds_left: None,
     }
 }
 
@@ -156,6 +161,10 @@ fn table(lines: &[Line], in_force: ClusterVersion) -> String {
             ("struck_out", _) => "struck out".to_owned(),
             _ => "lost its data, and is another node now".to_owned(),
         };
+        let state = match line.maintenance_seconds_left {
+            Some(left) => format!("in maintenance for {} more; {state}", duration(left as f64)),
+            None => state,
+        };
         let Line { place, az, node_id, .. } = line;
         text.push_str(&format!("{place:<5} {at:<22} {az:<4} {version:<7} {node_id} {state}\n"));
     }
@@ -175,8 +184,11 @@ pub(super) fn show(name: &str, json: bool) -> Result<(), Failure> {
     let Cluster { known, topology: list } = Cluster::of(name)?;
     let mut lines = lines(&known, &list);
     let roles = roles(&known, &list);
+    let maintenance = maintenance::announced(&known, &list);
     for line in &mut lines {
         line.roles = roles[line.place];
+        let announced = maintenance.iter().find(|node| node.place == line.place);
+        line.maintenance_seconds_left = announced.map(|node| node.seconds_left);
     }
     if json {
         let text = serde_json::to_string_pretty(&lines).expect("plain data serializes");
@@ -220,12 +232,13 @@ mod tests {
         let roles =
             Roles { storage_members: 2, log_members: 1, leads: 2, leads_system_group: true };
         lines[0].roles = Some(roles);
+        lines[2].maintenance_seconds_left = Some(90);
         let text = table(&lines, list.version);
         let leads = "heard; leads 2 group(s), the system group among them; keeps 3 member(s), 1 of them logs only";
         for words in [
             "10.0.0.2:4700",
             "struck out",
-            "not heard for 2.3 s, since 20",
+            "in maintenance for 1 min 30 s more; not heard for 2.3 s, since 20",
             "finish-upgrade",
             leads,
         ] {

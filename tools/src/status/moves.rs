@@ -1,7 +1,7 @@
 //! Members and leads that move, as the shard that decides it tells.
 
 use forebay_core::size::{ByteSize, duration};
-use forebay_net::replication::{DrainStatus, MoveStatus, MovesStatus};
+use forebay_net::replication::{DrainStatus, MaintenanceStatus, MoveStatus, MovesStatus};
 
 use super::table::block;
 
@@ -32,6 +32,9 @@ pub(crate) fn render_moves(text: &mut String, moves: &MovesStatus) {
     };
     let header = ["node", "members left", "bytes", "in the way"];
     block(text, "nodes to be emptied", &header, moves.drains.iter().map(drain).collect());
+    let row = |one: &MaintenanceStatus| vec![one.node.clone(), duration(one.seconds_left as f64)];
+    let rows = moves.maintenance.iter().map(row).collect();
+    block(text, "nodes in maintenance", &["node", "time left"], rows);
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@
 //! | field | used by |
 //! |---|---|
 //! | `group` | all but Watch and Topology |
-//! | `member` | Create, Created, Occupied, Add, Learn, Remove, Promote, SetAz, Holds, Drop, Absent, Unborn |
+//! | `member` | Create, Created, Occupied, Add, Learn, Remove, Promote, Demote, SetAz, Holds, Drop, Absent, Unborn |
 //! | `slot` | orders to a leader: the fence; Noted, Holds: of a configuration; Topology: nodes; others: of a split |
 //! | `ballot` | Report, Noted; Watch: of the system group; Topology: the list's mark, 0 from 3cbff81; Unborn: an epoch |
 //! | `peer` | Add, Learn, HandOver; Unsettled: who asks |
@@ -62,7 +62,7 @@
 //!
 //! What a step does not use is zero, and is not looked at. Steps from Unborn on are sent of groups that were
 //! divided, and so only where all nodes know them; Learn, Loads and SetAz since
-//! [`MOVES`](crate::version::ClusterVersion::MOVES).
+//! [`MOVES`](crate::version::ClusterVersion::MOVES); Demote since version 7.
 
 use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Serialize};
@@ -336,6 +336,15 @@ pub enum MemberStep {
         /// Where.
         az: Az,
     },
+    /// Make a learner of this storage replica, whose node is in maintenance.
+    Demote {
+        /// In which group.
+        group: GroupId,
+        /// Of the configuration that this was planned with.
+        slot: Slot,
+        /// Which.
+        member: MemberId,
+    },
 }
 
 /// The layout on the wire. See the module's docs.
@@ -400,6 +409,10 @@ impl MemberStep {
             }
             MemberStep::Promote { group, slot, member } => {
                 of(9, group, member);
+                frame.slot = slot.0;
+            }
+            MemberStep::Demote { group, slot, member } => {
+                of(23, group, member);
                 frame.slot = slot.0;
             }
             MemberStep::Holds { group, member, slot } => {
@@ -543,6 +556,7 @@ impl ArchivedMemberFrame<'_> {
                 MemberStep::Loads { room_bytes, loads: load::decode(&self.body)? }
             }
             22 => MemberStep::SetAz { group, slot, member, az: Az(self.az.to_native()) },
+            23 => MemberStep::Demote { group, slot, member },
             number => {
                 let number = u16::from(number);
                 return Err(PeerError::Number { what: "step of a member", number });
@@ -615,6 +629,7 @@ mod tests {
             MemberStep::Recorded { group, epoch: u64::MAX },
             MemberStep::Learn { group, slot, member, peer: Peer(256), az: Az(2) },
             MemberStep::SetAz { group, slot, member, az: Az(2) },
+            MemberStep::Demote { group, slot, member },
             MemberStep::Loads { room_bytes: None, loads: Vec::new() },
             MemberStep::Loads {
                 room_bytes: Some(1 << 40),

@@ -161,8 +161,10 @@ impl Placement {
         let configuration = &report.at.configuration;
         let members = configuration.members();
         let newest = members.iter().max_by_key(|member| member.number);
-        let is_moving = members.len() > MEMBERS_WANTED || configuration.votes() < members.len();
-        if let Some(newest) = newest.filter(|_| is_moving) {
+        let is_moving = members.len() > MEMBERS_WANTED;
+        // A voter without the state replaces a lost member, or stands in for one in maintenance.
+        let is_healing = configuration.voters().any(|member| member.role == MemberRole::Log);
+        if let Some(newest) = newest.filter(|_| is_moving && !is_healing) {
             let (from, to, since) = (group.leaves, newest.peer, self.moving.now);
             self.moving.under_way.entry(id).or_insert(UnderWay { from, to, since });
         } else if group.spare.is_none() {

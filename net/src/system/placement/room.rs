@@ -60,7 +60,8 @@ impl Placement {
             let shared = left.iter().any(|member| member.az == *az);
             let elsewhere = dead.is_some_and(|dead| dead.az != *az);
             let drains = self.balance.drains(node_of(*peer));
-            (drains, shared, elsewhere, is_beside_dead(*peer), self.members_on(*peer), *peer)
+            let leaves = drains || self.is_in_maintenance(*peer);
+            (leaves, shared, elsewhere, is_beside_dead(*peer), self.members_on(*peer), *peer)
         };
         let candidates = self.candidates(number, may_be_further);
         candidates.filter(|(peer, _)| self.is_free(id, *peer, left)).min_by_key(rank)

@@ -1,5 +1,6 @@
 //! Clusters in which nodes die and come back and links break at random, and orders and reports are lost.
 
+mod maintenance;
 mod moving;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,6 +77,8 @@ struct World {
     moved: usize,
     /// Members that left although they lived.
     left: usize,
+    /// Orders that have started a copy of a state.
+    copies: usize,
 }
 
 fn storage(members: &[Member]) -> usize {
@@ -107,6 +110,7 @@ impl World {
             removed: 0,
             moved: 0,
             left: 0,
+            copies: 0,
         };
         for index in 0..groups {
             let id = GroupId(index as u64);
@@ -274,7 +278,7 @@ impl World {
         {
             assert_ne!(leads.id, id, "a leader hands over first");
             self.left += usize::from(!known.at.configuration.is_learner(id));
-        } else if let Change::Remove { id } = change {
+        } else if let Change::Remove { id } | Change::Demote { id } = change {
             let member = known.at.configuration.find(id).expect("it was planned with this slot");
             let silent = self.apart(node_of(to), node_of(member.peer));
             let lost = silent.is_none() && !self.works(known, member);
@@ -338,6 +342,9 @@ impl World {
             MemberStep::Remove { group, slot, member } => {
                 self.change(to, group, slot, Change::Remove { id: member });
             }
+            MemberStep::Demote { group, slot, member } => {
+                self.change(to, group, slot, Change::Demote { id: member });
+            }
             MemberStep::SetAz { group, slot, member, az } => {
                 self.change(to, group, slot, Change::SetAz { id: member, az });
             }
@@ -347,6 +354,7 @@ impl World {
                     return;
                 };
                 // The first time it only begins to catch up.
+                self.copies += usize::from(!*caught_up);
                 if std::mem::replace(caught_up, self.down[node_of(*at)].is_none()) {
                     self.change(to, group, slot, Change::Promote { id: member });
                 }

@@ -601,7 +601,12 @@ impl Sim {
             }
             (_, 1) if !logs.is_empty() => Change::Promote { id: self.rng.pick(&logs).id },
             (_, 2) if members.len() > 2 && self.damaged.is_none() => {
-                Change::Remove { id: self.rng.pick(members).id }
+                let id = self.rng.pick(members).id;
+                if learns && learner.is_none() {
+                    Change::Demote { id }
+                } else {
+                    Change::Remove { id }
+                }
             }
             _ => return Ok(()),
         };
