@@ -20,6 +20,7 @@
 
 mod anew;
 mod record;
+mod settings;
 
 use crate::ids::{GroupId, ShardId, TableId};
 use crate::item::{
@@ -33,6 +34,7 @@ use crate::paxos::{Az, CONFIGURATION_AT_BYTES_MAX, ConfigurationAt, MemberId};
 
 pub use anew::{PartitionHere, TableAnew, tables_anew};
 pub use record::{RANGES_MAX, TableRecord, founded_by, partitions_a_range};
+pub use settings::{SETTINGS_BYTES_MAX, TableSettings};
 
 /// Type of a key attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -33,6 +33,8 @@ impl ClusterVersion {
     pub const REBUILDS: ClusterVersion = ClusterVersion(7);
     /// From it on operators can announce maintenance, and members are demoted to learners.
     pub const MAINTENANCE: ClusterVersion = ClusterVersion(7);
+    /// From it on a table's item may hold [settings](crate::table::TableSettings), and MemDS finds tables by name.
+    pub const TABLE_SETTINGS: ClusterVersion = ClusterVersion(7);
     /// The newest that this program knows.
     pub const NEWEST: ClusterVersion = ClusterVersion::REBUILDS;
 

@@ -1,4 +1,4 @@
-//! How expressions are made: the seam where Rust code and, later, the HTTP API's text parser meet.
+//! How expressions are made: the seam where Rust code and the DynamoDB API's text parser meet.
 //!
 //! ```
 //! use forebay_core::expression::{Comparison, ConditionExpression, Operand, Path, UpdateExpression};

@@ -26,7 +26,7 @@
 //!   comparison with it is false, except `<>`.
 //!
 //! Left out on purpose: the text grammar, with its `#name` and `:value` placeholders and its
-//! 4 KB limit, belongs to the HTTP API, which ends in the same [`builder`] as Rust code does.
+//! 4 KB limit, belongs to `forebay-dynamodb`, which ends in the same [`builder`] as Rust code does.
 
 pub mod builder;
 mod condition;

@@ -64,6 +64,7 @@ pub mod number;
 pub mod size;
 
 mod access;
+mod container;
 mod error;
 mod format;
 mod validate;
@@ -74,6 +75,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+pub use container::{Container, ContainerWriter};
 pub use error::ItemError;
 pub use number::{Number, NumberError, NumberRef};
 pub use value::{Item, Map, Value};

@@ -9,7 +9,7 @@
 //! answer's, and behind its archive stands what was consumed, read or written as the request did. DynamoDB's word
 //! for it is ReturnConsumedCapacity. An error says nothing of it.
 
-use super::{EVENTUAL_VERSION, Kind};
+use super::{BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET, EVENTUAL_VERSION, Kind};
 use crate::admission::Units;
 
 /// What is added to a layout's version where the answer says what was consumed.
@@ -19,13 +19,11 @@ const SAYS_CONSUMED: u16 = 2;
 #[must_use]
 pub fn versions_of(kind: Kind) -> &'static [u16] {
     match kind {
-        Kind::Get
-        | Kind::Query
-        | Kind::Scan
-        | Kind::BatchGet
-        | Kind::GetReply
-        | Kind::PageReply
-        | Kind::BatchGetReply => &[1, EVENTUAL_VERSION, 3, 4],
+        Kind::Query | Kind::Scan => &[1, EVENTUAL_VERSION, 3, 4, 5, 6],
+        Kind::PageReply => &[1, EVENTUAL_VERSION, 3, 4, BUDGET_REPLY_VERSION],
+        Kind::Get | Kind::BatchGet | Kind::GetReply | Kind::BatchGetReply => {
+            &[1, EVENTUAL_VERSION, 3, 4]
+        }
         Kind::Put
         | Kind::Delete
         | Kind::Update
@@ -49,8 +47,16 @@ pub fn asking_version(kind: Kind, layout: u16) -> Option<u16> {
 pub fn layout_of(version: u16) -> (u16, bool) {
     match version {
         ..=SAYS_CONSUMED => (version, false),
+        _ if has_budget(version) => (version - BUDGET_VERSION_OFFSET, false),
         _ => (version - SAYS_CONSUMED, true),
     }
+}
+
+/// Whether a request of this version begins with a [`PageBudget`](super::PageBudget).
+#[inline]
+#[must_use]
+pub fn has_budget(version: u16) -> bool {
+    matches!(version, 5 | 6)
 }
 
 /// What stands behind a reply's archive.

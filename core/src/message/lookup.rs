@@ -28,6 +28,12 @@ pub struct Question<'a> {
     pub key: &'a [u8],
 }
 
+impl Question<'_> {
+    /// In place of a table id: `key` is a table's name, and the answer has that table's record. Table ids are odd.
+    /// MemDS servers that predate cluster version 7 know no such table.
+    pub const BY_NAME: u64 = 2;
+}
+
 /// The answers to a [`LookupRequest`].
 #[derive(Debug, Archive, Serialize)]
 pub struct LookupReply<'a> {

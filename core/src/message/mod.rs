@@ -18,6 +18,7 @@
 //! Senders borrow what they send (`&[u8]` is archived in place, without an intermediate copy);
 //! receivers use the `Archived…` types over the received bytes, after validation.
 
+mod budget;
 mod consumed;
 mod error;
 mod eventual;
@@ -27,8 +28,12 @@ pub mod peer;
 mod reply;
 mod request;
 mod routes;
+mod settings;
 
-pub use consumed::{asking_version, consumed_bytes, layout_of, split_consumed, versions_of};
+pub use budget::{BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET, PageBudget};
+pub use consumed::{
+    asking_version, consumed_bytes, has_budget, layout_of, split_consumed, versions_of,
+};
 pub use error::{
     ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCode, ErrorReply, NotLeaderReply,
 };
@@ -61,6 +66,11 @@ pub use request::{
 pub use routes::{
     ArchivedRouteChange, ArchivedRoutesReply, ArchivedRoutesRequest, ArchivedShardPlace,
     RouteChange, RoutesReply, RoutesRequest, ShardPlace, entry_digest,
+};
+pub use settings::{
+    ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedDescribeSettingsRequest,
+    ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest,
+    SettingsReply,
 };
 
 /// What a frame carries. The numbers are the wire's; they are never reused.
@@ -101,6 +111,10 @@ pub enum Kind {
     Routes = 16,
     /// [`GrantsRequest`]
     Grants = 17,
+    /// [`DescribeSettingsRequest`]
+    DescribeSettings = 18,
+    /// [`ConfigureTableRequest`]
+    ConfigureTable = 19,
     /// [`WriteReply`]
     WriteReply = 0x8001,
     /// [`GetReply`]
@@ -125,6 +139,8 @@ pub enum Kind {
     RoutesReply = 0x8010,
     /// [`GrantsReply`]
     GrantsReply = 0x8011,
+    /// [`SettingsReply`]
+    SettingsReply = 0x8012,
     /// [`NotLeaderReply`]
     NotLeaderReply = 0xfffe,
     /// [`ErrorReply`]
@@ -133,7 +149,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, for tables of counters and for tests.
-    pub const ALL: [Kind; 31] = [
+    pub const ALL: [Kind; 34] = [
         Kind::Put,
         Kind::Get,
         Kind::Delete,
@@ -165,6 +181,9 @@ impl Kind {
         Kind::GrantsReply,
         Kind::NotLeaderReply,
         Kind::ErrorReply,
+        Kind::DescribeSettings,
+        Kind::ConfigureTable,
+        Kind::SettingsReply,
     ];
 
     /// The kind with this number, if there is one.
@@ -177,6 +196,20 @@ impl Kind {
     #[must_use]
     pub fn is_request(self) -> bool {
         (self as u16) < 0x8000
+    }
+
+    /// Whether it is a request about tables, which the system group's leader answers.
+    #[must_use]
+    pub fn is_about_tables(self) -> bool {
+        matches!(
+            self,
+            Kind::CreateTable
+                | Kind::DescribeTable
+                | Kind::ListTables
+                | Kind::DeleteTable
+                | Kind::DescribeSettings
+                | Kind::ConfigureTable
+        )
     }
 }
 
@@ -225,6 +258,8 @@ messages! {
     LookupRequest<'a> => Lookup v 1;
     RoutesRequest => Routes v 1;
     GrantsRequest => Grants v 1;
+    DescribeSettingsRequest<'a> => DescribeSettings v 1;
+    ConfigureTableRequest<'a> => ConfigureTable v 1;
     WriteReply<'a> => WriteReply v 1;
     GetReply<'a> => GetReply v 1;
     PageReply<'a> => PageReply v 1;
@@ -237,6 +272,7 @@ messages! {
     LookupReply<'a> => LookupReply v 1;
     RoutesReply<'a> => RoutesReply v 1;
     GrantsReply => GrantsReply v 1;
+    SettingsReply<'a> => SettingsReply v 1;
     NotLeaderReply => NotLeaderReply v 1;
     ErrorReply<'a> => ErrorReply v 1;
 }

@@ -150,14 +150,11 @@ impl Request {
                 | Kind::Scan
                 | Kind::BatchGet
                 | Kind::DescribeTable
+                | Kind::DescribeSettings
                 | Kind::ListTables
                 | Kind::DescribeNode
         );
-        let of_system = matches!(
-            kind,
-            Kind::CreateTable | Kind::DescribeTable | Kind::ListTables | Kind::DeleteTable
-        );
-        Request { writes: !reads, needs_leader, names_partition: !of_system }
+        Request { writes: !reads, needs_leader, names_partition: !kind.is_about_tables() }
     }
 }
 

@@ -1,13 +1,13 @@
 //! What a MemDS server knows: what every shard says that it leads, put together, and the tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 
 use forebay_core::ids::{GroupId, IdMap, TableId};
 use forebay_core::item::ItemRef;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
-    AnswerState, ArchivedLookupRequest, ArchivedRoutesReply, LookupReply, RouteAnswer,
+    AnswerState, ArchivedLookupRequest, ArchivedRoutesReply, LookupReply, Question, RouteAnswer,
     RoutesRequest,
 };
 use forebay_core::routing::{PartitionRecord, RouteMap};
@@ -29,6 +29,19 @@ struct Table {
     by: Peer,
 }
 
+/// Table ids by name.
+#[derive(Debug, Default)]
+struct Names(HashMap<Box<[u8]>, TableId>);
+
+impl Names {
+    /// Removes a table's name, unless a newer table has it by now.
+    fn remove(&mut self, id: TableId, table: Option<Table>) {
+        if let Some(table) = table.filter(|table| self.0.get(table.name.as_bytes()) == Some(&id)) {
+            self.0.remove(table.name.as_bytes());
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Lists {
     partitions: List,
@@ -40,6 +53,7 @@ struct Lists {
 pub(super) struct Directory {
     map: RouteMap,
     tables: IdMap<TableId, Table>,
+    names: Names,
     lists: BTreeMap<Peer, Lists>,
     /// Where each shard serves clients.
     addresses: IdMap<u32, SocketAddr>,
@@ -132,13 +146,13 @@ impl Directory {
         if self.system_leader() != Some(by) {
             return Ok(());
         }
-        let Directory { map, tables, lists, refused, .. } = self;
+        let Directory { map, tables, names, lists, refused, .. } = self;
         let list = &mut lists.entry(by).or_default().tables;
         let is_new = list.take(reply, |id, record| {
             let id = TableId(id);
             let Some(record) = record else {
                 if tables.get(&id).is_some_and(|table| table.by == by) {
-                    tables.remove(&id);
+                    names.remove(id, tables.remove(&id));
                     map.forget(id);
                 }
                 return;
@@ -148,6 +162,7 @@ impl Directory {
             match read.filter(|read| read.id == id) {
                 Some(read) => {
                     let name = read.name.into_boxed_str();
+                    names.0.insert(name.as_bytes().into(), id);
                     tables.insert(id, Table { record: record.into(), name, by });
                 }
                 None => *refused += 1,
@@ -158,7 +173,7 @@ impl Directory {
             self.knows_tables = true;
             let gone = self.tables.iter().filter(|(_, table)| table.by != by);
             for id in gone.map(|(id, _)| *id).collect::<Vec<_>>() {
-                self.tables.remove(&id);
+                self.names.remove(id, self.tables.remove(&id));
                 self.map.forget(id);
             }
         }
@@ -204,12 +219,15 @@ impl Directory {
         send: impl FnOnce(&LookupReply<'_>),
     ) {
         let absent = if is_complete { AnswerState::Unknown } else { AnswerState::NotYet };
-        let Directory { map, tables, addresses, located, .. } = self;
+        let Directory { map, tables, names, addresses, located, .. } = self;
         located.clear();
         let mut found = Vec::with_capacity(request.questions.len());
         let mut table_bytes = 0;
         for question in request.questions.iter() {
-            let (id, key) = (TableId(question.table.to_native()), question.key.get());
+            let (mut id, mut key) = (TableId(question.table.to_native()), question.key.get());
+            if id.0 == Question::BY_NAME {
+                (id, key) = (names.0.get(key).copied().unwrap_or(id), &[]);
+            }
             let table = tables.get(&id).map(|table| &*table.record);
             let begin = located.len();
             table_bytes += table.map_or(0, <[u8]>::len);

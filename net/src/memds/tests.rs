@@ -203,3 +203,35 @@ fn answers_to_many_questions_for_the_longest_keys_fit_into_a_frame() {
         crate::frame::append(&mut crate::machine::SendBuf::new(), 1, reply);
     });
 }
+
+#[test]
+fn a_name_finds_the_table_that_has_it_now() {
+    let named = |directory: &mut Directory| {
+        let name = format!("table-{TABLE}");
+        let questions = vec![Question { table: Question::BY_NAME, key: name.as_bytes() }];
+        let bytes = rkyv::to_bytes::<Failure>(&LookupRequest { questions }).unwrap();
+        let request = rkyv::access::<ArchivedLookupRequest<'_>, Failure>(&bytes).unwrap();
+        let mut found = None;
+        directory.answer(request, true, |reply| {
+            found = Some((
+                AnswerState::from_wire(reply.answers[0].state),
+                reply.answers[0].table.to_vec(),
+            ));
+        });
+        found.expect("it answers")
+    };
+    let mut directory = directory();
+    let (_, first) = table(TABLE);
+    assert_eq!(named(&mut directory), (Some(AnswerState::Known), first.clone()));
+    // A new leader lists a successor under the same name before the old table is dropped.
+    let old = TableRecord::from_item(forebay_core::item::ItemRef::trusted(&first)).unwrap();
+    let second = TableRecord { id: TableId(99), ..old }.to_item().to_bytes().unwrap();
+    tell(&mut directory, TWO, false, 3, &[partition(0, 0, (0, u64::MAX), 2)]).unwrap();
+    tell(&mut directory, TWO, true, 4, &[(99, second.clone())]).unwrap();
+    assert_eq!(
+        (named(&mut directory), directory.tables()),
+        ((Some(AnswerState::Known), second), 1)
+    );
+    tell(&mut directory, TWO, true, 5, &[]).unwrap();
+    assert_eq!(named(&mut directory), (Some(AnswerState::Unknown), Vec::new()));
+}

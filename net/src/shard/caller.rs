@@ -14,13 +14,28 @@ pub(super) struct Caller {
     pub(super) kind: Kind,
     /// An [`Eventual`](forebay_core::message::Eventual) read, whose answer says how old it may be.
     pub(super) eventual: bool,
-    /// Its answer says what was consumed: this, in halves of a unit, as far as it is known yet.
-    pub(super) says_consumed: bool,
+    pub(super) trailer: Trailer,
+    /// What was consumed, in halves of a unit, as far as it is known yet.
     pub(super) consumed_halves: u32,
     pub(super) asked_at: Nanos,
 }
 
+/// What follows the archive in a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trailer {
+    None,
+    /// The capacity that was consumed.
+    Consumed,
+    /// The item bytes that were read for a request with a [`PageBudget`](forebay_core::message::PageBudget).
+    BytesRead,
+}
+
 impl Caller {
+    #[inline]
+    pub(super) fn says_consumed(self) -> bool {
+        self.trailer == Trailer::Consumed
+    }
+
     /// For steps that no client waits for.
     pub(super) fn nobody() -> Caller {
         Caller {
@@ -28,7 +43,7 @@ impl Caller {
             correlation: 0,
             kind: Kind::ErrorReply,
             eventual: false,
-            says_consumed: false,
+            trailer: Trailer::None,
             consumed_halves: 0,
             asked_at: Nanos(0),
         }

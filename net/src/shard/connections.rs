@@ -195,7 +195,7 @@ impl Connections {
         M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
         let Caller { conn, correlation, .. } = caller;
-        if !caller.says_consumed {
+        if !caller.says_consumed() {
             return self.reply(conn, correlation, message);
         }
         let consumed = Units { halves: caller.consumed_halves.into() };

@@ -330,7 +330,7 @@ impl Items {
     /// The size of the item under `self.key`, if a table's capacity or the caller makes it matter and it is at hand.
     #[inline]
     pub(super) fn old_bytes(&self, groups: &Groups, caller: Caller, group: GroupOrdinal) -> usize {
-        if !self.metering.admission.wants_old_size(group.0) && !caller.says_consumed {
+        if !self.metering.admission.wants_old_size(group.0) && !caller.says_consumed() {
             return 0;
         }
         self.bytes_at_hand(groups, group)

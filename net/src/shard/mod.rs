@@ -70,6 +70,7 @@ mod resume;
 mod room;
 mod routes;
 mod sample;
+mod settings;
 mod system;
 mod tables;
 mod unserved;

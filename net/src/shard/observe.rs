@@ -39,6 +39,8 @@ pub const METRIC_NAMES: MetricNames = MetricNames {
         "lookup",
         "routes",
         "grants",
+        "describe_settings",
+        "configure_table",
         "other",
     ],
     replies: &[

@@ -1,6 +1,6 @@
 //! Query and Scan: one page of items in key order.
 //!
-//! A page ends at the caller's limit, at 1 MB of items read, at the end of the range, or at the partition's
+//! A page ends at the caller's limit, at 1 MB of items read or its smaller budget, at the end of the range, or at the partition's
 //! border. When the walk meets an absent page, what was gathered so far waits with the request, and the walk goes
 //! on behind the last key that it took.
 //!
@@ -19,9 +19,9 @@ use forebay_core::admission::Units;
 use forebay_core::expression::{ArchivedCondition, ArchivedProjection};
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyRef};
-use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
 use forebay_core::message::{
-    ArchivedQueryRequest, ArchivedScanRequest, ErrorCode, Lag, Lagging, PageReply,
+    ArchivedQueryRequest, ArchivedScanRequest, BUDGET_REPLY_VERSION, ErrorCode, Kind, Lag, Lagging,
+    PageBudget, PageReply,
 };
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;
@@ -30,6 +30,7 @@ use forebay_storage::store::{GroupOrdinal, RangeEnd, Visit};
 use rkyv::option::ArchivedOption;
 
 use super::Caller;
+use super::caller::Trailer;
 use super::groups::Groups;
 use super::items::Items;
 use super::read::{Consistency, check_projection, damaged};
@@ -37,6 +38,7 @@ use super::refusal::Refusal;
 use super::request::{Outcome, Progress};
 use super::requests::Requests;
 use super::tables::Place;
+use crate::frame;
 
 /// Builders kept for the next Query or Scan.
 const PAGES_KEPT: usize = 16;
@@ -48,6 +50,7 @@ pub(super) struct PageBuilder {
     count: u32,
     scanned: u32,
     item_bytes: usize,
+    budget: PageBudget,
     /// The last key taken; empty before the first.
     last: Vec<u8>,
     error: Option<Refusal>,
@@ -62,7 +65,7 @@ impl PageBuilder {
         self.items.clear();
         (self.count, self.scanned, self.item_bytes) = (0, 0, 0);
         self.last.clear();
-        self.error = None;
+        (self.error, self.budget) = (None, PageBudget::default());
         (self.lag, self.read_from) = (Lag::NONE, None);
     }
 
@@ -89,6 +92,7 @@ impl PageBuilder {
         self.last.clear();
         self.last.extend_from_slice(key);
         match filter.map_or(Ok(true), |filter| filter.evaluate(Some(view))) {
+            Ok(true) if self.budget.count_only => self.count += 1,
             Ok(true) => {
                 let at = self.items.len();
                 self.items.extend_from_slice(&[0; 4]);
@@ -110,7 +114,7 @@ impl PageBuilder {
                 return Visit::Stop;
             }
         }
-        if self.scanned == limit || self.item_bytes >= PAGE_ITEM_BYTES_MAX {
+        if self.scanned == limit || self.item_bytes >= self.budget.item_bytes_max as usize {
             Visit::Stop
         } else {
             Visit::Continue
@@ -152,6 +156,13 @@ fn option<T>(archived: &ArchivedOption<T>) -> Option<&T> {
 }
 
 impl Items {
+    /// An empty page with the budget that the request begins with.
+    pub(super) fn budgeted_page(&mut self, payload: &[u8]) -> Result<Box<Progress>, Refusal> {
+        let budget = PageBudget::from_payload(payload).ok_or_else(Refusal::malformed)?;
+        let page = PageBuilder { budget, ..self.pages.pop().unwrap_or_default() };
+        Ok(Box::new(Progress::Page(page)))
+    }
+
     pub(super) fn query(
         &mut self,
         groups: &mut Groups,
@@ -356,7 +367,20 @@ impl Items {
             resume,
             next_hash,
         };
-        if caller.eventual {
+        if caller.trailer == Trailer::BytesRead {
+            requests.connections.reply_by(caller.conn, |out| {
+                let start = frame::begin(out);
+                frame::archive(out, &reply);
+                out.extend_from_slice(&(page.item_bytes as u64).to_le_bytes());
+                frame::seal(
+                    out,
+                    start,
+                    Kind::PageReply as u16,
+                    BUDGET_REPLY_VERSION,
+                    caller.correlation,
+                );
+            });
+        } else if caller.eventual {
             requests.connections.answer(caller, &Lagging { reply, lag: page.lag });
         } else {
             requests.connections.answer(caller, &reply);

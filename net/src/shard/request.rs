@@ -6,12 +6,12 @@
 
 use forebay_core::message::{
     ArchivedAdminRequest, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
-    ArchivedCreateTableRequest, ArchivedDeleteRequest, ArchivedDeleteTableRequest,
-    ArchivedDescribeNodeRequest, ArchivedDescribeTableRequest, ArchivedEventual,
-    ArchivedGetRequest, ArchivedGrantsRequest, ArchivedListTablesRequest, ArchivedPutRequest,
-    ArchivedQueryRequest, ArchivedRoutesRequest, ArchivedScanRequest, ArchivedUpdateRequest,
-    BatchGetRequest, EVENTUAL_VERSION, ErrorCode, GetRequest, Kind, QueryRequest, ScanRequest,
-    layout_of, versions_of,
+    ArchivedConfigureTableRequest, ArchivedCreateTableRequest, ArchivedDeleteRequest,
+    ArchivedDeleteTableRequest, ArchivedDescribeNodeRequest, ArchivedDescribeSettingsRequest,
+    ArchivedDescribeTableRequest, ArchivedEventual, ArchivedGetRequest, ArchivedGrantsRequest,
+    ArchivedListTablesRequest, ArchivedPutRequest, ArchivedQueryRequest, ArchivedRoutesRequest,
+    ArchivedScanRequest, ArchivedUpdateRequest, BatchGetRequest, EVENTUAL_VERSION, ErrorCode,
+    GetRequest, Kind, QueryRequest, ScanRequest, has_budget, layout_of, versions_of,
 };
 use forebay_core::time::Nanos;
 use forebay_storage::tree::PageRef;
@@ -20,6 +20,7 @@ use rkyv::api::high::HighValidator;
 use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Failure;
 
+use super::caller::Trailer;
 use super::groups::Mark;
 use super::page::PageBuilder;
 use super::read::{Consistency, Gets};
@@ -141,7 +142,11 @@ impl Shard {
             correlation: frame.correlation,
             kind: kind.unwrap_or(Kind::ErrorReply),
             eventual: layout == EVENTUAL_VERSION,
-            says_consumed,
+            trailer: match says_consumed {
+                true => Trailer::Consumed,
+                false if has_budget(frame.message_version) => Trailer::BytesRead,
+                false => Trailer::None,
+            },
             consumed_halves: 0,
             asked_at: now,
         };
@@ -168,7 +173,7 @@ impl Shard {
         let Shard { items, groups, requests, .. } = self;
         // The two kinds that make most of a load are located once, for admission and for their handlers.
         let outcome = match kind {
-            Kind::Get if !is_crowded && !caller.eventual && !caller.says_consumed => {
+            Kind::Get if !is_crowded && !caller.eventual && !caller.says_consumed() => {
                 items.get_soon(groups, requests, caller, frame.payload)
             }
             Kind::Put if !is_crowded && requests.waiting.counts().room == 0 => {
@@ -254,6 +259,12 @@ impl Shard {
         payload: &[u8],
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
+        let progress = match progress {
+            None if caller.trailer == Trailer::BytesRead => {
+                Some(self.items.budgeted_page(payload)?)
+            }
+            progress => progress,
+        };
         if caller.eventual {
             return self.dispatch_eventual(caller, payload, progress);
         }
@@ -348,6 +359,19 @@ impl Shard {
                 &mut self.requests,
                 caller,
                 message::<ArchivedDeleteTableRequest<'_>>(payload)?,
+            ),
+            Kind::DescribeSettings => self.control.describe_settings(
+                &mut self.groups,
+                &mut self.requests,
+                caller,
+                message::<ArchivedDescribeSettingsRequest<'_>>(payload)?,
+            ),
+            Kind::ConfigureTable => self.control.configure_table(
+                &mut self.groups,
+                &mut self.requests,
+                self.items.metering.admission.caps(),
+                caller,
+                message::<ArchivedConfigureTableRequest<'_>>(payload)?,
             ),
             Kind::Admin => {
                 // What was read before a split is answered before it.

@@ -43,7 +43,7 @@ impl Requests {
     /// Says that a write is done, and returns nothing else.
     #[inline]
     pub(super) fn say_written(&mut self, caller: Caller) {
-        match caller.says_consumed {
+        match caller.says_consumed() {
             true => self.connections.answer(caller, &WriteReply { attributes: None }),
             false => {
                 self.connections.reply_alike(caller.conn, caller.correlation, &self.written);

@@ -446,33 +446,26 @@ impl Control {
         caller: Caller,
         request: &ArchivedCreateTableRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        let created_unix_millis =
-            groups.context.unix_millis_at_zero + caller.asked_at.0 / Nanos::PER_MILLI;
+        let created_unix_millis = groups.unix_millis(caller);
         let (lead, behind) = self.leads_system(groups, requests)?;
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
-        let name = request.name.get();
-        validate_table_name(name)?;
-        if lead.named(name).is_some() || lead.is_creating(name) {
-            return Err(Refusal::new(
-                ErrorCode::TableExists,
-                format!("table {name} exists already"),
-            ));
-        }
-        let schema = schema_of(request)?;
-        let (partitions, max) = (request.partitions.to_native(), lead.partitions_max());
-        if partitions > max {
-            return Err(Refusal::new(
-                ErrorCode::InvalidRequest,
-                format!("{partitions} partitions, at most {max}"),
-            ));
-        }
-        let name = name.to_owned();
-        let table = lead.create(NewTable { name, schema, partitions, created_unix_millis });
+        let table = lead.create(new_table(lead, request, created_unix_millis)?);
+        Ok(self.await_description(groups, requests, caller, table))
+    }
+
+    /// Replies with the table's description when its creation or deletion is complete.
+    pub(super) fn await_description(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        table: TableId,
+    ) -> Outcome {
         requests.waiting.push(Wait::Table(table), Request { caller, then: Then::Describe });
         self.run_system(groups, requests, groups.now);
-        Ok(Outcome::Done)
+        Outcome::Done
     }
 
     pub(super) fn describe_table(
@@ -536,14 +529,23 @@ impl Control {
             )
             .retry_after(100 * Nanos::PER_MILLI));
         }
+        if lead.settings(table).is_some_and(|settings| settings.deletion_protection) {
+            return Err(Refusal::constant(
+                ErrorCode::InvalidRequest,
+                "the table has deletion protection; disable it with the DynamoDB API's UpdateTable",
+            ));
+        }
         lead.delete(table);
-        requests.waiting.push(Wait::Table(table), Request { caller, then: Then::Describe });
-        self.run_system(groups, requests, groups.now);
-        Ok(Outcome::Done)
+        Ok(self.await_description(groups, requests, caller, table))
     }
 }
 
 impl Groups {
+    /// The wall-clock time at which a request arrived.
+    pub(super) fn unix_millis(&self, caller: Caller) -> u64 {
+        self.context.unix_millis_at_zero + caller.asked_at.0 / Nanos::PER_MILLI
+    }
+
     /// "The leader is …", as far as it has said so.
     fn no_system_member(&self) -> Refusal {
         let replication = self.replication.as_deref();
@@ -582,8 +584,30 @@ impl Requests {
     }
 }
 
+/// Validates a request to create a table.
+pub(super) fn new_table(
+    lead: &SystemState,
+    request: &ArchivedCreateTableRequest<'_>,
+    created_unix_millis: u64,
+) -> Result<NewTable, Refusal> {
+    let name = request.name.get();
+    validate_table_name(name)?;
+    if lead.named(name).is_some() || lead.is_creating(name) {
+        return Err(Refusal::new(ErrorCode::TableExists, format!("table {name} exists already")));
+    }
+    let schema = schema_of(request)?;
+    let (partitions, max) = (request.partitions.to_native(), lead.partitions_max());
+    if partitions > max {
+        return Err(Refusal::new(
+            ErrorCode::InvalidRequest,
+            format!("{partitions} partitions, at most {max}"),
+        ));
+    }
+    Ok(NewTable { name: name.to_owned(), schema, partitions, created_unix_millis })
+}
+
 /// The table of this name, and where it is in its life.
-fn named(lead: &SystemState, name: &str) -> Result<(TableId, TableStatus), Refusal> {
+pub(super) fn named(lead: &SystemState, name: &str) -> Result<(TableId, TableStatus), Refusal> {
     validate_table_name(name)?;
     if let Some(table) = lead.named(name) {
         return Ok((table.id, table.status));

@@ -10,7 +10,7 @@ use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::ConfigurationAt;
 use forebay_core::routing::{KeyRange, PartitionRecord, Separator};
-use forebay_core::table::{TableDescription, TableRecord, TableStatus};
+use forebay_core::table::{TableDescription, TableRecord, TableSettings, TableStatus};
 
 /// A partition, and what is chosen of it.
 #[derive(Debug)]
@@ -137,6 +137,7 @@ impl Partitions {
 #[derive(Debug)]
 pub(crate) struct Table {
     pub(crate) record: TableRecord,
+    pub(crate) settings: TableSettings,
     pub(crate) partitions: Partitions,
     /// The status that is logged, and in force when that is chosen.
     pub(crate) logged: TableStatus,

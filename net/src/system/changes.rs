@@ -18,8 +18,8 @@ use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_core::paxos::MemberId;
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{
-    Founder, KeySchema, RANGES_MAX, TableRecord, TableStatus, even_range, founded_by,
-    partitions_a_range,
+    Founder, KeySchema, RANGES_MAX, TableRecord, TableSettings, TableStatus, even_range,
+    founded_by, partitions_a_range,
 };
 use forebay_core::time::Nanos;
 
@@ -53,6 +53,7 @@ pub(crate) struct NewTable {
 #[derive(Debug)]
 pub(super) struct Creation {
     pub(super) record: TableRecord,
+    pub(super) settings: TableSettings,
     count: usize,
     partitions: Partitions,
     is_whole: bool,
@@ -148,7 +149,8 @@ impl SystemState {
             count => count as usize,
         };
         let (partitions, is_whole) = (Partitions::default(), !self.writes_partitions());
-        self.creations.push_back(Creation { record, count, partitions, is_whole });
+        let settings = TableSettings::default();
+        self.creations.push_back(Creation { record, settings, count, partitions, is_whole });
         id
     }
 
@@ -166,11 +168,17 @@ impl SystemState {
         if creation.partitions.len() < creation.count {
             return self.creations.push_front(creation);
         }
-        let Creation { record, mut partitions, is_whole, .. } = creation;
+        let Creation { record, settings, mut partitions, is_whole, .. } = creation;
         assert!(partitions.settle(), "even ranges cover all hashes");
         let id = record.id;
         let logged = record.status;
-        self.catalog.insert(Table { record: record.clone(), partitions, logged, is_whole });
+        self.catalog.insert(Table {
+            record: record.clone(),
+            settings,
+            partitions,
+            logged,
+            is_whole,
+        });
         if is_whole {
             self.whole.insert(id);
         }
@@ -269,6 +277,9 @@ impl SystemState {
             Chosen::Active(id) => {
                 if let Some(table) = self.catalog.get_mut(id) {
                     table.record.status = TableStatus::Active;
+                    if table.record.capacity.is_some() {
+                        self.telling.begin(id, now);
+                    }
                 }
                 self.answer(id);
                 self.end_founding(id);

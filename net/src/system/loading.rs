@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
-use forebay_core::table::{TableRecord, TableStatus};
+use forebay_core::table::{TableRecord, TableSettings, TableStatus};
 use forebay_core::time::Nanos;
 
 use super::Topology;
@@ -24,7 +24,7 @@ pub(super) struct Loading {
     /// Items read.
     items: usize,
     /// With the number of the table's item, and whether that holds the partitions.
-    tables: BTreeMap<TableId, (TableRecord, usize, bool)>,
+    tables: BTreeMap<TableId, (TableRecord, TableSettings, usize, bool)>,
     partitions: BTreeMap<TableId, Partitions>,
 }
 
@@ -51,6 +51,7 @@ impl SystemState {
         let loading = self.loading.as_mut().expect("it is loading");
         loading.items += 1;
         let malformed = Malformed { item: loading.items };
+        let settings = || TableSettings::from_item(ItemRef::trusted(item)).map_err(|_| malformed);
         match read(key, item).ok_or(malformed)? {
             Known::Nodes(nodes) => Ok((1, nodes)),
             Known::Drains(nodes) => {
@@ -63,7 +64,7 @@ impl SystemState {
                 Ok((1, None))
             }
             Known::Table(record) => {
-                loading.tables.insert(record.id, (record, malformed.item, false));
+                loading.tables.insert(record.id, (record, settings()?, malformed.item, false));
                 Ok((1, None))
             }
             Known::Partition(record) => {
@@ -75,7 +76,7 @@ impl SystemState {
                 let (table, count) = (description.id, description.partitions.len());
                 let record = TableRecord::from_item(ItemRef::trusted(item));
                 let record = record.map_err(|_| malformed)?;
-                loading.tables.insert(table, (record, malformed.item, true));
+                loading.tables.insert(table, (record, settings()?, malformed.item, true));
                 for partition in &description.partitions {
                     let record = partition.to_record(table).ok_or(malformed)?;
                     let loading = self.loading.as_mut().expect("it is loading");
@@ -91,7 +92,7 @@ impl SystemState {
     pub(crate) fn put_together(&mut self, now: Nanos) -> Result<bool, Malformed> {
         for _ in 0..SLICE {
             let loading = self.loading.as_mut().expect("it is loading");
-            let Some((id, (record, item, is_whole))) = loading.tables.pop_first() else {
+            let Some((id, (record, settings, item, is_whole))) = loading.tables.pop_first() else {
                 // What has no table was not created to the end, or is deleted.
                 let remains = std::mem::take(&mut loading.partitions);
                 let remains = remains.into_values();
@@ -108,7 +109,7 @@ impl SystemState {
             if record.capacity.is_some() {
                 self.telling.begin(id, now);
             }
-            self.catalog.insert(Table { record, partitions, logged: status, is_whole });
+            self.catalog.insert(Table { record, settings, partitions, logged: status, is_whole });
             if is_whole {
                 self.whole.insert(id);
             }

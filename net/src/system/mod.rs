@@ -14,6 +14,7 @@
 //! | `items` | what lies in the group, under which keys |
 //! | `catalog` | tables and partitions in memory |
 //! | `capacity` | how much of a table may be used |
+//! | `settings` | what the DynamoDB API declares about a table |
 //! | `loading` | from the items to the catalog, when a lead begins |
 //! | `changes` | a table's creation and deletion on its way through the shards |
 //! | `members` | who keeps the partitions: written down, and taken over from tables' items |
@@ -49,6 +50,7 @@ mod maintenance;
 mod members;
 mod nodes;
 mod placement;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -83,6 +85,7 @@ pub(crate) use nodes::{name_of, with_newest_version, with_node};
 use placement::Placement;
 pub(crate) use placement::{APART_NANOS, Seen, UnderWay, successor};
 pub use placement::{DEAD_AFTER_NANOS, MEMBERS_WANTED};
+pub(crate) use settings::NotStored;
 pub(crate) use topology::node_of;
 pub use topology::{Joined, Topology, TopologyError, TopologyNode, peer_of};
 
@@ -348,6 +351,7 @@ impl SystemState {
             }
             false => record.to_item(),
         };
+        let item = table.settings.add_to(item);
         let bytes = item.to_bytes().expect("a table's item is far smaller than items may be");
         let mut key = KeyBuf::new();
         system_key(&record.name, &mut key);

@@ -11,7 +11,7 @@ use std::time::Instant;
 use forebay_core::ids::Slot;
 use forebay_core::message::peer::{GroupReport, Marks};
 use forebay_core::paxos::{Az, Change as MemberChange, ConfigurationAt, MemberId};
-use forebay_core::table::{KeySchema, KeyType};
+use forebay_core::table::{KeySchema, KeyType, TableSettings};
 
 use super::*;
 
@@ -415,4 +415,30 @@ fn the_next_version_waits_for_each_node_by_name() {
     assert!(words.contains("place 1") && !words.contains("place 0"), "{words}");
     let all = with_newest_version(&known, |_| Some(ClusterVersion::NEWEST), |_| 0);
     assert_eq!(all.unwrap().unwrap().version, ClusterVersion::NEWEST);
+}
+
+#[test]
+fn settings_need_version_7_follow_their_revisions_and_outlive_a_leader() {
+    let revision = |revision| TableSettings {
+        revision,
+        deletion_protection: true,
+        ..TableSettings::default()
+    };
+    let mut world = World::new(ClusterVersion::MOVES);
+    let table = world.create("table", 2);
+    world.settle();
+    let too_early = Err(NotStored::TooEarly(ClusterVersion::MOVES));
+    assert_eq!(world.state.store_settings(table, revision(1), None), too_early);
+
+    let mut world = World::new(ClusterVersion::TABLE_SETTINGS);
+    let table = world.create("table", 2);
+    world.settle();
+    assert_eq!(world.state.store_settings(table, revision(2), None), Err(NotStored::Conflict));
+    assert_eq!(world.state.store_settings(table, revision(1), None), Ok(true));
+    world.settle();
+    world.lead_anew();
+    world.settle();
+    assert_eq!(world.state.store_settings(table, revision(1), None), Ok(false));
+    let rival = TableSettings { infrequent_access: true, ..revision(1) };
+    assert_eq!(world.state.store_settings(table, rival, None), Err(NotStored::Conflict));
 }

@@ -16,7 +16,7 @@ use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::liveness::Peer;
 use forebay_core::message::*;
 use forebay_core::routing::{PartitionRecord, RouteMap};
-use forebay_core::table::{TableRecord, validate_table_name};
+use forebay_core::table::{TableRecord, TableSettings, validate_table_name};
 use forebay_core::time::Nanos;
 use forebay_net::frame::{self, Frame};
 use forebay_net::machine::SendBuf;
@@ -145,6 +145,13 @@ fn request(kind: Kind, frame: &Frame<'_>) {
         Kind::Routes => {
             frame.message::<ArchivedRoutesRequest>();
         }
+        Kind::DescribeSettings => {
+            frame.message::<ArchivedDescribeSettingsRequest<'_>>();
+        }
+        Kind::ConfigureTable => {
+            let Some(table) = frame.message::<ArchivedConfigureTableRequest<'_>>() else { return };
+            let _ = ItemRef::validate(&table.settings).map(TableSettings::from_item);
+        }
         Kind::Grants => {
             let Some(request) = frame.message::<ArchivedGrantsRequest>() else { return };
             let mut shard = Admission::new(Caps::default(), Nanos(0));
@@ -171,6 +178,10 @@ fn reply(kind: Kind, frame: &Frame<'_>) {
         Kind::GetReply => {
             let reply = message!(frame, ArchivedGetReply, ArchivedLagging of GetReply, reply);
             reply.item.iter().for_each(|bytes| item::run(bytes));
+        }
+        Kind::SettingsReply => {
+            let Some(reply) = frame.message::<ArchivedSettingsReply<'_>>() else { return };
+            let _ = ItemRef::validate(&reply.table).map(TableSettings::from_item);
         }
         Kind::PageReply => {
             let reply = message!(frame, ArchivedPageReply, ArchivedLagging of PageReply, reply);

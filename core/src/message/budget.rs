@@ -1,0 +1,79 @@
+//! Query and Scan with a byte budget, so that a router can join the pages of several partitions into one of 1 MB.
+//!
+//! ```text
+//!   request, version 5 or 6   preamble │ archive of version 1 or 2
+//!   reply, version 5          archive of a PageReply │ item bytes read, u64, little-endian
+//! ```
+//!
+//! An archive's root is at its end, so code that does not need the preamble reads the request as version 1 or 2.
+//!
+//! | offset | bytes | field of the preamble |
+//! |---|---|---|
+//! | 0 | 4 | `item_bytes_max`, little-endian |
+//! | 4 | 1 | `count_only`: 0 or 1 |
+//! | 5 | 11 | zero |
+
+use crate::limits::PAGE_ITEM_BYTES_MAX;
+
+/// What a budget adds to the version of a request's layout.
+pub const BUDGET_VERSION_OFFSET: u16 = 4;
+/// The version of the reply.
+pub const BUDGET_REPLY_VERSION: u16 = 5;
+
+const PREAMBLE_BYTES: usize = 16;
+
+/// How much one page may read, and whether it returns the items.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PageBudget {
+    /// The page ends with the item that reaches this many bytes.
+    pub item_bytes_max: u32,
+    /// The reply counts the items and carries none.
+    pub count_only: bool,
+}
+
+impl Default for PageBudget {
+    /// The budget of a request without a preamble.
+    fn default() -> PageBudget {
+        PageBudget { item_bytes_max: PAGE_ITEM_BYTES_MAX as u32, count_only: false }
+    }
+}
+
+impl PageBudget {
+    /// The bytes that precede the request's archive.
+    #[must_use]
+    pub fn preamble(self) -> [u8; PREAMBLE_BYTES] {
+        let mut bytes = [0; PREAMBLE_BYTES];
+        bytes[..4].copy_from_slice(&self.item_bytes_max.to_le_bytes());
+        bytes[4] = self.count_only.into();
+        bytes
+    }
+
+    /// The budget at the start of a request; None if it is malformed or exceeds the default.
+    #[must_use]
+    pub fn from_payload(payload: &[u8]) -> Option<PageBudget> {
+        let bytes: &[u8; PREAMBLE_BYTES] = payload.first_chunk()?;
+        let item_bytes_max = u32::from_le_bytes(*bytes.first_chunk()?);
+        let budget = PageBudget { item_bytes_max, count_only: bytes[4] == 1 };
+        (budget.preamble() == *bytes && item_bytes_max as usize <= PAGE_ITEM_BYTES_MAX)
+            .then_some(budget)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_preamble_has_its_golden_bytes_and_rejects_others() {
+        let budget = PageBudget { item_bytes_max: 0x0102, count_only: true };
+        let golden = [2, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(budget.preamble(), golden);
+        assert_eq!(PageBudget::from_payload(&golden), Some(budget));
+        assert_eq!(PageBudget::from_payload(&golden[..15]), None);
+        for at in [3, 4, 15] {
+            let mut bad = golden;
+            bad[at] = 2;
+            assert_eq!(PageBudget::from_payload(&bad), None, "{at}");
+        }
+    }
+}

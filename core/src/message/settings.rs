@@ -1,0 +1,45 @@
+//! Requests for a table's [settings](crate::table::TableSettings). The system group's leader answers them.
+
+use rkyv::with::InlineAsBox;
+use rkyv::{Archive, Serialize};
+
+use super::CreateTableRequest;
+
+/// Read a table's record and settings. The reply is a [`SettingsReply`].
+#[derive(Debug, Archive, Serialize)]
+pub struct DescribeSettingsRequest<'a> {
+    /// The table's name.
+    #[rkyv(with = InlineAsBox)]
+    pub name: &'a str,
+}
+
+/// Store a table's settings. Needs cluster version 7.
+#[derive(Debug, Archive, Serialize)]
+pub struct ConfigureTableRequest<'a> {
+    /// Which table.
+    pub table: ConfigureTarget<'a>,
+    /// An item encoding made by [`TableSettings::add_to`](crate::table::TableSettings::add_to).
+    #[rkyv(with = InlineAsBox)]
+    pub settings: &'a [u8],
+    /// The declared capacity also becomes the enforced one.
+    pub enforce_capacity: bool,
+}
+
+/// The table of a [`ConfigureTableRequest`].
+#[derive(Debug, Archive, Serialize)]
+pub enum ConfigureTarget<'a> {
+    /// A table that is created together with its settings. The reply is a [`TableReply`](super::TableReply).
+    New(CreateTableRequest<'a>),
+    /// The table with this id. The reply is a [`SettingsReply`], or
+    /// [`ErrorCode::ConditionFailed`](super::ErrorCode::ConditionFailed) unless the new revision follows the stored one.
+    Existing(u64),
+}
+
+/// A table's record and settings.
+#[derive(Debug, Archive, Serialize)]
+pub struct SettingsReply<'a> {
+    /// One item encoding, from which [`TableRecord`](crate::table::TableRecord) and
+    /// [`TableSettings`](crate::table::TableSettings) each read their attributes.
+    #[rkyv(with = InlineAsBox)]
+    pub table: &'a [u8],
+}

@@ -1,0 +1,104 @@
+//! Table settings: what the DynamoDB API lets an application declare about a table.
+//!
+//! The system group stores them as the attribute `settings` of the table's item, from cluster version 7 on. They are
+//! not part of the [`TableRecord`](super::TableRecord), which every MemDS response carries.
+
+use std::collections::BTreeMap;
+
+use super::{TableError, read_u64};
+use crate::admission::Capacity;
+use crate::item::{Item, ItemRef, Map, Value, ValueRef};
+
+/// Largest encoding of a table's settings: room for DynamoDB's 50 tags in any script.
+pub const SETTINGS_BYTES_MAX: usize = 96 * 1024;
+
+const SETTINGS: &str = "settings";
+const REVISION: &str = "revision";
+const DECLARED: &str = "declared_capacity";
+const PROTECTED: &str = "deletion_protection";
+const INFREQUENT: &str = "infrequent_access";
+const TAGS: &str = "tags";
+
+/// See the module's docs. A table created through the native protocol has the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TableSettings {
+    /// Counts the changes, so that concurrent updates do not overwrite each other.
+    pub revision: u64,
+    /// The billing mode and throughput that the application declared. Only the record's capacity is enforced.
+    pub declared_capacity: Option<Capacity>,
+    /// The table cannot be deleted.
+    pub deletion_protection: bool,
+    /// The table class is `STANDARD_INFREQUENT_ACCESS`; a label without effect on storage.
+    pub infrequent_access: bool,
+    /// Tag values by key.
+    pub tags: BTreeMap<String, String>,
+}
+
+impl TableSettings {
+    /// `item` with the settings as one more attribute, unless they are the default.
+    #[must_use]
+    pub fn add_to(&self, item: Item) -> Item {
+        if *self == TableSettings::default() {
+            return item;
+        }
+        let tag = |(key, value): (&String, &String)| (key.clone(), Value::from(value.as_str()));
+        let mut settings = Item::new()
+            .with(REVISION, self.revision)
+            .with(PROTECTED, self.deletion_protection)
+            .with(INFREQUENT, self.infrequent_access)
+            .with(TAGS, self.tags.iter().map(tag).collect::<Map>());
+        if let Some(capacity) = self.declared_capacity {
+            settings = settings.with(DECLARED, capacity.to_value());
+        }
+        item.with(SETTINGS, settings.0)
+    }
+
+    /// Reads what [`TableSettings::add_to`] wrote.
+    pub fn from_item(item: ItemRef<'_>) -> Result<TableSettings, TableError> {
+        let malformed = || TableError::Malformed { attribute: SETTINGS };
+        let settings = match item.get(SETTINGS) {
+            None => return Ok(TableSettings::default()),
+            Some(ValueRef::M(settings)) => settings,
+            Some(_) => return Err(malformed()),
+        };
+        let declared_capacity = match settings.get(DECLARED) {
+            None => None,
+            Some(ValueRef::M(map)) => Some(Capacity::from_map(map).ok_or_else(malformed)?),
+            Some(_) => return Err(malformed()),
+        };
+        let Some(ValueRef::M(tags)) = settings.get(TAGS) else { return Err(malformed()) };
+        let tags = tags.iter().map(|(key, value)| match value {
+            ValueRef::S(value) => Ok((key.to_owned(), value.to_owned())),
+            _ => Err(malformed()),
+        });
+        Ok(TableSettings {
+            revision: read_u64(settings, REVISION)?,
+            declared_capacity,
+            deletion_protection: settings.get(PROTECTED) == Some(ValueRef::Bool(true)),
+            infrequent_access: settings.get(INFREQUENT) == Some(ValueRef::Bool(true)),
+            tags: tags.collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_round_trip_and_the_default_is_not_stored() {
+        let settings = TableSettings {
+            revision: 3,
+            declared_capacity: Some(Capacity::Provisioned { read_units: 5, write_units: 7 }),
+            deletion_protection: true,
+            infrequent_access: true,
+            tags: [("team".to_owned(), String::new())].into(),
+        };
+        for settings in [settings, TableSettings::default()] {
+            let bytes = settings.add_to(Item::new()).to_bytes().unwrap();
+            let item = ItemRef::validate(&bytes).unwrap();
+            assert_eq!(item.is_empty(), settings.revision == 0);
+            assert_eq!(TableSettings::from_item(item), Ok(settings));
+        }
+    }
+}
