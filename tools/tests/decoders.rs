@@ -73,4 +73,7 @@ each_alone! {
     member,
     recovery,
     shard,
+    http,
+    operation,
+    expression,
 }

@@ -25,10 +25,11 @@ const TOP_LEVEL: [&str; 11] = [
 ];
 
 /// Crates from the lowest to the highest, each by its folder; those of one rank do not know each other.
-const RANKS: [(&str, u8); 8] = [
+const RANKS: [(&str, u8); 9] = [
     ("tools/features", 0),
     ("core", 1),
     ("bench/peers", 1),
+    ("core/dynamodb", 2),
     ("storage", 2),
     ("net", 3),
     ("tools/simulator", 4),
@@ -230,8 +231,7 @@ fn unsafe_code_stays_in_its_files_and_says_why_it_is_sound() {
 #[test]
 fn core_reads_no_clock_and_touches_nothing_outside() {
     let sources = sources();
-    let core: Vec<_> =
-        sources.iter().filter(|source| source.path.starts_with("core/src/")).collect();
+    let core: Vec<_> = sources.iter().filter(|source| source.path.starts_with("core/")).collect();
     let words = [
         "std::time",
         "Instant",
@@ -245,7 +245,9 @@ fn core_reads_no_clock_and_touches_nothing_outside() {
         "rand",
         "libc",
     ];
-    let findings = find_words(&core, Source::production, &words);
+    let mut findings = find_words(&core, Source::production, &words);
+    // serde_json and flate2 use the traits Read and Write on memory.
+    findings.retain(|found| !(found.starts_with("core/dynamodb/") && found.ends_with("std::io")));
     assert_none("core does no I/O, reads no clock, draws no randomness", findings);
 }
 

@@ -15,7 +15,9 @@
 //! random changes would otherwise never get behind it.
 
 pub mod catalog;
+pub mod expression;
 pub mod frame;
+pub mod http;
 pub mod item;
 pub mod key;
 pub mod log;
@@ -23,6 +25,7 @@ pub mod marks;
 pub mod member;
 pub mod message;
 pub mod number;
+pub mod operation;
 pub mod page;
 pub mod partition;
 pub mod peer;
@@ -78,6 +81,9 @@ targets! {
     member: 1_000_000,
     recovery: 4_000,
     shard: 2_500,
+    http: 100_000,
+    operation: 100_000,
+    expression: 50_000,
 }
 
 /// The target of this name.

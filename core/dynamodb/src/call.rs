@@ -1,0 +1,149 @@
+//! One API call, from its HTTP request to its response.
+//!
+//! ```text
+//!   begin ─► resolve table names ─► operation: native requests ⇄ replies ─► respond
+//!                  ▲                     │
+//!                  └── once, uncached ───┘  unknown table, or a key that does not fit the schema
+//! ```
+//!
+//! The router's cache may hold a table that was deleted and created again with another id and schema. Both symptoms
+//! mean that nothing was written, so the call starts again with fresh records.
+//!
+//! *Invariant*: a call responds only when all its tasks are complete.
+
+use std::sync::Arc;
+
+use forebay_core::table::TableRecord;
+
+use crate::error::{Exception, Result};
+use crate::http::{Request, Response};
+use crate::native::{NativeReply, NativeRequest};
+use crate::operations::{self, Context, Next, Operation};
+
+/// How a router serves the API.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// The capacity that CreateTable and UpdateTable declare is enforced.
+    pub enforce_capacity: bool,
+}
+
+/// Work for the router.
+#[derive(Clone, Debug)]
+pub enum Task {
+    /// Look up a table by name.
+    Resolve {
+        /// The name.
+        name: String,
+        /// Wait for MemDS even if the name is cached.
+        is_fresh: bool,
+    },
+    /// Route a request.
+    Send(NativeRequest),
+    /// Complete after so many nanoseconds.
+    Sleep(u64),
+}
+
+/// The result of a [`Task`].
+#[derive(Clone, Debug)]
+pub enum Completion {
+    /// The table that was looked up.
+    Table(Arc<TableRecord>),
+    /// The reply to a request, or the error of a lookup.
+    Reply(NativeReply),
+    /// The time has passed.
+    Slept,
+}
+
+/// What the router does next for a call.
+#[derive(Debug)]
+pub enum Step {
+    /// Start these tasks, and pass each one's index and result to [`Call::complete`], in any order.
+    Submit(Vec<Task>),
+    /// Tasks are still outstanding.
+    Wait,
+    /// The call is over.
+    Respond(Response),
+}
+
+/// See the module's docs.
+#[derive(Debug)]
+pub struct Call {
+    operation: Box<dyn Operation>,
+    context: Context,
+    /// The lookups' results, while some are outstanding.
+    resolving: Vec<Option<Result<Arc<TableRecord>>>>,
+    is_fresh: bool,
+}
+
+impl Call {
+    /// Validates a request. The error is the response to an invalid one.
+    pub fn new(request: Request, options: Options) -> std::result::Result<Call, Response> {
+        let operation =
+            operations::parse(&request.target, &request.body).map_err(|error| error.response())?;
+        let context =
+            Context { options, region: request.region, host: request.host, tables: Vec::new() };
+        Ok(Call { operation, context, resolving: Vec::new(), is_fresh: false })
+    }
+
+    /// The first step.
+    pub fn begin(&mut self) -> Step {
+        let resolve = |name: &String| Task::Resolve { name: name.clone(), is_fresh: self.is_fresh };
+        let tasks: Vec<Task> = self.operation.table_names().iter().map(resolve).collect();
+        if tasks.is_empty() {
+            return self.start();
+        }
+        self.resolving = vec![None; tasks.len()];
+        Step::Submit(tasks)
+    }
+
+    /// Takes the result of the task with this index in the last [`Step::Submit`].
+    ///
+    /// # Panics
+    /// If no such task is outstanding.
+    pub fn complete(&mut self, index: usize, completion: Completion) -> Step {
+        let table = match completion {
+            Completion::Slept => return self.start(),
+            Completion::Reply(reply) if self.resolving.is_empty() => {
+                let next = self.operation.reply(&self.context, index, &reply);
+                let is_stale =
+                    matches!(&next, Err(error) if error.exception == Exception::ResourceNotFound);
+                return self.step(next, is_stale);
+            }
+            Completion::Reply(error) => Err(error.exception(String::new)),
+            Completion::Table(table) => Ok(table),
+        };
+        self.resolving[index] = Some(table);
+        if self.resolving.iter().any(Option::is_none) {
+            return Step::Wait;
+        }
+        match self.resolving.drain(..).flatten().collect::<Result<_>>() {
+            Ok(tables) => self.context.tables = tables,
+            Err(error) => return Step::Respond(error.response()),
+        }
+        self.start()
+    }
+
+    fn start(&mut self) -> Step {
+        let next = self.operation.start(&self.context);
+        let is_stale = next.is_err();
+        self.step(next, is_stale)
+    }
+
+    fn step(&mut self, next: Result<Next>, may_be_stale: bool) -> Step {
+        match next {
+            Ok(Next::Send(requests)) => {
+                Step::Submit(requests.into_iter().map(Task::Send).collect())
+            }
+            Ok(Next::Wait) => Step::Wait,
+            Ok(Next::StartAfter { nanos }) => Step::Submit(vec![Task::Sleep(nanos)]),
+            Ok(Next::Done(body)) => Step::Respond(Response::json(200, body)),
+            Err(_)
+                if may_be_stale && !self.is_fresh && !self.operation.table_names().is_empty() =>
+            {
+                self.is_fresh = true;
+                self.begin()
+            }
+            Err(error) => Step::Respond(error.response()),
+        }
+    }
+}

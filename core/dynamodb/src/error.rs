@@ -1,0 +1,113 @@
+//! DynamoDB's exceptions: type, HTTP status and message.
+
+use std::fmt::Display;
+
+use crate::http::Response;
+use crate::json::ObjectWriter;
+
+/// Messages quote the request; they are cut to this length.
+const MESSAGE_BYTES_MAX: usize = 2048;
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// The exception types that this API returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exception {
+    Serialization,
+    UnknownOperation,
+    Validation,
+    AccessDenied,
+    ConditionalCheckFailed,
+    LimitExceeded,
+    ProvisionedThroughputExceeded,
+    ResourceInUse,
+    ResourceNotFound,
+    TableNotFound,
+    /// A write's outcome is unknown, or the fault is the server's.
+    InternalServerError,
+    /// The request had no effect, and a retry may succeed.
+    ServiceUnavailable,
+}
+
+impl Exception {
+    fn type_name(self) -> String {
+        let service = "com.amazonaws.dynamodb.v20120810";
+        let (namespace, suffix) = match self {
+            Self::Serialization | Self::UnknownOperation | Self::AccessDenied => {
+                ("com.amazon.coral.service", "Exception")
+            }
+            Self::Validation => ("com.amazon.coral.validate", "Exception"),
+            Self::InternalServerError | Self::ServiceUnavailable => (service, ""),
+            _ => (service, "Exception"),
+        };
+        format!("{namespace}#{self:?}{suffix}")
+    }
+
+    fn status(self) -> u16 {
+        match self {
+            Self::InternalServerError => 500,
+            Self::ServiceUnavailable => 503,
+            _ => 400,
+        }
+    }
+}
+
+/// An exception on its way to the client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Error {
+    pub(crate) exception: Exception,
+    pub(crate) message: String,
+    /// One more member of the response: its name and its JSON.
+    pub(crate) member: Option<(&'static str, Vec<u8>)>,
+}
+
+impl Error {
+    pub(crate) fn new(exception: Exception, message: impl Into<String>) -> Error {
+        let mut message = message.into();
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        Error { exception, message, member: None }
+    }
+
+    pub(crate) fn validation(message: impl Into<String>) -> Error {
+        Error::new(Exception::Validation, message)
+    }
+
+    pub(crate) fn invalid_parameter(detail: impl Display) -> Error {
+        Error::validation(format!("One or more parameter values were invalid: {detail}"))
+    }
+
+    pub(crate) fn serialization(message: impl Display) -> Error {
+        Error::new(Exception::Serialization, message.to_string())
+    }
+
+    /// A part of DynamoDB that Forebay lacks.
+    pub(crate) fn unsupported(what: impl Display) -> Error {
+        Error::validation(format!("Forebay does not support {what}"))
+    }
+
+    pub(crate) fn not_found() -> Error {
+        Error::new(Exception::ResourceNotFound, "Requested resource not found")
+    }
+
+    pub(crate) fn response(&self) -> Response {
+        let mut body = ObjectWriter::new();
+        body.string("__type", &self.exception.type_name());
+        // DynamoDB capitalizes the member for these two.
+        let is_capital =
+            matches!(self.exception, Exception::Serialization | Exception::AccessDenied);
+        body.string(if is_capital { "Message" } else { "message" }, &self.message);
+        if let Some((name, json)) = &self.member {
+            body.member(name).extend_from_slice(json);
+        }
+        Response::json(self.exception.status(), body.finish())
+    }
+}
+
+/// The core crate's messages have DynamoDB's wording, but begin in lower case.
+pub(crate) fn capitalized(message: impl Display) -> String {
+    let mut message = message.to_string();
+    if let Some(first) = message.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    message
+}

@@ -1,0 +1,165 @@
+//! The key condition of a Query: checked for its form first, and for the key schema once the table is known.
+
+use forebay_core::expression::{Comparison, Operand, SortKeyCondition, Step};
+use forebay_core::item::Value;
+use forebay_core::key::KeyPart;
+use forebay_core::table::{KeyAttribute, KeySchema};
+
+use super::Node;
+use crate::error::{Error, Result};
+use crate::operations::check_key_bytes;
+
+#[derive(Debug)]
+enum Test {
+    Compare(Comparison, Value),
+    Between(Value, Value),
+    BeginsWith(Value),
+}
+
+/// One or two tests, each of another attribute.
+#[derive(Debug)]
+pub(crate) struct KeyCondition(Vec<(String, Test)>);
+
+impl KeyCondition {
+    pub(crate) fn new(node: Node) -> Result<KeyCondition> {
+        let (mut pending, mut tests) = (vec![node], Vec::<(String, Test)>::new());
+        while let Some(node) = pending.pop() {
+            if let Node::And(nodes) = node {
+                pending.extend(*nodes);
+                continue;
+            }
+            let (name, test) = test_of(node)?;
+            if tests.iter().any(|(other, _)| *other == name) {
+                return Err(Error::validation(
+                    "KeyConditionExpressions must only contain one condition per key",
+                ));
+            }
+            tests.push((name, test));
+        }
+        if tests.len() > 2 {
+            return Err(Error::validation("Conditions can be of length 1 or 2 only"));
+        }
+        Ok(KeyCondition(tests))
+    }
+
+    /// The partition key and the sort key's range, in key form.
+    pub(crate) fn bind(&self, schema: &KeySchema) -> Result<(Vec<u8>, Option<SortKeyCondition>)> {
+        let test = |key: &KeyAttribute| {
+            let found = self.0.iter().find(|(name, _)| *name == key.name).map(|(_, test)| test);
+            let missed = || format!("Query condition missed key schema element: {}", key.name);
+            found.ok_or_else(|| Error::validation(missed()))
+        };
+        let Test::Compare(Comparison::Equal, value) = test(&schema.partition)? else {
+            return Err(not_supported());
+        };
+        let partition_key = key_bytes(&schema.partition, KeyPart::Partition, value)?;
+        if self.0.len() == 1 {
+            return Ok((partition_key, None));
+        }
+        let sort = schema.sort.as_ref().ok_or_else(not_supported)?;
+        let bytes = |value| key_bytes(sort, KeyPart::Sort, value);
+        let range = match test(sort)? {
+            Test::Compare(Comparison::Equal, value) => SortKeyCondition::Equal(bytes(value)?),
+            Test::Compare(Comparison::Less, value) => SortKeyCondition::Less(bytes(value)?),
+            Test::Compare(Comparison::LessOrEqual, value) => {
+                SortKeyCondition::LessOrEqual(bytes(value)?)
+            }
+            Test::Compare(Comparison::Greater, value) => SortKeyCondition::Greater(bytes(value)?),
+            Test::Compare(Comparison::GreaterOrEqual, value) => {
+                SortKeyCondition::GreaterOrEqual(bytes(value)?)
+            }
+            Test::Compare(Comparison::NotEqual, _) => return Err(not_supported()),
+            Test::Between(low, high) => SortKeyCondition::Between(bytes(low)?, bytes(high)?),
+            Test::BeginsWith(prefix) => SortKeyCondition::BeginsWith(bytes(prefix)?),
+        };
+        Ok((partition_key, Some(range)))
+    }
+}
+
+fn test_of(node: Node) -> Result<(String, Test)> {
+    let invalid = |operator: &str| {
+        Err(Error::validation(format!(
+            "Invalid operator used in KeyConditionExpression: {operator}"
+        )))
+    };
+    let (key, test) = match node {
+        Node::Compare(_, Comparison::NotEqual, _) => return invalid("<>"),
+        Node::Compare(Operand::Value(value), how, key) => {
+            (key, Test::Compare(mirrored(how), value))
+        }
+        Node::Compare(key, how, value) => (key, Test::Compare(how, constant(value)?)),
+        Node::Between(key, bounds) => {
+            let [low, high] = *bounds;
+            (key, Test::Between(constant(low)?, constant(high)?))
+        }
+        Node::BeginsWith(key, prefix) => match constant(prefix)? {
+            prefix @ (Value::S(_) | Value::B(_)) => (key, Test::BeginsWith(prefix)),
+            other => {
+                return Err(Error::validation(format!(
+                    "Invalid KeyConditionExpression: Incorrect operand type for operator or function; operator or \
+                     function: begins_with, operand type: {}",
+                    other.type_name()
+                )));
+            }
+        },
+        Node::Not(node) if matches!(*node, Node::Exists(_)) => {
+            return invalid("attribute_not_exists");
+        }
+        Node::Not(_) => return invalid("NOT"),
+        Node::Or(_) => return invalid("OR"),
+        Node::In(..) => return invalid("IN"),
+        Node::Exists(_) => return invalid("attribute_exists"),
+        Node::Type(..) => return invalid("attribute_type"),
+        Node::Contains(..) => return invalid("contains"),
+        Node::And(_) => unreachable!("the caller splits conjunctions"),
+    };
+    match &key {
+        Operand::Path(path) if let [Step::Name(name)] = path.steps() => Ok((name.clone(), test)),
+        Operand::Path(_) => Err(Error::validation(
+            "KeyConditionExpressions cannot have conditions on nested attributes",
+        )),
+        Operand::Size(_) => invalid("size"),
+        Operand::Value(_) => Err(Error::validation(
+            "Invalid condition in KeyConditionExpression: No key attribute specified",
+        )),
+    }
+}
+
+fn constant(operand: Operand) -> Result<Value> {
+    match operand {
+        Operand::Value(value) => Ok(value),
+        _ => Err(Error::validation(
+            "Invalid condition in KeyConditionExpression: Multiple attribute names used in one condition",
+        )),
+    }
+}
+
+/// The comparison with its operands swapped.
+fn mirrored(comparison: Comparison) -> Comparison {
+    match comparison {
+        Comparison::Less => Comparison::Greater,
+        Comparison::LessOrEqual => Comparison::GreaterOrEqual,
+        Comparison::Greater => Comparison::Less,
+        Comparison::GreaterOrEqual => Comparison::LessOrEqual,
+        symmetric => symmetric,
+    }
+}
+
+fn key_bytes(key: &KeyAttribute, part: KeyPart, value: &Value) -> Result<Vec<u8>> {
+    let bytes = match value {
+        _ if value.type_name() != key.key_type.name() => {
+            return Err(Error::invalid_parameter(
+                "Condition parameter type does not match schema type",
+            ));
+        }
+        Value::S(text) => text.as_bytes(),
+        Value::N(number) => number.as_bytes(),
+        Value::B(bytes) => bytes,
+        _ => unreachable!("keys have no other types"),
+    };
+    check_key_bytes(key, part, bytes).map(|()| bytes.to_vec())
+}
+
+fn not_supported() -> Error {
+    Error::validation("Query key condition not supported")
+}

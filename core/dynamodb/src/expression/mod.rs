@@ -1,0 +1,23 @@
+//! DynamoDB's expression grammars: condition, filter, key condition, update and projection.
+//!
+//! ```text
+//!   text ─► lexer ─► parser ─► Node ─┬─► forebay_core::expression::Condition
+//!                      │    legacy ─►┘└─► KeyCondition
+//!                      └─► Update, Projection
+//! ```
+//!
+//! The parser substitutes placeholders as it goes. The core crate's builder checks operand types and paths.
+
+mod key_condition;
+mod lexer;
+mod parser;
+mod placeholders;
+mod reserved;
+mod tree;
+mod update;
+
+pub(crate) use key_condition::KeyCondition;
+pub(crate) use parser::{parse_condition, parse_projection};
+pub(crate) use placeholders::Placeholders;
+pub(crate) use tree::{Node, check_bounds, compile_error};
+pub(crate) use update::{CompiledUpdate, parse_update};

@@ -1,0 +1,120 @@
+//! The grammar of update expressions.
+//!
+//! ```text
+//!   update  = clause { clause }                       each kind of clause at most once
+//!   clause  = SET path "=" value, … | REMOVE path, … | ADD path :value, … | DELETE path :value, …
+//!   value   = operand [ ( "+" | "-" ) operand ]
+//!   operand = path | :value | if_not_exists "(" path "," operand ")" | list_append "(" operand "," operand ")"
+//!           | "(" value ")"
+//! ```
+
+use forebay_core::expression::{SetValue, Update, UpdateExpression, UpdateOperand};
+use forebay_core::item::Value;
+
+use super::lexer::Class;
+use super::parser::Parser;
+use super::tree::attribute_of;
+use super::{Placeholders, compile_error};
+use crate::error::Result;
+
+const PARAMETER: &str = "UpdateExpression";
+
+/// An update, and the top-level attributes that it changes.
+#[derive(Debug)]
+pub(crate) struct CompiledUpdate {
+    pub(crate) update: Update,
+    pub(crate) targets: Vec<String>,
+}
+
+pub(crate) fn parse_update(
+    text: &str,
+    placeholders: &mut Placeholders<'_>,
+) -> Result<CompiledUpdate> {
+    let (update, targets) = Parser::run(PARAMETER, text, placeholders, Parser::update)?;
+    let update = update.compile().map_err(|error| compile_error(PARAMETER, &error))?;
+    Ok(CompiledUpdate { update, targets })
+}
+
+impl Parser<'_, '_> {
+    fn update(&mut self) -> Result<(UpdateExpression, Vec<String>)> {
+        let (mut update, mut targets, mut clauses) =
+            (UpdateExpression::new(), Vec::new(), Vec::new());
+        while clauses.is_empty() || self.peek(0).class != Class::End {
+            let clause = ["SET", "REMOVE", "ADD", "DELETE"].into_iter().find(|it| self.accept(it));
+            let clause = clause.ok_or_else(|| self.syntax_error())?;
+            if clauses.contains(&clause) {
+                self.defer(format_args!(
+                    "The \"{clause}\" section can only be used once in an update expression;"
+                ));
+            }
+            clauses.push(clause);
+            loop {
+                let path = self.path()?;
+                targets.push(attribute_of(&path).to_owned());
+                update = match clause {
+                    "SET" => update.set(path, self.expect("=").and_then(|()| self.set_value())?),
+                    "REMOVE" => update.remove(path),
+                    "ADD" => update.add(path, self.value()?),
+                    _ => update.delete(path, self.value()?),
+                };
+                if !self.accept(",") {
+                    break;
+                }
+            }
+        }
+        Ok((update, targets))
+    }
+
+    fn set_value(&mut self) -> Result<SetValue> {
+        let left = self.set_operand()?;
+        let combine = if self.accept_operator("+") {
+            SetValue::Sum
+        } else if self.accept_operator("-") {
+            SetValue::Difference
+        } else {
+            return Ok(left);
+        };
+        let right = self.set_operand()?;
+        Ok(combine(self.simple(left), self.simple(right)))
+    }
+
+    fn set_operand(&mut self) -> Result<SetValue> {
+        if self.peek(0).text == "(" {
+            return self.parenthesized(Parser::set_value);
+        }
+        if self.peek(0).class == Class::ValuePlaceholder {
+            return self.value().map(SetValue::from);
+        }
+        if !self.is_at_function() {
+            return self.path().map(SetValue::from);
+        }
+        let (name, arguments) = self.function(Parser::set_operand)?;
+        if !super::parser::UPDATE_FUNCTIONS.contains(&name) {
+            self.defer(format_args!(
+                "The function is not allowed in an update expression; function: {name}"
+            ));
+        }
+        let arguments = self.arguments(name, arguments).map(|pair| pair.map(|it| self.simple(it)));
+        Ok(match (name, arguments) {
+            ("list_append", Some([first, second])) => SetValue::ListAppend(first, second),
+            (_, Some([UpdateOperand::Path(path), otherwise])) => {
+                UpdateOperand::if_not_exists(path, otherwise).into()
+            }
+            _ => {
+                self.defer_needs_path(name);
+                Value::Null.into()
+            }
+        })
+    }
+
+    /// Compiled updates compute only at the top of a SET action.
+    fn simple(&mut self, value: SetValue) -> UpdateOperand {
+        let SetValue::Operand(operand) = value else {
+            self.defer(
+                "Forebay does not support list_append, + or - inside another function or operator",
+            );
+            return Value::Null.into();
+        };
+        operand
+    }
+}

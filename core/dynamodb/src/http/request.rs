@@ -1,0 +1,288 @@
+//! Splits a connection's bytes into requests. The work is linear in the input, however it is cut.
+
+use std::io::Read as _;
+
+use flate2::read::MultiGzDecoder;
+
+use super::{Framing, Response};
+use crate::error::Error;
+
+/// DynamoDB's limit. It applies before and after decompression.
+pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Also bounds a chunk's size line and the trailers.
+const HEAD_BYTES_MAX: usize = 16 * 1024;
+const HEADERS_MAX: usize = 100;
+/// An empty input buffer that grew beyond this is freed.
+const KEEP_BYTES: usize = 32 * 1024;
+
+/// The methods that are served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Method {
+    /// An API call.
+    Post,
+    /// `GET` or `HEAD`: a health check.
+    Get,
+}
+
+/// A complete request, with the headers that matter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request {
+    /// The method.
+    pub method: Method,
+    /// `X-Amz-Target`, or empty.
+    pub target: String,
+    /// `Host`, or empty.
+    pub host: String,
+    /// The region in the credential scope of the `Authorization` header.
+    pub region: Option<String>,
+    /// The body, decompressed.
+    pub body: Vec<u8>,
+    /// How the response is to be sent.
+    pub framing: Framing,
+}
+
+/// What the input contains next.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The client waits for [`CONTINUE`](super::CONTINUE) before it sends the body.
+    Continue,
+    /// A complete request.
+    Request(Request),
+    /// The input is invalid: send this and close the connection.
+    Invalid(Response),
+}
+
+/// What is missing of a body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Body {
+    Bytes(usize),
+    ChunkSize,
+    Chunk(usize),
+    ChunkEnd,
+    /// Holds the bytes of trailers so far.
+    Trailers(usize),
+}
+
+#[derive(Debug)]
+struct Partial {
+    request: Request,
+    body: Body,
+    is_gzip: bool,
+    expects_continue: bool,
+}
+
+/// One connection's input.
+#[derive(Debug, Default)]
+pub struct Decoder {
+    input: Vec<u8>,
+    /// Bytes of `input` that were consumed.
+    start: usize,
+    /// Bytes after `start` that are known not to hold the end of the head or line.
+    searched: usize,
+    partial: Option<Partial>,
+}
+
+impl Decoder {
+    /// Appends received bytes.
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.input.drain(..std::mem::take(&mut self.start));
+        self.input.extend_from_slice(bytes);
+    }
+
+    /// The bytes that are held for requests that have not been returned yet.
+    #[must_use]
+    pub fn buffered_bytes(&self) -> usize {
+        self.unread().len() + self.partial.as_ref().map_or(0, |partial| partial.request.body.len())
+    }
+
+    /// Whether no part of a request has arrived.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.partial.is_none() && self.unread().is_empty()
+    }
+
+    /// The next event; None until more bytes arrive. After [`Event::Invalid`] the decoder must not be used.
+    pub fn next_event(&mut self) -> Option<Event> {
+        let event = self.advance().unwrap_or_else(|response| Some(Event::Invalid(response)));
+        if self.unread().is_empty() && self.input.capacity() > KEEP_BYTES {
+            (self.input, self.start) = (Vec::new(), 0);
+        }
+        event
+    }
+
+    fn advance(&mut self) -> Result<Option<Event>, Response> {
+        if self.partial.is_none() {
+            self.partial = self.head()?;
+        }
+        let Some(mut partial) = self.partial.take() else { return Ok(None) };
+        if !self.body(&mut partial)? {
+            let expects_continue = std::mem::take(&mut partial.expects_continue);
+            self.partial = Some(partial);
+            return Ok(expects_continue.then_some(Event::Continue));
+        }
+        if partial.is_gzip {
+            partial.request.body = gunzip(&partial.request.body)?;
+        }
+        Ok(Some(Event::Request(partial.request)))
+    }
+
+    fn unread(&self) -> &[u8] {
+        &self.input[self.start..]
+    }
+
+    /// Consumes the input up to and including `end`, once that has arrived.
+    fn until(&mut self, end: &[u8]) -> Result<Option<&[u8]>, Response> {
+        let window = &self.unread()[..self.unread().len().min(HEAD_BYTES_MAX)];
+        let from = self.searched.saturating_sub(end.len() - 1);
+        let Some(found) = memchr::memmem::find(&window[from..], end) else {
+            self.searched = window.len();
+            return match self.searched {
+                HEAD_BYTES_MAX => Err(invalid(431, "The request's headers exceed 16 KB")),
+                _ => Ok(None),
+            };
+        };
+        let start = self.start;
+        (self.start, self.searched) = (start + from + found + end.len(), 0);
+        Ok(Some(&self.input[start..self.start]))
+    }
+
+    fn head(&mut self) -> Result<Option<Partial>, Response> {
+        // RFC 9112, 2.2: empty lines before a request are ignored.
+        self.start += self.unread().iter().take_while(|byte| b"\r\n".contains(byte)).count();
+        // A TLS handshake or a native frame would otherwise wait for the end of a head.
+        if self.unread().first().is_some_and(|first| !first.is_ascii_uppercase()) {
+            return Err(invalid(400, "This port serves the DynamoDB API over plain HTTP"));
+        }
+        self.until(b"\r\n\r\n")?.map(parse_head).transpose()
+    }
+
+    /// Moves input into the body. True when the body is complete.
+    fn body(&mut self, partial: &mut Partial) -> Result<bool, Response> {
+        let bad_chunk = || invalid(400, "Malformed chunked encoding");
+        let body = &mut partial.request.body;
+        loop {
+            partial.body = match partial.body {
+                Body::Bytes(0) => return Ok(true),
+                Body::Chunk(0) => Body::ChunkEnd,
+                _ if self.unread().is_empty() => return Ok(false),
+                Body::Bytes(missing) => Body::Bytes(missing - self.take(missing, body)),
+                Body::Chunk(missing) => Body::Chunk(missing - self.take(missing, body)),
+                state @ (Body::ChunkSize | Body::ChunkEnd | Body::Trailers(_)) => {
+                    let Some(line) = self.until(b"\r\n")? else { return Ok(false) };
+                    match (state, line) {
+                        (Body::ChunkEnd, b"\r\n") => Body::ChunkSize,
+                        (Body::Trailers(_), b"\r\n") => return Ok(true),
+                        (Body::Trailers(bytes), _) if bytes < HEAD_BYTES_MAX => {
+                            Body::Trailers(bytes + line.len())
+                        }
+                        (Body::ChunkSize, [first, ..]) if first.is_ascii_hexdigit() => {
+                            match httparse::parse_chunk_size(line) {
+                                Ok(httparse::Status::Complete((_, 0))) => Body::Trailers(0),
+                                Ok(httparse::Status::Complete((_, bytes))) => {
+                                    check_size(bytes.saturating_add(body.len() as u64))?;
+                                    Body::Chunk(bytes as usize)
+                                }
+                                _ => return Err(bad_chunk()),
+                            }
+                        }
+                        _ => return Err(bad_chunk()),
+                    }
+                }
+            };
+        }
+    }
+
+    fn take(&mut self, bytes_max: usize, body: &mut Vec<u8>) -> usize {
+        let bytes = bytes_max.min(self.unread().len());
+        body.extend_from_slice(&self.unread()[..bytes]);
+        self.start += bytes;
+        bytes
+    }
+}
+
+fn parse_head(bytes: &[u8]) -> Result<Partial, Response> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut head = httparse::Request::new(&mut headers);
+    match head.parse(bytes) {
+        Ok(httparse::Status::Complete(length)) if length == bytes.len() => {}
+        Err(httparse::Error::TooManyHeaders) => return Err(invalid(431, "Too many headers")),
+        _ => return Err(invalid(400, "Malformed HTTP request")),
+    }
+    let method = match head.method {
+        Some("POST") => Method::Post,
+        Some("GET" | "HEAD") => Method::Get,
+        _ => return Err(invalid(405, "The DynamoDB API takes POST requests")),
+    };
+    let header = |name: &str| {
+        let mut found = head.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
+        match (found.next().map(|header| str::from_utf8(header.value)), found.next()) {
+            (None, _) => Ok(None),
+            (Some(Ok(value)), None) => Ok(Some(value.trim())),
+            _ => Err(invalid(400, &format!("The header {name} is repeated or not UTF-8"))),
+        }
+    };
+    let lists = |name: &str, token: &str| {
+        let found = head.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
+        let mut tokens = found.flat_map(|header| header.value.split(|byte| *byte == b','));
+        tokens.any(|found| found.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
+    };
+    let body = match (header("Transfer-Encoding")?, header("Content-Length")?) {
+        (None, None) => Body::Bytes(0),
+        (None, Some(digits))
+            if !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()) =>
+        {
+            let bytes = digits.parse().unwrap_or(u64::MAX);
+            check_size(bytes)?;
+            Body::Bytes(bytes as usize)
+        }
+        (Some(coding), None) if coding.eq_ignore_ascii_case("chunked") => Body::ChunkSize,
+        _ => return Err(invalid(400, "Invalid Content-Length or Transfer-Encoding")),
+    };
+    let is_gzip = match header("Content-Encoding")?.map(str::to_ascii_lowercase).as_deref() {
+        None | Some("identity") => false,
+        Some("gzip") => true,
+        Some(_) => return Err(invalid(415, "The only supported Content-Encoding is gzip")),
+    };
+    let is_http_1_1 = head.version == Some(1);
+    let framing = Framing {
+        keep_alive: !lists("Connection", "close")
+            && (is_http_1_1 || lists("Connection", "keep-alive")),
+        accepts_gzip: lists("Accept-Encoding", "gzip"),
+        omits_body: head.method == Some("HEAD"),
+    };
+    let request = Request {
+        method,
+        target: header("X-Amz-Target")?.unwrap_or_default().to_owned(),
+        host: header("Host")?.unwrap_or_default().to_owned(),
+        region: header("Authorization")?.and_then(region).map(str::to_owned),
+        body: Vec::new(),
+        framing,
+    };
+    let expects_continue = is_http_1_1 && lists("Expect", "100-continue");
+    Ok(Partial { request, body, is_gzip, expects_continue })
+}
+
+/// The region in `… Credential=KEY/DATE/REGION/dynamodb/aws4_request, …`.
+fn region(authorization: &str) -> Option<&str> {
+    let scope = authorization.split_once("Credential=")?.1.split(',').next()?;
+    let is_name = |region: &&str| region.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    scope.rsplit('/').nth(2).filter(is_name)
+}
+
+fn gunzip(packed: &[u8]) -> Result<Vec<u8>, Response> {
+    let mut body = Vec::new();
+    let read = MultiGzDecoder::new(packed).take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut body);
+    read.map_err(|_| invalid(400, "The body is not valid gzip"))?;
+    check_size(body.len() as u64).map(|()| body)
+}
+
+fn check_size(bytes: u64) -> Result<(), Response> {
+    match bytes > BODY_BYTES_MAX as u64 {
+        true => Err(invalid(413, "The request body exceeds 16 MB")),
+        false => Ok(()),
+    }
+}
+
+fn invalid(status: u16, message: &str) -> Response {
+    Response { status, ..Error::validation(message).response() }
+}

@@ -1,0 +1,10 @@
+//! JSON without a general tree: parameters stay slices of the body until they are read, and attribute values go
+//! directly to and from the item encoding.
+
+mod decode;
+mod encode;
+mod params;
+
+pub(crate) use decode::{decode_item, decode_value};
+pub(crate) use encode::{ObjectWriter, write_item};
+pub(crate) use params::{Members, Params, Raw, parse};

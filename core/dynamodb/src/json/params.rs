@@ -1,0 +1,290 @@
+//! Reads a request's parameters. A wrong JSON type is an error at once; violated constraints are collected and
+//! reported together, in the order in which the parameters are read.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::fmt::{self, Display};
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+
+use serde::Deserialize;
+use serde::de::{self, MapAccess, SeqAccess};
+use serde_json::value::RawValue;
+
+use crate::error::{Error, Result};
+
+/// Entries of one parameter's object or list. No valid request has as many; attribute values do not count.
+const ENTRIES_MAX: usize = 4096;
+
+/// Well-formed JSON that has not been interpreted yet.
+pub(crate) type Raw<'a> = &'a RawValue;
+
+/// The members of an object, sorted by name.
+pub(crate) type Members<'a> = Vec<(Cow<'a, str>, Raw<'a>)>;
+
+pub(crate) fn parse<'a, T: Deserialize<'a>>(raw: Raw<'a>) -> Result<T> {
+    serde_json::from_str(raw.get()).map_err(Error::serialization)
+}
+
+/// A string that is borrowed unless it has escapes.
+#[derive(Deserialize)]
+pub(super) struct Text<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
+
+/// The members of an object that have not been read yet.
+#[derive(Debug)]
+pub(crate) struct Params<'a> {
+    members: Members<'a>,
+    /// What precedes a member's name in messages.
+    path: String,
+    /// Shared by all objects of the request.
+    violations: Rc<RefCell<Vec<String>>>,
+}
+
+impl<'a> Params<'a> {
+    pub(crate) fn of_body(body: &'a [u8]) -> Result<Params<'a>> {
+        let body =
+            str::from_utf8(body).map_err(|_| Error::serialization("The body is not UTF-8"))?;
+        Ok(Params { members: members(body)?, path: String::new(), violations: Rc::default() })
+    }
+
+    /// A nested object, which messages call `path`.
+    pub(crate) fn nested(&self, path: impl Display, raw: Raw<'a>) -> Result<Params<'a>> {
+        let (path, violations) = (format!("{}{path}.", self.path), Rc::clone(&self.violations));
+        Ok(Params { members: members(raw.get())?, path, violations })
+    }
+
+    /// Takes a member; null counts as absent.
+    pub(crate) fn raw(&mut self, name: &str) -> Option<Raw<'a>> {
+        let index = self.members.iter().position(|(key, _)| key == name)?;
+        Some(self.members.remove(index).1).filter(|raw| raw.get() != "null")
+    }
+
+    /// A member, which stays unread.
+    pub(crate) fn peek(&self, name: &str) -> Option<Raw<'a>> {
+        let found = self.members.iter().find(|(key, _)| key == name);
+        found.map(|(_, raw)| *raw).filter(|raw| raw.get() != "null")
+    }
+
+    /// Records a violation if the member is absent.
+    pub(crate) fn require(&mut self, name: &str) -> &mut Self {
+        if self.peek(name).is_none() {
+            self.violation(name, None, "not be null");
+        }
+        self
+    }
+
+    pub(crate) fn get<T: Deserialize<'a>>(&mut self, name: &str) -> Result<Option<T>> {
+        self.raw(name).map(parse).transpose()
+    }
+
+    pub(crate) fn text(&mut self, name: &str) -> Result<Option<Cow<'a, str>>> {
+        Ok(self.get::<Text<'a>>(name)?.map(|text| text.0))
+    }
+
+    /// A string of so many UTF-16 units.
+    pub(crate) fn sized_text(
+        &mut self,
+        name: &str,
+        length: RangeInclusive<usize>,
+    ) -> Result<Option<Cow<'a, str>>> {
+        let text = self.text(name)?;
+        if let Some(text) = &text {
+            self.check_length(name, text, text.encode_utf16().count(), length);
+        }
+        Ok(text)
+    }
+
+    pub(crate) fn integer(
+        &mut self,
+        name: &str,
+        range: RangeInclusive<i64>,
+    ) -> Result<Option<i64>> {
+        let Some(value) = self.get::<i64>(name)? else { return Ok(None) };
+        if value < *range.start() {
+            let rule = format_args!("have value greater than or equal to {}", range.start());
+            self.violation(name, Some(&value), rule);
+        } else if value > *range.end() {
+            let rule = format_args!("have value less than or equal to {}", range.end());
+            self.violation(name, Some(&value), rule);
+        }
+        Ok(Some(value))
+    }
+
+    /// One of `choices`; None also after a violation.
+    pub(crate) fn choice(
+        &mut self,
+        name: &str,
+        choices: &[&'static str],
+    ) -> Result<Option<&'static str>> {
+        let Some(text) = self.text(name)? else { return Ok(None) };
+        let found = choices.iter().copied().find(|choice| *choice == text);
+        if found.is_none() {
+            let rule = format_args!("satisfy enum value set: [{}]", choices.join(", "));
+            self.violation(name, Some(&text), rule);
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn object(&mut self, name: &str) -> Result<Option<Params<'a>>> {
+        self.raw(name).map(|raw| self.nested(camel_case(name), raw)).transpose()
+    }
+
+    /// An object whose keys the caller chooses, in the order of the keys.
+    pub(crate) fn map(&mut self, name: &str) -> Result<Option<Members<'a>>> {
+        self.raw(name).map(|raw| members(raw.get())).transpose()
+    }
+
+    pub(crate) fn list(
+        &mut self,
+        name: &str,
+        length: RangeInclusive<usize>,
+    ) -> Result<Option<Vec<Raw<'a>>>> {
+        let Some(raw) = self.raw(name) else { return Ok(None) };
+        let elements = Params::elements(raw)?;
+        self.check_length(name, &raw.get(), elements.len(), length);
+        Ok(Some(elements))
+    }
+
+    /// A list of objects, each read completely by `read`.
+    pub(crate) fn objects<T>(
+        &mut self,
+        name: &str,
+        length: RangeInclusive<usize>,
+        read: impl Fn(&mut Params<'a>) -> Result<T>,
+    ) -> Result<Option<Vec<T>>> {
+        let Some(elements) = self.list(name, length)? else { return Ok(None) };
+        let object = |(raw, number)| {
+            let mut object =
+                self.nested(format_args!("{}.{number}.member", camel_case(name)), raw)?;
+            let value = read(&mut object)?;
+            object.reject_unread().map(|()| value)
+        };
+        elements.into_iter().zip(1_usize..).map(object).collect::<Result<_>>().map(Some)
+    }
+
+    pub(crate) fn elements(raw: Raw<'a>) -> Result<Vec<Raw<'a>>> {
+        let mut reader = serde_json::Deserializer::from_str(raw.get());
+        de::Deserializer::deserialize_seq(&mut reader, ElementsVisitor)
+            .map_err(Error::serialization)
+    }
+
+    pub(crate) fn check_length(
+        &self,
+        name: &str,
+        value: &dyn Display,
+        length: usize,
+        range: RangeInclusive<usize>,
+    ) {
+        if length < *range.start() {
+            let rule = format_args!("have length greater than or equal to {}", range.start());
+            self.violation(name, Some(value), rule);
+        } else if length > *range.end() {
+            let rule = format_args!("have length less than or equal to {}", range.end());
+            self.violation(name, Some(value), rule);
+        }
+    }
+
+    /// Records that a member must `rule`.
+    pub(crate) fn violation(&self, name: &str, value: Option<&dyn Display>, rule: impl Display) {
+        // The value is cut so that the rule fits into the message.
+        let value = value.map_or_else(|| "null".to_owned(), |value| format!("'{value:.1100}'"));
+        self.violations.borrow_mut().push(format!(
+            "Value {value} at '{:.600}{}' failed to satisfy constraint: Member must {rule}",
+            self.path,
+            camel_case(name)
+        ));
+    }
+
+    /// Fails if a constraint was violated anywhere in the request so far.
+    pub(crate) fn check_constraints(&self) -> Result<()> {
+        let violations = self.violations.borrow();
+        let plural = match violations.len() {
+            0 => return Ok(()),
+            1 => "",
+            _ => "s",
+        };
+        let (count, all) = (violations.len(), violations.join("; "));
+        Err(Error::validation(format!("{count} validation error{plural} detected: {all}")))
+    }
+
+    /// Fails if a member is left that no code has read.
+    pub(crate) fn reject_unread(&self) -> Result<()> {
+        match self.members.iter().find(|(_, raw)| raw.get() != "null") {
+            Some((name, _)) => Err(Error::unsupported(format_args!("the parameter {name}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Both checks, once all members have been read.
+    pub(crate) fn finish(&self) -> Result<()> {
+        self.check_constraints()?;
+        self.reject_unread()
+    }
+}
+
+fn camel_case(name: &str) -> String {
+    let mut name = name.to_owned();
+    if let Some(first) = name.get_mut(..1) {
+        first.make_ascii_lowercase();
+    }
+    name
+}
+
+fn members(json: &str) -> Result<Members<'_>> {
+    let mut reader = serde_json::Deserializer::from_str(json);
+    let members = de::Deserializer::deserialize_map(&mut reader, MembersVisitor);
+    let members = members.and_then(|members| reader.end().map(|()| members));
+    let mut members = members.map_err(Error::serialization)?;
+    members.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    match members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+        Some(pair) => Err(Error::serialization(format_args!("Duplicate key: {}", pair[0].0))),
+        None => Ok(members),
+    }
+}
+
+fn push_bounded<T, E: de::Error>(entries: &mut Vec<T>, entry: T) -> std::result::Result<(), E> {
+    if entries.len() == ENTRIES_MAX {
+        return Err(E::custom(format_args!("A parameter has more than {ENTRIES_MAX} entries")));
+    }
+    entries.push(entry);
+    Ok(())
+}
+
+struct MembersVisitor;
+
+impl<'a> de::Visitor<'a> for MembersVisitor {
+    type Value = Members<'a>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> std::result::Result<Self::Value, A::Error> {
+        let mut members = Vec::new();
+        while let Some((Text(name), raw)) = map.next_entry()? {
+            push_bounded(&mut members, (name, raw))?;
+        }
+        Ok(members)
+    }
+}
+
+struct ElementsVisitor;
+
+impl<'a> de::Visitor<'a> for ElementsVisitor {
+    type Value = Vec<Raw<'a>>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(
+        self,
+        mut list: A,
+    ) -> std::result::Result<Self::Value, A::Error> {
+        let mut elements = Vec::new();
+        while let Some(raw) = list.next_element()? {
+            push_bounded(&mut elements, raw)?;
+        }
+        Ok(elements)
+    }
+}

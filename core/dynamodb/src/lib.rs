@@ -1,0 +1,38 @@
+//! The DynamoDB API, translated to Forebay's native protocol. No I/O, no clock, no randomness: a router thread
+//! owns the sockets and drives these state machines.
+//!
+//! ```text
+//!   bytes ─► http::Decoder ─► http::Request ─► Call ─► Step::Submit ─► table names, native requests
+//!                                               ▲ │
+//!                                  Completion ──┘ └──► Step::Respond ─► http::Response ─► bytes
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | [`http`] | HTTP/1.1 framing |
+//! | `json` | request parameters, and attribute values to and from the item encoding |
+//! | `expression` | the five expression grammars |
+//! | `legacy` | the parameters that expressions replaced |
+//! | `operations` | one state machine for each operation |
+//! | `call` | table name resolution around an operation |
+//! | `native` | native requests and replies |
+//! | `error` | DynamoDB's exceptions |
+//!
+//! A request is checked in DynamoDB's order: JSON types, member constraints (all violations in one message),
+//! values and expressions, the table's existence, and last its key schema. A parameter that no code reads is an
+//! error, so none is ignored.
+#![forbid(unsafe_code)]
+
+mod call;
+mod error;
+mod expression;
+pub mod http;
+mod json;
+mod legacy;
+mod native;
+mod operations;
+#[cfg(test)]
+mod tests;
+
+pub use call::{Call, Completion, Options, Step, Task};
+pub use native::{NativeReply, NativeRequest};

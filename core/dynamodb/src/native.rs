@@ -1,0 +1,173 @@
+//! Native requests and replies, as a router forwards them, and the exception for each native error.
+
+use forebay_core::admission::{Cause, Units};
+use forebay_core::item::ItemRef;
+use forebay_core::message::{
+    ArchivedErrorReply, ErrorCode, Kind, Message, asking_version, split_consumed,
+};
+use rkyv::api::high::{HighSerializer, HighValidator};
+use rkyv::bytecheck::CheckBytes;
+use rkyv::rancor::Failure;
+use rkyv::ser::allocator::ArenaHandle;
+use rkyv::util::AlignedVec;
+use rkyv::{Portable, Serialize};
+use serde_json::json;
+
+use crate::error::{Error, Exception, Result, capitalized};
+use crate::json::write_item;
+
+/// The kind, version and payload of a native frame.
+#[derive(Clone, Debug)]
+pub struct NativeRequest {
+    /// The kind.
+    pub kind: Kind,
+    /// The message version.
+    pub version: u16,
+    /// The payload.
+    pub payload: AlignedVec,
+}
+
+impl NativeRequest {
+    pub(crate) fn new<M>(message: &M) -> NativeRequest
+    where
+        M: Message + for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Failure>>,
+    {
+        NativeRequest::with_preamble(&[], message)
+    }
+
+    pub(crate) fn with_preamble<M>(preamble: &[u8], message: &M) -> NativeRequest
+    where
+        M: Message + for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Failure>>,
+    {
+        let mut payload = AlignedVec::with_capacity(256);
+        payload.extend_from_slice(preamble);
+        let payload =
+            rkyv::api::high::to_bytes_in(message, payload).expect("memory takes any archive");
+        NativeRequest { kind: M::KIND, version: M::VERSION, payload }
+    }
+
+    /// Asks for the consumed capacity only if it is wanted: for that a write must read the old item.
+    pub(crate) fn metered(mut self, is_wanted: bool) -> NativeRequest {
+        if is_wanted {
+            self.version = asking_version(self.kind, self.version).expect("a request for items");
+        }
+        self
+    }
+}
+
+/// The kind, version and payload of the frame that answers a [`NativeRequest`].
+#[derive(Clone, Debug)]
+pub struct NativeReply {
+    /// The kind's number.
+    pub kind: u16,
+    /// The message version.
+    pub version: u16,
+    /// The payload.
+    pub payload: AlignedVec,
+}
+
+impl NativeReply {
+    /// The error code, if this is an error that this binary knows.
+    #[must_use]
+    pub fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::from_wire(self.error_reply()?.code.to_native())
+    }
+
+    fn error_reply(&self) -> Option<&ArchivedErrorReply<'_>> {
+        (self.kind == Kind::ErrorReply as u16).then(|| access(&self.payload).ok())?
+    }
+
+    /// The reply of the expected kind and the consumed capacity, or the exception. `table_arn` names the resource
+    /// of a throttle.
+    pub(crate) fn read<T>(
+        &self,
+        kind: Kind,
+        table_arn: impl FnOnce() -> String,
+    ) -> Result<(&T, Units)>
+    where
+        T: Portable + for<'c> CheckBytes<HighValidator<'c, Failure>>,
+    {
+        self.expect(kind, table_arn)?;
+        let (archive, consumed) =
+            split_consumed(self.version, &self.payload).ok_or_else(unreadable)?;
+        Ok((access(archive)?, consumed.unwrap_or_default()))
+    }
+
+    pub(crate) fn expect(&self, kind: Kind, table_arn: impl FnOnce() -> String) -> Result<()> {
+        if self.kind == kind as u16 { Ok(()) } else { Err(self.exception(table_arn)) }
+    }
+
+    pub(crate) fn exception(&self, table_arn: impl FnOnce() -> String) -> Error {
+        let Some((reply, code)) = self.error_reply().zip(self.error_code()) else {
+            return unreadable();
+        };
+        let message = reply.message.get();
+        let exception = match code {
+            ErrorCode::UnknownTable => return Error::not_found(),
+            ErrorCode::ConditionFailed => {
+                return condition_failed(reply.item.as_ref().map(|item| item.get()));
+            }
+            ErrorCode::ItemTooLarge => {
+                return Error::validation(
+                    "Item size to update has exceeded the maximum allowed size",
+                );
+            }
+            ErrorCode::Overloaded if let Some(reason) = Cause::named_in(message) => {
+                return throttled(reason, &table_arn());
+            }
+            ErrorCode::InvalidRequest
+            | ErrorCode::InvalidKey
+            | ErrorCode::InvalidItem
+            | ErrorCode::InvalidExpression => Exception::Validation,
+            ErrorCode::AccessDenied => Exception::AccessDenied,
+            ErrorCode::TableExists | ErrorCode::TableNotActive => Exception::ResourceInUse,
+            ErrorCode::WrongPartition
+            | ErrorCode::NotLeader
+            | ErrorCode::TooStale
+            | ErrorCode::Overloaded
+            | ErrorCode::DiskFull
+            | ErrorCode::ShuttingDown => Exception::ServiceUnavailable,
+            ErrorCode::LeadershipLost
+            | ErrorCode::ShardFailed
+            | ErrorCode::Damaged
+            | ErrorCode::MalformedMessage
+            | ErrorCode::UnsupportedVersion
+            | ErrorCode::UnknownKind => Exception::InternalServerError,
+        };
+        Error::new(exception, capitalized(message))
+    }
+}
+
+pub(crate) fn access<T>(archive: &[u8]) -> Result<&T>
+where
+    T: Portable + for<'c> CheckBytes<HighValidator<'c, Failure>>,
+{
+    rkyv::access::<T, Failure>(archive).map_err(|_| unreadable())
+}
+
+/// Validates an item from a node.
+pub(crate) fn item(bytes: &[u8]) -> Result<ItemRef<'_>> {
+    ItemRef::validate(bytes).map_err(|_| unreadable())
+}
+
+pub(crate) fn unreadable() -> Error {
+    Error::new(Exception::InternalServerError, "The router cannot read a storage node's reply")
+}
+
+fn condition_failed(current: Option<&[u8]>) -> Error {
+    let mut error = Error::new(Exception::ConditionalCheckFailed, "The conditional request failed");
+    match current.map(item) {
+        None => {}
+        Some(Err(unreadable)) => return unreadable,
+        Some(Ok(current)) => write_item(current, &mut error.member.insert(("Item", Vec::new())).1),
+    }
+    error
+}
+
+fn throttled(reason: &str, table_arn: &str) -> Error {
+    let message = "The level of configured provisioned throughput for the table was exceeded. Consider \
+                   increasing your provisioning level with the UpdateTable API.";
+    let reasons = json!([{ "reason": reason, "resource": table_arn }]).to_string();
+    let member = Some(("ThrottlingReasons", reasons.into_bytes()));
+    Error { member, ..Error::new(Exception::ProvisionedThroughputExceeded, message) }
+}

@@ -1,0 +1,169 @@
+//! BatchGetItem.
+
+use forebay_core::expression::Projection;
+use forebay_core::item::ItemRef;
+use forebay_core::limits::BATCH_GET_ITEMS_MAX;
+use forebay_core::message::{ArchivedGetReply, GetRequest, Kind};
+
+use super::batch::{Tables, Tally, request_items};
+use super::capacity::Report;
+use super::clauses::{Clause, Source};
+use super::key::{check_distinct, key_of_key};
+use super::{Context, Next, Operation, Parsed};
+use crate::error::{Error, Result};
+use crate::json::{ObjectWriter, Params, decode_item, write_item};
+use crate::native::{self, NativeReply, NativeRequest};
+
+/// DynamoDB's limit on the items of a response; the rest are unprocessed.
+const RESPONSE_ITEM_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// What `UnprocessedKeys` repeats of a table's request.
+const REPEATED: [&str; 4] =
+    ["AttributesToGet", "ConsistentRead", "ProjectionExpression", "ExpressionAttributeNames"];
+
+#[derive(Debug)]
+struct TableRead {
+    projection: Option<Projection>,
+    consistent: bool,
+    /// Parameters and their JSON.
+    repeated: Vec<(&'static str, String)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Outcome {
+    Unprocessed,
+    Absent,
+    Found(Vec<u8>),
+}
+
+#[derive(Debug)]
+struct Read {
+    table: usize,
+    key: Vec<u8>,
+    outcome: Outcome,
+}
+
+#[derive(Debug)]
+struct BatchGet {
+    tables: Tables,
+    table_reads: Vec<TableRead>,
+    reads: Vec<Read>,
+    report: Report,
+    tally: Tally,
+    item_bytes: usize,
+}
+
+pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
+    let (tables, requests) = request_items(params)?;
+    let report = Report::read(params)?;
+    let (mut sources, mut keys) = (Vec::new(), Vec::new());
+    for (table, raw) in requests.into_iter().enumerate() {
+        let mut request =
+            params.nested(format_args!("requestItems.{}.member", tables.keys[table]), raw)?;
+        let repeated =
+            REPEATED.iter().filter_map(|name| Some((*name, request.peek(name)?.get().to_owned())));
+        let repeated: Vec<_> = repeated.collect();
+        let listed = request.require("Keys").list("Keys", 1..=BATCH_GET_ITEMS_MAX)?;
+        keys.extend(listed.into_iter().flatten().map(|key| (table, key)));
+        let consistent = request.get("ConsistentRead")?.unwrap_or(false);
+        sources.push((Source::read(&mut request, &[Clause::Projection])?, consistent, repeated));
+        request.finish()?;
+        if keys.len() > BATCH_GET_ITEMS_MAX {
+            return Err(Error::validation("Too many items requested for the BatchGetItem call"));
+        }
+    }
+    params.finish()?;
+    let mut batch = BatchGet {
+        tables,
+        table_reads: Vec::new(),
+        reads: Vec::new(),
+        report,
+        tally: Tally::default(),
+        item_bytes: 0,
+    };
+    for (table, key) in keys {
+        batch.reads.push(Read { table, key: decode_item(key)?, outcome: Outcome::Unprocessed });
+    }
+    for (source, consistent, repeated) in sources {
+        batch.table_reads.push(TableRead {
+            projection: source.compile()?.projection,
+            consistent,
+            repeated,
+        });
+    }
+    Ok(Box::new(batch))
+}
+
+impl Operation for BatchGet {
+    fn table_names(&self) -> &[String] {
+        &self.tables.names
+    }
+
+    fn start(&mut self, context: &Context) -> Result<Next> {
+        let key = |read: &Read| {
+            let table = &context.tables[read.table];
+            Ok((table.id, key_of_key(table, &read.key)?))
+        };
+        check_distinct(self.reads.iter().map(key).collect::<Result<_>>()?)?;
+        self.tally = Tally::new(context.tables.len(), self.reads.len());
+        let request = |read: &Read| {
+            let TableRead { projection, consistent, .. } = &self.table_reads[read.table];
+            let (table, projection) = (context.tables[read.table].id.0, projection.clone());
+            let get =
+                GetRequest { table, epoch: 0, key: &read.key, projection, consistent: *consistent };
+            NativeRequest::new(&get).metered(self.report.is_wanted())
+        };
+        Ok(Next::Send(self.reads.iter().map(request).collect()))
+    }
+
+    fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next> {
+        let read = &mut self.reads[index];
+        let table_arn = || context.table_arn(&self.tables.names[read.table]);
+        let found = reply.read::<ArchivedGetReply<'_>>(Kind::GetReply, table_arn).and_then(
+            |(reply, consumed)| {
+                Ok((reply.item.as_ref().map(|item| native::item(item)).transpose()?, consumed))
+            },
+        );
+        match found {
+            Err(error) => self.tally.failed(error),
+            Ok((item, consumed)) => {
+                self.tally.succeeded(read.table, consumed);
+                self.item_bytes += item.map_or(0, |item| item.size_bytes());
+                read.outcome = match item {
+                    None => Outcome::Absent,
+                    Some(_) if self.item_bytes > RESPONSE_ITEM_BYTES_MAX => Outcome::Unprocessed,
+                    Some(item) => Outcome::Found(item.bytes().to_vec()),
+                };
+            }
+        }
+        Ok(if self.tally.is_complete()? { Next::Done(self.body()) } else { Next::Wait })
+    }
+}
+
+impl BatchGet {
+    fn body(&self) -> Vec<u8> {
+        let (mut responses, mut unprocessed) = (ObjectWriter::new(), ObjectWriter::new());
+        for (table, table_key) in self.tables.keys.iter().enumerate() {
+            let reads = || self.reads.iter().filter(|read| read.table == table);
+            let found = reads().filter_map(|read| match &read.outcome {
+                Outcome::Found(item) => Some(ItemRef::trusted(item)),
+                _ => None,
+            });
+            responses.list(table_key, found, write_item);
+            let left = || reads().filter(|read| read.outcome == Outcome::Unprocessed);
+            if left().next().is_some() {
+                let mut request = ObjectWriter::new();
+                request.list("Keys", left().map(|read| ItemRef::trusted(&read.key)), write_item);
+                self.table_reads[table]
+                    .repeated
+                    .iter()
+                    .for_each(|(name, json)| request.literal(name, json));
+                unprocessed.object(table_key, request);
+            }
+        }
+        let mut body = ObjectWriter::new();
+        body.object("Responses", responses);
+        body.object("UnprocessedKeys", unprocessed);
+        self.report.write_all(&mut body, &self.tables.keys, &self.tally.consumed);
+        body.finish()
+    }
+}

@@ -1,0 +1,171 @@
+//! BatchWriteItem. Every write is validated before any is sent.
+
+use forebay_core::item::ItemRef;
+use forebay_core::limits::BATCH_WRITE_ITEMS_MAX;
+use forebay_core::message::{ArchivedWriteReply, DeleteRequest, Kind, PutRequest, ReturnValues};
+
+use super::batch::{Tables, Tally, request_items};
+use super::capacity::{Report, read_collection_metrics};
+use super::key::{check_distinct, key_of_item, key_of_key};
+use super::{Context, Next, Operation, Parsed};
+use crate::error::{Error, Result};
+use crate::json::{ObjectWriter, Params, Raw, decode_item};
+use crate::native::{NativeReply, NativeRequest};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verb {
+    Put,
+    Delete,
+}
+
+impl Verb {
+    /// The member of a `WriteRequest`, and the member of that with the attributes.
+    fn members(self) -> (&'static str, &'static str) {
+        match self {
+            Verb::Put => ("PutRequest", "Item"),
+            Verb::Delete => ("DeleteRequest", "Key"),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Write {
+    table: usize,
+    verb: Verb,
+    attributes: Vec<u8>,
+    is_processed: bool,
+}
+
+#[derive(Debug)]
+struct BatchWrite {
+    tables: Tables,
+    writes: Vec<Write>,
+    report: Report,
+    tally: Tally,
+}
+
+pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
+    let (tables, requests) = request_items(params)?;
+    let report = Report::read(params)?;
+    read_collection_metrics(params)?;
+    params.finish()?;
+    let mut listed = Vec::new();
+    for (table, raw) in requests.into_iter().enumerate() {
+        let requests = Params::elements(raw)?;
+        if !(1..=BATCH_WRITE_ITEMS_MAX).contains(&requests.len()) {
+            return Err(Error::validation(
+                "1 validation error detected: Value at 'requestItems' failed to satisfy constraint: Map value must \
+                 satisfy constraint: [Member must have length less than or equal to 25, Member must have length \
+                 greater than or equal to 1]",
+            ));
+        }
+        listed.extend(
+            requests.into_iter().zip(1_usize..).map(|(request, number)| (table, number, request)),
+        );
+        if listed.len() > BATCH_WRITE_ITEMS_MAX {
+            return Err(Error::validation("Too many items requested for the BatchWriteItem call"));
+        }
+    }
+    let write = |(table, number, raw): (usize, usize, Raw<'_>)| {
+        let path = format_args!("requestItems.{}.member.{number}.member", tables.keys[table]);
+        let (verb, attributes) = write_request(&mut params.nested(path, raw)?)?;
+        Ok(Write { table, verb, attributes, is_processed: false })
+    };
+    let writes = listed.into_iter().map(write).collect::<Result<_>>()?;
+    Ok(Box::new(BatchWrite { tables, writes, report, tally: Tally::default() }))
+}
+
+fn write_request(request: &mut Params<'_>) -> Result<(Verb, Vec<u8>)> {
+    let (verb, mut inner) = match (request.object("PutRequest")?, request.object("DeleteRequest")?)
+    {
+        (Some(put), None) => (Verb::Put, put),
+        (None, Some(delete)) => (Verb::Delete, delete),
+        _ => {
+            return Err(Error::validation(
+                "A WriteRequest must contain exactly one of PutRequest and DeleteRequest",
+            ));
+        }
+    };
+    let (_, member) = verb.members();
+    let attributes = inner.require(member).raw(member);
+    inner.finish()?;
+    request.finish()?;
+    Ok((verb, decode_item(attributes.expect("its absence is a violated constraint"))?))
+}
+
+impl Operation for BatchWrite {
+    fn table_names(&self) -> &[String] {
+        &self.tables.names
+    }
+
+    fn start(&mut self, context: &Context) -> Result<Next> {
+        let key = |write: &Write| {
+            let table = &context.tables[write.table];
+            let key_of = if write.verb == Verb::Put { key_of_item } else { key_of_key };
+            Ok((table.id, key_of(table, &write.attributes)?))
+        };
+        check_distinct(self.writes.iter().map(key).collect::<Result<_>>()?)?;
+        self.tally = Tally::new(context.tables.len(), self.writes.len());
+        let request = |write: &Write| {
+            let (table, epoch, condition) = (context.tables[write.table].id.0, 0, None);
+            let (return_values, return_old_on_failure) = (ReturnValues::None, false);
+            let request = match (write.verb, &write.attributes) {
+                (Verb::Put, item) => NativeRequest::new(&PutRequest {
+                    table,
+                    epoch,
+                    item,
+                    condition,
+                    return_values,
+                    return_old_on_failure,
+                }),
+                (Verb::Delete, key) => NativeRequest::new(&DeleteRequest {
+                    table,
+                    epoch,
+                    key,
+                    condition,
+                    return_values,
+                    return_old_on_failure,
+                }),
+            };
+            request.metered(self.report.is_wanted())
+        };
+        Ok(Next::Send(self.writes.iter().map(request).collect()))
+    }
+
+    fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next> {
+        let write = &mut self.writes[index];
+        let table_arn = || context.table_arn(&self.tables.names[write.table]);
+        match reply.read::<ArchivedWriteReply<'_>>(Kind::WriteReply, table_arn) {
+            Ok((_, consumed)) => {
+                self.tally.succeeded(write.table, consumed);
+                write.is_processed = true;
+            }
+            Err(error) => self.tally.failed(error),
+        }
+        Ok(if self.tally.is_complete()? { Next::Done(self.body()) } else { Next::Wait })
+    }
+}
+
+impl BatchWrite {
+    fn body(&self) -> Vec<u8> {
+        let mut unprocessed = ObjectWriter::new();
+        for (table, table_key) in self.tables.keys.iter().enumerate() {
+            let left =
+                || self.writes.iter().filter(|write| write.table == table && !write.is_processed);
+            if left().next().is_none() {
+                continue;
+            }
+            unprocessed.list(table_key, left(), |write, out| {
+                let (outer, inner) = write.verb.members();
+                let (mut request, mut attributes) = (ObjectWriter::new(), ObjectWriter::new());
+                attributes.item(inner, ItemRef::trusted(&write.attributes));
+                request.object(outer, attributes);
+                out.append(&mut request.finish());
+            });
+        }
+        let mut body = ObjectWriter::new();
+        body.object("UnprocessedItems", unprocessed);
+        self.report.write_all(&mut body, &self.tables.keys, &self.tally.consumed);
+        body.finish()
+    }
+}

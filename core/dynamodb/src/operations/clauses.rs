@@ -1,0 +1,164 @@
+//! A request's conditions, update and projection, whether given as expressions or as legacy parameters.
+
+use std::borrow::Cow;
+
+use forebay_core::expression::{Condition, Projection};
+
+use crate::error::{Error, Result};
+use crate::expression::{
+    CompiledUpdate, KeyCondition, Placeholders, parse_condition, parse_projection, parse_update,
+};
+use crate::json::{Members, Params, Raw};
+use crate::legacy::{self, Action, Test};
+
+/// A clause that an operation has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Clause {
+    Key,
+    Update,
+    Condition,
+    QueryFilter,
+    ScanFilter,
+    Projection,
+}
+
+impl Clause {
+    /// Its expression parameter and its legacy parameter.
+    fn parameters(self) -> (&'static str, &'static str) {
+        match self {
+            Clause::Key => ("KeyConditionExpression", "KeyConditions"),
+            Clause::Update => ("UpdateExpression", "AttributeUpdates"),
+            Clause::Condition => ("ConditionExpression", "Expected"),
+            Clause::QueryFilter => ("FilterExpression", "QueryFilter"),
+            Clause::ScanFilter => ("FilterExpression", "ScanFilter"),
+            Clause::Projection => ("ProjectionExpression", "AttributesToGet"),
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Legacy<'a> {
+    Key(Vec<Test<'a>>),
+    Update(Vec<Action<'a>>),
+    Tests(Vec<Test<'a>>),
+    Projection(Vec<Raw<'a>>),
+}
+
+/// The clauses as the request gives them.
+#[derive(Debug, Default)]
+pub(super) struct Source<'a> {
+    expressions: Vec<(Clause, Cow<'a, str>)>,
+    legacy: Vec<(&'static str, Legacy<'a>)>,
+    joiner: Option<&'static str>,
+    names: Option<Members<'a>>,
+    values: Option<Members<'a>>,
+}
+
+/// The clauses, compiled.
+#[derive(Debug, Default)]
+pub(super) struct Clauses {
+    pub(super) key: Option<KeyCondition>,
+    pub(super) update: Option<CompiledUpdate>,
+    /// The condition of a write or the filter of a read.
+    pub(super) condition: Option<Condition>,
+    /// The top-level attributes that it reads.
+    pub(super) condition_attributes: Vec<String>,
+    pub(super) projection: Option<Projection>,
+    /// The clauses are legacy parameters.
+    pub(super) is_legacy: bool,
+}
+
+impl<'a> Source<'a> {
+    pub(super) fn read(params: &mut Params<'a>, clauses: &[Clause]) -> Result<Source<'a>> {
+        let mut source =
+            Source { names: params.map("ExpressionAttributeNames")?, ..Source::default() };
+        if clauses != [Clause::Projection] {
+            source.values = params.map("ExpressionAttributeValues")?;
+            source.joiner = params.choice("ConditionalOperator", &["AND", "OR"])?;
+        }
+        for &clause in clauses {
+            let (expression, parameter) = clause.parameters();
+            source.expressions.extend(params.text(expression)?.map(|text| (clause, text)));
+            let legacy = match clause {
+                Clause::Key => legacy::read_tests(params, parameter)?.map(Legacy::Key),
+                Clause::Update => legacy::read_actions(params)?.map(Legacy::Update),
+                Clause::Projection => {
+                    params.list(parameter, 1..=usize::MAX)?.map(Legacy::Projection)
+                }
+                _ => legacy::read_tests(params, parameter)?.map(Legacy::Tests),
+            };
+            source.legacy.extend(legacy.map(|legacy| (parameter, legacy)));
+        }
+        Ok(source)
+    }
+
+    pub(super) fn compile(self) -> Result<Clauses> {
+        self.check_not_mixed()?;
+        let mut clauses = Clauses { is_legacy: self.expressions.is_empty(), ..Clauses::default() };
+        let mut placeholders = Placeholders::new(self.names, self.values, !clauses.is_legacy)?;
+        for (clause, text) in &self.expressions {
+            let (parameter, _) = clause.parameters();
+            match clause {
+                Clause::Update => clauses.update = Some(parse_update(text, &mut placeholders)?),
+                Clause::Projection => {
+                    clauses.projection = Some(parse_projection(text, &mut placeholders)?)
+                }
+                Clause::Key => {
+                    clauses.key = Some(KeyCondition::new(parse_condition(
+                        parameter,
+                        text,
+                        &mut placeholders,
+                    )?)?);
+                }
+                _ => {
+                    let node = parse_condition(parameter, text, &mut placeholders)?;
+                    clauses.condition =
+                        Some(node.compile(parameter, &mut clauses.condition_attributes)?);
+                }
+            }
+        }
+        placeholders.finish()?;
+        let mut joiner = self.joiner;
+        for (parameter, legacy) in self.legacy {
+            match legacy {
+                Legacy::Key(tests) => {
+                    clauses.key = Some(KeyCondition::new(legacy::key_condition(tests)?)?)
+                }
+                Legacy::Update(actions) => clauses.update = Some(legacy::update(actions)?),
+                Legacy::Projection(names) => clauses.projection = Some(legacy::projection(names)?),
+                Legacy::Tests(tests) => {
+                    let node = legacy::condition(tests, joiner.take())?;
+                    let attributes = &mut clauses.condition_attributes;
+                    clauses.condition =
+                        node.map(|node| node.compile(parameter, attributes)).transpose()?;
+                }
+            }
+        }
+        match joiner {
+            Some(_) => Err(legacy::nothing_to_join()),
+            None => Ok(clauses),
+        }
+    }
+
+    fn check_not_mixed(&self) -> Result<()> {
+        // KeyConditions is older than its expression, and may stand beside the other ones.
+        let has_key_expression = self.expressions.iter().any(|(clause, _)| *clause == Clause::Key);
+        let legacy = self
+            .legacy
+            .iter()
+            .filter(|(_, it)| has_key_expression || !matches!(it, Legacy::Key(_)));
+        let legacy = legacy.map(|(parameter, _)| *parameter);
+        let legacy: Vec<&str> = legacy.chain(self.joiner.map(|_| "ConditionalOperator")).collect();
+        if legacy.is_empty() || self.expressions.is_empty() {
+            return Ok(());
+        }
+        let expressions: Vec<&str> =
+            self.expressions.iter().map(|(it, _)| it.parameters().0).collect();
+        Err(Error::validation(format!(
+            "Can not use both expression and non-expression parameters in the same request: Non-expression \
+             parameters: {{{}}} Expression parameters: {{{}}}",
+            legacy.join(", "),
+            expressions.join(", ")
+        )))
+    }
+}

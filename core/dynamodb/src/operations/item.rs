@@ -1,0 +1,208 @@
+//! GetItem, PutItem, UpdateItem and DeleteItem: one native request each.
+
+use forebay_core::expression::UpdateExpression;
+use forebay_core::message::{
+    ArchivedGetReply, ArchivedWriteReply, DeleteRequest, GetRequest, Kind, PutRequest,
+    ReturnValues, UpdateRequest,
+};
+
+use super::capacity::{Report, read_collection_metrics};
+use super::clauses::{Clause, Clauses, Source};
+use super::key::{find_key_attribute, key_of_item, key_of_key};
+use super::names::table_name;
+use super::{Context, Next, Operation, Parsed};
+use crate::error::{Error, Result};
+use crate::json::{ObjectWriter, Params, Raw, decode_item};
+use crate::native::{self, NativeReply, NativeRequest};
+
+#[derive(Debug)]
+struct Get {
+    table_name: [String; 1],
+    key: Vec<u8>,
+    clauses: Clauses,
+    consistent: bool,
+    report: Report,
+}
+
+pub(super) fn get(params: &mut Params<'_>) -> Parsed {
+    let table_name = [table_name(params)?];
+    let key = params.require("Key").raw("Key");
+    let report = Report::read(params)?;
+    let consistent = params.get("ConsistentRead")?.unwrap_or(false);
+    let source = Source::read(params, &[Clause::Projection])?;
+    params.finish()?;
+    let key = decode_required(key)?;
+    Ok(Box::new(Get { table_name, key, clauses: source.compile()?, consistent, report }))
+}
+
+fn decode_required(item: Option<Raw<'_>>) -> Result<Vec<u8>> {
+    decode_item(item.expect("its absence is a violated constraint"))
+}
+
+impl Operation for Get {
+    fn table_names(&self) -> &[String] {
+        &self.table_name
+    }
+
+    fn start(&mut self, context: &Context) -> Result<Next> {
+        let table = &context.tables[0];
+        key_of_key(table, &self.key)?;
+        let get = GetRequest {
+            table: table.id.0,
+            epoch: 0,
+            key: &self.key,
+            projection: self.clauses.projection.clone(),
+            consistent: self.consistent,
+        };
+        Ok(Next::send(NativeRequest::new(&get).metered(self.report.is_wanted())))
+    }
+
+    fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        let [name] = &self.table_name;
+        let (reply, consumed) =
+            reply.read::<ArchivedGetReply<'_>>(Kind::GetReply, || context.table_arn(name))?;
+        let mut body = ObjectWriter::new();
+        if let Some(item) = reply.item.as_ref() {
+            body.item("Item", native::item(item)?);
+        }
+        self.report.write(&mut body, name, consumed);
+        Ok(Next::Done(body.finish()))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verb {
+    Put,
+    Update,
+    Delete,
+}
+
+#[derive(Debug)]
+struct Write {
+    verb: Verb,
+    table_name: [String; 1],
+    /// The item of a put; otherwise the key.
+    attributes: Vec<u8>,
+    clauses: Clauses,
+    return_values: ReturnValues,
+    return_old_on_failure: bool,
+    report: Report,
+}
+
+pub(super) fn put(params: &mut Params<'_>) -> Parsed {
+    write(params, Verb::Put, "Item", &[Clause::Condition])
+}
+
+pub(super) fn update(params: &mut Params<'_>) -> Parsed {
+    write(params, Verb::Update, "Key", &[Clause::Update, Clause::Condition])
+}
+
+pub(super) fn delete(params: &mut Params<'_>) -> Parsed {
+    write(params, Verb::Delete, "Key", &[Clause::Condition])
+}
+
+fn write(params: &mut Params<'_>, verb: Verb, attributes: &str, clauses: &[Clause]) -> Parsed {
+    let table_name = [table_name(params)?];
+    let attributes = params.require(attributes).raw(attributes);
+    let report = Report::read(params)?;
+    read_collection_metrics(params)?;
+    let choices = ["ALL_NEW", "UPDATED_OLD", "ALL_OLD", "NONE", "UPDATED_NEW"];
+    let return_values = match params.choice("ReturnValues", &choices)? {
+        Some("ALL_OLD") => ReturnValues::AllOld,
+        Some("ALL_NEW") => ReturnValues::AllNew,
+        Some("UPDATED_OLD") => ReturnValues::UpdatedOld,
+        Some("UPDATED_NEW") => ReturnValues::UpdatedNew,
+        _ => ReturnValues::None,
+    };
+    let on_failure = params.choice("ReturnValuesOnConditionCheckFailure", &["ALL_OLD", "NONE"])?;
+    let source = Source::read(params, clauses)?;
+    params.finish()?;
+    let attributes = decode_required(attributes)?;
+    if verb != Verb::Update && !matches!(return_values, ReturnValues::None | ReturnValues::AllOld) {
+        return Err(Error::validation("ReturnValues can only be ALL_OLD or NONE"));
+    }
+    let (clauses, return_old_on_failure) = (source.compile()?, on_failure == Some("ALL_OLD"));
+    Ok(Box::new(Write {
+        verb,
+        table_name,
+        attributes,
+        clauses,
+        return_values,
+        return_old_on_failure,
+        report,
+    }))
+}
+
+impl Operation for Write {
+    fn table_names(&self) -> &[String] {
+        &self.table_name
+    }
+
+    fn start(&mut self, context: &Context) -> Result<Next> {
+        let record = &context.tables[0];
+        let Write { return_values, return_old_on_failure, .. } = *self;
+        let (table, epoch, condition) = (record.id.0, 0, self.clauses.condition.clone());
+        let (item, key) = (&self.attributes[..], &self.attributes[..]);
+        let request = match self.verb {
+            Verb::Put => {
+                key_of_item(record, item)?;
+                NativeRequest::new(&PutRequest {
+                    table,
+                    epoch,
+                    item,
+                    condition,
+                    return_values,
+                    return_old_on_failure,
+                })
+            }
+            Verb::Delete => {
+                key_of_key(record, key)?;
+                NativeRequest::new(&DeleteRequest {
+                    table,
+                    epoch,
+                    key,
+                    condition,
+                    return_values,
+                    return_old_on_failure,
+                })
+            }
+            Verb::Update => {
+                key_of_key(record, key)?;
+                let update = match &self.clauses.update {
+                    Some(compiled)
+                        if let Some(name) = find_key_attribute(record, &compiled.targets) =>
+                    {
+                        return Err(Error::invalid_parameter(format_args!(
+                            "Cannot update attribute {name}. This attribute is part of the key"
+                        )));
+                    }
+                    Some(compiled) => compiled.update.clone(),
+                    None => UpdateExpression::new().compile().expect("an update may be empty"),
+                };
+                NativeRequest::new(&UpdateRequest {
+                    table,
+                    epoch,
+                    key,
+                    update,
+                    condition,
+                    return_values,
+                    return_old_on_failure,
+                })
+            }
+        };
+        Ok(Next::send(request.metered(self.report.is_wanted())))
+    }
+
+    fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        let [name] = &self.table_name;
+        let (reply, consumed) =
+            reply.read::<ArchivedWriteReply<'_>>(Kind::WriteReply, || context.table_arn(name))?;
+        let attributes = reply.attributes.as_ref().map(|item| native::item(item)).transpose()?;
+        let mut body = ObjectWriter::new();
+        if let Some(attributes) = attributes.filter(|attributes| !attributes.is_empty()) {
+            body.item("Attributes", attributes);
+        }
+        self.report.write(&mut body, name, consumed);
+        Ok(Next::Done(body.finish()))
+    }
+}

@@ -1,0 +1,113 @@
+//! The operations. Each module parses and validates its requests, and holds the state machines that run them.
+
+mod batch;
+mod batch_get;
+mod batch_write;
+mod capacity;
+mod clauses;
+mod create_table;
+mod item;
+mod key;
+mod names;
+mod page;
+mod table;
+mod table_description;
+mod tags;
+mod update_table;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use forebay_core::table::TableRecord;
+
+use crate::call::Options;
+use crate::error::{Error, Exception, Result};
+use crate::json::Params;
+use crate::native::{NativeReply, NativeRequest};
+pub(crate) use key::check_key_bytes;
+
+/// What an operation knows besides its parameters.
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) options: Options,
+    /// The region that the request was signed for.
+    pub(crate) region: Option<String>,
+    pub(crate) host: String,
+    /// The records of [`Operation::table_names`], in that order.
+    pub(crate) tables: Vec<Arc<TableRecord>>,
+}
+
+/// What an operation does next.
+#[derive(Debug)]
+pub(crate) enum Next {
+    Send(Vec<NativeRequest>),
+    /// Replies are outstanding.
+    Wait,
+    /// Call [`Operation::start`] again after a pause.
+    StartAfter {
+        nanos: u64,
+    },
+    /// The body of the response.
+    Done(Vec<u8>),
+}
+
+impl Next {
+    fn send(request: NativeRequest) -> Next {
+        Next::Send(vec![request])
+    }
+
+    fn json(body: &serde_json::Value) -> Next {
+        Next::Done(body.to_string().into_bytes())
+    }
+}
+
+/// A valid request on its way to a response.
+pub(crate) trait Operation: Debug + Send {
+    /// The tables whose items it reads or writes. Operations on tables send the name to the system group instead.
+    fn table_names(&self) -> &[String] {
+        &[]
+    }
+
+    /// Checks the request against the tables' schemas, and begins from the start.
+    fn start(&mut self, context: &Context) -> Result<Next>;
+
+    /// Takes the reply to the request with this index in the last [`Next::Send`]. It may return
+    /// [`Exception::ResourceNotFound`] only if nothing was written, because the call may then start again.
+    fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next>;
+}
+
+type Parsed = Result<Box<dyn Operation>>;
+
+/// Parses the request that `X-Amz-Target` names.
+pub(crate) fn parse(target: &str, body: &[u8]) -> Parsed {
+    let parse = match target.strip_prefix("DynamoDB_20120810.").unwrap_or_default() {
+        "GetItem" => item::get,
+        "PutItem" => item::put,
+        "UpdateItem" => item::update,
+        "DeleteItem" => item::delete,
+        "Query" => page::query,
+        "Scan" => page::scan,
+        "BatchGetItem" => batch_get::parse,
+        "BatchWriteItem" => batch_write::parse,
+        "CreateTable" => create_table::parse,
+        "UpdateTable" => update_table::parse,
+        "DescribeTable" => table::describe,
+        "DeleteTable" => table::delete,
+        "ListTables" => table::list,
+        "DescribeTimeToLive" => table::describe_time_to_live,
+        "DescribeContinuousBackups" => table::describe_continuous_backups,
+        "DescribeLimits" => table::describe_limits,
+        "DescribeEndpoints" => table::describe_endpoints,
+        "TagResource" => tags::tag,
+        "UntagResource" => tags::untag,
+        "ListTagsOfResource" => tags::list,
+        _ => {
+            let message = match target.rsplit_once('.') {
+                Some((_, name)) => format!("Forebay does not support the operation {name}"),
+                None => "The header X-Amz-Target must name an operation".to_owned(),
+            };
+            return Err(Error::new(Exception::UnknownOperation, message));
+        }
+    };
+    parse(&mut Params::of_body(body)?)
+}

@@ -1,0 +1,60 @@
+//! Table names and ARNs. A cluster is one account in every region: an ARN's region and account select nothing.
+
+use forebay_core::limits::{TABLE_NAME_BYTES_MAX, TABLE_NAME_BYTES_MIN};
+
+use super::Context;
+use crate::error::Result;
+use crate::json::Params;
+
+impl Context {
+    pub(super) fn table_arn(&self, name: &str) -> String {
+        let region = self.region.as_deref().unwrap_or("us-east-1");
+        format!("arn:aws:dynamodb:{region}:000000000000:table/{name}")
+    }
+}
+
+/// The name in `arn:PARTITION:dynamodb:REGION:ACCOUNT:table/NAME`.
+pub(super) fn name_in_arn(arn: &str) -> Option<&str> {
+    let mut fields = arn.strip_prefix("arn:")?.splitn(5, ':');
+    fields.nth(1).filter(|service| *service == "dynamodb")?;
+    fields.nth(2)?.strip_prefix("table/")
+}
+
+/// Reads `TableName`, which may be an ARN. The result is meaningless after a violation.
+pub(super) fn table_name(params: &mut Params<'_>) -> Result<String> {
+    let Some(given) = params.require("TableName").text("TableName")? else {
+        return Ok(String::new());
+    };
+    Ok(checked_table_name(params, "TableName", &given))
+}
+
+/// The name of the table that `given` denotes; violations are recorded for `parameter`.
+pub(super) fn checked_table_name(params: &Params<'_>, parameter: &str, given: &str) -> String {
+    let name = name_in_arn(given).unwrap_or(given);
+    check_name(params, parameter, name);
+    name.to_owned()
+}
+
+/// Reads the optional name of a table or index.
+pub(super) fn optional_name(params: &mut Params<'_>, parameter: &str) -> Result<Option<String>> {
+    let name = params.get::<String>(parameter)?;
+    name.iter().for_each(|name| check_name(params, parameter, name));
+    Ok(name)
+}
+
+fn check_name(params: &Params<'_>, parameter: &str, name: &str) {
+    if !is_well_formed(name) {
+        params.violation(
+            parameter,
+            Some(&name),
+            "satisfy regular expression pattern: [a-zA-Z0-9_.-]+",
+        );
+    }
+    let length = name.encode_utf16().count();
+    params.check_length(parameter, &name, length, TABLE_NAME_BYTES_MIN..=TABLE_NAME_BYTES_MAX);
+}
+
+fn is_well_formed(name: &str) -> bool {
+    !name.is_empty()
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+}

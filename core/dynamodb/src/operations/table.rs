@@ -1,0 +1,186 @@
+//! DescribeTable, DeleteTable, ListTables, and the descriptions that hardly depend on a table.
+
+use forebay_core::message::{ArchivedListTablesReply, DeleteTableRequest, Kind, ListTablesRequest};
+use forebay_core::table::TableStatus;
+use forebay_core::time::Nanos;
+use serde_json::{Value, json};
+
+use super::create_table::TABLE_UNITS_MAX;
+use super::names::{optional_name, table_name};
+use super::table_description::{Table, describe_request, naming_table};
+use super::{Context, Next, Operation, Parsed};
+use crate::error::{Error, Exception, Result};
+use crate::json::Params;
+use crate::native::{NativeReply, NativeRequest};
+
+const LIST_TABLES_MAX: i64 = 100;
+/// How often and how many times DeleteTable checks whether the name is free.
+const DELETE_POLL_NANOS: u64 = 10 * Nanos::PER_MILLI;
+const DELETE_POLLS_MAX: u32 = 100;
+
+/// A response that is a function of one table.
+#[derive(Debug)]
+pub(super) struct Describe {
+    pub(super) name: String,
+    pub(super) respond: fn(Result<Table>, &str, &Context) -> Result<Value>,
+}
+
+impl Operation for Describe {
+    fn start(&mut self, _: &Context) -> Result<Next> {
+        Ok(describe_request(&self.name))
+    }
+
+    fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        Ok(Next::json(&(self.respond)(Table::from_reply(reply, &self.name), &self.name, context)?))
+    }
+}
+
+fn only_table_name(params: &mut Params<'_>) -> Result<String> {
+    let name = table_name(params)?;
+    params.finish().map(|()| name)
+}
+
+pub(super) fn describe(params: &mut Params<'_>) -> Parsed {
+    Ok(Box::new(Describe {
+        name: only_table_name(params)?,
+        respond: |table, _, context| Ok(json!({ "Table": table?.to_json(context) })),
+    }))
+}
+
+pub(super) fn describe_time_to_live(params: &mut Params<'_>) -> Parsed {
+    Ok(Box::new(Describe {
+        name: only_table_name(params)?,
+        respond: |table, _, _| {
+            table.map(|_| json!({ "TimeToLiveDescription": { "TimeToLiveStatus": "DISABLED" } }))
+        },
+    }))
+}
+
+pub(super) fn describe_continuous_backups(params: &mut Params<'_>) -> Parsed {
+    Ok(Box::new(Describe {
+        name: only_table_name(params)?,
+        respond: |table, name, _| match table {
+            Ok(_) => Ok(json!({ "ContinuousBackupsDescription": {
+                "ContinuousBackupsStatus": "DISABLED",
+                "PointInTimeRecoveryDescription": { "PointInTimeRecoveryStatus": "DISABLED" },
+            } })),
+            Err(error) if error.exception == Exception::ResourceNotFound => {
+                Err(Error::new(Exception::TableNotFound, format!("Table not found: {name}")))
+            }
+            Err(error) => Err(error),
+        },
+    }))
+}
+
+/// A response that needs no native request.
+#[derive(Debug)]
+struct Local(fn(&Context) -> Value);
+
+impl Operation for Local {
+    fn start(&mut self, context: &Context) -> Result<Next> {
+        Ok(Next::json(&self.0(context)))
+    }
+
+    fn reply(&mut self, _: &Context, _: usize, _: &NativeReply) -> Result<Next> {
+        unreachable!("nothing was sent")
+    }
+}
+
+pub(super) fn describe_limits(params: &mut Params<'_>) -> Parsed {
+    params.finish()?;
+    Ok(Box::new(Local(|_| {
+        json!({
+            "AccountMaxReadCapacityUnits": 2 * TABLE_UNITS_MAX,
+            "AccountMaxWriteCapacityUnits": 2 * TABLE_UNITS_MAX,
+            "TableMaxReadCapacityUnits": TABLE_UNITS_MAX,
+            "TableMaxWriteCapacityUnits": TABLE_UNITS_MAX,
+        })
+    })))
+}
+
+pub(super) fn describe_endpoints(params: &mut Params<'_>) -> Parsed {
+    params.finish()?;
+    Ok(Box::new(Local(
+        |context| json!({ "Endpoints": [{ "Address": context.host, "CachePeriodInMinutes": 1440 }] }),
+    )))
+}
+
+#[derive(Debug)]
+struct List {
+    start_after: String,
+    limit: u32,
+}
+
+pub(super) fn list(params: &mut Params<'_>) -> Parsed {
+    let start_after = optional_name(params, "ExclusiveStartTableName")?.unwrap_or_default();
+    let limit = params.integer("Limit", 1..=LIST_TABLES_MAX)?.unwrap_or(LIST_TABLES_MAX) as u32;
+    params.finish()?;
+    Ok(Box::new(List { start_after, limit }))
+}
+
+impl Operation for List {
+    fn start(&mut self, _: &Context) -> Result<Next> {
+        Ok(Next::send(NativeRequest::new(&ListTablesRequest {
+            start_after: &self.start_after,
+            limit: self.limit,
+        })))
+    }
+
+    fn reply(&mut self, _: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        let (list, _) =
+            reply.read::<ArchivedListTablesReply>(Kind::ListTablesReply, String::new)?;
+        let names: Vec<&str> = list.names.iter().map(|name| name.as_str()).collect();
+        let mut body = json!({ "TableNames": names });
+        if list.more {
+            body["LastEvaluatedTableName"] = json!(names.last());
+        }
+        Ok(Next::json(&body))
+    }
+}
+
+/// Describes the table, deletes it, and waits a moment for its name to be free: tests create it again at once.
+#[derive(Debug)]
+struct Delete {
+    name: String,
+    table: Option<Table>,
+    /// Checks since the deletion was acknowledged.
+    polls: Option<u32>,
+}
+
+pub(super) fn delete(params: &mut Params<'_>) -> Parsed {
+    Ok(Box::new(Delete { name: only_table_name(params)?, table: None, polls: None }))
+}
+
+impl Operation for Delete {
+    fn start(&mut self, _: &Context) -> Result<Next> {
+        Ok(describe_request(&self.name))
+    }
+
+    fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        let name = &self.name;
+        let Some(table) = &mut self.table else {
+            if self.table.insert(Table::from_reply(reply, name)?).settings.deletion_protection {
+                return Err(Error::validation(
+                    "Resource cannot be deleted as it is currently protected against deletion. Disable deletion \
+                     protection first.",
+                ));
+            }
+            return Ok(Next::send(NativeRequest::new(&DeleteTableRequest { name })));
+        };
+        let Some(polls) = &mut self.polls else {
+            reply
+                .expect(Kind::TableReply, String::new)
+                .map_err(|error| naming_table(error, name))?;
+            self.polls = Some(0);
+            return Ok(describe_request(name));
+        };
+        *polls += 1;
+        let is_there =
+            Table::from_reply(reply, name).is_ok_and(|now| now.record.id == table.record.id);
+        if is_there && *polls < DELETE_POLLS_MAX {
+            return Ok(Next::StartAfter { nanos: DELETE_POLL_NANOS });
+        }
+        table.record.status = TableStatus::Deleting;
+        Ok(Next::json(&json!({ "TableDescription": table.to_json(context) })))
+    }
+}

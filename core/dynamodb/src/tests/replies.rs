@@ -1,0 +1,174 @@
+//! What calls make of native replies: outcomes, stale tables, pages, batches, concurrent settings.
+
+use forebay_core::item::{Item, ItemRef, Number};
+use forebay_core::key::KeyBuf;
+use forebay_core::message::{
+    ArchivedConfigureTableRequest, ArchivedPutRequest, ArchivedScanRequest, GetReply, Kind,
+    PageBudget, PageReply, SettingsReply, TableReply, WriteReply,
+};
+use forebay_core::table::TableSettings;
+
+use super::*;
+use crate::native::access;
+
+const THROTTLE: &str = "TableWriteProvisionedThroughputExceeded: 5 units a second";
+
+fn put() -> Value {
+    json!({ "TableName": "things", "Item": key(1) })
+}
+
+fn written() -> NativeReply {
+    reply(&WriteReply { attributes: None })
+}
+
+fn settings(settings: &TableSettings) -> NativeReply {
+    reply(&SettingsReply { table: &settings.add_to(table(1).to_item()).to_bytes().unwrap() })
+}
+
+#[test]
+fn an_unknown_outcome_is_500_and_no_write_is_sent_twice() {
+    for code in ErrorCode::ALL.iter().filter(|code| **code != ErrorCode::UnknownTable) {
+        let (status, ..) = Script::new("PutItem", &put()).reply(0, error(*code, "why")).error();
+        assert!(code.had_no_effect() || status == 500, "{code:?}");
+    }
+    let overloaded =
+        Script::new("PutItem", &put()).reply(0, error(ErrorCode::Overloaded, "full")).error();
+    assert_eq!(overloaded, (503, "ServiceUnavailable".to_owned(), "Full".to_owned()));
+    let (status, body) =
+        Script::new("PutItem", &put()).reply(0, error(ErrorCode::Overloaded, THROTTLE)).response();
+    assert_eq!(
+        (status, &body["ThrottlingReasons"][0]["reason"]),
+        (400, &json!("TableWriteProvisionedThroughputExceeded"))
+    );
+    let wrong_kind = reply(&GetReply { item: None });
+    assert_eq!(Script::new("PutItem", &put()).reply(0, wrong_kind).error().0, 500);
+}
+
+#[test]
+fn a_table_that_was_created_again_is_resolved_again_once() {
+    let target = |script: &Script| {
+        access::<ArchivedPutRequest<'_>>(&script.sent().payload).unwrap().table.to_native()
+    };
+    let body = put().to_string();
+    let mut script =
+        Script::with_tables("PutItem", body.as_bytes(), [Some(table(1)), Some(table(3))]);
+    assert_eq!(target(&script), 1);
+    assert_eq!(target(script.reply(0, error(ErrorCode::UnknownTable, ""))), 3);
+    assert_eq!(
+        script.reply(0, error(ErrorCode::UnknownTable, "")).error().1,
+        "ResourceNotFoundException"
+    );
+    let old = TableRecord { schema: KeySchema::partition_only("old", KeyType::B), ..table(1) };
+    assert_eq!(
+        target(&Script::with_tables("PutItem", body.as_bytes(), [Some(old), Some(table(3))])),
+        3
+    );
+}
+
+#[test]
+fn a_page_reads_on_over_borders_with_what_is_left_of_limit_and_budget() {
+    let encoded = |sort: i64| {
+        let mut key = KeyBuf::new();
+        key.set(&table(1).hash_seed, b"a", Number::from(sort).as_bytes()).unwrap();
+        key.as_bytes().to_vec()
+    };
+    let page = |sort: Option<i64>, resume: Option<&[u8]>, next_hash, item_bytes: u64| {
+        let item =
+            sort.map(|sort| Item::new().with("pk", "a").with("sk", sort).to_bytes().unwrap());
+        let items = item
+            .map_or(Vec::new(), |item| [&(item.len() as u32).to_le_bytes()[..], &item].concat());
+        let count = sort.is_some().into();
+        let mut page =
+            reply(&PageReply { items: &items, count, scanned_count: count, resume, next_hash });
+        page.payload.extend_from_slice(&item_bytes.to_le_bytes());
+        page
+    };
+    let asked = |script: &Script| {
+        let payload = &script.sent().payload;
+        let scan = access::<ArchivedScanRequest<'_>>(payload).unwrap();
+        let used_bytes = (1 << 20) - PageBudget::from_payload(payload).unwrap().item_bytes_max;
+        (scan.hash_first.to_native(), scan.resume.is_some(), scan.limit.to_native(), used_bytes)
+    };
+    let scan = json!({ "TableName": "things", "Limit": 2, "ConsistentRead": true, "ReturnConsumedCapacity": "TOTAL" });
+    let mut script = Script::new("Scan", &scan);
+    assert_eq!(asked(&script), (0, false, 2, 0));
+    assert_eq!(asked(script.reply(0, page(Some(1), None, Some(70), 100))), (70, false, 1, 100));
+    assert_eq!(asked(script.reply(0, page(None, Some(&encoded(5)), None, 0))), (70, true, 1, 100));
+    let (_, body) = script.reply(0, page(Some(7), Some(&encoded(7)), None, 100)).response();
+    let consumed = json!({ "TableName": "things", "CapacityUnits": 1.0 });
+    assert_eq!(
+        body,
+        json!({ "Items": [key(1), key(7)], "Count": 2, "ScannedCount": 2, "LastEvaluatedKey": key(7), "ConsumedCapacity": consumed })
+    );
+    let (_, full) = Script::new("Scan", &scan)
+        .reply(0, page(Some(1), Some(&encoded(1)), None, 1 << 20))
+        .response();
+    assert_eq!(full["LastEvaluatedKey"], key(1));
+}
+
+#[test]
+fn only_writes_without_effect_are_unprocessed() {
+    let writes =
+        json!([{ "PutRequest": { "Item": key(1) } }, { "DeleteRequest": { "Key": key(2) } }]);
+    let run = |first, second| {
+        let mut script =
+            Script::new("BatchWriteItem", &json!({ "RequestItems": { "things": writes } }));
+        assert!(matches!(script.reply(1, second).step, Step::Wait));
+        script.reply(0, first);
+        script
+    };
+    let (throttled, lost) =
+        (|| error(ErrorCode::Overloaded, THROTTLE), || error(ErrorCode::LeadershipLost, ""));
+    for rejection in
+        [throttled(), error(ErrorCode::NotLeader, ""), error(ErrorCode::UnknownTable, "")]
+    {
+        assert_eq!(
+            run(written(), rejection).response(),
+            (200, json!({ "UnprocessedItems": { "things": [writes[1]] } }))
+        );
+    }
+    assert_eq!(run(throttled(), throttled()).error().1, "ProvisionedThroughputExceededException");
+    assert_eq!(run(written(), lost()).error().0, 500);
+    assert_eq!(run(lost(), error(ErrorCode::UnknownTable, "")).error().0, 500);
+}
+
+#[test]
+fn unprocessed_keys_repeat_their_tables_parameters() {
+    let read = |keys: Value| json!({ "Keys": keys, "ProjectionExpression": "#a", "ExpressionAttributeNames": { "#a": "b" } });
+    let mut script = Script::new(
+        "BatchGetItem",
+        &json!({ "RequestItems": { "things": read(json!([key(1), key(2)])) } }),
+    );
+    script
+        .reply(0, reply(&GetReply { item: None }))
+        .reply(1, error(ErrorCode::Overloaded, THROTTLE));
+    let expected = json!({ "Responses": { "things": [] }, "UnprocessedKeys": { "things": read(json!([key(2)])) } });
+    assert_eq!(script.response(), (200, expected));
+}
+
+#[test]
+fn a_change_of_settings_that_loses_a_race_is_applied_to_the_winners() {
+    let tag = json!({ "ResourceArn": "arn:aws:dynamodb:r:1:table/things", "Tags": [{ "Key": "mine", "Value": "" }] });
+    let mut script = Script::new("TagResource", &tag);
+    script
+        .reply(0, settings(&TableSettings::default()))
+        .reply(0, error(ErrorCode::ConditionFailed, ""));
+    let tags = [("theirs".to_owned(), String::new())].into();
+    script.reply(0, settings(&TableSettings { revision: 1, tags, ..TableSettings::default() }));
+    let request = access::<ArchivedConfigureTableRequest<'_>>(&script.sent().payload).unwrap();
+    let stored = TableSettings::from_item(ItemRef::trusted(&request.settings)).unwrap();
+    assert!(stored.revision == 2 && stored.tags.keys().eq(["mine", "theirs"]), "{stored:?}");
+    assert_eq!(script.reply(0, settings(&stored)).response(), (200, json!({})));
+}
+
+#[test]
+fn delete_table_responds_when_the_name_is_free() {
+    let mut script = Script::new("DeleteTable", &json!({ "TableName": "things" }));
+    let described = || settings(&TableSettings::default());
+    assert_eq!(script.reply(0, described()).sent().kind, Kind::DeleteTable);
+    script.reply(0, reply(&TableReply { description: &[] })).reply(0, described());
+    assert!(matches!(&script.step, Step::Submit(tasks) if matches!(tasks[..], [Task::Sleep(_)])));
+    assert_eq!(script.complete(0, Completion::Slept).sent().kind, Kind::DescribeSettings);
+    let (status, body) = script.reply(0, error(ErrorCode::UnknownTable, "")).response();
+    assert_eq!((status, &body["TableDescription"]["TableStatus"]), (200, &json!("DELETING")));
+}

@@ -1,0 +1,140 @@
+//! JSON requests of the DynamoDB API. Input: the operation's place in `REQUESTS` (1 byte), then the body.
+
+use std::sync::Arc;
+
+use forebay_core::ids::TableId;
+use forebay_core::item::ItemRef;
+use forebay_core::message::{ArchivedPutRequest, ArchivedUpdateRequest, Kind};
+use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus};
+use forebay_dynamodb::http::{Framing, Method, Request};
+use forebay_dynamodb::{Call, Completion, NativeRequest, Options, Step, Task};
+use forebay_net::frame::Frame;
+
+/// A valid request of each operation that has parameters of its own. `KEY` stands for key attributes.
+const REQUESTS: [(&str, &str); 12] = [
+    (
+        "PutItem",
+        r#"{"TableName":"abc","Item":{KEY,"m":{"M":{"z":{"L":[{"NULL":true},{"BOOL":false}]},"a":{"B":"AA=="}}},"s":{"SS":["b","\u00e9"]},"n":{"NS":["2","-1e3"]},"b":{"BS":["AQ==",""]}}}"#,
+    ),
+    (
+        "GetItem",
+        r#"{"TableName":"arn:aws:dynamodb:r:1:table/abc","Key":{KEY},"AttributesToGet":["a"],"ConsistentRead":true}"#,
+    ),
+    (
+        "DeleteItem",
+        r#"{"TableName":"abc","Key":{KEY},"Expected":{"a":{"Exists":false},"b":{"Value":{"N":"1"}}},"ConditionalOperator":"OR"}"#,
+    ),
+    (
+        "UpdateItem",
+        r#"{"TableName":"abc","Key":{KEY},"AttributeUpdates":{"a":{"Action":"ADD","Value":{"L":[]}}},"ReturnValues":"ALL_NEW"}"#,
+    ),
+    (
+        "Query",
+        r#"{"TableName":"abc","KeyConditions":{"p":{"ComparisonOperator":"EQ","AttributeValueList":[{"S":"a"}]}},"ExclusiveStartKey":{KEY},"Limit":1}"#,
+    ),
+    (
+        "Scan",
+        r#"{"TableName":"abc","Segment":1,"TotalSegments":2,"ScanFilter":{"a":{"ComparisonOperator":"BETWEEN","AttributeValueList":[{"N":"1"},{"N":"2"}]}}}"#,
+    ),
+    (
+        "BatchGetItem",
+        r##"{"RequestItems":{"abc":{"Keys":[{KEY}],"ProjectionExpression":"#a","ExpressionAttributeNames":{"#a":"b"}}}}"##,
+    ),
+    (
+        "BatchWriteItem",
+        r#"{"RequestItems":{"abc":[{"PutRequest":{"Item":{KEY}}}]},"ReturnConsumedCapacity":"TOTAL"}"#,
+    ),
+    (
+        "CreateTable",
+        r#"{"TableName":"abc","KeySchema":[{"AttributeName":"p","KeyType":"HASH"}],"AttributeDefinitions":[{"AttributeName":"p","AttributeType":"S"}],"BillingMode":"PAY_PER_REQUEST","Tags":[{"Key":"k","Value":""}]}"#,
+    ),
+    (
+        "UpdateTable",
+        r#"{"TableName":"abc","ProvisionedThroughput":{"ReadCapacityUnits":1,"WriteCapacityUnits":1}}"#,
+    ),
+    ("ListTables", r#"{"ExclusiveStartTableName":"abc","Limit":100}"#),
+    ("UntagResource", r#"{"ResourceArn":"arn:aws:dynamodb:r:1:table/abc","TagKeys":["k"]}"#),
+];
+pub(super) const KEY: &str = r#""p":{"S":"a"},"r":{"N":"1"}"#;
+
+/// A request is rejected with status 400, or becomes native requests that a shard accepts.
+pub fn run(data: &[u8]) {
+    let Some((place, body)) = data.split_first() else { return };
+    translate(REQUESTS[usize::from(*place) % REQUESTS.len()].0, body);
+}
+
+/// Runs a call up to its first native requests, and checks them. False if the request is rejected.
+pub(super) fn translate(operation: &str, body: &[u8]) -> bool {
+    let table = Arc::new(TableRecord {
+        id: TableId(1),
+        name: "abc".to_owned(),
+        schema: KeySchema::partition_only("p", KeyType::S).with_sort("r", KeyType::N),
+        hash_seed: [0; 16],
+        status: TableStatus::Active,
+        created_unix_millis: 0,
+        founded: true,
+        capacity: None,
+    });
+    let request = Request {
+        method: Method::Post,
+        target: format!("DynamoDB_20120810.{operation}"),
+        host: String::new(),
+        region: None,
+        body: body.to_vec(),
+        framing: Framing::default(),
+    };
+    let response = Call::new(request, Options::default()).map(|mut call| {
+        let mut step = call.begin();
+        loop {
+            let tasks = match std::mem::replace(&mut step, Step::Wait) {
+                Step::Submit(tasks) => tasks,
+                Step::Respond(response) => return Some(response),
+                Step::Wait => return None,
+            };
+            for (index, task) in tasks.iter().enumerate() {
+                match task {
+                    Task::Send(request) => check(request),
+                    _ => step = call.complete(index, Completion::Table(Arc::clone(&table))),
+                }
+            }
+        }
+    });
+    response.unwrap_or_else(Some).inspect(|response| assert_eq!(response.status, 400)).is_none()
+}
+
+fn check(request: &NativeRequest) {
+    let NativeRequest { kind, version, payload } = request;
+    let frame = Frame {
+        kind: *kind as u16,
+        message_version: *version,
+        correlation: 1,
+        payload,
+        frame_bytes: 0,
+    };
+    match kind {
+        Kind::Put => {
+            let put = frame.message::<ArchivedPutRequest<'_>>().expect("an archive");
+            ItemRef::validate_new(&put.item).expect("a canonical item");
+            put.condition
+                .iter()
+                .for_each(|condition| condition.check().expect("a valid condition"));
+        }
+        Kind::Update => {
+            let update = frame.message::<ArchivedUpdateRequest<'_>>().expect("an archive");
+            ItemRef::validate_new(&update.key).expect("a canonical key");
+            update.update.check(&["p", "r"]).expect("a valid update");
+        }
+        _ => {}
+    }
+}
+
+/// The valid requests.
+#[must_use]
+pub fn seeds() -> Vec<Vec<u8>> {
+    let seed = |((operation, body), place): (&(&str, &str), u8)| {
+        let body = body.replace("{KEY", &format!("{{{KEY}"));
+        assert!(translate(operation, body.as_bytes()), "{body}");
+        [&[place], body.as_bytes()].concat()
+    };
+    REQUESTS.iter().zip(0..).map(seed).collect()
+}
