@@ -101,6 +101,11 @@ pub trait Machine {
     fn received(&mut self, _conn: ConnId, _bytes: &[u8], _now: Nanos, _fx: &mut Effects) {
         unreachable!("{NO_SOCKETS}");
     }
+    /// The peer has sent its last byte. True keeps the connection open for sending until the machine closes it, which
+    /// it must do only after [`Machine::sent`]; false closes it now.
+    fn input_ended(&mut self, _conn: ConnId) -> bool {
+        false
+    }
     /// The whole buffer left (or the connection failed, and `closed` follows). The machine gets it
     /// back for its next message.
     fn sent(&mut self, _conn: ConnId, _buf: SendBuf, _now: Nanos) {

@@ -247,6 +247,10 @@ impl<R: RoleMachine> Machine for Hosted<R> {
         self.covered.received(conn, bytes, now, fx);
     }
 
+    fn input_ended(&mut self, conn: ConnId) -> bool {
+        self.covered.input_ended(conn)
+    }
+
     fn sent(&mut self, conn: ConnId, buf: SendBuf, now: Nanos) {
         self.covered.sent(conn, buf, now);
     }

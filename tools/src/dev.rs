@@ -1,11 +1,12 @@
 //! `dev`: nodes for trying things out, with everything on the command line: three, each in a zone of its
 //! own, as in production; or one.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use forebay_core::admission::Caps;
 use forebay_net::node::config::{ConfigError, NodeConfig};
+use forebay_net::router::DynamoDbConfig;
 use forebay_net::tls::TlsFiles;
 use forebay_storage::directory::DataDirectory;
 use forebay_storage::log::SEGMENTS_MIN;
@@ -26,7 +27,8 @@ use forebay_core::size::ByteSize;
 const EXAMPLES: &str = "Prints one line beginning 'ready native=ADDR' on standard output when it \
 serves, with a
 comma between the addresses of several nodes, as clients take them; 'router=ADDR,ADDR' on the same
-line names the routers, which clients may take instead. SIGINT (Ctrl-C) or SIGTERM stops it; the data
+line names the routers, which clients may take instead, and 'dynamodb=URL' the endpoint for AWS SDKs,
+which accepts any credentials. SIGINT (Ctrl-C) or SIGTERM stops it; the data
 stays and is there again the next time.
 
 With several nodes, SIGUSR1 stops the third one (then the second), for good as far as the others know, and
@@ -35,7 +37,9 @@ seconds log replicas take the lost ones' places, then they get full copies.
 
 Examples:
   forebay dev                                        three nodes, ports 4700 to 4702, three copies;
-                                                     two routers, ports 4500 and 4501
+                                                     two routers, ports 4500 and 4501;
+                                                     the DynamoDB API, port 8000
+  forebay dev --throttle                             tables are throttled at their declared capacity
   forebay dev --data /mnt/nvme/fb --memory 4GiB      a real disk, more memory
   forebay dev --nodes 1 --data ./one                 one node, one copy
   forebay dev --nodes 3 --data ./one                 later: two more, and three copies of what is there
@@ -64,9 +68,16 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
     /// Where shard 0 listens; shard n takes this port plus n, the next node those behind; port 0
-    /// takes any free one
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4700", value_parser = address::parse)]
-    native: SocketAddr,
+    /// takes any free one [default: 127.0.0.1:4700]
+    #[arg(long, value_name = "ADDR", value_parser = address::parse)]
+    native: Option<SocketAddr>,
+    /// Where the DynamoDB API is served, or 'off'; not with --tls or --routers 0 [default: 127.0.0.1:8000, or a free
+    /// port if that is taken or --native is given]
+    #[arg(long, value_name = "ADDR")]
+    dynamodb: Option<HttpAt>,
+    /// Enforce the capacity that CreateTable and UpdateTable declare
+    #[arg(long)]
+    throttle: bool,
     /// Where health, metrics and status are served, or 'off'; the next node takes the next port
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4690")]
     http: HttpAt,
@@ -169,21 +180,67 @@ const ROUTERS: u16 = 2;
 const ROUTERS_MAX: u16 = 16;
 /// The port at which nodes begin where nothing is said.
 const NATIVE_PORT: u16 = 4700;
+/// DynamoDB Local's port.
+const DYNAMODB_PORT: u16 = 8000;
 
 /// Nodes of a new directory: the smallest cluster that outlives any one of them.
 const NODES_NEW: u32 = 3;
 
+fn local(port: u16) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
+}
+
 impl Args {
     /// What these arguments mean in their directory: a directory goes on as it was made.
     pub(crate) fn resolve(self) -> Result<(Plan, front::Plan), Failure> {
-        let front = self.front()?;
+        let mut front = self.front()?;
         let has_routers = self.routers.is_some_and(|routers| routers > 0);
         let plan = self.plan()?;
         if matches!(plan, Plan::One(_)) && has_routers {
             let message = "--routers: routers stand in front of several nodes; --nodes 3 has them";
             return Err(Failure::new(Exit::Usage, message));
         }
+        if matches!(plan, Plan::One(_)) {
+            front.is_standalone = true;
+            (front.routers, front.listen) = (front.dynamodb.is_some().into(), local(0));
+        }
         Ok((plan, front))
+    }
+
+    fn native(&self) -> SocketAddr {
+        self.native.unwrap_or(local(NATIVE_PORT))
+    }
+
+    fn dynamodb(&self) -> Result<Option<DynamoDbConfig>, Failure> {
+        let obstacle = match self.dynamodb {
+            Some(HttpAt(None)) => Some("--dynamodb off disables it"),
+            // Its port would bypass the certificates.
+            _ if self.tls => Some("it has no TLS and cannot be combined with --tls"),
+            _ if self.routers == Some(0) => {
+                Some("it needs a router and cannot be combined with --routers 0")
+            }
+            _ => None,
+        };
+        let given = self.dynamodb.and_then(|HttpAt(at)| at);
+        match obstacle {
+            Some(obstacle) if given.is_some() || self.throttle => {
+                let option = if given.is_some() { "--dynamodb" } else { "--throttle" };
+                Err(Failure::new(
+                    Exit::Usage,
+                    format!("{option} is for the DynamoDB API, but {obstacle}"),
+                ))
+            }
+            Some(_) => Ok(None),
+            None => Ok(Some(DynamoDbConfig {
+                listen: given.unwrap_or(local(if self.native.is_some() {
+                    0
+                } else {
+                    DYNAMODB_PORT
+                })),
+                may_move: given.is_none(),
+                enforce_capacity: self.throttle,
+            })),
+        }
     }
 
     fn front(&self) -> Result<front::Plan, Failure> {
@@ -192,11 +249,18 @@ impl Args {
             let message = format!("--routers {routers}: 0 to {ROUTERS_MAX}");
             return Err(Failure::new(Exit::Usage, message));
         }
-        let port = if self.native.port() == NATIVE_PORT { ROUTER_PORT } else { 0 };
-        let listen = SocketAddr::new(self.native.ip(), port);
+        let port = if self.native().port() == NATIVE_PORT { ROUTER_PORT } else { 0 };
+        let listen = SocketAddr::new(self.native().ip(), port);
         let tls = self.tls.then(|| TlsFiles::in_directory(&certificates(&self.data), "node-1"));
         let is_modest = self.routers.is_none();
-        Ok(front::Plan { routers, listen, is_modest, tls })
+        Ok(front::Plan {
+            routers,
+            listen,
+            is_modest,
+            tls,
+            dynamodb: self.dynamodb()?,
+            is_standalone: false,
+        })
     }
 
     fn plan(self) -> Result<Plan, Failure> {
@@ -253,10 +317,11 @@ impl Args {
     /// The configuration of a node that has everything.
     fn config(self) -> Result<NodeConfig, Failure> {
         let profile = DiskProfile::read(&self.data)?;
+        let native = self.native();
         let mut config = NodeConfig::new(self.data);
         apply_profile(&mut config, profile.as_ref());
         config.shards = self.shards;
-        config.native = self.native;
+        config.native = native;
         config.http = self.http.0;
         config.memory_bytes = self.memory.0;
         config.checkpoint.interval_seconds = self.checkpoint_seconds;

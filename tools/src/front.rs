@@ -1,4 +1,5 @@
-//! What stands beside the nodes of `dev`: two MemDS servers, routers that ask them, and two GAC servers.
+//! What stands beside the nodes of `dev`: two MemDS servers, routers that ask them, and two GAC servers. The
+//! first router serves the DynamoDB API. A standalone node gets one MemDS server and one router, for that API only.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -8,11 +9,12 @@ use forebay_net::gac::GacServer;
 use forebay_net::memds::MemdsServer;
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
+use forebay_net::ring::RingError;
 use forebay_net::role::RoleConfig;
-use forebay_net::router::{RouterConfig, RouterServer};
+use forebay_net::router::{DynamoDbConfig, RouterConfig, RouterError, RouterServer};
 use forebay_net::tls::TlsFiles;
 
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::run::Running;
 
 const MEMDS: usize = 2;
@@ -29,6 +31,10 @@ pub(crate) struct Plan {
     pub(crate) is_modest: bool,
     /// The first node's certificate serves them all.
     pub(crate) tls: Option<TlsFiles>,
+    /// The DynamoDB API of the first router.
+    pub(crate) dynamodb: Option<DynamoDbConfig>,
+    /// The router is there only for the DynamoDB API of a standalone node.
+    pub(crate) is_standalone: bool,
 }
 
 struct Front {
@@ -36,6 +42,7 @@ struct Front {
     memds: Vec<MemdsServer>,
     gac: Vec<GacServer>,
     routers: Vec<RouterServer>,
+    is_standalone: bool,
 }
 
 impl Plan {
@@ -45,9 +52,15 @@ impl Plan {
             return Ok(nodes);
         }
         let (memds, gac, routers) = (Vec::new(), Vec::new(), Vec::new());
-        let mut front = Front { nodes, memds, gac, routers };
+        let mut front = Front { nodes, memds, gac, routers, is_standalone: self.is_standalone };
+        // A standalone node must still start where there is no room for more rings, as under a low `ulimit -l`.
+        let is_optional = self.is_standalone && self.dynamodb.is_some_and(|api| api.may_move);
         match front.start(self) {
             Ok(()) => Ok(Box::new(front)),
+            Err(failure) if is_optional => {
+                tracing::warn!("the DynamoDB API is not served: {}", failure.message);
+                Ok(Box::new(front))
+            }
             Err(failure) => {
                 let _ = Box::new(front).stop();
                 Err(failure)
@@ -61,10 +74,11 @@ impl Front {
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let (nodes, tls) = (self.nodes.native_addrs(), plan.tls.clone());
         let config = RoleConfig { listen, http: None, nodes, tls };
-        for _ in 0..MEMDS {
+        let (memds, gac) = if plan.is_standalone { (1, 0) } else { (MEMDS, GAC) };
+        for _ in 0..memds {
             self.memds.push(MemdsServer::start(config.clone())?);
         }
-        for _ in 0..GAC {
+        for _ in 0..gac {
             self.gac.push(GacServer::start(config.clone())?);
         }
         let memds: Vec<SocketAddr> = self.memds.iter().map(MemdsServer::addr).collect();
@@ -75,14 +89,17 @@ impl Front {
             }
             let mut config = RouterConfig::new(listen, memds.clone());
             (config.zone, config.tls) = (Some(number), plan.tls.clone());
-            let mut started = RouterServer::start(config.clone()).map_err(Failure::from);
-            if plan.is_modest && started.as_ref().is_err_and(|f| f.exit == Exit::PortTaken) {
+            config.dynamodb = plan.dynamodb.filter(|_| number == 0);
+            let mut started = RouterServer::start(config.clone());
+            if plan.is_modest
+                && matches!(&started, Err(RouterError::Ring(RingError::PortTaken { addr, .. })) if *addr == listen)
+            {
                 tracing::info!(
                     "port {} is another process's; a router takes a free one",
                     listen.port()
                 );
                 config.listen.set_port(0);
-                started = RouterServer::start(config).map_err(Failure::from);
+                started = RouterServer::start(config);
             }
             self.routers.push(started?);
         }
@@ -100,7 +117,11 @@ impl Running for Front {
     }
 
     fn router_addrs(&self) -> Vec<SocketAddr> {
-        self.routers.iter().map(RouterServer::addr).collect()
+        self.routers.iter().filter(|_| !self.is_standalone).map(RouterServer::addr).collect()
+    }
+
+    fn dynamodb_addr(&self) -> Option<SocketAddr> {
+        self.routers.first()?.dynamodb_addr()
     }
 
     fn metrics(&self) -> Vec<Arc<ShardMetrics>> {

@@ -141,7 +141,9 @@ fn run(command: Command) -> Result<(), Failure> {
                 dev::Plan::One(config) if config.tls.is_some() => {
                     run::run_node(*config, dev::start_with_certificates)
                 }
-                dev::Plan::One(config) => run::run_node(*config, serve::start),
+                dev::Plan::One(config) => run::run_node(*config, |config, directory| {
+                    front.place(serve::start(config, directory)?)
+                }),
                 dev::Plan::Several(data, configs) => run::run_nodes(configs, |opened| {
                     front.place(dev_cluster::start(&data, opened)?)
                 }),

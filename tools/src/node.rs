@@ -24,7 +24,7 @@ pub(crate) enum Configured {
     /// A node.
     Node(Box<NodeConfig>),
     /// What keeps no data.
-    Role(Role),
+    Role(Box<Role>),
 }
 
 /// Run a node, or a router, MemDS or GAC server, configured by a file
@@ -62,7 +62,7 @@ impl Args {
                 }
                 if let Some((role, format)) = roles::read(path)? {
                     messages::begin(self.log_format.unwrap_or(format))?;
-                    return Ok(Some(Configured::Role(role)));
+                    return Ok(Some(Configured::Role(Box::new(role))));
                 }
                 let (config, format) = config::read(path)?;
                 messages::begin(self.log_format.unwrap_or(format))?;

@@ -38,6 +38,10 @@ pub(crate) trait Running {
     fn router_addrs(&self) -> Vec<SocketAddr> {
         Vec::new()
     }
+    /// Where the DynamoDB API is served.
+    fn dynamodb_addr(&self) -> Option<SocketAddr> {
+        None
+    }
     /// The metrics of all shards, in order.
     fn metrics(&self) -> Vec<Arc<ShardMetrics>>;
     /// The nodes that run, for their logs.
@@ -68,11 +72,12 @@ pub(crate) trait Running {
     fn stop(self: Box<Self>) -> Result<(), Failure>;
 }
 
-/// Starts a node on a locked directory. Returns at once; recovery shows in the metrics.
-pub(crate) type Start = fn(NodeConfig, DataDirectory) -> Result<Box<dyn Running>, Failure>;
-
-/// Runs a node until a signal or a failure.
-pub(crate) fn run_node(config: NodeConfig, start: Start) -> Result<(), Failure> {
+/// Runs a node until a signal or a failure. `start` gets the locked directory and returns at once; recovery shows in
+/// the metrics.
+pub(crate) fn run_node(
+    config: NodeConfig,
+    start: impl FnOnce(NodeConfig, DataDirectory) -> Result<Box<dyn Running>, Failure>,
+) -> Result<(), Failure> {
     let signals = listen_for_signals()?;
     preflight::check(std::slice::from_ref(&config))?;
     let (config, directory) = open(config)?;
@@ -167,6 +172,7 @@ fn serve(
                 recovering = None;
                 running.nodes().into_iter().for_each(say_recovered);
                 announce(ready_line(&*running));
+                running.dynamodb_addr().into_iter().for_each(suggest_command);
                 manager.ready();
             }
         }
@@ -208,7 +214,7 @@ fn serve(
     }
 }
 
-/// `ready native=ADDR http=ADDR shards=N router=ADDR`: the address of each node's first shard, with commas
+/// `ready native=ADDR http=ADDR shards=N router=ADDR dynamodb=URL`: the address of each node's first shard, with commas
 /// between them, from which clients learn the others, and of each router; with its end.
 fn ready_line(running: &dyn Running) -> String {
     let text = |addresses: Vec<SocketAddr>| {
@@ -227,8 +233,21 @@ fn ready_line(running: &dyn Running) -> String {
     if !routers.is_empty() {
         line.push_str(&format!(" router={}", text(routers)));
     }
+    if let Some(addr) = running.dynamodb_addr() {
+        line.push_str(&format!(" dynamodb=http://{addr}"));
+    }
     line.push('\n');
     line
+}
+
+fn suggest_command(dynamodb: SocketAddr) {
+    tracing::info!(
+        "the DynamoDB API accepts any credentials; try: AWS_ACCESS_KEY_ID=dev AWS_SECRET_ACCESS_KEY=dev \
+         aws dynamodb list-tables --region us-east-1 --endpoint-url http://{dynamodb}"
+    );
+    if !dynamodb.ip().is_loopback() {
+        tracing::warn!("anyone who can reach {dynamodb} can read, change and delete every table");
+    }
 }
 
 /// How far recovery is: a bar at a terminal, elsewhere a line now and then.

@@ -95,6 +95,8 @@ fn wrong_arguments_are_named() {
     refused(&["dev", "--memory", "lots"], 2, &["--memory", "512MiB"]);
     refused(&["dev", "--memory", "1MiB"], 2, &["--memory", "1 MiB are too little"]);
     refused(&["dev", "--native", "here"], 2, &["--native"]);
+    refused(&["dev", "--dynamodb", "127.0.0.1:0", "--tls"], 2, &["--dynamodb", "--tls"]);
+    refused(&["dev", "--throttle", "--routers", "0"], 2, &["--throttle", "--routers 0"]);
     refused(&["dev", "--http", "here"], 2, &["--http", "off"]);
     refused(&["dev", "--log", "1000"], 2, &["--log", "16MiB"]);
     refused(&["dev", "--shards", "0"], 2, &["--shards"]);

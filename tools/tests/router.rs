@@ -254,7 +254,9 @@ fn dev_runs_two_routers_and_names_them_behind_its_nodes() {
     let routers: Vec<SocketAddr> =
         dev.value("router").split(',').map(|at| at.parse().unwrap()).collect();
     assert_eq!((routers.len(), dev.value("native").split(',').count()), (2, 3));
-    assert!(dev.ready_line().trim_end().ends_with(dev.value("router")), "older readers go on");
+    let fields = dev.ready_line().split_whitespace().filter_map(|word| word.split_once('='));
+    let fields: Vec<&str> = fields.map(|(name, _)| name).collect();
+    assert_eq!(fields, ["native", "shards", "router", "dynamodb"], "new fields go last");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let client = Client::connect(routers, ClientConfig::default()).await.unwrap();
@@ -263,7 +265,7 @@ fn dev_runs_two_routers_and_names_them_behind_its_nodes() {
     });
     dev.stop();
     let dev = start(&["--routers", "0"]);
-    assert!(!dev.ready_line().contains("router="));
+    assert!(!dev.ready_line().contains("router=") && !dev.ready_line().contains("dynamodb="));
     dev.stop();
 }
 

@@ -1,7 +1,7 @@
 //! What a ring is made of.
 
 use std::fs::File;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::fd::RawFd;
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ pub struct RingConfig {
     pub core: Option<usize>,
     /// Listen here; a port of 0 is chosen by the kernel. The index is the machine's `listener`.
     pub listen: Vec<SocketAddr>,
+    /// Sockets that listen already, and that other rings may share. Their indices follow those of `listen`.
+    pub listeners: Vec<TcpListener>,
     /// Connections that the kernel completes while the shard is busy.
     pub backlog: i32,
     /// How long to retry when the address is in use.
@@ -60,6 +62,7 @@ impl Default for RingConfig {
         RingConfig {
             core: None,
             listen: Vec::new(),
+            listeners: Vec::new(),
             backlog: 1024,
             bind_retry: Duration::from_secs(5),
             connections_max: 4096,

@@ -164,7 +164,7 @@ impl Ring {
         if let Some(core) = config.core {
             pin_to_core(core)?;
         }
-        let fixed_files = FILE_LISTENERS + config.listen.len() as u32;
+        let fixed_files = FILE_LISTENERS + (config.listen.len() + config.listeners.len()) as u32;
         let own_slots = fixed_files + FILE_SLACK;
         let wanted = u64::from(own_slots + config.connections_max);
         // No more than wanted, so it is a u32.
@@ -194,8 +194,12 @@ impl Ring {
             ReceiveBuffers::register(&uring, config.receive_buffers, config.receive_buffer_bytes)?;
         let stop_event = system::eventfd()?;
         let mut listeners = Vec::new();
-        for (index, addr) in config.listen.iter().enumerate() {
-            let socket = system::listen(*addr, config.backlog, config.bind_retry)?;
+        let bound = config
+            .listen
+            .iter()
+            .map(|addr| system::listen(*addr, config.backlog, config.bind_retry));
+        for (index, socket) in bound.chain(config.listeners.into_iter().map(Ok)).enumerate() {
+            let socket = socket?;
             listeners.push(Listener { socket, file: FILE_LISTENERS + index as u32, arm_at: None });
         }
 

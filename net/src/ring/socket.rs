@@ -363,9 +363,11 @@ impl Shell {
             return;
         }
         self.ops.remove(key);
+        let id = self.conns.id(slot);
         let conn = &mut self.conns.slots[slot as usize];
         conn.receive = None;
         match -result {
+            0 if conn.state == State::Open && machine.input_ended(id) => conn.want_receive = false,
             0 => self.begin_close(queues, slot, CloseReason::Peer),
             libc::ENOBUFS => add(&self.counters.receive_no_buffers, 1),
             libc::ECANCELED | libc::EINTR | libc::EAGAIN => {}

@@ -13,7 +13,7 @@ use super::batch::Batch;
 use super::keys::{self, Keys};
 use super::lookups::{Asked, What};
 use super::refusal::Refusal;
-use super::requests::{Caller, Search, Stage};
+use super::requests::{Caller, Origin, Search, Stage};
 use super::routes::Route;
 use super::{Router, describe};
 use crate::frame::Frame;
@@ -30,16 +30,13 @@ const PRESENCE_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
 /// Between two looks.
 const PRESENCE_PAUSE_NANOS: u64 = 5 * Nanos::PER_MILLI;
 
-fn is_about_tables(kind: Kind) -> bool {
-    matches!(kind, Kind::CreateTable | Kind::DescribeTable | Kind::ListTables | Kind::DeleteTable)
-}
-
 impl Router {
     /// A client's whole frame arrived.
     pub(super) fn request(&mut self, conn: ConnId, frame: &Frame<'_>) {
         self.clients.asked(conn);
         let kind = Kind::from_wire(frame.kind).filter(|kind| kind.is_request());
         let caller = Caller {
+            origin: Origin::Native,
             conn,
             correlation: frame.correlation,
             kind: kind.unwrap_or(Kind::ErrorReply),
@@ -48,8 +45,7 @@ impl Router {
         };
         self.context.metrics.asked(caller.kind);
         if let Err(refusal) = self.take_in(caller, frame) {
-            self.context.metrics.refused(refusal.code);
-            self.clients.reply(conn, frame.correlation, &refusal.reply());
+            self.deliver_refusal(&caller, &refusal);
         }
     }
 
@@ -82,14 +78,27 @@ impl Router {
             self.context.metrics.answered();
             return Ok(());
         }
-        let patience = if is_about_tables(kind) { TABLE_NANOS } else { REQUEST_NANOS };
-        let slot = self.requests.begin(caller, frame.payload, self.now + patience);
-        let slot = slot.ok_or_else(|| {
-            Refusal::constant(ErrorCode::Overloaded, "too many requests are under way here")
-                .retry_after(10 * Nanos::PER_MILLI)
-        })?;
-        self.locate(slot);
+        self.submit(caller, frame.payload);
         Ok(())
+    }
+
+    /// Routes a request of either origin. Exactly one reply is delivered for it.
+    pub(super) fn submit(&mut self, caller: Caller, payload: &[u8]) {
+        if let Some(slot) = self.begin(caller, payload) {
+            self.locate(slot);
+        }
+    }
+
+    /// Gives the request a slot, or rejects it.
+    pub(super) fn begin(&mut self, caller: Caller, payload: &[u8]) -> Option<u32> {
+        let patience = if caller.kind.is_about_tables() { TABLE_NANOS } else { REQUEST_NANOS };
+        let slot = self.requests.begin(caller, payload, self.now + patience);
+        if slot.is_none() {
+            let refusal =
+                Refusal::constant(ErrorCode::Overloaded, "too many requests are under way here");
+            self.deliver_refusal(&caller, &refusal.retry_after(10 * Nanos::PER_MILLI));
+        }
+        slot
     }
 
     /// Finds out which keys the request names, asks MemDS servers for each, and goes on if all are known.
@@ -103,7 +112,9 @@ impl Router {
             Err(refusal) => return self.refuse(slot, &refusal),
         };
         let (table, ticket) = (subject.table, request.ticket);
-        (request.table, request.needs_leader) = (table, subject.needs_leader);
+        // Tests written for DynamoDB Local expect to read their writes, so HTTP reads try the leader first.
+        let needs_leader = subject.needs_leader || caller.origin == Origin::Http;
+        (request.table, request.needs_leader) = (table, needs_leader);
         request.search = Search::default();
         let is_asked = |known: &Option<_>| known.is_none() || !self.context.asks_on_miss_only;
         match subject.keys {
@@ -205,6 +216,12 @@ impl Router {
     }
 
     fn answer(&mut self, asked: &Asked, answer: &ArchivedRouteAnswer<'_>) {
+        if matches!(asked.what, What::Name | What::CachedName) {
+            if !self.name_answered(asked, &answer.table) {
+                self.count_answer(asked, answer);
+            }
+            return;
+        }
         let (leader, partition) = (answer.leader.to_native(), &answer.partition[..]);
         if let Some(known) = &asked.known
             && known.is_of(leader, partition)
@@ -227,6 +244,11 @@ impl Router {
             }
             _ => {}
         }
+        self.count_answer(asked, answer);
+    }
+
+    /// Counts an answer that does not have what its request waits for.
+    fn count_answer(&mut self, asked: &Asked, answer: &ArchivedRouteAnswer<'_>) {
         let Some(search) = self.requests.search(asked) else { return };
         match AnswerState::from_wire(answer.state) {
             Some(AnswerState::Known) if asked.what == What::Presence => search.known += 1,
@@ -309,6 +331,9 @@ impl Router {
         };
         let (id, kind) = (table.id.0, self.requests.at(slot).caller.kind);
         let is_new = self.routes.table(id).is_none();
+        if kind != Kind::DescribeTable {
+            self.names.forget(&table.name);
+        }
         if kind == Kind::DeleteTable {
             self.routes.forget_table(id);
         } else if is_new {
@@ -365,7 +390,7 @@ fn keys_to_look_for(
 ) -> Vec<forebay_core::key::KeyBuf> {
     let count = match kind {
         _ if table.status != TableStatus::Active => 0,
-        Kind::CreateTable => table.partitions.len(),
+        Kind::CreateTable | Kind::ConfigureTable => table.partitions.len(),
         Kind::DescribeTable if is_new => 1,
         _ => 0,
     };

@@ -92,6 +92,8 @@ pub(super) struct Dials {
     /// With something to do at the turn's end.
     ready: Vec<At>,
     closing: Vec<ConnId>,
+    /// Added to [`SILENCE_NANOS`].
+    pub(super) extra_silence_nanos: u64,
 }
 
 impl Dials {
@@ -341,7 +343,9 @@ impl Dials {
                 Phase::Connecting { since } | Phase::Greeting { since } => {
                     now.since(since) >= CONNECT_NANOS_MAX
                 }
-                Phase::Open => dial.under_way > 0 && silence >= SILENCE_NANOS,
+                Phase::Open => {
+                    dial.under_way > 0 && silence >= SILENCE_NANOS + self.extra_silence_nanos
+                }
                 Phase::Resting { until } => {
                     let is_wanted = !dial.is_shard || now.since(dial.wanted_at) < WANTED_NANOS;
                     if now >= until {

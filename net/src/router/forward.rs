@@ -15,7 +15,7 @@ use super::batch::{self, Part};
 use super::dials::{At, Dials, Ended};
 use super::lookups::BEAT_NANOS;
 use super::refusal::Refusal;
-use super::requests::{Caller, Stage};
+use super::requests::{Caller, Origin, Stage};
 use super::routes::Route;
 use crate::frame::{self, Frame, SIGN_OF_LIFE};
 use crate::machine::SendBuf;
@@ -419,7 +419,11 @@ impl Router {
             return self.described(slot, payload);
         }
         let reads = !routing::Request::new(request.caller.kind, true).writes;
-        if reads && !self.clients.has_room(payload.len()) {
+        let has_room = match request.caller.origin {
+            Origin::Native => self.clients.has_room(payload.len()),
+            Origin::Http => self.http.has_room(payload.len()),
+        };
+        if reads && !has_room {
             let words = "replies that clients do not take fill the router's memory for them";
             let refusal = Refusal::constant(ErrorCode::Overloaded, words);
             return self.refuse(slot, &refusal.retry_after(100 * Nanos::PER_MILLI));
@@ -429,9 +433,20 @@ impl Router {
     }
 
     fn answered(&mut self, slot: u32, kind: u16, version: u16, payload: &[u8]) {
-        let Caller { conn, correlation, asked_at, .. } = self.requests.at(slot).caller;
-        self.context.metrics.answer_nanoseconds.add(self.now.since(asked_at));
-        self.clients.reply_by(conn, |out| append(out, kind, version, correlation, payload));
+        let caller = self.requests.at(slot).caller;
+        self.context.metrics.answer_nanoseconds.add(self.now.since(caller.asked_at));
+        self.deliver(&caller, kind, version, payload);
+    }
+
+    /// The one place where replies leave the router.
+    fn deliver(&mut self, caller: &Caller, kind: u16, version: u16, payload: &[u8]) {
+        let Caller { conn, correlation, .. } = *caller;
+        match caller.origin {
+            Origin::Native => {
+                self.clients.reply_by(conn, |out| append(out, kind, version, correlation, payload))
+            }
+            Origin::Http => self.http.complete_with(caller, kind, version, payload),
+        }
         match kind == Kind::ErrorReply as u16 {
             false => self.context.metrics.answered(),
             true => {
@@ -446,16 +461,17 @@ impl Router {
     /// Answers a request with a named error.
     pub(super) fn refuse(&mut self, slot: u32, refusal: &Refusal) {
         let request = self.requests.at(slot);
-        let Caller { conn, correlation, .. } = request.caller;
-        let part = request.part.take();
+        let (caller, part) = (request.caller, request.part.take());
         self.requests.end(slot);
         match part {
             Some(part) => self.part_refused(&part, refusal),
-            None => {
-                self.context.metrics.refused(refusal.code);
-                self.clients.reply(conn, correlation, &refusal.reply());
-            }
+            None => self.deliver_refusal(&caller, refusal),
         }
+    }
+
+    pub(super) fn deliver_refusal(&mut self, caller: &Caller, refusal: &Refusal) {
+        let (kind, payload) = (Kind::ErrorReply, batch::payload_of(&refusal.reply()));
+        self.deliver(caller, kind as u16, version_of(kind), &payload);
     }
 }
 

@@ -52,6 +52,10 @@ pub(super) struct Asked {
 pub(super) enum What {
     /// Which table this is.
     Table,
+    /// Which table has this name.
+    Name,
+    /// The same for a name that is cached: no request waits.
+    CachedName,
     /// Who has this key, by its number in the request.
     Key(u16),
     /// Whether a new table's partition is known yet.
@@ -105,7 +109,7 @@ impl Lookups {
     /// Notes a question for the next frame.
     #[inline]
     pub(super) fn ask(&mut self, asked: Asked, key: &[u8]) {
-        self.are_awaited |= asked.known.is_none();
+        self.are_awaited |= asked.known.is_none() && asked.what != What::CachedName;
         self.keys.extend_from_slice(key);
         self.ends.push(self.keys.len());
         self.asked.push(asked);

@@ -21,6 +21,7 @@
 //! | `dials` | connections to shards and MemDS servers |
 //! | `requests` | what is under way |
 //! | `describe` | what clients are told of tables |
+//! | `http`, `names` | the DynamoDB API: connections and calls; tables by name |
 //! | `server`, `operate` | threads; the operator's port |
 //!
 //! Everything is bounded: requests under way and their bytes, replies that wait, routes. What does not fit is
@@ -31,9 +32,11 @@ mod batch;
 mod describe;
 mod dials;
 mod forward;
+mod http;
 mod keys;
 mod lookups;
 mod metrics;
+mod names;
 mod operate;
 mod refusal;
 mod requests;
@@ -56,12 +59,14 @@ use crate::frame::{FrameError, PROTOCOL_VERSION};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::role::RoleMachine;
 use dials::{At, Dials, Ended};
+use http::Http;
 use lookups::{Asked, Lookups, What};
 pub use metrics::RouterMetrics;
+use names::Names;
 use refusal::Refusal;
 use requests::Requests;
 use routes::Routes;
-pub use server::{RouterConfig, RouterError, RouterServer, THREADS_MAX};
+pub use server::{DynamoDbConfig, RouterConfig, RouterError, RouterServer, THREADS_MAX};
 
 /// How often deadlines and silences are looked at while anything is under way.
 const LOOK_NANOS: u64 = 50 * Nanos::PER_MILLI;
@@ -73,6 +78,10 @@ const COMPLETE_NANOS_FIRST: u64 = 20 * Nanos::PER_MILLI;
 const NO_TABLE: u64 = u64::MAX;
 /// For requests under way when the router is told to stop.
 const STOP_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
+
+/// In `dev`, router and shards share a process: silence means that the machine stalls, not that a shard is gone.
+/// Giving up after half a second would make the outcomes of writes unknown.
+const DEV_EXTRA_SILENCE_NANOS: u64 = 8 * Nanos::PER_SECOND;
 
 /// What a thread of a router is told.
 #[derive(Clone, Debug)]
@@ -101,6 +110,8 @@ pub struct RouterContext {
 pub struct Router {
     context: RouterContext,
     clients: Clients,
+    http: Http,
+    names: Names,
     dials: Dials,
     routes: Routes,
     lookups: Lookups,
@@ -130,6 +141,8 @@ impl Router {
         let servers: Vec<At> = context.memds.iter().map(|at| dials.server(*at)).collect();
         Router {
             clients: Clients::default(),
+            http: Http::default(),
+            names: Names::default(),
             routes: Routes::new(context.zone, context.forget_nanos),
             complete: vec![false; servers.len()],
             lookups: Lookups::new(servers, context.random_seed),
@@ -147,6 +160,12 @@ impl Router {
             is_calm: false,
             context,
         }
+    }
+
+    /// Configures the DynamoDB API, which `dev` serves on the thread's second listener.
+    fn serve_dynamodb(&mut self, options: forebay_dynamodb::Options) {
+        self.http.options = options;
+        self.dials.extra_silence_nanos = DEV_EXTRA_SILENCE_NANOS;
     }
 
     /// Answers what is under way, and then ends.
@@ -279,7 +298,7 @@ impl Router {
     /// Whether the last client has its answers, or had its time.
     fn has_stopped(&mut self) -> bool {
         let Some(by) = self.stop_by else { return false };
-        if self.requests.count() > 0 && self.now < by {
+        if (self.requests.count() > 0 || self.http.is_busy()) && self.now < by {
             return false;
         }
         self.clients.end_all();
@@ -290,6 +309,7 @@ impl Router {
         let is_calm = self.is_calm && self.stop_by.is_none();
         let look_at = if is_calm { self.complete_at } else { self.look_at.min(self.complete_at) };
         let pause = self.pauses.peek().map_or(look_at, |Reverse((at, ..))| *at);
+        let pause = pause.min(self.http.wake_at(self.now).unwrap_or(pause));
         pause.min(self.lookups.due_at().unwrap_or(look_at)).min(look_at)
     }
 }
@@ -301,10 +321,11 @@ impl RoleMachine for Router {
 }
 
 impl Machine for Router {
-    fn connected(&mut self, conn: ConnId, _listener: usize, token: Option<u64>, now: Nanos) {
+    fn connected(&mut self, conn: ConnId, listener: usize, token: Option<u64>, now: Nanos) {
         self.is_calm = false;
         match token {
             Some(token) => self.dials.connected(token, conn, now),
+            None if listener == http::LISTENER => self.http.opened(conn, now),
             None => self.clients.opened(conn),
         }
     }
@@ -321,13 +342,19 @@ impl Machine for Router {
         (self.now, self.is_calm) = (now, false);
         match self.dials.of(conn) {
             Some(at) => self.hear_dialed(at, conn, bytes),
+            None if self.http.owns(conn) => self.http.received(conn, bytes),
             None => self.hear_client(conn, bytes),
         }
     }
 
-    fn sent(&mut self, conn: ConnId, buf: SendBuf, _now: Nanos) {
+    fn input_ended(&mut self, conn: ConnId) -> bool {
+        self.http.input_ended(conn)
+    }
+
+    fn sent(&mut self, conn: ConnId, buf: SendBuf, now: Nanos) {
         match self.dials.of(conn) {
             Some(at) => self.dials.sent(at, buf),
+            None if self.http.owns(conn) => self.http.sent(conn, buf, now),
             None => self.clients.sent(conn, buf),
         }
     }
@@ -340,6 +367,7 @@ impl Machine for Router {
                 let ended = self.dials.closed(at, now, random);
                 self.ended(ended);
             }
+            None if self.http.owns(conn) => self.http.closed(conn),
             None => self.clients.closed(conn),
         }
     }
@@ -360,6 +388,8 @@ impl Machine for Router {
             self.look_at = now + LOOK_NANOS;
             self.look();
         }
+        self.serve_http(fx);
+        self.is_calm &= self.requests.count() == 0;
         self.ask_for_completeness();
         self.send_questions();
         fx.stop |= self.has_stopped();

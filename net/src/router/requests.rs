@@ -25,9 +25,19 @@ pub(super) const REQUEST_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// A buffer that grew beyond this for a large request is given back.
 const KEEP_BYTES: usize = 16 * 1024;
 
+/// Where a request's reply goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// To a native client, in a frame with the client's correlation id.
+    Native,
+    /// To the call on an HTTP connection; the correlation id is the index of its task.
+    Http,
+}
+
 /// Who asked, and what.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
+    pub(super) origin: Origin,
     pub(super) conn: ConnId,
     pub(super) correlation: u64,
     pub(super) kind: Kind,
@@ -188,7 +198,7 @@ impl Requests {
                 Some(batch) => Some(&mut batch.wanted[usize::from(number)].search),
                 None => Some(&mut request.search),
             },
-            (What::Table, Stage::Table) | (What::Presence, Stage::Presence) => {
+            (What::Table | What::Name, Stage::Table) | (What::Presence, Stage::Presence) => {
                 Some(&mut request.search)
             }
             _ => None,

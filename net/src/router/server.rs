@@ -1,7 +1,7 @@
 //! The threads of a router: each has a ring, a port and a [`Router`] of its own, and shares nothing with the others.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, channel};
@@ -16,7 +16,7 @@ use crate::frame;
 use crate::lane::{Waker, Wakeup};
 use crate::machine::SendBuf;
 use crate::node::speaker;
-use crate::ring::{Ring, RingConfig, RingError};
+use crate::ring::{Ring, RingConfig, RingError, listen};
 use crate::role::Hosted;
 use crate::tls::{Cover, CoverError, Covered, Handshaker, NodeTls, TlsError, TlsFiles};
 
@@ -47,6 +47,33 @@ pub struct RouterConfig {
     pub asks_on_miss_only: bool,
     /// A node's certificate: with it clients, nodes and MemDS servers speak TLS. None: plain text.
     pub tls: Option<TlsFiles>,
+    /// The DynamoDB API, if it is served.
+    pub dynamodb: Option<DynamoDbConfig>,
+}
+
+/// The DynamoDB API of a router. It is plain HTTP and checks no signatures, so only `dev` configures it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DynamoDbConfig {
+    /// The port that all threads share; 0 takes a free one.
+    pub listen: SocketAddr,
+    /// If the port is taken, a free one will do.
+    pub may_move: bool,
+    /// The capacity that CreateTable and UpdateTable declare is enforced.
+    pub enforce_capacity: bool,
+}
+
+impl DynamoDbConfig {
+    /// The threads share this socket. With SO_REUSEPORT, a second `dev` would silently share the port as well.
+    fn bind(&self) -> Result<TcpListener, RingError> {
+        let RingConfig { backlog, bind_retry, .. } = RingConfig::default();
+        let retry = if self.may_move { bind_retry / 20 } else { bind_retry };
+        match listen(self.listen, backlog, retry) {
+            Err(RingError::PortTaken { .. }) if self.may_move => {
+                listen(SocketAddr::new(self.listen.ip(), 0), backlog, retry)
+            }
+            bound => bound,
+        }
+    }
 }
 
 impl RouterConfig {
@@ -64,6 +91,7 @@ impl RouterConfig {
             forget_routes: None,
             asks_on_miss_only: false,
             tls: None,
+            dynamodb: None,
         }
     }
 }
@@ -89,6 +117,9 @@ pub enum RouterError {
     /// Name the MemDS servers, two for choice.
     #[error("a router needs the address of a MemDS server, or better of two")]
     NoMemds,
+    /// Serve the DynamoDB API from a router without certificates.
+    #[error("a router with TLS cannot serve the DynamoDB API")]
+    DynamoDbWithTls,
     /// One of its threads ended by itself.
     #[error("a thread of the router ended")]
     Ended,
@@ -114,6 +145,7 @@ struct Thread {
 pub struct RouterServer {
     threads: Vec<Thread>,
     addrs: Vec<SocketAddr>,
+    dynamodb_addr: Option<SocketAddr>,
     stop: Arc<AtomicBool>,
     metrics: Vec<Arc<RouterMetrics>>,
     control: Option<ControlServer>,
@@ -137,6 +169,7 @@ struct Plan {
     wakeup: Wakeup,
     stop: Arc<AtomicBool>,
     context: RouterContext,
+    dynamodb: Option<DynamoDbConfig>,
     hello: mpsc::Sender<(usize, SocketAddr)>,
     number: usize,
     ports: mpsc::Receiver<Vec<u16>>,
@@ -160,6 +193,15 @@ impl RouterServer {
         if config.memds.is_empty() {
             return Err(RouterError::NoMemds);
         }
+        if config.tls.is_some() && config.dynamodb.is_some() {
+            return Err(RouterError::DynamoDbWithTls);
+        }
+        let dynamodb = config.dynamodb.map(|api| api.bind()).transpose()?;
+        let dynamodb_addr = dynamodb.as_ref().map(TcpListener::local_addr).transpose();
+        let dynamodb_addr = dynamodb_addr.map_err(RouterError::Thread)?;
+        let shared = (0..count).map(|_| dynamodb.iter().map(TcpListener::try_clone).collect());
+        let mut shared: Vec<Vec<_>> =
+            shared.collect::<Result<_, _>>().map_err(RouterError::Thread)?;
         let node_id = (u128::from(random()) << 64 | u128::from(random())).to_be_bytes();
         let stop = Arc::new(AtomicBool::new(false));
         let (hello, hellos) = channel();
@@ -181,6 +223,7 @@ impl RouterServer {
         let mut server = RouterServer {
             threads: Vec::new(),
             addrs: vec![listen; count.into()],
+            dynamodb_addr,
             stop,
             metrics: Vec::new(),
             control: None,
@@ -196,6 +239,7 @@ impl RouterServer {
             let plan = Plan {
                 ring: RingConfig {
                     listen: if cover.is_some() { Vec::new() } else { vec![place(number as u16)] },
+                    listeners: std::mem::take(&mut shared[number]),
                     connections_max: config.connections_max,
                     busy_poll: config.busy_poll,
                     farewell: &FAREWELL,
@@ -214,6 +258,7 @@ impl RouterServer {
                     random_seed: random(),
                     metrics,
                 },
+                dynamodb: config.dynamodb,
                 hello: hello.clone(),
                 number,
                 ports: ports_known,
@@ -263,6 +308,12 @@ impl RouterServer {
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.addrs[0]
+    }
+
+    /// Where the DynamoDB API is served.
+    #[must_use]
+    pub fn dynamodb_addr(&self) -> Option<SocketAddr> {
+        self.dynamodb_addr
     }
 
     /// Where the operator's HTTP listens.
@@ -322,7 +373,7 @@ impl RouterServer {
 }
 
 fn run(plan: Plan) -> Result<(), RouterError> {
-    let Plan { ring, cover, wakeup, stop, mut context, hello, number, ports } = plan;
+    let Plan { ring, cover, wakeup, stop, mut context, dynamodb, hello, number, ports } = plan;
     let mut ring = Ring::new(RingConfig { wakeup: Some(wakeup.as_raw_fd()), ..ring })?;
     let (addr, cover) = match cover {
         Some((addr, cover)) => (addr, Some(cover)),
@@ -334,7 +385,11 @@ fn run(plan: Plan) -> Result<(), RouterError> {
     drop(hello);
     let Ok(ports) = ports.recv() else { return Ok(()) };
     context.ports = ports;
-    let covered = Covered { machine: Router::new(context), cover };
+    let mut machine = Router::new(context);
+    if let Some(DynamoDbConfig { enforce_capacity, .. }) = dynamodb {
+        machine.serve_dynamodb(forebay_dynamodb::Options { enforce_capacity });
+    }
+    let covered = Covered { machine, cover };
     ring.run(&mut Hosted { covered, wakeup, stop })?;
     Ok(())
 }

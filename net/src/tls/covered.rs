@@ -149,6 +149,10 @@ impl<M: Machine> Machine for Covered<M> {
         }
     }
 
+    fn input_ended(&mut self, conn: ConnId) -> bool {
+        self.cover.is_none() && self.machine.input_ended(conn)
+    }
+
     fn sent(&mut self, conn: ConnId, buf: SendBuf, now: Nanos) {
         match &mut self.cover {
             None => self.machine.sent(conn, buf, now),

@@ -149,6 +149,8 @@ impl Node {
         let mut command = command();
         command.arg("dev").arg("--data").arg(data).args(["--native", "127.0.0.1:0"]);
         command.args(["--nodes", "1", "--memory", "64MiB", "--log", "64MiB"]).args(more);
+        // The API's MemDS server would show in the node's connections and requests.
+        command.args(["--dynamodb", "off"]);
         if !more.contains(&"--http") {
             command.args(["--http", "127.0.0.1:0"]);
         }

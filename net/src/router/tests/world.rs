@@ -18,7 +18,7 @@ use forebay_core::message::{
     AnswerState, ArchivedBatchGetRequest, ArchivedBatchWriteRequest, ArchivedErrorReply,
     ArchivedGetRequest, ArchivedLookupRequest, ArchivedPutRequest, BatchGetReply, BatchWriteReply,
     DescribeNodeReply, ErrorCode, ErrorReply, GetReply, Kind, LookupReply, Message, NotLeaderReply,
-    PutRequest, ReturnValues, RouteAnswer, TableReply, WriteReply, layout_of,
+    PutRequest, Question, ReturnValues, RouteAnswer, TableReply, WriteReply, layout_of,
 };
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
@@ -55,6 +55,7 @@ impl Reply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Client,
+    Http,
     Node(usize),
     Memds(usize),
 }
@@ -117,6 +118,8 @@ pub(super) struct World {
     /// How often each write was carried out, by its number.
     pub(super) written: HashMap<u64, u32>,
     pub(super) replies: HashMap<u64, Reply>,
+    /// Statuses of the responses to HTTP clients.
+    statuses: HashMap<ConnId, Vec<u16>>,
     pub(super) client: ConnId,
     pub(super) is_client_paused: bool,
     /// Clients take nothing: buffers for them do not come back.
@@ -183,6 +186,7 @@ impl World {
             items: BTreeMap::new(),
             written: HashMap::new(),
             replies: HashMap::new(),
+            statuses: HashMap::new(),
             client: ConnId { slot: 0, generation: 1 },
             is_client_paused: false,
             is_client_deaf: false,
@@ -264,6 +268,24 @@ impl World {
         conn
     }
 
+    pub(super) fn connect_http(&mut self) -> ConnId {
+        let conn = self.new_conn(End::Http);
+        self.router.connected(conn, http::LISTENER, None, self.now);
+        conn
+    }
+
+    pub(super) fn send_http(&mut self, conn: ConnId, bytes: Vec<u8>) {
+        self.arrive(conn, What::ToRouter(conn, bytes));
+    }
+
+    pub(super) fn take_statuses(&mut self, conn: ConnId) -> Vec<u16> {
+        self.statuses.remove(&conn).unwrap_or_default()
+    }
+
+    pub(super) fn is_open(&self, conn: ConnId) -> bool {
+        self.conns.contains_key(&conn)
+    }
+
     pub(super) fn run_for(&mut self, nanos: u64) {
         let until = self.now + nanos;
         while let Some(Reverse((at, number))) = self.events.peek().copied()
@@ -338,7 +360,13 @@ impl World {
                 self.held.push((conn, buf));
                 continue;
             }
-            self.arrive(conn, What::FromRouter(conn, buf.to_vec()));
+            match self.conns.get(&conn) {
+                Some((End::Http, _)) => {
+                    let status = str::from_utf8(&buf[9..12]).unwrap().parse().unwrap();
+                    self.statuses.entry(conn).or_default().push(status);
+                }
+                _ => self.arrive(conn, What::FromRouter(conn, buf.to_vec())),
+            }
             self.after(10_000, What::Sent(conn, buf));
         }
         for conn in std::mem::take(&mut fx.close) {
@@ -376,6 +404,7 @@ impl World {
                         .insert(correlation, Reply { kind, version: message_version, payload });
                     assert!(before.is_none(), "{correlation} was answered twice");
                 }
+                End::Http => unreachable!("its bytes are no frames"),
                 End::Node(node) if self.mute.contains(&node) => {}
                 End::Node(node) => self.serve(node, &frame, &mut out),
                 End::Memds(server) => self.look_up(server, &frame, &mut out),
@@ -428,6 +457,7 @@ impl World {
             let found = records.iter().find(|partition| partition.record.range.contains(key));
             bytes.push(match (question.table.to_native(), found) {
                 (0, _) => (0, Vec::new(), system.to_bytes()),
+                (Question::BY_NAME, _) if key == b"users" => (0, table.clone(), Vec::new()),
                 (TABLE, _) if key.is_empty() => (0, table.clone(), Vec::new()),
                 (TABLE, Some(found)) => {
                     (256 * found.leader as u32, table.clone(), found.record.to_bytes())

@@ -1,0 +1,180 @@
+//! One HTTP connection: it reads a request, waits for the call, sends the response, and only then reads the next.
+
+use forebay_core::time::Nanos;
+use forebay_dynamodb::Call;
+use forebay_dynamodb::http::{CONTINUE, Decoder, Event, Framing, Request, Response};
+
+use crate::machine::{ConnId, Effects, SendBuf};
+
+/// Longer than the SDKs keep an idle connection, so that the client closes it first.
+pub(in crate::router) const IDLE_NANOS: u64 = 300 * Nanos::PER_SECOND;
+/// For a request to arrive from its first byte on, and for a response to leave.
+pub(in crate::router) const TRANSFER_NANOS: u64 = 60 * Nanos::PER_SECOND;
+/// Pipelined input beyond which the connection is not read while it is busy.
+const READ_AHEAD_BYTES: usize = 64 * 1024;
+/// A send buffer that grew beyond this is freed.
+const KEEP_BYTES: usize = 32 * 1024;
+
+#[derive(Debug)]
+enum State {
+    /// Nothing of the next request has arrived.
+    Idle,
+    Receiving,
+    Calling {
+        call: Box<Call>,
+        framing: Framing,
+    },
+    Sending {
+        keep_alive: bool,
+    },
+    Closed,
+}
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) id: ConnId,
+    state: State,
+    deadline: Nanos,
+    decoder: Decoder,
+    out: SendBuf,
+    /// An estimate of what the current call or response holds.
+    pub(super) work_bytes: usize,
+    /// What [`super::Http`] has counted for this connection.
+    pub(super) counted_bytes: usize,
+    pub(super) has_input_ended: bool,
+    is_paused: bool,
+}
+
+impl Connection {
+    pub(super) fn new(id: ConnId, now: Nanos) -> Connection {
+        Connection {
+            id,
+            state: State::Idle,
+            deadline: now + IDLE_NANOS,
+            decoder: Decoder::default(),
+            out: SendBuf::new(),
+            work_bytes: 0,
+            counted_bytes: 0,
+            has_input_ended: false,
+            is_paused: false,
+        }
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.decoder.buffered_bytes() + self.work_bytes
+    }
+
+    /// Whether a response is being made or sent.
+    pub(super) fn is_busy(&self) -> bool {
+        matches!(self.state, State::Calling { .. } | State::Sending { .. })
+    }
+
+    pub(super) fn is_overdue(&self, now: Nanos) -> bool {
+        now >= self.deadline
+    }
+
+    pub(super) fn received(&mut self, bytes: &[u8]) {
+        if !matches!(self.state, State::Closed | State::Sending { keep_alive: false }) {
+            self.decoder.push(bytes);
+        }
+    }
+
+    pub(super) fn sent(&mut self, mut buf: SendBuf, now: Nanos) {
+        buf.clear();
+        self.out = if buf.capacity() > KEEP_BYTES { SendBuf::new() } else { buf };
+        self.work_bytes = 0;
+        if let State::Sending { keep_alive } = self.state {
+            // An idle connection that is overdue is closed at the end of the turn.
+            (self.state, self.deadline) =
+                (State::Idle, if keep_alive { now + IDLE_NANOS } else { now });
+        }
+    }
+
+    /// Does what is due. Returns the next request, or a response that ends the connection. Without `has_memory`,
+    /// large requests are rejected before they are complete.
+    pub(super) fn poll(
+        &mut self,
+        has_memory: bool,
+        now: Nanos,
+        fx: &mut Effects,
+    ) -> Option<Result<Request, Response>> {
+        let pause = self.is_busy() && self.decoder.buffered_bytes() > READ_AHEAD_BYTES;
+        if std::mem::replace(&mut self.is_paused, pause) != pause {
+            if pause { &mut fx.pause_receive } else { &mut fx.resume_receive }.push(self.id);
+        }
+        match self.state {
+            State::Idle | State::Sending { .. } if self.is_overdue(now) => self.close(fx),
+            State::Idle | State::Receiving => return self.read(has_memory, now, fx),
+            State::Calling { .. } | State::Sending { .. } | State::Closed => {}
+        }
+        None
+    }
+
+    fn read(
+        &mut self,
+        has_memory: bool,
+        now: Nanos,
+        fx: &mut Effects,
+    ) -> Option<Result<Request, Response>> {
+        let is_over = self.has_input_ended || self.is_overdue(now);
+        match self.decoder.next_event() {
+            Some(Event::Request(request)) => return Some(Ok(request)),
+            Some(Event::Invalid(response)) => return Some(Err(response)),
+            Some(Event::Continue) => {
+                self.out.extend_from_slice(CONTINUE);
+                self.send(true, now, fx);
+            }
+            None if is_over && self.decoder.is_idle() => self.close(fx),
+            None if is_over => return Some(Err(Response::incomplete())),
+            None if self.decoder.is_idle() => {}
+            None if !has_memory && self.held_bytes() > READ_AHEAD_BYTES => {
+                return Some(Err(super::out_of_memory()));
+            }
+            None if matches!(self.state, State::Idle) => {
+                (self.state, self.deadline) = (State::Receiving, now + TRANSFER_NANOS);
+            }
+            None => {}
+        }
+        None
+    }
+
+    /// Every task of a call has a deadline of its own.
+    pub(super) fn begin_call(&mut self, call: Call, framing: Framing) {
+        (self.state, self.deadline) =
+            (State::Calling { call: Box::new(call), framing }, Nanos(u64::MAX));
+    }
+
+    pub(super) fn call(&mut self) -> Option<(&mut Call, Framing)> {
+        match &mut self.state {
+            State::Calling { call, framing } => Some((call, *framing)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn respond(
+        &mut self,
+        response: Response,
+        framing: Framing,
+        request_id: u128,
+        now: Nanos,
+        fx: &mut Effects,
+    ) {
+        response.encode(framing, request_id, |bytes| self.out.extend_from_slice(bytes));
+        if !framing.keep_alive {
+            self.decoder = Decoder::default();
+        }
+        self.send(framing.keep_alive, now, fx);
+    }
+
+    fn send(&mut self, keep_alive: bool, now: Nanos, fx: &mut Effects) {
+        self.work_bytes = self.out.len();
+        fx.send.push((self.id, std::mem::take(&mut self.out)));
+        (self.state, self.deadline) = (State::Sending { keep_alive }, now + TRANSFER_NANOS);
+    }
+
+    fn close(&mut self, fx: &mut Effects) {
+        (self.state, self.deadline, self.decoder) =
+            (State::Closed, Nanos(u64::MAX), Decoder::default());
+        fx.close.push(self.id);
+    }
+}

@@ -1,0 +1,219 @@
+//! The DynamoDB API on a router thread: its connections, and the driver of [`forebay_dynamodb::Call`].
+//!
+//! ```text
+//!   connection ─► Call ─► tasks ─► `submit`, as a native client's requests ─► shards, MemDS
+//!                  ▲                                                            │
+//!                  └───────────────── queue of completions ◄────────────────────┘
+//! ```
+//!
+//! Events only buffer; [`Router::serve_http`] does the work once a turn. A task may complete inside `submit`, so
+//! completions pass through a queue.
+
+pub(super) mod connection;
+
+use std::collections::VecDeque;
+
+use forebay_core::message::Kind;
+use forebay_core::time::Nanos;
+use forebay_dynamodb::http::{Framing, Method, Request, Response};
+use forebay_dynamodb::{Call, Completion, NativeReply, Options, Step, Task};
+
+use super::Router;
+use super::requests::{Caller, Origin};
+use crate::machine::{ConnId, Effects, SendBuf};
+use connection::Connection;
+
+/// The index of the HTTP port among a router thread's listeners.
+pub(super) const LISTENER: usize = 1;
+/// Requests and responses that one thread holds; beyond this, new work gets status 503.
+const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// How often the connections' deadlines are checked.
+const SWEEP_NANOS: u64 = Nanos::PER_SECOND;
+
+/// See the module's docs.
+#[derive(Debug, Default)]
+pub(super) struct Http {
+    pub(super) options: Options,
+    /// By slot.
+    connections: Vec<Option<Box<Connection>>>,
+    /// Connections to poll in this turn.
+    ready: Vec<ConnId>,
+    /// Each with its task's index.
+    completions: VecDeque<(ConnId, usize, Completion)>,
+    sleeps: Vec<(Nanos, ConnId, usize)>,
+    held_bytes: usize,
+    sweep_at: Nanos,
+}
+
+impl Http {
+    fn get(&mut self, conn: ConnId) -> Option<&mut Connection> {
+        let connection = self.connections.get_mut(conn.slot as usize)?.as_deref_mut();
+        connection.filter(|connection| connection.id == conn)
+    }
+
+    /// Applies `change` and counts the connection's memory again. None if `conn` is no HTTP connection.
+    fn update<T>(&mut self, conn: ConnId, change: impl FnOnce(&mut Connection) -> T) -> Option<T> {
+        let connection = self.get(conn)?;
+        let result = change(connection);
+        let held_bytes = connection.held_bytes();
+        let counted_bytes = std::mem::replace(&mut connection.counted_bytes, held_bytes);
+        self.held_bytes = self.held_bytes + held_bytes - counted_bytes;
+        Some(result)
+    }
+
+    /// The same for an event, after which the connection is polled.
+    fn notify(&mut self, conn: ConnId, event: impl FnOnce(&mut Connection)) -> bool {
+        self.update(conn, event).map(|()| self.ready.push(conn)).is_some()
+    }
+
+    pub(super) fn owns(&mut self, conn: ConnId) -> bool {
+        self.get(conn).is_some()
+    }
+
+    pub(super) fn opened(&mut self, conn: ConnId, now: Nanos) {
+        let slot = conn.slot as usize;
+        if self.connections.len() <= slot {
+            self.connections.resize_with(slot + 1, || None);
+        }
+        self.connections[slot] = Some(Box::new(Connection::new(conn, now)));
+    }
+
+    pub(super) fn received(&mut self, conn: ConnId, bytes: &[u8]) {
+        self.notify(conn, |connection| connection.received(bytes));
+    }
+
+    pub(super) fn sent(&mut self, conn: ConnId, buf: SendBuf, now: Nanos) {
+        self.notify(conn, |connection| connection.sent(buf, now));
+    }
+
+    /// True for an HTTP connection: it still gets the responses to what it has sent.
+    pub(super) fn input_ended(&mut self, conn: ConnId) -> bool {
+        self.notify(conn, |connection| connection.has_input_ended = true)
+    }
+
+    pub(super) fn closed(&mut self, conn: ConnId) {
+        let connection = self.connections[conn.slot as usize].take();
+        self.held_bytes -= connection.map_or(0, |connection| connection.counted_bytes);
+    }
+
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
+        self.held_bytes + bytes <= HELD_BYTES_MAX
+    }
+
+    /// Whether a response is being made or sent.
+    pub(super) fn is_busy(&self) -> bool {
+        self.connections.iter().flatten().any(|connection| connection.is_busy())
+    }
+
+    pub(super) fn complete(&mut self, caller: &Caller, completion: Completion) {
+        self.completions.push_back((caller.conn, caller.correlation as usize, completion));
+    }
+
+    pub(super) fn complete_with(&mut self, caller: &Caller, kind: u16, version: u16, bytes: &[u8]) {
+        let mut payload = SendBuf::with_capacity(bytes.len());
+        payload.extend_from_slice(bytes);
+        self.update(caller.conn, |connection| connection.work_bytes += bytes.len());
+        self.complete(caller, Completion::Reply(NativeReply { kind, version, payload }));
+    }
+
+    /// When there is work without an event. Deadlines need no timer: a router thread wakes every second.
+    pub(super) fn wake_at(&self, now: Nanos) -> Option<Nanos> {
+        let sleep = self.sleeps.iter().map(|(at, ..)| *at).min();
+        if self.completions.is_empty() { sleep } else { Some(now) }
+    }
+
+    fn run_timers(&mut self, now: Nanos) {
+        let over = self.sleeps.extract_if(.., |(at, ..)| *at <= now);
+        self.completions.extend(over.map(|(_, conn, index)| (conn, index, Completion::Slept)));
+        if now >= self.sweep_at {
+            self.sweep_at = now + SWEEP_NANOS;
+            let overdue = self.connections.iter().flatten().filter(|it| it.is_overdue(now));
+            self.ready.extend(overdue.map(|connection| connection.id));
+        }
+    }
+}
+
+fn out_of_memory() -> Response {
+    Response::unavailable("Large requests and responses fill the router's memory")
+}
+
+impl Router {
+    /// Advances every HTTP connection and call as far as it can go.
+    pub(super) fn serve_http(&mut self, fx: &mut Effects) {
+        let now = self.now;
+        self.http.run_timers(now);
+        while let Some(conn) = self.http.ready.pop() {
+            let has_memory = self.http.has_room(0);
+            match self
+                .http
+                .update(conn, |connection| connection.poll(has_memory, now, fx))
+                .flatten()
+            {
+                Some(Ok(request)) => self.http_request(conn, request, fx),
+                Some(Err(response)) => self.respond(conn, response, Framing::default(), fx),
+                None => {}
+            }
+        }
+        while let Some((conn, index, completion)) = self.http.completions.pop_front() {
+            let Some((call, framing)) = self.http.get(conn).and_then(Connection::call) else {
+                continue;
+            };
+            let step = call.complete(index, completion);
+            self.take_step(conn, step, framing, fx);
+        }
+    }
+
+    fn http_request(&mut self, conn: ConnId, request: Request, fx: &mut Effects) {
+        let (mut framing, body_bytes) = (request.framing, request.body.len());
+        framing.keep_alive &= self.stop_by.is_none();
+        let call = match request.method {
+            _ if self.stop_by.is_some() => Err(Response::unavailable("The router is stopping")),
+            Method::Get if self.context.metrics.has_been_ready.get() > 0 => {
+                Err(Response::healthy())
+            }
+            Method::Get => Err(Response::unavailable("No MemDS server is ready yet")),
+            Method::Post if !self.http.has_room(body_bytes) => Err(out_of_memory()),
+            Method::Post => Call::new(request, self.http.options),
+        };
+        let mut call = match call {
+            Ok(call) => call,
+            Err(response) => return self.respond(conn, response, framing, fx),
+        };
+        let step = call.begin();
+        self.http.update(conn, |connection| {
+            connection.begin_call(call, framing);
+            connection.work_bytes = body_bytes;
+        });
+        self.take_step(conn, step, framing, fx);
+    }
+
+    fn take_step(&mut self, conn: ConnId, step: Step, framing: Framing, fx: &mut Effects) {
+        let tasks = match step {
+            Step::Wait => return,
+            Step::Respond(response) => return self.respond(conn, response, framing, fx),
+            Step::Submit(tasks) => tasks,
+        };
+        for (index, task) in tasks.into_iter().enumerate() {
+            let (origin, correlation, asked_at) = (Origin::Http, index as u64, self.now);
+            let caller =
+                |kind, version| Caller { origin, conn, correlation, kind, version, asked_at };
+            match task {
+                Task::Resolve { name, is_fresh } => {
+                    self.resolve(caller(Kind::Lookup, 1), &name, is_fresh)
+                }
+                Task::Send(request) => {
+                    self.context.metrics.asked(request.kind);
+                    self.submit(caller(request.kind, request.version), &request.payload);
+                }
+                Task::Sleep(nanos) => self.http.sleeps.push((self.now + nanos, conn, index)),
+            }
+        }
+    }
+
+    fn respond(&mut self, conn: ConnId, response: Response, framing: Framing, fx: &mut Effects) {
+        let (request_id, now) =
+            (u128::from(self.random()) << 64 | u128::from(self.random()), self.now);
+        self.http
+            .update(conn, |connection| connection.respond(response, framing, request_id, now, fx));
+    }
+}

@@ -1,0 +1,96 @@
+//! Tables by name, for the DynamoDB API. Constant work holds as it does for keys: every request asks MemDS for
+//! each name, and waits for the answer only if the name is not cached.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use forebay_core::item::ItemRef;
+use forebay_core::message::{ErrorCode, Question};
+use forebay_core::table::{TableRecord, TableStatus};
+use forebay_dynamodb::Completion;
+
+use super::Router;
+use super::lookups::{Asked, What};
+use super::refusal::Refusal;
+use super::requests::{Caller, Stage};
+
+/// A full cache is emptied.
+const NAMES_MAX: usize = 64 * 1024;
+
+/// The cache. An entry may be stale; a [`Call`](forebay_dynamodb::Call) that notices asks for a fresh one.
+#[derive(Debug, Default)]
+pub(super) struct Names {
+    tables: HashMap<String, Arc<TableRecord>>,
+    /// The record that was learned last, with its bytes: most answers repeat the one before.
+    last: Option<(Box<[u8]>, Arc<TableRecord>)>,
+}
+
+impl Names {
+    /// Takes in a record from MemDS. None if the bytes are no record.
+    fn learn(&mut self, bytes: &[u8]) -> Option<Arc<TableRecord>> {
+        if let Some((_, table)) = self.last.as_ref().filter(|(last, _)| **last == *bytes) {
+            return Some(Arc::clone(table));
+        }
+        let table = Arc::new(TableRecord::from_item(ItemRef::validate(bytes).ok()?).ok()?);
+        self.forget(&table.name);
+        if self.tables.len() >= NAMES_MAX {
+            self.tables.clear();
+        }
+        if table.status != TableStatus::Deleting {
+            self.tables.insert(table.name.clone(), Arc::clone(&table));
+        }
+        self.last = Some((bytes.into(), Arc::clone(&table)));
+        Some(table)
+    }
+
+    pub(super) fn forget(&mut self, name: &str) {
+        self.tables.remove(name);
+        self.last = None;
+    }
+}
+
+impl Router {
+    /// Completes an HTTP call's task with the table of this name.
+    pub(super) fn resolve(&mut self, caller: Caller, name: &str, is_fresh: bool) {
+        if is_fresh {
+            self.names.forget(name);
+        }
+        // With a cached name, no request waits for the answer.
+        let mut asked = Asked {
+            slot: u32::MAX,
+            ticket: 0,
+            table: Question::BY_NAME,
+            what: What::CachedName,
+            known: None,
+        };
+        if let Some(table) = self.names.tables.get(name) {
+            self.http.complete(&caller, Completion::Table(Arc::clone(table)));
+        } else {
+            let Some(slot) = self.begin(caller, &[]) else { return };
+            let request = self.requests.at(slot);
+            request.stage = Stage::Table;
+            asked = Asked { slot, ticket: request.ticket, what: What::Name, ..asked };
+        }
+        self.lookups.ask(asked, name.as_bytes());
+    }
+
+    /// Takes in the table of a MemDS server's answer about a name. False if the answer has none.
+    pub(super) fn name_answered(&mut self, asked: &Asked, record: &[u8]) -> bool {
+        let Some(table) = self.names.learn(record) else { return false };
+        let Some(request) = self.requests.get(asked.slot, asked.ticket) else { return true };
+        if table.status == TableStatus::Deleting {
+            self.refuse(
+                asked.slot,
+                &Refusal::constant(ErrorCode::UnknownTable, "the table is being deleted"),
+            );
+            return true;
+        }
+        let caller = request.caller;
+        self.requests.end(asked.slot);
+        if self.routes.table(table.id.0).is_none() {
+            self.routes.know_table(TableRecord::clone(&table));
+        }
+        self.http.complete(&caller, Completion::Table(table));
+        true
+    }
+}

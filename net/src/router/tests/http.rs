@@ -1,0 +1,94 @@
+//! The DynamoDB API among simulated shards: constant work, outcomes, deadlines and memory.
+
+use super::world::{MILLI, World};
+use crate::router::http::connection::{IDLE_NANOS, TRANSFER_NANOS};
+
+fn put(table: &str, id: u64) -> Vec<u8> {
+    let body =
+        format!(r#"{{"TableName":"{table}","Item":{{"k":{{"S":"{id}"}},"id":{{"N":"{id}"}}}}}}"#);
+    let head = "POST / HTTP/1.1\r\nX-Amz-Target: DynamoDB_20120810.PutItem\r\nContent-Length";
+    format!("{head}: {}\r\n\r\n{body}", body.len()).into_bytes()
+}
+
+#[test]
+fn every_request_asks_memds_for_its_table_name_and_a_cached_name_does_not_wait() {
+    let mut world = World::new(1, 3, 4, None);
+    let conn = world.connect_http();
+    let mut questions = |table: &str, ids: std::ops::Range<u64>, status| {
+        let before = world.memds[0].questions;
+        ids.clone().for_each(|id| world.send_http(conn, put(table, id)));
+        world.run_for(200 * MILLI);
+        assert_eq!(world.take_statuses(conn), vec![status; ids.count()]);
+        world.memds[0].questions - before
+    };
+    assert_eq!(questions("users", 0..1, 200), 2, "the name and the key");
+    assert_eq!(questions("users", 1..41, 200), 2 * 40);
+    assert_eq!(questions("absent", 41..51, 400), 10);
+    (0..2).for_each(|server| world.stop_memds(server));
+    world.run_for(MILLI);
+    world.send_http(conn, [put("users", 0), put("others", 0)].concat());
+    world.run_for(200 * MILLI);
+    assert_eq!(world.take_statuses(conn), [200, 503], "an outage is not a missing table");
+}
+
+#[test]
+fn a_write_whose_reply_is_lost_gets_500_and_is_not_repeated() {
+    let mut world = World::new(2, 3, 4, None);
+    let conn = world.connect_http();
+    world.loses = 25;
+    let mut unknown = 0;
+    for id in 0..200 {
+        world.send_http(conn, put("users", id));
+        let mut statuses = Vec::new();
+        while statuses.is_empty() {
+            world.run_for(MILLI);
+            statuses = world.take_statuses(conn);
+        }
+        match (statuses[0], world.written.get(&id).copied().unwrap_or(0)) {
+            (200, 1) | (503, 0) => {}
+            (500, 0 | 1) => unknown += 1,
+            other => panic!("{id}: status and writes {other:?}"),
+        }
+    }
+    assert!(unknown > 10, "{unknown}");
+}
+
+#[test]
+fn slow_and_idle_connections_are_closed_at_their_deadlines() {
+    let mut world = World::new(3, 3, 1, None);
+    let [slow, idle] = [world.connect_http(), world.connect_http()];
+    for byte in &put("users", 1)[..59] {
+        world.send_http(slow, vec![*byte]);
+        world.run_for(TRANSFER_NANOS / 60);
+    }
+    assert!(world.is_open(slow));
+    world.run_for(4000 * MILLI);
+    assert_eq!(
+        (world.take_statuses(slow), world.is_open(slow), world.is_open(idle)),
+        (vec![408], false, true)
+    );
+    world.run_for(IDLE_NANOS - TRANSFER_NANOS);
+    assert_eq!((world.take_statuses(idle), world.is_open(idle)), (vec![], false));
+}
+
+#[test]
+fn unfinished_large_requests_are_rejected_beyond_the_memory_limit_and_small_ones_served() {
+    let mut world = World::new(4, 3, 1, None);
+    let large =
+        [&b"POST / HTTP/1.1\r\nContent-Length: 16000000\r\n\r\n"[..], &vec![b' '; 15_000_000]]
+            .concat();
+    let mut rejected = 0;
+    for _ in 0..20 {
+        let conn = world.connect_http();
+        world.send_http(conn, large.clone());
+        world.run_for(MILLI);
+        rejected += usize::from(world.take_statuses(conn) == [503]);
+    }
+    assert_eq!(rejected, 3, "17 of them fit into 256 MiB");
+    let conn = world.connect_http();
+    world.send_http(conn, put("users", 1));
+    world.run_for(100 * MILLI);
+    assert_eq!(world.take_statuses(conn), [200]);
+    world.run_for(TRANSFER_NANOS + 3000 * MILLI);
+    assert!(world.router.http.has_room(256 << 20), "all memory is accounted for");
+}
