@@ -1,12 +1,14 @@
-//! What a stored directory holds beside its items: where partitions begin, the tables' limits, and drained nodes.
+//! What a stored directory holds beside its items: where partitions begin, the tables' limits and tags, and drained
+//! nodes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::addresses;
+use crate::support::http;
 use crate::support::nodes::PATIENCE;
 use crate::support::process::{Node, forebay};
 
@@ -21,6 +23,9 @@ pub(crate) struct Placement {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct TablePlacement {
     capacity: Value,
+    /// From format 7 on, in clusters.
+    #[serde(default)]
+    tags: Vec<Value>,
     /// The first key of each partition, and the key after its last.
     ranges: Vec<(String, Option<String>)>,
 }
@@ -32,6 +37,18 @@ fn admin(node: &Node, command: &str, arguments: &[&str]) -> Option<Value> {
     output.status.success().then(|| serde_json::from_slice(&output.stdout).expect("JSON"))
 }
 
+/// Calls an operation of a cluster's DynamoDB API that names the table by its ARN.
+pub(crate) fn call_on_table(
+    node: &Node,
+    operation: &str,
+    table: &str,
+    mut body: Value,
+) -> Option<Value> {
+    body["ResourceArn"] = format!("arn:aws:dynamodb:us-east-1:000000000000:table/{table}").into();
+    let at = node.value("dynamodb").trim_start_matches("http://").parse().expect("an address");
+    http::dynamodb(at, operation, &body)
+}
+
 impl Placement {
     /// What the node reports of these tables; None while a partition has no leader.
     pub(crate) fn observe<'a>(
@@ -40,7 +57,7 @@ impl Placement {
     ) -> Option<Placement> {
         let table = |name: &String| {
             let range = |route: &Value| {
-                serde_json::from_value(serde_json::json!([route["first"], route["end"]])).unwrap()
+                serde_json::from_value(json!([route["first"], route["end"]])).unwrap()
             };
             let routes = admin(node, "routes", &["--table", name])?;
             let ranges: Vec<(String, Option<String>)> =
@@ -51,7 +68,12 @@ impl Placement {
                 return None;
             }
             let capacity = admin(node, "table", &[name])?.get("capacity").unwrap().clone();
-            Some((name.clone(), TablePlacement { capacity, ranges }))
+            let mut tags = Vec::new();
+            if addresses(node, "native").len() > 1 {
+                let found = call_on_table(node, "ListTagsOfResource", name, json!({}))?;
+                tags.clone_from(found["Tags"].as_array().unwrap());
+            }
+            Some((name.clone(), TablePlacement { capacity, tags, ranges }))
         };
         let tables = tables.into_iter().map(table).collect::<Option<_>>()?;
         let mut drained = Vec::new();

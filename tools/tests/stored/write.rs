@@ -12,7 +12,7 @@ use forebay_core::table::{KeySchema, KeyType};
 use forebay_net::client::{Client, Table};
 
 use super::expected::{Expected, Key, State, digest, key_of};
-use super::placement::Placement;
+use super::placement::{Placement, call_on_table};
 use super::{
     CLUSTER_CLOSED, CLUSTER_KILLED, Case, LONE_CLOSED, LONE_KILLED, addresses, connect, stored,
 };
@@ -96,13 +96,18 @@ fn admin(node: &Node, command: &str, arguments: &str) {
     assert!(output.status.success(), "{command} {arguments}: {}", stderr(&output));
 }
 
-/// Splits two tables, one of them inside a partition key, sets a limit, and drains a cluster's first node.
+/// Splits two tables, one of them inside a partition key, and sets a limit. In a cluster it also tags a table,
+/// drains the first node and announces its maintenance.
 fn rearrange(case: Case, node: &Node) {
     admin(node, "split", "--table mixed");
     admin(node, "split", "--table visits --at grace 3");
     admin(node, "table", "visits --read-units 2000 --write-units 500");
     if case.nodes > 1 {
+        let tags = serde_json::json!({"Tags": [{"Key": "owner", "Value": "ada"}]});
+        let is_tagged = || call_on_table(node, "TagResource", "blobs", tags.clone()).is_some();
+        support::nodes::wait_for("tagged", is_tagged);
         admin(node, "drain", "");
+        admin(node, "maintenance", "--for 15min");
     }
 }
 

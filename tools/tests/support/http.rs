@@ -1,8 +1,10 @@
-//! The least of an HTTP client: one GET, one answer.
+//! The least of an HTTP client: one request, one answer.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
+
+use serde_json::Value;
 
 /// What came back.
 pub struct Answer {
@@ -17,9 +19,24 @@ pub fn get(at: SocketAddr, path: &str) -> Answer {
 
 /// Asks; None if the connection was closed or refused without an answer.
 pub fn try_get(at: SocketAddr, path: &str) -> Option<Answer> {
+    exchange(at, &format!("GET {path} HTTP/1.1\r\nhost: {at}\r\nconnection: close\r\n\r\n"))
+}
+
+/// Calls an operation of the DynamoDB API; None unless it succeeds.
+pub fn dynamodb(at: SocketAddr, operation: &str, body: &Value) -> Option<Value> {
+    let body = body.to_string();
+    let request = format!(
+        "POST / HTTP/1.1\r\nhost: {at}\r\nconnection: close\r\ncontent-type: application/x-amz-json-1.0\r\n\
+         x-amz-target: DynamoDB_20120810.{operation}\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let answer = exchange(at, &request).filter(|answer| answer.code == 200)?;
+    Some(serde_json::from_str(&answer.body).unwrap_or_default())
+}
+
+fn exchange(at: SocketAddr, request: &str) -> Option<Answer> {
     let mut stream = TcpStream::connect(at).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {at}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;
     let mut text = String::new();
     stream.read_to_string(&mut text).ok()?;
