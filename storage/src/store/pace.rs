@@ -196,7 +196,7 @@ impl Store {
         if checkpoint.pacer.is_saturated() {
             return Err(Refused::Overloaded);
         }
-        // Nobody knows when a blocked one goes on: then the room counts, to its end.
+        // A blocked checkpoint has no rate to pace by, so writes may use all of its room.
         if checkpoint.is_idle() || checkpoint.is_blocked() {
             return Ok(());
         }

@@ -14,7 +14,7 @@
 //! it (module `demotion`). Until then it fetches a *snapshot*, and so does a member that cannot follow the log. The
 //! store's module `snapshot` compares the two.
 //!
-//! # For whoever changes memberships
+//! # Promoting a log replica
 //! A log replica becomes a storage replica in three steps, of which this module does the second:
 //!
 //! 1. `Replication::begin_promotion` at the group's leader: it offers the log replica a copy,

@@ -27,13 +27,13 @@ fn another_source_is_asked_when_the_first_serves_nothing() {
     let mut world = World::new([MemberRole::Storage; NODES], 2);
     world.set_version(ClusterVersion::MOVES);
     let away = world.leave_behind();
-    // As many as it holds at a time, by somebody who does not read.
+    // The test takes all snapshot pins of the leader, and reads none of them.
     let leader = world.leader().expect("somebody leads");
     let mut pinned = 0;
     for _ in 0..400 {
         let now = world.now;
         let node = &mut world.nodes[leader];
-        // All before the member that was away has asked.
+        // Each free pin is taken before the returning member requests one.
         while node.store.pin_snapshot(node.group, Slot(1), now).is_ok() {
             pinned += 1;
         }
