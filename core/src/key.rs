@@ -240,7 +240,8 @@ impl<'a> KeyRef<'a> {
         let partition_bytes = sort_start - KEY_HEADER_BYTES;
         let fits = (1..=PARTITION_KEY_BYTES_MAX).contains(&partition_bytes)
             && sort_start <= bytes.len()
-            && bytes.len() - sort_start <= SORT_KEY_BYTES_MAX;
+            // The sort keys of index rows can be longer than those of items.
+            && bytes.len() <= ENCODED_KEY_BYTES_MAX;
         if fits { Ok(key) } else { Err(malformed) }
     }
 

@@ -8,6 +8,8 @@
 
 pub mod admission;
 pub mod calendar;
+pub mod changes;
+pub mod derived;
 pub mod digest;
 pub mod entry;
 pub mod expression;

@@ -18,6 +18,7 @@
 //! [`PartitionRecord`](crate::routing::PartitionRecord) per partition. A table may therefore have
 //! more partitions than fit in a description: see [`TableRecord::describe`].
 
+mod features;
 mod record;
 mod recovery;
 mod settings;
@@ -32,12 +33,17 @@ use crate::limits::{KEY_ATTRIBUTE_NAME_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_NA
 use crate::liveness::Peer;
 use crate::paxos::{Az, CONFIGURATION_AT_BYTES_MAX, ConfigurationAt, MemberId};
 
+pub use features::{
+    Derived, FeatureState, Features, GLOBAL_INDEXES_MAX, Index, IndexProgress, IndexState,
+    LOCAL_INDEXES_MAX, PROJECTED_ATTRIBUTES_MAX, Progress, Projected, Stream, StreamView,
+    from_json, to_json,
+};
 pub use record::{RANGES_MAX, TableRecord, founded_by, partitions_a_range};
 pub use recovery::{LocalPartition, RecoveredTable, recover_tables};
 pub use settings::{Restore, SETTINGS_BYTES_MAX, TableSettings};
 
 /// Type of a key attribute.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum KeyType {
     /// Text, ordered by its UTF-8 bytes.
     S,
@@ -89,7 +95,7 @@ impl KeyType {
 }
 
 /// Name and type of a key attribute.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct KeyAttribute {
     /// The attribute's name.
     pub name: String,
@@ -105,7 +111,11 @@ impl KeyAttribute {
 
     /// The value's bytes as they stand in a key.
     #[inline]
-    fn key_bytes<'a>(&self, part: KeyPart, item: ItemRef<'a>) -> Result<&'a [u8], KeyError> {
+    pub(crate) fn key_bytes<'a>(
+        &self,
+        part: KeyPart,
+        item: ItemRef<'a>,
+    ) -> Result<&'a [u8], KeyError> {
         let RawValue { tag, payload } =
             item.get_raw(&self.name).ok_or(KeyError::Missing { part })?;
         if tag != self.key_type.tag() {
@@ -120,7 +130,7 @@ impl KeyAttribute {
 }
 
 /// The attributes that make a table's key.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct KeySchema {
     /// The attribute that is hashed.
     pub partition: KeyAttribute,
@@ -147,9 +157,14 @@ impl KeySchema {
         KeySchema::partition_only(NAME, KeyType::S)
     }
 
+    /// The partition key, and the sort key if there is one.
+    pub fn keys(&self) -> impl Iterator<Item = &KeyAttribute> {
+        std::iter::once(&self.partition).chain(&self.sort)
+    }
+
     /// Checks the attributes' names.
     pub fn validate(&self) -> Result<(), TableError> {
-        for attribute in [Some(&self.partition), self.sort.as_ref()].into_iter().flatten() {
+        for attribute in self.keys() {
             let bytes = attribute.name.len();
             if bytes == 0 || bytes > KEY_ATTRIBUTE_NAME_BYTES_MAX {
                 return Err(TableError::KeyAttributeNameLength { bytes });

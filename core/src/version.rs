@@ -14,6 +14,7 @@
 //! | 7 | those that rebuild a replica range by range, and know of announced maintenance |
 //! | 8 | those whose system group stores access keys |
 //! | 9 | those in which partitions have change feeds, and tables can be restored from an archive |
+//! | 10 | those in which tables have indexes, streams and TTL |
 
 use serde::{Deserialize, Serialize};
 
@@ -41,8 +42,10 @@ impl ClusterVersion {
     pub const ACCESS_KEYS: ClusterVersion = ClusterVersion(8);
     /// From it on partitions may have [change feeds](crate::feed).
     pub const FEEDS: ClusterVersion = ClusterVersion(9);
+    /// From it on tables may have [features](crate::table::Features), and partitions [change queues](crate::changes).
+    pub const INDEXES: ClusterVersion = ClusterVersion(10);
     /// The newest that this program knows.
-    pub const NEWEST: ClusterVersion = ClusterVersion::FEEDS;
+    pub const NEWEST: ClusterVersion = ClusterVersion::INDEXES;
 
     /// The number by which greetings name it.
     #[must_use]

@@ -29,5 +29,6 @@ mod tests;
 mod writer;
 
 pub use record::{Control, Event, Head, Inheritance, Record, Records, Writes, push_record};
+pub(crate) use record::{push_numbers, take_numbers};
 pub use state::{Base, FeedStatus, State, Stop, StopReason};
 pub use writer::{Feed, Stamp, TRIM_ROWS_MAX};

@@ -340,7 +340,7 @@ pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     bytes.split_off(..N)?.try_into().ok()
 }
 
-pub(super) fn take_numbers<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
+pub(crate) fn take_numbers<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
     let mut numbers = [0; N];
     for number in &mut numbers {
         *number = u64::from_le_bytes(take(bytes)?);
@@ -348,6 +348,6 @@ pub(super) fn take_numbers<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]
     Some(numbers)
 }
 
-pub(super) fn push_numbers(numbers: &[u64], to: &mut Vec<u8>) {
+pub(crate) fn push_numbers(numbers: &[u64], to: &mut Vec<u8>) {
     numbers.iter().for_each(|number| to.extend_from_slice(&number.to_le_bytes()));
 }

@@ -32,6 +32,9 @@ pub enum PageContent {
     /// The number and the bytes of all items in the partition where the page begins. The shard counts them if they
     /// fit the budget, and otherwise reports its last checkpoint's totals. It charges no capacity.
     Totals = 2,
+    /// Nothing. The reply comes once the table's indexes and stream have every write that the partition in which the
+    /// page begins has acknowledged. The read must be strongly consistent, and it charges no capacity.
+    Delivered = 3,
 }
 
 /// How much one page may read, and whether it returns the items.
@@ -65,7 +68,8 @@ impl PageBudget {
     pub fn from_payload(payload: &[u8]) -> Option<PageBudget> {
         let bytes: &[u8; PREAMBLE_BYTES] = payload.first_chunk()?;
         let item_bytes_max = u32::from_le_bytes(*bytes.first_chunk()?);
-        let contents = [PageContent::Items, PageContent::Count, PageContent::Totals];
+        let contents =
+            [PageContent::Items, PageContent::Count, PageContent::Totals, PageContent::Delivered];
         let budget = PageBudget { item_bytes_max, content: *contents.get(usize::from(bytes[4]))? };
         (budget.preamble() == *bytes && item_bytes_max as usize <= PAGE_ITEM_BYTES_MAX)
             .then_some(budget)
@@ -85,7 +89,7 @@ mod tests {
         assert_eq!(PageBudget::from_payload(&golden[..15]), None);
         for at in [3, 4, 15] {
             let mut bad = golden;
-            bad[at] = 3;
+            bad[at] = 4;
             assert_eq!(PageBudget::from_payload(&bad), None, "{at}");
         }
     }

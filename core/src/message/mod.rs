@@ -19,6 +19,7 @@
 //! validate the bytes, and then use the `Archived…` types on them.
 
 mod budget;
+mod change;
 mod consumed;
 mod error;
 mod eventual;
@@ -33,6 +34,10 @@ mod routes;
 mod settings;
 
 pub use budget::{BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET, PageBudget, PageContent};
+pub use change::{
+    ArchivedChangeReply, ArchivedChangeRequest, CatalogRequest, ChangeReply, ChangeRequest,
+    PartitionQueue, PartitionRequest,
+};
 pub use consumed::{
     asking_version, consumed_bytes, has_budget, layout_of, split_consumed, versions_of,
 };
@@ -125,6 +130,8 @@ pub enum Kind {
     Feed = 20,
     /// [`RestoreRequest`]
     Restore = 21,
+    /// [`ChangeRequest`]
+    Change = 22,
     /// [`WriteReply`]
     WriteReply = 0x8001,
     /// [`GetReply`]
@@ -153,6 +160,8 @@ pub enum Kind {
     SettingsReply = 0x8012,
     /// [`FeedReply`]
     FeedReply = 0x8014,
+    /// [`ChangeReply`]
+    ChangeReply = 0x8016,
     /// [`NotLeaderReply`]
     NotLeaderReply = 0xfffe,
     /// [`ErrorReply`]
@@ -161,7 +170,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, for tables of counters and for tests.
-    pub const ALL: [Kind; 37] = [
+    pub const ALL: [Kind; 39] = [
         Kind::Put,
         Kind::Get,
         Kind::Delete,
@@ -199,6 +208,8 @@ impl Kind {
         Kind::Feed,
         Kind::FeedReply,
         Kind::Restore,
+        Kind::Change,
+        Kind::ChangeReply,
     ];
 
     /// The kind with this number, if there is one.
@@ -291,6 +302,8 @@ messages! {
     GrantsReply => GrantsReply v 1;
     SettingsReply<'a> => SettingsReply v 1;
     FeedReply => FeedReply v 1;
+    ChangeRequest => Change v 1;
+    ChangeReply => ChangeReply v 1;
     NotLeaderReply => NotLeaderReply v 1;
     ErrorReply<'a> => ErrorReply v 1;
 }

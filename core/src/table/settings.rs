@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{TableError, read_text, read_u64};
+use super::features::{DERIVED, read_json};
+use super::{Derived, FeatureState, Features, TableError, read_text, read_u64, to_json};
 use crate::admission::Capacity;
 use crate::item::{Item, ItemRef, Map, MapRef, Value, ValueRef};
 
-/// Largest encoding of a table's settings: room for DynamoDB's 50 tags in any script.
-pub const SETTINGS_BYTES_MAX: usize = 96 * 1024;
+/// Largest encoding of a table's settings: room for DynamoDB's 50 tags in any script, and for its indexes.
+pub const SETTINGS_BYTES_MAX: usize = 192 * 1024;
 
 const SETTINGS: &str = "settings";
 const REVISION: &str = "revision";
@@ -24,6 +25,8 @@ const SOURCE: &str = "source_table";
 const BACKUP: &str = "backup";
 const TIME: &str = "unix_millis";
 const JOB: &str = "job";
+const FEATURES: &str = "features";
+const FEATURE_STATE: &str = "feature_state";
 
 /// See the module's docs. A table created through the native protocol has the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +45,12 @@ pub struct TableSettings {
     pub tags: BTreeMap<String, String>,
     /// Where a restored table came from. Since cluster version 9; applications cannot change it.
     pub restore: Option<Restore>,
+    /// Indexes, stream and TTL. Since cluster version 10.
+    pub features: Features,
+    /// How far they are. Applications cannot change it.
+    pub feature_state: FeatureState,
+    /// What a derived table holds. Applications cannot change it.
+    pub derived: Option<Derived>,
 }
 
 /// The origin of a restored table.
@@ -115,6 +124,15 @@ impl TableSettings {
         if let Some(restore) = &self.restore {
             settings = settings.with(RESTORE, restore.to_map());
         }
+        if self.features != Features::default() {
+            settings = settings.with(FEATURES, to_json(&self.features).as_str());
+        }
+        if self.feature_state != FeatureState::default() {
+            settings = settings.with(FEATURE_STATE, to_json(&self.feature_state).as_str());
+        }
+        if let Some(derived) = &self.derived {
+            settings = derived.add_to(settings);
+        }
         item.with(SETTINGS, settings.0)
     }
 
@@ -149,6 +167,9 @@ impl TableSettings {
             archive_disabled: settings.get(UNARCHIVED) == Some(ValueRef::Bool(true)),
             tags: tags.collect::<Result<_, _>>()?,
             restore,
+            features: read_json(settings, FEATURES)?,
+            feature_state: read_json(settings, FEATURE_STATE)?,
+            derived: read_json(settings, DERIVED)?,
         })
     }
 }
@@ -172,6 +193,9 @@ mod tests {
                 unix_millis: 1_700_000_000_000,
                 job: Some("{}".to_owned()),
             }),
+            features: Features { ttl_attribute: Some("ends".to_owned()), ..Features::default() },
+            feature_state: FeatureState { revision: 9, ..FeatureState::default() },
+            derived: Some(Derived { table: 4, created: 0, index: None, is_ready: true }),
         };
         for settings in [settings, TableSettings::default()] {
             let bytes = settings.add_to(Item::new()).to_bytes().unwrap();

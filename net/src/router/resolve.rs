@@ -57,7 +57,7 @@ impl Router {
     fn take_in(&mut self, caller: Caller, frame: &Frame<'_>) -> Result<(), Refusal> {
         let kind = match caller.kind {
             // A router's own certificate would lend the last two an operator's rights.
-            Kind::ErrorReply | Kind::Lookup | Kind::Feed | Kind::Restore => {
+            Kind::ErrorReply | Kind::Lookup | Kind::Feed | Kind::Restore | Kind::Change => {
                 let words = format!("a router does not serve message kind {}", frame.kind);
                 return Err(Refusal::new(ErrorCode::UnknownKind, words));
             }

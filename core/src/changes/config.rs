@@ -1,0 +1,144 @@
+//! What a partition does for its table's features. The coordinator makes it, and the partition logs it as JSON.
+
+use serde::{Deserialize, Serialize};
+
+use crate::derived::Row;
+use crate::derived::stream::OPEN_VERSION;
+use crate::item::{ItemRef, Number, ValueRef};
+use crate::table::{Index, KeySchema, Stream};
+
+/// DynamoDB takes an older TTL for a mistake, such as another unit, and keeps the item.
+const TTL_AGE_SECONDS_MAX: u64 = 5 * 365 * 86_400;
+
+/// See the module's docs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Config {
+    /// Of a base table's partition.
+    Base(Box<BaseConfig>),
+    /// Of an index's partition.
+    Index {
+        /// Every change below this version was delivered. Apply ignores them, so their tombstones can go (**Rule F9**).
+        floor: u64,
+        /// A complete backfill has given all rows at least this version. Older ones are left over, and go.
+        oldest: u64,
+    },
+    /// Of a stream table's partition.
+    Stream {
+        /// How long rows stay.
+        retention_micros: u64,
+    },
+}
+
+/// See [`Config::Base`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BaseConfig {
+    /// The [revision](crate::table::FeatureState::revision) of the features.
+    pub revision: u64,
+    /// The table's.
+    pub schema: KeySchema,
+    /// The table's, and its derived tables'.
+    pub hash_seed: [u8; 16],
+    /// All indexes.
+    pub indexes: Vec<IndexTarget>,
+    /// See [`Features::ttl_attribute`](crate::table::Features::ttl_attribute).
+    pub ttl_attribute: Option<String>,
+    /// The enabled stream.
+    pub stream: Option<Stream>,
+    /// The stream table's id. It outlives a stream, whose last changes may still be queued.
+    pub stream_table: Option<u64>,
+    /// When writes are slowed.
+    pub limits: Limits,
+}
+
+/// An index, and where it is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexTarget {
+    /// Its definition.
+    pub index: Index,
+    /// The id of its derived table. No namesake has the same (**Rule F5**).
+    pub table: u64,
+    /// See [`IndexState::backfill`](crate::table::IndexState::backfill).
+    pub backfill: u64,
+}
+
+/// The limits of one partition's queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// When a change has waited so long, writes are slowed to half the rate of deliveries.
+    pub lag_micros: u64,
+    /// Beyond this backlog, writes are rejected.
+    pub backlog_bytes: u64,
+    /// A stream shard is closed after so many bytes of records, so that no partition key grows without end.
+    pub shard_bytes: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { lag_micros: 30_000_000, backlog_bytes: 1 << 30, shard_bytes: 1 << 30 }
+    }
+}
+
+impl BaseConfig {
+    /// Whether writes need records.
+    #[must_use]
+    pub fn queues_changes(&self) -> bool {
+        !self.indexes.is_empty() || self.stream.is_some()
+    }
+
+    /// The latest backfill that any index needs; 0 without indexes.
+    #[must_use]
+    pub fn backfill(&self) -> u64 {
+        self.indexes.iter().map(|target| target.backfill).max().unwrap_or(0)
+    }
+}
+
+impl Config {
+    /// The base table's configuration, if it is one.
+    #[inline]
+    #[must_use]
+    pub fn base(&self) -> Option<&BaseConfig> {
+        if let Config::Base(base) = self { Some(base) } else { None }
+    }
+
+    /// What a partition that has `self` logs when it is offered `offered`. None if that is no news: a coordinator that
+    /// was paused must not undo a later one's work.
+    #[must_use]
+    pub fn updated(&self, offered: &Config) -> Option<Config> {
+        let updated = match (self, offered) {
+            (Config::Base(own), Config::Base(new)) if new.revision > own.revision => {
+                offered.clone()
+            }
+            (
+                &Config::Index { floor, oldest },
+                &Config::Index { floor: new_floor, oldest: new_oldest },
+            ) => Config::Index { floor: floor.max(new_floor), oldest: oldest.max(new_oldest) },
+            (Config::Stream { .. }, Config::Stream { .. }) => offered.clone(),
+            _ => return None,
+        };
+        (updated != *self).then_some(updated)
+    }
+
+    /// Whether a sweep at this time deletes the partition's value.
+    #[must_use]
+    pub fn is_expired(&self, value: &[u8], now_micros: u64) -> bool {
+        match *self {
+            Config::Base(ref base) => {
+                let attribute = base.ttl_attribute.as_ref();
+                let ttl = attribute.and_then(|name| ItemRef::trusted(value).get(name));
+                let (Some(ValueRef::N(ttl)), now) = (ttl, now_micros / 1_000_000) else {
+                    return false;
+                };
+                let bounds = [now.saturating_sub(TTL_AGE_SECONDS_MAX), now].map(Number::from);
+                // The bytes of numbers sort as the numbers do.
+                (bounds[0].as_bytes()..=bounds[1].as_bytes()).contains(&ttl.as_bytes())
+            }
+            Config::Index { floor, oldest } => Row::parse(value).is_some_and(|row| {
+                row.version < if row.payload.is_empty() { floor } else { oldest }
+            }),
+            Config::Stream { retention_micros } => Row::parse(value).is_some_and(|row| {
+                row.version != OPEN_VERSION
+                    && row.version < now_micros.saturating_sub(retention_micros)
+            }),
+        }
+    }
+}

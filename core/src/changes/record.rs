@@ -1,0 +1,224 @@
+//! The format of a queue's records. The same bytes are a log entry's payload and a queue row.
+//!
+//! | bytes | field | meaning |
+//! |---|---|---|
+//! | 1 | kind | 1 change, 2 control |
+//! | 24 | place | position from 1, timestamp, and the bytes of all earlier records |
+//!
+//! A change goes on with:
+//!
+//! | bytes | field | meaning |
+//! |---|---|---|
+//! | 1 | flags | 1: the item has expired; 2: the write is a feed record |
+//! | 1 | view | the stream's [`StreamView`]; 0 without a stream |
+//! | 8 | shard | when its stream shard was opened |
+//! | 4 + n | old image | empty if there was no item |
+//! | the rest | write | a [feed record](feed::Record) of one write; or the key (4 + n) and the new image |
+//!
+//! A control record goes on with:
+//!
+//! | bytes | field | meaning |
+//! |---|---|---|
+//! | 16 | trim | it deletes the rows after the first position, up to the second |
+//! | 4 + n | state | the [`State`](super::State) from here on, in JSON |
+//! | 4 + n | configuration | a new [`Config`](super::Config) in JSON, or nothing |
+//! | the rest | note | a [`Note`] in JSON, or nothing |
+//!
+//! Integers are little-endian. Replicas store the JSON as it is, and only leaders and pumps read it.
+
+use serde::{Deserialize, Serialize};
+
+use super::{push_part, take_part};
+use crate::derived::stream::Shard;
+use crate::entry::Write;
+use crate::feed;
+use crate::key::KeyRef;
+use crate::limits::ENCODED_ITEM_BYTES_MAX;
+use crate::table::StreamView;
+
+/// Rows that one record deletes at most (**Rule F10**).
+pub const TRIM_ROWS_MAX: u64 = feed::TRIM_ROWS_MAX as u64;
+
+const CHANGE: u8 = 1;
+const CONTROL: u8 = 2;
+const EXPIRED: u8 = 1;
+const ARCHIVED: u8 = 2;
+
+/// Where a record ends in its queue. The default precedes the first record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Place {
+    /// From 1, without gaps.
+    pub position: u64,
+    /// In microseconds since 1970. It rises with every record, and along a lineage (**Rule F6**).
+    pub time_micros: u64,
+    /// Bytes of the records up to here.
+    pub offset_bytes: u64,
+}
+
+/// A write that changes an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Change<'a> {
+    /// The key and the new image.
+    pub write: Write<'a>,
+    /// The item that it replaces.
+    pub old: Option<&'a [u8]>,
+    /// The item's TTL had passed.
+    pub is_expiry: bool,
+    /// The stream's view, and when the change's shard was opened.
+    pub stream: Option<(StreamView, u64)>,
+    /// The archive's record of the write, while the feed runs.
+    pub archived: Option<feed::Record<'a>>,
+}
+
+/// A change of the queue's own state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Control<'a> {
+    /// It deletes the rows after the first position, up to the second.
+    pub trim: (u64, u64),
+    /// JSON.
+    pub state: &'a [u8],
+    /// JSON, or empty.
+    pub config: &'a [u8],
+    /// JSON, or empty.
+    pub note: &'a [u8],
+}
+
+/// What a pump has to do for a control record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Note {
+    /// Wait until this group, the parent, has delivered up to this position.
+    pub after: Option<(u64, u64)>,
+    /// Close this stream shard.
+    pub closed: Option<Shard>,
+    /// Open this one.
+    pub opened: Option<Shard>,
+}
+
+/// What a record says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Body<'a> {
+    /// See there.
+    Change(Change<'a>),
+    /// See there.
+    Control(Control<'a>),
+}
+
+/// A valid record, read in place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record<'a>(&'a [u8]);
+
+fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+    Some(u64::from_le_bytes(bytes.split_off(..8)?.try_into().ok()?))
+}
+
+impl<'a> Record<'a> {
+    /// Replaces the contents of `to` with the record that follows `previous`.
+    pub(super) fn encode(
+        previous: Place,
+        time_micros: u64,
+        body: Body<'_>,
+        to: &'a mut Vec<u8>,
+    ) -> Record<'a> {
+        let push = |number: u64, to: &mut Vec<u8>| to.extend_from_slice(&number.to_le_bytes());
+        to.clear();
+        to.push(if matches!(body, Body::Change(_)) { CHANGE } else { CONTROL });
+        for number in [previous.position + 1, time_micros, previous.offset_bytes] {
+            push(number, to);
+        }
+        match body {
+            Body::Change(Change { write, old, is_expiry, stream, archived }) => {
+                let flags =
+                    (u8::from(is_expiry) * EXPIRED) | (u8::from(archived.is_some()) * ARCHIVED);
+                to.extend([flags, stream.map_or(0, |(view, _)| view as u8)]);
+                push(stream.map_or(0, |(_, shard)| shard), to);
+                push_part(old.unwrap_or_default(), to);
+                if let Some(archived) = archived {
+                    to.extend_from_slice(archived.bytes());
+                } else {
+                    push_part(write.key, to);
+                    to.extend_from_slice(write.item.unwrap_or_default());
+                }
+            }
+            Body::Control(Control { trim, state, config, note }) => {
+                push(trim.0, to);
+                push(trim.1, to);
+                push_part(state, to);
+                push_part(config, to);
+                to.extend_from_slice(note);
+            }
+        }
+        Record(to)
+    }
+
+    /// Checks the record's structure and key, but not its items or its JSON.
+    #[must_use]
+    pub fn parse(bytes: &'a [u8]) -> Option<Record<'a>> {
+        let record = Record(bytes);
+        let is_valid = match record.decode()? {
+            Body::Change(change) => KeyRef::validate(change.write.key).is_ok(),
+            Body::Control(Control { trim: (after, last), state, .. }) => {
+                last.checked_sub(after)? <= TRIM_ROWS_MAX
+                    && last < record.place().position
+                    && !state.is_empty()
+            }
+        };
+        (is_valid && bytes.len() <= ENCODED_ITEM_BYTES_MAX).then_some(record)
+    }
+
+    /// A record that was parsed earlier. Its methods panic if it was not.
+    #[inline]
+    #[must_use]
+    pub fn trusted(bytes: &'a [u8]) -> Record<'a> {
+        Record(bytes)
+    }
+
+    fn decode(&self) -> Option<Body<'a>> {
+        let (&[kind, ..], mut rest) = self.0.split_first_chunk::<25>()?;
+        if kind == CONTROL {
+            let trim = (take_number(&mut rest)?, take_number(&mut rest)?);
+            let (state, config) = (take_part(&mut rest)?, take_part(&mut rest)?);
+            return Some(Body::Control(Control { trim, state, config, note: rest }));
+        }
+        let (CHANGE, &[flags @ 0..4, view @ 0..5]) = (kind, rest.split_off(..2)?) else {
+            return None;
+        };
+        let view = StreamView::ALL.into_iter().find(|it| *it as u8 == view);
+        let stream = view.zip(Some(take_number(&mut rest)?));
+        let image = |bytes: &'a [u8]| Some(bytes).filter(|it| !it.is_empty());
+        let old = image(take_part(&mut rest)?);
+        let (write, archived) = if flags & ARCHIVED == 0 {
+            (Write { key: take_part(&mut rest)?, item: image(rest) }, None)
+        } else {
+            let archived = feed::Record::parse(rest).filter(|it| it.changes_items())?;
+            (archived.writes().next()?, Some(archived))
+        };
+        Some(Body::Change(Change { write, old, is_expiry: flags & EXPIRED != 0, stream, archived }))
+    }
+
+    /// Its encoding.
+    #[must_use]
+    pub fn bytes(&self) -> &'a [u8] {
+        self.0
+    }
+
+    /// What it says.
+    #[must_use]
+    pub fn body(&self) -> Body<'a> {
+        self.decode().expect("the record was parsed")
+    }
+
+    /// The write of a change.
+    #[must_use]
+    pub fn write(&self) -> Option<Write<'a>> {
+        if let Body::Change(change) = self.body() { Some(change.write) } else { None }
+    }
+
+    /// Where it ends.
+    #[must_use]
+    pub fn place(&self) -> Place {
+        let mut header = &self.0[1..];
+        let [position, time_micros, before] =
+            [(); 3].map(|()| take_number(&mut header).expect("it has a header"));
+        Place { position, time_micros, offset_bytes: before.wrapping_add(self.0.len() as u64) }
+    }
+}

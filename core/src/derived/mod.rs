@@ -1,0 +1,97 @@
+//! *Derived tables*: hidden tables that hold one secondary index, or all streams, of a *base table*.
+//!
+//! ```text
+//!   write ─► change queue of its partition ─► pump ─► Apply ─► derived table ─► Query, Scan
+//! ```
+//!
+//! A derived table is partitioned, split, moved and healed like any other, and has its base table's hash seed. Its
+//! values are [`Row`]s, and not items. Only pumps write them. A row replaces another only if its version is higher, so
+//! every order and every repetition of deliveries gives the same table.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`index`] | the keys and rows of an index, and the translation of queries |
+//! | [`stream`] | the keys and rows of streams |
+
+pub mod index;
+pub mod stream;
+#[cfg(test)]
+mod tests;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::table::{KeySchema, KeyType};
+
+const INDEX_PREFIX: &str = "forebay.index.";
+const STREAM_PREFIX: &str = "forebay.stream.";
+/// Of a name that is part of a derived table's.
+const NAME_BYTES_MAX: usize = 100;
+const VERSION_BYTES: usize = 8;
+
+/// What a derived table holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// An index: each payload is an item.
+    Index,
+    /// Streams: see [`stream`].
+    Stream,
+}
+
+/// The names stay readable, for operators. The hash keeps them apart.
+fn name(prefix: &str, parts: &[&str]) -> String {
+    let short = |part: &&str| part.chars().take(NAME_BYTES_MAX).collect::<String>();
+    let readable = parts.iter().map(short).collect::<Vec<_>>().join(".");
+    format!("{prefix}{readable}.{:016x}", xxh3_64(parts.join("/").as_bytes()))
+}
+
+/// The name of the table that holds an index.
+#[must_use]
+pub fn index_table_name(table: &str, index: &str) -> String {
+    name(INDEX_PREFIX, &[table, index])
+}
+
+/// The name of the table that holds a table's streams.
+#[must_use]
+pub fn stream_table_name(table: &str) -> String {
+    name(STREAM_PREFIX, &[table])
+}
+
+/// What the table with this name holds, if it is a derived table.
+#[must_use]
+pub fn kind_of(name: &str) -> Option<Kind> {
+    let kinds = [(INDEX_PREFIX, Kind::Index), (STREAM_PREFIX, Kind::Stream)];
+    let (_, kind) = kinds.into_iter().find(|(prefix, _)| name.starts_with(prefix))?;
+    let (_, hash) = name.rsplit_once('.')?;
+    (hash.len() == 16 && hash.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(kind)
+}
+
+/// The schema of every derived table. No row has these attributes.
+#[must_use]
+pub fn schema() -> KeySchema {
+    KeySchema::partition_only("partition", KeyType::B).with_sort("sort", KeyType::B)
+}
+
+/// A derived table's value: the payload, and then the version in 8 bytes, little-endian.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Row<'a> {
+    /// The timestamp of the change that it stems from, in microseconds since 1970.
+    pub version: u64,
+    /// Empty for a tombstone. Query and Scan return only the payload, and skip tombstones.
+    pub payload: &'a [u8],
+}
+
+impl<'a> Row<'a> {
+    /// None if the value is too short.
+    #[inline]
+    #[must_use]
+    pub fn parse(value: &'a [u8]) -> Option<Row<'a>> {
+        let (payload, version) = value.split_last_chunk::<VERSION_BYTES>()?;
+        Some(Row { version: u64::from_le_bytes(*version), payload })
+    }
+
+    /// Its encoding.
+    #[must_use]
+    pub fn to_bytes(self) -> Vec<u8> {
+        [self.payload, &self.version.to_le_bytes()].concat()
+    }
+}

@@ -1,0 +1,139 @@
+//! The keys and rows of a table's streams.
+//!
+//! A [`Shard`] holds the changes of one partition for a while. It is closed when it has grown large, after its partition
+//! has split, and when its stream is disabled. Its children follow it.
+//!
+//! | partition key | sort key | payload |
+//! |---|---|---|
+//! | [`shards_key`] of a stream | [`ShardId::to_bytes`] | a [`Shard`], in JSON |
+//! | [`records_key`] of a shard | a timestamp, 8 bytes, big-endian | an [`Entry`] |
+//!
+//! Timestamps rise along a lineage, and serve as sequence numbers. A shard's entries become visible in their order,
+//! after the shard's own row, and that after its parent's. Rows expire [`RETENTION_MICROS`] after their version, except
+//! those of open shards. They are deleted some time later, so readers hide them.
+//!
+//! | bytes | field of an entry |
+//! |---|---|
+//! | 1 | the [`Event`]; 0 and nothing else for [`Entry::End`] |
+//! | 8 | timestamp |
+//! | 4 + n | the item's encoded key |
+//! | 4 + n | the old image, or nothing |
+//! | the rest | the new image, or nothing |
+
+use serde::{Deserialize, Serialize};
+
+use crate::changes::{push_part, take_part};
+
+/// How long a stream keeps a record.
+pub const RETENTION_MICROS: u64 = 24 * 3_600 * 1_000_000;
+/// The version of an open shard's row, which never expires.
+pub const OPEN_VERSION: u64 = 1;
+
+/// Identifies a shard among all of a table's streams.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ShardId {
+    /// When it was opened. All its entries are later.
+    pub opened_micros: u64,
+    /// Its partition's group.
+    pub group: u64,
+}
+
+impl ShardId {
+    /// Both fields, big-endian. A parent sorts before its children.
+    #[must_use]
+    pub fn to_bytes(self) -> [u8; 16] {
+        (u128::from(self.opened_micros) << 64 | u128::from(self.group)).to_be_bytes()
+    }
+}
+
+/// See the module's docs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shard {
+    /// Its stream's [`created`](crate::table::Stream::created).
+    pub stream: u64,
+    /// Its id.
+    pub id: ShardId,
+    /// The shard that has the earlier changes of its items.
+    pub parent: Option<ShardId>,
+    /// The timestamp of its [`Entry::End`].
+    pub closed_micros: Option<u64>,
+}
+
+/// The partition key of a stream's shards.
+#[must_use]
+pub fn shards_key(stream: u64) -> Vec<u8> {
+    [&b"s"[..], &stream.to_be_bytes()].concat()
+}
+
+/// The partition key of a shard's entries.
+#[must_use]
+pub fn records_key(shard: ShardId) -> Vec<u8> {
+    [&b"r"[..], &shard.to_bytes()].concat()
+}
+
+/// What happened to an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// It was created.
+    Insert = 1,
+    /// It was changed.
+    Modify = 2,
+    /// A client deleted it.
+    Remove = 3,
+    /// Its TTL had passed.
+    Expire = 4,
+}
+
+/// One change in a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record<'a> {
+    /// What happened.
+    pub event: Event,
+    /// When, in microseconds since 1970.
+    pub time_micros: u64,
+    /// The item's encoded key in the base table.
+    pub key: &'a [u8],
+    /// The item before, if there was one and the stream's view has it.
+    pub old: Option<&'a [u8]>,
+    /// The item after, likewise.
+    pub new: Option<&'a [u8]>,
+}
+
+/// A row of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Entry<'a> {
+    /// A change.
+    Record(Record<'a>),
+    /// The shard is closed: no entry follows.
+    End,
+}
+
+impl<'a> Entry<'a> {
+    /// Its encoding.
+    #[must_use]
+    pub fn to_bytes(self) -> Vec<u8> {
+        let Entry::Record(Record { event, time_micros, key, old, new }) = self else {
+            return vec![0];
+        };
+        let mut bytes = vec![event as u8];
+        bytes.extend_from_slice(&time_micros.to_le_bytes());
+        push_part(key, &mut bytes);
+        push_part(old.unwrap_or_default(), &mut bytes);
+        bytes.extend_from_slice(new.unwrap_or_default());
+        bytes
+    }
+
+    /// Checks the structure, but not the key and the images.
+    #[must_use]
+    pub fn parse(bytes: &'a [u8]) -> Option<Entry<'a>> {
+        if bytes == [0] {
+            return Some(Entry::End);
+        }
+        let (&[code, ref time @ ..], mut rest) = bytes.split_first_chunk::<9>()?;
+        let events = [Event::Insert, Event::Modify, Event::Remove, Event::Expire];
+        let event = events.into_iter().find(|event| *event as u8 == code)?;
+        let (key, old) = (take_part(&mut rest)?, take_part(&mut rest)?);
+        let [old, new] = [old, rest].map(|image| Some(image).filter(|it| !it.is_empty()));
+        Some(Entry::Record(Record { event, time_micros: u64::from_le_bytes(*time), key, old, new }))
+    }
+}

@@ -1,0 +1,136 @@
+//! Requests about [change queues](crate::changes) and [derived tables](crate::derived), from pumps and the coordinator.
+//! They need a node's or an operator's certificate, and every one may be repeated.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The reply is a [`ChangeReply`].
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ChangeRequest {
+    /// To the system group's leader.
+    Catalog(CatalogRequest),
+    /// Lists the partitions that the shard leads: of these tables, or with none, all that have a queue.
+    List {
+        /// Table ids, ascending.
+        tables: Vec<u64>,
+    },
+    /// Waits a moment for queues that have new records since a [`PartitionRequest::Read`] found none, and lists them.
+    Watch,
+    /// To the leader of this group.
+    Partition(u64, PartitionRequest),
+}
+
+/// See [`ChangeRequest::Catalog`].
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum CatalogRequest {
+    /// Reads [`ChangeReply::definitions`]: the active, open tables that have or had features, and the active derived
+    /// tables. They reflect only chosen entries.
+    Read {
+        /// If this is the current [`ChangeReply::generation`], the reply has no definitions. 0 never is.
+        known: u64,
+        /// The page starts after this table id.
+        after: u64,
+    },
+    /// Stores what [`FeatureState::report`](crate::table::FeatureState::report) makes of it.
+    Report {
+        /// The base table's id.
+        table: u64,
+        /// A [`Progress`](crate::table::Progress), in JSON.
+        progress: String,
+    },
+    /// See [`FeatureState::rebuild`](crate::table::FeatureState::rebuild).
+    Rebuild {
+        /// The base table's id.
+        table: u64,
+        /// The index's name; None for all.
+        index: Option<String>,
+    },
+}
+
+/// See [`ChangeRequest::Partition`].
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum PartitionRequest {
+    /// Logs a [`Config`](crate::changes::Config), in JSON, if it is news. Needs cluster version 10.
+    Configure(String),
+    /// Reads the applied records after the delivered ones (**Rule F1**), into [`ChangeReply::records`].
+    Read {
+        /// The position and the timestamp up to which the derived tables now have the records.
+        delivered: Option<(u64, u64)>,
+    },
+    /// Logs the time, so that the watermark moves.
+    Tick,
+    /// Reads the next applied rows, as of [`ChangeReply::version`].
+    Slice {
+        /// The slice starts after this key.
+        after: Vec<u8>,
+    },
+    /// Reads the applied rows with the first of these keys, as of [`ChangeReply::version`]. An absent one is empty.
+    Fetch {
+        /// Encoded keys.
+        keys: Vec<Vec<u8>>,
+    },
+    /// Logs how far a backfill is.
+    Backfilled {
+        /// The backfill's. The request does nothing if another is under way.
+        revision: u64,
+        /// None: to the end.
+        up_to: Option<Vec<u8>>,
+    },
+    /// Stores the first of these rows in a derived table, in order, each unless a newer one is there.
+    Apply {
+        /// Encoded keys and [rows](crate::derived::Row).
+        rows: Vec<(Vec<u8>, Vec<u8>)>,
+    },
+    /// Deletes what [has expired](crate::changes::Config::is_expired) in the next slice.
+    Sweep {
+        /// The slice starts after this key.
+        after: Vec<u8>,
+        /// The time by most nodes' clocks. The leader takes its own if that is earlier (**Rule F6**).
+        now_micros: u64,
+    },
+}
+
+/// The reply to every [`ChangeRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ChangeReply {
+    /// The shard's wall clock, in microseconds since 1970.
+    pub now_micros: u64,
+    /// Of a catalog read: items with a table's record and settings, by ascending id, up to about 1 MB.
+    pub definitions: Vec<Vec<u8>>,
+    /// Of a catalog read: the last id, if another page follows.
+    pub last_table: Option<u64>,
+    /// Of a catalog read: it changes with the definitions, and with the leader.
+    pub generation: u64,
+    /// The listed partitions, or the one that was addressed.
+    pub partitions: Vec<PartitionQueue>,
+    /// Of a read: [records](crate::changes::Record).
+    pub records: Vec<Vec<u8>>,
+    /// Of a slice or a fetch: keys and values.
+    pub rows: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Of a slice or a fetch: the timestamp of the queue's last applied record. Every change that the rows lack is
+    /// newer (**Rule F4**).
+    pub version: u64,
+    /// Of a slice or a sweep: the key after which the next one starts; None at the partition's end.
+    pub next: Option<Vec<u8>>,
+    /// The rows that an apply has dealt with, or that a sweep has deleted.
+    pub count: u64,
+}
+
+/// A partition, as its leader reports it.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct PartitionQueue {
+    /// Its table's id.
+    pub table: u64,
+    /// Its table's name.
+    pub table_name: String,
+    /// Its group.
+    pub group: u64,
+    /// Its first key.
+    pub first: Vec<u8>,
+    /// The first key after it.
+    pub end: Option<Vec<u8>>,
+    /// A [`QueueStatus`](crate::changes::QueueStatus) in JSON; None if it has no configuration.
+    pub status: Option<String>,
+    /// It is a split's child that waits for its configuration. Any other partition without one is new to the
+    /// coordinator, or has lost it to `forebay recover` (**Rule F14**).
+    pub is_heir: bool,
+}

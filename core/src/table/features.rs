@@ -1,0 +1,363 @@
+//! A table's *features*: its secondary indexes, its stream and its TTL.
+//!
+//! Users declare [`Features`]. The system group keeps their [`FeatureState`], and a [`Derived`] with each hidden table
+//! that holds an index or the streams. All three are stored as JSON, from cluster version 10 on.
+//!
+//! A *revision* names one change of a table's features. It is the time of that change in microseconds since 1970, and
+//! it rises with every change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{KeySchema, TableError, validate_table_name};
+use crate::admission::Capacity;
+use crate::derived::{index_table_name, stream, stream_table_name};
+use crate::item::{Item, ItemRef, MapRef, ValueRef};
+use crate::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
+
+/// Global indexes of one table.
+pub const GLOBAL_INDEXES_MAX: usize = 20;
+/// Local indexes of one table.
+pub const LOCAL_INDEXES_MAX: usize = 5;
+/// Names in all [`Projected::Include`] lists of one table.
+pub const PROJECTED_ATTRIBUTES_MAX: usize = 100;
+
+pub(super) const DERIVED: &str = "derived";
+
+/// What users declare. The default is a table without features.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Features {
+    /// Global and local ones.
+    pub indexes: Vec<Index>,
+    /// An item expires when this attribute is a number of seconds since 1970 that has passed.
+    pub ttl_attribute: Option<String>,
+    /// What the stream's records hold, while a stream is enabled.
+    pub stream_view: Option<StreamView>,
+}
+
+/// A secondary index.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Index {
+    /// Unique in its table.
+    pub name: String,
+    /// Items that lack one of these attributes are not in the index.
+    pub schema: KeySchema,
+    /// What it returns besides its own and the table's key attributes.
+    pub projected: Projected,
+    /// It has the table's partition key, stores whole items, and allows strongly consistent reads.
+    pub is_local: bool,
+    /// Of a global index. It is enforced if the table's capacity is.
+    pub declared_capacity: Option<Capacity>,
+}
+
+/// See [`Index::projected`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Projected {
+    /// Nothing.
+    KeysOnly,
+    /// These attributes.
+    Include(Vec<String>),
+    /// All attributes.
+    All,
+}
+
+/// Which images a stream's records hold besides the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StreamView {
+    /// None.
+    KeysOnly = 1,
+    /// The item after the change.
+    NewImage = 2,
+    /// The item before it.
+    OldImage = 3,
+    /// Both.
+    NewAndOldImages = 4,
+}
+
+impl StreamView {
+    /// Every view.
+    pub const ALL: [StreamView; 4] = [
+        StreamView::KeysOnly,
+        StreamView::NewImage,
+        StreamView::OldImage,
+        StreamView::NewAndOldImages,
+    ];
+
+    /// DynamoDB's name.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["KEYS_ONLY", "NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES"][self as usize - 1]
+    }
+}
+
+impl Features {
+    /// The index of this name.
+    #[must_use]
+    pub fn index(&self, name: &str) -> Option<&Index> {
+        self.indexes.iter().find(|index| index.name == name)
+    }
+
+    /// Checks the features against the limits and the table's schema. The error is a message for the user.
+    pub fn validate(&self, table: &KeySchema) -> Result<(), String> {
+        let is_name = |name: &String| (1..=KEY_ATTRIBUTE_NAME_BYTES_MAX).contains(&name.len());
+        let (mut names, mut projected) = (BTreeSet::new(), 0);
+        let mut types: BTreeMap<_, _> = table.keys().map(|key| (&key.name, key.key_type)).collect();
+        for index in &self.indexes {
+            let invalid =
+                |problem: &dyn std::fmt::Display| format!("index {}: {problem}", index.name);
+            validate_table_name(&index.name).map_err(|error| invalid(&error))?;
+            index.schema.validate().map_err(|error| invalid(&error))?;
+            if !names.insert(&index.name) {
+                return Err(invalid(&"another index has this name"));
+            }
+            for key in index.schema.keys() {
+                if *types.entry(&key.name).or_insert(key.key_type) != key.key_type {
+                    return Err(invalid(&format!("{} has another type in another key", key.name)));
+                }
+            }
+            let has_sort_keys = index.schema.sort.is_some() && table.sort.is_some();
+            if index.is_local && !(has_sort_keys && index.schema.partition == table.partition) {
+                return Err(invalid(
+                    &"a local index needs the table's partition key, and both need a sort key",
+                ));
+            }
+            if let Projected::Include(attributes) = &index.projected {
+                projected += attributes.len();
+                if !attributes.iter().all(is_name) {
+                    return Err(invalid(&"a projected attribute's name has 1 to 255 bytes"));
+                }
+            }
+        }
+        let local = self.indexes.iter().filter(|index| index.is_local).count();
+        let limits = [
+            (local, LOCAL_INDEXES_MAX, "local indexes"),
+            (self.indexes.len() - local, GLOBAL_INDEXES_MAX, "global indexes"),
+            (projected, PROJECTED_ATTRIBUTES_MAX, "projected attributes"),
+        ];
+        if let Some((found, max, what)) = limits.into_iter().find(|(found, max, _)| found > max) {
+            return Err(format!("a table has at most {max} {what}, not {found}"));
+        }
+        match self.ttl_attribute.as_ref().is_none_or(is_name) {
+            true => Ok(()),
+            false => Err("the TTL attribute's name has 1 to 255 bytes".to_owned()),
+        }
+    }
+}
+
+/// What the system group knows of a table's features. The default is a table that never had any.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeatureState {
+    /// Of the last change.
+    pub revision: u64,
+    /// Every partition follows this revision, or a later one.
+    pub applied: u64,
+    /// One for each declared index, by name.
+    pub indexes: BTreeMap<String, IndexState>,
+    /// The enabled stream, and those that can still be read; the oldest first.
+    pub streams: Vec<Stream>,
+    /// The table has had a stream, and keeps its stream table.
+    pub has_stream_table: bool,
+}
+
+/// See [`FeatureState::indexes`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexState {
+    /// The revision that declared the index. It tells the index from an earlier one of its name.
+    pub created: u64,
+    /// The revision that asked for its latest backfill: its creation, or a rebuild.
+    pub backfill: u64,
+    /// How far the work has come.
+    pub progress: IndexProgress,
+}
+
+/// What the coordinator reports about an index.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexProgress {
+    /// The [`IndexState::backfill`] that was completed last; 0 before the first.
+    pub backfilled: u64,
+    /// Of the backfill under way.
+    pub percent: u8,
+    /// When the last verification ended, in microseconds since 1970; 0 if none has since the backfill.
+    pub verified_micros: u64,
+    /// The rows that it found missing, wrong or left over.
+    pub differences: u64,
+}
+
+impl IndexState {
+    /// Whether the index serves reads. It goes on doing so during a rebuild.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.progress.backfilled > 0
+    }
+}
+
+/// One stream of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stream {
+    /// The revision that enabled it. Its label is made of this time.
+    pub created: u64,
+    /// What its records hold.
+    pub view: StreamView,
+    /// The revision that disabled it.
+    pub disabled: Option<u64>,
+}
+
+/// What the coordinator reports about a table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The [`FeatureState::revision`] that the report is about.
+    pub revision: u64,
+    /// See [`FeatureState::applied`].
+    pub applied: u64,
+    /// By name.
+    pub indexes: BTreeMap<String, IndexProgress>,
+}
+
+impl FeatureState {
+    fn next_revision(&mut self, now_micros: u64) -> u64 {
+        // Stream labels have milliseconds, and must differ.
+        self.revision = now_micros.max(self.revision + 1_000);
+        self.revision
+    }
+
+    /// Takes in a change of the features from `old` to `new`, if they differ.
+    pub fn follow(&mut self, old: &Features, new: &Features, now_micros: u64) {
+        if old == new {
+            return;
+        }
+        let revision = self.next_revision(now_micros);
+        let definition = |index: &Index| Index { declared_capacity: None, ..index.clone() };
+        self.indexes.retain(|name, _| {
+            new.index(name)
+                .is_some_and(|it| old.index(name).map(definition) == Some(definition(it)))
+        });
+        for index in &new.indexes {
+            let state =
+                IndexState { created: revision, backfill: revision, ..IndexState::default() };
+            self.indexes.entry(index.name.clone()).or_insert(state);
+        }
+        if old.stream_view != new.stream_view {
+            self.streams.iter_mut().for_each(|it| _ = it.disabled.get_or_insert(revision));
+            let enabled = |view| Stream { created: revision, view, disabled: None };
+            self.streams.extend(new.stream_view.map(enabled));
+            self.has_stream_table = true;
+        }
+        self.streams.retain(|it| it.is_readable(now_micros));
+        // The state must stay small, however often a stream is switched.
+        self.streams.drain(..self.streams.len().saturating_sub(100));
+    }
+
+    /// Asks for a new backfill of one index, or of all. False if there is no such index.
+    pub fn rebuild(&mut self, only: Option<&str>, now_micros: u64) -> bool {
+        if only.is_some_and(|name| !self.indexes.contains_key(name)) {
+            return false;
+        }
+        let revision = self.next_revision(now_micros);
+        for (_, index) in
+            self.indexes.iter_mut().filter(|(name, _)| only.is_none_or(|it| it == *name))
+        {
+            let backfilled = index.progress.backfilled;
+            index.backfill = revision;
+            index.progress = IndexProgress { backfilled, ..IndexProgress::default() };
+        }
+        true
+    }
+
+    /// Takes in a report, unless it is about another revision. Readiness never goes back.
+    pub fn report(&mut self, progress: &Progress) {
+        if progress.revision != self.revision {
+            return;
+        }
+        self.applied = self.applied.max(progress.applied);
+        for (name, index) in &mut self.indexes {
+            let backfilled = index.progress.backfilled;
+            if let Some(new) = progress.indexes.get(name).filter(|it| it.backfilled >= backfilled) {
+                index.progress = new.clone();
+            }
+        }
+    }
+
+    /// The stream that is enabled.
+    #[must_use]
+    pub fn stream(&self) -> Option<Stream> {
+        self.streams.last().copied().filter(|it| it.disabled.is_none())
+    }
+
+    /// The derived tables that the table with this id, name and these features needs, with their names.
+    #[must_use]
+    pub fn derived_tables(
+        &self,
+        id: u64,
+        name: &str,
+        features: &Features,
+    ) -> Vec<(String, Derived)> {
+        let indexes = features.indexes.iter().filter_map(|index| {
+            let state = self.indexes.get(&index.name)?;
+            let (created, is_ready) = (state.created, state.is_ready());
+            let derived = Derived { table: id, created, index: Some(index.clone()), is_ready };
+            Some((index_table_name(name, &index.name), derived))
+        });
+        let streams = Derived { table: id, created: 0, index: None, is_ready: true };
+        indexes.chain(self.has_stream_table.then(|| (stream_table_name(name), streams))).collect()
+    }
+}
+
+impl Stream {
+    /// Whether it is enabled, or its last records have not expired yet.
+    #[must_use]
+    pub fn is_readable(&self, now_micros: u64) -> bool {
+        self.disabled.is_none_or(|at| now_micros < at.saturating_add(stream::RETENTION_MICROS))
+    }
+}
+
+/// What a [derived table](crate::derived) holds. `table` and `created` are its identity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Derived {
+    /// The id of the base table.
+    pub table: u64,
+    /// The index's [`IndexState::created`]; 0 for the streams.
+    pub created: u64,
+    /// None for the streams.
+    pub index: Option<Index>,
+    /// See [`IndexState::is_ready`].
+    pub is_ready: bool,
+}
+
+impl Derived {
+    /// A table's record with this as one more attribute: the form in which routers learn it from MemDS.
+    #[must_use]
+    pub fn add_to(&self, item: Item) -> Item {
+        item.with(DERIVED, to_json(self).as_str())
+    }
+
+    /// Reads what [`Derived::add_to`] wrote; None if the record is another table's.
+    pub fn from_item(item: ItemRef<'_>) -> Result<Option<Derived>, TableError> {
+        read_json(item.as_map(), DERIVED)
+    }
+}
+
+/// The JSON of one of this module's types, or of a [queue's](crate::changes).
+pub fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("its maps have text keys")
+}
+
+/// The inverse of [`to_json`].
+#[must_use]
+pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    serde_json::from_slice(bytes).ok()
+}
+
+/// The default if the attribute is absent.
+pub(super) fn read_json<T: DeserializeOwned + Default>(
+    map: MapRef<'_>,
+    attribute: &'static str,
+) -> Result<T, TableError> {
+    let value = match map.get(attribute) {
+        None => Some(T::default()),
+        Some(ValueRef::S(json)) => from_json(json.as_bytes()),
+        Some(_) => None,
+    };
+    value.ok_or(TableError::Malformed { attribute })
+}
