@@ -1,5 +1,6 @@
 //! Table names and ARNs. A cluster is one account in every region: an ARN's region and account select nothing.
 
+use forebay_core::calendar::utc;
 use forebay_core::limits::{TABLE_NAME_BYTES_MAX, TABLE_NAME_BYTES_MIN};
 
 use super::Context;
@@ -15,6 +16,17 @@ impl Context {
     pub(super) fn backup_arn(&self, table: &str, id: &str) -> String {
         format!("{}/backup/{id}", self.table_arn(table))
     }
+
+    /// The ARN of the stream with this [`created`](forebay_core::table::Stream::created).
+    pub(super) fn stream_arn(&self, table: &str, created_micros: u64) -> String {
+        format!("{}/stream/{}", self.table_arn(table), stream_label(created_micros))
+    }
+}
+
+/// The time at which a stream was enabled, such as `2015-05-11T21:21:33.291`. It is unique in its table.
+pub(super) fn stream_label(created_micros: u64) -> String {
+    let time = utc(created_micros / 1_000_000);
+    format!("{}.{:03}", time.trim_end_matches('Z'), created_micros / 1000 % 1000)
 }
 
 /// The name in `arn:PARTITION:dynamodb:REGION:ACCOUNT:table/NAME`.
