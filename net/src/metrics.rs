@@ -312,6 +312,10 @@ shard_metrics! {
     Gauge groups_undecided;
     /// Whether this shard leads the system group of a cluster that has, or had, an archive.
     Gauge archive_configured;
+    /// On the system group's leader: the tables that have or had indexes, a stream or TTL, and their derived tables.
+    Gauge feature_tables;
+    /// Partitions with a replica here that have a change queue.
+    Gauge change_queues;
     /// Members that have stopped because their log contradicts their leader's.
     Gauge members_contradicted;
     /// Members that stay inactive until peers have confirmed that this node's data is current.

@@ -97,6 +97,11 @@ impl SystemState {
         if table.record.status != TableStatus::Active || (table.is_whole && takes_over) {
             return Err("the table is changing at this moment; try again".to_owned());
         }
+        if table.settings.derived.is_some() {
+            return Err(
+                "an index's capacity is declared with the index; use UpdateTable".to_owned()
+            );
+        }
         if table.record.capacity.unwrap_or_default() == capacity {
             return Ok(false);
         }

@@ -232,15 +232,14 @@ impl SystemState {
                 self.changes.remove(&id);
                 if let Some(table) = self.catalog.get_mut(id) {
                     table.record.status = TableStatus::Active;
+                    self.deriving.note(id, &table.settings);
                 }
                 self.unfounded.push_back(id);
             }
             Some(Chosen::Creating(_)) => {
                 self.changes.remove(&id);
                 self.whole.remove(id);
-                if let Some(table) = self.catalog.remove(id) {
-                    self.leave(table.partitions, table.is_whole);
-                }
+                self.remove_table(id);
             }
             None if write.item.is_some() && self.begins(id) => {
                 let is_it = |creation: &Creation| creation.record.id == id;
@@ -249,10 +248,8 @@ impl SystemState {
                 {
                     self.leave(creation.partitions, creation.is_whole);
                 }
-                if let Some(table) = self.catalog.remove(id) {
-                    self.leave(table.partitions, table.is_whole);
-                    self.changes.remove(&id);
-                }
+                self.remove_table(id);
+                self.changes.remove(&id);
             }
             _ => {
                 self.write_later(write);
@@ -261,6 +258,13 @@ impl SystemState {
         }
         self.writes.retain(|write| write.table != id);
         Some(id)
+    }
+
+    fn remove_table(&mut self, id: TableId) {
+        if let Some(table) = self.catalog.remove(id) {
+            self.deriving.forget(id, &table.settings);
+            self.leave(table.partitions, table.is_whole);
+        }
     }
 
     /// Whether nothing of the table is known to be chosen yet.
@@ -277,6 +281,7 @@ impl SystemState {
             Chosen::Active(id) => {
                 if let Some(table) = self.catalog.get_mut(id) {
                     table.record.status = TableStatus::Active;
+                    self.deriving.note(id, &table.settings);
                     if table.record.capacity.is_some() {
                         self.telling.begin(id, now);
                     }
@@ -289,12 +294,13 @@ impl SystemState {
                 self.answer(id);
                 self.changes.remove(&id);
                 self.whole.remove(id);
-                if let Some(table) = self.catalog.remove(id) {
-                    self.leave(table.partitions, table.is_whole);
-                }
+                self.remove_table(id);
             }
             Chosen::Opened(id) => {
                 self.catalog.closed.remove(&id);
+                if let Some(table) = self.catalog.get(id) {
+                    self.deriving.note(id, &table.settings);
+                }
                 self.telling.begin(id, now);
             }
             Chosen::Members(group, slot, epoch) => self.written(group, slot, epoch),

@@ -117,6 +117,7 @@ impl SystemState {
             if record.capacity.is_some() {
                 self.telling.begin(id, now);
             }
+            self.deriving.note(id, &settings);
             self.catalog.insert(Table { record, settings, partitions, logged: status, is_whole });
             if is_whole {
                 self.whole.insert(id);

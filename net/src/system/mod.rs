@@ -15,6 +15,7 @@
 //! | `catalog` | tables and partitions in memory |
 //! | `capacity` | tables' capacity limits |
 //! | `settings` | what the DynamoDB API declares about a table |
+//! | `features` | creates and deletes the derived tables of indexes and streams |
 //! | `restores` | tables that are closed while they are restored |
 //! | `loading` | builds the catalog from the items after an election |
 //! | `changes` | creates and deletes tables on the shards |
@@ -47,6 +48,7 @@ mod capacity;
 mod catalog;
 mod changes;
 mod drains;
+mod features;
 mod items;
 mod keys;
 mod loading;
@@ -81,6 +83,7 @@ use capacity::Telling;
 use catalog::{Catalog, Table};
 pub(crate) use changes::NewTable;
 use changes::{Change, Creation, Due};
+use features::Deriving;
 pub(crate) use items::{
     NODES_KEY, is_partition, items_of, nodes_item, part_bytes, read_part, read_tables, system_key,
 };
@@ -132,7 +135,7 @@ pub(crate) enum Chosen {
     Members(GroupId, forebay_core::ids::Slot, u64),
     /// The same for all groups of a table, as of the last write of its item.
     MembersOf(TableId),
-    /// The table's capacity.
+    /// The table's capacity or settings.
     Capacity(TableId),
 }
 
@@ -203,6 +206,7 @@ pub(crate) struct SystemState {
     maintenance: BTreeMap<[u8; 16], u64>,
     access_keys: AccessKeys,
     archiving: Archiving,
+    deriving: Deriving,
     unix_millis_at_zero: u64,
     loading: Option<Loading>,
     catalog: Catalog,
@@ -240,6 +244,7 @@ impl SystemState {
             maintenance: BTreeMap::new(),
             access_keys: AccessKeys::default(),
             archiving: Archiving::default(),
+            deriving: Deriving::new(begin.random_seed),
             unix_millis_at_zero: begin.unix_millis_at_zero,
             loading: Some(Loading::default()),
             catalog: Catalog::default(),
@@ -288,6 +293,7 @@ impl SystemState {
         if self.is_loading() || !self.writes.is_empty() {
             return;
         }
+        self.derive_some(now);
         self.create_some();
         self.take_over_some();
         self.write_members(now);
@@ -304,6 +310,7 @@ impl SystemState {
             && self.remains.is_empty()
             && self.asking.is_empty()
             && self.unfounded.is_empty())
+            || self.deriving.is_busy()
             || self.takes_over();
         has_work && !self.is_loading() && self.writes.is_empty()
     }
@@ -313,7 +320,7 @@ impl SystemState {
         let asks = self.due.first().map(|due| due.at);
         let timers =
             [asks, self.whole.write_at(), self.telling.wake_at(), self.archiving.wake_at()];
-        timers.into_iter().flatten().min()
+        timers.into_iter().flatten().chain(self.deriving.wake_at()).min()
     }
 
     /// Takes the next item to log.
@@ -360,6 +367,7 @@ impl SystemState {
     fn write_table(&mut self, record: &TableRecord, then: Option<Chosen>) {
         let table = self.catalog.get_mut(record.id).expect("the table is known");
         table.logged = record.status;
+        self.deriving.note(record.id, &table.settings);
         let item = match table.is_whole {
             true => {
                 let count = table.partitions.len();

@@ -1,7 +1,7 @@
 //! Tables that are being restored. Such a table is ACTIVE for healing and splits, but closed to clients.
 
 use forebay_core::ids::TableId;
-use forebay_core::table::{TableRecord, TableSettings, TableStatus};
+use forebay_core::table::{Features, TableRecord, TableSettings, TableStatus};
 
 use super::protocol::StoredJob;
 use super::{Chosen, NewTable, NotStored, SystemState};
@@ -40,7 +40,13 @@ impl SystemState {
     }
 
     /// Replaces the job of a closed table whose settings have this revision. None opens the table.
-    pub(crate) fn store_job(&mut self, id: TableId, revision: u64, job: Option<String>) {
+    pub(crate) fn store_job(
+        &mut self,
+        id: TableId,
+        revision: u64,
+        job: Option<String>,
+        now_micros: u64,
+    ) {
         let Some(table) = self.catalog.get_mut(id) else { return };
         let is_current =
             table.record.status == TableStatus::Active && table.settings.revision == revision;
@@ -48,7 +54,11 @@ impl SystemState {
         let Some(restore) = restore.filter(|it| is_current && it.job.is_some()) else { return };
         let then = job.is_none().then_some(Chosen::Opened(id));
         restore.job = job;
-        table.settings.revision += 1;
+        let TableSettings { revision, features, feature_state, .. } = &mut table.settings;
+        *revision += 1;
+        if then.is_some() {
+            feature_state.follow(&Features::default(), features, now_micros);
+        }
         let record = table.record.clone();
         self.write_table(&record, then);
     }

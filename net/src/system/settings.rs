@@ -2,13 +2,14 @@
 
 use forebay_core::admission::Capacity;
 use forebay_core::ids::TableId;
-use forebay_core::table::{TableSettings, TableStatus};
+use forebay_core::table::{FeatureState, Features, TableSettings, TableStatus};
 use forebay_core::version::ClusterVersion;
 
+use super::catalog::Table;
 use super::{Chosen, NewTable, SystemState};
 
 /// Why settings were not stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NotStored {
     /// Older binaries would drop the settings when they rewrite the item.
     TooEarly {
@@ -20,6 +21,17 @@ pub(crate) enum NotStored {
     Busy,
     /// Another change came first.
     Conflict,
+    /// For this reason, for people.
+    Invalid(String),
+}
+
+impl NotStored {
+    /// Only the system group creates, configures and deletes derived tables.
+    pub(crate) fn derived(name: &str) -> NotStored {
+        NotStored::Invalid(format!(
+            "the name {name} is reserved for an index or a stream; change the table that it belongs to instead"
+        ))
+    }
 }
 
 impl SystemState {
@@ -28,6 +40,9 @@ impl SystemState {
     }
 
     fn check_stores(&self, settings: &TableSettings) -> Result<(), NotStored> {
+        if settings.features != Features::default() {
+            return self.check_version(ClusterVersion::INDEXES);
+        }
         self.check_version(match settings.archive_disabled || settings.restore.is_some() {
             true => ClusterVersion::FEEDS,
             false => ClusterVersion::TABLE_SETTINGS,
@@ -51,6 +66,14 @@ impl SystemState {
         partitions_min: u32,
     ) -> Result<TableId, NotStored> {
         self.check_stores(&settings)?;
+        settings.features.validate(&new.schema).map_err(NotStored::Invalid)?;
+        let mut feature_state = FeatureState::default();
+        // A restored table's features begin when it opens.
+        if !settings.is_restoring() {
+            let now_micros = new.created_unix_millis * 1000;
+            feature_state.follow(&Features::default(), &settings.features, now_micros);
+        }
+        let settings = TableSettings { feature_state, derived: None, ..settings };
         if new.partitions == 0 {
             new.partitions = self.shard_count() as u32;
         }
@@ -61,6 +84,17 @@ impl SystemState {
         Ok(id)
     }
 
+    /// The table, if its item may be rewritten now.
+    pub(super) fn changeable(&mut self, id: TableId) -> Result<&mut Table, NotStored> {
+        let takes_over = self.takes_over();
+        let table = self.catalog.get_mut(id).ok_or(NotStored::UnknownTable)?;
+        let is_changing = table.settings.is_restoring() || (table.is_whole && takes_over);
+        if table.record.status != TableStatus::Active || is_changing {
+            return Err(NotStored::Busy);
+        }
+        Ok(table)
+    }
+
     /// Stores the next revision of a table's settings, and with `enforced` its capacity. False if exactly these
     /// settings are stored already, which makes the request idempotent.
     pub(crate) fn store_settings(
@@ -68,14 +102,15 @@ impl SystemState {
         id: TableId,
         mut settings: TableSettings,
         enforced: Option<Capacity>,
+        now_micros: u64,
     ) -> Result<bool, NotStored> {
         self.check_stores(&settings)?;
-        let takes_over = self.takes_over();
-        let table = self.catalog.get_mut(id).ok_or(NotStored::UnknownTable)?;
-        let is_changing = table.settings.is_restoring() || (table.is_whole && takes_over);
-        if table.record.status != TableStatus::Active || is_changing {
-            return Err(NotStored::Busy);
+        let table = self.changeable(id)?;
+        if table.settings.derived.is_some() {
+            return Err(NotStored::derived(&table.record.name));
         }
+        settings.derived = None;
+        settings.feature_state.clone_from(&table.settings.feature_state);
         settings.restore.clone_from(&table.settings.restore);
         if table.settings == settings {
             return Ok(false);
@@ -83,6 +118,8 @@ impl SystemState {
         if settings.revision != table.settings.revision + 1 {
             return Err(NotStored::Conflict);
         }
+        settings.features.validate(&table.record.schema).map_err(NotStored::Invalid)?;
+        settings.feature_state.follow(&table.settings.features, &settings.features, now_micros);
         table.settings = settings;
         table.record.capacity = enforced.or(table.record.capacity);
         let record = table.record.clone();

@@ -432,17 +432,17 @@ fn settings_need_version_7_follow_their_revisions_and_outlive_a_leader() {
     world.settle();
     let (active, required) = (ClusterVersion::MOVES, ClusterVersion::TABLE_SETTINGS);
     let too_early = Err(NotStored::TooEarly { active, required });
-    assert_eq!(world.state.store_settings(table, revision(1), None), too_early);
+    assert_eq!(world.state.store_settings(table, revision(1), None, 1), too_early);
 
     let mut world = World::new(ClusterVersion::TABLE_SETTINGS);
     let table = world.create("table", 2);
     world.settle();
-    assert_eq!(world.state.store_settings(table, revision(2), None), Err(NotStored::Conflict));
-    assert_eq!(world.state.store_settings(table, revision(1), None), Ok(true));
+    assert_eq!(world.state.store_settings(table, revision(2), None, 1), Err(NotStored::Conflict));
+    assert_eq!(world.state.store_settings(table, revision(1), None, 1), Ok(true));
     world.settle();
     world.lead_anew();
     world.settle();
-    assert_eq!(world.state.store_settings(table, revision(1), None), Ok(false));
+    assert_eq!(world.state.store_settings(table, revision(1), None, 1), Ok(false));
     let rival = TableSettings { infrequent_access: true, ..revision(1) };
-    assert_eq!(world.state.store_settings(table, rival, None), Err(NotStored::Conflict));
+    assert_eq!(world.state.store_settings(table, rival, None, 1), Err(NotStored::Conflict));
 }

@@ -31,7 +31,7 @@ pub const CANARY_TABLE: &str = "forebay.canary";
 /// Whether ListTables leaves this table out.
 #[must_use]
 pub fn is_internal_table(name: &str) -> bool {
-    name == HISTORY_TABLE || name == CANARY_TABLE
+    name == HISTORY_TABLE || name == CANARY_TABLE || forebay_core::derived::kind_of(name).is_some()
 }
 
 /// The wall-clock time, in seconds since 1970.

@@ -22,7 +22,7 @@ impl Control {
         caller: Caller,
         command: ArchiveCommand,
     ) -> Result<Outcome, Refusal> {
-        let now = groups.now;
+        let (now, now_micros) = (groups.now, groups.unix_micros());
         let (lead, _) = self.leads_system(groups, requests)?;
         let mut begun = Ok(());
         match command {
@@ -41,7 +41,7 @@ impl Control {
                 } else if stored.archive_disabled == is_archived {
                     let (revision, archive_disabled) = (stored.revision + 1, !is_archived);
                     let settings = TableSettings { revision, archive_disabled, ..stored.clone() };
-                    lead.store_settings(table, settings, None)?;
+                    lead.store_settings(table, settings, None, now_micros)?;
                 }
             }
         }

@@ -87,6 +87,7 @@ impl Control {
         caller: Caller,
         command: RestoreCommand,
     ) -> Result<Outcome, Refusal> {
+        let now_micros = groups.unix_micros();
         let (lead, behind) = self.leads_system(groups, requests)?;
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
@@ -118,7 +119,7 @@ impl Control {
                         "the job is too large",
                     ));
                 }
-                lead.store_job(TableId(table), revision, job);
+                lead.store_job(TableId(table), revision, job, now_micros);
                 Some(TableId(table))
             }
             RestoreCommand::Respond { id, result } => {

@@ -244,6 +244,7 @@ impl Control {
             && let Chosen::Creating(table)
             | Chosen::Active(table)
             | Chosen::Opened(table)
+            | Chosen::Capacity(table)
             | Chosen::Deleting(table)
             | Chosen::Deleted(table) = chosen
         {
@@ -290,10 +291,11 @@ impl Control {
         let record = lead.table(TableId(place))?;
         // `founded` is internal to the shards, so MemDS does not get it.
         let record = TableRecord { founded: false, ..record.clone() };
-        Some((
-            place,
-            record.to_item().to_bytes().expect("a table's item is far smaller than items may be"),
-        ))
+        let item = match &lead.settings(record.id)?.derived {
+            Some(derived) => derived.add_to(record.to_item()),
+            None => record.to_item(),
+        };
+        Some((place, item.to_bytes().expect("a table's item is far smaller than items may be")))
     }
 
     /// Checks the entries that may have changed, and responds to waiting polls.

@@ -19,6 +19,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
+use forebay_core::derived;
 use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::item::{ItemRef, Value};
 use forebay_core::message::{
@@ -44,7 +45,7 @@ use crate::shard::request::refusal::{NO_CLUSTER, Refusal};
 use crate::shard::request::waiting::{Request, Then, Wait};
 use crate::shard::{Caller, Unreadable};
 use crate::system::{
-    Answer, Begin, DEAD_AFTER_NANOS, Malformed, NewTable, Order, SystemState, Topology,
+    Answer, Begin, DEAD_AFTER_NANOS, Malformed, NewTable, NotStored, Order, SystemState, Topology,
 };
 
 /// Names in one ListTables page at most.
@@ -535,6 +536,9 @@ impl Control {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
         let (table, status) = named(lead, request.name.get())?;
+        if lead.settings(table).is_some_and(|settings| settings.derived.is_some()) {
+            return Err(NotStored::derived(request.name.get()).into());
+        }
         if status != TableStatus::Active {
             return Err(Refusal::constant(
                 ErrorCode::TableNotActive,
@@ -621,6 +625,9 @@ pub(super) fn new_table(
 
 pub(super) fn check_name_is_free(lead: &SystemState, name: &str) -> Result<(), Refusal> {
     validate_table_name(name)?;
+    if derived::kind_of(name).is_some() {
+        return Err(NotStored::derived(name).into());
+    }
     if lead.named(name).is_some() || lead.is_creating(name) {
         return Err(Refusal::new(ErrorCode::TableExists, format!("table {name} exists already")));
     }

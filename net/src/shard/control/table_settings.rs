@@ -55,6 +55,9 @@ impl Control {
         let settings = TableSettings::from_item(ItemRef::validate_new(&request.settings)?)?;
         let settings = TableSettings { restore: None, ..settings };
         let enforced = settings.declared_capacity.filter(|_| request.enforce_capacity);
+        for index in settings.features.indexes.iter().filter(|_| enforced.is_some()) {
+            partitions_for(index.declared_capacity, caps, lead.partitions_max())?;
+        }
         let table = match &request.table {
             ArchivedConfigureTarget::Existing(table) => TableId(table.to_native()),
             ArchivedConfigureTarget::New(create) => {
@@ -66,7 +69,7 @@ impl Control {
         };
         // Partitions that are too wide for the new capacity split when they are used.
         partitions_for(enforced, caps, lead.partitions_max())?;
-        if !lead.store_settings(table, settings, enforced)? {
+        if !lead.store_settings(table, settings, enforced, groups.unix_micros())? {
             return Ok(reply(lead, requests, caller, table));
         }
         // The second run finds the settings stored, and replies once they are chosen.
@@ -118,6 +121,7 @@ impl From<NotStored> for Refusal {
                 "the table is being created, restored or deleted",
             )
             .retry_after(100 * Nanos::PER_MILLI),
+            NotStored::Invalid(reason) => Refusal::new(ErrorCode::InvalidRequest, reason),
             NotStored::Conflict => Refusal::constant(
                 ErrorCode::ConditionFailed,
                 "the table's settings have changed; read them again",

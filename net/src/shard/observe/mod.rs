@@ -112,6 +112,9 @@ impl Shard {
     /// Puts the gauges where the control lane reads them, a few times a second.
     pub(super) fn observe(&mut self) {
         let metrics = &self.groups.context.metrics;
+        // In every turn, because the node's indexer starts on it.
+        let feature_tables = self.control.system.leader().map_or(0, |lead| lead.listed_count());
+        metrics.feature_tables.set(feature_tables as u64);
         let is_ready = metrics.phase() == ShardPhase::Recovering && self.is_ready();
         let has_joined = metrics.clusterless_since_boottime_nanoseconds.get() > 0
             && self.groups.cluster().is_some();

@@ -24,7 +24,7 @@ fn a_restore_and_the_opt_out_need_version_9() {
     assert_eq!(create_closed(&mut world), Err(NotStored::TooEarly { active, required }));
     let source = world.state.named("source").unwrap().id;
     let settings = TableSettings { revision: 1, archive_disabled: true, ..Default::default() };
-    let stored = world.state.store_settings(source, settings, None);
+    let stored = world.state.store_settings(source, settings, None, 1);
     assert_eq!(stored, Err(NotStored::TooEarly { active, required }));
 }
 
@@ -33,8 +33,8 @@ fn a_table_stays_closed_and_unmetered_until_its_opening_is_chosen() {
     let mut world = World::new(ClusterVersion::NEWEST);
     let copy = create_closed(&mut world).unwrap();
     world.settle();
-    world.state.store_job(copy, 0, Some("loading".to_owned()));
-    world.state.store_job(copy, 0, None);
+    world.state.store_job(copy, 0, Some("loading".to_owned()), 1);
+    world.state.store_job(copy, 0, None, 1);
     world.settle();
     world.lead_anew();
     assert!(world.state.is_closed(copy));
@@ -42,19 +42,19 @@ fn a_table_stays_closed_and_unmetered_until_its_opening_is_chosen() {
     let seed = |name| world.state.named(name).unwrap().hash_seed;
     assert_eq!((seed("copy"), world.state.capacity(copy).unwrap().1), (seed("source"), 5));
     let without_restore = |revision| TableSettings { revision, ..Default::default() };
-    assert_eq!(world.state.store_settings(copy, without_restore(2), None), Err(NotStored::Busy));
+    assert_eq!(world.state.store_settings(copy, without_restore(2), None, 1), Err(NotStored::Busy));
     let tells_capacity = |world: &mut World| {
         world.state.work(world.now);
         world.state.take_orders().iter().any(|order| matches!(order, Order::Capacity { .. }))
     };
     assert!(!tells_capacity(&mut world));
 
-    world.state.store_job(copy, 1, None);
+    world.state.store_job(copy, 1, None, 1);
     assert!(world.state.is_closed(copy));
     world.turn();
     assert!(!world.state.is_closed(copy) && tells_capacity(&mut world));
-    world.state.store_job(copy, 2, Some("a late runner".to_owned()));
-    assert_eq!(world.state.store_settings(copy, without_restore(3), None), Ok(true));
+    world.state.store_job(copy, 2, Some("a late runner".to_owned()), 1);
+    assert_eq!(world.state.store_settings(copy, without_restore(3), None, 1), Ok(true));
     let restore = world.state.settings(copy).unwrap().restore.clone().unwrap();
     assert_eq!((&*restore.source_table, restore.job), ("source", None));
 }
