@@ -93,8 +93,13 @@ impl Call {
 
     fn parse(request: Request, options: Options, key: Option<&KeyInfo>) -> Result<Call> {
         let (operation, right) = operations::parse(&request.target, &request.body)?;
-        let context =
-            Context { options, region: request.region, host: request.host, tables: Vec::new() };
+        let context = Context {
+            options,
+            region: request.region,
+            host: request.host,
+            now_micros: request.unix_seconds * 1_000_000,
+            tables: Vec::new(),
+        };
         if let Some((key, right)) = key.zip(right) {
             let tables = operation.resources();
             let forbidden = tables.iter().find(|table| !key.rights.allow(right, table));
@@ -158,6 +163,10 @@ impl Call {
         match next {
             Ok(Next::Send(requests)) => {
                 Step::Submit(requests.into_iter().map(Task::Send).collect())
+            }
+            Ok(Next::Resolve) => {
+                self.is_fresh = true;
+                self.begin()
             }
             Ok(Next::Wait) => Step::Wait,
             Ok(Next::StartAfter { nanos }) => Step::Submit(vec![Task::Sleep(nanos)]),

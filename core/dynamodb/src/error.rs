@@ -34,6 +34,8 @@ pub(crate) enum Exception {
     ContinuousBackupsUnavailable,
     PointInTimeRecoveryUnavailable,
     InvalidRestoreTime,
+    ExpiredIterator,
+    TrimmedDataAccess,
     /// A write's outcome is unknown, or the fault is the server's.
     InternalServerError,
     /// The request had no effect, and a retry may succeed.

@@ -42,21 +42,25 @@ pub struct Request {
     pub compressed_body: Option<Vec<u8>>,
     /// How the response is to be sent.
     pub framing: Framing,
+    /// The time of its arrival, which the router sets.
+    pub unix_seconds: u64,
 }
 
 impl Request {
-    /// An unsigned request for an operation such as `GetItem`, for tests.
+    /// An unsigned request for an operation such as `GetItem`, or for a complete target, for tests.
     #[must_use]
     pub fn unsigned(operation: &str, body: &[u8]) -> Request {
+        let prefix = if operation.contains('.') { "" } else { "DynamoDB_20120810." };
         Request {
             method: Method::Post,
-            target: format!("DynamoDB_20120810.{operation}"),
+            target: format!("{prefix}{operation}"),
             host: String::new(),
             region: None,
             head: Vec::new(),
             body: body.to_vec(),
             compressed_body: None,
             framing: Framing::default(),
+            unix_seconds: 0,
         }
     }
 
@@ -293,6 +297,7 @@ fn parse_head(bytes: &[u8]) -> Result<Partial, Response> {
         body: Vec::new(),
         compressed_body: None,
         framing,
+        unix_seconds: 0,
     };
     let expects_continue = is_http_1_1 && lists("Expect", "100-continue");
     Ok(Partial { request, body, is_gzip, expects_continue })

@@ -14,6 +14,12 @@ mod key;
 mod names;
 mod page;
 mod restore;
+mod stream_describe;
+mod stream_iterator;
+mod stream_list;
+mod stream_names;
+mod stream_records;
+mod stream_table;
 mod table;
 mod table_description;
 mod table_reader;
@@ -40,6 +46,8 @@ pub(crate) struct Context {
     /// The region that the request was signed for.
     pub(crate) region: Option<String>,
     pub(crate) host: String,
+    /// When the request arrived, in microseconds since 1970.
+    pub(crate) now_micros: u64,
     /// The records of [`Operation::table_names`], in that order.
     pub(crate) tables: Vec<Arc<TableRecord>>,
 }
@@ -48,6 +56,8 @@ pub(crate) struct Context {
 #[derive(Debug)]
 pub(crate) enum Next {
     Send(Vec<NativeRequest>),
+    /// [`Operation::table_names`] has changed: look them up, uncached, and call [`Operation::start`] again.
+    Resolve,
     /// Replies are outstanding.
     Wait,
     /// Call [`Operation::start`] again after a pause.
@@ -97,6 +107,16 @@ type Parsed = Result<Box<dyn Operation>>;
 
 type Parser = fn(&mut Params<'_>) -> Parsed;
 
+fn streams_operation(target: &str) -> Option<(Parser, Option<Right>)> {
+    Some(match target.strip_prefix("DynamoDBStreams_20120810.")? {
+        "ListStreams" => (stream_list::parse, None),
+        "DescribeStream" => (stream_describe::parse, Some(Right::Describe)),
+        "GetShardIterator" => (stream_iterator::parse, Some(Right::Read)),
+        "GetRecords" => (stream_records::parse, Some(Right::Read)),
+        _ => return None,
+    })
+}
+
 /// Parses the request that `X-Amz-Target` names. Also returns the right that it needs, unless it names no table.
 pub(crate) fn parse(target: &str, body: &[u8]) -> Result<(Box<dyn Operation>, Option<Right>)> {
     let (parse, right): (Parser, _) =
@@ -128,6 +148,7 @@ pub(crate) fn parse(target: &str, body: &[u8]) -> Result<(Box<dyn Operation>, Op
             "TagResource" => (tags::tag, Some(Right::Admin)),
             "UntagResource" => (tags::untag, Some(Right::Admin)),
             "ListTagsOfResource" => (tags::list, Some(Right::Describe)),
+            _ if let Some(found) = streams_operation(target) => found,
             _ => {
                 let message = match target.rsplit_once('.') {
                     Some((_, name)) => format!("Forebay does not support the operation {name}"),

@@ -8,9 +8,12 @@ use crate::error::{Error, Result};
 use crate::json::Params;
 
 impl Context {
+    pub(super) fn region(&self) -> &str {
+        self.region.as_deref().unwrap_or("us-east-1")
+    }
+
     pub(crate) fn table_arn(&self, name: &str) -> String {
-        let region = self.region.as_deref().unwrap_or("us-east-1");
-        format!("arn:aws:dynamodb:{region}:000000000000:table/{name}")
+        format!("arn:aws:dynamodb:{}:000000000000:table/{name}", self.region())
     }
 
     pub(super) fn backup_arn(&self, table: &str, id: &str) -> String {

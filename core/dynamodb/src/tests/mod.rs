@@ -2,6 +2,7 @@
 
 mod expressions;
 mod replies;
+mod streams;
 mod validation;
 
 use std::sync::Arc;

@@ -39,6 +39,8 @@ pub(super) struct Http {
     pub(super) options: Options,
     /// None in `dev`, which accepts any credentials.
     pub(super) access: Option<Access>,
+    /// The wall clock. None while the API is not served.
+    pub(super) unix_seconds: Option<fn() -> u64>,
     /// By slot.
     connections: Vec<Option<Box<Connection>>>,
     /// Connections to poll in this turn.
@@ -170,7 +172,8 @@ impl Router {
         }
     }
 
-    fn http_request(&mut self, conn: ConnId, request: Request, fx: &mut Effects) {
+    fn http_request(&mut self, conn: ConnId, mut request: Request, fx: &mut Effects) {
+        request.unix_seconds = self.http.unix_seconds.map_or(0, |clock| clock());
         let (mut framing, body_bytes) = (request.framing, request.body.len());
         framing.keep_alive &= self.stop_by.is_none();
         let call = match request.method {

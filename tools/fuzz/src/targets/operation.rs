@@ -11,7 +11,7 @@ use forebay_dynamodb::{Call, Completion, NativeRequest, Options, Step, Task};
 use forebay_net::frame::Frame;
 
 /// A valid request of each operation that has parameters of its own. `KEY` stands for key attributes.
-const REQUESTS: [(&str, &str); 16] = [
+const REQUESTS: [(&str, &str); 18] = [
     (
         "PutItem",
         r#"{"TableName":"abc","Item":{KEY,"m":{"M":{"z":{"L":[{"NULL":true},{"BOOL":false}]},"a":{"B":"AA=="}}},"s":{"SS":["b","\u00e9"]},"n":{"NS":["2","-1e3"]},"b":{"BS":["AQ==",""]}}}"#,
@@ -66,6 +66,14 @@ const REQUESTS: [(&str, &str); 16] = [
     (
         "RestoreTableToPointInTime",
         r#"{"SourceTableName":"abc","TargetTableName":"def","RestoreDateTime":1.5e9,"BillingModeOverride":"PAY_PER_REQUEST"}"#,
+    ),
+    (
+        "DynamoDBStreams_20120810.GetShardIterator",
+        r#"{"StreamArn":"arn:aws:dynamodb:r:1:table/abc/stream/1","ShardId":"shardId-00000001767268800000-0000000a","ShardIteratorType":"AT_SEQUENCE_NUMBER","SequenceNumber":"100001767268800000000"}"#,
+    ),
+    (
+        "DynamoDBStreams_20120810.GetRecords",
+        r#"{"ShardIterator":"eyJ0YWJsZSI6ImFiYyIsInRhYmxlX2lkcyI6WzEsMV0sInZpZXciOiJLZXlzT25seSIsInNoYXJkIjp7Im9wZW5lZF9taWNyb3MiOjEsImdyb3VwIjoxfSwiaXNzdWVkX21pY3JvcyI6MH0","Limit":1}"#,
     ),
 ];
 pub(super) const KEY: &str = r#""p":{"S":"a"},"r":{"N":"1"}"#;

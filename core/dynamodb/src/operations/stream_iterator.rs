@@ -1,0 +1,142 @@
+//! GetShardIterator. It reads the table's settings, the shard's row, and for `LATEST` the shard's last record.
+
+use forebay_core::derived::stream::{Entry, Shard, ShardId, records_key, shards_key};
+use forebay_core::derived::stream_table_name;
+use forebay_core::expression::SortKeyCondition;
+use forebay_core::table::Stream;
+use serde_json::json;
+
+use super::stream_names::{ShardIterator, StreamName, read_sequence_number, read_shard_id};
+use super::stream_table::{RowQuery, Rows, find_stream, has_expired, horizon_micros};
+use super::table_description::{Table, describe_request};
+use super::{Context, Next, Operation, Parsed};
+use crate::error::{Error, Exception, Result};
+use crate::json::Params;
+use crate::native::NativeReply;
+
+/// `ShardIteratorType`, with the timestamp of `SequenceNumber`.
+#[derive(Clone, Copy, Debug)]
+enum Start {
+    TrimHorizon,
+    Latest,
+    At(u64),
+    After(u64),
+}
+
+#[derive(Debug)]
+struct GetShardIterator {
+    name: StreamName,
+    shard_id: ShardId,
+    start: Start,
+    found: Option<(Table, Stream)>,
+    /// Set once the stream is found.
+    stream_table: Option<String>,
+    /// Set while the last record is being read.
+    shard: Option<Shard>,
+}
+
+pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
+    let name = StreamName::read(params.require("StreamArn"), "StreamArn")?.unwrap_or_default();
+    let shard_id = read_shard_id(params.require("ShardId"), "ShardId")?;
+    let types = ["TRIM_HORIZON", "LATEST", "AT_SEQUENCE_NUMBER", "AFTER_SEQUENCE_NUMBER"];
+    let kind = params.require("ShardIteratorType").choice("ShardIteratorType", &types)?;
+    let time_micros = read_sequence_number(params)?;
+    params.finish()?;
+    let start = match (kind, time_micros) {
+        (Some("TRIM_HORIZON"), None) => Start::TrimHorizon,
+        (Some("LATEST"), None) => Start::Latest,
+        (Some("AT_SEQUENCE_NUMBER"), Some(time)) => Start::At(time),
+        (Some("AFTER_SEQUENCE_NUMBER"), Some(time)) => Start::After(time),
+        _ => {
+            return Err(Error::validation(
+                "Must specify a SequenceNumber for the iterator types AT_SEQUENCE_NUMBER and \
+                 AFTER_SEQUENCE_NUMBER, and none for TRIM_HORIZON and LATEST",
+            ));
+        }
+    };
+    let shard_id = shard_id.expect("it is required");
+    Ok(Box::new(GetShardIterator {
+        name,
+        shard_id,
+        start,
+        found: None,
+        stream_table: None,
+        shard: None,
+    }))
+}
+
+pub(super) fn trimmed() -> Error {
+    let message = "The operation attempted to read past the oldest stream record in a shard.";
+    Error::new(Exception::TrimmedDataAccess, message)
+}
+
+fn check_sequence_number(time_micros: u64, shard: &Shard, context: &Context) -> Result<()> {
+    if !(shard.id.opened_micros..=shard.closed_micros.unwrap_or(u64::MAX)).contains(&time_micros) {
+        return Err(Error::validation("Invalid SequenceNumber: it is outside the shard's range"));
+    }
+    if time_micros < horizon_micros(context) { Err(trimmed()) } else { Ok(()) }
+}
+
+impl Operation for GetShardIterator {
+    fn table_names(&self) -> &[String] {
+        self.stream_table.as_slice()
+    }
+
+    fn resources(&self) -> &[String] {
+        std::slice::from_ref(&self.name.table)
+    }
+
+    fn start(&mut self, context: &Context) -> Result<Next> {
+        let Some((_, stream)) = &self.found else { return Ok(describe_request(&self.name.table)) };
+        let partition_key = &shards_key(stream.created);
+        let sort_key = Some(SortKeyCondition::Equal(self.shard_id.to_bytes().to_vec()));
+        Ok(RowQuery { partition_key, sort_key, ..RowQuery::default() }.send(&context.tables[0]))
+    }
+
+    fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        let Some((table, stream)) = &self.found else {
+            self.found = Some(find_stream(context, reply, &self.name)?);
+            self.stream_table = Some(stream_table_name(&self.name.table));
+            return Ok(Next::Resolve);
+        };
+        let rows = Rows::read(context, reply, &self.name.table)?;
+        let shard = match self.shard {
+            Some(shard) => shard,
+            None => {
+                rows.shards()?.pop().filter(|it| !has_expired(it, context)).ok_or_else(|| {
+                    let message = "Requested resource not found: Shard does not exist";
+                    Error::new(Exception::ResourceNotFound, message)
+                })?
+            }
+        };
+        let after_micros = match self.start {
+            Start::TrimHorizon => None,
+            Start::At(time) | Start::After(time) => {
+                check_sequence_number(time, &shard, context)?;
+                Some(time.saturating_sub(matches!(self.start, Start::At(_)).into()))
+            }
+            Start::Latest if self.shard.is_none() => {
+                self.shard = Some(shard);
+                // The last row may be the shard's end.
+                let partition_key = &records_key(shard.id);
+                let query =
+                    RowQuery { partition_key, descending: true, limit: 2, ..RowQuery::default() };
+                return Ok(query.send(&context.tables[0]));
+            }
+            Start::Latest => rows.payloads.iter().find_map(|row| match Entry::parse(row)? {
+                Entry::Record(record) => Some(record.time_micros),
+                Entry::End => None,
+            }),
+        };
+        let iterator = ShardIterator {
+            table: self.name.table.clone(),
+            table_ids: [table.record.id.0, context.tables[0].id.0],
+            view: stream.view,
+            shard: shard.id,
+            closed_micros: shard.closed_micros,
+            after_micros,
+            issued_micros: context.now_micros,
+        };
+        Ok(Next::json(&json!({ "ShardIterator": iterator.encode() })))
+    }
+}

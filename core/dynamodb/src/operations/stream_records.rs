@@ -1,0 +1,148 @@
+//! GetRecords: one Query of the stream table. The iterator has all else, so polling never reaches the system group.
+
+use forebay_core::derived::stream::{Entry, Event, Record, records_key};
+use forebay_core::derived::stream_table_name;
+use forebay_core::expression::SortKeyCondition;
+use forebay_core::item::ItemRef;
+use forebay_core::key::KeyRef;
+use serde_json::json;
+
+use super::stream_iterator::trimmed;
+use super::stream_names::{ShardIterator, sequence_number};
+use super::stream_table::{RowQuery, Rows, horizon_micros};
+use super::{Context, Next, Operation, Parsed};
+use crate::error::{Error, Exception, Result};
+use crate::json::{ObjectWriter, Params};
+use crate::native::{self, NativeReply, unreadable};
+
+const RECORDS_MAX: i64 = 1000;
+const MICROS_PER_SECOND: u64 = 1_000_000;
+const ITERATOR_LIFETIME_MICROS: u64 = 15 * 60 * MICROS_PER_SECOND;
+
+#[derive(Debug)]
+struct GetRecords {
+    /// The table and its stream table.
+    table_names: [String; 2],
+    iterator: ShardIterator,
+    limit: u32,
+}
+
+pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
+    let limit = params.integer("Limit", 1..=i32::MAX.into())?.unwrap_or(RECORDS_MAX);
+    let iterator = ShardIterator::read(params)?;
+    params.finish()?;
+    if limit > RECORDS_MAX {
+        let message = format!("GetRecords was called with a Limit of more than {RECORDS_MAX}");
+        return Err(Error::new(Exception::LimitExceeded, message));
+    }
+    let table_names = [iterator.table.clone(), stream_table_name(&iterator.table)];
+    Ok(Box::new(GetRecords { table_names, iterator, limit: limit as u32 }))
+}
+
+impl GetRecords {
+    fn query(&self, context: &Context, resume: Option<&[u8]>) -> Next {
+        let sort_key = Some(match self.iterator.after_micros {
+            Some(time) => SortKeyCondition::Greater(time.to_be_bytes().to_vec()),
+            None => {
+                SortKeyCondition::GreaterOrEqual(horizon_micros(context).to_be_bytes().to_vec())
+            }
+        });
+        let partition_key = &records_key(self.iterator.shard);
+        RowQuery { partition_key, sort_key, descending: false, limit: self.limit, resume }
+            .send(&context.tables[1])
+    }
+
+    fn record_to_json(&self, context: &Context, record: &Record<'_>) -> Result<Vec<u8>> {
+        let mut key = Vec::new();
+        KeyRef::validate(record.key)
+            .and_then(|encoded| context.tables[0].schema.write_key(encoded, &mut key))
+            .map_err(|_| unreadable())?;
+        let key = ItemRef::trusted(&key);
+        let mut change = ObjectWriter::new();
+        change.literal("ApproximateCreationDateTime", record.time_micros / MICROS_PER_SECOND);
+        change.item("Keys", key);
+        let mut size_bytes = key.size_bytes();
+        for (name, image) in [("NewImage", record.new), ("OldImage", record.old)] {
+            if let Some(image) = image.map(native::item).transpose()? {
+                change.item(name, image);
+                size_bytes += image.size_bytes();
+            }
+        }
+        change.string("SequenceNumber", &sequence_number(record.time_micros));
+        change.literal("SizeBytes", size_bytes);
+        change.string("StreamViewType", self.iterator.view.name());
+
+        let event_name = match record.event {
+            Event::Insert => "INSERT",
+            Event::Modify => "MODIFY",
+            Event::Remove | Event::Expire => "REMOVE",
+        };
+        let mut body = ObjectWriter::new();
+        body.string("awsRegion", context.region());
+        body.object("dynamodb", change);
+        body.string(
+            "eventID",
+            &format!("{:016x}{:016x}", record.time_micros, self.iterator.shard.group),
+        );
+        body.string("eventName", event_name);
+        body.string("eventSource", "aws:dynamodb");
+        body.string("eventVersion", "1.1");
+        if record.event == Event::Expire {
+            let identity = json!({ "PrincipalId": "dynamodb.amazonaws.com", "Type": "Service" });
+            body.literal("userIdentity", identity);
+        }
+        Ok(body.finish())
+    }
+}
+
+impl Operation for GetRecords {
+    fn table_names(&self) -> &[String] {
+        &self.table_names
+    }
+
+    fn resources(&self) -> &[String] {
+        &self.table_names[..1]
+    }
+
+    fn start(&mut self, context: &Context) -> Result<Next> {
+        if context.now_micros.saturating_sub(self.iterator.issued_micros) > ITERATOR_LIFETIME_MICROS
+        {
+            let message = "Iterator expired: a shard iterator is valid for 15 minutes";
+            return Err(Error::new(Exception::ExpiredIterator, message));
+        }
+        if !context.tables.iter().map(|table| table.id.0).eq(self.iterator.table_ids) {
+            return Err(Error::not_found());
+        }
+        Ok(self.query(context, None))
+    }
+
+    fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        let rows = Rows::read(context, reply, &self.iterator.table)?;
+        if rows.payloads.is_empty() && rows.resume.is_some() {
+            return Ok(self.query(context, rows.resume));
+        }
+        let horizon_micros = horizon_micros(context);
+        let mut next = ShardIterator { issued_micros: context.now_micros, ..self.iterator.clone() };
+        // The end of a shard expires like its records.
+        let mut is_over = next.closed_micros.is_some_and(|closed| closed < horizon_micros);
+        let mut records = Vec::new();
+        for row in rows.payloads {
+            match Entry::parse(row).ok_or_else(unreadable)? {
+                Entry::End => is_over = true,
+                Entry::Record(record) if record.time_micros < horizon_micros => {
+                    return Err(trimmed());
+                }
+                Entry::Record(record) => {
+                    records.push(self.record_to_json(context, &record)?);
+                    next.after_micros = Some(record.time_micros);
+                }
+            }
+        }
+        let mut body = ObjectWriter::new();
+        if !is_over {
+            body.string("NextShardIterator", &next.encode());
+        }
+        body.list("Records", records, |record, out| out.extend(record));
+        Ok(Next::Done(body.finish()))
+    }
+}

@@ -1,0 +1,104 @@
+//! Finds a stream by its ARN, and reads rows of the [stream table](forebay_core::derived::stream).
+
+use forebay_core::derived::stream::{RETENTION_MICROS, Shard};
+use forebay_core::expression::SortKeyCondition;
+use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
+use forebay_core::message::{PageBudget, PageContent, QueryRequest};
+use forebay_core::table::{Stream, TableRecord, from_json};
+
+use super::names::stream_label;
+use super::stream_names::StreamName;
+use super::table_description::Table;
+use super::{Context, Next};
+use crate::error::{Error, Exception, Result};
+use crate::native::{NativeReply, NativeRequest, unreadable};
+
+/// Rows with an earlier timestamp have expired, even if they are still stored.
+pub(super) fn horizon_micros(context: &Context) -> u64 {
+    context.now_micros.saturating_sub(RETENTION_MICROS)
+}
+
+/// Whether the shard was closed before the horizon.
+pub(super) fn has_expired(shard: &Shard, context: &Context) -> bool {
+    shard.closed_micros.is_some_and(|closed| closed < horizon_micros(context))
+}
+
+/// The table's streams that can be read, the oldest first.
+pub(super) fn readable_streams(table: &Table, context: &Context) -> impl Iterator<Item = Stream> {
+    let streams = table.settings.feature_state.streams.iter().copied();
+    streams.filter(|stream| stream.is_readable(context.now_micros))
+}
+
+/// Reads the reply to a [`describe_request`](super::table_description::describe_request) for the stream's table.
+pub(super) fn find_stream(
+    context: &Context,
+    reply: &NativeReply,
+    name: &StreamName,
+) -> Result<(Table, Stream)> {
+    let table = Table::from_reply(reply, &name.table)?;
+    let found = readable_streams(&table, context).find(|it| stream_label(it.created) == name.label);
+    let stream = found.ok_or_else(|| {
+        let arn = format!("{}/stream/{}", context.table_arn(&name.table), name.label);
+        let message = format!("Requested resource not found: Stream: {arn} not found");
+        Error::new(Exception::ResourceNotFound, message)
+    })?;
+    Ok((table, stream))
+}
+
+/// A strongly consistent Query of a stream table.
+#[derive(Debug, Default)]
+pub(super) struct RowQuery<'a> {
+    pub(super) partition_key: &'a [u8],
+    pub(super) sort_key: Option<SortKeyCondition>,
+    pub(super) descending: bool,
+    /// 0 for a full page.
+    pub(super) limit: u32,
+    pub(super) resume: Option<&'a [u8]>,
+}
+
+impl RowQuery<'_> {
+    pub(super) fn send(self, stream_table: &TableRecord) -> Next {
+        let RowQuery { partition_key, sort_key, descending, limit, resume } = self;
+        let query = QueryRequest {
+            table: stream_table.id.0,
+            epoch: 0,
+            partition_key,
+            sort_key,
+            descending,
+            limit,
+            filter: None,
+            projection: None,
+            resume,
+            consistent: true,
+        };
+        let item_bytes_max = PAGE_ITEM_BYTES_MAX as u32;
+        let budget = PageBudget { item_bytes_max, content: PageContent::Items };
+        Next::send(NativeRequest::with_budget(budget, &query))
+    }
+}
+
+/// The reply to a [`RowQuery`].
+#[derive(Debug)]
+pub(super) struct Rows<'a> {
+    pub(super) payloads: Vec<&'a [u8]>,
+    /// Set if the page ended early.
+    pub(super) resume: Option<&'a [u8]>,
+}
+
+impl<'a> Rows<'a> {
+    pub(super) fn read(context: &Context, reply: &'a NativeReply, table: &str) -> Result<Rows<'a>> {
+        let (page, _) = reply.read_page(|| context.table_arn(table))?;
+        let mut rest = page.items.get();
+        let payload = |_| {
+            let length = u32::from_le_bytes(rest.split_off(..4)?.try_into().ok()?);
+            rest.split_off(..length as usize)
+        };
+        let payloads = (0..page.count.to_native()).map(payload).collect::<Option<_>>();
+        let resume = page.resume.as_ref().map(|key| key.get());
+        Ok(Rows { payloads: payloads.ok_or_else(unreadable)?, resume })
+    }
+
+    pub(super) fn shards(&self) -> Result<Vec<Shard>> {
+        self.payloads.iter().map(|json| from_json(json).ok_or_else(unreadable)).collect()
+    }
+}

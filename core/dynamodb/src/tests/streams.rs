@@ -1,0 +1,344 @@
+//! The Streams API against a model of the catalog and of a stream table.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use forebay_core::derived::stream::{
+    Entry, Event, RETENTION_MICROS, Record, Shard, ShardId, records_key, shards_key,
+};
+use forebay_core::derived::stream_table_name;
+use forebay_core::item::{Item, ItemRef};
+use forebay_core::key::KeyBuf;
+use forebay_core::message::{
+    ArchivedDescribeSettingsRequest, ArchivedListTablesRequest, ArchivedQueryRequest, ErrorCode,
+    Kind, ListTablesReply, PageBudget, PageContent, PageReply, SettingsReply,
+};
+use forebay_core::table::{Stream, StreamView, TableRecord, TableSettings, to_json};
+use serde_json::{Value, json};
+
+use super::{error, key, merged, reply, table};
+use crate::auth::{KeyInfo, Rights};
+use crate::http::Request;
+use crate::native::access;
+use crate::{Call, Completion, NativeReply, NativeRequest, Options, Step, Task};
+
+const SECOND: u64 = 1_000_000;
+const CREATED: u64 = 1_767_268_800 * SECOND;
+const ARN: &str =
+    "arn:aws:dynamodb:us-east-1:000000000000:table/things/stream/2026-01-01T12:00:00.000";
+const PARENT: ShardId = ShardId { opened_micros: CREATED + 1, group: 7 };
+const CLOSED: u64 = CREATED + 50 * SECOND;
+/// Rows of one native page.
+const PAGE_ROWS: usize = 3;
+
+/// The stream of `things` has a closed shard with four records, one a second, and two open children.
+struct World {
+    now_micros: u64,
+    table_id: u64,
+    tables: BTreeMap<String, TableSettings>,
+    rows: BTreeMap<(Vec<u8>, Vec<u8>), Vec<u8>>,
+    readable: &'static str,
+}
+
+fn settings(created: &[u64]) -> TableSettings {
+    let mut settings = TableSettings::default();
+    let stream = |created: &u64| Stream {
+        created: *created,
+        view: StreamView::NewAndOldImages,
+        disabled: None,
+    };
+    settings.feature_state.streams = created.iter().map(stream).collect();
+    settings.feature_state.applied = CREATED;
+    settings
+}
+
+impl World {
+    fn new() -> World {
+        let mut rows = BTreeMap::new();
+        let child = |group| (ShardId { opened_micros: CLOSED, group }, Some(PARENT), None);
+        for (id, parent, closed_micros) in [(PARENT, None, Some(CLOSED)), child(7), child(8)] {
+            let shard = to_json(&Shard { stream: CREATED, id, parent, closed_micros });
+            rows.insert((shards_key(CREATED), id.to_bytes().to_vec()), shard.into_bytes());
+        }
+        let item = Item::new().with("pk", "a").with("sk", 1).to_bytes().unwrap();
+        let mut key = KeyBuf::new();
+        table(1).schema.extract_from_item(&[1; 16], ItemRef::trusted(&item), &mut key).unwrap();
+        let mut add = |time: u64, entry: Entry<'_>| {
+            rows.insert((records_key(PARENT), time.to_be_bytes().to_vec()), entry.to_bytes());
+        };
+        for event in [Event::Insert, Event::Modify, Event::Remove, Event::Expire] {
+            let time_micros = CREATED + event as u64 * SECOND;
+            let old = (event != Event::Insert).then_some(&item[..]);
+            let new = matches!(event, Event::Insert | Event::Modify).then_some(&item[..]);
+            add(
+                time_micros,
+                Entry::Record(Record { event, time_micros, key: key.as_bytes(), old, new }),
+            );
+        }
+        add(CLOSED, Entry::End);
+        let tables = [("things".to_owned(), settings(&[CREATED]))].into();
+        World { now_micros: CREATED + 60 * SECOND, table_id: 1, tables, rows, readable: "things" }
+    }
+
+    fn query(&self, request: &NativeRequest) -> NativeReply {
+        let preamble = PageBudget { item_bytes_max: 0, content: PageContent::Items }.preamble();
+        let query = access::<ArchivedQueryRequest<'_>>(&request.payload[preamble.len()..]).unwrap();
+        assert!(query.consistent && query.table == self.table_id + 1);
+        let mut rows: Vec<_> = self.rows.iter().collect();
+        rows.retain(|((partition, sort), _)| {
+            partition == query.partition_key.get()
+                && query.sort_key.as_ref().is_none_or(|range| range.matches(sort))
+                && query.resume.as_ref().is_none_or(|last| &sort[..] > last.get())
+        });
+        if query.descending {
+            rows.reverse();
+        }
+        let limit = match query.limit.to_native() {
+            0 => PAGE_ROWS,
+            limit => PAGE_ROWS.min(limit as usize),
+        };
+        rows.truncate(limit);
+        let framed = |row: &[u8]| [&(row.len() as u32).to_le_bytes(), row].concat();
+        let items: Vec<u8> = rows.iter().flat_map(|(_, row)| framed(row)).collect();
+        let resume = rows.get(limit - 1).map(|((_, sort), _)| &sort[..]);
+        let count = rows.len() as u32;
+        let mut page = reply(&PageReply {
+            items: &items,
+            count,
+            scanned_count: count,
+            resume,
+            next_hash: None,
+        });
+        page.payload.extend_from_slice(&[0; 8]);
+        page
+    }
+
+    fn serve(&self, request: &NativeRequest) -> NativeReply {
+        match request.kind {
+            Kind::Query => self.query(request),
+            Kind::ListTables => {
+                let list = access::<ArchivedListTablesRequest<'_>>(&request.payload).unwrap();
+                let mut rest = self.tables.keys().filter(|it| it.as_str() > list.start_after.get());
+                let names = rest.by_ref().take(list.limit.to_native() as usize).cloned().collect();
+                reply(&ListTablesReply { names, more: rest.next().is_some() })
+            }
+            _ => {
+                let describe = access::<ArchivedDescribeSettingsRequest<'_>>(&request.payload);
+                let name = describe.unwrap().name.get().to_owned();
+                let Some(settings) = self.tables.get(&name) else {
+                    return error(ErrorCode::UnknownTable, "");
+                };
+                let record = TableRecord { name, ..table(self.table_id) };
+                reply(&SettingsReply {
+                    table: &settings.add_to(record.to_item()).to_bytes().unwrap(),
+                })
+            }
+        }
+    }
+
+    fn call(&self, operation: &str, body: &Value) -> Value {
+        let target = format!("DynamoDBStreams_20120810.{operation}");
+        let mut request = Request::unsigned(&target, body.to_string().as_bytes());
+        request.unix_seconds = self.now_micros / SECOND;
+        let rights = Rights { read: vec![self.readable.to_owned()], ..Rights::default() };
+        let key =
+            KeyInfo { id: String::new(), name: String::new(), created_unix_seconds: 0, rights };
+        let mut call = match Call::signed(request, Options::default(), &key) {
+            Ok(call) => call,
+            Err(response) => return serde_json::from_slice(&response.body).unwrap(),
+        };
+        let mut step = call.begin();
+        loop {
+            let tasks = match std::mem::replace(&mut step, Step::Wait) {
+                Step::Submit(tasks) => tasks,
+                Step::Respond(response) => return serde_json::from_slice(&response.body).unwrap(),
+                Step::Wait => panic!("no task is outstanding"),
+            };
+            for (index, task) in tasks.iter().enumerate().rev() {
+                let completion = match task {
+                    Task::Send(request) => Completion::Reply(self.serve(request)),
+                    Task::Resolve { name, .. } => {
+                        let id = self.table_id + u64::from(*name == stream_table_name("things"));
+                        Completion::Table(Arc::new(table(id)))
+                    }
+                    Task::Sleep(_) => Completion::Slept,
+                };
+                step = call.complete(index, completion);
+            }
+        }
+    }
+
+    fn describe(&self, more: &Value) -> Value {
+        self.call("DescribeStream", &merged(json!({ "StreamArn": ARN }), more))["StreamDescription"]
+            .take()
+    }
+
+    /// GetShardIterator for the parent. Its response is GetRecords' request.
+    fn iterator(&self, kind: &str, sequence_number: &Value) -> Value {
+        let shard = "shardId-00000001767268800000-00100007";
+        let body = json!({ "StreamArn": ARN, "ShardId": shard, "ShardIteratorType": kind, "SequenceNumber": sequence_number });
+        self.call("GetShardIterator", &body)
+    }
+
+    /// The records up to the shard's end.
+    fn read(&self, mut request: Value) -> Vec<Value> {
+        let mut records = Vec::new();
+        while !request["ShardIterator"].is_null() {
+            let page = self.call("GetRecords", &request);
+            records.extend(page["Records"].as_array().unwrap_or_else(|| panic!("{page}")).clone());
+            request["ShardIterator"] = page["NextShardIterator"].clone();
+        }
+        records
+    }
+}
+
+#[track_caller]
+fn assert_error(response: &Value, name: &str) {
+    let found = response["__type"].as_str().unwrap_or_default();
+    assert!(found.ends_with(&format!("#{name}Exception")), "{response}");
+}
+
+#[test]
+fn shards_are_described_with_their_lineage_in_pages() {
+    let mut world = World::new();
+    let all = world.describe(&json!({}));
+    assert_eq!((&all["StreamStatus"], &all["StreamArn"]), (&json!("ENABLED"), &json!(ARN)));
+    let [parent, left, right] = &all["Shards"].as_array().unwrap()[..] else { panic!("{all}") };
+    assert_eq!([&left["ParentShardId"], &right["ParentShardId"]], [&parent["ShardId"]; 2]);
+    assert_eq!(parent["SequenceNumberRange"]["EndingSequenceNumber"], "100001767268850000000");
+    assert!(left["SequenceNumberRange"]["EndingSequenceNumber"].is_null());
+
+    let first = world.describe(&json!({ "Limit": 2 }));
+    assert_eq!(first["Shards"], json!([parent, left]));
+    let last = world
+        .describe(&json!({ "Limit": 1, "ExclusiveStartShardId": first["LastEvaluatedShardId"] }));
+    assert_eq!((&last["Shards"], &last["LastEvaluatedShardId"]), (&json!([right]), &Value::Null));
+    for (of, children) in [(parent, json!([left, right])), (left, json!([]))] {
+        let filter = json!({ "ShardFilter": { "Type": "CHILD_SHARDS", "ShardId": of["ShardId"] } });
+        assert_eq!(world.describe(&filter)["Shards"], children);
+    }
+
+    world.tables.get_mut("things").unwrap().feature_state.applied = 0;
+    let early = world.describe(&json!({}));
+    assert_eq!((&early["StreamStatus"], &early["Shards"]), (&json!("ENABLING"), &json!([])));
+}
+
+#[test]
+fn every_iterator_type_reads_from_its_position_to_the_end_of_a_closed_shard() {
+    let world = World::new();
+    let start = world.iterator("TRIM_HORIZON", &Value::Null);
+    let all = world.read(start.clone());
+    assert_eq!(world.read(merged(start, &json!({ "Limit": 1 }))), all);
+    let names: Vec<_> = all.iter().map(|it| it["eventName"].clone()).collect();
+    assert_eq!(names, ["INSERT", "MODIFY", "REMOVE", "REMOVE"]);
+    let insert = json!({
+        "ApproximateCreationDateTime": 1_767_268_801,
+        "Keys": key(1),
+        "NewImage": key(1),
+        "SequenceNumber": "100001767268801000000",
+        "SizeBytes": 14,
+        "StreamViewType": "NEW_AND_OLD_IMAGES",
+    });
+    assert_eq!(all[0]["dynamodb"], insert);
+    assert!(all[2]["userIdentity"].is_null());
+    assert_eq!(all[3]["userIdentity"]["PrincipalId"], "dynamodb.amazonaws.com");
+
+    let second = &all[1]["dynamodb"]["SequenceNumber"];
+    assert_eq!(world.read(world.iterator("AT_SEQUENCE_NUMBER", second)), all[1..]);
+    assert_eq!(world.read(world.iterator("AFTER_SEQUENCE_NUMBER", second)), all[2..]);
+    assert_eq!(
+        world.call("GetRecords", &world.iterator("LATEST", &Value::Null)),
+        json!({ "Records": [] })
+    );
+}
+
+#[test]
+fn iterators_records_shards_and_disabled_streams_expire() {
+    let mut world = World::new();
+    let start = world.iterator("TRIM_HORIZON", &Value::Null);
+    let all = world.read(start.clone());
+    world.now_micros += 900 * SECOND;
+    assert_eq!(world.read(start.clone()), all);
+    world.now_micros += SECOND;
+    assert_error(&world.call("GetRecords", &start), "ExpiredIterator");
+
+    world.now_micros = CREATED + RETENTION_MICROS;
+    let first = &all[0]["dynamodb"]["SequenceNumber"];
+    let (oldest, at_first) =
+        (world.iterator("TRIM_HORIZON", &Value::Null), world.iterator("AT_SEQUENCE_NUMBER", first));
+    world.now_micros += 3 * SECOND;
+    assert_eq!(world.read(oldest.clone()), all[2..]);
+    assert_error(&world.call("GetRecords", &at_first), "TrimmedDataAccess");
+    assert_error(&world.iterator("AT_SEQUENCE_NUMBER", first), "TrimmedDataAccess");
+
+    world.now_micros += 60 * SECOND;
+    assert_eq!(world.call("GetRecords", &oldest), json!({ "Records": [] }));
+    assert_error(&world.iterator("TRIM_HORIZON", &Value::Null), "ResourceNotFound");
+    assert_eq!(world.describe(&json!({}))["Shards"].as_array().unwrap().len(), 2);
+    world.tables.get_mut("things").unwrap().feature_state.streams[0].disabled = Some(CLOSED);
+    assert_error(&world.call("DescribeStream", &json!({ "StreamArn": ARN })), "ResourceNotFound");
+}
+
+#[test]
+fn an_iterator_grants_no_right_and_does_not_outlive_its_table() {
+    let mut world = World::new();
+    let iterator = world.iterator("TRIM_HORIZON", &Value::Null);
+    world.table_id = 5;
+    assert_error(&world.call("GetRecords", &iterator), "ResourceNotFound");
+    world.readable = "other";
+    assert_error(&world.call("GetRecords", &iterator), "AccessDenied");
+    assert_error(&world.iterator("LATEST", &Value::Null), "AccessDenied");
+    assert_error(&world.call("DescribeStream", &json!({ "StreamArn": ARN })), "AccessDenied");
+}
+
+#[test]
+fn malformed_parameters_are_rejected() {
+    let world = World::new();
+    for (kind, number) in [
+        ("AT_SEQUENCE_NUMBER", Value::Null),
+        ("LATEST", json!("100001767268801000000")),
+        ("AT_SEQUENCE_NUMBER", json!("100001767268851000000")),
+        ("AT_SEQUENCE_NUMBER", json!("9".repeat(40))),
+        ("EARLIEST", Value::Null),
+    ] {
+        assert_error(&world.iterator(kind, &number), "Validation");
+    }
+    for (operation, body) in [
+        ("GetRecords", json!({})),
+        ("GetRecords", json!({ "ShardIterator": "e30" })),
+        ("GetShardIterator", json!({})),
+        ("DescribeStream", json!({ "StreamArn": ARN.replace("stream", "backup") })),
+        (
+            "DescribeStream",
+            json!({ "StreamArn": ARN, "ExclusiveStartShardId": "shardId-00000001767268800000-éé" }),
+        ),
+    ] {
+        assert_error(&world.call(operation, &body), "Validation");
+    }
+    let too_many = merged(world.iterator("LATEST", &Value::Null), &json!({ "Limit": 1001 }));
+    assert_error(&world.call("GetRecords", &too_many), "LimitExceeded");
+}
+
+#[test]
+fn streams_are_listed_in_pages_across_many_tables() {
+    let mut world = World::new();
+    for number in 0..100 {
+        let streams = if number % 45 == 0 { &[CREATED, CREATED + 1000][..] } else { &[] };
+        world.tables.insert(format!("table-{number:02}"), settings(streams));
+    }
+    let all = world.call("ListStreams", &json!({}))["Streams"].as_array().unwrap().clone();
+    assert_eq!((all.len(), &all[6]["StreamArn"]), (7, &json!(ARN)));
+    let mut start = Value::Null;
+    for expected in all.chunks(3) {
+        let page =
+            world.call("ListStreams", &json!({ "Limit": 3, "ExclusiveStartStreamArn": start }));
+        assert_eq!(page["Streams"], json!(expected));
+        start = page["LastEvaluatedStreamArn"].clone();
+    }
+    assert!(start.is_null());
+    assert_eq!(
+        world.call("ListStreams", &json!({ "TableName": "table-45" }))["Streams"],
+        json!(all[2..4])
+    );
+    assert_error(&world.call("ListStreams", &json!({ "TableName": "absent" })), "ResourceNotFound");
+}
