@@ -13,19 +13,21 @@
 
 use std::sync::Arc;
 
-use forebay_core::table::TableRecord;
+use forebay_core::table::{Derived, TableRecord};
 
 use crate::auth::{KeyInfo, Right};
 use crate::error::{Error, Exception, Result};
 use crate::http::{Request, Response};
 use crate::native::{NativeReply, NativeRequest};
-use crate::operations::{self, Context, Next, Operation};
+use crate::operations::{self, Context, IndexTable, Next, Operation};
 
 /// How a router serves the API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     /// The capacity that CreateTable and UpdateTable declare is enforced.
     pub enforce_capacity: bool,
+    /// Every read of an index sees all earlier writes, as tests written for DynamoDB Local expect.
+    pub consistent_indexes: bool,
 }
 
 /// Work for the router.
@@ -49,6 +51,8 @@ pub enum Task {
 pub enum Completion {
     /// The table that was looked up.
     Table(Arc<TableRecord>),
+    /// The same for a derived table, with what it holds.
+    Derived(Arc<TableRecord>, Arc<Derived>),
     /// The reply to a request, or the error of a lookup.
     Reply(NativeReply),
     /// The time has passed.
@@ -99,6 +103,7 @@ impl Call {
             host: request.host,
             now_micros: request.unix_seconds * 1_000_000,
             tables: Vec::new(),
+            index: None,
         };
         if let Some((key, right)) = key.zip(right) {
             let tables = operation.resources();
@@ -118,7 +123,9 @@ impl Call {
     /// The first step.
     pub fn begin(&mut self) -> Step {
         let resolve = |name: &String| Task::Resolve { name: name.clone(), is_fresh: self.is_fresh };
-        let tasks: Vec<Task> = self.operation.table_names().iter().map(resolve).collect();
+        let names = self.operation.table_names().iter().chain(self.operation.index_table_name());
+        let tasks: Vec<Task> = names.map(resolve).collect();
+        self.context.index = None;
         if tasks.is_empty() {
             return self.start();
         }
@@ -132,6 +139,10 @@ impl Call {
     /// If no such task is outstanding.
     pub fn complete(&mut self, index: usize, completion: Completion) -> Step {
         let table = match completion {
+            Completion::Slept if self.operation.index_table_name().is_some() => {
+                self.is_fresh = true;
+                return self.begin();
+            }
             Completion::Slept => return self.start(),
             Completion::Reply(reply) if self.resolving.is_empty() => {
                 let next = self.operation.reply(&self.context, index, &reply);
@@ -141,11 +152,19 @@ impl Call {
             }
             Completion::Reply(error) => Err(error.exception(String::new)),
             Completion::Table(table) => Ok(table),
+            Completion::Derived(record, derived) => {
+                if index == self.operation.table_names().len() {
+                    self.context.index = Some(IndexTable { record: Arc::clone(&record), derived });
+                }
+                Ok(record)
+            }
         };
         self.resolving[index] = Some(table);
         if self.resolving.iter().any(Option::is_none) {
             return Step::Wait;
         }
+        // The operation finds out why an index is missing.
+        self.resolving.truncate(self.operation.table_names().len());
         match self.resolving.drain(..).flatten().collect::<Result<_>>() {
             Ok(tables) => self.context.tables = tables,
             Err(error) => return Step::Respond(error.response()),

@@ -294,7 +294,7 @@ pub(crate) fn update(actions: Vec<Action<'_>>) -> Result<CompiledUpdate> {
 }
 
 /// Compiles `AttributesToGet`.
-pub(crate) fn projection(names: Vec<Raw<'_>>) -> Result<Projection> {
+pub(crate) fn projection(names: Vec<Raw<'_>>, attributes: &mut Vec<String>) -> Result<Projection> {
     let mut names = names.into_iter().map(parse).collect::<Result<Vec<String>>>()?;
     check_name_bytes(names.iter().map(String::len).sum())?;
     names.sort_unstable();
@@ -304,5 +304,6 @@ pub(crate) fn projection(names: Vec<Raw<'_>>) -> Result<Projection> {
             pair[0]
         )));
     }
+    attributes.clone_from(&names);
     Projection::new(names).map_err(|error| compile_error("AttributesToGet", &error))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ErrorCode, Question};
-use forebay_core::table::{TableRecord, TableStatus};
+use forebay_core::table::{Derived, TableRecord, TableStatus};
 use forebay_dynamodb::Completion;
 
 use super::Router;
@@ -17,35 +17,55 @@ use super::requests::{Caller, Stage};
 /// A full cache is emptied.
 const NAMES_MAX: usize = 64 * 1024;
 
+/// A table's record, and what it holds if it is a derived table.
+#[derive(Clone, Debug)]
+struct Entry {
+    record: Arc<TableRecord>,
+    derived: Option<Arc<Derived>>,
+}
+
+impl Entry {
+    fn completion(self) -> Completion {
+        match self.derived {
+            Some(derived) => Completion::Derived(self.record, derived),
+            None => Completion::Table(self.record),
+        }
+    }
+}
+
 /// The cache. An entry may be stale; a [`Call`](forebay_dynamodb::Call) that notices asks for a fresh one.
 #[derive(Debug, Default)]
 pub(super) struct Names {
-    tables: HashMap<String, Arc<TableRecord>>,
-    /// The record that was learned last, with its bytes: most answers repeat the one before.
-    last: Option<(Box<[u8]>, Arc<TableRecord>)>,
+    tables: HashMap<String, Entry>,
+    /// The base table and the derived table that were learned last, with their bytes: most answers repeat one.
+    last: [Option<(Box<[u8]>, Entry)>; 2],
 }
 
 impl Names {
     /// Takes in a record from MemDS. None if the bytes are no record.
-    fn learn(&mut self, bytes: &[u8]) -> Option<Arc<TableRecord>> {
-        if let Some((_, table)) = self.last.as_ref().filter(|(last, _)| **last == *bytes) {
-            return Some(Arc::clone(table));
+    fn learn(&mut self, bytes: &[u8]) -> Option<Entry> {
+        if let Some((_, entry)) = self.last.iter().flatten().find(|(last, _)| **last == *bytes) {
+            return Some(entry.clone());
         }
-        let table = Arc::new(TableRecord::from_item(ItemRef::validate(bytes).ok()?).ok()?);
-        self.forget(&table.name);
+        let item = ItemRef::validate(bytes).ok()?;
+        let record = Arc::new(TableRecord::from_item(item).ok()?);
+        let entry = Entry { record, derived: Derived::from_item(item).ok()?.map(Arc::new) };
+        self.forget(&entry.record.name);
         if self.tables.len() >= NAMES_MAX {
-            self.tables.clear();
+            *self = Names::default();
         }
-        if table.status != TableStatus::Deleting {
-            self.tables.insert(table.name.clone(), Arc::clone(&table));
+        if entry.record.status != TableStatus::Deleting {
+            self.tables.insert(entry.record.name.clone(), entry.clone());
         }
-        self.last = Some((bytes.into(), Arc::clone(&table)));
-        Some(table)
+        self.last[usize::from(entry.derived.is_some())] = Some((bytes.into(), entry.clone()));
+        Some(entry)
     }
 
     pub(super) fn forget(&mut self, name: &str) {
         self.tables.remove(name);
-        self.last = None;
+        for last in &mut self.last {
+            last.take_if(|(_, entry)| entry.record.name == name);
+        }
     }
 }
 
@@ -63,8 +83,8 @@ impl Router {
             what: What::CachedName,
             known: None,
         };
-        if let Some(table) = self.names.tables.get(name) {
-            self.http.complete(&caller, Completion::Table(Arc::clone(table)));
+        if let Some(entry) = self.names.tables.get(name) {
+            self.http.complete(&caller, entry.clone().completion());
         } else {
             let Some(slot) = self.begin(caller, &[]) else { return };
             let request = self.requests.at(slot);
@@ -76,7 +96,8 @@ impl Router {
 
     /// Takes in the table of a MemDS server's answer about a name. False if the answer has none.
     pub(super) fn name_answered(&mut self, asked: &Asked, record: &[u8]) -> bool {
-        let Some(table) = self.names.learn(record) else { return false };
+        let Some(entry) = self.names.learn(record) else { return false };
+        let table = &entry.record;
         let Some(request) = self.requests.get(asked.slot, asked.ticket) else { return true };
         if table.status == TableStatus::Deleting {
             self.refuse(
@@ -88,9 +109,9 @@ impl Router {
         let caller = request.caller;
         self.requests.end(asked.slot);
         if self.routes.table(table.id.0).is_none() {
-            self.routes.know_table(TableRecord::clone(&table));
+            self.routes.know_table(TableRecord::clone(table));
         }
-        self.http.complete(&caller, Completion::Table(table));
+        self.http.complete(&caller, entry.completion());
         true
     }
 }

@@ -51,9 +51,14 @@ pub(crate) fn parse_condition(
 pub(crate) fn parse_projection(
     text: &str,
     placeholders: &mut Placeholders<'_>,
+    attributes: &mut Vec<String>,
 ) -> Result<Projection> {
     let parameter = "ProjectionExpression";
     let paths = Parser::run(parameter, text, placeholders, |parser| parser.list(Parser::path))?;
+    attributes.extend(paths.iter().filter_map(|path| match path.steps() {
+        [Step::Name(name), ..] => Some(name.clone()),
+        _ => None,
+    }));
     Projection::new(paths.clone())
         .map_err(|error| compile_error(parameter, &in_written_order(error, &paths)))
 }

@@ -1,6 +1,8 @@
 //! `ReturnConsumedCapacity` and `ConsumedCapacity`.
 
 use forebay_core::admission::Units;
+use forebay_core::table::Index;
+use serde_json::json;
 
 use crate::error::Result;
 use crate::json::{ObjectWriter, Params};
@@ -32,6 +34,18 @@ impl Report {
         }
     }
 
+    /// The same for a read of an index, which costs the table itself nothing.
+    pub(super) fn write_for_index(self, body: &mut ObjectWriter, table_name: &str, index: &Index, units: Units) {
+        if self != Report::Indexes {
+            return self.write(body, table_name, units);
+        }
+        let mut entry = Report::Total.entry(table_name, units);
+        entry.literal("Table", json!({ "CapacityUnits": 0.0 }));
+        let kind = if index.is_local { "LocalSecondaryIndexes" } else { "GlobalSecondaryIndexes" };
+        entry.literal(kind, json!({ &index.name: { "CapacityUnits": units.as_f64() } }));
+        body.object("ConsumedCapacity", entry);
+    }
+
     /// The list that a batch returns.
     pub(super) fn write_all(
         self,
@@ -58,7 +72,7 @@ impl Report {
     }
 }
 
-/// Validates `ReturnItemCollectionMetrics`. Only tables with local secondary indexes have such metrics.
+/// Validates `ReturnItemCollectionMetrics`. No response has such metrics: item collections have no size limit.
 pub(super) fn read_collection_metrics(params: &mut Params<'_>) -> Result<()> {
     params.choice("ReturnItemCollectionMetrics", &["SIZE", "NONE"]).map(drop)
 }

@@ -64,6 +64,8 @@ pub(super) struct Clauses {
     /// The top-level attributes that it reads.
     pub(super) condition_attributes: Vec<String>,
     pub(super) projection: Option<Projection>,
+    /// The top-level attributes that it names.
+    pub(super) projection_attributes: Vec<String>,
     /// The clauses are legacy parameters.
     pub(super) is_legacy: bool,
 }
@@ -101,7 +103,7 @@ impl<'a> Source<'a> {
             match clause {
                 Clause::Update => clauses.update = Some(parse_update(text, &mut placeholders)?),
                 Clause::Projection => {
-                    clauses.projection = Some(parse_projection(text, &mut placeholders)?)
+                    clauses.projection = Some(parse_projection(text, &mut placeholders, &mut clauses.projection_attributes)?)
                 }
                 Clause::Key => {
                     clauses.key = Some(KeyCondition::new(parse_condition(
@@ -125,7 +127,7 @@ impl<'a> Source<'a> {
                     clauses.key = Some(KeyCondition::new(legacy::key_condition(tests)?)?)
                 }
                 Legacy::Update(actions) => clauses.update = Some(legacy::update(actions)?),
-                Legacy::Projection(names) => clauses.projection = Some(legacy::projection(names)?),
+                Legacy::Projection(names) => clauses.projection = Some(legacy::projection(names, &mut clauses.projection_attributes)?),
                 Legacy::Tests(tests) => {
                     let node = legacy::condition(tests, joiner.take())?;
                     let attributes = &mut clauses.condition_attributes;

@@ -1,15 +1,19 @@
 //! CreateTable, and the parameters that it shares with UpdateTable.
 
+use std::collections::BTreeSet;
+
 use forebay_core::admission::Capacity;
 use forebay_core::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
 use forebay_core::message::{
     ArchivedTableReply, ConfigureTarget, CreateTableRequest, ErrorCode, Kind,
 };
-use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableRecord, TableSettings};
+use forebay_core::table::{Features, Index, KeyAttribute, KeySchema, KeyType, StreamView, TableRecord, TableSettings, TableStatus};
 use serde_json::json;
 
+use super::index_definition::Definitions;
 use super::names::table_name;
-use super::table_description::{Table, Totals, configure_request};
+use super::table_description::{Table, Totals, configure_request, describe_request};
+use super::table_reader::Settling;
 use super::tags::{add_tags, read_tags};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
@@ -19,7 +23,6 @@ use crate::native::{self, NativeReply, unreadable};
 /// DynamoDB's default quota of read units, and of write units, for one table.
 pub(super) const TABLE_UNITS_MAX: u64 = 40_000;
 
-const STREAMS: &str = "streams (StreamSpecification)";
 const ENCRYPTION: &str = "encryption with KMS keys (SSESpecification)";
 
 /// The settings that a request declares.
@@ -30,8 +33,9 @@ pub(super) struct Declared {
     throughput: Option<(u64, u64)>,
     pub(super) infrequent_access: Option<bool>,
     pub(super) deletion_protection: Option<bool>,
-    /// A feature that the request enables and Forebay lacks.
-    missing_feature: Option<&'static str>,
+    /// `StreamEnabled`, and `StreamViewType`.
+    stream: Option<(bool, Option<StreamView>)>,
+    wants_encryption: bool,
 }
 
 impl Declared {
@@ -39,8 +43,14 @@ impl Declared {
         let mut declared = Declared::read_billing(params, "BillingMode", "ProvisionedThroughput")?;
         let class = params.choice("TableClass", &["STANDARD", "STANDARD_INFREQUENT_ACCESS"])?;
         declared.infrequent_access = class.map(|class| class != "STANDARD");
-        declared.read_missing(params, "StreamSpecification", "StreamEnabled", STREAMS)?;
-        declared.read_missing(params, "SSESpecification", "Enabled", ENCRYPTION)?;
+        if let Some(mut stream) = params.object("StreamSpecification")? {
+            let is_enabled = stream.require("StreamEnabled").get("StreamEnabled")?;
+            let name = stream.choice("StreamViewType", &StreamView::ALL.map(StreamView::name))?;
+            let view = StreamView::ALL.into_iter().find(|view| Some(view.name()) == name);
+            declared.stream = is_enabled.map(|is_enabled| (is_enabled, view));
+            stream.reject_unread()?;
+        }
+        declared.read_encryption(params, "SSESpecification")?;
         declared.deletion_protection = params.get("DeletionProtectionEnabled")?;
         Ok(declared)
     }
@@ -49,43 +59,38 @@ impl Declared {
     pub(super) fn read_overrides(params: &mut Params<'_>) -> Result<Declared> {
         let mut declared =
             Declared::read_billing(params, "BillingModeOverride", "ProvisionedThroughputOverride")?;
-        declared.read_missing(params, "SSESpecificationOverride", "Enabled", ENCRYPTION)?;
+        declared.read_encryption(params, "SSESpecificationOverride")?;
         Ok(declared)
     }
 
     fn read_billing(params: &mut Params<'_>, mode: &str, units: &str) -> Result<Declared> {
         let mode = params.choice(mode, &["PROVISIONED", "PAY_PER_REQUEST"])?;
-        let mut throughput = None;
-        if let Some(mut units) = params.object(units)? {
-            // dynamodb-admin sends them as strings, which DynamoDB Local accepts.
-            let mut count = |name| units.require(name).quotable_integer(name, 1..=i64::MAX);
-            let (write_units, read_units) =
-                (count("WriteCapacityUnits")?, count("ReadCapacityUnits")?);
-            throughput =
-                read_units.zip(write_units).map(|(read, write)| (read as u64, write as u64));
-            units.reject_unread()?;
-        }
-        Ok(Declared { mode, throughput, ..Declared::default() })
+        Ok(Declared { mode, throughput: read_throughput(params, units)?, ..Declared::default() })
     }
 
-    /// Reads the specification of a feature that Forebay lacks; `switch` is its member that enables it.
-    fn read_missing(
-        &mut self,
-        params: &mut Params<'_>,
-        parameter: &str,
-        switch: &str,
-        feature: &'static str,
-    ) -> Result<()> {
+    fn read_encryption(&mut self, params: &mut Params<'_>, parameter: &str) -> Result<()> {
         let Some(mut specification) = params.object(parameter)? else { return Ok(()) };
-        if specification.get(switch)? != Some(true) {
-            return specification.reject_unread();
-        }
-        self.missing_feature = Some(feature);
-        Ok(())
+        self.wants_encryption = specification.get("Enabled")? == Some(true);
+        if self.wants_encryption { Ok(()) } else { specification.reject_unread() }
     }
 
     pub(super) fn check_supported(&self) -> Result<()> {
-        self.missing_feature.map_or(Ok(()), |feature| Err(Error::unsupported(feature)))
+        if self.wants_encryption { Err(Error::unsupported(ENCRYPTION)) } else { Ok(()) }
+    }
+
+    pub(super) fn has_stream(&self) -> bool {
+        self.stream.is_some()
+    }
+
+    /// The view of the stream that the request enables.
+    pub(super) fn stream_view(&self) -> Result<Option<StreamView>> {
+        match self.stream {
+            Some((true, None)) => Err(Error::invalid_parameter(
+                "StreamViewType must be specified when StreamEnabled is true",
+            )),
+            Some((true, view)) => Ok(view),
+            _ => Ok(None),
+        }
     }
 
     pub(super) fn has_billing(&self) -> bool {
@@ -102,23 +107,34 @@ impl Declared {
             (false, None) => Err(Error::invalid_parameter(
                 "ReadCapacityUnits and WriteCapacityUnits must both be specified when BillingMode is PROVISIONED",
             )),
-            (false, Some((read_units, write_units)))
-                if read_units.max(write_units) > TABLE_UNITS_MAX =>
-            {
-                let message = format!(
-                    "Subscriber limit exceeded: A table has at most {TABLE_UNITS_MAX} read and write capacity units"
-                );
-                Err(Error::new(Exception::LimitExceeded, message))
-            }
-            (false, Some((read_units, write_units))) => {
-                Ok(Capacity::Provisioned { read_units, write_units })
-            }
+            (false, Some(units)) => provisioned(units),
         }
     }
 }
 
+/// Reads optional read and write units.
+pub(super) fn read_throughput(params: &mut Params<'_>, parameter: &str) -> Result<Option<(u64, u64)>> {
+    let Some(mut units) = params.object(parameter)? else { return Ok(None) };
+    // dynamodb-admin sends them as strings, which DynamoDB Local accepts.
+    let mut count = |name| units.require(name).quotable_integer(name, 1..=i64::MAX);
+    let (write_units, read_units) = (count("WriteCapacityUnits")?, count("ReadCapacityUnits")?);
+    units.reject_unread()?;
+    Ok(read_units.zip(write_units).map(|(read, write)| (read as u64, write as u64)))
+}
+
+/// The capacity of a table or global index, if it is within the quota.
+pub(super) fn provisioned((read_units, write_units): (u64, u64)) -> Result<Capacity> {
+    if read_units.max(write_units) > TABLE_UNITS_MAX {
+        let message = format!(
+            "Subscriber limit exceeded: A table has at most {TABLE_UNITS_MAX} read and write capacity units"
+        );
+        return Err(Error::new(Exception::LimitExceeded, message));
+    }
+    Ok(Capacity::Provisioned { read_units, write_units })
+}
+
 /// Attribute names, each with a key type or an attribute type.
-type Named = Vec<(String, &'static str)>;
+pub(super) type Named = Vec<(String, &'static str)>;
 
 /// Reads `KeySchema` or `AttributeDefinitions`. The result is meaningless after a violation.
 pub(super) fn read_named(params: &mut Params<'_>, parameter: &str) -> Result<Option<Named>> {
@@ -140,6 +156,8 @@ struct Create {
     name: String,
     schema: KeySchema,
     settings: TableSettings,
+    /// Once a table with indexes or a stream has been created.
+    settling: Option<Settling>,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
@@ -153,33 +171,54 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let keys = read_named(params.require("KeySchema"), "KeySchema")?;
     let declared = Declared::read(params)?;
     let tags = read_tags(params)?;
-    params.check_constraints()?;
-    for parameter in ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"] {
-        match params.list(parameter, 0..=usize::MAX)?.as_deref() {
-            None => {}
-            Some([]) => {
-                return Err(Error::invalid_parameter(format_args!("List of {parameter} is empty")));
-            }
-            Some(_) => {
-                return Err(Error::unsupported(format_args!("secondary indexes ({parameter})")));
-            }
-        }
-    }
-    params.reject_unread()?;
+    let indexes = Definitions::read(params)?;
+    params.finish()?;
     declared.check_supported()?;
-    let schema = key_schema(&keys.unwrap_or_default(), &definitions.unwrap_or_default())?;
+    let definitions = definitions.unwrap_or_default();
+    let schema = key_schema(&keys.unwrap_or_default(), &definitions)?;
+    // An error in the attributes comes before one in the billing mode.
+    if indexes.is_empty() {
+        check_all_used(&definitions, &schema, &[])?;
+    }
+    let capacity = declared.capacity(false)?;
+    let indexes = indexes.indexes(&schema, &definitions, capacity)?;
+    check_all_used(&definitions, &schema, &indexes)?;
+    let features = Features { indexes, stream_view: declared.stream_view()?, ttl_attribute: None };
+    features.validate(&schema).map_err(Error::invalid_parameter)?;
     let mut settings = TableSettings {
-        declared_capacity: Some(declared.capacity(false)?),
+        features,
+        declared_capacity: Some(capacity),
         deletion_protection: declared.deletion_protection.unwrap_or(false),
         infrequent_access: declared.infrequent_access.unwrap_or(false),
         archive_disabled: false,
         ..TableSettings::default()
     };
     add_tags(&mut settings, &tags)?;
-    Ok(Box::new(Create { name, schema, settings }))
+    Ok(Box::new(Create { name, schema, settings, settling: None }))
 }
 
-fn key_schema(keys: &Named, definitions: &Named) -> Result<KeySchema> {
+fn check_all_used(definitions: &Named, table: &KeySchema, indexes: &[Index]) -> Result<()> {
+    let keys = table.keys().chain(indexes.iter().flat_map(|index| index.schema.keys()));
+    let used: BTreeSet<&str> = keys.map(|key| key.name.as_str()).collect();
+    match indexes {
+        _ if used.len() == definitions.len() => Ok(()),
+        [] => Err(Error::invalid_parameter(
+            "Number of attributes in KeySchema does not exactly match number of attributes defined in AttributeDefinitions",
+        )),
+        _ => Err(Error::invalid_parameter(format_args!(
+            "Some AttributeDefinitions are not used. AttributeDefinitions: [{}], keys used: [{}]",
+            names(definitions),
+            Vec::from_iter(used).join(", ")
+        ))),
+    }
+}
+
+fn names(list: &Named) -> String {
+    list.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// The schema of a table or index.
+pub(super) fn key_schema(keys: &Named, definitions: &Named) -> Result<KeySchema> {
     let invalid = |message: &str| Err(Error::validation(message));
     match &keys[..] {
         // The grammar is DynamoDB's.
@@ -201,8 +240,6 @@ fn key_schema(keys: &Named, definitions: &Named) -> Result<KeySchema> {
         }
         _ => {}
     }
-    let names =
-        |list: &Named| list.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
     let attribute = |(name, _): &(String, &str)| {
         let defined = definitions.iter().find(|(defined, _)| defined == name);
         let key_type = defined.and_then(|(_, letter)| KeyType::from_name(letter)).ok_or_else(|| {
@@ -214,16 +251,7 @@ fn key_schema(keys: &Named, definitions: &Named) -> Result<KeySchema> {
         });
         key_type.map(|key_type| KeyAttribute::new(name, key_type))
     };
-    let schema = KeySchema {
-        partition: attribute(&keys[0])?,
-        sort: keys.get(1).map(attribute).transpose()?,
-    };
-    if definitions.len() != keys.len() {
-        return Err(Error::invalid_parameter(
-            "Number of attributes in KeySchema does not exactly match number of attributes defined in AttributeDefinitions",
-        ));
-    }
-    Ok(schema)
+    Ok(KeySchema { partition: attribute(&keys[0])?, sort: keys.get(1).map(attribute).transpose()? })
 }
 
 impl Operation for Create {
@@ -232,6 +260,9 @@ impl Operation for Create {
     }
 
     fn start(&mut self, context: &Context) -> Result<Next> {
+        if self.settling.is_some() {
+            return Ok(describe_request(&self.name));
+        }
         let KeySchema { partition, sort } = &self.schema;
         let letter = |key: &KeyAttribute| key.key_type.name().as_bytes()[0];
         let create = CreateTableRequest {
@@ -250,6 +281,9 @@ impl Operation for Create {
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        if let Some(settling) = &mut self.settling {
+            return Ok(settling.reply(reply).unwrap_or_else(|| created(settling.table(), context)));
+        }
         if reply.error_code() == Some(ErrorCode::TableExists) {
             return Err(Error::new(
                 Exception::ResourceInUse,
@@ -259,8 +293,19 @@ impl Operation for Create {
         let (reply, _) = reply.read::<ArchivedTableReply<'_>>(Kind::TableReply, String::new)?;
         let record =
             TableRecord::from_item(native::item(&reply.description)?).map_err(|_| unreadable())?;
-        let table =
-            Table { record, settings: self.settings.clone(), totals: Some(Totals::default()) };
-        Ok(Next::json(&json!({ "TableDescription": table.to_json(context) })))
+        let mut table = Table::new(record, self.settings.clone());
+        if self.settings.features == Features::default() {
+            return Ok(created(table, context));
+        }
+        table.record.status = TableStatus::Creating;
+        self.settling = Some(Settling::new(table));
+        self.start(context)
     }
+}
+
+fn created(mut table: Table, context: &Context) -> Next {
+    table.totals = Some(Totals::default());
+    let indexes = table.settings.features.indexes.iter();
+    table.index_totals = indexes.map(|index| (index.name.clone(), Totals::default())).collect();
+    Next::json(&json!({ "TableDescription": table.to_json(context) }))
 }

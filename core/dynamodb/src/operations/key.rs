@@ -3,7 +3,7 @@
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyError, KeyPart};
 use forebay_core::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
-use forebay_core::table::{KeyAttribute, KeyType, TableRecord};
+use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableRecord};
 
 use crate::error::{Error, Result};
 
@@ -14,24 +14,21 @@ pub(super) fn key_of_item(table: &TableRecord, item: &[u8]) -> Result<KeyBuf> {
         Ok(()) => Ok(key),
         Err(KeyError::Missing { part }) => Err(Error::invalid_parameter(format_args!(
             "Missing the key {} in the item",
-            attribute(table, part).name
+            attribute(&table.schema, part).name
         ))),
         Err(KeyError::WrongType { part, expected, found }) => {
             Err(Error::invalid_parameter(format_args!(
                 "Type mismatch for key {} expected: {expected} actual: {found}",
-                attribute(table, part).name
+                attribute(&table.schema, part).name
             )))
         }
-        Err(error) => Err(value_error(table, error)),
+        Err(error) => Err(value_error(&table.schema, error)),
     }
 }
 
 /// The same in a batch, where DynamoDB does not say which attribute is missing or has the wrong type.
 pub(super) fn key_of_batch_item(table: &TableRecord, item: &[u8]) -> Result<KeyBuf> {
-    let mut key = KeyBuf::new();
-    let extracted =
-        table.schema.extract_from_item(&table.hash_seed, ItemRef::trusted(item), &mut key);
-    extracted.map(|()| key).map_err(|error| value_error(table, error))
+    key_of_part(&table.schema, &table.hash_seed, ItemRef::trusted(item))
 }
 
 /// The encoded key that a `Key` parameter names.
@@ -39,7 +36,14 @@ pub(super) fn key_of_key(table: &TableRecord, attributes: &[u8]) -> Result<KeyBu
     let mut key = KeyBuf::new();
     let extracted =
         table.schema.extract_from_key(&table.hash_seed, ItemRef::trusted(attributes), &mut key);
-    extracted.map(|()| key).map_err(|error| value_error(table, error))
+    extracted.map(|()| key).map_err(|error| value_error(&table.schema, error))
+}
+
+/// The encoded key that some of these attributes make up.
+pub(super) fn key_of_part(schema: &KeySchema, seed: &[u8; 16], attributes: ItemRef<'_>) -> Result<KeyBuf> {
+    let mut key = KeyBuf::new();
+    let extracted = schema.extract_from_item(seed, attributes, &mut key);
+    extracted.map(|()| key).map_err(|error| value_error(schema, error))
 }
 
 /// Checks the length of a key condition's operand.
@@ -53,16 +57,8 @@ pub(crate) fn check_key_bytes(key: &KeyAttribute, part: KeyPart, bytes: &[u8]) -
 }
 
 /// The first of `names` that is a key attribute.
-pub(super) fn find_key_attribute<'n>(
-    table: &TableRecord,
-    names: &'n [String],
-) -> Option<&'n String> {
-    let is_key = |name: &&String| key_attributes(table).any(|key| key.name == **name);
-    names.iter().find(is_key)
-}
-
-pub(super) fn key_attributes(table: &TableRecord) -> impl Iterator<Item = &KeyAttribute> {
-    [&table.schema.partition].into_iter().chain(&table.schema.sort)
+pub(super) fn find_key_attribute<'n>(schema: &KeySchema, names: &'n [String]) -> Option<&'n String> {
+    names.iter().find(|name| schema.keys().any(|key| key.name == **name))
 }
 
 /// Fails if two of a batch's keys in one table are equal.
@@ -74,16 +70,20 @@ pub(super) fn check_distinct<T: Ord>(mut keys: Vec<T>) -> Result<()> {
     }
 }
 
-fn attribute(table: &TableRecord, part: KeyPart) -> &KeyAttribute {
-    table.schema.sort.as_ref().filter(|_| part == KeyPart::Sort).unwrap_or(&table.schema.partition)
+fn attribute(schema: &KeySchema, part: KeyPart) -> &KeyAttribute {
+    schema.sort.as_ref().filter(|_| part == KeyPart::Sort).unwrap_or(&schema.partition)
 }
 
-fn value_error(table: &TableRecord, error: KeyError) -> Error {
+fn value_error(schema: &KeySchema, error: KeyError) -> Error {
     match error {
-        KeyError::Empty { part } => empty(attribute(table, part)),
+        KeyError::Empty { part } => empty(attribute(schema, part)),
         KeyError::TooLong { part, .. } => too_long(part),
-        _ => Error::validation("The provided key element does not match the schema"),
+        _ => key_mismatch(),
     }
+}
+
+pub(super) fn key_mismatch() -> Error {
+    Error::validation("The provided key element does not match the schema")
 }
 
 fn empty(key: &KeyAttribute) -> Error {

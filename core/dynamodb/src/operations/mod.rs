@@ -9,6 +9,8 @@ mod capacity;
 mod clauses;
 mod continuous_backups;
 mod create_table;
+mod index_definition;
+mod index_read;
 mod item;
 mod key;
 mod names;
@@ -24,6 +26,7 @@ mod table;
 mod table_description;
 mod table_reader;
 mod tags;
+mod time_to_live;
 mod update_table;
 mod write_request;
 
@@ -37,6 +40,7 @@ use crate::call::Options;
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
 use crate::native::{NativeReply, NativeRequest};
+pub(crate) use index_read::IndexTable;
 pub(crate) use key::check_key_bytes;
 
 /// What an operation knows besides its parameters.
@@ -50,6 +54,8 @@ pub(crate) struct Context {
     pub(crate) now_micros: u64,
     /// The records of [`Operation::table_names`], in that order.
     pub(crate) tables: Vec<Arc<TableRecord>>,
+    /// The table of [`Operation::index_table_name`], if it was found.
+    pub(crate) index: Option<IndexTable>,
 }
 
 /// What an operation does next.
@@ -60,7 +66,7 @@ pub(crate) enum Next {
     Resolve,
     /// Replies are outstanding.
     Wait,
-    /// Call [`Operation::start`] again after a pause.
+    /// Call [`Operation::start`] again after a pause. An operation on an index gets fresh records first.
     StartAfter {
         nanos: u64,
     },
@@ -83,6 +89,11 @@ pub(crate) trait Operation: Debug + Send {
     /// The tables whose items it reads or writes. Operations on tables send the name to the system group instead.
     fn table_names(&self) -> &[String] {
         &[]
+    }
+
+    /// The derived table of the index that it reads.
+    fn index_table_name(&self) -> Option<&String> {
+        None
     }
 
     /// The tables for which the caller needs a right.
@@ -134,7 +145,8 @@ pub(crate) fn parse(target: &str, body: &[u8]) -> Result<(Box<dyn Operation>, Op
             "DescribeTable" => (table::describe, Some(Right::Describe)),
             "DeleteTable" => (table::delete, Some(Right::Admin)),
             "ListTables" => (table::list, None),
-            "DescribeTimeToLive" => (table::describe_time_to_live, Some(Right::Describe)),
+            "DescribeTimeToLive" => (time_to_live::describe, Some(Right::Describe)),
+            "UpdateTimeToLive" => (time_to_live::update, Some(Right::Admin)),
             "DescribeContinuousBackups" => (continuous_backups::describe, Some(Right::Describe)),
             "UpdateContinuousBackups" => (continuous_backups::update, Some(Right::Admin)),
             "CreateBackup" => (backups::create, Some(Right::Admin)),

@@ -1,6 +1,7 @@
 //! Table names and ARNs. A cluster is one account in every region: an ARN's region and account select nothing.
 
 use forebay_core::calendar::utc;
+use forebay_core::derived;
 use forebay_core::limits::{TABLE_NAME_BYTES_MAX, TABLE_NAME_BYTES_MIN};
 
 use super::Context;
@@ -18,6 +19,10 @@ impl Context {
 
     pub(super) fn backup_arn(&self, table: &str, id: &str) -> String {
         format!("{}/backup/{id}", self.table_arn(table))
+    }
+
+    pub(super) fn index_arn(&self, table: &str, index: &str) -> String {
+        format!("{}/index/{index}", self.table_arn(table))
     }
 
     /// The ARN of the stream with this [`created`](forebay_core::table::Stream::created).
@@ -46,7 +51,7 @@ pub(super) fn backup_arn(
 ) -> Result<Option<(String, String)>> {
     let Some(arn) = params.sized_text(parameter, 37..=1024)? else { return Ok(None) };
     match name_in_arn(&arn).and_then(|path| path.split_once("/backup/")) {
-        Some((table, id)) if is_well_formed(table) && is_well_formed(id) => {
+        Some((table, id)) if is_well_formed(table) && is_well_formed(id) && derived::kind_of(table).is_none() => {
             Ok(Some((table.to_owned(), id.to_owned())))
         }
         _ => params
@@ -84,6 +89,9 @@ fn check_name(params: &Params<'_>, parameter: &str, name: &str) {
             Some(&name),
             "satisfy regular expression pattern: [a-zA-Z0-9_.-]+",
         );
+    }
+    if derived::kind_of(name).is_some() {
+        params.violation(parameter, Some(&name), "not name an internal table of an index or stream");
     }
     let length = name.encode_utf16().count();
     params.check_length(parameter, &name, length, TABLE_NAME_BYTES_MIN..=TABLE_NAME_BYTES_MAX);

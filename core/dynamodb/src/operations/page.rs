@@ -1,26 +1,45 @@
 //! Query and Scan. A native page ends at a partition's border; a DynamoDB page does not. So the operation reads on
 //! with what is left of `Limit` and of 1 MB, until one of them is used up or the range ends. The
 //! `LastEvaluatedKey` is therefore always the key of the last item read.
+//!
+//! A read of an index goes to the index's derived table, and may have two stages before its first page.
 
 use forebay_core::admission::Units;
-use forebay_core::expression::{ArchivedSortKeyCondition, SortKeyCondition};
+use forebay_core::derived::{self, index_table_name};
+use forebay_core::expression::{ArchivedSortKeyCondition, Projection, SortKeyCondition};
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
 use forebay_core::message::{Eventual, PageBudget, PageContent, QueryRequest, ScanRequest};
-use forebay_core::table::{TableRecord, even_range};
+use forebay_core::table::even_range;
+use forebay_core::time::Nanos;
 use rkyv::rancor::Failure;
 
 use super::capacity::Report;
 use super::clauses::{Clause, Clauses, Source};
+use super::index_read::{IndexRead, check_readable};
 use super::key::{find_key_attribute, key_of_key};
 use super::names::{optional_name, table_name};
+use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
-use crate::error::{Error, Result};
+use crate::error::{Error, Exception, Result};
 use crate::json::{ObjectWriter, Params, decode_item, write_item};
 use crate::native::{self, NativeReply, NativeRequest, unreadable};
 
 const SEGMENTS_MAX: i64 = 1_000_000;
+/// How often and how many times a read looks up an index that is ready, but that MemDS does not know yet.
+const LOOKUP_POLL_NANOS: u64 = 20 * Nanos::PER_MILLI;
+const LOOKUP_POLLS_MAX: u32 = 100;
+
+/// What the next reply is about.
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    /// The table's settings: MemDS has no such index, or none that is ready, and may be behind.
+    Describing,
+    /// The delivery of the table's earlier writes to the index, in the partition of this hash.
+    Barrier { hash_first: u64 },
+    Reading,
+}
 
 #[derive(Debug)]
 enum Range {
@@ -46,6 +65,8 @@ struct Progress {
     item_bytes: usize,
     /// The encoded key to continue after.
     resume: Option<Vec<u8>>,
+    /// The attributes of the `LastEvaluatedKey`, if the last native page has one.
+    last_key: Option<Vec<u8>>,
     /// The hashes that a scan has yet to read, inclusive.
     hashes: (u64, u64),
 }
@@ -53,14 +74,19 @@ struct Progress {
 #[derive(Debug)]
 struct Page {
     table_name: [String; 1],
-    index_name: Option<String>,
+    /// The index's name, and that of its derived table.
+    index: Option<(String, String)>,
     range: Range,
     clauses: Clauses,
     start_key: Option<Vec<u8>>,
     limit: Option<u64>,
-    count_only: bool,
+    select: Option<&'static str>,
     consistent: bool,
     report: Report,
+    /// What the shards apply.
+    projection: Option<Projection>,
+    stage: Stage,
+    lookups: u32,
     progress: Progress,
 }
 
@@ -115,36 +141,140 @@ impl Page {
         let start_key = start_key.map(decode_item).transpose()?;
         let clauses = source.compile()?;
         check_select(select, &clauses, index_name.is_some())?;
-        let (count_only, progress) = (select == Some("COUNT"), Progress::default());
+        let index = index_name.map(|name| {
+            let derived_name = index_table_name(&table_name[0], &name);
+            (name, derived_name)
+        });
         Ok(Page {
             table_name,
-            index_name,
+            index,
             range,
             clauses,
             start_key,
             limit,
-            count_only,
+            select,
             consistent,
             report,
-            progress,
+            projection: None,
+            stage: Stage::Reading,
+            lookups: 0,
+            progress: Progress::default(),
         })
     }
 
+    fn is_count_only(&self) -> bool {
+        self.select == Some("COUNT")
+    }
+
+    /// Whether the native reads are strongly consistent.
+    fn is_strong(&self, context: &Context) -> bool {
+        self.consistent || (self.index.is_some() && context.options.consistent_indexes)
+    }
+
+    /// Checks the request against the schema of the table or index, and sends the first native request.
+    fn begin(&mut self, context: &Context) -> Result<Next> {
+        let (table, index) = (&context.tables[0], IndexRead::of(context));
+        if self.consistent && index.is_some_and(|it| !it.index.is_local) {
+            return Err(Error::validation(
+                "Consistent reads are not supported on global secondary indexes",
+            ));
+        }
+        self.projection = match index {
+            Some(index) => index.projection(self.select, &self.clauses)?,
+            None => self.clauses.projection.clone(),
+        };
+        let start = self.start_key.as_ref().map(|key| match index {
+            Some(index) => index.start_key(key),
+            None => key_of_key(table, key).map(|key| (key.clone(), key.as_bytes().to_vec())),
+        });
+        let (start, resume) = start.transpose().map_err(|error| invalid_start(&error.message))?.unzip();
+        self.progress = Progress { resume, ..Progress::default() };
+        match &mut self.range {
+            Range::Query { partition_key, sort_key, .. } => {
+                let schema = index.map_or(&table.schema, |it| &it.index.schema);
+                let condition = self.clauses.key.as_ref().expect("a query has a key condition");
+                (*partition_key, *sort_key) = condition.bind(schema)?;
+                if let Some(name) = find_key_attribute(schema, &self.clauses.condition_attributes) {
+                    let filter =
+                        if self.clauses.is_legacy { "QueryFilter" } else { "Filter Expression" };
+                    return Err(Error::validation(format!(
+                        "{filter} can only contain non-primary key attributes: Primary key attribute: {name}"
+                    )));
+                }
+                start.iter().try_for_each(|start| {
+                    check_query_start(start, partition_key, sort_key.as_ref())
+                })?;
+            }
+            Range::Scan { segment, segments } => {
+                let (first, last) = even_range(*segment, *segments);
+                let start_hash = self.progress.resume.as_ref().map(|key| KeyRef::trusted(key).hash());
+                if start_hash.is_some_and(|hash| !(first..=last).contains(&hash)) {
+                    return Err(invalid_start(&format!(
+                        "Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct Segment. \
+                         TotalSegments: {segments} Segment: {segment}"
+                    )));
+                }
+                self.progress.hashes = (first, last);
+            }
+        }
+        Ok(match index.filter(|_| self.is_strong(context)) {
+            Some(index) => self.barrier(index, 0, None),
+            None => self.request(context),
+        })
+    }
+
+    /// Takes the system group's word on an index that MemDS did not show as ready.
+    fn described(&mut self, context: &Context, reply: &NativeReply) -> Result<Next> {
+        let (name, _) = self.index.as_ref().expect("only an index is described");
+        let table = Table::from_reply(reply, &self.table_name[0])?;
+        check_readable(&table, name)?;
+        if IndexRead::of(context).is_some_and(|index| index.is_in(&table)) {
+            return self.begin(context);
+        }
+        self.lookups += 1;
+        match self.lookups < LOOKUP_POLLS_MAX {
+            true => Ok(Next::StartAfter { nanos: LOOKUP_POLL_NANOS }),
+            false => Err(Error::new(
+                Exception::ServiceUnavailable,
+                format!("The router has no route to the index {name} yet"),
+            )),
+        }
+    }
+
+    fn barrier(&mut self, index: IndexRead<'_>, hash_first: u64, resume: Option<&[u8]>) -> Next {
+        self.stage = Stage::Barrier { hash_first };
+        let partition_key = match &self.range {
+            Range::Query { partition_key, .. } => Some(&partition_key[..]),
+            Range::Scan { .. } => None,
+        };
+        Next::send(index.barrier(partition_key, hash_first, resume))
+    }
+
     /// The native request for the rest of the page.
-    fn request(&self, table: &TableRecord) -> Next {
+    fn request(&mut self, context: &Context) -> Next {
+        self.stage = Stage::Reading;
+        let (base, index) = (&context.tables[0], IndexRead::of(context));
         let Progress { scanned_count, item_bytes, hashes: (hash_first, hash_last), .. } =
             self.progress;
         let item_bytes_max = (PAGE_ITEM_BYTES_MAX - item_bytes) as u32;
-        let content = if self.count_only { PageContent::Count } else { PageContent::Items };
+        let content = if self.is_count_only() { PageContent::Count } else { PageContent::Items };
         let budget = PageBudget { item_bytes_max, content };
-        let (table, epoch, consistent) = (table.id.0, 0, self.consistent);
+        let table = index.map_or(base.id.0, |index| index.table_id);
+        let (epoch, consistent) = (0, self.is_strong(context));
         let limit = self.limit.map_or(0, |limit| (limit - scanned_count) as u32);
         let (filter, projection) =
-            (self.clauses.condition.clone(), self.clauses.projection.clone());
+            (self.clauses.condition.clone(), self.projection.clone());
         let resume = self.progress.resume.as_deref();
         Next::send(match &self.range {
             Range::Query { descending, partition_key, sort_key } => {
-                let (descending, sort_key) = (*descending, sort_key.clone());
+                let (partition_key, sort_key) = match index {
+                    Some(_) => (
+                        derived::index::partition_key(&base.hash_seed, partition_key),
+                        sort_key.as_ref().map(derived::index::sort_key_condition),
+                    ),
+                    None => (partition_key.into(), sort_key.clone()),
+                };
+                let (partition_key, descending) = (&*partition_key, *descending);
                 let query = QueryRequest {
                     table,
                     epoch,
@@ -181,24 +311,80 @@ impl Page {
         })
     }
 
-    fn respond(&self, table: &TableRecord) -> Result<Next> {
-        let Progress { items, count, scanned_count, item_bytes, resume, .. } = &self.progress;
+    /// Takes in a native page, and reads on or responds.
+    fn read(&mut self, context: &Context, reply: &NativeReply) -> Result<Next> {
+        let (table, index) = (&context.tables[0], IndexRead::of(context));
+        let (page, item_bytes) = reply.read_page(|| self.resource_arn(context))?;
+        let mut items_left = if self.is_count_only() { 0 } else { page.count.to_native() };
+        let progress = &mut self.progress;
+        progress.last_key = None;
+        let mut items = page.items.get();
+        while let Some((length, rest)) = items.split_first_chunk() {
+            let item;
+            (item, items) = rest
+                .split_at_checked(u32::from_le_bytes(*length) as usize)
+                .ok_or_else(unreadable)?;
+            let item = native::item(item)?;
+            if items_left == 0 {
+                // A row's key does not yield its attributes, so a full page of an index ends with the last row read.
+                progress.last_key = Some(index.ok_or_else(unreadable)?.last_key(item)?);
+                continue;
+            }
+            items_left -= 1;
+            if !progress.items.is_empty() {
+                progress.items.push(b',');
+            }
+            write_item(item, &mut progress.items);
+        }
+        progress.count += u64::from(page.count.to_native());
+        progress.scanned_count += u64::from(page.scanned_count.to_native());
+        progress.item_bytes = progress.item_bytes.saturating_add(item_bytes as usize);
+        progress.resume = page.resume.as_ref().map(|key| key.to_vec());
+        let next_hash = page.next_hash.as_ref().map(|hash| hash.to_native());
+        let is_full = progress.item_bytes >= PAGE_ITEM_BYTES_MAX
+            || self.limit.is_some_and(|limit| progress.scanned_count >= limit);
+        if !is_full && (progress.resume.is_some() || next_hash.is_some()) {
+            progress.hashes.0 = next_hash.unwrap_or(progress.hashes.0);
+            return Ok(self.request(context));
+        }
+        match &progress.resume {
+            Some(last) if index.is_none() => {
+                let key = progress.last_key.insert(Vec::new());
+                let written = KeyRef::validate(last).and_then(|last| table.schema.write_key(last, key));
+                written.map_err(|_| unreadable())?;
+            }
+            Some(_) if progress.last_key.is_none() => return Err(unreadable()),
+            _ => {}
+        }
+        Ok(self.respond(context))
+    }
+
+    /// What a throttle names.
+    fn resource_arn(&self, context: &Context) -> String {
+        match IndexRead::of(context).filter(|it| !it.index.is_local) {
+            Some(it) => context.index_arn(&self.table_name[0], &it.index.name),
+            None => context.table_arn(&self.table_name[0]),
+        }
+    }
+
+    fn respond(&self, context: &Context) -> Next {
+        let Progress { items, count, scanned_count, item_bytes, last_key, .. } = &self.progress;
         let mut body = ObjectWriter::new();
         body.literal("Count", count);
-        if !self.count_only {
+        if !self.is_count_only() {
             body.list("Items", [items], |items, out| out.extend_from_slice(items));
         }
-        if let Some(last) = resume {
-            let mut key = Vec::new();
-            let written =
-                KeyRef::validate(last).and_then(|last| table.schema.write_key(last, &mut key));
-            written.map_err(|_| unreadable())?;
-            body.item("LastEvaluatedKey", ItemRef::trusted(&key));
+        if let Some(key) = last_key {
+            body.item("LastEvaluatedKey", ItemRef::trusted(key));
         }
         body.literal("ScannedCount", scanned_count);
         let price = if self.consistent { Units::strong_read } else { Units::eventual_read };
-        self.report.write(&mut body, &table.name, price(*item_bytes));
-        Ok(Next::Done(body.finish()))
+        let (name, units) = (&self.table_name[0], price(*item_bytes));
+        match IndexRead::of(context) {
+            Some(it) => self.report.write_for_index(&mut body, name, it.index, units),
+            None => self.report.write(&mut body, name, units),
+        }
+        Next::Done(body.finish())
     }
 }
 
@@ -250,75 +436,31 @@ impl Operation for Page {
         &self.table_name
     }
 
+    fn index_table_name(&self) -> Option<&String> {
+        self.index.as_ref().map(|(_, derived_name)| derived_name)
+    }
+
     fn start(&mut self, context: &Context) -> Result<Next> {
-        let table = &context.tables[0];
-        if let Some(index) = &self.index_name {
-            return Err(Error::validation(format!(
-                "The table does not have the specified index: {index}"
-            )));
+        if self.index.is_some() && !IndexRead::of(context).is_some_and(IndexRead::is_ready) {
+            self.stage = Stage::Describing;
+            return Ok(describe_request(&self.table_name[0]));
         }
-        let start = self.start_key.as_ref().map(|key| key_of_key(table, key)).transpose();
-        let start = start.map_err(|error| invalid_start(&error.message))?;
-        self.progress = Progress::default();
-        match &mut self.range {
-            Range::Query { partition_key, sort_key, .. } => {
-                let condition = self.clauses.key.as_ref().expect("a query has a key condition");
-                (*partition_key, *sort_key) = condition.bind(&table.schema)?;
-                if let Some(name) = find_key_attribute(table, &self.clauses.condition_attributes) {
-                    let filter =
-                        if self.clauses.is_legacy { "QueryFilter" } else { "Filter Expression" };
-                    return Err(Error::validation(format!(
-                        "{filter} can only contain non-primary key attributes: Primary key attribute: {name}"
-                    )));
-                }
-                start.iter().try_for_each(|start| {
-                    check_query_start(start, partition_key, sort_key.as_ref())
-                })?;
-            }
-            Range::Scan { segment, segments } => {
-                let (first, last) = even_range(*segment, *segments);
-                if start
-                    .as_ref()
-                    .is_some_and(|start| !(first..=last).contains(&start.as_key().hash()))
-                {
-                    return Err(invalid_start(&format!(
-                        "Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct Segment. \
-                         TotalSegments: {segments} Segment: {segment}"
-                    )));
-                }
-                self.progress.hashes = (first, last);
-            }
-        }
-        self.progress.resume = start.map(|start| start.as_bytes().to_vec());
-        Ok(self.request(table))
+        self.begin(context)
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
-        let table = &context.tables[0];
-        let (page, item_bytes) = reply.read_page(|| context.table_arn(&table.name))?;
-        let progress = &mut self.progress;
-        let mut items = page.items.get();
-        while let Some((length, rest)) = items.split_first_chunk() {
-            let item;
-            (item, items) = rest
-                .split_at_checked(u32::from_le_bytes(*length) as usize)
-                .ok_or_else(unreadable)?;
-            if !progress.items.is_empty() {
-                progress.items.push(b',');
+        match self.stage {
+            Stage::Describing => self.described(context, reply),
+            Stage::Reading => self.read(context, reply),
+            Stage::Barrier { hash_first } => {
+                let (page, _) = reply.read_page(|| context.table_arn(&self.table_name[0]))?;
+                let index = IndexRead::of(context).expect("only an index has a barrier");
+                let resume = page.resume.as_ref().map(|key| key.get());
+                Ok(match page.next_hash.as_ref().map(|hash| hash.to_native()) {
+                    None if resume.is_none() => self.request(context),
+                    next_hash => self.barrier(index, next_hash.unwrap_or(hash_first), resume),
+                })
             }
-            write_item(native::item(item)?, &mut progress.items);
         }
-        progress.count += u64::from(page.count.to_native());
-        progress.scanned_count += u64::from(page.scanned_count.to_native());
-        progress.item_bytes = progress.item_bytes.saturating_add(item_bytes as usize);
-        progress.resume = page.resume.as_ref().map(|key| key.to_vec());
-        let next_hash = page.next_hash.as_ref().map(|hash| hash.to_native());
-        let is_full = progress.item_bytes >= PAGE_ITEM_BYTES_MAX
-            || self.limit.is_some_and(|limit| progress.scanned_count >= limit);
-        if is_full || (progress.resume.is_none() && next_hash.is_none()) {
-            return self.respond(table);
-        }
-        progress.hashes.0 = next_hash.unwrap_or(progress.hashes.0);
-        Ok(self.request(table))
     }
 }

@@ -42,7 +42,7 @@ impl Operation for Describe {
     }
 }
 
-fn only_table_name(params: &mut Params<'_>) -> Result<String> {
+pub(super) fn only_table_name(params: &mut Params<'_>) -> Result<String> {
     let name = table_name(params)?;
     params.finish().map(|()| name)
 }
@@ -72,13 +72,6 @@ impl Operation for DescribeTable {
             ControlFlow::Break(table) => Next::json(&json!({ "Table": table.to_json(context) })),
         })
     }
-}
-
-pub(super) fn describe_time_to_live(params: &mut Params<'_>) -> Parsed {
-    Ok(Box::new(Describe {
-        name: only_table_name(params)?,
-        respond: |_| json!({ "TimeToLiveDescription": { "TimeToLiveStatus": "DISABLED" } }),
-    }))
 }
 
 /// A response that needs no native request.

@@ -1,14 +1,16 @@
 //! A table as the system group describes it, and as DynamoDB's `TableDescription`.
 
+use std::collections::BTreeMap;
+
 use forebay_core::admission::Capacity;
 use forebay_core::item::Item;
 use forebay_core::message::{
     ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest, Kind,
 };
-use forebay_core::table::{KeyAttribute, TableRecord, TableSettings, TableStatus};
+use forebay_core::table::{Index, KeyAttribute, KeySchema, Projected, TableRecord, TableSettings, TableStatus};
 use serde_json::{Value, json};
 
-use super::key::key_attributes;
+use super::names::stream_label;
 use super::{Context, Next};
 use crate::error::{Error, Exception, Result};
 use crate::native::{self, NativeReply, NativeRequest, unreadable};
@@ -19,6 +21,8 @@ pub(super) struct Table {
     pub(super) settings: TableSettings,
     /// Only a [`TableReader`](super::table_reader::TableReader) finds them.
     pub(super) totals: Option<Totals>,
+    /// The same for indexes, by name.
+    pub(super) index_totals: BTreeMap<String, Totals>,
 }
 
 /// `ItemCount` and `TableSizeBytes`.
@@ -57,7 +61,24 @@ pub(super) fn naming_table(error: Error, name: &str) -> Error {
     }
 }
 
+fn key_schema_json(schema: &KeySchema) -> Value {
+    let element = |(key, role): (&KeyAttribute, &str)| json!({ "AttributeName": key.name, "KeyType": role });
+    schema.keys().zip(["HASH", "RANGE"]).map(element).collect()
+}
+
+fn throughput_json(capacity: Option<Capacity>) -> Value {
+    let (read_units, write_units) = match capacity {
+        Some(Capacity::Provisioned { read_units, write_units }) => (read_units, write_units),
+        _ => (0, 0),
+    };
+    json!({ "NumberOfDecreasesToday": 0, "ReadCapacityUnits": read_units, "WriteCapacityUnits": write_units })
+}
+
 impl Table {
+    pub(super) fn new(record: TableRecord, settings: TableSettings) -> Table {
+        Table { record, settings, totals: None, index_totals: BTreeMap::new() }
+    }
+
     /// Reads the reply to [`describe_request`], or to [`configure_request`] for an existing table.
     pub(super) fn from_reply(reply: &NativeReply, name: &str) -> Result<Table> {
         let reply = reply.read::<ArchivedSettingsReply<'_>>(Kind::SettingsReply, String::new);
@@ -72,7 +93,7 @@ impl Table {
         if settings.is_restoring() && record.status == TableStatus::Active {
             record.status = TableStatus::Creating;
         }
-        Ok(Table { record, settings, totals: None })
+        Ok(Table::new(record, settings))
     }
 
     /// What was declared; for a table that was created natively, what is enforced.
@@ -83,37 +104,119 @@ impl Table {
         }
     }
 
+    /// Whether one of its indexes serves reads.
+    pub(super) fn is_ready(&self, index: &Index) -> bool {
+        self.settings.feature_state.indexes.get(&index.name).is_some_and(|state| state.is_ready())
+    }
+
+    /// Whether the indexes and the stream that it was created with are still being set up.
+    fn is_new(&self) -> bool {
+        let TableSettings { revision, features, feature_state: state, .. } = &self.settings;
+        let is_unchanged = *revision == 0;
+        let is_awaited = |index: &Index| (is_unchanged || index.is_local) && !self.is_ready(index);
+        (is_unchanged && state.revision > 0 && state.applied == 0) || features.indexes.iter().any(is_awaited)
+    }
+
+    /// Whether every partition follows the declared features. An index that was added later may still be backfilling.
+    pub(super) fn is_settled(&self) -> bool {
+        let state = &self.settings.feature_state;
+        state.applied >= state.revision && !self.is_new()
+    }
+
+    fn status(&self) -> &'static str {
+        match self.record.status {
+            TableStatus::Active if self.is_new() => TableStatus::Creating.name(),
+            TableStatus::Active if !self.is_settled() => "UPDATING",
+            status => status.name(),
+        }
+    }
+
+    /// Each key attribute of the table and its indexes, once.
+    fn attribute_definitions(&self) -> Value {
+        let indexes = self.settings.features.indexes.iter();
+        let mut keys = Vec::<&KeyAttribute>::new();
+        for key in self.record.schema.keys().chain(indexes.flat_map(|index| index.schema.keys())) {
+            if !keys.contains(&key) {
+                keys.push(key);
+            }
+        }
+        let definition = |key: &KeyAttribute| json!({ "AttributeName": key.name, "AttributeType": key.key_type.name() });
+        keys.into_iter().map(definition).collect()
+    }
+
+    fn index_json(&self, index: &Index, context: &Context) -> Value {
+        let projection = match &index.projected {
+            Projected::All => json!({ "ProjectionType": "ALL" }),
+            Projected::KeysOnly => json!({ "ProjectionType": "KEYS_ONLY" }),
+            Projected::Include(names) => json!({ "ProjectionType": "INCLUDE", "NonKeyAttributes": names }),
+        };
+        let mut description = json!({
+            "IndexArn": context.index_arn(&self.record.name, &index.name),
+            "IndexName": index.name,
+            "KeySchema": key_schema_json(&index.schema),
+            "Projection": projection,
+        });
+        if let Some(totals) = self.index_totals.get(&index.name) {
+            description["IndexSizeBytes"] = json!(totals.bytes);
+            description["ItemCount"] = json!(totals.items);
+        }
+        if index.is_local {
+            return description;
+        }
+        description["ProvisionedThroughput"] = throughput_json(index.declared_capacity);
+        let status = match self.record.status {
+            TableStatus::Active if !self.is_ready(index) => TableStatus::Creating,
+            status => status,
+        };
+        description["IndexStatus"] = json!(status.name());
+        // DynamoDB shows it only for an index that was added to an existing table.
+        if status == TableStatus::Creating && self.status() != status.name() {
+            description["Backfilling"] = json!(true);
+        }
+        description
+    }
+
+    /// Adds the indexes and the stream to a `TableDescription`.
+    fn describe_features(&self, description: &mut Value, context: &Context) {
+        let TableSettings { features, feature_state, .. } = &self.settings;
+        for (member, is_local) in [("GlobalSecondaryIndexes", false), ("LocalSecondaryIndexes", true)] {
+            let indexes = features.indexes.iter().filter(|index| index.is_local == is_local);
+            let indexes: Vec<Value> = indexes.map(|index| self.index_json(index, context)).collect();
+            if !indexes.is_empty() {
+                description[member] = indexes.into();
+            }
+        }
+        if let Some(view) = features.stream_view {
+            description["StreamSpecification"] = json!({ "StreamEnabled": true, "StreamViewType": view.name() });
+        }
+        if let Some(stream) = feature_state.streams.last() {
+            description["LatestStreamArn"] = json!(context.stream_arn(&self.record.name, stream.created));
+            description["LatestStreamLabel"] = json!(stream_label(stream.created));
+        }
+    }
+
     /// The `TableDescription`.
     pub(super) fn to_json(&self, context: &Context) -> Value {
-        let Table { record, settings, totals } = self;
-        let definition = |key: &KeyAttribute| json!({ "AttributeName": key.name, "AttributeType": key.key_type.name() });
-        let element = |(key, role): (&KeyAttribute, &str)| json!({ "AttributeName": key.name, "KeyType": role });
-        let (mode, read_units, write_units) = match self.billing() {
-            Capacity::Provisioned { read_units, write_units } => {
-                ("PROVISIONED", read_units, write_units)
-            }
-            _ => ("PAY_PER_REQUEST", 0, 0),
-        };
+        let Table { record, settings, totals, .. } = self;
+        let billing = self.billing();
+        let mode = if billing == Capacity::OnDemand { "PAY_PER_REQUEST" } else { "PROVISIONED" };
         let class =
             if settings.infrequent_access { "STANDARD_INFREQUENT_ACCESS" } else { "STANDARD" };
         let id = format!("{:016x}{:016x}", record.id.0, record.created_unix_millis);
         let mut description = json!({
-            "AttributeDefinitions": key_attributes(record).map(definition).collect::<Value>(),
+            "AttributeDefinitions": self.attribute_definitions(),
             "BillingModeSummary": { "BillingMode": mode },
             "CreationDateTime": record.created_unix_millis as f64 / 1e3,
             "DeletionProtectionEnabled": settings.deletion_protection,
-            "KeySchema": key_attributes(record).zip(["HASH", "RANGE"]).map(element).collect::<Value>(),
-            "ProvisionedThroughput": {
-                "NumberOfDecreasesToday": 0,
-                "ReadCapacityUnits": read_units,
-                "WriteCapacityUnits": write_units,
-            },
+            "KeySchema": key_schema_json(&record.schema),
+            "ProvisionedThroughput": throughput_json(Some(billing)),
             "TableArn": context.table_arn(&record.name),
             "TableClassSummary": { "TableClass": class },
             "TableId": ([&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-")),
             "TableName": record.name,
-            "TableStatus": record.status.name(),
+            "TableStatus": self.status(),
         });
+        self.describe_features(&mut description, context);
         if let Some(totals) = totals {
             description["ItemCount"] = json!(totals.items);
             description["TableSizeBytes"] = json!(totals.bytes);
@@ -122,7 +225,7 @@ impl Table {
             let source = &restore.source_table;
             let mut summary = json!({
                 "RestoreDateTime": restore.unix_millis as f64 / 1e3,
-                "RestoreInProgress": record.status == TableStatus::Creating,
+                "RestoreInProgress": self.status() == TableStatus::Creating.name(),
                 "SourceTableArn": context.table_arn(source),
             });
             if let Some(id) = &restore.backup {

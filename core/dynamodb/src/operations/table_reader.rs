@@ -2,24 +2,63 @@
 //! a Scan for [`PageContent::Totals`] adds them up, with one request a partition.
 //!
 //! The partitions share one page's byte budget. A table within that budget is counted exactly; beyond it, partitions
-//! report the totals of their last checkpoint.
+//! report the totals of their last checkpoint. Each index's derived table is counted in the same way.
 
 use std::ops::ControlFlow;
 
+use forebay_core::derived::index_table_name;
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
 use forebay_core::message::{ErrorCode, Eventual, PageBudget, PageContent, ScanRequest};
 use forebay_core::table::TableStatus;
+use forebay_core::time::Nanos;
 
 use super::Next;
-use super::table_description::{Table, Totals};
+use super::table_description::{Table, Totals, describe_request};
 use crate::error::Result;
 use crate::native::{NativeReply, NativeRequest};
 
-/// Takes the replies that follow a [`describe_request`](super::table_description::describe_request).
+/// How often and how many times an operation checks whether its change of features has taken effect.
+const SETTLE_POLL_NANOS: u64 = 20 * Nanos::PER_MILLI;
+const SETTLE_POLLS_MAX: u32 = 250;
+
+/// Waits a few seconds at most until a table [is settled](Table::is_settled). The operation must send a
+/// [`describe_request`] whenever it starts.
+#[derive(Debug)]
+pub(super) struct Settling {
+    table: Table,
+    polls: u32,
+}
+
+impl Settling {
+    pub(super) fn new(table: Table) -> Settling {
+        Settling { table, polls: 0 }
+    }
+
+    /// The pause before the next poll, or None when the wait is over. A failed poll ends it, but is no error: the
+    /// change is stored, and a client must not repeat it.
+    pub(super) fn reply(&mut self, reply: &NativeReply) -> Option<Next> {
+        let table = Table::from_reply(reply, &self.table.record.name).ok();
+        self.table = table.filter(|it| it.record.id == self.table.record.id)?;
+        self.polls += 1;
+        (!self.table.is_settled() && self.polls < SETTLE_POLLS_MAX)
+            .then_some(Next::StartAfter { nanos: SETTLE_POLL_NANOS })
+    }
+
+    /// The latest description.
+    pub(super) fn table(&self) -> Table {
+        self.table.clone()
+    }
+}
+
+/// Takes the replies that follow a [`describe_request`].
 #[derive(Debug, Default)]
 pub(super) struct TableReader {
-    /// The table, while its partitions are being counted.
+    /// The table, while it is being counted.
     table: Option<Table>,
+    /// The index that is being counted, after the table itself.
+    index: Option<String>,
+    /// The id of the table or derived table; None while an index's is being looked up.
+    counted: Option<u64>,
     totals: Totals,
     /// The first hash of the next partition.
     hash_first: u64,
@@ -34,16 +73,16 @@ impl TableReader {
         name: &str,
     ) -> Result<ControlFlow<Table, Next>> {
         let Some(mut table) = self.table.take() else {
-            let table = Table::from_reply(reply, name)?;
-            *self = TableReader::default();
-            return Ok(match table.record.status {
-                TableStatus::Active => self.count_next(table, None),
-                _ => ControlFlow::Break(table),
-            });
+            return Ok(self.count(Table::from_reply(reply, name)?));
         };
+        if self.counted.is_none() {
+            self.counted = Table::from_reply(reply, name).ok().map(|it| it.record.id.0);
+            return Ok(self.count_next(table, None));
+        }
         let Ok((page, bytes)) = reply.read_page(String::new) else {
             // MemDS learns of a restored table just after its opening. Until then routers reject its items.
             if table.settings.restore.is_some()
+                && self.index.is_none()
                 && reply.error_code() == Some(ErrorCode::UnknownTable)
             {
                 table.record.status = TableStatus::Creating;
@@ -55,14 +94,38 @@ impl TableReader {
         if let Some(hash) = page.next_hash.as_ref() {
             self.hash_first = hash.to_native();
         } else if page.resume.is_none() {
-            return Ok(ControlFlow::Break(Table { totals: Some(self.totals), ..table }));
+            match self.index.take() {
+                Some(index) => drop(table.index_totals.insert(index, self.totals)),
+                None => table.totals = Some(self.totals),
+            }
+            return Ok(self.next_index(table));
         }
         Ok(self.count_next(table, page.resume.as_ref().map(|key| key.get())))
     }
 
+    /// Begins with a table that has been described.
+    pub(super) fn count(&mut self, table: Table) -> ControlFlow<Table, Next> {
+        let counted = (table.record.status == TableStatus::Active).then_some(table.record.id.0);
+        *self = TableReader { counted, ..TableReader::default() };
+        self.count_next(table, None)
+    }
+
+    fn next_index(&mut self, table: Table) -> ControlFlow<Table, Next> {
+        let mut indexes = table.settings.features.indexes.iter();
+        let next = indexes.find(|it| table.is_ready(it) && !table.index_totals.contains_key(&it.name));
+        let Some(index) = next.map(|index| index.name.clone()) else {
+            return ControlFlow::Break(table);
+        };
+        let describe = describe_request(&index_table_name(&table.record.name, &index));
+        *self = TableReader { table: Some(table), index: Some(index), ..TableReader::default() };
+        ControlFlow::Continue(describe)
+    }
+
     fn count_next(&mut self, table: Table, resume: Option<&[u8]>) -> ControlFlow<Table, Next> {
+        let Some(id) = self.counted else { return ControlFlow::Break(table) };
+        self.table = Some(table);
         let read = ScanRequest {
-            table: self.table.insert(table).record.id.0,
+            table: id,
             epoch: 0,
             hash_first: self.hash_first,
             hash_last: u64::MAX,

@@ -1,5 +1,6 @@
 //! TagResource, UntagResource and ListTagsOfResource.
 
+use forebay_core::derived;
 use forebay_core::table::{TableSettings, validate_table_name};
 use serde_json::{Value, json};
 
@@ -42,7 +43,7 @@ fn finish_with_arn(params: &mut Params<'_>) -> Result<String> {
     let arn =
         params.require("ResourceArn").sized_text("ResourceArn", 1..=1283)?.unwrap_or_default();
     params.finish()?;
-    let name = name_in_arn(&arn).filter(|name| validate_table_name(name).is_ok());
+    let name = name_in_arn(&arn).filter(|name| validate_table_name(name).is_ok() && derived::kind_of(name).is_none());
     let invalid = || {
         Error::validation(format!("Invalid TableArn: Invalid ResourceArn provided as input {arn}"))
     };

@@ -1,16 +1,17 @@
-//! UpdateTable, and the read-modify-write of a table's settings that the tag operations share with it.
+//! UpdateTable, and the read-modify-write of a table's settings that other operations share with it.
 
 use std::fmt::Debug;
 use std::ops::ControlFlow;
 
 use forebay_core::admission::Capacity;
 use forebay_core::message::{ConfigureTarget, ErrorCode};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::create_table::{Declared, read_named};
+use super::create_table::{Declared, Named, read_named};
+use super::index_definition::{self, IndexUpdate};
 use super::names::table_name;
 use super::table_description::{Table, configure_request, describe_request};
-use super::table_reader::TableReader;
+use super::table_reader::{Settling, TableReader};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
@@ -21,11 +22,24 @@ const CONFLICTS_MAX: u32 = 16;
 
 /// A change to a table's settings.
 pub(super) trait Change: Debug + Send + 'static {
-    /// Whether the response has the `TableDescription`; otherwise it is empty.
+    /// Whether the response has the `TableDescription`; otherwise it is [`Change::response`].
     const IS_DESCRIBED: bool = false;
 
     /// Changes `table.settings`. True if that declares a capacity.
     fn apply(&self, table: &mut Table) -> Result<bool>;
+
+    fn response(&self) -> Value {
+        json!({})
+    }
+}
+
+/// What the next reply is about.
+#[derive(Debug)]
+enum Stage {
+    Reading,
+    Storing { changes_features: bool },
+    Settling(Box<Settling>),
+    Counting,
 }
 
 /// Reads the settings and stores their next revision; starts again if another change came first.
@@ -33,19 +47,41 @@ pub(super) trait Change: Debug + Send + 'static {
 struct Modify<C> {
     name: String,
     change: C,
-    is_storing: bool,
+    stage: Stage,
     conflicts: u32,
     reader: TableReader,
 }
 
 pub(super) fn modify(name: String, change: impl Change) -> Parsed {
-    Ok(Box::new(Modify {
-        name,
-        change,
-        is_storing: false,
-        conflicts: 0,
-        reader: TableReader::default(),
-    }))
+    let (stage, reader) = (Stage::Reading, TableReader::default());
+    Ok(Box::new(Modify { name, change, stage, conflicts: 0, reader }))
+}
+
+impl<C: Change> Modify<C> {
+    fn store(&mut self, context: &Context, mut table: Table) -> Result<Next> {
+        let before = table.settings.features.clone();
+        let enforce_capacity = self.change.apply(&mut table)? && context.options.enforce_capacity;
+        let Table { record, mut settings, .. } = table;
+        settings.features.validate(&record.schema).map_err(Error::invalid_parameter)?;
+        settings.revision += 1;
+        self.stage = Stage::Storing { changes_features: settings.features != before };
+        Ok(configure_request(ConfigureTarget::Existing(record.id.0), &settings, enforce_capacity))
+    }
+
+    fn finish(&mut self, context: &Context, table: Table) -> Next {
+        if !C::IS_DESCRIBED {
+            return Next::json(&self.change.response());
+        }
+        self.stage = Stage::Counting;
+        described(context, self.reader.count(table))
+    }
+}
+
+fn described(context: &Context, counted: ControlFlow<Table, Next>) -> Next {
+    match counted {
+        ControlFlow::Continue(next) => next,
+        ControlFlow::Break(table) => Next::json(&json!({ "TableDescription": table.to_json(context) })),
+    }
 }
 
 impl<C: Change> Operation for Modify<C> {
@@ -54,76 +90,115 @@ impl<C: Change> Operation for Modify<C> {
     }
 
     fn start(&mut self, _: &Context) -> Result<Next> {
-        self.is_storing = false;
         Ok(describe_request(&self.name))
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
-        if reply.error_code() == Some(ErrorCode::ConditionFailed) {
-            self.conflicts += 1;
-            return match self.conflicts < CONFLICTS_MAX {
-                true => self.start(context),
-                false => Err(Error::new(
-                    Exception::LimitExceeded,
-                    "Too many concurrent changes to this table",
-                )),
-            };
-        }
-        if self.is_storing && C::IS_DESCRIBED {
-            return Ok(match self.reader.reply(reply, &self.name)? {
-                ControlFlow::Continue(next) => next,
-                ControlFlow::Break(table) => {
-                    Next::json(&json!({ "TableDescription": table.to_json(context) }))
+        match &mut self.stage {
+            Stage::Reading => self.store(context, Table::from_reply(reply, &self.name)?),
+            Stage::Storing { .. } if reply.error_code() == Some(ErrorCode::ConditionFailed) => {
+                self.conflicts += 1;
+                self.stage = Stage::Reading;
+                match self.conflicts < CONFLICTS_MAX {
+                    true => self.start(context),
+                    false => Err(Error::new(
+                        Exception::LimitExceeded,
+                        "Too many concurrent changes to this table",
+                    )),
                 }
-            });
+            }
+            Stage::Storing { changes_features } => {
+                let table = Table::from_reply(reply, &self.name)?;
+                if !*changes_features || table.is_settled() {
+                    return Ok(self.finish(context, table));
+                }
+                self.stage = Stage::Settling(Box::new(Settling::new(table)));
+                self.start(context)
+            }
+            Stage::Settling(settling) => {
+                if let Some(pause) = settling.reply(reply) {
+                    return Ok(pause);
+                }
+                let table = settling.table();
+                Ok(self.finish(context, table))
+            }
+            Stage::Counting => Ok(described(context, self.reader.reply(reply, &self.name)?)),
         }
-        let mut table = Table::from_reply(reply, &self.name)?;
-        if std::mem::replace(&mut self.is_storing, true) {
-            return Ok(Next::json(&json!({})));
-        }
-        let enforce_capacity = self.change.apply(&mut table)? && context.options.enforce_capacity;
-        table.settings.revision += 1;
-        Ok(configure_request(
-            ConfigureTarget::Existing(table.record.id.0),
-            &table.settings,
-            enforce_capacity,
-        ))
     }
+}
+
+/// What an UpdateTable asks for.
+#[derive(Debug)]
+struct Update {
+    declared: Declared,
+    /// They matter only to a new index, and tools send them with every update.
+    attribute_types: Named,
+    indexes: Vec<IndexUpdate>,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let name = table_name(params)?;
-    // They matter only to new indexes, and tools send them with every update.
-    read_named(params, "AttributeDefinitions")?;
+    let attribute_types = read_named(params, "AttributeDefinitions")?.unwrap_or_default();
     let declared = Declared::read(params)?;
-    params.check_constraints()?;
-    if params
-        .list("GlobalSecondaryIndexUpdates", 0..=usize::MAX)?
-        .is_some_and(|list| !list.is_empty())
-    {
-        return Err(Error::unsupported("secondary indexes (GlobalSecondaryIndexUpdates)"));
-    }
-    params.reject_unread()?;
+    let indexes = IndexUpdate::read_all(params)?;
     declared.check_supported()?;
+    declared.stream_view()?;
     if !declared.has_billing()
+        && !declared.has_stream()
+        && indexes.is_empty()
         && declared.infrequent_access.or(declared.deletion_protection).is_none()
     {
         return Err(Error::validation(
-            "At least one of ProvisionedThroughput, BillingMode, TableClass or DeletionProtectionEnabled is required",
+            "At least one of ProvisionedThroughput, BillingMode, StreamSpecification, GlobalSecondaryIndexUpdates, \
+             TableClass or DeletionProtectionEnabled is required",
         ));
     }
-    modify(name, declared)
+    modify(name, Update { declared, attribute_types, indexes })
 }
 
-impl Change for Declared {
+impl Update {
+    fn apply_to_indexes(&self, table: &mut Table, was_on_demand: bool) -> Result<()> {
+        let billing = table.billing();
+        let (features, schema) = (&mut table.settings.features, &table.record.schema);
+        for update in &self.indexes {
+            update.apply(features, schema, &self.attribute_types, billing)?;
+        }
+        if was_on_demand == (billing == Capacity::OnDemand) {
+            return Ok(());
+        }
+        // Global indexes follow their table's billing mode, and a provisioned one needs its own throughput.
+        for index in features.indexes.iter_mut().filter(|index| !index.is_local) {
+            if !was_on_demand || !matches!(index.declared_capacity, Some(Capacity::Provisioned { .. })) {
+                index.declared_capacity = Some(index_definition::capacity(&index.name, None, billing)?);
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_to_stream(&self, table: &mut Table) -> Result<()> {
+        let (current, name) = (&mut table.settings.features.stream_view, &table.record.name);
+        let problem = match (*current, self.declared.stream_view()?) {
+            (Some(_), Some(_)) => "Table already has an enabled stream",
+            (None, None) => "Table has no stream to disable",
+            (_, view) => {
+                *current = view;
+                return Ok(());
+            }
+        };
+        Err(Error::validation(format!("{problem}: TableName: {name}")))
+    }
+}
+
+impl Change for Update {
     const IS_DESCRIBED: bool = true;
 
     fn apply(&self, table: &mut Table) -> Result<bool> {
-        if self.has_billing() {
-            let current = table.billing();
-            let capacity = self.capacity(current == Capacity::OnDemand)?;
+        let (declared, current) = (&self.declared, table.billing());
+        if declared.has_billing() {
+            let capacity = declared.capacity(current == Capacity::OnDemand)?;
             if let Capacity::Provisioned { read_units, write_units } = capacity
                 && capacity == current
+                && self.indexes.is_empty()
             {
                 return Err(Error::validation(format!(
                     "The provisioned throughput for the table will not change. The requested value equals the current \
@@ -135,10 +210,13 @@ impl Change for Declared {
             }
             table.settings.declared_capacity = Some(capacity);
         }
+        self.apply_to_indexes(table, current == Capacity::OnDemand)?;
+        if declared.has_stream() {
+            self.apply_to_stream(table)?;
+        }
         let settings = &mut table.settings;
-        settings.infrequent_access = self.infrequent_access.unwrap_or(settings.infrequent_access);
-        settings.deletion_protection =
-            self.deletion_protection.unwrap_or(settings.deletion_protection);
-        Ok(self.has_billing())
+        settings.infrequent_access = declared.infrequent_access.unwrap_or(settings.infrequent_access);
+        settings.deletion_protection = declared.deletion_protection.unwrap_or(settings.deletion_protection);
+        Ok(declared.has_billing())
     }
 }

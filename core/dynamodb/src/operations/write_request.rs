@@ -44,7 +44,7 @@ impl WriteRequest {
         let key_of = if matches!(self.action, Action::Put) { key_of_item } else { key_of_key };
         key_of(table, &self.attributes)?;
         if let Action::Update(update) = &self.action
-            && let Some(name) = find_key_attribute(table, &update.targets)
+            && let Some(name) = find_key_attribute(&table.schema, &update.targets)
         {
             return Err(Error::invalid_parameter(format_args!(
                 "Cannot update attribute {name}. This attribute is part of the key"

@@ -1,0 +1,274 @@
+//! Secondary indexes as CreateTable and UpdateTable declare them.
+
+use forebay_core::admission::Capacity;
+use forebay_core::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
+use forebay_core::table::{
+    Features, GLOBAL_INDEXES_MAX, Index, KeySchema, LOCAL_INDEXES_MAX, Projected,
+};
+
+use super::create_table::{Named, key_schema, provisioned, read_named, read_throughput};
+use super::names::optional_name;
+use crate::error::{Error, Exception, Result};
+use crate::json::Params;
+
+/// Names in one `NonKeyAttributes`.
+const INCLUDED_MAX: usize = 20;
+
+/// One index of a request, before it is checked against its table.
+#[derive(Debug)]
+pub(super) struct Definition {
+    name: String,
+    is_local: bool,
+    keys: Named,
+    projection_type: Option<&'static str>,
+    included: Option<Vec<String>>,
+    throughput: Option<(u64, u64)>,
+}
+
+fn index_name(params: &mut Params<'_>) -> Result<String> {
+    Ok(optional_name(params.require("IndexName"), "IndexName")?.unwrap_or_default())
+}
+
+impl Definition {
+    /// The result is meaningless after a violation.
+    fn read(params: &mut Params<'_>, is_local: bool) -> Result<Definition> {
+        let name = index_name(params)?;
+        let keys = read_named(params.require("KeySchema"), "KeySchema")?.unwrap_or_default();
+        let (mut projection_type, mut included) = (None, None::<Vec<String>>);
+        if let Some(mut projection) = params.require("Projection").object("Projection")? {
+            projection_type =
+                projection.choice("ProjectionType", &["ALL", "INCLUDE", "KEYS_ONLY"])?;
+            included = projection.get("NonKeyAttributes")?;
+            if let Some(names) = &included {
+                let shown = format!("[{}]", names.join(", "));
+                projection.check_length("NonKeyAttributes", &shown, names.len(), 1..=INCLUDED_MAX);
+                for name in names {
+                    let length = 1..=KEY_ATTRIBUTE_NAME_BYTES_MAX;
+                    projection.check_length("NonKeyAttributes", name, name.len(), length);
+                }
+            }
+            projection.reject_unread()?;
+        }
+        let throughput = match is_local {
+            true => None,
+            false => read_throughput(params, "ProvisionedThroughput")?,
+        };
+        Ok(Definition { name, is_local, keys, projection_type, included, throughput })
+    }
+
+    fn projected(&self) -> Result<Projected> {
+        let problem = match (self.projection_type, &self.included) {
+            (Some("INCLUDE"), Some(names)) => return Ok(Projected::Include(names.clone())),
+            (Some("ALL"), None) => return Ok(Projected::All),
+            (Some("KEYS_ONLY"), None) => return Ok(Projected::KeysOnly),
+            (None, _) => "Unknown ProjectionType: null".to_owned(),
+            (Some(kind), None) => {
+                format!("ProjectionType is {kind}, but NonKeyAttributes is not specified")
+            }
+            (Some(kind), Some(_)) => {
+                format!("ProjectionType is {kind}, but NonKeyAttributes is specified")
+            }
+        };
+        Err(Error::invalid_parameter(problem))
+    }
+
+    fn index(&self, table: &KeySchema, types: &Named, billing: Capacity) -> Result<Index> {
+        let (name, is_local) = (self.name.clone(), self.is_local);
+        let schema = key_schema(&self.keys, types)?;
+        let declared_capacity = match is_local {
+            true => check_local(&name, &schema, table).map(|()| None)?,
+            false => Some(capacity(&name, self.throughput, billing)?),
+        };
+        Ok(Index { name, schema, projected: self.projected()?, is_local, declared_capacity })
+    }
+}
+
+fn check_local(name: &str, index: &KeySchema, table: &KeySchema) -> Result<()> {
+    let (index_key, table_key) = (&index.partition.name, &table.partition.name);
+    Err(Error::invalid_parameter(if table.sort.is_none() {
+        "Table KeySchema does not have a range key, which is required when specifying a LocalSecondaryIndex".to_owned()
+    } else if index.sort.is_none() {
+        format!("Index KeySchema does not have a range key for index: {name}")
+    } else if index_key != table_key {
+        format!(
+            "Index KeySchema does not have the same leading hash key as table KeySchema for index: {name}. index \
+             hash key: {index_key}, table hash key: {table_key}"
+        )
+    } else {
+        return Ok(());
+    }))
+}
+
+/// The capacity of a global index. It has its table's billing mode.
+pub(super) fn capacity(
+    name: &str,
+    throughput: Option<(u64, u64)>,
+    billing: Capacity,
+) -> Result<Capacity> {
+    match (billing == Capacity::OnDemand, throughput) {
+        (true, None) => Ok(Capacity::OnDemand),
+        (false, Some(units)) => provisioned(units),
+        (true, Some(_)) => Err(Error::invalid_parameter(format_args!(
+            "ProvisionedThroughput should not be specified for index: {name} when BillingMode is PAY_PER_REQUEST"
+        ))),
+        (false, None) => Err(Error::invalid_parameter(format_args!(
+            "ProvisionedThroughput must be specified for index: {name}"
+        ))),
+    }
+}
+
+/// `LocalSecondaryIndexes` and `GlobalSecondaryIndexes`, each with its name.
+#[derive(Debug)]
+pub(super) struct Definitions(Vec<(&'static str, Vec<Definition>)>);
+
+impl Definitions {
+    pub(super) fn read(params: &mut Params<'_>) -> Result<Definitions> {
+        let mut lists = Vec::new();
+        for (name, is_local) in [("LocalSecondaryIndexes", true), ("GlobalSecondaryIndexes", false)]
+        {
+            let list = params.objects(name, 0..=usize::MAX, |it| Definition::read(it, is_local))?;
+            lists.extend(list.map(|list| (name, list)));
+        }
+        Ok(Definitions(lists))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The indexes of a new table.
+    pub(super) fn indexes(
+        &self,
+        table: &KeySchema,
+        types: &Named,
+        billing: Capacity,
+    ) -> Result<Vec<Index>> {
+        let mut indexes = Vec::<Index>::new();
+        for (parameter, list) in &self.0 {
+            let invalid = |problem| Err(Error::invalid_parameter(problem));
+            match list.first().map(|first| first.is_local) {
+                None => return invalid(format!("List of {parameter} is empty")),
+                Some(true) if list.len() > LOCAL_INDEXES_MAX => {
+                    return invalid(format!(
+                        "Number of LocalSecondaryIndexes exceeds per-table limit of {LOCAL_INDEXES_MAX}"
+                    ));
+                }
+                Some(false) if list.len() > GLOBAL_INDEXES_MAX => {
+                    return invalid(format!(
+                        "GlobalSecondaryIndex count exceeds the per-table limit of {GLOBAL_INDEXES_MAX}"
+                    ));
+                }
+                Some(_) => {}
+            }
+            for definition in list {
+                if indexes.iter().any(|other| other.name == definition.name) {
+                    return invalid(format!("Duplicate index name: {}", definition.name));
+                }
+                indexes.push(definition.index(table, types, billing)?);
+            }
+        }
+        Ok(indexes)
+    }
+}
+
+/// One action of `GlobalSecondaryIndexUpdates`.
+#[derive(Debug)]
+pub(super) enum IndexUpdate {
+    Create(Definition),
+    Update { name: String, throughput: Option<(u64, u64)> },
+    Delete { name: String },
+}
+
+impl IndexUpdate {
+    /// Reads the request's last parameter.
+    pub(super) fn read_all(params: &mut Params<'_>) -> Result<Vec<IndexUpdate>> {
+        let elements =
+            params.objects("GlobalSecondaryIndexUpdates", 0..=usize::MAX, IndexUpdate::read)?;
+        params.finish()?;
+        let elements = elements.unwrap_or_default();
+        if elements.iter().any(Vec::is_empty) {
+            return Err(Error::invalid_parameter(
+                "One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create, \
+                 GlobalSecondaryIndexUpdate.Delete must not be null",
+            ));
+        }
+        let updates: Vec<IndexUpdate> = elements.into_iter().flatten().collect();
+        let mut names = std::collections::BTreeSet::new();
+        if let Some(name) = updates.iter().map(IndexUpdate::name).find(|it| !names.insert(*it)) {
+            return Err(Error::invalid_parameter(format_args!(
+                "Only one global secondary index update per index is allowed simultaneously. Index: {name}"
+            )));
+        }
+        if updates.iter().filter(|it| !matches!(it, IndexUpdate::Update { .. })).count() > 1 {
+            return Err(Error::new(
+                Exception::LimitExceeded,
+                "Subscriber limit exceeded: Only 1 online index can be created or deleted simultaneously per table",
+            ));
+        }
+        Ok(updates)
+    }
+
+    fn read(element: &mut Params<'_>) -> Result<Vec<IndexUpdate>> {
+        let mut updates = Vec::new();
+        for action in ["Update", "Create", "Delete"] {
+            let Some(params) = &mut element.object(action)? else { continue };
+            updates.push(match action {
+                "Create" => IndexUpdate::Create(Definition::read(params, false)?),
+                "Delete" => IndexUpdate::Delete { name: index_name(params)? },
+                _ => {
+                    let (name, units) = (index_name(params)?, "ProvisionedThroughput");
+                    let throughput = read_throughput(params.require(units), units)?;
+                    IndexUpdate::Update { name, throughput }
+                }
+            });
+            params.reject_unread()?;
+        }
+        Ok(updates)
+    }
+
+    fn name(&self) -> &str {
+        let (IndexUpdate::Create(Definition { name, .. })
+        | IndexUpdate::Update { name, .. }
+        | IndexUpdate::Delete { name }) = self;
+        name
+    }
+
+    /// Changes the indexes of a table with this schema and billing mode.
+    pub(super) fn apply(
+        &self,
+        features: &mut Features,
+        table: &KeySchema,
+        types: &Named,
+        billing: Capacity,
+    ) -> Result<()> {
+        let name = self.name();
+        let global = features.indexes.iter().position(|it| it.name == name && !it.is_local);
+        match (self, global) {
+            (IndexUpdate::Create(_), _) if features.index(name).is_some() => {
+                return Err(Error::validation(
+                    "Attempting to create an index which already exists",
+                ));
+            }
+            (IndexUpdate::Create(definition), _) => {
+                if features.indexes.iter().filter(|it| !it.is_local).count() >= GLOBAL_INDEXES_MAX {
+                    let message = format!(
+                        "Subscriber limit exceeded: Number of global secondary indexes exceeds per-table limit of \
+                         {GLOBAL_INDEXES_MAX}"
+                    );
+                    return Err(Error::new(Exception::LimitExceeded, message));
+                }
+                features.indexes.push(definition.index(table, types, billing)?);
+            }
+            (IndexUpdate::Update { throughput, .. }, Some(at)) => {
+                features.indexes[at].declared_capacity =
+                    Some(capacity(name, *throughput, billing)?);
+            }
+            (IndexUpdate::Delete { .. }, Some(at)) => drop(features.indexes.remove(at)),
+            (_, None) => {
+                let message = format!("Requested resource not found: Index: {name} not found");
+                return Err(Error::new(Exception::ResourceNotFound, message));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,173 @@
+//! What a Query or Scan of a secondary index adds to a [page](super::page): the index's rules, its keys, and the
+//! barrier before a strongly consistent read.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use forebay_core::expression::Projection;
+use forebay_core::item::{ItemRef, ItemWriter};
+use forebay_core::key::KeyBuf;
+use forebay_core::message::{PageBudget, PageContent, QueryRequest, ScanRequest};
+use forebay_core::table::{Derived, Index, KeySchema, Projected, TableRecord};
+
+use super::Context;
+use super::clauses::Clauses;
+use super::key::{key_mismatch, key_of_part};
+use super::table_description::Table;
+use crate::error::{Error, Result};
+use crate::native::{NativeRequest, unreadable};
+
+/// An index as MemDS describes it. The description may be stale.
+#[derive(Clone, Debug)]
+pub(crate) struct IndexTable {
+    /// The derived table that holds it.
+    pub(crate) record: Arc<TableRecord>,
+    pub(crate) derived: Arc<Derived>,
+}
+
+/// An index of the table that a call has resolved.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IndexRead<'a> {
+    pub(super) index: &'a Index,
+    pub(super) table_id: u64,
+    derived: &'a Derived,
+    base: &'a TableRecord,
+}
+
+impl<'a> IndexRead<'a> {
+    /// None if the call names no index, or MemDS knows none of this table.
+    pub(super) fn of(context: &'a Context) -> Option<IndexRead<'a>> {
+        let (IndexTable { record, derived }, base) = (context.index.as_ref()?, &context.tables[0]);
+        let index = derived.index.as_ref().filter(|_| derived.table == base.id.0)?;
+        Some(IndexRead { index, table_id: record.id.0, derived, base })
+    }
+
+    pub(super) fn is_ready(self) -> bool {
+        self.derived.is_ready
+    }
+
+    /// Whether the system group's `table` has this very index.
+    pub(super) fn is_in(self, table: &Table) -> bool {
+        let state = table.settings.feature_state.indexes.get(&self.index.name);
+        table.record.id == self.base.id
+            && state.is_some_and(|state| state.created == self.derived.created)
+    }
+
+    /// The table's and the index's key attributes.
+    fn key_names(self) -> BTreeSet<&'a str> {
+        let schemas: [&KeySchema; 2] = [&self.base.schema, &self.index.schema];
+        schemas.into_iter().flat_map(KeySchema::keys).map(|key| key.name.as_str()).collect()
+    }
+
+    /// Checks what a request selects, and returns the projection to read the index's rows with.
+    pub(super) fn projection(
+        self,
+        select: Option<&str>,
+        clauses: &Clauses,
+    ) -> Result<Option<Projection>> {
+        let Index { name, projected, is_local, .. } = self.index;
+        let wants_all = select == Some("ALL_ATTRIBUTES");
+        if *projected == Projected::All {
+            return Ok(clauses.projection.clone());
+        }
+        if *is_local {
+            if wants_all || clauses.projection.is_some() {
+                return Ok(clauses.projection.clone());
+            }
+            // Its rows are complete items.
+            let mut names = self.key_names();
+            if let Projected::Include(included) = projected {
+                names.extend(included.iter().map(String::as_str));
+            }
+            return Projection::new(names).map(Some).map_err(|_| unreadable());
+        }
+        if wants_all {
+            return Err(Error::invalid_parameter(format_args!(
+                "Select type ALL_ATTRIBUTES is not supported for global secondary index {name} because its \
+                 projection type is not ALL"
+            )));
+        }
+        let wanted = clauses.projection_attributes.iter().map(String::as_str);
+        let missing: BTreeSet<&str> =
+            wanted.filter(|it| !self.index.projects(&self.base.schema, it)).collect();
+        match missing.is_empty() {
+            true => Ok(clauses.projection.clone()),
+            false => Err(Error::invalid_parameter(format_args!(
+                "Global secondary index {name} does not project [{}]",
+                Vec::from_iter(missing).join(", ")
+            ))),
+        }
+    }
+
+    /// An `ExclusiveStartKey` as a key of the index's schema, and as the encoded key of its row.
+    pub(super) fn start_key(self, attributes: &[u8]) -> Result<(KeyBuf, Vec<u8>)> {
+        let (seed, item) = (&self.base.hash_seed, ItemRef::trusted(attributes));
+        if item.len() != self.key_names().len() {
+            return Err(key_mismatch());
+        }
+        let item_key = key_of_part(&self.base.schema, seed, item)?;
+        let index_key = key_of_part(&self.index.schema, seed, item)?;
+        let row_key = self.index.row_key(seed, item_key.as_bytes(), item);
+        Ok((index_key, row_key.map_err(|_| key_mismatch())?))
+    }
+
+    /// The `LastEvaluatedKey` of a row.
+    pub(super) fn last_key(self, row: ItemRef<'_>) -> Result<Vec<u8>> {
+        let mut key = Vec::new();
+        let mut writer = ItemWriter::new(&mut key);
+        for name in self.key_names() {
+            let value = row.get_encoded(name).ok_or_else(unreadable)?;
+            writer.push_encoded(name, value).map_err(|_| unreadable())?;
+        }
+        writer.finish().map_err(|_| unreadable())?;
+        Ok(key)
+    }
+
+    /// The request that returns once one partition of the table has delivered its writes to the index: that of a
+    /// query's partition key if the index is local, and otherwise that of `hash_first`.
+    pub(super) fn barrier(
+        self,
+        partition_key: Option<&[u8]>,
+        hash_first: u64,
+        resume: Option<&[u8]>,
+    ) -> NativeRequest {
+        let budget = PageBudget { content: PageContent::Delivered, ..PageBudget::default() };
+        let (table, epoch, limit, filter, projection) = (self.base.id.0, 0, 0, None, None);
+        let Some(partition_key) = partition_key.filter(|_| self.index.is_local) else {
+            // A row's hash differs from its item's if the partition key is long, so no segment narrows this.
+            let hash_last = u64::MAX;
+            let scan =
+                ScanRequest { table, epoch, hash_first, hash_last, limit, filter, projection, resume };
+            return NativeRequest::with_budget(budget, &scan);
+        };
+        let query = QueryRequest {
+            table,
+            epoch,
+            partition_key,
+            sort_key: None,
+            descending: false,
+            limit,
+            filter,
+            projection,
+            resume,
+            consistent: true,
+        };
+        NativeRequest::with_budget(budget, &query)
+    }
+}
+
+/// Fails unless the system group's `table` has an index of this name that serves reads.
+pub(super) fn check_readable(table: &Table, name: &str) -> Result<()> {
+    let Some(index) = table.settings.features.index(name) else {
+        return Err(Error::validation(format!(
+            "The table does not have the specified index: {name}"
+        )));
+    };
+    let kind = if index.is_local { "local" } else { "global" };
+    match table.is_ready(index) {
+        true => Ok(()),
+        false => Err(Error::validation(format!(
+            "Cannot read from backfilling {kind} secondary index: {name}"
+        ))),
+    }
+}
