@@ -44,6 +44,12 @@ pub enum BackupAction {
         capacity: Option<Capacity>,
         /// That capacity is also enforced.
         enforce_capacity: bool,
+        /// The new table has none of the source's global indexes.
+        #[serde(default)]
+        without_global_indexes: bool,
+        /// The same for local indexes.
+        #[serde(default)]
+        without_local_indexes: bool,
     },
 }
 

@@ -13,7 +13,9 @@
 
 use std::fmt::Display;
 
-use forebay_core::expression::{Comparison, IN_CHOICES_MAX, Operand, Path, Projection, ValueType};
+use forebay_core::expression::{
+    Comparison, IN_CHOICES_MAX, Operand, Path, Projection, Step, ValueType,
+};
 use forebay_core::item::Value;
 
 use super::Placeholders;

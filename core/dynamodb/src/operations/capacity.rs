@@ -35,7 +35,13 @@ impl Report {
     }
 
     /// The same for a read of an index, which costs the table itself nothing.
-    pub(super) fn write_for_index(self, body: &mut ObjectWriter, table_name: &str, index: &Index, units: Units) {
+    pub(super) fn write_for_index(
+        self,
+        body: &mut ObjectWriter,
+        table_name: &str,
+        index: &Index,
+        units: Units,
+    ) {
         if self != Report::Indexes {
             return self.write(body, table_name, units);
         }

@@ -103,7 +103,11 @@ impl<'a> Source<'a> {
             match clause {
                 Clause::Update => clauses.update = Some(parse_update(text, &mut placeholders)?),
                 Clause::Projection => {
-                    clauses.projection = Some(parse_projection(text, &mut placeholders, &mut clauses.projection_attributes)?)
+                    clauses.projection = Some(parse_projection(
+                        text,
+                        &mut placeholders,
+                        &mut clauses.projection_attributes,
+                    )?)
                 }
                 Clause::Key => {
                     clauses.key = Some(KeyCondition::new(parse_condition(
@@ -127,7 +131,10 @@ impl<'a> Source<'a> {
                     clauses.key = Some(KeyCondition::new(legacy::key_condition(tests)?)?)
                 }
                 Legacy::Update(actions) => clauses.update = Some(legacy::update(actions)?),
-                Legacy::Projection(names) => clauses.projection = Some(legacy::projection(names, &mut clauses.projection_attributes)?),
+                Legacy::Projection(names) => {
+                    clauses.projection =
+                        Some(legacy::projection(names, &mut clauses.projection_attributes)?)
+                }
                 Legacy::Tests(tests) => {
                     let node = legacy::condition(tests, joiner.take())?;
                     let attributes = &mut clauses.condition_attributes;

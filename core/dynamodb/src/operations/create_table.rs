@@ -7,7 +7,10 @@ use forebay_core::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
 use forebay_core::message::{
     ArchivedTableReply, ConfigureTarget, CreateTableRequest, ErrorCode, Kind,
 };
-use forebay_core::table::{Features, Index, KeyAttribute, KeySchema, KeyType, StreamView, TableRecord, TableSettings, TableStatus};
+use forebay_core::table::{
+    Features, Index, KeyAttribute, KeySchema, KeyType, StreamView, TableRecord, TableSettings,
+    TableStatus,
+};
 use serde_json::json;
 
 use super::index_definition::Definitions;
@@ -113,7 +116,10 @@ impl Declared {
 }
 
 /// Reads optional read and write units.
-pub(super) fn read_throughput(params: &mut Params<'_>, parameter: &str) -> Result<Option<(u64, u64)>> {
+pub(super) fn read_throughput(
+    params: &mut Params<'_>,
+    parameter: &str,
+) -> Result<Option<(u64, u64)>> {
     let Some(mut units) = params.object(parameter)? else { return Ok(None) };
     // dynamodb-admin sends them as strings, which DynamoDB Local accepts.
     let mut count = |name| units.require(name).quotable_integer(name, 1..=i64::MAX);

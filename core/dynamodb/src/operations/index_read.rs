@@ -136,8 +136,16 @@ impl<'a> IndexRead<'a> {
         let Some(partition_key) = partition_key.filter(|_| self.index.is_local) else {
             // A row's hash differs from its item's if the partition key is long, so no segment narrows this.
             let hash_last = u64::MAX;
-            let scan =
-                ScanRequest { table, epoch, hash_first, hash_last, limit, filter, projection, resume };
+            let scan = ScanRequest {
+                table,
+                epoch,
+                hash_first,
+                hash_last,
+                limit,
+                filter,
+                projection,
+                resume,
+            };
             return NativeRequest::with_budget(budget, &scan);
         };
         let query = QueryRequest {

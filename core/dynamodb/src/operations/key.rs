@@ -40,7 +40,11 @@ pub(super) fn key_of_key(table: &TableRecord, attributes: &[u8]) -> Result<KeyBu
 }
 
 /// The encoded key that some of these attributes make up.
-pub(super) fn key_of_part(schema: &KeySchema, seed: &[u8; 16], attributes: ItemRef<'_>) -> Result<KeyBuf> {
+pub(super) fn key_of_part(
+    schema: &KeySchema,
+    seed: &[u8; 16],
+    attributes: ItemRef<'_>,
+) -> Result<KeyBuf> {
     let mut key = KeyBuf::new();
     let extracted = schema.extract_from_item(seed, attributes, &mut key);
     extracted.map(|()| key).map_err(|error| value_error(schema, error))
@@ -57,7 +61,10 @@ pub(crate) fn check_key_bytes(key: &KeyAttribute, part: KeyPart, bytes: &[u8]) -
 }
 
 /// The first of `names` that is a key attribute.
-pub(super) fn find_key_attribute<'n>(schema: &KeySchema, names: &'n [String]) -> Option<&'n String> {
+pub(super) fn find_key_attribute<'n>(
+    schema: &KeySchema,
+    names: &'n [String],
+) -> Option<&'n String> {
     names.iter().find(|name| schema.keys().any(|key| key.name == **name))
 }
 

@@ -51,7 +51,9 @@ pub(super) fn backup_arn(
 ) -> Result<Option<(String, String)>> {
     let Some(arn) = params.sized_text(parameter, 37..=1024)? else { return Ok(None) };
     match name_in_arn(&arn).and_then(|path| path.split_once("/backup/")) {
-        Some((table, id)) if is_well_formed(table) && is_well_formed(id) && derived::kind_of(table).is_none() => {
+        Some((table, id))
+            if is_well_formed(table) && is_well_formed(id) && derived::kind_of(table).is_none() =>
+        {
             Ok(Some((table.to_owned(), id.to_owned())))
         }
         _ => params
@@ -91,7 +93,11 @@ fn check_name(params: &Params<'_>, parameter: &str, name: &str) {
         );
     }
     if derived::kind_of(name).is_some() {
-        params.violation(parameter, Some(&name), "not name an internal table of an index or stream");
+        params.violation(
+            parameter,
+            Some(&name),
+            "not name an internal table of an index or stream",
+        );
     }
     let length = name.encode_utf16().count();
     params.check_length(parameter, &name, length, TABLE_NAME_BYTES_MIN..=TABLE_NAME_BYTES_MAX);

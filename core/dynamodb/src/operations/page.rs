@@ -37,7 +37,9 @@ enum Stage {
     /// The table's settings: MemDS has no such index, or none that is ready, and may be behind.
     Describing,
     /// The delivery of the table's earlier writes to the index, in the partition of this hash.
-    Barrier { hash_first: u64 },
+    Barrier {
+        hash_first: u64,
+    },
     Reading,
 }
 
@@ -187,7 +189,8 @@ impl Page {
             Some(index) => index.start_key(key),
             None => key_of_key(table, key).map(|key| (key.clone(), key.as_bytes().to_vec())),
         });
-        let (start, resume) = start.transpose().map_err(|error| invalid_start(&error.message))?.unzip();
+        let (start, resume) =
+            start.transpose().map_err(|error| invalid_start(&error.message))?.unzip();
         self.progress = Progress { resume, ..Progress::default() };
         match &mut self.range {
             Range::Query { partition_key, sort_key, .. } => {
@@ -207,7 +210,8 @@ impl Page {
             }
             Range::Scan { segment, segments } => {
                 let (first, last) = even_range(*segment, *segments);
-                let start_hash = self.progress.resume.as_ref().map(|key| KeyRef::trusted(key).hash());
+                let start_hash =
+                    self.progress.resume.as_ref().map(|key| KeyRef::trusted(key).hash());
                 if start_hash.is_some_and(|hash| !(first..=last).contains(&hash)) {
                     return Err(invalid_start(&format!(
                         "Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct Segment. \
@@ -262,8 +266,7 @@ impl Page {
         let table = index.map_or(base.id.0, |index| index.table_id);
         let (epoch, consistent) = (0, self.is_strong(context));
         let limit = self.limit.map_or(0, |limit| (limit - scanned_count) as u32);
-        let (filter, projection) =
-            (self.clauses.condition.clone(), self.projection.clone());
+        let (filter, projection) = (self.clauses.condition.clone(), self.projection.clone());
         let resume = self.progress.resume.as_deref();
         Next::send(match &self.range {
             Range::Query { descending, partition_key, sort_key } => {
@@ -350,7 +353,8 @@ impl Page {
         match &progress.resume {
             Some(last) if index.is_none() => {
                 let key = progress.last_key.insert(Vec::new());
-                let written = KeyRef::validate(last).and_then(|last| table.schema.write_key(last, key));
+                let written =
+                    KeyRef::validate(last).and_then(|last| table.schema.write_key(last, key));
                 written.map_err(|_| unreadable())?;
             }
             Some(_) if progress.last_key.is_none() => return Err(unreadable()),

@@ -17,9 +17,17 @@ use crate::native::NativeReply;
 struct Restore {
     source: String,
     point: RestorePoint,
-    target: String,
-    capacity: Option<Capacity>,
+    target: Target,
     is_created: bool,
+}
+
+/// The new table, and how it differs from its source.
+#[derive(Debug)]
+struct Target {
+    name: String,
+    capacity: Option<Capacity>,
+    without_global_indexes: bool,
+    without_local_indexes: bool,
 }
 
 pub(super) fn to_point_in_time(params: &mut Params<'_>) -> Parsed {
@@ -28,7 +36,7 @@ pub(super) fn to_point_in_time(params: &mut Params<'_>) -> Parsed {
     let by_name = optional_name(params, "SourceTableName")?;
     let is_latest = params.get("UseLatestRestorableTime")?.unwrap_or(false);
     let unix_millis = params.unix_millis("RestoreDateTime")?;
-    let (target, capacity) = read_target(params)?;
+    let target = read_target(params)?;
     let Some(source) = by_arn.xor(by_name) else {
         return Err(Error::validation(
             "Exactly one of SourceTableArn and SourceTableName must be specified",
@@ -43,35 +51,47 @@ pub(super) fn to_point_in_time(params: &mut Params<'_>) -> Parsed {
             ));
         }
     };
-    Ok(Box::new(Restore { source, point, target, capacity, is_created: false }))
+    Ok(Box::new(Restore { source, point, target, is_created: false }))
 }
 
 pub(super) fn from_backup(params: &mut Params<'_>) -> Parsed {
     let (source, id) = backup_arn(params.require("BackupArn"), "BackupArn")?.unwrap_or_default();
-    let (target, capacity) = read_target(params)?;
+    let target = read_target(params)?;
     let point = RestorePoint::Backup(id);
-    Ok(Box::new(Restore { source, point, target, capacity, is_created: false }))
+    Ok(Box::new(Restore { source, point, target, is_created: false }))
 }
 
-/// Reads the remaining parameters, and returns the new table's name and capacity.
-fn read_target(params: &mut Params<'_>) -> Result<(String, Option<Capacity>)> {
+/// Reads the remaining parameters.
+fn read_target(params: &mut Params<'_>) -> Result<Target> {
     let name = optional_name(params.require("TargetTableName"), "TargetTableName")?;
     let declared = Declared::read_overrides(params)?;
     params.check_constraints()?;
-    for parameter in ["GlobalSecondaryIndexOverride", "LocalSecondaryIndexOverride"] {
-        if params.list(parameter, 0..=usize::MAX)?.is_some_and(|list| !list.is_empty()) {
-            return Err(Error::unsupported(format_args!("secondary indexes ({parameter})")));
-        }
-    }
+    let without_global_indexes = excludes_indexes(params, "GlobalSecondaryIndexOverride")?;
+    let without_local_indexes = excludes_indexes(params, "LocalSecondaryIndexOverride")?;
     params.reject_unread()?;
     declared.check_supported()?;
     let capacity = declared.has_billing().then(|| declared.capacity(false)).transpose()?;
-    Ok((name.unwrap_or_default(), capacity))
+    Ok(Target {
+        name: name.unwrap_or_default(),
+        capacity,
+        without_global_indexes,
+        without_local_indexes,
+    })
+}
+
+fn excludes_indexes(params: &mut Params<'_>, parameter: &str) -> Result<bool> {
+    match params.list(parameter, 0..=usize::MAX)?.as_deref() {
+        None => Ok(false),
+        Some([]) => Ok(true),
+        Some(_) => Err(Error::unsupported(format_args!(
+            "a selection of indexes in {parameter}; omit it to restore all, or pass an empty list"
+        ))),
+    }
 }
 
 impl Operation for Restore {
     fn resources(&self) -> &[String] {
-        std::slice::from_ref(&self.target)
+        std::slice::from_ref(&self.target.name)
     }
 
     fn copied_table(&self) -> Option<&String> {
@@ -81,8 +101,10 @@ impl Operation for Restore {
     fn start(&mut self, context: &Context) -> Result<Next> {
         let action = BackupAction::Restore {
             point: self.point.clone(),
-            target: self.target.clone(),
-            capacity: self.capacity,
+            target: self.target.name.clone(),
+            capacity: self.target.capacity,
+            without_global_indexes: self.target.without_global_indexes,
+            without_local_indexes: self.target.without_local_indexes,
             enforce_capacity: context.options.enforce_capacity,
         };
         Ok(archive_call::send(&self.source, action))
@@ -90,7 +112,7 @@ impl Operation for Restore {
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         if std::mem::replace(&mut self.is_created, true) {
-            let mut table = Table::from_reply(reply, &self.target)?;
+            let mut table = Table::from_reply(reply, &self.target.name)?;
             // A small table may be complete already, but only DescribeTable checks that routers serve it.
             table.record.status = TableStatus::Creating;
             return Ok(Next::json(&json!({ "TableDescription": table.to_json(context) })));
@@ -100,6 +122,6 @@ impl Operation for Restore {
             _ => Exception::PointInTimeRecoveryUnavailable,
         };
         archive_call::result(reply)?.map_err(|error| archive_call::exception(error, no_archive))?;
-        Ok(describe_request(&self.target))
+        Ok(describe_request(&self.target.name))
     }
 }

@@ -7,7 +7,9 @@ use forebay_core::item::Item;
 use forebay_core::message::{
     ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest, Kind,
 };
-use forebay_core::table::{Index, KeyAttribute, KeySchema, Projected, TableRecord, TableSettings, TableStatus};
+use forebay_core::table::{
+    Index, KeyAttribute, KeySchema, Projected, TableRecord, TableSettings, TableStatus,
+};
 use serde_json::{Value, json};
 
 use super::names::stream_label;
@@ -62,7 +64,8 @@ pub(super) fn naming_table(error: Error, name: &str) -> Error {
 }
 
 fn key_schema_json(schema: &KeySchema) -> Value {
-    let element = |(key, role): (&KeyAttribute, &str)| json!({ "AttributeName": key.name, "KeyType": role });
+    let element =
+        |(key, role): (&KeyAttribute, &str)| json!({ "AttributeName": key.name, "KeyType": role });
     schema.keys().zip(["HASH", "RANGE"]).map(element).collect()
 }
 
@@ -114,7 +117,8 @@ impl Table {
         let TableSettings { revision, features, feature_state: state, .. } = &self.settings;
         let is_unchanged = *revision == 0;
         let is_awaited = |index: &Index| (is_unchanged || index.is_local) && !self.is_ready(index);
-        (is_unchanged && state.revision > 0 && state.applied == 0) || features.indexes.iter().any(is_awaited)
+        (is_unchanged && state.revision > 0 && state.applied == 0)
+            || features.indexes.iter().any(is_awaited)
     }
 
     /// Whether every partition follows the declared features. An index that was added later may still be backfilling.
@@ -148,7 +152,9 @@ impl Table {
         let projection = match &index.projected {
             Projected::All => json!({ "ProjectionType": "ALL" }),
             Projected::KeysOnly => json!({ "ProjectionType": "KEYS_ONLY" }),
-            Projected::Include(names) => json!({ "ProjectionType": "INCLUDE", "NonKeyAttributes": names }),
+            Projected::Include(names) => {
+                json!({ "ProjectionType": "INCLUDE", "NonKeyAttributes": names })
+            }
         };
         let mut description = json!({
             "IndexArn": context.index_arn(&self.record.name, &index.name),
@@ -179,18 +185,23 @@ impl Table {
     /// Adds the indexes and the stream to a `TableDescription`.
     fn describe_features(&self, description: &mut Value, context: &Context) {
         let TableSettings { features, feature_state, .. } = &self.settings;
-        for (member, is_local) in [("GlobalSecondaryIndexes", false), ("LocalSecondaryIndexes", true)] {
+        for (member, is_local) in
+            [("GlobalSecondaryIndexes", false), ("LocalSecondaryIndexes", true)]
+        {
             let indexes = features.indexes.iter().filter(|index| index.is_local == is_local);
-            let indexes: Vec<Value> = indexes.map(|index| self.index_json(index, context)).collect();
+            let indexes: Vec<Value> =
+                indexes.map(|index| self.index_json(index, context)).collect();
             if !indexes.is_empty() {
                 description[member] = indexes.into();
             }
         }
         if let Some(view) = features.stream_view {
-            description["StreamSpecification"] = json!({ "StreamEnabled": true, "StreamViewType": view.name() });
+            description["StreamSpecification"] =
+                json!({ "StreamEnabled": true, "StreamViewType": view.name() });
         }
         if let Some(stream) = feature_state.streams.last() {
-            description["LatestStreamArn"] = json!(context.stream_arn(&self.record.name, stream.created));
+            description["LatestStreamArn"] =
+                json!(context.stream_arn(&self.record.name, stream.created));
             description["LatestStreamLabel"] = json!(stream_label(stream.created));
         }
     }

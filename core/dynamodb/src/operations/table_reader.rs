@@ -112,7 +112,8 @@ impl TableReader {
 
     fn next_index(&mut self, table: Table) -> ControlFlow<Table, Next> {
         let mut indexes = table.settings.features.indexes.iter();
-        let next = indexes.find(|it| table.is_ready(it) && !table.index_totals.contains_key(&it.name));
+        let next =
+            indexes.find(|it| table.is_ready(it) && !table.index_totals.contains_key(&it.name));
         let Some(index) = next.map(|index| index.name.clone()) else {
             return ControlFlow::Break(table);
         };

@@ -43,7 +43,8 @@ fn finish_with_arn(params: &mut Params<'_>) -> Result<String> {
     let arn =
         params.require("ResourceArn").sized_text("ResourceArn", 1..=1283)?.unwrap_or_default();
     params.finish()?;
-    let name = name_in_arn(&arn).filter(|name| validate_table_name(name).is_ok() && derived::kind_of(name).is_none());
+    let name = name_in_arn(&arn)
+        .filter(|name| validate_table_name(name).is_ok() && derived::kind_of(name).is_none());
     let invalid = || {
         Error::validation(format!("Invalid TableArn: Invalid ResourceArn provided as input {arn}"))
     };

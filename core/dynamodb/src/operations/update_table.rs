@@ -80,7 +80,9 @@ impl<C: Change> Modify<C> {
 fn described(context: &Context, counted: ControlFlow<Table, Next>) -> Next {
     match counted {
         ControlFlow::Continue(next) => next,
-        ControlFlow::Break(table) => Next::json(&json!({ "TableDescription": table.to_json(context) })),
+        ControlFlow::Break(table) => {
+            Next::json(&json!({ "TableDescription": table.to_json(context) }))
+        }
     }
 }
 
@@ -168,8 +170,11 @@ impl Update {
         }
         // Global indexes follow their table's billing mode, and a provisioned one needs its own throughput.
         for index in features.indexes.iter_mut().filter(|index| !index.is_local) {
-            if !was_on_demand || !matches!(index.declared_capacity, Some(Capacity::Provisioned { .. })) {
-                index.declared_capacity = Some(index_definition::capacity(&index.name, None, billing)?);
+            if !was_on_demand
+                || !matches!(index.declared_capacity, Some(Capacity::Provisioned { .. }))
+            {
+                index.declared_capacity =
+                    Some(index_definition::capacity(&index.name, None, billing)?);
             }
         }
         Ok(())
@@ -215,8 +220,10 @@ impl Change for Update {
             self.apply_to_stream(table)?;
         }
         let settings = &mut table.settings;
-        settings.infrequent_access = declared.infrequent_access.unwrap_or(settings.infrequent_access);
-        settings.deletion_protection = declared.deletion_protection.unwrap_or(settings.deletion_protection);
+        settings.infrequent_access =
+            declared.infrequent_access.unwrap_or(settings.infrequent_access);
+        settings.deletion_protection =
+            declared.deletion_protection.unwrap_or(settings.deletion_protection);
         Ok(declared.has_billing())
     }
 }

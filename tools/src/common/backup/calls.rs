@@ -49,7 +49,14 @@ impl Catalog {
                 let backups = self.backups(|id| *id > *after).await?.try_filter(is_wanted);
                 backups.take(limit.min(LISTED_MAX)).try_collect().await?
             }
-            BackupAction::Restore { point, target, capacity, enforce_capacity } => {
+            BackupAction::Restore {
+                point,
+                target,
+                capacity,
+                enforce_capacity,
+                without_global_indexes,
+                without_local_indexes,
+            } => {
                 let mut found = self.find(&table, None, &point).await?;
                 let definition = &mut found.table.definition;
                 // Its last window would silently be taken for the latest restorable time.
@@ -58,7 +65,17 @@ impl Catalog {
                         format!("point-in-time recovery is not enabled for table {table}");
                     return Err(BackupError::new(BackupFault::NotArchived, message));
                 }
+                // As on DynamoDB, the new table has neither a stream nor a TTL.
+                let features = &mut definition.settings.features;
+                (features.stream_view, features.ttl_attribute) = (None, None);
+                features.indexes.retain(|index| match index.is_local {
+                    true => !without_local_indexes,
+                    false => !without_global_indexes,
+                });
                 if capacity.is_some() {
+                    for index in features.indexes.iter_mut().filter(|index| !index.is_local) {
+                        index.declared_capacity = capacity;
+                    }
                     definition.settings.declared_capacity = capacity;
                     definition.record.capacity = capacity.filter(|_| enforce_capacity);
                 }
