@@ -181,7 +181,10 @@ impl Router {
 
     /// Configures the DynamoDB API, which is served on the thread's second listener.
     fn serve_dynamodb(&mut self, config: &DynamoDbConfig, unix_seconds: fn() -> u64) {
-        self.http.options = forebay_dynamodb::Options { enforce_capacity: config.enforce_capacity, consistent_indexes: config.is_dev };
+        self.http.options = forebay_dynamodb::Options {
+            enforce_capacity: config.enforce_capacity,
+            consistent_indexes: config.is_dev,
+        };
         self.http.unix_seconds = Some(unix_seconds);
         match config.is_dev {
             true => self.upstreams.extra_silence_nanos = DEV_EXTRA_SILENCE_NANOS,
