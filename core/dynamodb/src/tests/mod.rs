@@ -1,15 +1,17 @@
 //! Calls with scripted replies.
 
 mod expressions;
+mod indexes;
 mod replies;
 mod streams;
 mod validation;
 
 use std::sync::Arc;
 
+use forebay_core::derived::{self, kind_of};
 use forebay_core::ids::TableId;
 use forebay_core::message::{ErrorCode, ErrorReply, Message};
-use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus};
+use forebay_core::table::{Derived, KeySchema, KeyType, TableRecord, TableStatus};
 use rkyv::api::high::HighSerializer;
 use rkyv::rancor::Failure;
 use rkyv::ser::allocator::ArenaHandle;
@@ -61,6 +63,8 @@ struct Script {
     step: Step,
     /// What a cached lookup finds, and a fresh one.
     tables: [Option<TableRecord>; 2],
+    /// What a lookup of an index finds.
+    derived: Option<(TableRecord, Derived)>,
 }
 
 impl Script {
@@ -78,7 +82,7 @@ impl Script {
             Ok(mut call) => (call.begin(), Some(call)),
             Err(response) => (Step::Respond(response), None),
         };
-        let mut script = Script { call, step, tables };
+        let mut script = Script { call, step, tables, derived: None };
         script.resolve();
         script
     }
@@ -87,11 +91,20 @@ impl Script {
         while let Step::Submit(tasks) = &self.step
             && let [Task::Resolve { is_fresh, .. }, ..] = tasks[..]
         {
-            for index in 0..tasks.len() {
-                let found = match self.tables[usize::from(is_fresh)].clone() {
-                    Some(table) => Completion::Table(Arc::new(table)),
-                    None => Completion::Reply(error(ErrorCode::UnknownTable, "")),
+            for (index, task) in tasks.clone().iter().enumerate() {
+                let is_index = matches!(task, Task::Resolve { name, .. } if kind_of(name) == Some(derived::Kind::Index));
+                let found = match is_index {
+                    true => self
+                        .derived
+                        .clone()
+                        .map(|(table, it)| Completion::Derived(Arc::new(table), Arc::new(it))),
+                    false => self.tables[usize::from(is_fresh)]
+                        .clone()
+                        .map(Arc::new)
+                        .map(Completion::Table),
                 };
+                let found =
+                    found.unwrap_or_else(|| Completion::Reply(error(ErrorCode::UnknownTable, "")));
                 self.step = self.call.as_mut().unwrap().complete(index, found);
             }
         }

@@ -22,11 +22,16 @@ fn written() -> NativeReply {
     reply(&WriteReply { attributes: None })
 }
 
-fn settings(settings: &TableSettings) -> NativeReply {
+pub(super) fn settings(settings: &TableSettings) -> NativeReply {
     reply(&SettingsReply { table: &settings.add_to(table(1).to_item()).to_bytes().unwrap() })
 }
 
-fn totals(count: u32, bytes: u64, resume: Option<&[u8]>, next_hash: Option<u64>) -> NativeReply {
+pub(super) fn totals(
+    count: u32,
+    bytes: u64,
+    resume: Option<&[u8]>,
+    next_hash: Option<u64>,
+) -> NativeReply {
     let mut page = reply(&PageReply { items: &[], count, scanned_count: 0, resume, next_hash });
     page.payload.extend_from_slice(&bytes.to_le_bytes());
     page

@@ -247,10 +247,13 @@ fn create_table_names_what_is_wrong_or_missing() {
         ),
         (json!({ "KeySchema": [element("id", "HASH")] }), "Keys: [id], AttributeDefinitions: [pk]"),
         (json!({ "BillingMode": null }), "must both be specified when BillingMode is PROVISIONED"),
-        (json!({ "GlobalSecondaryIndexes": [{}] }), "Forebay does not support secondary indexes"),
+        (
+            json!({ "GlobalSecondaryIndexes": [{}] }),
+            "at 'globalSecondaryIndexes.1.member.indexName'",
+        ),
         (
             json!({ "StreamSpecification": { "StreamEnabled": true } }),
-            "Forebay does not support streams",
+            "StreamViewType must be specified",
         ),
         (
             json!({ "OnDemandThroughput": {} }),
@@ -294,7 +297,14 @@ fn null_and_wrong_types_anywhere_in_a_request_are_handled() {
     let keys = json!([{ "AttributeName": "pk", "KeyType": "HASH" }]);
     let types = json!([{ "AttributeName": "pk", "AttributeType": "S" }]);
     let units = json!({ "ReadCapacityUnits": 1, "WriteCapacityUnits": 1 });
+    let projection = json!({ "ProjectionType": "INCLUDE", "NonKeyAttributes": ["a"] });
+    let index = json!({ "IndexName": "index", "KeySchema": keys, "Projection": projection, "ProvisionedThroughput": units });
+    let stream = json!({ "StreamEnabled": true, "StreamViewType": "KEYS_ONLY" });
     for (operation, valid) in [
+        (
+            "UpdateTable",
+            json!({ "TableName": "things", "GlobalSecondaryIndexUpdates": [{ "Create": index }], "StreamSpecification": stream }),
+        ),
         ("BatchGetItem", json!({ "RequestItems": { "things": read } })),
         (
             "BatchWriteItem",
@@ -311,7 +321,7 @@ fn null_and_wrong_types_anywhere_in_a_request_are_handled() {
         ("Scan", json!({ "TableName": "things", "Segment": 0, "TotalSegments": 1, "Limit": 1 })),
         (
             "CreateTable",
-            json!({ "TableName": "things", "KeySchema": keys, "AttributeDefinitions": types, "ProvisionedThroughput": units, "Tags": [{ "Key": "a", "Value": "b" }] }),
+            json!({ "TableName": "things", "KeySchema": keys, "AttributeDefinitions": types, "ProvisionedThroughput": units, "GlobalSecondaryIndexes": [index], "Tags": [{ "Key": "a", "Value": "b" }] }),
         ),
     ] {
         assert!(matches!(Script::new(operation, &valid).step, Step::Submit(_)), "{valid}");
