@@ -8,12 +8,15 @@
 //! | 8 | configuration | [`Configuration::encode`](crate::paxos::Configuration::encode) |
 //! | 12 | split | [`Split::to_bytes`](crate::split::Split::to_bytes) |
 //! | 14 | compound | a [`Record`] of the group's change feed, from which [all its rows](crate::feed::rows) follow |
+//! | 15 | queued | a [record](changes::Record) of the group's change queue, likewise |
 //!
 //! A WAL record has the kind byte in its header; other kind bytes denote records that are not
 //! entries. A message carries the same payload with an [`EntryKind`], which does not distinguish
 //! puts from deletes. In a message, a delete therefore also has `key_bytes`, with the highest bit
-//! set, and a compound entry begins with two bytes of all ones. The checksum of the record or frame covers the payload.
+//! set, and a compound entry begins with two bytes of all ones, a queued one with FE FF.
+//! The checksum of the record or frame covers the payload.
 
+use crate::changes;
 use crate::feed::Record;
 use crate::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 use crate::paxos::EntryKind;
@@ -30,13 +33,17 @@ pub const CONFIGURATION: u8 = 8;
 pub const SPLIT: u8 = 12;
 /// Kind byte of a compound entry.
 pub const COMPOUND: u8 = 14;
+/// Kind byte of a change queue's record.
+pub const QUEUED: u8 = 15;
 
 /// The bit in a message's `key_bytes` that marks a delete.
 const DELETES: u16 = 1 << 15;
 /// In a message, this stands for `key_bytes` before a compound entry.
 const COMPOUND_HEAD: u16 = u16::MAX;
+/// And this before a queued one.
+const QUEUED_HEAD: u16 = u16::MAX - 1;
 
-const _: () = assert!(ENCODED_KEY_BYTES_MAX < (COMPOUND_HEAD & !DELETES) as usize);
+const _: () = assert!(ENCODED_KEY_BYTES_MAX < (QUEUED_HEAD & !DELETES) as usize);
 
 /// A put or a delete. Conditions and updates are already evaluated, so the item's bytes are final.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +70,8 @@ pub enum Entry<'a> {
     Write(Write<'a>),
     /// Appends a record to the change feed, and makes its writes.
     Compound(Record<'a>),
+    /// Appends a record to the change queue, and makes its write.
+    Queued(changes::Record<'a>),
     /// Changes the membership.
     Configuration(&'a [u8]),
     /// Splits the partition.
@@ -73,7 +82,7 @@ pub enum Entry<'a> {
 #[must_use]
 pub fn kind_of(kind_byte: u8) -> Option<EntryKind> {
     match kind_byte {
-        PUT | DELETE | COMPOUND => Some(EntryKind::Data),
+        PUT | DELETE | COMPOUND | QUEUED => Some(EntryKind::Data),
         NO_OP => Some(EntryKind::NoOp),
         CONFIGURATION => Some(EntryKind::Configuration),
         SPLIT => Some(EntryKind::Split),
@@ -99,6 +108,7 @@ impl<'a> Entry<'a> {
             }
             Entry::Write(Write { key, item: None }) => take(DELETE, &[key]),
             Entry::Compound(record) => take(COMPOUND, &[record.bytes()]),
+            Entry::Queued(record) => take(QUEUED, &[record.bytes()]),
             Entry::Configuration(bytes) => take(CONFIGURATION, &[bytes]),
             Entry::Split(bytes) => take(SPLIT, &[bytes]),
         }
@@ -123,6 +133,7 @@ impl<'a> Entry<'a> {
             }
             DELETE => (payload, None),
             COMPOUND => return Record::parse(payload).map(Entry::Compound),
+            QUEUED => return changes::Record::parse(payload).map(Entry::Queued),
             NO_OP => return Some(Entry::NoOp),
             CONFIGURATION => return Some(Entry::Configuration(payload)),
             SPLIT => return Some(Entry::Split(payload)),
@@ -141,6 +152,7 @@ impl<'a> Entry<'a> {
                 to.extend_from_slice(&(write.key_bytes() | DELETES).to_le_bytes());
             }
             Entry::Compound(_) => to.extend_from_slice(&COMPOUND_HEAD.to_le_bytes()),
+            Entry::Queued(_) => to.extend_from_slice(&QUEUED_HEAD.to_le_bytes()),
             _ => {}
         }
         self.encode(|_, parts| parts.iter().for_each(|part| to.extend_from_slice(part)));
@@ -158,8 +170,8 @@ impl<'a> Entry<'a> {
             EntryKind::Data => {
                 let (head, rest) = bytes.split_first_chunk()?;
                 let head = u16::from_le_bytes(*head);
-                if head == COMPOUND_HEAD {
-                    return Entry::decode(COMPOUND, rest);
+                if head >= QUEUED_HEAD {
+                    return Entry::decode(if head == QUEUED_HEAD { QUEUED } else { COMPOUND }, rest);
                 }
                 let item_bytes = rest.len().checked_sub((head & !DELETES).into())?;
                 match (head & DELETES != 0, item_bytes) {

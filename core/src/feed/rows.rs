@@ -4,8 +4,8 @@
 //! |---|---|---|
 //! | 0 | 10 | zero: no item has a partition key of length 0 |
 //! | 10 | 8 | the group, big-endian |
-//! | 18 | 1 | the tree: 1 state, 2 feed |
-//! | 19 | 8 | a feed row's position, big-endian; 0 for the state |
+//! | 18 | 1 | the tree: 1 the feed's state, 2 the feed, 3 the queue's configuration, 4 its state, 5 the queue |
+//! | 19 | 8 | a record's position, big-endian; otherwise 0 |
 //!
 //! Reserved keys sort before every item, and each tree is a contiguous range in an order of its own. They share the
 //! group's B-tree, so checkpoints, snapshots, rebuilds, scrubbing and replica comparison cover them with the items, at
@@ -13,13 +13,17 @@
 //! through them: the parent keeps its rows, and the child starts with none.
 
 use super::Record;
-use crate::entry::Write;
+use crate::changes::{self, Body};
+use crate::entry::{Entry, Write};
 use crate::ids::GroupId;
 use crate::key::KEY_HEADER_BYTES;
 use crate::planted::{self, Flaw};
 
 const STATE: u8 = 1;
 const FEED: u8 = 2;
+const CONFIG: u8 = 3;
+const QUEUE_STATE: u8 = 4;
+const QUEUE: u8 = 5;
 const GROUP_END: usize = KEY_HEADER_BYTES + 8;
 
 /// A reserved key, or a bound between them.
@@ -61,9 +65,105 @@ pub fn feed_key(group: GroupId, position: u64) -> RowKey {
     key(group, FEED, position)
 }
 
-/// Visits every row that the record writes. The first is the record's own.
-///
-/// **Rule F2.** Every path that applies a compound entry gets its rows from here.
+/// The key of the queue's [`Config`](changes::Config).
+#[must_use]
+pub fn config_key(group: GroupId) -> RowKey {
+    key(group, CONFIG, 0)
+}
+
+/// The key of the queue's [`State`](changes::State).
+#[must_use]
+pub fn queue_state_key(group: GroupId) -> RowKey {
+    key(group, QUEUE_STATE, 0)
+}
+
+/// The key of the queue's record at `position`.
+#[must_use]
+pub fn queue_key(group: GroupId, position: u64) -> RowKey {
+    key(group, QUEUE, position)
+}
+
+/// The payload of an entry that writes several rows.
+#[derive(Clone, Copy, Debug)]
+pub enum Compound<'a> {
+    /// Of the feed.
+    Feed(Record<'a>),
+    /// Of the change queue.
+    Queue(changes::Record<'a>),
+}
+
+impl<'a> Compound<'a> {
+    /// The entry whose first row this is.
+    #[inline]
+    #[must_use]
+    pub fn entry_of(key: &[u8], record: &'a [u8]) -> Entry<'a> {
+        match key[GROUP_END] {
+            QUEUE => Entry::Queued(changes::Record::trusted(record)),
+            _ => Entry::Compound(Record::trusted(record)),
+        }
+    }
+
+    /// None if the entry writes at most one row.
+    #[must_use]
+    pub fn of(entry: Entry<'a>) -> Option<Compound<'a>> {
+        match entry {
+            Entry::Compound(record) => Some(Compound::Feed(record)),
+            Entry::Queued(record) => Some(Compound::Queue(record)),
+            _ => None,
+        }
+    }
+
+    /// Its encoding.
+    #[must_use]
+    pub fn bytes(self) -> &'a [u8] {
+        match self {
+            Compound::Feed(record) => record.bytes(),
+            Compound::Queue(record) => record.bytes(),
+        }
+    }
+
+    /// Visits every row that it writes. The first is the record's own.
+    ///
+    /// **Rule F2.** Every path that applies such an entry gets its rows from here.
+    ///
+    /// # Errors
+    /// The visitor's first.
+    #[inline]
+    pub fn for_each<E>(self, group: GroupId, mut visit: impl FnMut(Write<'_>) -> Result<(), E>) -> Result<(), E> {
+        let record = match self {
+            Compound::Feed(record) => return for_each(group, record, visit),
+            Compound::Queue(record) => record,
+        };
+        visit(Write { key: &queue_key(group, record.place().position), item: Some(record.bytes()) })?;
+        match record.body() {
+            Body::Change(change) => match change.archived {
+                Some(archived) => for_each(group, archived, visit),
+                None => visit(change.write),
+            },
+            Body::Control(changes::Control { trim: (after, last), state, config, .. }) => {
+                visit(Write { key: &queue_state_key(group), item: Some(state) })?;
+                if !config.is_empty() {
+                    visit(Write { key: &config_key(group), item: Some(config) })?;
+                }
+                (after + 1..=last).try_for_each(|at| visit(Write { key: &queue_key(group, at), item: None }))
+            }
+        }
+    }
+
+    /// Whether a full disk must admit it: it deletes items, or moves a cursor, or stops the feed (**Rule F10**).
+    #[must_use]
+    pub fn frees_space(self) -> bool {
+        match self {
+            Compound::Feed(record) => {
+                let is_rejected = !record.changes_items() && planted::has(Flaw::RejectCursorWhenFull);
+                record.writes().all(|write| write.item.is_none()) && !is_rejected
+            }
+            Compound::Queue(record) => record.write().is_none_or(|write| write.item.is_none()),
+        }
+    }
+}
+
+/// [`Compound::for_each`] of a feed's record.
 ///
 /// # Errors
 /// The visitor's first.
@@ -81,11 +181,4 @@ pub fn for_each<E>(
     }
     let mut trimmed = state.trimmed + 1 - u64::from(control.trimmed_rows)..=state.trimmed;
     trimmed.try_for_each(|position| visit(Write { key: &feed_key(group, position), item: None }))
-}
-
-/// Whether a full disk must admit the record: it deletes items, or moves a cursor, or stops the feed (**Rule F10**).
-#[must_use]
-pub fn frees_space(record: Record<'_>) -> bool {
-    let is_rejected = !record.changes_items() && planted::has(Flaw::RejectCursorWhenFull);
-    record.writes().all(|write| write.item.is_none()) && !is_rejected
 }

@@ -43,7 +43,7 @@ use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use crate::ids::{Ballot, GroupId, ShardId, TableId};
 use crate::key::{KEY_HASH_BYTES, KeyRef, hash_hint};
-use crate::limits::ENCODED_KEY_BYTES_MAX;
+use crate::limits::{ENCODED_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use crate::liveness::Peer;
 use crate::paxos::{ConfigurationAt, MEMBERS_MAX};
 
@@ -97,7 +97,7 @@ impl Separator {
         let mut bytes = Vec::with_capacity(key.as_bytes().len() + 1);
         bytes.extend_from_slice(key.as_bytes());
         bytes.push(0);
-        KeyRef::validate(&bytes).ok()?;
+        KeyRef::validate(&bytes).ok().filter(|_| key.sort_key().len() != SORT_KEY_BYTES_MAX)?;
         Separator::from_bytes(&bytes)
     }
 

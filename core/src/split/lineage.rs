@@ -9,16 +9,18 @@
 //! | 1 | 1 | splits | how many |
 //! | 2 | 2 | n | bytes of the first key |
 //! | 4 | 2 | m | bytes of the end key; 0: to the end of the order |
-//! | 6 | 1 | flags | 1: it began by a split; 3: by one of a partition with a change feed |
+//! | 6 | 1 | flags | 1: it began by a split; with that, 2: of a partition with a change feed; 4: with a change queue |
 //! | 7 | 1 | zero | |
 //! | 8 | 8 | epoch | |
 //! | 16 | 24 | origin | if it has one: the parent's group, slot of the split, epoch of what was divided |
-//! | | 32 | inheritance | with flags 3: its [`Inheritance`] |
+//! | | 32 | inheritance | with flag 2: its [`Inheritance`] |
+//! | | 48 | inheritance | with flag 4: [that of its queue](changes::Inheritance) |
 //! | | n | first key | inclusive |
 //! | | m | end key | exclusive |
 //! | | | splits | of each: slot (8 bytes), bytes (4), the [entry](Split) |
 
 use super::{Split, derived_member};
+use crate::changes;
 use crate::feed::Inheritance;
 use crate::ids::{GroupId, Slot};
 use crate::paxos::MemberId;
@@ -60,6 +62,7 @@ pub struct Lineage {
     epoch: u64,
     origin: Option<Origin>,
     feed: Option<Inheritance>,
+    queue: Option<changes::Inheritance>,
     /// This group's splits, in slot order.
     splits: Vec<(Slot, Split)>,
 }
@@ -68,14 +71,14 @@ impl Lineage {
     /// The lineage of a group that has never split.
     #[must_use]
     pub fn new(range: KeyRange, epoch: u64) -> Lineage {
-        Lineage { range, epoch, origin: None, feed: None, splits: Vec::new() }
+        Lineage { range, epoch, origin: None, feed: None, queue: None, splits: Vec::new() }
     }
 
     /// The initial lineage of the child of `parent`'s split at `slot`.
     #[must_use]
     pub fn of_child(parent: GroupId, slot: Slot, split: &Split) -> Lineage {
         let origin = Some(Origin { parent, slot, epoch: split.epoch() });
-        Lineage { origin, feed: split.feed, ..Lineage::new(split.upper(), split.epoch() + 1) }
+        Lineage { origin, feed: split.feed, queue: split.queue, ..Lineage::new(split.upper(), split.epoch() + 1) }
     }
 
     /// The keys that the group holds.
@@ -100,6 +103,12 @@ impl Lineage {
     #[must_use]
     pub fn inherited_feed(&self) -> Option<(GroupId, Inheritance)> {
         Some((self.origin?.parent, self.feed?))
+    }
+
+    /// The parent and its change queue, if it had one at the split that created the group.
+    #[must_use]
+    pub fn inherited_queue(&self) -> Option<(GroupId, changes::Inheritance)> {
+        Some((self.origin?.parent, self.queue?))
     }
 
     /// The newest splits of this group, and where they are in its log.
@@ -127,15 +136,15 @@ impl Lineage {
     /// If the split was meant for another partition, or is not the newest.
     #[must_use]
     pub fn after(before: Option<&Lineage>, slot: Slot, split: &Split) -> Lineage {
-        let (mut origin, mut feed, mut splits) = (None, None, Vec::new());
+        let (mut origin, mut feed, mut queue, mut splits) = (None, None, None, Vec::new());
         if let Some(before) = before {
             assert!(before.is_meant(split) && before.divided_at() < slot, "splits have an order");
-            (origin, feed) = (before.origin, before.feed);
+            (origin, feed, queue) = (before.origin, before.feed, before.queue);
             splits.clone_from(&before.splits);
         }
         splits.drain(..(splits.len() + 1).saturating_sub(SPLITS_MAX));
         splits.push((slot, split.clone()));
-        Lineage { range: split.lower(), epoch: split.epoch() + 1, origin, feed, splits }
+        Lineage { range: split.lower(), epoch: split.epoch() + 1, origin, feed, queue, splits }
     }
 
     /// The lineage as of `slot`, as far back as the recorded splits allow.
@@ -167,7 +176,7 @@ impl Lineage {
         to.extend_from_slice(&[VERSION, self.splits.len() as u8]);
         to.extend_from_slice(&self.range.lengths());
         to.extend_from_slice(&[
-            u8::from(self.origin.is_some()) | u8::from(self.feed.is_some()) << 1,
+            u8::from(self.origin.is_some()) | u8::from(self.feed.is_some()) << 1 | u8::from(self.queue.is_some()) << 2,
             0,
         ]);
         to.extend_from_slice(&self.epoch.to_le_bytes());
@@ -175,6 +184,7 @@ impl Lineage {
             [parent.0, slot.0, epoch].iter().for_each(|n| to.extend_from_slice(&n.to_le_bytes()));
         }
         self.feed.iter().for_each(|feed| feed.encode(to));
+        self.queue.iter().for_each(|queue| queue.encode(to));
         self.range.append_to(to);
         for (slot, split) in &self.splits {
             let bytes = split.to_bytes();
@@ -189,7 +199,7 @@ impl Lineage {
     #[must_use]
     pub fn decode_prefix(bytes: &[u8]) -> Option<(Lineage, usize)> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-        let [VERSION, count, a, b, c, d, flags @ (0 | 1 | 3), 0, epoch @ ..] = *header else {
+        let [VERSION, count, a, b, c, d, flags @ (0 | 1 | 3 | 5 | 7), 0, epoch @ ..] = *header else {
             return None;
         };
         let (origin, mut rest) = if flags != 0 {
@@ -200,7 +210,8 @@ impl Lineage {
         } else {
             (None, rest)
         };
-        let feed = if flags == 3 { Some(Inheritance::take(&mut rest)?) } else { None };
+        let feed = if flags & 2 != 0 { Some(Inheritance::take(&mut rest)?) } else { None };
+        let queue = if flags & 4 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
         let (range, mut rest) = KeyRange::read([a, b, c, d], rest)?;
         let mut splits: Vec<(Slot, Split)> = Vec::new();
         if usize::from(count) > SPLITS_MAX {
@@ -218,7 +229,7 @@ impl Lineage {
             rest = after;
         }
         let epoch = u64::from_le_bytes(epoch);
-        Some((Lineage { range, epoch, origin, feed, splits }, bytes.len() - rest.len()))
+        Some((Lineage { range, epoch, origin, feed, queue, splits }, bytes.len() - rest.len()))
     }
 
     /// Reads one that fills `bytes`.

@@ -28,13 +28,14 @@
 //! | offset | bytes | field | meaning |
 //! |---|---|---|---|
 //! | 0 | 1 | version | 1 |
-//! | 1 | 1 | flags | 1: the partition has a running change feed |
+//! | 1 | 1 | flags | 1: the partition has a running change feed; 2: it has a change queue |
 //! | 2 | 2 | zero | |
 //! | 4 | 2 | n | bytes of the first key |
 //! | 6 | 2 | m | bytes of the end key; 0: to the end of the order |
 //! | 8 | 8 | epoch | of the partition that is divided |
 //! | 16 | 16 + 24 × members | members | a [configuration with its slot](ConfigurationAt) |
-//! | after it | 32 | inheritance | with the flag: the child's [`Inheritance`] |
+//! | after it | 32 | inheritance | with flag 1: the child's [`Inheritance`] |
+//! | | 48 | inheritance | with flag 2: [that of its queue](changes::Inheritance) |
 //! | | n | first key | inclusive |
 //! | | m | end key | exclusive |
 //! | | the rest | cut | the first key of the upper half |
@@ -45,6 +46,7 @@ mod lineage;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::changes;
 use crate::feed::Inheritance;
 use crate::ids::GroupId;
 use crate::paxos::{CONFIGURATION_AT_BYTES_MAX, Configuration, ConfigurationAt, MemberId};
@@ -56,7 +58,7 @@ const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 16;
 /// Bytes of the longest entry.
 pub const SPLIT_BYTES_MAX: usize =
-    HEADER_BYTES + CONFIGURATION_AT_BYTES_MAX + size_of::<Inheritance>() + 3 * SEPARATOR_BYTES_MAX;
+    HEADER_BYTES + CONFIGURATION_AT_BYTES_MAX + size_of::<Inheritance>() + size_of::<changes::Inheritance>() + 3 * SEPARATOR_BYTES_MAX;
 
 /// "fb-split": the ids of children are part of the format.
 const SEED: u64 = u64::from_le_bytes(*b"fb-split");
@@ -69,6 +71,7 @@ pub struct Split {
     members: ConfigurationAt,
     cut: Separator,
     feed: Option<Inheritance>,
+    queue: Option<changes::Inheritance>,
 }
 
 /// The initial state of the upper half's group.
@@ -91,13 +94,19 @@ impl Split {
         cut: Separator,
     ) -> Option<Split> {
         let inside = cut > *range.first() && range.end().is_none_or(|end| cut < *end);
-        (inside && epoch < u64::MAX).then_some(Split { epoch, range, members, cut, feed: None })
+        (inside && epoch < u64::MAX).then_some(Split { epoch, range, members, cut, feed: None, queue: None })
     }
 
     /// The same split, whose child continues the parent's change feed.
     #[must_use]
     pub fn with_feed(self, feed: Option<Inheritance>) -> Split {
         Split { feed, ..self }
+    }
+
+    /// The same split, whose child continues the parent's change queue.
+    #[must_use]
+    pub fn with_queue(self, queue: Option<changes::Inheritance>) -> Split {
+        Split { queue, ..self }
     }
 
     /// The epoch of the partition to split.
@@ -159,11 +168,13 @@ impl Split {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + CONFIGURATION_AT_BYTES_MAX);
-        bytes.extend_from_slice(&[VERSION, u8::from(self.feed.is_some()), 0, 0]);
+        let flags = u8::from(self.feed.is_some()) | u8::from(self.queue.is_some()) << 1;
+        bytes.extend_from_slice(&[VERSION, flags, 0, 0]);
         bytes.extend_from_slice(&self.range.lengths());
         bytes.extend_from_slice(&self.epoch.to_le_bytes());
         self.members.encode(&mut bytes);
         self.feed.iter().for_each(|feed| feed.encode(&mut bytes));
+        self.queue.iter().for_each(|queue| queue.encode(&mut bytes));
         self.range.append_to(&mut bytes);
         bytes.extend_from_slice(self.cut.as_bytes());
         bytes
@@ -173,14 +184,15 @@ impl Split {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Split> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-        let [VERSION, flags @ (0 | 1), 0, 0, a, b, c, d, epoch @ ..] = *header else { return None };
+        let [VERSION, flags @ 0..4, 0, 0, a, b, c, d, epoch @ ..] = *header else { return None };
         let (members, taken) = ConfigurationAt::decode_prefix(rest)?;
         let mut rest = &rest[taken..];
-        let feed = if flags == 1 { Some(Inheritance::take(&mut rest)?) } else { None };
+        let feed = if flags & 1 != 0 { Some(Inheritance::take(&mut rest)?) } else { None };
+        let queue = if flags & 2 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
         let (range, cut) = KeyRange::read([a, b, c, d], rest)?;
         let split =
             Split::new(u64::from_le_bytes(epoch), range, members, Separator::from_bytes(cut)?);
-        Some(split?.with_feed(feed))
+        Some(split?.with_feed(feed).with_queue(queue))
     }
 }
 

@@ -189,6 +189,7 @@ impl Members {
                     Some(entry::Entry::Split(split)) => store.stage_split(ordinal, split),
                     Some(entry::Entry::Write(write)) => stage(Proposal::Write(write)),
                     Some(entry::Entry::Compound(record)) => stage(Proposal::Record(record)),
+                    Some(entry::Entry::Queued(record)) => stage(Proposal::Queued(record)),
                     _ => break,
                 };
                 match staged {

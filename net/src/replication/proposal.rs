@@ -1,7 +1,9 @@
 //! The entries that change a group's rows, as the leader proposes them and followers receive them.
 
+use forebay_core::changes;
 use forebay_core::entry::Write;
 use forebay_core::feed::Record;
+use forebay_core::feed::rows::Compound;
 use forebay_core::paxos::Handle;
 use forebay_storage::store::{GroupOrdinal, Refused, Store};
 
@@ -12,6 +14,8 @@ pub enum Proposal<'a> {
     Write(Write<'a>),
     /// A compound entry.
     Record(Record<'a>),
+    /// A record of the change queue.
+    Queued(changes::Record<'a>),
 }
 
 impl Proposal<'_> {
@@ -21,6 +25,7 @@ impl Proposal<'_> {
         match self {
             Proposal::Write(write) => selects(write.key),
             Proposal::Record(record) => record.writes().any(|write| selects(write.key)),
+            Proposal::Queued(record) => record.write().is_some_and(|write| selects(write.key)),
         }
     }
 
@@ -30,6 +35,7 @@ impl Proposal<'_> {
         match self {
             Proposal::Write(Write { key, item }) => key.len() + item.map_or(0, <[u8]>::len),
             Proposal::Record(record) => record.bytes().len(),
+            Proposal::Queued(record) => record.bytes().len(),
         }
     }
 
@@ -38,6 +44,7 @@ impl Proposal<'_> {
     pub(super) fn item_bytes(self) -> Option<usize> {
         match self {
             Proposal::Write(write) => write.item.map(<[u8]>::len),
+            Proposal::Queued(record) => record.write()?.item.map(<[u8]>::len),
             Proposal::Record(record) => {
                 record.writes().filter_map(|write| Some(write.item?.len())).reduce(|a, b| a + b)
             }
@@ -48,7 +55,8 @@ impl Proposal<'_> {
     pub(super) fn stage(self, store: &mut Store, group: GroupOrdinal) -> Result<Handle, Refused> {
         match self {
             Proposal::Write(Write { key, item }) => store.stage(group, key, item),
-            Proposal::Record(record) => store.stage_record(group, record),
+            Proposal::Record(record) => store.stage_record(group, Compound::Feed(record)),
+            Proposal::Queued(record) => store.stage_record(group, Compound::Queue(record)),
         }
     }
 }

@@ -12,6 +12,7 @@
 //! **Rule S9 (one at a time).** A split waits until the group's replicas have checkpoints of their own. The
 //! leader asks those without one to write it now.
 
+use forebay_core::changes;
 use forebay_core::feed::Inheritance;
 use forebay_core::ids::Slot;
 use forebay_core::message::peer::{SLOT_MAX, SnapshotAsk};
@@ -43,6 +44,8 @@ pub struct SplitOrder {
     pub storage_replicas: usize,
     /// What the child takes over, if the partition's feed runs.
     pub feed: Option<Inheritance>,
+    /// And if it has a change queue.
+    pub queue: Option<changes::Inheritance>,
 }
 
 /// Why a partition was not divided. Nothing was begun.
@@ -163,7 +166,7 @@ impl Members {
         order: SplitOrder,
         now: Nanos,
     ) -> Result<Slot, NotDivided> {
-        let SplitOrder { cut, founded, epoch, storage_replicas, feed } = order;
+        let SplitOrder { cut, founded, epoch, storage_replicas, feed, queue } = order;
         let Members { liveness, list, effects, .. } = self;
         let member = list[group.0 as usize].as_deref_mut().expect(super::member::A_MEMBER);
         let lineage = store.groups.lineage(group);
@@ -182,7 +185,7 @@ impl Members {
         let at = At { now, liveness, random: 0 };
         let members = member.replica.may_split(terms, at)?;
         let split =
-            Split::new(epoch, range, members, cut).ok_or(NotDivided::Outside)?.with_feed(feed);
+            Split::new(epoch, range, members, cut).ok_or(NotDivided::Outside)?.with_feed(feed).with_queue(queue);
         // In one of 2^60 cases the ids are taken, and another epoch's are not.
         split.child(member.group).ok_or(NotDivided::Outside)?;
         let bytes = split.to_bytes();

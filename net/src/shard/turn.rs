@@ -37,8 +37,9 @@ impl Shard {
         };
         let control_at = self.run_control_plane(now);
         self.serve_unpaused_connections(now);
+        let queues_at = earliest([self.groups.load_new_queues(), self.resume_queue_waits()]);
         let store_at = self.write_proposals(now, fx);
-        fx.wake_at = earliest([store_at, control_at, fence_at]);
+        fx.wake_at = earliest([store_at, control_at, fence_at, queues_at]);
         self.run_again_if_work_remains(now, fx);
         self.stop_if_drained(now, fx);
         self.end_replicating(now, fx);
@@ -83,9 +84,11 @@ impl Shard {
         for event in events.drain(..) {
             match event {
                 Event::Applied(group, slot) => {
+                    self.groups.stir(group);
                     self.resume_all(Wait::Chosen(Mark::Slot(group, slot, self.groups.term(group))));
                 }
                 Event::Leads(group) => {
+                    self.groups.feeds.unloaded.push(group);
                     self.groups.tables.follow(&self.groups.store, group);
                     self.control.leadership_changed(group);
                     self.groups.context.metrics.leads_won.add(1);

@@ -168,6 +168,8 @@ impl RecordKind {
     pub const BIRTH: RecordKind = RecordKind(13);
     /// A compound entry; payload: [`forebay_core::feed::Record`].
     pub const COMPOUND: RecordKind = RecordKind(entry::COMPOUND);
+    /// A record of a change queue; see [`entry`].
+    pub const QUEUED: RecordKind = RecordKind(entry::QUEUED);
 
     /// Whether records of this kind are accepted entries.
     #[must_use]

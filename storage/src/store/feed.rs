@@ -2,8 +2,10 @@
 //!
 //! [`forebay_core::feed`] defines the records, and the rows that each writes.
 
+use forebay_core::changes;
 use forebay_core::digest::Digest;
-use forebay_core::feed::{Record, rows};
+use forebay_core::feed::Record;
+use forebay_core::feed::rows::{self, Compound};
 use forebay_core::ids::Slot;
 use forebay_core::paxos::Handle;
 
@@ -20,7 +22,7 @@ impl Store {
     pub fn stage_record(
         &mut self,
         group: GroupOrdinal,
-        record: Record<'_>,
+        record: Compound<'_>,
     ) -> Result<Handle, Refused> {
         let unlogged_bytes = record_bytes(record.bytes().len());
         self.memtable.admit_entry(record.bytes().len(), &self.disk)?;
@@ -30,12 +32,12 @@ impl Store {
         self.items(group).stage_record(record, unlogged_bytes, is_merged)
     }
 
-    /// Whether the group has, or has inherited, a feed. False needs no page to be read.
+    /// Whether the group has, or has inherited, a feed or a change queue. False needs no page to be read.
     #[inline]
     #[must_use]
     pub fn has_feed(&self, group: GroupOrdinal) -> bool {
         let state = self.groups.get(group);
-        state.has_reserved || state.lineage.as_ref().is_some_and(|it| it.inherited_feed().is_some())
+        state.has_reserved || state.lineage.as_ref().is_some_and(|it| it.inherited_feed().is_some() || it.inherited_queue().is_some())
     }
 
     /// Whether the group has ever applied a record.
@@ -53,11 +55,23 @@ impl Store {
         visit: &mut dyn FnMut(Record<'_>) -> Visit,
     ) -> RangeEnd {
         let key = |position| rows::feed_key(self.groups.id(group), position).to_vec();
-        let (first, end) =
-            if descending { (0, position.saturating_add(1)) } else { (position, u64::MAX) };
+        let (first, end) = span(position, descending);
         self.walk(group, key(first), Some(key(end)), descending, &mut |_, row| {
             visit(Record::trusted(row))
         })
+    }
+
+    /// Like [`Store::records`], for the change queue.
+    pub fn queued(
+        &mut self,
+        group: GroupOrdinal,
+        position: u64,
+        descending: bool,
+        visit: &mut dyn FnMut(changes::Record<'_>) -> Visit,
+    ) -> RangeEnd {
+        let key = |position| rows::queue_key(self.groups.id(group), position).to_vec();
+        let (first, end) = span(position, descending);
+        self.walk(group, key(first), Some(key(end)), descending, &mut |_, row| visit(changes::Record::trusted(row)))
     }
 
     /// Whether this member has proposed a write of the key that is not applied yet.
@@ -95,4 +109,9 @@ impl Store {
     pub fn entry_bytes_max(&self) -> usize {
         self.memtable.entry_bytes_max()
     }
+}
+
+/// The positions from `position` on, upwards or downwards: the first, and the one after the last.
+fn span(position: u64, descending: bool) -> (u64, u64) {
+    if descending { (0, position.saturating_add(1)) } else { (position, u64::MAX) }
 }

@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use forebay_core::digest::Digest;
 use forebay_core::entry::{Entry, Write};
-use forebay_core::feed::{Record, rows};
+use forebay_core::feed::rows::Compound;
 use forebay_core::ids::Slot;
 use forebay_core::paxos::Handle;
 
@@ -137,12 +137,12 @@ impl<'a> GroupItems<'a> {
     /// Admits and stages all rows of a record, or none (**Rule F2**).
     pub(super) fn stage_record(
         &mut self,
-        record: Record<'_>,
+        record: Compound<'_>,
         mut unlogged_bytes: usize,
         is_merged: bool,
     ) -> Result<Handle, Refused> {
-        let (mut chain, frees_space) = (Chain::EMPTY, rows::frees_space(record));
-        let staged = rows::for_each(self.groups.id(self.group), record, |row| {
+        let (mut chain, frees_space) = (Chain::EMPTY, record.frees_space());
+        let staged = record.for_each(self.groups.id(self.group), |row| {
             let runs = if is_merged { Runs::of(row.key, row.item) } else { Runs::default() };
             self.admit(row, runs, frees_space)?;
             let row = self.stage(row, runs, frees_space, std::mem::take(&mut unlogged_bytes))?;
@@ -174,7 +174,8 @@ impl<'a> GroupItems<'a> {
         self.checkpointer.admit_at_pace(wal, self.memtable)?;
         match entry {
             Entry::Write(Write { key, item }) => self.write(slot, key, item)?,
-            Entry::Compound(record) => {
+            Entry::Compound(_) | Entry::Queued(_) => {
+                let record = Compound::of(entry).expect("it is one");
                 let handle = self.stage_record(record, 0, true)?;
                 self.memtable.apply_direct(handle, slot, self.groups.get_mut(self.group));
             }

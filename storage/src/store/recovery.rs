@@ -463,6 +463,7 @@ impl Opening {
             | RecordKind::CHOSEN
             | RecordKind::SPLIT
             | RecordKind::COMPOUND
+            | RecordKind::QUEUED
             | RecordKind::BIRTH
             | RecordKind::MEMBER_CREATE => return self.replay_member(record, batch),
             _ => return Err(undecodable(record)),

@@ -7,6 +7,7 @@
 //! Simulations can also watch every chosen entry, to check that two members never differ in a slot. In
 //! production that costs one branch per entry.
 
+use forebay_core::changes::Body;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Entry;
 use forebay_core::ids::{GroupId, Slot};
@@ -45,6 +46,10 @@ impl ChosenEntry {
                 (record.writes().next(), &[][..], Some(record.time_micros()))
             }
             Some(Entry::Compound(record)) => (None, record.bytes(), Some(record.time_micros())),
+            Some(Entry::Queued(record)) => match record.body() {
+                Body::Change(it) => (Some(it.write), &[][..], it.archived.map(|it| it.time_micros())),
+                Body::Control(_) => (None, record.bytes(), None),
+            },
             Some(Entry::Split(bytes) | Entry::Configuration(bytes)) => (None, bytes, None),
             Some(Entry::NoOp) | None => (None, &[][..], None),
         };

@@ -63,10 +63,10 @@ impl RequestCost {
     }
 }
 
-/// DescribeTable asks for a partition's totals, and must neither be throttled nor use up capacity.
-fn is_for_totals(caller: Caller, payload: &[u8]) -> bool {
+/// A request for a partition's totals, or for its deliveries, is neither throttled nor uses up capacity.
+fn is_free(caller: Caller, payload: &[u8]) -> bool {
     caller.trailer == Trailer::BytesRead
-        && PageBudget::from_payload(payload).is_some_and(|it| it.content == PageContent::Totals)
+        && PageBudget::from_payload(payload).is_some_and(|it| matches!(it.content, PageContent::Totals | PageContent::Delivered))
 }
 
 impl Items {
@@ -115,7 +115,7 @@ impl Items {
                 };
                 target.map(|target| RequestCost::writes(target, batch.operations.len()))
             }
-            Kind::Scan if is_for_totals(caller, payload) => None,
+            Kind::Scan if is_free(caller, payload) => None,
             _ if caller.eventual => self.eventual_cost(groups, caller.kind, payload),
             Kind::Get => {
                 let get = message::<ArchivedGetRequest<'_>>(payload).ok()?;

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use forebay_core::changes::Queue;
 use forebay_core::ids::GroupId;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;
@@ -66,9 +67,13 @@ impl Groups {
         }
         let group = self.store.groups.ordinal(group).ok_or(NotDivided::NotHere)?;
         let (_, founded, epoch) = self.tables.partition_of(group).ok_or(NotDivided::NotHere)?;
-        if self.leads(group) && self.has_feed(group) && !self.load_feed(group).unwrap_or(false) {
+        if self.leads(group) && self.has_feed(group) && !self.load_queue(group).unwrap_or(false) {
             return Err(Refused::Overloaded.into());
         }
+        if self.is_heir(group) {
+            return Err(Refused::Overloaded.into());
+        }
+        let queue = self.queue(group).map(Queue::inheritance);
         let feed = self.led(group).and_then(|led| led.feed.inheritance());
         let replication = self.replication.as_deref_mut().ok_or(NotDivided::NotHere)?;
         let nodes = match replication.topology() {
@@ -83,7 +88,7 @@ impl Groups {
             None => 1,
         };
         let storage_replicas = nodes.min(MEMBERS_WANTED);
-        let order = SplitOrder { cut, founded, epoch, storage_replicas, feed };
+        let order = SplitOrder { cut, founded, epoch, storage_replicas, feed, queue };
         replication.split(&mut self.store, group, order, now).map(drop)
     }
 

@@ -4,6 +4,8 @@
 //! the feed's state (**Rule F3**), and each is proposed as a record. The [handlers](crate::shard::items::feed) serve the
 //! pump.
 
+use std::collections::BTreeSet;
+
 use forebay_core::entry::Write;
 use forebay_core::feed::{Control, Feed, Head, Record, Stamp, State, StopReason, rows};
 use forebay_core::ids::{GroupId, IdMap, Slot};
@@ -13,6 +15,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, RangeEnd, Read, Visit};
 use forebay_storage::tree::PageRef;
 
+use super::queues::LedQueue;
 use super::{Groups, Mark, Proposal, Term};
 use crate::shard::items::read::damaged;
 use crate::shard::request::refusal::Refusal;
@@ -28,14 +31,28 @@ pub(in crate::shard) struct Led {
     pub(in crate::shard) feed: Feed,
     /// Of the run's begin record, if this term proposed it.
     pub(in crate::shard) begun_slot: Slot,
+    /// None until it is [loaded](Groups::load_queue).
+    pub(in crate::shard) queue: Option<LedQueue>,
 }
 
 /// See the module's docs.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Feeds {
-    led: IdMap<GroupOrdinal, Led>,
-    /// The record being proposed.
-    record: Vec<u8>,
+    pub(super) led: IdMap<GroupOrdinal, Led>,
+    /// The records being proposed, and the old image in one.
+    pub(super) record: Vec<u8>,
+    pub(super) queued: Vec<u8>,
+    pub(super) old: Vec<u8>,
+    /// The page with the old image that the last write lacked; see [`Groups::stall`].
+    pub(super) missing_page: Option<PageRef>,
+    /// Groups that have just become leaders here.
+    pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
+    /// The queues that the next watch lists.
+    pub(in crate::shard) stirred: BTreeSet<GroupOrdinal>,
+    /// A request that waits for the queues may be able to go on.
+    pub(in crate::shard) has_news: bool,
+    /// When those requests run again in any case.
+    pub(in crate::shard) look_at: Nanos,
 }
 
 /// Why a feed's rows were not read.
@@ -64,6 +81,11 @@ impl Groups {
         (led.term == self.term(group) && led.group == self.store.groups.id(group)).then_some(led)
     }
 
+    pub(super) fn led_mut(&mut self, group: GroupOrdinal) -> Option<&mut Led> {
+        self.led(group)?;
+        self.feeds.led.get_mut(&group)
+    }
+
     /// Forgets the feed of a group that this shard no longer leads.
     pub(super) fn forget_feed(&mut self, group: GroupOrdinal) {
         self.feeds.led.remove(&group);
@@ -83,7 +105,7 @@ impl Groups {
             }
         };
         let (id, term) = (self.store.groups.id(group), self.term(group));
-        self.feeds.led.insert(group, Led { group: id, term, feed, begun_slot: Slot(0) });
+        self.feeds.led.insert(group, Led { group: id, term, feed, begun_slot: Slot(0), queue: None });
         let inherited =
             self.store.groups.lineage(group).and_then(|lineage| lineage.inherited_feed());
         let Some((parent, inheritance)) = inherited.filter(|_| !self.store.has_records(group))
@@ -103,12 +125,15 @@ impl Groups {
             return Ok(Feed::default());
         }
         let head = self.head_at(group, u64::MAX)?.unwrap_or_default();
+        let is_unused = head == Head::default() && self.has_only_queue(group)?;
         match self.store.get(group, &rows::state_key(self.store.groups.id(group))) {
             Read::Item(state) => {
                 Ok(Feed::new(head, State::from_bytes(state).ok_or(Unread::Damaged)?))
             }
             Read::Wait(page) => Err(Unread::Wait(page)),
             Read::Damaged => Err(Unread::Damaged),
+            // Unless `forebay recover` has taken the rows too, the reserved ones are a queue's.
+            Read::Absent if is_unused => Ok(Feed::default()),
             Read::Absent => {
                 let mut trimmed = head;
                 let end = self.store.records(group, 0, false, &mut |first| {
@@ -119,6 +144,11 @@ impl Groups {
                 read(end).map(|()| Feed::recovered(trimmed, head))
             }
         }
+    }
+
+    fn has_only_queue(&mut self, group: GroupOrdinal) -> Result<bool, Unread> {
+        let inherits = self.store.groups.lineage(group).is_some_and(|it| it.inherited_feed().is_some());
+        Ok(!inherits && self.place_at(group, u64::MAX)?.is_some())
     }
 
     /// The head at the last applied record up to `position`, unless all those are trimmed.
@@ -140,9 +170,10 @@ impl Groups {
         &mut self,
         group: GroupOrdinal,
         write: Write<'_>,
+        is_expiry: bool,
     ) -> Result<Option<Mark>, Refusal> {
         if self.leads(group) {
-            if !self.load_feed(group)? {
+            if !self.load_queue(group)? {
                 return Ok(None);
             }
             let feed = &self.feeds.led[&group].feed;
@@ -152,11 +183,21 @@ impl Groups {
                     return Ok(None);
                 }
             }
+            if let Some(proposed) = self.propose_change(group, write, is_expiry) {
+                return proposed;
+            }
             if self.feeds.led[&group].feed.is_running() {
                 return self.log_record(group, |feed, stamp, to| feed.write(stamp, write, to));
             }
         }
         self.propose_entry(group, Proposal::Write(write))
+    }
+
+    /// Proposes the deletion of what has expired. Returns None if it has to wait for the next sweep.
+    pub(in crate::shard) fn expire(&mut self, group: GroupOrdinal, key: &[u8]) -> Result<Option<Mark>, Refusal> {
+        let proposed = self.propose_with_feed(group, Write { key, item: None }, true);
+        self.feeds.missing_page = None;
+        proposed
     }
 
     /// Proposes a control record of a loaded feed. `control` gets the keys that the record may vouch for.
@@ -179,7 +220,7 @@ impl Groups {
     }
 
     /// The group's keys, without those that a proposed split gives away.
-    fn unfenced_range(&self, group: GroupOrdinal) -> Option<KeyRange> {
+    pub(in crate::shard) fn unfenced_range(&self, group: GroupOrdinal) -> Option<KeyRange> {
         let range = match self.store.groups.lineage(group) {
             Some(lineage) => lineage.range().clone(),
             None => self.tables.partition_of(group)?.1,
@@ -233,7 +274,7 @@ impl Groups {
     }
 }
 
-fn read(end: RangeEnd) -> Result<(), Unread> {
+pub(in crate::shard) fn read(end: RangeEnd) -> Result<(), Unread> {
     match end {
         RangeEnd::Exhausted | RangeEnd::Stopped => Ok(()),
         RangeEnd::Wait(page) => Err(Unread::Wait(page)),

@@ -9,10 +9,12 @@
 //!   read ──► check lease ─► read state ─► outbox ── check lease again, with a fresh clock ──► sent
 //! ```
 //!
-//! [`tables`] maps keys to groups, [`feeds`] adds records to writes, and [`divergence`] logs replicas that disagree.
+//! [`tables`] maps keys to groups, [`feeds`] and [`queues`] add records to writes, and
+//! [`divergence`] logs replicas that disagree.
 
 mod divergence;
 pub(super) mod feeds;
+pub(super) mod queues;
 pub(super) mod tables;
 
 use forebay_core::entry::Write;
@@ -75,7 +77,7 @@ pub(super) struct Groups {
     /// The Paxos members. In a cluster, this is `None` until the shard knows the topology.
     pub(super) replication: Option<Box<Replication>>,
     pub(super) tables: Tables,
-    feeds: Feeds,
+    pub(super) feeds: Feeds,
     /// Each group's current term, by ordinal.
     terms: Vec<Term>,
     /// Children of splits that this shard led, each with the deadline for its first election.
@@ -163,7 +165,7 @@ impl Groups {
     ) -> Result<Option<Mark>, Refusal> {
         let write = Write { key, item };
         let proposed = match self.has_feed(group) {
-            true => self.propose_with_feed(group, write),
+            true => self.propose_with_feed(group, write, false),
             false => self.propose_entry(group, Proposal::Write(write)),
         };
         proposed.inspect_err(|refusal| self.shed_backlogs(refusal))

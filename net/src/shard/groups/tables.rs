@@ -1,5 +1,6 @@
 //! Maps a table and key to the group on this shard that holds the key's partition.
 
+use forebay_core::derived;
 use forebay_core::ids::{IdMap, TableId};
 use forebay_core::message::ErrorCode;
 use forebay_core::planted::{self, Flaw};
@@ -33,6 +34,8 @@ pub(in crate::shard) enum Position<'a> {
 #[derive(Debug)]
 pub(in crate::shard) struct Table {
     pub(in crate::shard) description: TableDescription,
+    /// What it holds, if it is a derived table.
+    pub(in crate::shard) derived: Option<derived::Kind>,
     /// In key order; this shard's only.
     partitions: Vec<LocalPartition>,
 }
@@ -83,7 +86,7 @@ impl Table {
         }
     }
 
-    /// Like [`Table::partition_at`], for an encoded key.
+    /// Like [`Table::partition_at`], for the encoded key of an item.
     #[inline(always)]
     pub(in crate::shard) fn group_for(
         &self,
@@ -91,6 +94,10 @@ impl Table {
         key: &[u8],
         epoch: u64,
     ) -> Result<GroupOrdinal, Refusal> {
+        if self.derived.is_some() {
+            let words = "this table holds an index or streams, and serves only Query and Scan";
+            return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
+        }
         self.partition_at(store, Position::At(key), epoch).map(|(group, _)| group)
     }
 }
@@ -145,7 +152,7 @@ impl Tables {
         let table = self
             .by_id
             .entry(description.id)
-            .or_insert_with(|| Table { description: description.clone(), partitions: Vec::new() });
+            .or_insert_with(|| Table { description: description.clone(), derived: derived::kind_of(&description.name), partitions: Vec::new() });
         let begins_before = |partition: &LocalPartition| partition.range.first() < range.first();
         let at = table.partitions.partition_point(begins_before);
         self.by_group.insert(group, (description.id, range.first().clone()));

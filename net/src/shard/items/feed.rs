@@ -30,7 +30,7 @@ const COPY_BYTES_MAX: usize = 64 << 10;
 const TRIM_RECORDS_MAX: usize = 16;
 
 /// Why a command was not proposed.
-enum NotLogged {
+pub(super) enum NotLogged {
     Later(Outcome),
     Refused(Refusal),
 }
@@ -50,7 +50,7 @@ impl From<Unread> for NotLogged {
     }
 }
 
-const STALLED: NotLogged = NotLogged::Later(Outcome::Wait(Wait::Space, None));
+pub(super) const STALLED: NotLogged = NotLogged::Later(Outcome::Wait(Wait::Space, None));
 
 pub(in crate::shard) fn handle(
     groups: &mut Groups,
@@ -58,12 +58,7 @@ pub(in crate::shard) fn handle(
     caller: Caller,
     request: FeedRequest,
 ) -> Result<Outcome, Refusal> {
-    if !requests.connections.is_node(caller.conn)
-        && !requests.connections.takes_commands(caller.conn)
-    {
-        let words = "change feeds need a node's or an operator's certificate";
-        return Err(Refusal::constant(ErrorCode::AccessDenied, words));
-    }
+    check_certificate(requests, caller)?;
     let mut reply = FeedReply { now_micros: groups.unix_micros(), ..FeedReply::default() };
     match request {
         FeedRequest::List => reply.partitions = list(groups),
@@ -94,6 +89,22 @@ pub(in crate::shard) fn handle(
     requests.connections.reply(caller.conn, caller.correlation, &reply);
     requests.answered(caller);
     Ok(Outcome::Done)
+}
+
+pub(in crate::shard) fn check_certificate(requests: &Requests, caller: Caller) -> Result<(), Refusal> {
+    if requests.connections.is_node(caller.conn) || requests.connections.takes_commands(caller.conn) {
+        return Ok(());
+    }
+    let words = "change feeds need a node's or an operator's certificate";
+    Err(Refusal::constant(ErrorCode::AccessDenied, words))
+}
+
+pub(super) fn require_version(groups: &Groups, required: ClusterVersion, what: &str) -> Result<(), Refusal> {
+    let active = groups.cluster().map(|it| it.version()).filter(|it| *it < required);
+    let Some(active) = active else { return Ok(()) };
+    let words =
+        format!("{what} requires cluster version {required} (active: {active}); run `forebay admin finish-upgrade`");
+    Err(Refusal::new(ErrorCode::InvalidRequest, words))
 }
 
 /// The group, if it is a table's partition with a running member here.
@@ -156,7 +167,7 @@ fn read(
     end
 }
 
-fn unfit(words: &'static str) -> NotLogged {
+pub(super) fn unfit(words: &'static str) -> NotLogged {
     Refusal::constant(ErrorCode::ConditionFailed, words).into()
 }
 
@@ -170,15 +181,7 @@ fn log(
     if !groups.leads(group) {
         return Err(groups.not_leader(group).into());
     }
-    if let Some(active) =
-        groups.cluster().map(|it| it.version()).filter(|it| *it < ClusterVersion::FEEDS)
-    {
-        let required = ClusterVersion::FEEDS;
-        let words = format!(
-            "archiving requires cluster version {required} (active: {active}); run `forebay admin finish-upgrade`"
-        );
-        return Err(Refusal::new(ErrorCode::InvalidRequest, words).into());
-    }
+    require_version(groups, ClusterVersion::FEEDS, "archiving")?;
     if !groups.load_feed(group)? {
         return Err(STALLED);
     }

@@ -7,6 +7,7 @@
 //! | [`coalesce`] | Gets that arrive together |
 //! | [`query`] | Query, Scan |
 //! | [`feed`] | a pump's requests about change feeds |
+//! | [`queue`] | requests about change queues and derived tables |
 //! | [`restore`] | loads a restored table |
 //!
 //! Each handler finds the key's group, does what it can without waiting, and returns the rest as an
@@ -15,6 +16,7 @@
 mod coalesce;
 pub(super) mod feed;
 pub(super) mod query;
+pub(super) mod queue;
 pub(super) mod read;
 pub(super) mod restore;
 pub(super) mod write;

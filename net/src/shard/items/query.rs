@@ -17,6 +17,7 @@
 use std::ops::Bound;
 
 use forebay_core::admission::Units;
+use forebay_core::derived::{self, Row};
 use forebay_core::digest::Digest;
 use forebay_core::expression::{ArchivedCondition, ArchivedProjection};
 use forebay_core::item::ItemRef;
@@ -28,6 +29,7 @@ use forebay_core::message::{
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;
 use forebay_core::table::KeyType;
+use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, GroupStats, RangeEnd, Visit};
 use rkyv::option::ArchivedOption;
 
@@ -41,9 +43,14 @@ use crate::shard::request::Requests;
 use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::refusal::Refusal;
+use crate::shard::request::waiting::Wait;
 
 /// Builders kept for the next Query or Scan.
 const PAGES_KEPT: usize = 16;
+/// A page ends early after so many tombstones, so that the turn stays short.
+const TOMBSTONES_MAX: u32 = 4_096;
+/// How long a read waits for a partition's indexes.
+const DELIVERY_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
 
 /// What a Query or Scan has gathered.
 #[derive(Debug, Default)]
@@ -62,6 +69,10 @@ pub(in crate::shard) struct PageBuilder {
     lag: Lag,
     /// The last group that was read, and whether the read was strongly consistent.
     read_from: Option<(GroupOrdinal, bool)>,
+    /// The tombstones that were skipped.
+    tombstones: u32,
+    /// The position of this group's queue that [`PageContent::Delivered`] waits for.
+    awaited: Option<(GroupOrdinal, u64)>,
 }
 
 impl PageBuilder {
@@ -71,6 +82,7 @@ impl PageBuilder {
         self.last.clear();
         (self.error, self.budget, self.digest) = (None, PageBudget::default(), None);
         (self.lag, self.read_from) = (Lag::NONE, None);
+        (self.tombstones, self.awaited) = (0, None);
     }
 
     /// Whether a page with a resume key can be made of it.
@@ -86,6 +98,48 @@ impl PageBuilder {
     fn raise_to(&mut self, totals: &GroupStats) {
         self.count = self.count.max(u32::try_from(totals.items).unwrap_or(u32::MAX));
         self.item_bytes = self.item_bytes.max(totals.bytes as usize);
+    }
+
+    /// Like [`PageBuilder::take`], for a derived table. With `ends_with_row`, a full page of an index ends with its last
+    /// row once more, because the resume key does not tell the item's key.
+    fn take_row(&mut self, kind: derived::Kind, (key, value): (&[u8], &[u8]), walk: &Walk<'_>, ends_with_row: bool) -> Visit {
+        let payload = Row::parse(value).map_or(&[][..], |row| row.payload);
+        if kind == derived::Kind::Index && !payload.is_empty() {
+            let visit = self.take(key, payload, walk.limit, walk.filter, walk.projection);
+            if visit == Visit::Stop && ends_with_row {
+                self.push(payload);
+            }
+            return visit;
+        }
+        key.clone_into(&mut self.last);
+        if payload.is_empty() {
+            self.tombstones += 1;
+            return if self.tombstones < TOMBSTONES_MAX { Visit::Continue } else { Visit::Stop };
+        }
+        (self.count, self.scanned) = (self.count + 1, self.scanned + 1);
+        self.item_bytes += payload.len();
+        if self.budget.content == PageContent::Items {
+            self.push(payload);
+        }
+        self.unless_full(walk.limit)
+    }
+
+    fn push(&mut self, item: &[u8]) {
+        self.items.extend_from_slice(&(item.len() as u32).to_le_bytes());
+        self.items.extend_from_slice(item);
+    }
+
+    /// Whether the group's derived tables have the writes that it had proposed when the read first asked.
+    fn is_delivered(&mut self, groups: &mut Groups, group: GroupOrdinal) -> Result<bool, Refusal> {
+        if groups.has_feed(group) && !groups.load_queue(group)? {
+            return Ok(false);
+        }
+        let Some(queue) = groups.queue(group) else { return Ok(!groups.is_heir(group)) };
+        let awaited = self.awaited.filter(|(known, _)| *known == group);
+        // A new leader's queue can end before a position that the last one had proposed.
+        let position = awaited.map_or(u64::MAX, |(_, position)| position).min(queue.due());
+        self.awaited = Some((group, position));
+        Ok(queue.delivered().position >= position)
     }
 
     fn take(
@@ -127,6 +181,10 @@ impl PageBuilder {
                 return Visit::Stop;
             }
         }
+        self.unless_full(limit)
+    }
+
+    fn unless_full(&self, limit: u32) -> Visit {
         if self.scanned == limit || self.item_bytes >= self.budget.item_bytes_max as usize {
             Visit::Stop
         } else {
@@ -213,7 +271,10 @@ impl Items {
                     ErrorCode::InvalidRequest,
                     "the table has no sort key for the condition",
                 ))?;
-                condition.check(sort.key_type == KeyType::N)?;
+                // An index's operands are escaped, and so can exceed the limits.
+                if table.derived.is_none() {
+                    condition.check(sort.key_type == KeyType::N)?;
+                }
                 let mut to = prefix.as_bytes().to_vec();
                 condition.append_lower(&mut from);
                 condition.append_upper(&mut to);
@@ -318,6 +379,7 @@ impl Items {
         let place =
             if walk.descending { Position::Before(to.as_deref()) } else { Position::At(&from) };
         let table = groups.tables.get(walk.table)?;
+        let derived = table.derived;
         let (group, range) = table.partition_at(&groups.store, place, walk.epoch)?;
         let (first, mut end) = (range.first().clone(), range.end().cloned());
         page.lag = page.lag.max(groups.readable_as(group, walk.consistency)?);
@@ -352,10 +414,27 @@ impl Items {
         let from = Bound::Included(&from[..]);
         let totals =
             (page.budget.content == PageContent::Totals).then(|| groups.store.groups.stats(group));
+        let is_barrier = page.budget.content == PageContent::Delivered;
+        if is_barrier {
+            groups.readable(group)?;
+            page.read_from = None;
+            if !page.is_delivered(groups, group)? {
+                if groups.now.since(caller.arrived_at) < DELIVERY_NANOS_MAX && !groups.stopping {
+                    return Ok(Outcome::Wait(Wait::Queues, Some(Box::new(Progress::Page(page)))));
+                }
+                let words = "the table's indexes lag too far behind for a strongly consistent read";
+                return Err(Refusal::constant(ErrorCode::Overloaded, words).retry_after(50 * Nanos::PER_MILLI));
+            }
+        }
+        let ends_with_row = caller.trailer == Trailer::BytesRead && totals.is_none();
         let mut ended = match &totals {
+            _ if is_barrier => RangeEnd::Exhausted,
             Some(totals) if totals.bytes >= page.budget.item_bytes_max.into() => RangeEnd::Stopped,
             _ => groups.store.range(group, from, to, walk.descending, &mut |key, item| {
-                page.take(key, item, walk.limit, walk.filter, walk.projection)
+                match derived {
+                    None => page.take(key, item, walk.limit, walk.filter, walk.projection),
+                    Some(kind) => page.take_row(kind, (key, item), walk, ends_with_row),
+                }
             }),
         };
         if let Some(totals) = &totals {

@@ -355,7 +355,7 @@ impl Items {
                 }
                 Ok(None) => {
                     let progress = Box::new(Progress::Writes(batch));
-                    return Ok(Outcome::Wait(Wait::Space, Some(progress)));
+                    return Ok(groups.stall(Some(progress)));
                 }
                 Err(Refusal { fence: Some(group), .. }) => {
                     let progress = Box::new(Progress::Writes(batch));
@@ -396,11 +396,10 @@ impl Items {
         for operation in operations.iter() {
             self.key_of(groups, table, operation, ItemRef::validate_new)?;
             let key = self.key.as_bytes();
-            if let Err(refusal) = groups.tables.get(table)?.group_for(&groups.store, key, epoch)
-                && !refusal.is_redirect()
-                && refusal.fence.is_none()
-            {
-                return Err(refusal);
+            match groups.tables.get(table)?.group_for(&groups.store, key, epoch) {
+                Ok(group) if !operation.delete => groups.check_index_keys(group, &operation.bytes)?,
+                Err(refusal) if !refusal.is_redirect() && refusal.fence.is_none() => return Err(refusal),
+                _ => {}
             }
             if keys.iter().any(|key| key == self.key.as_bytes()) {
                 return Err(Refusal::constant(
@@ -560,7 +559,7 @@ impl Items {
             Some((mark, consumed)) => {
                 Outcome::Answer(mark, Request { caller: caller.consumed(consumed), then })
             }
-            None => Outcome::Wait(Wait::Space, None),
+            None => groups.stall(None),
         })
     }
 

@@ -11,7 +11,7 @@
 
 use forebay_core::message::{
     ArchivedAdminRequest, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
-    ArchivedConfigureTableRequest, ArchivedCreateTableRequest, ArchivedDeleteRequest,
+    ArchivedChangeRequest, ChangeRequest, ArchivedConfigureTableRequest, ArchivedCreateTableRequest, ArchivedDeleteRequest,
     ArchivedDeleteTableRequest, ArchivedDescribeNodeRequest, ArchivedDescribeSettingsRequest,
     ArchivedDescribeTableRequest, ArchivedEventual, ArchivedFeedRequest, ArchivedGetRequest,
     ArchivedGrantsRequest, ArchivedListTablesRequest, ArchivedPutRequest, ArchivedQueryRequest,
@@ -424,6 +424,15 @@ impl Shard {
                     rkyv::deserialize::<_, Failure>(message::<ArchivedFeedRequest>(payload)?);
                 let request = request.map_err(|_| Refusal::malformed())?;
                 feed::handle(&mut self.groups, &mut self.requests, caller, request)
+            }
+            Kind::Change => {
+                feed::check_certificate(&self.requests, caller)?;
+                let request = rkyv::deserialize::<_, Failure>(message::<ArchivedChangeRequest>(payload)?);
+                let Shard { items, groups, requests, .. } = self;
+                match request.map_err(|_| Refusal::malformed())? {
+                    ChangeRequest::Catalog(_) => Err(Refusal::malformed()),
+                    request => items.change(groups, requests, caller, request),
+                }
             }
             Kind::Lookup => Err(Refusal::constant(
                 ErrorCode::UnknownKind,

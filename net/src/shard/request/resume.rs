@@ -27,6 +27,9 @@ use crate::shard::groups::Mark;
 use crate::shard::items::query::Continuation;
 use crate::shard::{Caller, Shard};
 
+/// How often the requests that wait for change queues check their deadlines.
+const QUEUES_LOOK_NANOS: u64 = Nanos::PER_SECOND / 4;
+
 fn overloaded(words: &'static str, retry_millis: u64) -> Refusal {
     Refusal::constant(ErrorCode::Overloaded, words).retry_after(retry_millis * Nanos::PER_MILLI)
 }
@@ -164,6 +167,7 @@ impl Shard {
             Then::Feed(reply) => {
                 self.requests.connections.reply(caller.conn, caller.correlation, &*reply)
             }
+            Then::Change(reply) => self.requests.connections.reply(caller.conn, caller.correlation, &*reply),
             Then::Step(step) => {
                 let now = self.groups.now;
                 return self.control.system_chosen(&mut self.groups, &mut self.requests, step, now);
@@ -216,6 +220,18 @@ impl Shard {
             self.resume_all(Wait::Fence(group));
         }
         overdue_at.filter(|_| self.requests.waiting.counts().fence > 0)
+    }
+
+    /// Runs the requests that wait for change queues, if there is news or their time may be up. Returns when to look
+    /// again.
+    pub(in crate::shard) fn resume_queue_waits(&mut self) -> Option<Nanos> {
+        let (feeds, now) = (&mut self.groups.feeds, self.groups.now);
+        let is_due = std::mem::take(&mut feeds.has_news) || now >= feeds.look_at || self.groups.stopping;
+        if is_due && self.requests.waiting.counts().queues > 0 {
+            feeds.look_at = now + QUEUES_LOOK_NANOS;
+            self.resume_all(Wait::Queues);
+        }
+        (self.requests.waiting.counts().queues > 0).then_some(self.groups.feeds.look_at)
     }
 
     /// Runs stalled writes while the store has space. A write whose group is changing its members

@@ -18,7 +18,7 @@
 use std::collections::HashMap;
 
 use forebay_core::ids::TableId;
-use forebay_core::message::FeedReply;
+use forebay_core::message::{ChangeReply, FeedReply};
 use forebay_storage::store::{GroupOrdinal, PageId};
 
 use super::dispatch::Progress;
@@ -63,6 +63,8 @@ pub(in crate::shard) enum Wait {
     Outbox(ConnId),
     /// The end of this table's creation or deletion.
     Table(TableId),
+    /// New records in a change queue, or their delivery. The request also runs again after a while.
+    Queues,
 }
 
 /// A request that waits.
@@ -87,6 +89,8 @@ pub(in crate::shard) enum Then {
     Derived(Box<Derived>),
     /// A pump gets this response to its command.
     Feed(Box<FeedReply>),
+    /// Or this one.
+    Change(Box<ChangeReply>),
     /// The client gets the description of the table that was created or deleted.
     Describe,
     /// The control plane takes its next step. No client is waiting.
@@ -108,7 +112,7 @@ impl Then {
     #[inline]
     fn bytes(&self) -> usize {
         match self {
-            Then::Written | Then::Feed(_) | Then::Describe | Then::Step(_) => 0,
+            Then::Written | Then::Feed(_) | Then::Change(_) | Then::Describe | Then::Step(_) => 0,
             Then::Run(payload, progress) => {
                 payload.len() + progress.as_deref().map_or(0, Progress::bytes)
             }
@@ -132,6 +136,7 @@ pub(in crate::shard) struct Counts {
     pub(in crate::shard) chosen: usize,
     pub(in crate::shard) outbox: usize,
     pub(in crate::shard) table: usize,
+    pub(super) queues: usize,
     /// Bytes that count against [`HELD_BYTES_MAX`].
     pub(in crate::shard) held_bytes: usize,
     fence_bytes: usize,
@@ -151,6 +156,7 @@ impl Counts {
             Wait::Chosen(_) => (&mut self.chosen, &mut self.held_bytes),
             Wait::Outbox(_) => (&mut self.outbox, &mut self.outbox_bytes),
             Wait::Table(_) => (&mut self.table, &mut self.held_bytes),
+            Wait::Queues => (&mut self.queues, &mut self.held_bytes),
         }
     }
 }
@@ -263,6 +269,7 @@ impl Waiting {
         match wait {
             Wait::Share(_) => counts.share < SHARING_MAX && self.may_stall(),
             Wait::Page(_) | Wait::Space => self.may_stall(),
+            Wait::Queues => counts.queues < STALLED_MAX,
             Wait::Fence(_) => {
                 counts.fence < FENCED_MAX && counts.fence_bytes + bytes <= FENCED_BYTES_MAX
             }

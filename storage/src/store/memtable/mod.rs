@@ -22,7 +22,7 @@ use std::ops::Bound;
 
 use forebay_core::digest::Digest;
 use forebay_core::entry::{Entry, Write};
-use forebay_core::feed::{Record, rows};
+use forebay_core::feed::rows;
 use forebay_core::ids::Slot;
 use forebay_core::paxos::{EntryKind, Handle};
 use forebay_core::planted::{self, Flaw};
@@ -388,7 +388,7 @@ pub(super) fn entry_at<'a>(
     match (kind, entry.part) {
         (EntryKind::Split, _) => Entry::Split(staged.item.expect("a split has bytes")),
         (_, Part::Record) => {
-            Entry::Compound(Record::trusted(staged.item.expect("a record has bytes")))
+            rows::Compound::entry_of(staged.key, staged.item.expect("a record has bytes"))
         }
         _ => Entry::Write(Write { key: staged.key, item: staged.item }),
     }

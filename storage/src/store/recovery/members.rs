@@ -233,9 +233,9 @@ impl Opening {
                     Some(Entry::Write(Write { key, item })) => {
                         self.stage_replayed(group, header.slot, key, item, keeps_state)?
                     }
-                    Some(Entry::Compound(compound)) => {
+                    Some(entry) if let Some(compound) = rows::Compound::of(entry) => {
                         let mut chain = Chain::EMPTY;
-                        rows::for_each(header.group, compound, |Write { key, item }| {
+                        compound.for_each(header.group, |Write { key, item }| {
                             let row =
                                 self.stage_replayed(group, header.slot, key, item, keeps_state)?;
                             chain.push(row, &mut self.staged);

@@ -391,10 +391,13 @@ impl Salvage {
         let kept = self.found.iter().filter(|(_, found)| !found.dropped);
         for (group, ordinal) in kept.map(|(id, found)| (*id, found.ordinal)).collect::<Vec<_>>() {
             let state = self.opening.groups.get_mut(ordinal);
-            state.has_reserved |=
+            let is_heir = state.lineage.as_ref().is_some_and(|it| it.inherited_queue().is_some());
+            state.has_reserved |= is_heir ||
                 state.lineage.as_ref().is_some_and(|it| it.inherited_feed().is_some());
             if state.has_reserved && !planted::has(Flaw::KeepFeedAfterRecover) {
                 self.write(group, &rows::state_key(group), None)?;
+                // A split's child without this row would take itself for new, and trust its indexes.
+                self.write(group, &rows::queue_state_key(group), is_heir.then_some(b"null"))?;
             }
         }
         Ok(())

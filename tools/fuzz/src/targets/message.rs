@@ -155,6 +155,9 @@ fn request(kind: Kind, frame: &Frame<'_>) {
         Kind::Feed => {
             frame.message::<ArchivedFeedRequest>();
         }
+        Kind::Change => {
+            frame.message::<forebay_core::message::ArchivedChangeRequest>();
+        }
         Kind::Restore => {
             frame.message::<ArchivedRestoreRequest<'_>>();
         }

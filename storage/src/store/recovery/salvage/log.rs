@@ -281,6 +281,10 @@ impl Salvage {
                 self.opening.groups.get_mut(found.ordinal).has_reserved = true;
                 writes.extend(compound.writes().filter(|_| compound.changes_items()));
             }
+            Some(entry::Entry::Queued(record)) => {
+                self.opening.groups.get_mut(found.ordinal).has_reserved = true;
+                writes.extend(record.write());
+            }
             Some(_) => {}
             None => {
                 self.strays += 1;

@@ -1,0 +1,293 @@
+//! The change queues of the partitions that this shard leads: loads each once a term, and proposes its records.
+//!
+//! No write is proposed before the leader has loaded the queue (**Rule F3**). The
+//! [handlers](crate::shard::items::queue) serve pumps and the coordinator.
+
+use forebay_core::changes::{Change, Config, LAG_THROTTLE, Place, Queue, Record, State};
+use forebay_core::entry::Write;
+use forebay_core::feed::{Stamp, rows};
+use forebay_core::item::ItemRef;
+use forebay_core::message::ErrorCode;
+use forebay_core::table::from_json;
+use forebay_core::time::Nanos;
+use forebay_storage::store::{Current, GroupOrdinal, Read, Visit};
+use serde::de::DeserializeOwned;
+
+use super::feeds::{Unread, read};
+use super::{Groups, Mark, Proposal};
+use crate::shard::items::read::damaged;
+use crate::shard::request::dispatch::{Outcome, Progress};
+use crate::shard::request::refusal::{RETRY_NANOS, Refusal};
+use crate::shard::request::waiting::Wait;
+
+/// A partition's queue, as its leader has proposed it.
+#[derive(Debug)]
+pub(in crate::shard) enum LedQueue {
+    /// It has no configuration. `forebay recover` leaves the records after `trimmed`, up to `head`.
+    Blank { trimmed: Place, head: Place },
+    /// A split's child that has not found its parent's configuration. It takes no writes.
+    Heir,
+    /// `is_watched`: a pump has read everything, and wants to hear of the next record.
+    Running { queue: Box<Queue>, is_watched: bool },
+}
+
+impl Groups {
+    /// The group's queue, if it was loaded in this term and has a configuration.
+    #[inline]
+    pub(in crate::shard) fn queue(&self, group: GroupOrdinal) -> Option<&Queue> {
+        match &self.led(group)?.queue {
+            Some(LedQueue::Running { queue, .. }) => Some(queue),
+            _ => None,
+        }
+    }
+
+    /// Like [`Groups::queue`], and with whether it is watched.
+    pub(in crate::shard) fn queue_mut(&mut self, group: GroupOrdinal) -> Option<(&mut Queue, &mut bool)> {
+        match &mut self.led_mut(group)?.queue {
+            Some(LedQueue::Running { queue, is_watched }) => Some((queue, is_watched)),
+            _ => None,
+        }
+    }
+
+    /// Whether the group is a split's child that waits for its configuration.
+    pub(in crate::shard) fn is_heir(&self, group: GroupOrdinal) -> bool {
+        self.led(group).is_some_and(|led| matches!(led.queue, Some(LedQueue::Heir)))
+    }
+
+    /// The queues that are loaded here. The node needs a pump if there is one.
+    pub(in crate::shard) fn queue_count(&self) -> usize {
+        let has_queue = |queue: &&LedQueue| !matches!(queue, LedQueue::Blank { .. });
+        self.feeds.led.values().filter_map(|led| led.queue.as_ref()).filter(has_queue).count()
+    }
+
+    /// The partition's epoch, which every split raises.
+    pub(in crate::shard) fn epoch(&self, group: GroupOrdinal) -> u64 {
+        let founded = || self.tables.partition_of(group).map_or(0, |(_, _, epoch)| epoch);
+        self.store.groups.lineage(group).map_or_else(founded, |lineage| lineage.epoch())
+    }
+
+    /// Loads the feed and the queue of a group that this shard leads. False if that has to wait.
+    pub(in crate::shard) fn load_queue(&mut self, group: GroupOrdinal) -> Result<bool, Refusal> {
+        if !self.load_feed(group)? {
+            return Ok(false);
+        }
+        let loaded = match self.led(group).and_then(|led| led.queue.as_ref()) {
+            None => self.stored_queue(group).map(|queue| self.set_queue(group, queue)),
+            Some(LedQueue::Heir) => Ok(()),
+            Some(_) => return Ok(true),
+        };
+        match loaded.and_then(|()| self.parents_config(group)) {
+            Ok(Some(config)) => Ok(self.configure(group, &config)?.is_some()),
+            Ok(None) => Ok(true),
+            Err(Unread::Damaged) => Err(damaged()),
+            Err(Unread::Wait(page)) => {
+                self.store.fetch(page);
+                Ok(false)
+            }
+        }
+    }
+
+    fn set_queue(&mut self, group: GroupOrdinal, queue: LedQueue) {
+        self.feeds.stirred.insert(group);
+        self.feeds.has_news = true;
+        self.led_mut(group).expect("the feed is loaded").queue = Some(queue);
+    }
+
+    fn stored_json<T: DeserializeOwned>(&self, group: GroupOrdinal, key: &[u8]) -> Result<Option<T>, Unread> {
+        match self.store.get(group, key) {
+            Read::Item(json) => from_json(json).ok_or(Unread::Damaged),
+            Read::Absent => Ok(None),
+            Read::Wait(page) => Err(Unread::Wait(page)),
+            Read::Damaged => Err(Unread::Damaged),
+        }
+    }
+
+    fn stored_queue(&mut self, group: GroupOrdinal) -> Result<LedQueue, Unread> {
+        let id = self.store.groups.id(group);
+        let head = self.place_at(group, u64::MAX)?.unwrap_or_default();
+        let state = self.stored_json::<State>(group, &rows::queue_state_key(id))?;
+        if let Some((state, config)) = state.zip(self.stored_json(group, &rows::config_key(id))?) {
+            let queue = Box::new(Queue::new(id.0, head, state, config));
+            return Ok(LedQueue::Running { queue, is_watched: true });
+        }
+        let inherits = self.store.groups.lineage(group).is_some_and(|it| it.inherited_queue().is_some());
+        if inherits && matches!(self.store.get(group, &rows::queue_state_key(id)), Read::Absent) {
+            return Ok(LedQueue::Heir);
+        }
+        let mut trimmed = head;
+        read(self.store.queued(group, 0, false, &mut |first| {
+            let Place { position, offset_bytes, .. } = first.place();
+            let offset_bytes = offset_bytes - first.bytes().len() as u64;
+            trimmed = Place { position: position - 1, time_micros: 0, offset_bytes };
+            Visit::Stop
+        }))?;
+        Ok(LedQueue::Blank { trimmed, head })
+    }
+
+    /// For an heir: the configuration that the parent's replica on this shard has applied, if that will do.
+    fn parents_config(&self, group: GroupOrdinal) -> Result<Option<Config>, Unread> {
+        let inherited = self.store.groups.lineage(group).and_then(|it| it.inherited_queue());
+        let Some((id, inheritance)) = inherited.filter(|_| self.is_heir(group)) else { return Ok(None) };
+        match self.running(id).map(|parent| self.stored_json(parent, &rows::config_key(id))) {
+            Some(Ok(config)) => Ok(config.filter(|config| inheritance.admits(config))),
+            Some(Err(Unread::Wait(page))) => Err(Unread::Wait(page)),
+            None | Some(Err(Unread::Damaged)) => Ok(None),
+        }
+    }
+
+    /// The place of the last applied record up to `position`, unless all those are trimmed.
+    pub(in crate::shard) fn place_at(&mut self, group: GroupOrdinal, position: u64) -> Result<Option<Place>, Unread> {
+        let mut place = None;
+        let end = self.store.queued(group, position, true, &mut |record| {
+            place = Some(record.place());
+            Visit::Stop
+        });
+        read(end).map(|()| place)
+    }
+
+    /// Logs a configuration for a loaded queue, if it is news. None if that has to wait.
+    pub(in crate::shard) fn configure(&mut self, group: GroupOrdinal, config: &Config) -> Result<Option<Mark>, Refusal> {
+        let (id, epoch, now_micros) = (self.store.groups.id(group).0, self.epoch(group), self.unix_micros());
+        let inherited = self.store.groups.lineage(group).and_then(|it| it.inherited_queue());
+        let mut bytes = Vec::new();
+        let (mut queue, record) = match (self.led(group).and_then(|led| led.queue.as_ref()), inherited) {
+            (Some(LedQueue::Running { queue, .. }), _) => {
+                let Some(config) = queue.config().updated(config) else { return Ok(Some(self.last_mark(group))) };
+                return self.log_queued(group, |queue, now, to| queue.configure(&config, epoch, now, to));
+            }
+            (Some(&LedQueue::Blank { trimmed, head }), _) => {
+                let queue = Queue::new(id, head, State { trimmed, ..State::default() }, config.clone());
+                let record = queue.configure(config, epoch, now_micros, &mut bytes);
+                (queue, record)
+            }
+            (_, Some((parent, inheritance))) if inheritance.admits(config) => {
+                Queue::inherit((id, epoch), (parent.0, inheritance), config, now_micros, &mut bytes)
+            }
+            _ => return Err(Refusal::constant(ErrorCode::ConditionFailed, "the configuration is outdated")),
+        };
+        let mark = self.propose_entry(group, Proposal::Queued(record))?;
+        if mark.is_some() {
+            queue.proposed(record, now_micros);
+            self.set_queue(group, LedQueue::Running { queue: Box::new(queue), is_watched: true });
+        }
+        Ok(mark)
+    }
+
+    /// Proposes a record of a running queue.
+    #[inline]
+    pub(in crate::shard) fn log_queued(
+        &mut self,
+        group: GroupOrdinal,
+        make: impl for<'a> FnOnce(&Queue, u64, &'a mut Vec<u8>) -> Record<'a>,
+    ) -> Result<Option<Mark>, Refusal> {
+        let (mut bytes, now_micros) = (std::mem::take(&mut self.feeds.queued), self.unix_micros());
+        let record = make(self.queue(group).expect("it runs"), now_micros, &mut bytes);
+        let proposed = self.propose_entry(group, Proposal::Queued(record));
+        if let Ok(Some(_)) = proposed {
+            self.queue_mut(group).expect("it runs").0.proposed(record, now_micros);
+        }
+        self.feeds.queued = bytes;
+        proposed
+    }
+
+    /// Checks an item's index keys, if the group's queue is loaded.
+    pub(in crate::shard) fn check_index_keys(&self, group: GroupOrdinal, item: &[u8]) -> Result<(), Refusal> {
+        let base = self.queue(group).and_then(|queue| queue.config().base());
+        let mut indexes = base.into_iter().flat_map(|base| &base.indexes);
+        let checked = indexes.try_for_each(|target| target.index.check_item(ItemRef::trusted(item)));
+        checked.map_err(|words| Refusal::new(ErrorCode::InvalidItem, words))
+    }
+
+    /// Proposes a write as a change, if the group's loaded queue needs one. Otherwise None.
+    pub(super) fn propose_change(
+        &mut self,
+        group: GroupOrdinal,
+        write: Write<'_>,
+        is_expiry: bool,
+    ) -> Option<Result<Option<Mark>, Refusal>> {
+        let queue = match self.led(group)?.queue.as_ref()? {
+            LedQueue::Blank { .. } => return None,
+            LedQueue::Heir => {
+                let words = "the partition has just split, and waits for its indexes' definitions";
+                return Some(Err(Refusal::constant(ErrorCode::Overloaded, words).retry_after(RETRY_NANOS)));
+            }
+            LedQueue::Running { queue, .. } => queue,
+        };
+        queue.config().base().filter(|base| base.queues_changes())?;
+        if let Some(Err(refusal)) = write.item.map(|item| self.check_index_keys(group, item)) {
+            return Some(Err(refusal));
+        }
+        if !queue.admits_change(self.unix_micros()) {
+            let refusal = Refusal::constant(ErrorCode::Overloaded, LAG_THROTTLE);
+            return Some(Err(refusal.retry_after(50 * Nanos::PER_MILLI)));
+        }
+        let mut old = std::mem::take(&mut self.feeds.old);
+        old.clear();
+        // **Rule F4.** The old image includes writes in flight, and the record follows in the same turn.
+        let proposed = match self.store.current(group, write.key, &mut old) {
+            Current::Wait(page) => {
+                self.feeds.missing_page = Some(page);
+                Some(Ok(None))
+            }
+            Current::Damaged => Some(Err(damaged())),
+            Current::Item { .. } | Current::Absent { .. } => {
+                let old = Some(&old[..]).filter(|old| !old.is_empty());
+                let change = Change { write, old, is_expiry, stream: None, archived: None };
+                (old != write.item).then(|| self.log_change(group, change))
+            }
+        };
+        self.feeds.old = old;
+        proposed
+    }
+
+    /// Proposes one entry with the change and, while the feed runs, the archive's record of it.
+    fn log_change(&mut self, group: GroupOrdinal, change: Change<'_>) -> Result<Option<Mark>, Refusal> {
+        let slot = self.replication.as_deref().expect("it leads").last_slot(group).next();
+        let (stamp, mut bytes) = (Stamp { slot, now_micros: self.unix_micros() }, std::mem::take(&mut self.feeds.record));
+        let feed = &self.feeds.led[&group].feed;
+        let archived = if feed.is_running() { Some(feed.write(stamp, change.write, &mut bytes)) } else { None };
+        let proposed = self.log_queued(group, |queue, now, to| queue.change(Change { archived, ..change }, now, to));
+        if let (Ok(Some(_)), Some(archived)) = (&proposed, archived) {
+            self.led_mut(group).expect("it is loaded").feed.proposed(archived);
+        }
+        self.feeds.record = bytes;
+        proposed
+    }
+
+    /// What a write waits for after [`Groups::propose`] has returned None: its old image, or space.
+    pub(in crate::shard) fn stall(&mut self, progress: Option<Box<Progress>>) -> Outcome {
+        match self.feeds.missing_page.take() {
+            Some(page) => Outcome::Fetch(page, progress),
+            None => Outcome::Wait(Wait::Space, progress),
+        }
+    }
+
+    /// Notes that a watched queue may have new records.
+    #[inline]
+    pub(in crate::shard) fn stir(&mut self, group: GroupOrdinal) {
+        if !self.feeds.led.is_empty()
+            && let Some((queue, is_watched)) = self.queue_mut(group)
+            && queue.due() > queue.delivered().position
+            && std::mem::take(is_watched)
+        {
+            self.feeds.stirred.insert(group);
+            self.feeds.has_news = true;
+        }
+    }
+
+    fn may_have_queue(&self, group: GroupOrdinal) -> bool {
+        let config = || self.store.get(group, &rows::config_key(self.store.groups.id(group)));
+        let inherits = self.store.groups.lineage(group).is_some_and(|it| it.inherited_queue().is_some());
+        inherits || self.store.has_records(group) && !matches!(config(), Read::Absent)
+    }
+
+    /// Loads the queues of new leaders, which may have a backlog although nobody writes. Returns when to try again.
+    pub(in crate::shard) fn load_new_queues(&mut self) -> Option<Nanos> {
+        for group in std::mem::take(&mut self.feeds.unloaded) {
+            if self.leads(group) && self.may_have_queue(group) && !self.load_queue(group).unwrap_or(true) {
+                self.feeds.unloaded.push(group);
+            }
+        }
+        (!self.feeds.unloaded.is_empty()).then(|| self.now + RETRY_NANOS)
+    }
+}

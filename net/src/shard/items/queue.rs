@@ -1,0 +1,379 @@
+//! Handlers for [requests about change queues and derived tables](ChangeRequest).
+
+use std::ops::Bound;
+
+use forebay_core::changes::{Config, Place, TRIM_ROWS_MAX};
+use forebay_core::derived::{self, Row};
+use forebay_core::ids::{GroupId, TableId};
+use forebay_core::key::KeyRef;
+use forebay_core::message::{ChangeReply, ChangeRequest, ErrorCode, PartitionQueue, PartitionRequest};
+use forebay_core::table::{from_json, to_json};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Read, Visit};
+
+use super::Items;
+use super::feed::{NotLogged, STALLED, require_version, unfit};
+use crate::shard::Caller;
+use crate::shard::admission::cost::{RequestCost, Target};
+use crate::shard::groups::Groups;
+use crate::shard::groups::feeds::Unread;
+use crate::shard::groups::tables::Position;
+use crate::shard::request::Requests;
+use crate::shard::request::dispatch::Outcome;
+use crate::shard::request::refusal::Refusal;
+use crate::shard::request::waiting::{Request, Then, Wait};
+
+/// Bytes of records or rows in one response, about. More would make the turn long for clients.
+const READ_BYTES_MAX: usize = 256 << 10;
+/// Rows that one request reads or writes.
+const ROWS_MAX: usize = 512;
+/// Trims that one request logs.
+const TRIMS_MAX: usize = 16;
+/// How long a watch waits.
+const WATCH_NANOS: u64 = Nanos::PER_SECOND / 2;
+
+type Rows = Vec<(Vec<u8>, Vec<u8>)>;
+
+impl Items {
+    /// Handles every request but those for the catalog.
+    pub(in crate::shard) fn change(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        request: ChangeRequest,
+    ) -> Result<Outcome, Refusal> {
+        let mut reply = ChangeReply { now_micros: groups.unix_micros(), ..ChangeReply::default() };
+        match request {
+            ChangeRequest::Catalog(_) => unreachable!("the control plane handles it"),
+            ChangeRequest::List { tables } => reply.partitions = list(groups, &tables),
+            ChangeRequest::Watch => {
+                let stirred = std::mem::take(&mut groups.feeds.stirred).into_iter();
+                let running = stirred.filter(|group| groups.leads(*group) && groups.queue(*group).is_some());
+                reply.partitions = running.filter_map(|group| describe(groups, group)).collect();
+                let has_time = groups.now.since(caller.arrived_at) < WATCH_NANOS && !groups.stopping;
+                if reply.partitions.is_empty() && has_time {
+                    return Ok(Outcome::Wait(Wait::Queues, None));
+                }
+            }
+            ChangeRequest::Partition(group, request) => {
+                let group = groups.running(GroupId(group)).filter(|it| groups.tables.table_of(*it).is_some());
+                let group = group.ok_or_else(Refusal::not_here)?;
+                // These report what entries in flight may have caused.
+                let is_durable = matches!(request, PartitionRequest::Apply { .. } | PartitionRequest::Configure(_));
+                match self.serve(groups, caller, group, request, &mut reply) {
+                    Ok(()) => reply.partitions.extend(describe(groups, group)),
+                    Err(NotLogged::Later(outcome)) => return Ok(outcome),
+                    Err(NotLogged::Refused(refusal)) => return Err(refusal),
+                }
+                let mark = groups.last_mark(group);
+                if is_durable && groups.is_ahead(mark) {
+                    return Ok(Outcome::Answer(mark, Request { caller, then: Then::Change(Box::new(reply)) }));
+                }
+            }
+        }
+        requests.connections.reply(caller.conn, caller.correlation, &reply);
+        requests.answered(caller);
+        Ok(Outcome::Done)
+    }
+
+    fn serve(
+        &mut self,
+        groups: &mut Groups,
+        caller: Caller,
+        group: GroupOrdinal,
+        request: PartitionRequest,
+        reply: &mut ChangeReply,
+    ) -> Result<(), NotLogged> {
+        if !groups.leads(group) {
+            return Err(groups.not_leader(group).into());
+        }
+        require_version(groups, ClusterVersion::INDEXES, "a change queue")?;
+        if !groups.load_queue(group)? {
+            return Err(STALLED);
+        }
+        let logged = match request {
+            PartitionRequest::Configure(json) => {
+                let config: Config = from_json(json.as_bytes()).ok_or_else(Refusal::malformed)?;
+                let kind = match config {
+                    Config::Base(_) => None,
+                    Config::Index { .. } => Some(derived::Kind::Index),
+                    Config::Stream { .. } => Some(derived::Kind::Stream),
+                };
+                if kind != groups.tables.name_of(group).and_then(derived::kind_of) {
+                    return Err(unfit("the configuration is for another kind of table"));
+                }
+                groups.configure(group, &config)?
+            }
+            _ if groups.queue(group).is_none() => return Err(unfit("the partition has no configuration")),
+            PartitionRequest::Tick => groups.log_queued(group, |queue, now, to| queue.tick(now, to))?,
+            PartitionRequest::Backfilled { revision, up_to } => {
+                let backfill = groups.queue(group).and_then(|queue| queue.state().backfill.as_ref());
+                if backfill.is_none_or(|it| it.revision != revision) {
+                    return Ok(());
+                }
+                groups.log_queued(group, |queue, now, to| queue.backfilled(up_to, now, to))?
+            }
+            PartitionRequest::Read { delivered } => return read(groups, group, delivered, &mut reply.records),
+            PartitionRequest::Slice { after } => {
+                reply.version = version(groups, group)?;
+                reply.next = slice(groups, group, &after, |key, value| reply.rows.push((key.into(), value.into())))?;
+                return Ok(());
+            }
+            PartitionRequest::Fetch { keys } => {
+                reply.version = version(groups, group)?;
+                return fetch(groups, group, keys, &mut reply.rows);
+            }
+            PartitionRequest::Apply { rows } => return self.apply(groups, caller, group, &rows, &mut reply.count),
+            PartitionRequest::Sweep { after, now_micros } => return sweep(groups, group, after, now_micros, reply),
+        };
+        logged.map(drop).ok_or(STALLED)
+    }
+
+    /// Counts the first rows that were stored or are outdated. Fails only if there is none.
+    fn apply(
+        &mut self,
+        groups: &mut Groups,
+        caller: Caller,
+        group: GroupOrdinal,
+        rows: &Rows,
+        count: &mut u64,
+    ) -> Result<(), NotLogged> {
+        let floor = match groups.queue(group).expect("it runs").config() {
+            Config::Base(_) => return Err(unfit("only a derived table takes rows")),
+            Config::Index { floor, .. } => *floor,
+            Config::Stream { .. } => 0,
+        };
+        let rows = &rows[..rows.len().min(ROWS_MAX)];
+        for (at, (key, value)) in rows.iter().enumerate() {
+            let Err(reason) = self.apply_row(groups, caller, group, (key, value), floor) else {
+                *count += 1;
+                continue;
+            };
+            if let NotLogged::Later(Outcome::Fetch(..)) = reason {
+                prefetch(groups, group, rows[at + 1..].iter().map(|(key, _)| &key[..]));
+            }
+            return if at == 0 { Err(reason) } else { Ok(()) };
+        }
+        Ok(())
+    }
+
+    fn apply_row(
+        &mut self,
+        groups: &mut Groups,
+        caller: Caller,
+        group: GroupOrdinal,
+        (key, value): (&[u8], &[u8]),
+        floor: u64,
+    ) -> Result<(), NotLogged> {
+        let row = Row::parse(value).ok_or_else(Refusal::malformed)?;
+        let table = check_key(groups, group, key)?;
+        // **Rule F9.** The tombstone that would outrank such a row may be gone.
+        if row.version < floor {
+            return Ok(());
+        }
+        self.old.clear();
+        match groups.store.current(group, key, &mut self.old) {
+            Current::Wait(page) => return Err(Unread::Wait(page).into()),
+            Current::Damaged => return Err(Unread::Damaged.into()),
+            Current::Item { .. } | Current::Absent { .. } => {}
+        }
+        let old = Row::parse(&self.old);
+        if old.is_some_and(|old| old.version >= row.version) {
+            return Ok(());
+        }
+        let old_bytes = old.map_or(0, |old| old.payload.len());
+        self.key.set_encoded(key);
+        self.throttle_located(groups, caller, &RequestCost::put(Target { table, group }, row.payload))?;
+        groups.propose(group, key, Some(value))?.ok_or(STALLED)?;
+        self.metering.wrote(group, old_bytes, row.payload.len());
+        Ok(())
+    }
+}
+
+/// Checks that the group serves the key now. Returns its table.
+fn check_key(groups: &mut Groups, group: GroupOrdinal, key: &[u8]) -> Result<TableId, Refusal> {
+    KeyRef::validate(key)?;
+    let table = groups.tables.table_of(group).ok_or_else(Refusal::not_here)?;
+    if groups.tables.get(table.0)?.partition_at(&groups.store, Position::At(key), 0)?.0 != group {
+        return Err(Refusal::not_here());
+    }
+    groups.readable_key(group, key).map(|()| table)
+}
+
+/// Starts to read the pages that the next request will need.
+fn prefetch<'a>(groups: &mut Groups, group: GroupOrdinal, keys: impl Iterator<Item = &'a [u8]>) {
+    for key in keys.take(32) {
+        if check_key(groups, group, key).is_ok()
+            && let Read::Wait(page) = groups.store.get(group, key)
+        {
+            groups.store.fetch(page);
+        }
+    }
+}
+
+/// One that is still being loaded is in the next list. Listing all queues also does their periodic work.
+fn list(groups: &mut Groups, tables: &[u64]) -> Vec<PartitionQueue> {
+    let is_listed = |id: u64| tables.is_empty() || tables.binary_search(&id).is_ok();
+    let listed = groups.tables.iter().filter(|table| is_listed(table.description.id.0));
+    let mut led: Vec<GroupOrdinal> =
+        listed.flat_map(|table| table.partitions()).map(|(group, _)| group).filter(|it| groups.leads(*it)).collect();
+    led.sort_unstable_by_key(|group| groups.store.groups.id(*group));
+    led.retain(|group| !groups.has_feed(*group) || groups.load_queue(*group).unwrap_or(false));
+    if tables.is_empty() {
+        led.retain(|group| groups.queue(*group).is_some());
+        led.iter().for_each(|group| tidy(groups, *group, 1));
+    }
+    led.into_iter().filter_map(|group| describe(groups, group)).collect()
+}
+
+fn describe(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
+    let (table, range) = (groups.tables.table_of(group)?, groups.unfenced_range(group)?);
+    Some(PartitionQueue {
+        table: table.0,
+        table_name: groups.tables.name_of(group)?.to_owned(),
+        group: groups.store.groups.id(group).0,
+        first: range.first().as_bytes().to_vec(),
+        end: range.end().map(|end| end.as_bytes().to_vec()),
+        status: groups.queue(group).map(|queue| to_json(&queue.status(groups.unix_micros()))),
+        is_heir: groups.is_heir(group),
+    })
+}
+
+/// Closes a stream shard that is over, and trims while at least `rows_min` are delivered. What the store does not take
+/// now is logged next time.
+fn tidy(groups: &mut Groups, group: GroupOrdinal, rows_min: u64) {
+    let epoch = groups.epoch(group);
+    if groups.queue(group).is_some_and(|queue| queue.is_shard_over(epoch)) {
+        let _ = groups.log_queued(group, |queue, now, to| queue.configure(queue.config(), epoch, now, to));
+    }
+    for _ in 0..TRIMS_MAX {
+        let Some(queue) = groups.queue(group) else { return };
+        let (trimmed, delivered) = (queue.state().trimmed, queue.delivered().position);
+        if delivered < trimmed.position + rows_min {
+            return;
+        }
+        let position = delivered.min(trimmed.position + TRIM_ROWS_MAX);
+        // `forebay recover` can leave positions without a row.
+        let place = match groups.place_at(group, position) {
+            Ok(place) => Place { position, ..place.unwrap_or(trimmed) },
+            Err(Unread::Wait(page)) => return drop(groups.store.fetch(page)),
+            Err(Unread::Damaged) => return,
+        };
+        if !matches!(groups.log_queued(group, |queue, now, to| queue.trim(place, now, to)), Ok(Some(_))) {
+            return;
+        }
+    }
+}
+
+fn read(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    acknowledged: Option<(u64, u64)>,
+    records: &mut Vec<Vec<u8>>,
+) -> Result<(), NotLogged> {
+    let mut delivered = groups.queue(group).expect("it runs").delivered();
+    if let Some((position, time_micros)) = acknowledged.filter(|(position, _)| *position > delivered.position) {
+        // **Rule F5.** After `forebay recover`, a position can belong to another record.
+        let place = groups.place_at(group, position)?;
+        delivered = place.filter(|it| (it.position, it.time_micros) == (position, time_micros)).unwrap_or(delivered);
+    }
+    let (mut bytes, mut next_micros) = (0, groups.unix_micros());
+    let end = groups.store.queued(group, delivered.position + 1, false, &mut |record| {
+        next_micros = next_micros.min(record.place().time_micros);
+        bytes += record.bytes().len();
+        records.push(record.bytes().to_vec());
+        if bytes < READ_BYTES_MAX && records.len() < ROWS_MAX { Visit::Continue } else { Visit::Stop }
+    });
+    if records.is_empty() {
+        crate::shard::groups::feeds::read(end)?;
+    }
+    let (queue, is_watched) = groups.queue_mut(group).expect("it runs");
+    queue.note_delivered(delivered, next_micros);
+    *is_watched = records.is_empty();
+    groups.feeds.has_news = true;
+    tidy(groups, group, TRIM_ROWS_MAX);
+    Ok(())
+}
+
+/// See [`ChangeReply::version`].
+fn version(groups: &mut Groups, group: GroupOrdinal) -> Result<u64, NotLogged> {
+    groups.readable(group)?;
+    let place = groups.place_at(group, u64::MAX)?;
+    Ok(place.ok_or_else(|| unfit("the configuration is not applied yet"))?.time_micros)
+}
+
+/// Visits the next applied rows. Returns the last key, unless the partition ends there.
+fn slice(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    after: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]),
+) -> Result<Option<Vec<u8>>, Unread> {
+    let (mut last, mut rows, mut bytes) = (Vec::new(), 0, 0);
+    let end = groups.store.range(group, Bound::Excluded(after), Bound::Unbounded, false, &mut |key, value| {
+        visit(key, value);
+        key.clone_into(&mut last);
+        (rows, bytes) = (rows + 1, bytes + key.len() + value.len());
+        if bytes < READ_BYTES_MAX && rows < ROWS_MAX { Visit::Continue } else { Visit::Stop }
+    });
+    match end {
+        RangeEnd::Exhausted => Ok(None),
+        RangeEnd::Wait(page) if rows == 0 => Err(Unread::Wait(page)),
+        RangeEnd::Damaged if rows == 0 => Err(Unread::Damaged),
+        _ => Ok(Some(last)),
+    }
+}
+
+fn fetch(groups: &mut Groups, group: GroupOrdinal, keys: Vec<Vec<u8>>, rows: &mut Rows) -> Result<(), NotLogged> {
+    let mut bytes = 0;
+    for (at, key) in keys.iter().enumerate().take(ROWS_MAX) {
+        let found = check_key(groups, group, key).map_err(NotLogged::from).and_then(|_| {
+            match groups.store.get(group, key) {
+                Read::Item(value) => Ok(value.to_vec()),
+                Read::Absent => Ok(Vec::new()),
+                Read::Wait(page) => Err(Unread::Wait(page).into()),
+                Read::Damaged => Err(Unread::Damaged.into()),
+            }
+        });
+        match found {
+            Ok(value) if bytes < READ_BYTES_MAX => {
+                bytes += value.len();
+                rows.push((key.clone(), value));
+            }
+            Ok(_) => break,
+            Err(reason) => {
+                prefetch(groups, group, keys[at + 1..].iter().map(Vec::as_slice));
+                return if at == 0 { Err(reason) } else { Ok(()) };
+            }
+        }
+    }
+    Ok(())
+}
+
+fn sweep(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    mut after: Vec<u8>,
+    now_micros: u64,
+    reply: &mut ChangeReply,
+) -> Result<(), NotLogged> {
+    let config = groups.queue(group).expect("it runs").config().clone();
+    let (now_micros, mut expired) = (now_micros.min(groups.unix_micros()), Vec::new());
+    reply.next = slice(groups, group, &after, |key, value| {
+        expired.extend(config.is_expired(value, now_micros).then(|| key.to_vec()));
+    })?;
+    for key in expired {
+        // **Rule F4.** A write in flight may have renewed it.
+        if !groups.store.is_in_flight(group, &key) {
+            if !matches!(groups.expire(group, &key), Ok(Some(_))) {
+                reply.next = Some(after);
+                break;
+            }
+            reply.count += 1;
+        }
+        after = key;
+    }
+    Ok(())
+}
