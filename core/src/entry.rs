@@ -171,7 +171,10 @@ impl<'a> Entry<'a> {
                 let (head, rest) = bytes.split_first_chunk()?;
                 let head = u16::from_le_bytes(*head);
                 if head >= QUEUED_HEAD {
-                    return Entry::decode(if head == QUEUED_HEAD { QUEUED } else { COMPOUND }, rest);
+                    return Entry::decode(
+                        if head == QUEUED_HEAD { QUEUED } else { COMPOUND },
+                        rest,
+                    );
                 }
                 let item_bytes = rest.len().checked_sub((head & !DELETES).into())?;
                 match (head & DELETES != 0, item_bytes) {

@@ -129,12 +129,19 @@ impl<'a> Compound<'a> {
     /// # Errors
     /// The visitor's first.
     #[inline]
-    pub fn for_each<E>(self, group: GroupId, mut visit: impl FnMut(Write<'_>) -> Result<(), E>) -> Result<(), E> {
+    pub fn for_each<E>(
+        self,
+        group: GroupId,
+        mut visit: impl FnMut(Write<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let record = match self {
             Compound::Feed(record) => return for_each(group, record, visit),
             Compound::Queue(record) => record,
         };
-        visit(Write { key: &queue_key(group, record.place().position), item: Some(record.bytes()) })?;
+        visit(Write {
+            key: &queue_key(group, record.place().position),
+            item: Some(record.bytes()),
+        })?;
         match record.body() {
             Body::Change(change) => match change.archived {
                 Some(archived) => for_each(group, archived, visit),
@@ -145,7 +152,8 @@ impl<'a> Compound<'a> {
                 if !config.is_empty() {
                     visit(Write { key: &config_key(group), item: Some(config) })?;
                 }
-                (after + 1..=last).try_for_each(|at| visit(Write { key: &queue_key(group, at), item: None }))
+                (after + 1..=last)
+                    .try_for_each(|at| visit(Write { key: &queue_key(group, at), item: None }))
             }
         }
     }
@@ -155,7 +163,8 @@ impl<'a> Compound<'a> {
     pub fn frees_space(self) -> bool {
         match self {
             Compound::Feed(record) => {
-                let is_rejected = !record.changes_items() && planted::has(Flaw::RejectCursorWhenFull);
+                let is_rejected =
+                    !record.changes_items() && planted::has(Flaw::RejectCursorWhenFull);
                 record.writes().all(|write| write.item.is_none()) && !is_rejected
             }
             Compound::Queue(record) => record.write().is_none_or(|write| write.item.is_none()),

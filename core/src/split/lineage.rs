@@ -78,7 +78,12 @@ impl Lineage {
     #[must_use]
     pub fn of_child(parent: GroupId, slot: Slot, split: &Split) -> Lineage {
         let origin = Some(Origin { parent, slot, epoch: split.epoch() });
-        Lineage { origin, feed: split.feed, queue: split.queue, ..Lineage::new(split.upper(), split.epoch() + 1) }
+        Lineage {
+            origin,
+            feed: split.feed,
+            queue: split.queue,
+            ..Lineage::new(split.upper(), split.epoch() + 1)
+        }
     }
 
     /// The keys that the group holds.
@@ -176,7 +181,9 @@ impl Lineage {
         to.extend_from_slice(&[VERSION, self.splits.len() as u8]);
         to.extend_from_slice(&self.range.lengths());
         to.extend_from_slice(&[
-            u8::from(self.origin.is_some()) | u8::from(self.feed.is_some()) << 1 | u8::from(self.queue.is_some()) << 2,
+            u8::from(self.origin.is_some())
+                | u8::from(self.feed.is_some()) << 1
+                | u8::from(self.queue.is_some()) << 2,
             0,
         ]);
         to.extend_from_slice(&self.epoch.to_le_bytes());
@@ -199,7 +206,8 @@ impl Lineage {
     #[must_use]
     pub fn decode_prefix(bytes: &[u8]) -> Option<(Lineage, usize)> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-        let [VERSION, count, a, b, c, d, flags @ (0 | 1 | 3 | 5 | 7), 0, epoch @ ..] = *header else {
+        let [VERSION, count, a, b, c, d, flags @ (0 | 1 | 3 | 5 | 7), 0, epoch @ ..] = *header
+        else {
             return None;
         };
         let (origin, mut rest) = if flags != 0 {
@@ -211,7 +219,8 @@ impl Lineage {
             (None, rest)
         };
         let feed = if flags & 2 != 0 { Some(Inheritance::take(&mut rest)?) } else { None };
-        let queue = if flags & 4 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
+        let queue =
+            if flags & 4 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
         let (range, mut rest) = KeyRange::read([a, b, c, d], rest)?;
         let mut splits: Vec<(Slot, Split)> = Vec::new();
         if usize::from(count) > SPLITS_MAX {

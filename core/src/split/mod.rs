@@ -57,8 +57,11 @@ pub use lineage::{Lineage, Origin, SPLITS_MAX};
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 16;
 /// Bytes of the longest entry.
-pub const SPLIT_BYTES_MAX: usize =
-    HEADER_BYTES + CONFIGURATION_AT_BYTES_MAX + size_of::<Inheritance>() + size_of::<changes::Inheritance>() + 3 * SEPARATOR_BYTES_MAX;
+pub const SPLIT_BYTES_MAX: usize = HEADER_BYTES
+    + CONFIGURATION_AT_BYTES_MAX
+    + size_of::<Inheritance>()
+    + size_of::<changes::Inheritance>()
+    + 3 * SEPARATOR_BYTES_MAX;
 
 /// "fb-split": the ids of children are part of the format.
 const SEED: u64 = u64::from_le_bytes(*b"fb-split");
@@ -94,7 +97,14 @@ impl Split {
         cut: Separator,
     ) -> Option<Split> {
         let inside = cut > *range.first() && range.end().is_none_or(|end| cut < *end);
-        (inside && epoch < u64::MAX).then_some(Split { epoch, range, members, cut, feed: None, queue: None })
+        (inside && epoch < u64::MAX).then_some(Split {
+            epoch,
+            range,
+            members,
+            cut,
+            feed: None,
+            queue: None,
+        })
     }
 
     /// The same split, whose child continues the parent's change feed.
@@ -188,7 +198,8 @@ impl Split {
         let (members, taken) = ConfigurationAt::decode_prefix(rest)?;
         let mut rest = &rest[taken..];
         let feed = if flags & 1 != 0 { Some(Inheritance::take(&mut rest)?) } else { None };
-        let queue = if flags & 2 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
+        let queue =
+            if flags & 2 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
         let (range, cut) = KeyRange::read([a, b, c, d], rest)?;
         let split =
             Split::new(u64::from_le_bytes(epoch), range, members, Separator::from_bytes(cut)?);

@@ -184,8 +184,10 @@ impl Members {
         };
         let at = At { now, liveness, random: 0 };
         let members = member.replica.may_split(terms, at)?;
-        let split =
-            Split::new(epoch, range, members, cut).ok_or(NotDivided::Outside)?.with_feed(feed).with_queue(queue);
+        let split = Split::new(epoch, range, members, cut)
+            .ok_or(NotDivided::Outside)?
+            .with_feed(feed)
+            .with_queue(queue);
         // In one of 2^60 cases the ids are taken, and another epoch's are not.
         split.child(member.group).ok_or(NotDivided::Outside)?;
         let bytes = split.to_bytes();

@@ -61,7 +61,7 @@ pub use objects::{Bucket, Entry, Location, MemoryObjects, ObjectError, Objects};
 pub use pump::{Pump, PumpOptions, PumpStats, TableStats};
 pub use replay::{Items, Replay};
 pub use run::GapCause;
-pub use runtime::{Runtime, Scratch};
+pub use runtime::{Runtime, Scratch, Throttle, timeout};
 pub use snapshot::Totals;
 pub use status::TableStatus;
 pub use timeline::{Gap, Timeline, Window};

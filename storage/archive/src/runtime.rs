@@ -31,7 +31,7 @@ pub trait Runtime {
 }
 
 /// None if `work` takes longer than `limit`.
-pub(crate) async fn timeout<T>(
+pub async fn timeout<T>(
     runtime: &dyn Runtime,
     limit: Duration,
     work: impl Future<Output = T>,
@@ -47,7 +47,7 @@ pub(crate) fn micros(duration: Duration) -> u64 {
 }
 
 /// A rate limit that several tasks share.
-pub(crate) struct Throttle {
+pub struct Throttle {
     bytes_per_second: u64,
     paid_until: Cell<Duration>,
 }
@@ -56,12 +56,14 @@ impl Throttle {
     /// Timers are coarse, so shorter waits accumulate.
     const WAIT_MIN: Duration = Duration::from_millis(5);
 
-    pub(crate) fn new(bytes_per_second: u64) -> Throttle {
+    /// With nothing paid yet.
+    #[must_use]
+    pub fn new(bytes_per_second: u64) -> Throttle {
         Throttle { bytes_per_second: bytes_per_second.max(1), paid_until: Cell::default() }
     }
 
     /// Waits until the rate allows for `bytes` more.
-    pub(crate) async fn pay(&self, runtime: &dyn Runtime, bytes: u64) {
+    pub async fn pay(&self, runtime: &dyn Runtime, bytes: u64) {
         let now = runtime.elapsed();
         let cost = Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second);
         self.paid_until.set(self.paid_until.get().max(now) + cost);

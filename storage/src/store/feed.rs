@@ -37,7 +37,11 @@ impl Store {
     #[must_use]
     pub fn has_feed(&self, group: GroupOrdinal) -> bool {
         let state = self.groups.get(group);
-        state.has_reserved || state.lineage.as_ref().is_some_and(|it| it.inherited_feed().is_some() || it.inherited_queue().is_some())
+        state.has_reserved
+            || state
+                .lineage
+                .as_ref()
+                .is_some_and(|it| it.inherited_feed().is_some() || it.inherited_queue().is_some())
     }
 
     /// Whether the group has ever applied a record.
@@ -71,7 +75,9 @@ impl Store {
     ) -> RangeEnd {
         let key = |position| rows::queue_key(self.groups.id(group), position).to_vec();
         let (first, end) = span(position, descending);
-        self.walk(group, key(first), Some(key(end)), descending, &mut |_, row| visit(changes::Record::trusted(row)))
+        self.walk(group, key(first), Some(key(end)), descending, &mut |_, row| {
+            visit(changes::Record::trusted(row))
+        })
     }
 
     /// Whether this member has proposed a write of the key that is not applied yet.

@@ -47,7 +47,9 @@ impl ChosenEntry {
             }
             Some(Entry::Compound(record)) => (None, record.bytes(), Some(record.time_micros())),
             Some(Entry::Queued(record)) => match record.body() {
-                Body::Change(it) => (Some(it.write), &[][..], it.archived.map(|it| it.time_micros())),
+                Body::Change(it) => {
+                    (Some(it.write), &[][..], it.archived.map(|it| it.time_micros()))
+                }
                 Body::Control(_) => (None, record.bytes(), None),
             },
             Some(Entry::Split(bytes) | Entry::Configuration(bytes)) => (None, bytes, None),

@@ -10,7 +10,14 @@ const CUT: &[u8] = b"key-00150";
 
 fn order() -> SplitOrder {
     let cut = Separator::from_bytes(CUT).expect("a key");
-    SplitOrder { cut, founded: KeyRange::ALL, epoch: 1, storage_replicas: NODES, feed: None, queue: None }
+    SplitOrder {
+        cut,
+        founded: KeyRange::ALL,
+        epoch: 1,
+        storage_replicas: NODES,
+        feed: None,
+        queue: None,
+    }
 }
 
 impl World {

@@ -105,7 +105,9 @@ impl Groups {
             }
         };
         let (id, term) = (self.store.groups.id(group), self.term(group));
-        self.feeds.led.insert(group, Led { group: id, term, feed, begun_slot: Slot(0), queue: None });
+        self.feeds
+            .led
+            .insert(group, Led { group: id, term, feed, begun_slot: Slot(0), queue: None });
         let inherited =
             self.store.groups.lineage(group).and_then(|lineage| lineage.inherited_feed());
         let Some((parent, inheritance)) = inherited.filter(|_| !self.store.has_records(group))
@@ -147,7 +149,8 @@ impl Groups {
     }
 
     fn has_only_queue(&mut self, group: GroupOrdinal) -> Result<bool, Unread> {
-        let inherits = self.store.groups.lineage(group).is_some_and(|it| it.inherited_feed().is_some());
+        let inherits =
+            self.store.groups.lineage(group).is_some_and(|it| it.inherited_feed().is_some());
         Ok(!inherits && self.place_at(group, u64::MAX)?.is_some())
     }
 
@@ -194,7 +197,11 @@ impl Groups {
     }
 
     /// Proposes the deletion of what has expired. Returns None if it has to wait for the next sweep.
-    pub(in crate::shard) fn expire(&mut self, group: GroupOrdinal, key: &[u8]) -> Result<Option<Mark>, Refusal> {
+    pub(in crate::shard) fn expire(
+        &mut self,
+        group: GroupOrdinal,
+        key: &[u8],
+    ) -> Result<Option<Mark>, Refusal> {
         let proposed = self.propose_with_feed(group, Write { key, item: None }, true);
         self.feeds.missing_page = None;
         proposed

@@ -42,7 +42,10 @@ impl Groups {
     }
 
     /// Like [`Groups::queue`], and with whether it is watched.
-    pub(in crate::shard) fn queue_mut(&mut self, group: GroupOrdinal) -> Option<(&mut Queue, &mut bool)> {
+    pub(in crate::shard) fn queue_mut(
+        &mut self,
+        group: GroupOrdinal,
+    ) -> Option<(&mut Queue, &mut bool)> {
         match &mut self.led_mut(group)?.queue {
             Some(LedQueue::Running { queue, is_watched }) => Some((queue, is_watched)),
             _ => None,
@@ -93,7 +96,11 @@ impl Groups {
         self.led_mut(group).expect("the feed is loaded").queue = Some(queue);
     }
 
-    fn stored_json<T: DeserializeOwned>(&self, group: GroupOrdinal, key: &[u8]) -> Result<Option<T>, Unread> {
+    fn stored_json<T: DeserializeOwned>(
+        &self,
+        group: GroupOrdinal,
+        key: &[u8],
+    ) -> Result<Option<T>, Unread> {
         match self.store.get(group, key) {
             Read::Item(json) => from_json(json).ok_or(Unread::Damaged),
             Read::Absent => Ok(None),
@@ -110,7 +117,8 @@ impl Groups {
             let queue = Box::new(Queue::new(id.0, head, state, config));
             return Ok(LedQueue::Running { queue, is_watched: true });
         }
-        let inherits = self.store.groups.lineage(group).is_some_and(|it| it.inherited_queue().is_some());
+        let inherits =
+            self.store.groups.lineage(group).is_some_and(|it| it.inherited_queue().is_some());
         if inherits && matches!(self.store.get(group, &rows::queue_state_key(id)), Read::Absent) {
             return Ok(LedQueue::Heir);
         }
@@ -127,7 +135,9 @@ impl Groups {
     /// For an heir: the configuration that the parent's replica on this shard has applied, if that will do.
     fn parents_config(&self, group: GroupOrdinal) -> Result<Option<Config>, Unread> {
         let inherited = self.store.groups.lineage(group).and_then(|it| it.inherited_queue());
-        let Some((id, inheritance)) = inherited.filter(|_| self.is_heir(group)) else { return Ok(None) };
+        let Some((id, inheritance)) = inherited.filter(|_| self.is_heir(group)) else {
+            return Ok(None);
+        };
         match self.running(id).map(|parent| self.stored_json(parent, &rows::config_key(id))) {
             Some(Ok(config)) => Ok(config.filter(|config| inheritance.admits(config))),
             Some(Err(Unread::Wait(page))) => Err(Unread::Wait(page)),
@@ -136,7 +146,11 @@ impl Groups {
     }
 
     /// The place of the last applied record up to `position`, unless all those are trimmed.
-    pub(in crate::shard) fn place_at(&mut self, group: GroupOrdinal, position: u64) -> Result<Option<Place>, Unread> {
+    pub(in crate::shard) fn place_at(
+        &mut self,
+        group: GroupOrdinal,
+        position: u64,
+    ) -> Result<Option<Place>, Unread> {
         let mut place = None;
         let end = self.store.queued(group, position, true, &mut |record| {
             place = Some(record.place());
@@ -146,25 +160,45 @@ impl Groups {
     }
 
     /// Logs a configuration for a loaded queue, if it is news. None if that has to wait.
-    pub(in crate::shard) fn configure(&mut self, group: GroupOrdinal, config: &Config) -> Result<Option<Mark>, Refusal> {
-        let (id, epoch, now_micros) = (self.store.groups.id(group).0, self.epoch(group), self.unix_micros());
+    pub(in crate::shard) fn configure(
+        &mut self,
+        group: GroupOrdinal,
+        config: &Config,
+    ) -> Result<Option<Mark>, Refusal> {
+        let (id, epoch, now_micros) =
+            (self.store.groups.id(group).0, self.epoch(group), self.unix_micros());
         let inherited = self.store.groups.lineage(group).and_then(|it| it.inherited_queue());
         let mut bytes = Vec::new();
-        let (mut queue, record) = match (self.led(group).and_then(|led| led.queue.as_ref()), inherited) {
-            (Some(LedQueue::Running { queue, .. }), _) => {
-                let Some(config) = queue.config().updated(config) else { return Ok(Some(self.last_mark(group))) };
-                return self.log_queued(group, |queue, now, to| queue.configure(&config, epoch, now, to));
-            }
-            (Some(&LedQueue::Blank { trimmed, head }), _) => {
-                let queue = Queue::new(id, head, State { trimmed, ..State::default() }, config.clone());
-                let record = queue.configure(config, epoch, now_micros, &mut bytes);
-                (queue, record)
-            }
-            (_, Some((parent, inheritance))) if inheritance.admits(config) => {
-                Queue::inherit((id, epoch), (parent.0, inheritance), config, now_micros, &mut bytes)
-            }
-            _ => return Err(Refusal::constant(ErrorCode::ConditionFailed, "the configuration is outdated")),
-        };
+        let (mut queue, record) =
+            match (self.led(group).and_then(|led| led.queue.as_ref()), inherited) {
+                (Some(LedQueue::Running { queue, .. }), _) => {
+                    let Some(config) = queue.config().updated(config) else {
+                        return Ok(Some(self.last_mark(group)));
+                    };
+                    return self.log_queued(group, |queue, now, to| {
+                        queue.configure(&config, epoch, now, to)
+                    });
+                }
+                (Some(&LedQueue::Blank { trimmed, head }), _) => {
+                    let queue =
+                        Queue::new(id, head, State { trimmed, ..State::default() }, config.clone());
+                    let record = queue.configure(config, epoch, now_micros, &mut bytes);
+                    (queue, record)
+                }
+                (_, Some((parent, inheritance))) if inheritance.admits(config) => Queue::inherit(
+                    (id, epoch),
+                    (parent.0, inheritance),
+                    config,
+                    now_micros,
+                    &mut bytes,
+                ),
+                _ => {
+                    return Err(Refusal::constant(
+                        ErrorCode::ConditionFailed,
+                        "the configuration is outdated",
+                    ));
+                }
+            };
         let mark = self.propose_entry(group, Proposal::Queued(record))?;
         if mark.is_some() {
             queue.proposed(record, now_micros);
@@ -191,10 +225,15 @@ impl Groups {
     }
 
     /// Checks an item's index keys, if the group's queue is loaded.
-    pub(in crate::shard) fn check_index_keys(&self, group: GroupOrdinal, item: &[u8]) -> Result<(), Refusal> {
+    pub(in crate::shard) fn check_index_keys(
+        &self,
+        group: GroupOrdinal,
+        item: &[u8],
+    ) -> Result<(), Refusal> {
         let base = self.queue(group).and_then(|queue| queue.config().base());
         let mut indexes = base.into_iter().flat_map(|base| &base.indexes);
-        let checked = indexes.try_for_each(|target| target.index.check_item(ItemRef::trusted(item)));
+        let checked =
+            indexes.try_for_each(|target| target.index.check_item(ItemRef::trusted(item)));
         checked.map_err(|words| Refusal::new(ErrorCode::InvalidItem, words))
     }
 
@@ -209,7 +248,9 @@ impl Groups {
             LedQueue::Blank { .. } => return None,
             LedQueue::Heir => {
                 let words = "the partition has just split, and waits for its indexes' definitions";
-                return Some(Err(Refusal::constant(ErrorCode::Overloaded, words).retry_after(RETRY_NANOS)));
+                return Some(Err(
+                    Refusal::constant(ErrorCode::Overloaded, words).retry_after(RETRY_NANOS)
+                ));
             }
             LedQueue::Running { queue, .. } => queue,
         };
@@ -241,12 +282,25 @@ impl Groups {
     }
 
     /// Proposes one entry with the change and, while the feed runs, the archive's record of it.
-    fn log_change(&mut self, group: GroupOrdinal, change: Change<'_>) -> Result<Option<Mark>, Refusal> {
+    fn log_change(
+        &mut self,
+        group: GroupOrdinal,
+        change: Change<'_>,
+    ) -> Result<Option<Mark>, Refusal> {
         let slot = self.replication.as_deref().expect("it leads").last_slot(group).next();
-        let (stamp, mut bytes) = (Stamp { slot, now_micros: self.unix_micros() }, std::mem::take(&mut self.feeds.record));
+        let (stamp, mut bytes) = (
+            Stamp { slot, now_micros: self.unix_micros() },
+            std::mem::take(&mut self.feeds.record),
+        );
         let feed = &self.feeds.led[&group].feed;
-        let archived = if feed.is_running() { Some(feed.write(stamp, change.write, &mut bytes)) } else { None };
-        let proposed = self.log_queued(group, |queue, now, to| queue.change(Change { archived, ..change }, now, to));
+        let archived = if feed.is_running() {
+            Some(feed.write(stamp, change.write, &mut bytes))
+        } else {
+            None
+        };
+        let proposed = self.log_queued(group, |queue, now, to| {
+            queue.change(Change { archived, ..change }, now, to)
+        });
         if let (Ok(Some(_)), Some(archived)) = (&proposed, archived) {
             self.led_mut(group).expect("it is loaded").feed.proposed(archived);
         }
@@ -277,14 +331,18 @@ impl Groups {
 
     fn may_have_queue(&self, group: GroupOrdinal) -> bool {
         let config = || self.store.get(group, &rows::config_key(self.store.groups.id(group)));
-        let inherits = self.store.groups.lineage(group).is_some_and(|it| it.inherited_queue().is_some());
+        let inherits =
+            self.store.groups.lineage(group).is_some_and(|it| it.inherited_queue().is_some());
         inherits || self.store.has_records(group) && !matches!(config(), Read::Absent)
     }
 
     /// Loads the queues of new leaders, which may have a backlog although nobody writes. Returns when to try again.
     pub(in crate::shard) fn load_new_queues(&mut self) -> Option<Nanos> {
         for group in std::mem::take(&mut self.feeds.unloaded) {
-            if self.leads(group) && self.may_have_queue(group) && !self.load_queue(group).unwrap_or(true) {
+            if self.leads(group)
+                && self.may_have_queue(group)
+                && !self.load_queue(group).unwrap_or(true)
+            {
                 self.feeds.unloaded.push(group);
             }
         }

@@ -149,10 +149,11 @@ impl Tables {
         epoch: u64,
         group: GroupOrdinal,
     ) {
-        let table = self
-            .by_id
-            .entry(description.id)
-            .or_insert_with(|| Table { description: description.clone(), derived: derived::kind_of(&description.name), partitions: Vec::new() });
+        let table = self.by_id.entry(description.id).or_insert_with(|| Table {
+            description: description.clone(),
+            derived: derived::kind_of(&description.name),
+            partitions: Vec::new(),
+        });
         let begins_before = |partition: &LocalPartition| partition.range.first() < range.first();
         let at = table.partitions.partition_point(begins_before);
         self.by_group.insert(group, (description.id, range.first().clone()));

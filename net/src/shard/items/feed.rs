@@ -91,19 +91,28 @@ pub(in crate::shard) fn handle(
     Ok(Outcome::Done)
 }
 
-pub(in crate::shard) fn check_certificate(requests: &Requests, caller: Caller) -> Result<(), Refusal> {
-    if requests.connections.is_node(caller.conn) || requests.connections.takes_commands(caller.conn) {
+pub(in crate::shard) fn check_certificate(
+    requests: &Requests,
+    caller: Caller,
+) -> Result<(), Refusal> {
+    if requests.connections.is_node(caller.conn) || requests.connections.takes_commands(caller.conn)
+    {
         return Ok(());
     }
     let words = "change feeds need a node's or an operator's certificate";
     Err(Refusal::constant(ErrorCode::AccessDenied, words))
 }
 
-pub(super) fn require_version(groups: &Groups, required: ClusterVersion, what: &str) -> Result<(), Refusal> {
+pub(super) fn require_version(
+    groups: &Groups,
+    required: ClusterVersion,
+    what: &str,
+) -> Result<(), Refusal> {
     let active = groups.cluster().map(|it| it.version()).filter(|it| *it < required);
     let Some(active) = active else { return Ok(()) };
-    let words =
-        format!("{what} requires cluster version {required} (active: {active}); run `forebay admin finish-upgrade`");
+    let words = format!(
+        "{what} requires cluster version {required} (active: {active}); run `forebay admin finish-upgrade`"
+    );
     Err(Refusal::new(ErrorCode::InvalidRequest, words))
 }
 

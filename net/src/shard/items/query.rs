@@ -102,7 +102,13 @@ impl PageBuilder {
 
     /// Like [`PageBuilder::take`], for a derived table. With `ends_with_row`, a full page of an index ends with its last
     /// row once more, because the resume key does not tell the item's key.
-    fn take_row(&mut self, kind: derived::Kind, (key, value): (&[u8], &[u8]), walk: &Walk<'_>, ends_with_row: bool) -> Visit {
+    fn take_row(
+        &mut self,
+        kind: derived::Kind,
+        (key, value): (&[u8], &[u8]),
+        walk: &Walk<'_>,
+        ends_with_row: bool,
+    ) -> Visit {
         let payload = Row::parse(value).map_or(&[][..], |row| row.payload);
         if kind == derived::Kind::Index && !payload.is_empty() {
             let visit = self.take(key, payload, walk.limit, walk.filter, walk.projection);
@@ -423,19 +429,21 @@ impl Items {
                     return Ok(Outcome::Wait(Wait::Queues, Some(Box::new(Progress::Page(page)))));
                 }
                 let words = "the table's indexes lag too far behind for a strongly consistent read";
-                return Err(Refusal::constant(ErrorCode::Overloaded, words).retry_after(50 * Nanos::PER_MILLI));
+                return Err(Refusal::constant(ErrorCode::Overloaded, words)
+                    .retry_after(50 * Nanos::PER_MILLI));
             }
         }
         let ends_with_row = caller.trailer == Trailer::BytesRead && totals.is_none();
         let mut ended = match &totals {
             _ if is_barrier => RangeEnd::Exhausted,
             Some(totals) if totals.bytes >= page.budget.item_bytes_max.into() => RangeEnd::Stopped,
-            _ => groups.store.range(group, from, to, walk.descending, &mut |key, item| {
-                match derived {
+            _ => {
+                groups.store.range(group, from, to, walk.descending, &mut |key, item| match derived
+                {
                     None => page.take(key, item, walk.limit, walk.filter, walk.projection),
                     Some(kind) => page.take_row(kind, (key, item), walk, ends_with_row),
-                }
-            }),
+                })
+            }
         };
         if let Some(totals) = &totals {
             // Totals are not charged.

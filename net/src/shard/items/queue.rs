@@ -6,7 +6,7 @@ use forebay_core::changes::{Config, Place, TRIM_ROWS_MAX};
 use forebay_core::derived::{self, Row};
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::key::KeyRef;
-use forebay_core::message::{ChangeReply, ChangeRequest, ErrorCode, PartitionQueue, PartitionRequest};
+use forebay_core::message::{ChangeReply, ChangeRequest, PartitionQueue, PartitionRequest};
 use forebay_core::table::{from_json, to_json};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
@@ -50,18 +50,25 @@ impl Items {
             ChangeRequest::List { tables } => reply.partitions = list(groups, &tables),
             ChangeRequest::Watch => {
                 let stirred = std::mem::take(&mut groups.feeds.stirred).into_iter();
-                let running = stirred.filter(|group| groups.leads(*group) && groups.queue(*group).is_some());
+                let running =
+                    stirred.filter(|group| groups.leads(*group) && groups.queue(*group).is_some());
                 reply.partitions = running.filter_map(|group| describe(groups, group)).collect();
-                let has_time = groups.now.since(caller.arrived_at) < WATCH_NANOS && !groups.stopping;
+                let has_time =
+                    groups.now.since(caller.arrived_at) < WATCH_NANOS && !groups.stopping;
                 if reply.partitions.is_empty() && has_time {
                     return Ok(Outcome::Wait(Wait::Queues, None));
                 }
             }
             ChangeRequest::Partition(group, request) => {
-                let group = groups.running(GroupId(group)).filter(|it| groups.tables.table_of(*it).is_some());
+                let group = groups
+                    .running(GroupId(group))
+                    .filter(|it| groups.tables.table_of(*it).is_some());
                 let group = group.ok_or_else(Refusal::not_here)?;
                 // These report what entries in flight may have caused.
-                let is_durable = matches!(request, PartitionRequest::Apply { .. } | PartitionRequest::Configure(_));
+                let is_durable = matches!(
+                    request,
+                    PartitionRequest::Apply { .. } | PartitionRequest::Configure(_)
+                );
                 match self.serve(groups, caller, group, request, &mut reply) {
                     Ok(()) => reply.partitions.extend(describe(groups, group)),
                     Err(NotLogged::Later(outcome)) => return Ok(outcome),
@@ -69,7 +76,10 @@ impl Items {
                 }
                 let mark = groups.last_mark(group);
                 if is_durable && groups.is_ahead(mark) {
-                    return Ok(Outcome::Answer(mark, Request { caller, then: Then::Change(Box::new(reply)) }));
+                    return Ok(Outcome::Answer(
+                        mark,
+                        Request { caller, then: Then::Change(Box::new(reply)) },
+                    ));
                 }
             }
         }
@@ -106,27 +116,40 @@ impl Items {
                 }
                 groups.configure(group, &config)?
             }
-            _ if groups.queue(group).is_none() => return Err(unfit("the partition has no configuration")),
-            PartitionRequest::Tick => groups.log_queued(group, |queue, now, to| queue.tick(now, to))?,
+            _ if groups.queue(group).is_none() => {
+                return Err(unfit("the partition has no configuration"));
+            }
+            PartitionRequest::Tick => {
+                groups.log_queued(group, |queue, now, to| queue.tick(now, to))?
+            }
             PartitionRequest::Backfilled { revision, up_to } => {
-                let backfill = groups.queue(group).and_then(|queue| queue.state().backfill.as_ref());
+                let backfill =
+                    groups.queue(group).and_then(|queue| queue.state().backfill.as_ref());
                 if backfill.is_none_or(|it| it.revision != revision) {
                     return Ok(());
                 }
                 groups.log_queued(group, |queue, now, to| queue.backfilled(up_to, now, to))?
             }
-            PartitionRequest::Read { delivered } => return read(groups, group, delivered, &mut reply.records),
+            PartitionRequest::Read { delivered } => {
+                return read(groups, group, delivered, &mut reply.records);
+            }
             PartitionRequest::Slice { after } => {
                 reply.version = version(groups, group)?;
-                reply.next = slice(groups, group, &after, |key, value| reply.rows.push((key.into(), value.into())))?;
+                reply.next = slice(groups, group, &after, |key, value| {
+                    reply.rows.push((key.into(), value.into()))
+                })?;
                 return Ok(());
             }
             PartitionRequest::Fetch { keys } => {
                 reply.version = version(groups, group)?;
                 return fetch(groups, group, keys, &mut reply.rows);
             }
-            PartitionRequest::Apply { rows } => return self.apply(groups, caller, group, &rows, &mut reply.count),
-            PartitionRequest::Sweep { after, now_micros } => return sweep(groups, group, after, now_micros, reply),
+            PartitionRequest::Apply { rows } => {
+                return self.apply(groups, caller, group, &rows, &mut reply.count);
+            }
+            PartitionRequest::Sweep { after, now_micros } => {
+                return sweep(groups, group, after, now_micros, reply);
+            }
         };
         logged.map(drop).ok_or(STALLED)
     }
@@ -185,7 +208,11 @@ impl Items {
         }
         let old_bytes = old.map_or(0, |old| old.payload.len());
         self.key.set_encoded(key);
-        self.throttle_located(groups, caller, &RequestCost::put(Target { table, group }, row.payload))?;
+        self.throttle_located(
+            groups,
+            caller,
+            &RequestCost::put(Target { table, group }, row.payload),
+        )?;
         groups.propose(group, key, Some(value))?.ok_or(STALLED)?;
         self.metering.wrote(group, old_bytes, row.payload.len());
         Ok(())
@@ -217,8 +244,11 @@ fn prefetch<'a>(groups: &mut Groups, group: GroupOrdinal, keys: impl Iterator<It
 fn list(groups: &mut Groups, tables: &[u64]) -> Vec<PartitionQueue> {
     let is_listed = |id: u64| tables.is_empty() || tables.binary_search(&id).is_ok();
     let listed = groups.tables.iter().filter(|table| is_listed(table.description.id.0));
-    let mut led: Vec<GroupOrdinal> =
-        listed.flat_map(|table| table.partitions()).map(|(group, _)| group).filter(|it| groups.leads(*it)).collect();
+    let mut led: Vec<GroupOrdinal> = listed
+        .flat_map(|table| table.partitions())
+        .map(|(group, _)| group)
+        .filter(|it| groups.leads(*it))
+        .collect();
     led.sort_unstable_by_key(|group| groups.store.groups.id(*group));
     led.retain(|group| !groups.has_feed(*group) || groups.load_queue(*group).unwrap_or(false));
     if tables.is_empty() {
@@ -246,7 +276,8 @@ fn describe(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
 fn tidy(groups: &mut Groups, group: GroupOrdinal, rows_min: u64) {
     let epoch = groups.epoch(group);
     if groups.queue(group).is_some_and(|queue| queue.is_shard_over(epoch)) {
-        let _ = groups.log_queued(group, |queue, now, to| queue.configure(queue.config(), epoch, now, to));
+        let _ = groups
+            .log_queued(group, |queue, now, to| queue.configure(queue.config(), epoch, now, to));
     }
     for _ in 0..TRIMS_MAX {
         let Some(queue) = groups.queue(group) else { return };
@@ -258,10 +289,16 @@ fn tidy(groups: &mut Groups, group: GroupOrdinal, rows_min: u64) {
         // `forebay recover` can leave positions without a row.
         let place = match groups.place_at(group, position) {
             Ok(place) => Place { position, ..place.unwrap_or(trimmed) },
-            Err(Unread::Wait(page)) => return drop(groups.store.fetch(page)),
+            Err(Unread::Wait(page)) => {
+                groups.store.fetch(page);
+                return;
+            }
             Err(Unread::Damaged) => return,
         };
-        if !matches!(groups.log_queued(group, |queue, now, to| queue.trim(place, now, to)), Ok(Some(_))) {
+        if !matches!(
+            groups.log_queued(group, |queue, now, to| queue.trim(place, now, to)),
+            Ok(Some(_))
+        ) {
             return;
         }
     }
@@ -274,17 +311,25 @@ fn read(
     records: &mut Vec<Vec<u8>>,
 ) -> Result<(), NotLogged> {
     let mut delivered = groups.queue(group).expect("it runs").delivered();
-    if let Some((position, time_micros)) = acknowledged.filter(|(position, _)| *position > delivered.position) {
+    if let Some((position, time_micros)) =
+        acknowledged.filter(|(position, _)| *position > delivered.position)
+    {
         // **Rule F5.** After `forebay recover`, a position can belong to another record.
         let place = groups.place_at(group, position)?;
-        delivered = place.filter(|it| (it.position, it.time_micros) == (position, time_micros)).unwrap_or(delivered);
+        delivered = place
+            .filter(|it| (it.position, it.time_micros) == (position, time_micros))
+            .unwrap_or(delivered);
     }
     let (mut bytes, mut next_micros) = (0, groups.unix_micros());
     let end = groups.store.queued(group, delivered.position + 1, false, &mut |record| {
         next_micros = next_micros.min(record.place().time_micros);
         bytes += record.bytes().len();
         records.push(record.bytes().to_vec());
-        if bytes < READ_BYTES_MAX && records.len() < ROWS_MAX { Visit::Continue } else { Visit::Stop }
+        if bytes < READ_BYTES_MAX && records.len() < ROWS_MAX {
+            Visit::Continue
+        } else {
+            Visit::Stop
+        }
     });
     if records.is_empty() {
         crate::shard::groups::feeds::read(end)?;
@@ -312,12 +357,18 @@ fn slice(
     mut visit: impl FnMut(&[u8], &[u8]),
 ) -> Result<Option<Vec<u8>>, Unread> {
     let (mut last, mut rows, mut bytes) = (Vec::new(), 0, 0);
-    let end = groups.store.range(group, Bound::Excluded(after), Bound::Unbounded, false, &mut |key, value| {
-        visit(key, value);
-        key.clone_into(&mut last);
-        (rows, bytes) = (rows + 1, bytes + key.len() + value.len());
-        if bytes < READ_BYTES_MAX && rows < ROWS_MAX { Visit::Continue } else { Visit::Stop }
-    });
+    let end = groups.store.range(
+        group,
+        Bound::Excluded(after),
+        Bound::Unbounded,
+        false,
+        &mut |key, value| {
+            visit(key, value);
+            key.clone_into(&mut last);
+            (rows, bytes) = (rows + 1, bytes + key.len() + value.len());
+            if bytes < READ_BYTES_MAX && rows < ROWS_MAX { Visit::Continue } else { Visit::Stop }
+        },
+    );
     match end {
         RangeEnd::Exhausted => Ok(None),
         RangeEnd::Wait(page) if rows == 0 => Err(Unread::Wait(page)),
@@ -326,17 +377,23 @@ fn slice(
     }
 }
 
-fn fetch(groups: &mut Groups, group: GroupOrdinal, keys: Vec<Vec<u8>>, rows: &mut Rows) -> Result<(), NotLogged> {
+fn fetch(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    keys: Vec<Vec<u8>>,
+    rows: &mut Rows,
+) -> Result<(), NotLogged> {
     let mut bytes = 0;
     for (at, key) in keys.iter().enumerate().take(ROWS_MAX) {
-        let found = check_key(groups, group, key).map_err(NotLogged::from).and_then(|_| {
-            match groups.store.get(group, key) {
-                Read::Item(value) => Ok(value.to_vec()),
-                Read::Absent => Ok(Vec::new()),
-                Read::Wait(page) => Err(Unread::Wait(page).into()),
-                Read::Damaged => Err(Unread::Damaged.into()),
-            }
-        });
+        let found =
+            check_key(groups, group, key).map_err(NotLogged::from).and_then(|_| {
+                match groups.store.get(group, key) {
+                    Read::Item(value) => Ok(value.to_vec()),
+                    Read::Absent => Ok(Vec::new()),
+                    Read::Wait(page) => Err(Unread::Wait(page).into()),
+                    Read::Damaged => Err(Unread::Damaged.into()),
+                }
+            });
         match found {
             Ok(value) if bytes < READ_BYTES_MAX => {
                 bytes += value.len();

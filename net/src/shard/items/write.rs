@@ -397,8 +397,12 @@ impl Items {
             self.key_of(groups, table, operation, ItemRef::validate_new)?;
             let key = self.key.as_bytes();
             match groups.tables.get(table)?.group_for(&groups.store, key, epoch) {
-                Ok(group) if !operation.delete => groups.check_index_keys(group, &operation.bytes)?,
-                Err(refusal) if !refusal.is_redirect() && refusal.fence.is_none() => return Err(refusal),
+                Ok(group) if !operation.delete => {
+                    groups.check_index_keys(group, &operation.bytes)?
+                }
+                Err(refusal) if !refusal.is_redirect() && refusal.fence.is_none() => {
+                    return Err(refusal);
+                }
                 _ => {}
             }
             if keys.iter().any(|key| key == self.key.as_bytes()) {

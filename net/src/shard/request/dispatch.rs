@@ -11,13 +11,13 @@
 
 use forebay_core::message::{
     ArchivedAdminRequest, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
-    ArchivedChangeRequest, ChangeRequest, ArchivedConfigureTableRequest, ArchivedCreateTableRequest, ArchivedDeleteRequest,
-    ArchivedDeleteTableRequest, ArchivedDescribeNodeRequest, ArchivedDescribeSettingsRequest,
-    ArchivedDescribeTableRequest, ArchivedEventual, ArchivedFeedRequest, ArchivedGetRequest,
-    ArchivedGrantsRequest, ArchivedListTablesRequest, ArchivedPutRequest, ArchivedQueryRequest,
-    ArchivedRestoreRequest, ArchivedRoutesRequest, ArchivedScanRequest, ArchivedUpdateRequest,
-    BatchGetRequest, EVENTUAL_VERSION, ErrorCode, GetRequest, Kind, QueryRequest, ScanRequest,
-    has_budget, layout_of, versions_of,
+    ArchivedChangeRequest, ArchivedConfigureTableRequest, ArchivedCreateTableRequest,
+    ArchivedDeleteRequest, ArchivedDeleteTableRequest, ArchivedDescribeNodeRequest,
+    ArchivedDescribeSettingsRequest, ArchivedDescribeTableRequest, ArchivedEventual,
+    ArchivedFeedRequest, ArchivedGetRequest, ArchivedGrantsRequest, ArchivedListTablesRequest,
+    ArchivedPutRequest, ArchivedQueryRequest, ArchivedRestoreRequest, ArchivedRoutesRequest,
+    ArchivedScanRequest, ArchivedUpdateRequest, BatchGetRequest, ChangeRequest, EVENTUAL_VERSION,
+    ErrorCode, GetRequest, Kind, QueryRequest, ScanRequest, has_budget, layout_of, versions_of,
 };
 use forebay_core::time::Nanos;
 use forebay_storage::tree::PageRef;
@@ -427,10 +427,13 @@ impl Shard {
             }
             Kind::Change => {
                 feed::check_certificate(&self.requests, caller)?;
-                let request = rkyv::deserialize::<_, Failure>(message::<ArchivedChangeRequest>(payload)?);
-                let Shard { items, groups, requests, .. } = self;
+                let request =
+                    rkyv::deserialize::<_, Failure>(message::<ArchivedChangeRequest>(payload)?);
+                let Shard { items, control, groups, requests, .. } = self;
                 match request.map_err(|_| Refusal::malformed())? {
-                    ChangeRequest::Catalog(_) => Err(Refusal::malformed()),
+                    ChangeRequest::Catalog(request) => {
+                        control.change_catalog(groups, requests, caller, request)
+                    }
                     request => items.change(groups, requests, caller, request),
                 }
             }

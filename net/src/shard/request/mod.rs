@@ -123,6 +123,7 @@ impl Requests {
             | Then::Attributes(_)
             | Then::Batch(..)
             | Then::Feed(_)
+            | Then::Change(_)
             | Then::Describe => self.refuse(caller, unknown),
         }
     }

@@ -167,7 +167,9 @@ impl Shard {
             Then::Feed(reply) => {
                 self.requests.connections.reply(caller.conn, caller.correlation, &*reply)
             }
-            Then::Change(reply) => self.requests.connections.reply(caller.conn, caller.correlation, &*reply),
+            Then::Change(reply) => {
+                self.requests.connections.reply(caller.conn, caller.correlation, &*reply)
+            }
             Then::Step(step) => {
                 let now = self.groups.now;
                 return self.control.system_chosen(&mut self.groups, &mut self.requests, step, now);
@@ -226,7 +228,8 @@ impl Shard {
     /// again.
     pub(in crate::shard) fn resume_queue_waits(&mut self) -> Option<Nanos> {
         let (feeds, now) = (&mut self.groups.feeds, self.groups.now);
-        let is_due = std::mem::take(&mut feeds.has_news) || now >= feeds.look_at || self.groups.stopping;
+        let is_due =
+            std::mem::take(&mut feeds.has_news) || now >= feeds.look_at || self.groups.stopping;
         if is_due && self.requests.waiting.counts().queues > 0 {
             feeds.look_at = now + QUEUES_LOOK_NANOS;
             self.resume_all(Wait::Queues);

@@ -392,8 +392,8 @@ impl Salvage {
         for (group, ordinal) in kept.map(|(id, found)| (*id, found.ordinal)).collect::<Vec<_>>() {
             let state = self.opening.groups.get_mut(ordinal);
             let is_heir = state.lineage.as_ref().is_some_and(|it| it.inherited_queue().is_some());
-            state.has_reserved |= is_heir ||
-                state.lineage.as_ref().is_some_and(|it| it.inherited_feed().is_some());
+            state.has_reserved |=
+                is_heir || state.lineage.as_ref().is_some_and(|it| it.inherited_feed().is_some());
             if state.has_reserved && !planted::has(Flaw::KeepFeedAfterRecover) {
                 self.write(group, &rows::state_key(group), None)?;
                 // A split's child without this row would take itself for new, and trust its indexes.

@@ -182,6 +182,19 @@ fn show_record(record: &LogRecord<'_>, out: &mut dyn Write) -> io::Result<()> {
             _ => "put with an unreadable payload".to_owned(),
         },
         RecordKind::DELETE => format!("delete {}", key(record.payload)),
+        RecordKind::QUEUED => match forebay_core::changes::Record::parse(record.payload) {
+            Some(queued) => {
+                let what = queued.write().map_or("control".to_owned(), |write| {
+                    format!(
+                        "{} {}",
+                        if write.item.is_some() { "put" } else { "delete" },
+                        key(write.key)
+                    )
+                });
+                format!("queue record {}: {what}", queued.place().position)
+            }
+            None => "queue record with an unreadable payload".to_owned(),
+        },
         RecordKind::COMPOUND => match Record::parse(record.payload) {
             Some(compound) => {
                 let write = |write: entry::Write<'_>| match write.item {

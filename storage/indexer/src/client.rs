@@ -1,0 +1,218 @@
+//! Finds the leaders of partitions, and sends rows and keys to them.
+//!
+//! When a route is missing, the client asks every shard which partitions of that table it leads.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use forebay_archive::{ClusterError, Runtime, timeout};
+use forebay_core::message::{ChangeReply, ChangeRequest, PartitionRequest};
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+
+use crate::cluster::{Cluster, Partition};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after a partition has moved, split or throttled.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Rows in one request.
+const ROWS_MAX: usize = 512;
+/// Their bytes, about.
+const BYTES_MAX: usize = 1 << 20;
+/// Failures in a row after which an operation gives up, so that its caller reads the configuration again.
+const ATTEMPTS_MAX: u32 = 8;
+
+pub(crate) type Result<T> = std::result::Result<T, ClusterError>;
+
+/// Encoded keys and values.
+pub(crate) type Rows = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// A row that was read. An absent one has an empty value.
+pub(crate) struct Fetched {
+    pub(crate) value: Vec<u8>,
+    /// See [`ChangeReply::version`].
+    pub(crate) version: u64,
+    pub(crate) partition: Rc<Partition>,
+}
+
+/// See the module's docs.
+pub(crate) struct Client {
+    pub(crate) cluster: Rc<dyn Cluster>,
+    pub(crate) runtime: Rc<dyn Runtime>,
+    /// By table and first key, which a split leaves unchanged.
+    routes: RefCell<BTreeMap<(u64, Vec<u8>), Rc<Partition>>>,
+}
+
+impl Client {
+    pub(crate) fn new(cluster: Rc<dyn Cluster>, runtime: Rc<dyn Runtime>) -> Client {
+        Client { cluster, runtime, routes: RefCell::default() }
+    }
+
+    pub(crate) async fn call(
+        &self,
+        shard: SocketAddr,
+        request: ChangeRequest,
+    ) -> Result<ChangeReply> {
+        let reply =
+            timeout(&*self.runtime, REQUEST_TIMEOUT, self.cluster.call(shard, request)).await;
+        reply
+            .ok_or_else(|| ClusterError::Failed(format!("the shard at {shard} does not respond")))?
+    }
+
+    /// Returns the reply, and the partition as it is now.
+    pub(crate) async fn ask(
+        &self,
+        partition: &Partition,
+        request: PartitionRequest,
+    ) -> Result<(ChangeReply, Partition)> {
+        let mut reply =
+            self.call(partition.shard, ChangeRequest::Partition(partition.group, request)).await?;
+        let now = reply.partitions.pop().ok_or(ClusterError::Stale)?;
+        Ok((reply, Partition::new(partition.shard, now)))
+    }
+
+    /// The partitions that a shard leads: of these tables, or with none, all that have a queue.
+    pub(crate) async fn list(&self, shard: SocketAddr, tables: Vec<u64>) -> Result<Vec<Partition>> {
+        let reply = self.call(shard, ChangeRequest::List { tables }).await?;
+        Ok(reply.partitions.into_iter().map(|it| Partition::new(shard, it)).collect())
+    }
+
+    /// Lists the tables on all shards, until `suffices` or all have answered or failed. A dead node delays only those
+    /// who need it.
+    pub(crate) async fn survey(
+        &self,
+        tables: &[u64],
+        suffices: impl Fn(&[Partition]) -> bool,
+    ) -> Vec<Partition> {
+        let lists =
+            self.cluster.all_shards().into_iter().map(|shard| self.list(shard, tables.to_vec()));
+        let (mut lists, mut found) = (lists.collect::<FuturesUnordered<_>>(), Vec::new());
+        while !suffices(&found)
+            && let Some(list) = lists.next().await
+        {
+            found.extend(list.unwrap_or_default());
+        }
+        found
+    }
+
+    fn learn(&self, partition: Partition) -> Rc<Partition> {
+        let partition = Rc::new(partition);
+        self.routes
+            .borrow_mut()
+            .insert((partition.table, partition.first.clone()), Rc::clone(&partition));
+        partition
+    }
+
+    fn known(&self, table: u64, key: &[u8]) -> Option<Rc<Partition>> {
+        let routes = self.routes.borrow();
+        let (_, found) = routes.range((table, Vec::new())..=(table, key.to_vec())).next_back()?;
+        found.contains(key).then(|| Rc::clone(found))
+    }
+
+    /// Forgets the routes of the tables that `is_needed` does not select.
+    pub(crate) fn retain_routes(&self, is_needed: impl Fn(u64) -> bool) {
+        self.routes.borrow_mut().retain(|(table, _), _| is_needed(*table));
+    }
+
+    async fn route(&self, table: u64, key: &[u8]) -> Result<Rc<Partition>> {
+        if let Some(known) = self.known(table, key) {
+            return Ok(known);
+        }
+        let found = self.survey(&[table], |found| found.iter().any(|it| it.contains(key))).await;
+        found.into_iter().for_each(|partition| _ = self.learn(partition));
+        self.known(table, key).ok_or(ClusterError::Stale)
+    }
+
+    /// Sends a request to the key's partition. `request` gets the partition that was last seen.
+    pub(crate) async fn send(
+        &self,
+        (table, key): (u64, &[u8]),
+        request: impl Fn(&Partition) -> PartitionRequest,
+    ) -> Result<(ChangeReply, Rc<Partition>)> {
+        let (mut attempts, mut suspect) = (0, None);
+        loop {
+            let result = async {
+                let partition = self.route(table, key).await?;
+                suspect = Some(partition.first.clone());
+                self.ask(&partition, request(&partition)).await
+            };
+            let error = match result.await {
+                Ok((reply, partition)) => return Ok((reply, self.learn(partition))),
+                Err(error) => error,
+            };
+            suspect.take().map(|first| self.routes.borrow_mut().remove(&(table, first)));
+            attempts += 1;
+            if attempts == ATTEMPTS_MAX {
+                return Err(error);
+            }
+            self.runtime.sleep(RETRY_PAUSE * (attempts - 1)).await;
+        }
+    }
+
+    /// Stores rows in a derived table, each only after those before it.
+    pub(crate) async fn apply_in_order(
+        &self,
+        table: u64,
+        mut rows: &[(Vec<u8>, Vec<u8>)],
+    ) -> Result<()> {
+        while let Some((key, _)) = rows.first() {
+            let request = |partition: &Partition| {
+                let mut bytes = 0;
+                let fits = |(key, value): &&(Vec<u8>, Vec<u8>)| {
+                    let has_space = bytes < BYTES_MAX;
+                    bytes += key.len() + value.len();
+                    has_space && partition.contains(key)
+                };
+                PartitionRequest::Apply {
+                    rows: rows.iter().take(ROWS_MAX).take_while(fits).cloned().collect(),
+                }
+            };
+            let (reply, _) = self.send((table, key), request).await?;
+            rows = rows.get(reply.count as usize..).unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    /// Stores rows in a derived table, in all its partitions at once.
+    pub(crate) async fn apply(&self, table: u64, mut rows: Rows) -> Result<()> {
+        // Of several rows with one key, the last is the newest.
+        rows.reverse();
+        rows.sort_by(|a, b| a.0.cmp(&b.0));
+        rows.dedup_by(|a, b| a.0 == b.0);
+        let (mut parts, mut rest) = (Vec::new(), &rows[..]);
+        while let Some((key, _)) = rest.first() {
+            let partition = self.route(table, key).await?;
+            let part;
+            (part, rest) = rest.split_at(rest.partition_point(|(key, _)| partition.contains(key)));
+            parts.push(self.apply_in_order(table, part));
+        }
+        join_all(parts).await.into_iter().collect()
+    }
+
+    /// Reads the rows with these keys.
+    pub(crate) async fn fetch(
+        &self,
+        table: u64,
+        mut keys: Vec<Vec<u8>>,
+    ) -> Result<BTreeMap<Vec<u8>, Fetched>> {
+        keys.sort_unstable();
+        keys.dedup();
+        let mut fetched = BTreeMap::new();
+        while let Some(rest @ [key, ..]) = keys.get(fetched.len()..) {
+            let request = |partition: &Partition| {
+                let keys = rest.iter().take(ROWS_MAX).take_while(|key| partition.contains(key));
+                PartitionRequest::Fetch { keys: keys.cloned().collect() }
+            };
+            let (ChangeReply { rows, version, .. }, partition) =
+                self.send((table, key), request).await?;
+            let found =
+                |(key, value)| (key, Fetched { value, version, partition: Rc::clone(&partition) });
+            fetched.extend(rows.into_iter().map(found));
+        }
+        Ok(fetched)
+    }
+}

@@ -1,0 +1,435 @@
+//! The coordinator: brings partitions in line with their tables' features, and reports how far they are.
+//!
+//! Each round reads the catalog, lists the partitions of the tables that need a look, and then for each table:
+//!
+//! 1. asks for a rebuild if a partition has lost its configuration to `forebay recover` (**Rule F14**);
+//! 2. configures the derived tables, with floors from the watermark (**Rule F9**), and then the base table;
+//! 3. reports what holds for partitions that cover all keys (**Rule F8**).
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use forebay_archive::{ClusterError, Runtime, Throttle};
+use forebay_core::changes::{BaseConfig, Config, IndexTarget, Limits, QueueStatus};
+use forebay_core::derived::stream::RETENTION_MICROS;
+use forebay_core::item::ItemRef;
+use forebay_core::key::hash_hint;
+use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
+use forebay_core::table::{IndexState, Progress, TableRecord, TableSettings, to_json};
+use futures_util::future::{join, join_all};
+
+use crate::client::{Client, Result};
+use crate::cluster::{Cluster, Partition, cover_all};
+use crate::verify::Verifier;
+
+/// The pace and limits of a [`Coordinator`].
+#[derive(Clone, Copy, Debug)]
+pub struct CoordinatorOptions {
+    /// How often it reads the catalog, and looks at tables whose features are changing.
+    pub poll_interval: Duration,
+    /// How often it looks at all other tables.
+    pub check_interval: Duration,
+    /// How often the floor of an index rises while its table changes.
+    pub purge_interval: Duration,
+    /// How often an index is verified. The first time is so long after its backfill.
+    pub verify_interval: Duration,
+    /// The rate at which verification reads.
+    pub verify_bytes_per_second: u64,
+    /// How long streams keep their records.
+    pub retention: Duration,
+    /// Of each partition's queue.
+    pub limits: Limits,
+}
+
+impl Default for CoordinatorOptions {
+    fn default() -> CoordinatorOptions {
+        CoordinatorOptions {
+            poll_interval: Duration::from_millis(50),
+            check_interval: Duration::from_secs(2),
+            purge_interval: Duration::from_secs(300),
+            verify_interval: Duration::from_secs(6 * 3_600),
+            verify_bytes_per_second: 4 << 20,
+            // Readers hide what is older, by clocks of their own.
+            retention: Duration::from_micros(RETENTION_MICROS) + Duration::from_secs(600),
+            limits: Limits::default(),
+        }
+    }
+}
+
+/// A coordinator's view of the indexes. It is empty while its node does not lead the system group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CoordinatorStats {
+    /// By table id and name.
+    pub indexes: Vec<IndexStats>,
+}
+
+/// One index in [`CoordinatorStats`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IndexStats {
+    /// Its table's name.
+    pub table: String,
+    /// Its name.
+    pub name: String,
+    /// As the system group has it.
+    pub state: IndexState,
+}
+
+/// A table in the catalog.
+struct Table {
+    record: TableRecord,
+    settings: TableSettings,
+}
+
+#[derive(Default)]
+struct Catalog {
+    generation: u64,
+    /// By name.
+    tables: BTreeMap<String, Table>,
+}
+
+impl Catalog {
+    fn bases(&self) -> impl Iterator<Item = &Table> {
+        self.tables.values().filter(|table| table.settings.derived.is_none())
+    }
+
+    /// What the table's partitions should log; None until all its derived tables exist.
+    fn config(&self, Table { record, settings }: &Table, limits: Limits) -> Option<BaseConfig> {
+        let state = &settings.feature_state;
+        let mut config = BaseConfig {
+            revision: state.revision,
+            schema: record.schema.clone(),
+            hash_seed: record.hash_seed,
+            indexes: Vec::new(),
+            ttl_attribute: settings.features.ttl_attribute.clone(),
+            stream: state.stream(),
+            stream_table: None,
+            limits,
+        };
+        for (name, wanted) in state.derived_tables(record.id.0, &record.name, &settings.features) {
+            let found = self.tables.get(&name)?;
+            found
+                .settings
+                .derived
+                .as_ref()
+                .filter(|it| (it.table, it.created) == (wanted.table, wanted.created))?;
+            let table = found.record.id.0;
+            match wanted.index {
+                Some(index) => {
+                    let backfill = state.indexes.get(&index.name)?.backfill;
+                    config.indexes.push(IndexTarget { index, table, backfill });
+                }
+                None => config.stream_table = Some(table),
+            }
+        }
+        Some(config)
+    }
+}
+
+impl Table {
+    fn is_changing(&self) -> bool {
+        let state = &self.settings.feature_state;
+        state.applied < state.revision
+            || state.indexes.values().any(|it| it.progress.backfilled < it.backfill)
+    }
+}
+
+/// See the module's docs.
+pub struct Coordinator {
+    client: Client,
+    options: CoordinatorOptions,
+    catalog: RefCell<Rc<Catalog>>,
+    /// The time and the result of each verification that the catalog may not have yet, by the index's table and backfill.
+    verified: RefCell<BTreeMap<(u64, u64), (u64, u64)>>,
+}
+
+impl Coordinator {
+    /// It does nothing until [`Coordinator::run`] is polled.
+    pub fn new(
+        cluster: Rc<dyn Cluster>,
+        runtime: Rc<dyn Runtime>,
+        options: CoordinatorOptions,
+    ) -> Coordinator {
+        let (catalog, verified) = Default::default();
+        Coordinator { client: Client::new(cluster, runtime), options, catalog, verified }
+    }
+
+    /// Never returns. It works while its node leads the system group. The future may be dropped at any time.
+    pub async fn run(&self) {
+        join(self.run_rounds(), self.run_verifications()).await;
+    }
+
+    /// The statistics now.
+    #[must_use]
+    pub fn stats(&self) -> CoordinatorStats {
+        let of_table = |Table { record, settings }: &Table| -> Vec<_> {
+            let indexes = settings.feature_state.indexes.clone().into_iter();
+            indexes
+                .map(|(name, state)| IndexStats { table: record.name.clone(), name, state })
+                .collect()
+        };
+        CoordinatorStats { indexes: self.catalog.borrow().bases().flat_map(of_table).collect() }
+    }
+
+    async fn run_rounds(&self) {
+        let (runtime, mut check_at) = (&*self.client.runtime, Duration::ZERO);
+        loop {
+            match self.client.cluster.system_leader() {
+                // The next round repeats what fails.
+                Some(leader) if self.read_catalog(leader).await.is_ok() => {
+                    let is_check = runtime.elapsed() >= check_at;
+                    self.round(leader, is_check).await;
+                    if is_check {
+                        check_at = runtime.elapsed() + self.options.check_interval;
+                    }
+                }
+                Some(_) => {}
+                None => _ = self.catalog.take(),
+            }
+            runtime.sleep(self.options.poll_interval).await;
+        }
+    }
+
+    async fn read_catalog(&self, leader: SocketAddr) -> Result<()> {
+        let (known, mut catalog, mut after) =
+            (self.catalog.borrow().generation, Catalog::default(), Some(0));
+        while let Some(from) = after {
+            let request =
+                CatalogRequest::Read { known: if from == 0 { known } else { 0 }, after: from };
+            let reply = self.client.call(leader, ChangeRequest::Catalog(request)).await?;
+            if from == 0 {
+                catalog.generation = reply.generation;
+            }
+            if catalog.generation == known {
+                return Ok(());
+            }
+            let table = |bytes: &Vec<u8>| {
+                let item = ItemRef::validate(bytes).ok()?;
+                let (record, settings) =
+                    (TableRecord::from_item(item).ok()?, TableSettings::from_item(item).ok()?);
+                Some((record.name.clone(), Table { record, settings }))
+            };
+            catalog.tables.extend(reply.definitions.iter().filter_map(table));
+            after = reply.last_table;
+        }
+        self.catalog.replace(Rc::new(catalog));
+        Ok(())
+    }
+
+    async fn round(&self, leader: SocketAddr, is_check: bool) {
+        let catalog = Rc::clone(&self.catalog.borrow());
+        let due = catalog.bases().filter(|table| is_check || table.is_changing());
+        let due: Vec<_> = due
+            .filter_map(|table| Some((table, catalog.config(table, self.options.limits)?)))
+            .collect();
+        let ids =
+            due.iter().flat_map(|(table, config)| derived_ids(config).chain([table.record.id.0]));
+        let mut ids: Vec<u64> = ids.collect();
+        ids.sort_unstable();
+        let is_complete = |found: &[Partition]| {
+            let by_table = by_table(found);
+            ids.iter().all(|id| by_table.get(id).is_some_and(|it| cover_all(it.iter().copied())))
+        };
+        let found = self.client.survey(&ids, is_complete).await;
+        let by_table = by_table(&found);
+        join_all(due.iter().map(|(table, config)| self.look_at(leader, table, config, &by_table)))
+            .await;
+    }
+
+    async fn look_at(
+        &self,
+        leader: SocketAddr,
+        table: &Table,
+        config: &BaseConfig,
+        by_table: &ByTable<'_>,
+    ) -> Result<()> {
+        let (id, state) = (table.record.id.0, &table.settings.feature_state);
+        let of = |table: u64| by_table.get(&table).map_or(&[][..], Vec::as_slice);
+        let has_blank = |table: u64| of(table).iter().any(|it| it.status.is_none() && !it.is_heir);
+        let is_suspect = |it: &&IndexTarget| {
+            it.backfill <= state.applied && (has_blank(id) || has_blank(it.table))
+        };
+        if let Some(IndexTarget { index, .. }) = config.indexes.iter().find(is_suspect) {
+            tracing::warn!(
+                "a partition was recovered: rebuilding the index {} of {}",
+                index.name,
+                table.record.name
+            );
+            let request = CatalogRequest::Rebuild { table: id, index: Some(index.name.clone()) };
+            return self.client.call(leader, ChangeRequest::Catalog(request)).await.map(drop);
+        }
+
+        let (watermark, changed_micros) = watermark(of(id));
+        let purge_micros = self.options.purge_interval.as_micros() as u64;
+        let (mut offers, mut tick_before) = (Vec::new(), 0);
+        for target in &config.indexes {
+            let floors =
+                of(target.table).iter().map(|it| match it.status.as_ref().map(|it| &it.config) {
+                    Some(Config::Index { floor, .. }) => *floor,
+                    _ => 0,
+                });
+            let (mut floor, oldest) =
+                (floors.max().unwrap_or(0), state.indexes[&target.index.name].progress.backfilled);
+            if floor < changed_micros && floor + purge_micros <= self.client.runtime.now_micros() {
+                tick_before = tick_before.max(floor + purge_micros);
+            }
+            if floor < changed_micros && floor + purge_micros <= watermark {
+                floor = watermark;
+            }
+            offers.push((target.table, Config::Index { floor: floor.max(oldest), oldest }));
+        }
+        let retention_micros = self.options.retention.as_micros() as u64;
+        offers
+            .extend(config.stream_table.map(|table| (table, Config::Stream { retention_micros })));
+        offers.push((id, Config::Base(Box::new(config.clone()))));
+        let offers =
+            offers.iter().flat_map(|(table, offer)| of(*table).iter().map(move |it| (*it, offer)));
+        let is_news = |(partition, offer): &(&Partition, &Config)| {
+            partition.status.as_ref().is_none_or(|status| status.config.updated(offer).is_some())
+        };
+        let configure = offers
+            .filter(is_news)
+            .map(|(it, offer)| (it, PartitionRequest::Configure(to_json(offer))));
+        let is_idle = |it: &QueueStatus| it.backlog_bytes == 0 && it.state.backfill.is_none();
+        let idle = of(id).iter().filter(|it| {
+            it.status
+                .as_ref()
+                .is_some_and(|it| is_idle(it) && it.delivered.time_micros < tick_before)
+        });
+        let requests = configure.chain(idle.map(|it| (*it, PartitionRequest::Tick)));
+        join_all(requests.map(|(partition, request)| self.client.ask(partition, request))).await;
+
+        let progress = self.progress(table, config, by_table);
+        let mut reported = state.clone();
+        reported.report(&progress);
+        if reported != *state {
+            let request = CatalogRequest::Report { table: id, progress: to_json(&progress) };
+            self.client.call(leader, ChangeRequest::Catalog(request)).await?;
+        }
+        Ok(())
+    }
+
+    fn progress(&self, table: &Table, config: &BaseConfig, by_table: &ByTable<'_>) -> Progress {
+        let (id, state) = (table.record.id.0, &table.settings.feature_state);
+        let of = |table: u64| by_table.get(&table).into_iter().flatten().copied();
+        let holds = |table: u64, holds: &dyn Fn(&QueueStatus) -> bool| {
+            cover_all(of(table).filter(|it| it.status.as_ref().is_some_and(holds)))
+        };
+        let is_current = |it: &QueueStatus| {
+            it.is_settled && it.config.base().is_some_and(|it| it.revision >= config.revision)
+        };
+        let is_applied = holds(id, &is_current)
+            && derived_ids(config).all(|table| holds(table, &|it| it.is_settled));
+        let applied = if is_applied { config.revision } else { state.applied };
+        let mut indexes = BTreeMap::new();
+        for &IndexTarget { ref index, table, backfill } in &config.indexes {
+            let mut progress = state.indexes[&index.name].progress.clone();
+            if progress.backfilled < backfill {
+                let done: f64 = of(id).map(|partition| backfilled_share(partition, backfill)).sum();
+                progress.percent = progress.percent.max((done * 100.0).min(99.0) as u8);
+                if applied >= backfill && holds(id, &|it| it.state.backfilled >= backfill) {
+                    (progress.backfilled, progress.percent) = (backfill, 100);
+                }
+            }
+            if let Some(&(at, differences)) = self.verified.borrow().get(&(table, backfill))
+                && at > progress.verified_micros
+            {
+                (progress.verified_micros, progress.differences) = (at, differences);
+            }
+            indexes.insert(index.name.clone(), progress);
+        }
+        Progress { revision: config.revision, applied, indexes }
+    }
+
+    async fn run_verifications(&self) {
+        let (runtime, throttle) =
+            (&*self.client.runtime, Throttle::new(self.options.verify_bytes_per_second));
+        loop {
+            runtime.sleep(self.options.check_interval).await;
+            let catalog = Rc::clone(&self.catalog.borrow());
+            let configs = catalog
+                .bases()
+                .filter_map(|table| Some((table, catalog.config(table, self.options.limits)?)));
+            let configs: Vec<_> = configs.collect();
+            let current = |key: &(u64, u64)| {
+                configs
+                    .iter()
+                    .flat_map(|(_, it)| &it.indexes)
+                    .any(|it| (it.table, it.backfill) == *key)
+            };
+            self.verified.borrow_mut().retain(|key, _| current(key));
+            for (table, config) in &configs {
+                for target in &config.indexes {
+                    // One that fails is due again at once.
+                    let _ = self.verify(table, config, target, &throttle).await;
+                }
+            }
+            self.client.retain_routes(|_| false);
+        }
+    }
+
+    /// Verifies an index, if that is due.
+    async fn verify(
+        &self,
+        table: &Table,
+        config: &BaseConfig,
+        target: &IndexTarget,
+        throttle: &Throttle,
+    ) -> Result<()> {
+        let (runtime, key) = (&*self.client.runtime, (target.table, target.backfill));
+        let progress = &table.settings.feature_state.indexes[&target.index.name].progress;
+        let own = self.verified.borrow().get(&key).map_or(0, |(at, _)| *at);
+        let due_micros = own.max(progress.verified_micros).max(target.backfill)
+            + self.options.verify_interval.as_micros() as u64;
+        if progress.backfilled < target.backfill || runtime.now_micros() < due_micros {
+            return Ok(());
+        }
+        let verifier =
+            Verifier { client: &self.client, throttle, table: table.record.id.0, config, target };
+        let differences = verifier.count_differences().await?;
+        self.client.cluster.system_leader().ok_or(ClusterError::Stale)?;
+        if differences > 0 {
+            let (table, index) = (&table.record.name, &target.index.name);
+            tracing::error!(
+                "the index {index} differs from its table {table} in {differences} row(s); run `forebay admin rebuild-index {table} {index}`"
+            );
+        }
+        self.verified.borrow_mut().insert(key, (runtime.now_micros(), differences));
+        Ok(())
+    }
+}
+
+type ByTable<'a> = BTreeMap<u64, Vec<&'a Partition>>;
+
+fn by_table(partitions: &[Partition]) -> ByTable<'_> {
+    let mut by_table = ByTable::new();
+    partitions.iter().for_each(|it| by_table.entry(it.table).or_default().push(it));
+    by_table
+}
+
+fn derived_ids(config: &BaseConfig) -> impl Iterator<Item = u64> {
+    config.indexes.iter().map(|target| target.table).chain(config.stream_table)
+}
+
+/// The time up to which all changes and all backfilled rows are delivered, or 0; and the time of the last change.
+fn watermark(partitions: &[&Partition]) -> (u64, u64) {
+    let statuses = || partitions.iter().map(|it| it.status.as_ref());
+    let delivered = statuses().map(|it| {
+        it.filter(|it| it.state.backfill.is_none()).map_or(0, |it| it.delivered.time_micros)
+    });
+    let watermark = delivered.min().filter(|_| cover_all(partitions.iter().copied()));
+    (watermark.unwrap_or(0), statuses().flatten().map(|it| it.changed_micros).max().unwrap_or(0))
+}
+
+/// The share of all hashes that a partition has backfilled.
+fn backfilled_share(partition: &Partition, revision: u64) -> f64 {
+    let Some(QueueStatus { state, .. }) = &partition.status else { return 0.0 };
+    let reached = match &state.backfill {
+        _ if state.backfilled >= revision => partition.end.as_deref().map_or(u64::MAX, hash_hint),
+        Some(backfill) if backfill.revision >= revision => hash_hint(&backfill.after),
+        _ => 0,
+    };
+    reached.saturating_sub(hash_hint(&partition.first)) as f64 / u64::MAX as f64
+}

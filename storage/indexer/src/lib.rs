@@ -1,0 +1,29 @@
+//! The *indexer*: keeps [derived tables](forebay_core::derived) in step with their base tables, and deletes what has
+//! expired. It is a client of the shards, and keeps nothing durable: it may die at any step, and two may run at once.
+//!
+//! ```text
+//!   system group ─ features ─► Coordinator ─ Configure ─► partitions ─ records ─► Pump ─ Apply ─► derived tables
+//!          ▲                      │   ▲                       │                    └─ Sweep: TTL, tombstones, retention
+//!          └────── progress ──────┘   └──────── List ─────────┘
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `cluster` | what the indexer needs from its host |
+//! | `client` | finds the leaders of partitions, and sends rows and keys to them |
+//! | `rows` | the rows that a change or an item gives |
+//! | `pump` | on every node: delivers, backfills and sweeps the partitions that it leads |
+//! | `coordinator` | on the system leader's node: configures partitions, and reports progress |
+//! | `verify` | compares an index with its table while both change |
+#![forbid(unsafe_code)]
+
+mod client;
+mod cluster;
+mod coordinator;
+mod pump;
+mod rows;
+mod verify;
+
+pub use cluster::Cluster;
+pub use coordinator::{Coordinator, CoordinatorOptions, CoordinatorStats, IndexStats};
+pub use pump::{Pump, PumpOptions, PumpStats, TableStats};

@@ -1,0 +1,108 @@
+//! The rows that a change or an item gives in the derived tables.
+
+use std::borrow::Cow;
+
+use forebay_core::changes::{BaseConfig, Body, Change, Note, Record};
+use forebay_core::derived::Row;
+use forebay_core::derived::stream::{self, Entry, Event, OPEN_VERSION, Shard, ShardId};
+use forebay_core::item::ItemRef;
+use forebay_core::key::KeyBuf;
+use forebay_core::table::{Index, StreamView, from_json, to_json};
+
+use crate::client::Rows;
+
+/// The key and the payload of an item's row; None if the item is absent, or not in the index.
+pub(crate) fn index_row<'a>(
+    config: &BaseConfig,
+    index: &Index,
+    key: &[u8],
+    item: Option<&'a [u8]>,
+) -> Option<(Vec<u8>, Cow<'a, [u8]>)> {
+    let item = ItemRef::validate(item?).ok()?;
+    Some((index.row_key(&config.hash_seed, key, item).ok()?, index.payload(&config.schema, item)))
+}
+
+/// The rows of items that were read at `version`.
+pub(crate) fn of_items(config: &BaseConfig, index: &Index, items: &Rows, version: u64) -> Rows {
+    let rows = items.iter().filter_map(|(key, item)| index_row(config, index, key, Some(item)));
+    rows.map(|(key, payload)| (key, Row { version, payload: &payload }.to_bytes())).collect()
+}
+
+/// For each change, a tombstone under the old index key and a row under the new one, as far as they differ.
+pub(crate) fn of_changes(config: &BaseConfig, index: &Index, records: &[Record<'_>]) -> Rows {
+    let mut rows = Vec::new();
+    for record in records {
+        let Body::Change(Change { write, old, .. }) = record.body() else { continue };
+        let [old, new] = [old, write.item].map(|item| index_row(config, index, write.key, item));
+        if old == new {
+            continue;
+        }
+        let version = record.place().time_micros;
+        let gone = old.filter(|(old, _)| new.as_ref().is_none_or(|(new, _)| new != old));
+        rows.extend(gone.map(|(key, _)| (key, Row { version, payload: &[] }.to_bytes())));
+        rows.extend(new.map(|(key, payload)| (key, Row { version, payload: &payload }.to_bytes())));
+    }
+    rows
+}
+
+/// What a pump has to do for a control record.
+pub(crate) fn note_of(record: &Record<'_>) -> Note {
+    let Body::Control(control) = record.body() else { return Note::default() };
+    from_json(control.note).unwrap_or_default()
+}
+
+/// The stream table's rows for a partition's records, in the order in which they must become visible.
+pub(crate) fn of_stream(seed: &[u8; 16], group: u64, records: &[Record<'_>]) -> Rows {
+    let row = |partition_key: Vec<u8>, sort_key: &[u8], version, payload: &[u8]| {
+        let mut key = KeyBuf::new();
+        key.set(seed, &partition_key, sort_key).expect("the keys are short");
+        (key.as_bytes().to_vec(), Row { version, payload }.to_bytes())
+    };
+    let shard_row = |shard: Shard| {
+        let version = shard.closed_micros.unwrap_or(OPEN_VERSION);
+        row(
+            stream::shards_key(shard.stream),
+            &shard.id.to_bytes(),
+            version,
+            to_json(&shard).as_bytes(),
+        )
+    };
+    let mut rows = Vec::new();
+    for record in records {
+        let time_micros = record.place().time_micros;
+        let entry_row = |shard: ShardId, entry: Entry<'_>| {
+            row(
+                stream::records_key(shard),
+                &time_micros.to_be_bytes(),
+                time_micros,
+                &entry.to_bytes(),
+            )
+        };
+        if let Body::Change(change) = record.body()
+            && let Some((view, opened_micros)) = change.stream
+        {
+            rows.push(entry_row(
+                ShardId { opened_micros, group },
+                entry_of(change, view, time_micros),
+            ));
+        }
+        let Note { closed, opened, .. } = note_of(record);
+        rows.extend(closed.map(|shard| entry_row(shard.id, Entry::End)));
+        // A consumer that sees the parent closed looks for its child.
+        rows.extend(opened.into_iter().chain(closed).map(shard_row));
+    }
+    rows
+}
+
+fn entry_of(change: Change<'_>, view: StreamView, time_micros: u64) -> Entry<'_> {
+    let event = match (change.old, change.write.item) {
+        (None, _) => Event::Insert,
+        (Some(_), Some(_)) => Event::Modify,
+        (Some(_), None) if change.is_expiry => Event::Expire,
+        (Some(_), None) => Event::Remove,
+    };
+    let has = |image| view == image || view == StreamView::NewAndOldImages;
+    let old = change.old.filter(|_| has(StreamView::OldImage));
+    let new = change.write.item.filter(|_| has(StreamView::NewImage));
+    Entry::Record(stream::Record { event, time_micros, key: change.write.key, old, new })
+}
