@@ -3,6 +3,7 @@
 
 mod archive;
 mod drains;
+mod features;
 mod keys;
 mod maintenance;
 mod restores;

@@ -10,7 +10,7 @@ fn a_greeting_must_agree_with_the_system_group_in_every_word() {
     let known = expected(&greeter);
     let judge = |hello: Hello| me.judge(&hello, Some(&known), Some(&greeter.node_id));
     assert_eq!(judge(hello), Ok(PEER_PROTOCOL_NEWEST));
-    assert_eq!(judge(Hello { protocol_newest: 9, ..hello }), Ok(PEER_PROTOCOL_NEWEST));
+    assert_eq!(judge(Hello { protocol_newest: u16::MAX, ..hello }), Ok(PEER_PROTOCOL_NEWEST));
     let too_new = ClusterVersion::NEWEST.protocol() + 1;
     let cases = [
         (Hello { cluster_id: [9; 16], ..hello }, R::WrongCluster),

@@ -1,0 +1,157 @@
+//! Derived tables follow their base tables' features.
+
+use forebay_core::admission::Capacity;
+use forebay_core::derived::{index_table_name, stream_table_name};
+use forebay_core::table::{
+    Derived, FeatureState, Features, Index, IndexProgress, Progress, Projected, Restore, StreamView,
+};
+
+use super::*;
+
+const DECLARED: Capacity = Capacity::Provisioned { read_units: 3, write_units: 4 };
+
+fn features(key: &str) -> Features {
+    let index = Index {
+        name: "by-key".to_owned(),
+        schema: KeySchema::partition_only(key, KeyType::N),
+        projected: Projected::All,
+        is_local: false,
+        declared_capacity: Some(DECLARED),
+    };
+    Features { indexes: vec![index], ttl_attribute: None, stream_view: Some(StreamView::KeysOnly) }
+}
+
+impl World {
+    fn create_shop(&mut self, settings: TableSettings) -> Result<TableId, NotStored> {
+        let schema = KeySchema::partition_only("id", KeyType::S);
+        let new = NewTable { name: "shop".into(), schema, partitions: 2, created_unix_millis: 1 };
+        self.state.create_with_settings(new, settings, None, 0)
+    }
+
+    fn with_index() -> (World, TableId) {
+        let mut world = World::new(ClusterVersion::NEWEST);
+        let settings = TableSettings { features: features("price"), ..TableSettings::default() };
+        let shop = world.create_shop(settings).unwrap();
+        world.settle_derived();
+        (world, shop)
+    }
+
+    fn settle_derived(&mut self) {
+        self.settle();
+        while let Some(at) = self.state.deriving.wake_at() {
+            assert!(at < Nanos(60 * Nanos::PER_SECOND), "it never comes to an end");
+            self.now = self.now.max(at);
+            self.settle();
+        }
+    }
+
+    fn declare(&mut self, id: TableId, features: Features, enforced: Option<Capacity>) {
+        let revision = self.state.settings(id).unwrap().revision + 1;
+        let settings = TableSettings { revision, features, ..TableSettings::default() };
+        assert_eq!(self.state.store_settings(id, settings, enforced, 1), Ok(true));
+    }
+
+    fn index(&self) -> (&TableRecord, &Derived) {
+        let record = self.state.named(&index_table_name("shop", "by-key")).unwrap();
+        (record, self.state.settings(record.id).unwrap().derived.as_ref().unwrap())
+    }
+
+    fn feature_state(&self, id: TableId) -> FeatureState {
+        self.state.settings(id).unwrap().feature_state.clone()
+    }
+
+    fn report_backfilled(&mut self, id: TableId) {
+        let revision = self.feature_state(id).revision;
+        let index = IndexProgress { backfilled: revision, ..IndexProgress::default() };
+        let indexes = [("by-key".to_owned(), index)].into();
+        self.state.report_progress(id, &Progress { revision, applied: revision, indexes }).unwrap();
+    }
+}
+
+#[test]
+fn features_need_their_cluster_version_and_must_be_valid() {
+    let declared = |key| TableSettings { features: features(key), ..TableSettings::default() };
+    let (active, required) = (ClusterVersion::FEEDS, ClusterVersion::INDEXES);
+    let early = World::new(active).create_shop(declared("price"));
+    assert_eq!(early, Err(NotStored::TooEarly { active, required }));
+    let invalid = World::new(required).create_shop(declared("id"));
+    assert!(matches!(invalid, Err(NotStored::Invalid(_))), "{invalid:?}");
+}
+
+#[test]
+fn a_derived_table_follows_its_index_and_users_cannot_change_it() {
+    let (mut world, shop) = World::with_index();
+    world.check();
+    let (record, derived) = world.index();
+    let (index, generation) = (record.id, world.state.generation());
+    assert_eq!(record.hash_seed, world.state.table(shop).unwrap().hash_seed);
+    assert_eq!((record.capacity, derived.is_ready), (None, false));
+    assert!(!world.state.settings(index).unwrap().is_archived());
+    assert_eq!(world.state.listed_after(TableId(0)).count(), 3);
+
+    world.report_backfilled(shop);
+    assert!(world.index().1.is_ready);
+    assert_ne!(world.state.generation(), generation);
+    assert_eq!(world.state.settings(shop).unwrap().revision, 0);
+
+    for (enforced, of_index) in [(Capacity::OnDemand, DECLARED), Default::default()] {
+        world.declare(shop, features("price"), Some(enforced));
+        world.settle_derived();
+        world.lead_anew();
+        let (record, derived) = world.index();
+        assert_eq!((record.id, record.capacity, derived.is_ready), (index, Some(of_index), true));
+    }
+    let settings = TableSettings { revision: 1, ..TableSettings::default() };
+    let changed = world.state.store_settings(index, settings, None, 1);
+    assert!(matches!(changed, Err(NotStored::Invalid(_))), "{changed:?}");
+}
+
+#[test]
+fn a_new_leader_replaces_and_deletes_derived_tables_from_any_point() {
+    for turns in 1..25 {
+        let (mut world, shop) = World::with_index();
+        let interrupt = |world: &mut World| {
+            (0..turns).for_each(|_| world.turn());
+            world.lead_anew();
+            world.settle_derived();
+            world.check();
+        };
+        world.report_backfilled(shop);
+        world.settle_derived();
+        let (old, streams) = (world.index().0.id, stream_table_name("shop"));
+        world.declare(shop, Features { stream_view: None, ..features("weight") }, None);
+        interrupt(&mut world);
+        assert!(world.index().0.id != old && !world.index().1.is_ready);
+        assert!(world.state.named(&streams).is_some(), "a disabled stream can still be read");
+        world.state.delete(shop);
+        interrupt(&mut world);
+        assert!(world.items.is_empty() && world.state.listed_count() == 0);
+    }
+}
+
+#[test]
+fn a_repeated_rebuild_request_begins_one_backfill() {
+    let (mut world, shop) = World::with_index();
+    world.report_backfilled(shop);
+    assert!(matches!(world.state.rebuild(shop, Some("other"), 5000), Err(NotStored::Invalid(_))));
+    for _ in 0..2 {
+        world.state.rebuild(shop, None, 5000).unwrap();
+        assert_eq!(world.feature_state(shop).indexes["by-key"].backfill, 5000);
+    }
+    assert!(world.index().1.is_ready);
+}
+
+#[test]
+fn a_restored_table_begins_its_features_anew_when_it_opens() {
+    let (source, shop) = World::with_index();
+    let job = Some(String::new());
+    let restore = Some(Restore { source_table: "old".into(), backup: None, unix_millis: 1, job });
+    let mut world = World::new(ClusterVersion::NEWEST);
+    let settings = TableSettings { restore, ..source.state.settings(shop).unwrap().clone() };
+    let copy = world.create_shop(settings).unwrap();
+    world.settle_derived();
+    assert_eq!((world.state.listed_count(), world.feature_state(copy).revision), (0, 0));
+    world.state.store_job(copy, 0, None, 7000);
+    world.settle_derived();
+    assert_eq!(world.index().1.created, 7000);
+}
