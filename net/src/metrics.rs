@@ -314,7 +314,7 @@ shard_metrics! {
     Gauge archive_configured;
     /// On the system group's leader: the tables that have or had indexes, a stream or TTL, and their derived tables.
     Gauge feature_tables;
-    /// Partitions with a replica here that have a change queue.
+    /// Partitions led here that have a change queue.
     Gauge change_queues;
     /// Members that have stopped because their log contradicts their leader's.
     Gauge members_contradicted;

@@ -150,6 +150,9 @@ const CASES: &[(&str, &str, &str)] = &[
     ("ForebayArchiveGap", "forebay_archive_gaps_total{instance=\"a\"}", "0x30 1x30"),
     ("ForebayArchiveMismatch", "forebay_archive_mismatches{instance=\"a\"}", "0x30 1x30"),
     ("ForebayArchiveCorrupt", "forebay_archive_corrupt_objects{instance=\"a\"}", "0x30 1x30"),
+    ("ForebayIndexerFailing", "forebay_indexer_problems{instance=\"a\"}", "0x30 1x30"),
+    ("ForebayIndexLag", "forebay_indexer_lag_milliseconds{instance=\"a\"}", "5x30 60000x30"),
+    ("ForebayIndexDiffers", "forebay_indexer_differences{instance=\"a\"}", "0x30 1x30"),
     (
         "ForebayHttpsCertificateEnds",
         "forebay_router_https_certificate_ends_unix_seconds{instance=\"a\"}",

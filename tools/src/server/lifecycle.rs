@@ -28,6 +28,7 @@ use crate::common::logging::{Bar, announce};
 use crate::common::signals::{HANGUP, USER_1, USER_2, listen_for_signals};
 use crate::server::archive::Archivers;
 use crate::server::config::archive::ArchiveConfig;
+use crate::server::indexer::Indexers;
 use crate::server::shutdown::GracefulShutdown;
 use crate::server::systemd::ServiceManager;
 use crate::server::warnings::Warnings;
@@ -104,11 +105,11 @@ pub(crate) fn run_node(
     let signals = listen_for_signals()?;
     preflight::check(std::slice::from_ref(&config))?;
     let (config, directory) = open_all(vec![config])?.remove(0);
-    let archivers = Archivers::new(archive, &config);
+    let (archivers, indexers) = (Archivers::new(archive, &config), Indexers::new(&config));
     let tls = config.tls.clone();
     let running = start(config, directory)?;
     tls.iter().try_for_each(use_node_certificate)?;
-    serve(running, archivers, &signals, announce)
+    serve(running, archivers, indexers, &signals, announce)
 }
 
 /// Runs what `start` makes of several nodes' directories, until a signal or a failure.
@@ -119,11 +120,11 @@ pub(crate) fn run_nodes(
 ) -> Result<(), Failure> {
     let signals = listen_for_signals()?;
     preflight::check(&configs)?;
-    let archivers = Archivers::new(archive, &configs[0]);
+    let (archivers, indexers) = (Archivers::new(archive, &configs[0]), Indexers::new(&configs[0]));
     let tls = configs.first().and_then(|config| config.tls.clone());
     let running = start(open_all(configs)?)?;
     tls.iter().try_for_each(use_node_certificate)?;
-    serve(running, archivers, &signals, announce)
+    serve(running, archivers, indexers, &signals, announce)
 }
 
 /// Runs a router, MemDS or GAC server, until a signal or a failure.
@@ -131,7 +132,7 @@ pub(crate) fn run_role(
     start: impl FnOnce() -> Result<Box<dyn Running>, Failure>,
 ) -> Result<(), Failure> {
     let signals = listen_for_signals()?;
-    serve(start()?, Archivers::default(), &signals, announce)
+    serve(start()?, Archivers::default(), Indexers::default(), &signals, announce)
 }
 
 /// Opens or creates the nodes' directories, all at once.
@@ -184,6 +185,7 @@ fn open(config: NodeConfig, bar: Option<&Bar>) -> Result<(NodeConfig, DataDirect
 fn serve(
     mut running: Box<dyn Running>,
     mut archivers: Archivers,
+    mut indexers: Indexers,
     signals: &Receiver<&'static str>,
     announce: impl Fn(String),
 ) -> Result<(), Failure> {
@@ -203,11 +205,12 @@ fn serve(
         if let Some(shutdown) = &mut shutdown
             && shutdown.is_over(&running.metrics(), Instant::now())
         {
-            return manager.alive_during(|| stop(running, archivers));
+            return manager.alive_during(|| stop(running, archivers, indexers));
         }
         let stepped = running.step().err();
         if recovering.is_none() {
             archivers.step(&*running);
+            indexers.step(&running.nodes());
         }
         if let Some(failure) = running.failure().or(stepped) {
             drop(recovering);
@@ -261,7 +264,7 @@ fn serve(
                 let timeout = recovering.is_none().then(|| running.leave()).flatten();
                 let Some(timeout) = timeout else {
                     drop(recovering);
-                    return manager.alive_during(|| stop(running, archivers));
+                    return manager.alive_during(|| stop(running, archivers, indexers));
                 };
                 shutdown = Some(GracefulShutdown::new(timeout, Instant::now()));
             }
@@ -275,7 +278,12 @@ fn serve(
 }
 
 /// The archivers first: their last uploads need the shards.
-fn stop(running: Box<dyn Running>, archivers: Archivers) -> Result<(), Failure> {
+fn stop(
+    running: Box<dyn Running>,
+    archivers: Archivers,
+    indexers: Indexers,
+) -> Result<(), Failure> {
+    drop(indexers);
     archivers.stop();
     running.stop()
 }
@@ -436,8 +444,10 @@ mod tests {
             sender.send("SIGTERM").unwrap();
         });
         let out = RefCell::new(String::new());
-        serve(node, Archivers::default(), &signals, |line| out.borrow_mut().push_str(&line))
-            .unwrap();
+        serve(node, Archivers::default(), Indexers::default(), &signals, |line| {
+            out.borrow_mut().push_str(&line)
+        })
+        .unwrap();
         helper.join().unwrap();
         assert_eq!(out.into_inner(), "ready native=127.0.0.1:1 http=127.0.0.1:3 shards=1\n");
         assert!(stopped.load(Relaxed));
@@ -468,7 +478,8 @@ mod tests {
         metrics.set_phase(ShardPhase::Recovering);
         let (sender, signals) = channel();
         sender.send("SIGINT").unwrap();
-        serve(node, Archivers::default(), &signals, |line| panic!("{line}")).unwrap();
+        serve(node, Archivers::default(), Indexers::default(), &signals, |line| panic!("{line}"))
+            .unwrap();
         assert!(stopped.load(Relaxed));
     }
 
@@ -476,7 +487,8 @@ mod tests {
     fn a_failed_shard_ends_the_process_with_its_reason() {
         let (node, _metrics, stopped) = fake(true);
         let (_sender, signals) = channel();
-        let failure = serve(node, Archivers::default(), &signals, |_| ()).unwrap_err();
+        let failure =
+            serve(node, Archivers::default(), Indexers::default(), &signals, |_| ()).unwrap_err();
         assert_eq!(failure.exit, Exit::ShardFailed);
         assert!(stopped.load(Relaxed));
     }

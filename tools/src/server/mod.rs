@@ -6,12 +6,13 @@
 //! | [`preflight`], [`clock_source`], `directory_check`, [`huge_pages`] | checks and preparations at startup |
 //! | [`lifecycle`] | opens the data directories, prints the ready line, handles signals, stops |
 //! | [`standalone`], `cluster_node`, `stateless`, `colocated` | the kinds of server, each a [`lifecycle::Running`] |
-//! | `archive` | each node's threads for the archive |
+//! | `archive`, `indexer`, `background` | each node's threads for the archive, and for indexes, streams and TTL |
 //! | [`canary`], `overview` | availability as clients see it; the operator port's HTML page |
 //! | `rejoin` | automatic rejoin after a lost directory or a changed address |
 //! | [`warnings`], `systemd`, `shutdown` | periodic warnings, the watchdog, the wait before a stop |
 
 mod archive;
+mod background;
 pub(crate) mod canary;
 pub(crate) mod clock_source;
 mod cluster_node;
@@ -19,6 +20,7 @@ mod colocated;
 pub(crate) mod config;
 mod directory_check;
 pub(crate) mod huge_pages;
+mod indexer;
 pub(crate) mod lifecycle;
 mod overview;
 pub(crate) mod preflight;

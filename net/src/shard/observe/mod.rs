@@ -147,6 +147,7 @@ impl Shard {
         metrics.waiting_writes.set(self.requests.waiting.counts().space as u64);
         let archive = self.control.system.leader().and_then(|lead| lead.archive());
         metrics.archive_configured.set(archive.is_some().into());
+        metrics.change_queues.set(self.groups.queue_count() as u64);
         metrics.partitions_undivided.set(self.control.pending_split_count());
         metrics.waiting_reads.set(self.requests.waiting.counts().page as u64);
         metrics.waiting_page_reads.set(self.requests.waiting.pages() as u64);

@@ -6,6 +6,7 @@
 //! | `nodes`, `groups` | `nodes`; `groups`, `move-leader` |
 //! | `routes`, `split` | `routes`; `split` |
 //! | `table`, `heat` | a table's capacity; its load |
+//! | `rebuild_index` | `rebuild-index` |
 //! | `drain`, `maintenance` | `drain`, `moves`; `maintenance` |
 //! | `keys` | the access keys of the DynamoDB API |
 //! | `cluster_changes` | `finish-upgrade`, `end-plain-text`, `forget` |
@@ -18,6 +19,7 @@ mod init;
 mod keys;
 mod maintenance;
 mod nodes;
+mod rebuild_index;
 mod routes;
 mod split;
 mod table;
@@ -122,6 +124,13 @@ const SPLIT_EXAMPLES: &str = "Examples:
 
 A split is transparent to clients and routers, and requires cluster version 5. The command waits for any replica
 replacement, membership change, checkpoint or other split that blocks it. If it times out, repeat it.";
+
+const REBUILD_EXAMPLES: &str = "Examples:
+  forebay admin rebuild-index 10.0.0.1:4700 orders                        rebuild all of the table's indexes
+  forebay admin rebuild-index 10.0.0.1:4700 orders --index by-customer
+
+Use it when a verification has found an index to differ from its table. The command returns at once. The rebuild
+runs in the background, and the index serves reads meanwhile.";
 
 /// Create, inspect and change a cluster
 #[derive(Debug, clap::Args)]
@@ -263,6 +272,16 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Rebuild a table's secondary indexes from its items, online
+    #[command(after_help = REBUILD_EXAMPLES)]
+    #[command(override_usage = "forebay admin rebuild-index [OPTIONS] [HOST:PORT,…] <TABLE>")]
+    RebuildIndex {
+        #[command(flatten)]
+        table: NodeAndTable,
+        /// Rebuild only this index
+        #[arg(long, value_name = "NAME")]
+        index: Option<String>,
+    },
     /// Split a partition in two, so that different shards can lead the halves
     #[command(after_help = SPLIT_EXAMPLES)]
     Split {
@@ -331,6 +350,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Command::Heat { table, json } => {
             let (node, table) = table.split()?;
             heat::show(&node.choose(), table, *json)
+        }
+        Command::RebuildIndex { table, index } => {
+            let (node, table) = table.split()?;
+            rebuild_index::run(&node.choose(), table, index.as_deref())
         }
         Command::Split { node, table, at } => split::split(&node.choose(), table, at),
         Command::MoveLeader { node, group, to } => groups::move_leader(&node.choose(), *group, to),

@@ -281,6 +281,24 @@ const ALERTS: &[Alert] = &[
         "found missing or corrupt objects in the archive. `forebay archive status` names them.",
     ),
     soon(
+        "ForebayIndexerFailing",
+        "5m",
+        "forebay_indexer_problems > 0",
+        "cannot work on indexes, streams or TTL. Its `/health` and its log show why.",
+    ),
+    soon(
+        "ForebayIndexLag",
+        "2m",
+        "forebay_indexer_lag_milliseconds > 10000",
+        "has a table whose indexes or stream lag, which will throttle its writes. Check the indexes' capacity.",
+    ),
+    urgent(
+        "ForebayIndexDiffers",
+        "0m",
+        "forebay_indexer_differences > 0",
+        "found an index that differs from its table. Run `forebay admin rebuild-index`.",
+    ),
+    soon(
         "ForebayHttpsCertificateEnds",
         "1h",
         "forebay_router_https_certificate_ends_unix_seconds - time() < 14 * 86400",

@@ -230,6 +230,11 @@ const PANELS: &[Panel] = &[
         ],
     },
     Panel {
+        title: "Index and stream lag",
+        unit: "ms",
+        lines: &[("{{table}}", "max by (table) (forebay_indexer_lag_milliseconds@)")],
+    },
+    Panel {
         title: "Archive lag",
         unit: "s",
         lines: &[("{{instance}}", "forebay_archive_lag_seconds@")],

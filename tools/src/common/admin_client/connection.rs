@@ -5,9 +5,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use forebay_core::message::Kind;
 use forebay_net::frame::Inbox;
 
-use super::{PLAIN_TEXT, certificates};
+use super::{PLAIN_TEXT, Rejection, certificates};
 use crate::common::exit::{Exit, Failure};
 
 /// The timeout for connecting, and for each read and write.
@@ -51,6 +52,20 @@ impl Connection {
         };
         let stream = open().map_err(|error| unreachable(address, &error))?;
         Ok(Connection { address, stream, inbox: Inbox::default(), bytes: vec![0; 64 * 1024] })
+    }
+
+    /// Sends a frame. `decode` reads a response of the `expected` kind. The outer error means that no response arrived.
+    pub(crate) fn request<T>(
+        &mut self,
+        request: &[u8],
+        expected: Kind,
+        decode: fn(&[u8]) -> Option<T>,
+    ) -> Result<Result<T, Rejection>, Failure> {
+        let address = self.address;
+        self.call(request, |kind, payload| {
+            let decoded = (kind == expected as u16).then(|| decode(payload)).flatten();
+            decoded.ok_or_else(|| Rejection::of_reply(address, kind, payload))
+        })
     }
 
     /// Sends a frame, and passes the response's kind and payload to `decode`.

@@ -62,10 +62,18 @@ impl Cluster {
 
     /// Sends a command to the system group's leader, and retries temporary failures.
     pub(crate) fn ask(&self, command: &AdminCommand) -> Result<(SocketAddr, AdminAnswer), Failure> {
+        self.with_leader(|leader| Ok((leader, try_ask(leader, command)?)))
+    }
+
+    /// Calls `work` with the leader's address, and again after a temporary failure.
+    pub(crate) fn with_leader<T>(
+        &self,
+        work: impl Fn(SocketAddr) -> Result<T, Rejection>,
+    ) -> Result<T, Failure> {
         let begun = Instant::now();
         loop {
             let leader = self.leader().map_err(Rejection::from);
-            let failure = match leader.and_then(|leader| Ok((leader, try_ask(leader, command)?))) {
+            let failure = match leader.and_then(&work) {
                 Ok(answer) => return Ok(answer),
                 Err(rejection) if rejection.is_temporary => rejection.failure,
                 Err(rejection) => return Err(rejection.failure),

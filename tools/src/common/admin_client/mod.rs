@@ -4,6 +4,7 @@ mod connection;
 pub(crate) mod heat;
 pub(crate) mod join;
 mod leader;
+mod pools;
 pub(crate) mod survey;
 
 use std::net::SocketAddr;
@@ -18,6 +19,7 @@ use forebay_net::tls::{ClientTls, TlsFiles};
 
 pub(crate) use connection::Connection;
 pub(crate) use leader::{Cluster, system_leader};
+pub(crate) use pools::Pools;
 
 use crate::common::address;
 use crate::common::exit::{Exit, Failure};

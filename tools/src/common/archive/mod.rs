@@ -38,7 +38,12 @@ pub(crate) fn bucket(
 
 /// The archive in `bucket`. Use it on one thread, inside [`block_on`].
 pub(crate) fn open(bucket: Bucket) -> Archive {
-    Archive::new(Rc::new(bucket), Rc::new(Tokio { started: Instant::now() }))
+    Archive::new(Rc::new(bucket), runtime())
+}
+
+/// The clocks and timers of the thread that runs [`block_on`].
+pub(crate) fn runtime() -> Rc<dyn Runtime> {
+    Rc::new(Tokio { started: Instant::now() })
 }
 
 /// Runs `work`, and the tasks that it passes to `spawn_local`, on this thread.

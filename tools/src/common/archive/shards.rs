@@ -1,9 +1,7 @@
-//! The archive library's client of the cluster: a few blocking connections to each shard, on tokio's blocking threads.
+//! The archive library's client of the cluster.
 
-use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::cell::Cell;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use forebay_archive::{Cluster, ClusterError, ClusterId, Definition, LocalBoxFuture};
 use forebay_core::ids::TableId;
@@ -12,43 +10,14 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::{
     ArchivedSettingsReply, DescribeSettingsRequest, ErrorCode, FeedReply, FeedRequest, Kind,
 };
-use forebay_core::table::{TableRecord, TableSettings};
+use forebay_core::table::{FeatureState, TableRecord, TableSettings};
 use forebay_net::client::availability::is_internal_table;
 use forebay_net::frame::{self, SendBuf};
 use forebay_net::replication::NodeDescription;
 use rkyv::rancor;
-use tokio::sync::Semaphore;
 
-use crate::common::admin_client::{Connection, Rejection, describe, node_of, system_leader};
+use crate::common::admin_client::{Pools, Rejection, describe, node_of, system_leader};
 use crate::common::blocking;
-use crate::common::exit::Failure;
-
-/// Also the threads that a shard can occupy by not responding.
-const CONNECTIONS_PER_SHARD: usize = 8;
-
-/// The connections to one shard.
-struct Pool {
-    address: SocketAddr,
-    places: Arc<Semaphore>,
-    idle: Mutex<Vec<Connection>>,
-}
-
-impl Pool {
-    /// Every request may be repeated, so one that meets a connection that has closed while idle gets a new one.
-    fn call<T>(&self, request: &[u8], decode: impl Fn(u16, &[u8]) -> T) -> Result<T, Failure> {
-        let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let call = |mut connection: Connection| {
-            let response = connection.call(request, &decode)?;
-            idle().push(connection);
-            Ok(response)
-        };
-        let reused = idle().pop();
-        reused
-            .map(call)
-            .and_then(Result::ok)
-            .map_or_else(|| call(Connection::open(self.address)?), Ok)
-    }
-}
 
 /// See the module's docs.
 pub(crate) struct Shards {
@@ -59,7 +28,7 @@ pub(crate) struct Shards {
     leader: Cell<Option<SocketAddr>>,
     /// Held during that lookup, so that concurrent requests share it.
     finding_leader: tokio::sync::Mutex<()>,
-    pools: RefCell<HashMap<SocketAddr, Arc<Pool>>>,
+    pools: Pools,
 }
 
 /// The shards of all nodes that the node at `address` can reach.
@@ -75,26 +44,6 @@ impl Shards {
     pub(crate) fn new(id: ClusterId, shards: Vec<SocketAddr>) -> Shards {
         let (leader, finding_leader, pools) = Default::default();
         Shards { id, shards, leader, finding_leader, pools }
-    }
-
-    /// `decode` reads a response of the `expected` kind. The outer error means that no response arrived.
-    async fn call<T: Send + 'static>(
-        &self,
-        address: SocketAddr,
-        request: SendBuf,
-        expected: Kind,
-        decode: fn(&[u8]) -> Option<T>,
-    ) -> Result<Result<T, Rejection>, Failure> {
-        let pool = Arc::clone(self.pools.borrow_mut().entry(address).or_insert_with(|| {
-            let places = Arc::new(Semaphore::new(CONNECTIONS_PER_SHARD));
-            Arc::new(Pool { address, places, idle: Mutex::default() })
-        }));
-        let place = Arc::clone(&pool.places).acquire_owned().await;
-        let decode = move |kind, payload: &[u8]| {
-            let decoded = (kind == expected as u16).then(|| decode(payload)).flatten();
-            decoded.ok_or_else(|| Rejection::of_reply(address, kind, payload))
-        };
-        blocking(move || (pool.call(&request, decode), place).0).await
     }
 
     async fn leader(&self) -> Option<SocketAddr> {
@@ -120,10 +69,12 @@ impl Shards {
             let mut settings = TableSettings::from_item(item).ok()?;
             // Canaries and reports would keep every archive busy.
             settings.archive_disabled |= is_internal_table(&record.name);
+            // A restore begins the features anew, so their progress is no reason to store another definition.
+            settings.feature_state = FeatureState::default();
             Some(Definition { record, settings })
         };
         let leader = self.leader().await.ok_or(ClusterError::Stale)?;
-        let error = match self.call(leader, request, Kind::SettingsReply, decode).await {
+        let error = match self.pools.call(leader, request, Kind::SettingsReply, decode).await {
             Ok(Ok(definition)) => return Ok(Some(definition)),
             Ok(Err(rejection)) if rejection.code == Some(ErrorCode::UnknownTable) => {
                 return Ok(None);
@@ -169,7 +120,7 @@ impl Cluster for Shards {
         frame::append(&mut out, 1, &request);
         let decode = |payload: &[u8]| rkyv::from_bytes::<FeedReply, rancor::Failure>(payload).ok();
         Box::pin(async move {
-            let response = self.call(shard, out, Kind::FeedReply, decode).await;
+            let response = self.pools.call(shard, out, Kind::FeedReply, decode).await;
             Ok(response.map_err(|failure| ClusterError::Failed(failure.message))??)
         })
     }

@@ -34,6 +34,7 @@ use forebay_net::ring;
 
 use crate::common::address::local;
 use crate::common::exit::Failure;
+use crate::server::background;
 use crate::server::config::archive::ArchiveConfig;
 use crate::server::lifecycle::Running;
 use follow::Follower;
@@ -134,31 +135,12 @@ impl Archiver {
     }
 }
 
-/// Runs `work` on a new thread, in the current span. The result disconnects when the thread ends. A thread that fails
-/// becomes a problem in the report, and the node keeps serving.
+/// [`background::spawn`], with a failure as a problem in the report.
 fn spawn(
     name: &'static str,
     report: &Arc<Report>,
     work: impl FnOnce() -> Result<(), Failure> + Send + 'static,
 ) -> Receiver<()> {
-    let failed = move |report: &Report, cause: &str| {
-        report.set_problem(
-            name,
-            Some(format!("the thread {name} has failed ({cause}); restart the node")),
-        );
-    };
-    let ((running, ended), span, shared) =
-        (channel(), tracing::Span::current(), Arc::clone(report));
-    let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        let (_running, _span): (Sender<()>, _) = (running, span.entered());
-        match std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)) {
-            Ok(Ok(())) => {}
-            Ok(Err(failure)) => failed(&shared, &failure.message),
-            Err(_) => failed(&shared, "it panicked"),
-        }
-    });
-    if let Err(error) = spawned {
-        failed(report, &error.to_string());
-    }
-    ended
+    let report = Arc::clone(report);
+    background::spawn(name, move |problem| report.set_problem(name, Some(problem)), work)
 }

@@ -1,0 +1,102 @@
+//! Each node's *indexer*: the thread that runs the [pump and the coordinator](forebay_indexer) of indexes, streams and
+//! TTL, off the shards' cores and as a client of the cluster.
+//!
+//! It starts when the node first holds a change queue, or leads a system group whose tables have features. It keeps no
+//! state that a restart needs, so a shutdown does not wait for it.
+//!
+//! | module | job |
+//! |---|---|
+//! | `shards` | the library's client of the cluster |
+//! | `report` | health, status and metrics |
+
+mod report;
+mod shards;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use forebay_indexer::{Coordinator, CoordinatorOptions, Pump, PumpOptions};
+use forebay_net::metrics::ShardMetrics;
+use forebay_net::node::config::NodeConfig;
+use forebay_net::node::{Node, cores, log_span};
+use forebay_net::ring;
+use tokio::sync::oneshot;
+
+use crate::common::address::local;
+use crate::common::archive::{block_on, runtime};
+use crate::server::background;
+use report::Report;
+use shards::Shards;
+
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The indexers of a process's nodes; the default is for a process without nodes.
+#[derive(Default)]
+pub(crate) struct Indexers {
+    /// Of the first node.
+    config: Option<NodeConfig>,
+    /// By the address of the node's first shard. Dropping the sender ends the thread.
+    running: BTreeMap<SocketAddr, oneshot::Sender<()>>,
+}
+
+impl Indexers {
+    pub(crate) fn new(config: &NodeConfig) -> Indexers {
+        Indexers { config: Some(config.clone()), running: BTreeMap::new() }
+    }
+
+    /// Gives each node that needs one an indexer. It is cheap to call often.
+    pub(crate) fn step(&mut self, nodes: &[&Node]) {
+        let Some(config) = &self.config else { return };
+        self.running.retain(|at, _| nodes.iter().any(|node| node.native_addrs()[0] == *at));
+        let has_work =
+            |shard: &Arc<ShardMetrics>| shard.feature_tables.get() + shard.change_queues.get() > 0;
+        for node in nodes.iter().filter(|node| node.metrics().iter().any(has_work)) {
+            self.running.entry(node.native_addrs()[0]).or_insert_with(|| start(config, node));
+        }
+    }
+}
+
+fn start(config: &NodeConfig, node: &Node) -> oneshot::Sender<()> {
+    let natives = node.native_addrs();
+    let spare_cores = cores::spare(config, natives.len());
+    let own = natives.iter().copied().map(local).collect();
+    let first_shard = Arc::clone(&node.metrics()[0]);
+    let (report, (stop, stopped)) = (Arc::<Report>::default(), oneshot::channel());
+    node.show_roles(vec![report.clone()]);
+    let _span = log_span(natives[0]).entered();
+    let failed = Arc::clone(&report);
+    let work = move || {
+        spare_cores.as_deref().map_or(Ok(()), ring::confine_to_cores)?;
+        block_on(async {
+            tokio::select! {
+                () = run(Shards::new(own, first_shard), &report) => {}
+                _ = stopped => {}
+            }
+            Ok(())
+        })
+    };
+    background::spawn("indexer", move |problem| failed.set_failure(problem), work);
+    stop
+}
+
+async fn run(shards: Shards, report: &Report) {
+    let (shards, runtime) = (Rc::new(shards), runtime());
+    shards.refresh().await;
+    let pump = Pump::new(shards.clone(), Rc::clone(&runtime), PumpOptions::default());
+    let coordinator = Coordinator::new(shards.clone(), runtime, CoordinatorOptions::default());
+    let publish = async {
+        loop {
+            report.set_stats(pump.stats(), coordinator.stats());
+            tokio::time::sleep(REPORT_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = pump.run() => {}
+        () = coordinator.run() => {}
+        () = shards.keep_fresh() => {}
+        () = publish => {}
+    }
+}

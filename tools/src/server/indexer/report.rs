@@ -1,0 +1,116 @@
+//! An indexer's health, status and metrics, which its thread publishes for the node's operator port.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use forebay_indexer::{CoordinatorStats, IndexStats, PumpStats, TableStats};
+use forebay_net::control::status::Health;
+use forebay_net::control::{Family, Labelled, RoleSource};
+use forebay_net::tls::NodeTls;
+use serde_json::json;
+
+/// See the module's docs.
+#[derive(Debug, Default)]
+pub(super) struct Report(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    pump: PumpStats,
+    /// Empty unless this node leads the system group.
+    indexes: Vec<IndexStats>,
+    /// Why the thread has ended.
+    failure: Option<String>,
+}
+
+impl Report {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_stats(&self, pump: PumpStats, coordinator: CoordinatorStats) {
+        let state = &mut *self.state();
+        (state.pump, state.indexes) = (pump, coordinator.indexes);
+    }
+
+    pub(super) fn set_failure(&self, failure: String) {
+        tracing::error!("indexes, streams and TTL have stopped on this node: {failure}");
+        self.state().failure = Some(failure);
+    }
+}
+
+/// 100 unless a backfill is under way.
+fn backfill_percent(IndexStats { state, .. }: &IndexStats) -> u64 {
+    if state.progress.backfilled < state.backfill { state.progress.percent.into() } else { 100 }
+}
+
+impl RoleSource for Report {
+    fn role(&self) -> &'static str {
+        "indexer"
+    }
+
+    fn health(&self) -> Health {
+        let state = self.state();
+        let reason = state.failure.clone().or_else(|| state.pump.last_error.clone());
+        let word = if reason.is_some() { "failing" } else { "running" };
+        Health { ready: reason.is_none(), state: word.to_owned(), reason, at_risk: None }
+    }
+
+    fn status(&self) -> serde_json::Value {
+        let (health, state) = (self.health(), self.state());
+        let tables = || state.pump.tables.iter();
+        json!({
+            "role": self.role(),
+            "health": health,
+            "lag_milliseconds": tables().map(|it| it.lag_micros / 1000).max().unwrap_or(0),
+            "backlog_bytes": tables().map(|it| it.backlog_bytes).sum::<u64>(),
+        })
+    }
+
+    fn metrics(&self) -> Vec<Family> {
+        let (problems, state) = (u64::from(!self.health().ready), self.state());
+        let by_table = |value: fn(&TableStats) -> u64| {
+            let labelled = |it: &TableStats| Labelled {
+                labels: vec![("table", it.name.clone())],
+                value: value(it),
+            };
+            state.pump.tables.iter().map(labelled).collect()
+        };
+        let by_index = |value: fn(&IndexStats) -> u64| {
+            let labelled = |it: &IndexStats| Labelled {
+                labels: vec![("table", it.table.clone()), ("index", it.name.clone())],
+                value: value(it),
+            };
+            state.indexes.iter().map(labelled).collect()
+        };
+        let gauge = |name, help, values| Family { name, help, is_counter: false, values };
+        let counter = |name, help, values| Family { name, help, is_counter: true, values };
+        vec![
+            gauge(
+                "problems",
+                "Whether work on indexes, streams or TTL is failing on this node",
+                vec![Labelled { labels: Vec::new(), value: problems }],
+            ),
+            gauge(
+                "lag_milliseconds",
+                "How long the oldest change of a partition led here has waited for the indexes and the stream",
+                by_table(|it| it.lag_micros / 1000),
+            ),
+            gauge("backlog_bytes", "The changes that wait", by_table(|it| it.backlog_bytes)),
+            counter(
+                "delivered_changes",
+                "Changes that this node delivered to indexes and streams",
+                by_table(|it| it.delivered_changes),
+            ),
+            counter("expired_items", "Items that TTL deleted", by_table(|it| it.expired_items)),
+            gauge("backfill_percent", "How far an index is built", by_index(backfill_percent)),
+            gauge(
+                "differences",
+                "Rows that an index's last verification found missing, wrong or left over",
+                by_index(|it| it.state.progress.differences),
+            ),
+        ]
+    }
+
+    fn tls(&self) -> Option<Arc<NodeTls>> {
+        None
+    }
+}
