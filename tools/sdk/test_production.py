@@ -65,8 +65,7 @@ class Cluster:
         made = forebay("certs", f"{self.directory}/certificates", *names)
         assert made.returncode == 0, made.stderr
         self.make_certificate()
-        node = 'data = "{}/{}"\nmemory = "64MiB"\nlog_segments = 4\npin_cores = false\n[cluster]\npeer = "127.0.0.1:0"\naz = {}'
-        self.nodes = [self.server(name, node.format(self.directory, name, az)) for az, name in enumerate("abc")]
+        self.nodes = [self.node(name, az) for az, name in enumerate("abc")]
         natives = [node.ready["native"] for node in self.nodes]
         self.admin("init", *natives)
         self.memds = [self.server(name, f'role = "memds"\nnodes = {json.dumps(natives)}') for name in names[3:5]]
@@ -80,6 +79,10 @@ class Cluster:
         command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-days", "1"]
         command += ["-addext", "subjectAltName=IP:127.0.0.1", "-out", self.bundle, "-keyout", f"{self.directory}/api.key"]
         subprocess.run(command, check=True, capture_output=True)
+
+    def node(self, name, az):
+        text = f'data = "{self.directory}/{name}"\nmemory = "64MiB"\nlog_segments = 4\npin_cores = false\n'
+        return self.server(name, f'{text}[cluster]\npeer = "127.0.0.1:0"\naz = {az}')
 
     def server(self, name, text):
         return Server(self.directory, name, text)

@@ -25,7 +25,7 @@ const TOP_LEVEL: [&str; 11] = [
 ];
 
 /// Crates from the lowest to the highest, each by its folder; those of one rank do not know each other.
-const RANKS: [(&str, u8); 11] = [
+const RANKS: [(&str, u8); 12] = [
     ("tools/features", 0),
     ("tools/launcher", 0),
     ("core", 1),
@@ -33,6 +33,7 @@ const RANKS: [(&str, u8); 11] = [
     ("core/dynamodb", 2),
     ("storage", 2),
     ("storage/archive", 2),
+    ("storage/indexer", 3),
     ("net", 3),
     ("tools/simulator", 4),
     ("bench", 4),

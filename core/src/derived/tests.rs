@@ -1,1 +1,110 @@
-//! Tests.
+//! The names of derived tables, and the keys and rows of indexes and streams.
+
+use proptest::prelude::*;
+
+use super::stream::{Entry, Event, Record};
+use super::*;
+use crate::expression::{ArchivedSortKeyCondition, SortKeyCondition};
+use crate::item::{Item, ItemRef};
+use crate::key::KeyRef;
+use crate::table::{Index, Projected, validate_table_name};
+
+const SEED: [u8; 16] = [7; 16];
+
+fn by_bytes() -> Index {
+    let schema = KeySchema::partition_only("p", KeyType::B).with_sort("s", KeyType::B);
+    let (name, projected) = ("index".to_owned(), Projected::Include(vec!["kept".to_owned()]));
+    Index { name, schema, projected, is_local: false, declared_capacity: None }
+}
+
+fn row_key(partition: &[u8], sort: &[u8], item_key: &[u8]) -> Vec<u8> {
+    let item =
+        Item::new().with("p", partition.to_vec()).with("s", sort.to_vec()).to_bytes().unwrap();
+    by_bytes().row_key(&SEED, item_key, ItemRef::trusted(&item)).unwrap()
+}
+
+fn matches(condition: &SortKeyCondition, sort_key: &[u8]) -> bool {
+    let archive = rkyv::to_bytes::<rkyv::rancor::Failure>(condition).unwrap();
+    rkyv::access::<ArchivedSortKeyCondition, rkyv::rancor::Failure>(&archive)
+        .unwrap()
+        .matches(sort_key)
+}
+
+#[test]
+fn names_are_valid_distinct_and_recognised() {
+    let long = "n".repeat(255);
+    let names = [
+        index_table_name("a.b", "c"),
+        index_table_name("a", "b.c"),
+        index_table_name(&long, &long),
+    ];
+    assert_ne!(names[0], names[1]);
+    for name in names {
+        assert_eq!((validate_table_name(&name), kind_of(&name)), (Ok(()), Some(Kind::Index)));
+    }
+    assert_eq!(kind_of(&stream_table_name("orders")), Some(Kind::Stream));
+    assert_eq!(kind_of("forebay.index.orders"), None);
+}
+
+#[test]
+fn the_longest_index_keys_are_valid_and_stay_apart() {
+    let mut other = [0; 2048];
+    other[2047] = 1;
+    let keys = [row_key(&[0; 2048], &[0; 1024], b"a"), row_key(&other, &[0; 1024], b"a")];
+    let [first, second] = keys.each_ref().map(|key| KeyRef::validate(key).unwrap());
+    assert_ne!(first.partition_key(), second.partition_key());
+    assert_ne!(keys[0], row_key(&[0; 2048], &[0; 1024], b"b"));
+}
+
+#[test]
+fn a_row_has_the_keys_and_the_projected_attributes() {
+    let kept =
+        Item::new().with("id", "a").with("kept", 1).with("p", vec![1u8]).with("s", vec![2u8]);
+    let item = kept.clone().with("other", 2).to_bytes().unwrap();
+    let payload =
+        by_bytes().payload(&KeySchema::partition_only("id", KeyType::S), ItemRef::trusted(&item));
+    assert_eq!(payload, kept.to_bytes().unwrap());
+}
+
+#[test]
+fn a_present_index_key_is_checked_even_if_the_other_is_missing() {
+    let check = |item: Item| by_bytes().check_item(ItemRef::trusted(&item.to_bytes().unwrap()));
+    assert_eq!(check(Item::new().with("s", vec![1u8])), Ok(()));
+    assert!(
+        check(Item::new().with("s", "text")).unwrap_err().contains("Type mismatch for Index Key s")
+    );
+    assert!(
+        check(Item::new().with("s", vec![1u8; 1025])).unwrap_err().contains("Size limit exceeded")
+    );
+}
+
+#[test]
+fn the_layouts_of_rows_are_fixed() {
+    let record =
+        Record { event: Event::Modify, time_micros: 3, key: b"k", old: None, new: Some(b"n") };
+    let golden = b"\x02\x03\0\0\0\0\0\0\0\x01\0\0\0k\0\0\0\0n";
+    assert_eq!(Entry::Record(record).to_bytes(), golden);
+    assert_eq!(Entry::parse(golden), Some(Entry::Record(record)));
+    assert_eq!(Entry::parse(&Entry::End.to_bytes()), Some(Entry::End));
+    assert_eq!(Row { version: 5, payload: b"p" }.to_bytes(), b"p\x05\0\0\0\0\0\0\0");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(43), ..ProptestConfig::default() })]
+
+    #[test]
+    fn rows_sort_and_match_as_their_sort_keys_do(
+        [key, a, b] in prop::array::uniform3(prop::collection::vec(prop::sample::select(vec![0u8, 1, 255]), 1..4)),
+    ) {
+        use SortKeyCondition::{BeginsWith, Between, Equal, Greater, GreaterOrEqual, Less, LessOrEqual};
+        let row = row_key(b"p", &key, &b);
+        if key != a {
+            prop_assert_eq!(row.cmp(&row_key(b"p", &a, &key)), key.cmp(&a));
+        }
+        let conditions = [Equal, Less, LessOrEqual, Greater, GreaterOrEqual, BeginsWith].map(|make| make(a.clone()));
+        for condition in conditions.into_iter().chain([Between(a.clone(), b)]) {
+            let translated = index::sort_key_condition(&condition);
+            prop_assert_eq!(matches(&translated, KeyRef::trusted(&row).sort_key()), matches(&condition, &key));
+        }
+    }
+}

@@ -1,9 +1,13 @@
-//! The archive's objects, and feed records. The input is tried as an object, as each kind of body, and as a record.
+//! The archive's objects, and the records of feeds, queues and streams.
+//! The input is tried as an object, as each kind of body, and as a record.
 
 use forebay_archive::Batch;
 use forebay_archive::format::{RunId, Section, seal, unseal};
+use forebay_core::changes;
+use forebay_core::derived::stream;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
+use forebay_core::feed::rows::Compound;
 use forebay_core::feed::{Base, Feed, Record, Stamp, State, StopReason, push_record};
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::key::KeyRef;
@@ -29,6 +33,10 @@ pub fn run(data: &[u8]) {
         }
     }
     Record::parse(data).into_iter().for_each(check_record);
+    if let Some(record) = changes::Record::parse(data) {
+        Compound::Queue(record).for_each::<()>(GroupId(1), |_| Ok(())).unwrap();
+    }
+    stream::Entry::parse(data).into_iter().for_each(|entry| assert_eq!(entry.to_bytes(), data));
 
     if let Some(sections) = Section::parse_all(data) {
         let mut again = Vec::new();
