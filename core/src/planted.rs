@@ -129,11 +129,21 @@ pub enum Flaw {
     ChildWithoutBase,
     /// The merge loses some items, on all replicas alike.
     MergeLosesItem,
+    /// F4: a change's old image is the applied item, whatever is in flight.
+    OldImageStale,
+    /// F1: a pump gets changes that are not chosen yet.
+    DeliverInFlight,
+    /// A derived table stores a row although it has a newer one.
+    IgnoreVersions,
+    /// F9: an index stores a row from below its floor.
+    IgnoreFloor,
+    /// The child of a split takes its parent's unfinished backfill for finished.
+    ChildSkipsBackfill,
 }
 
 impl Flaw {
     /// All of them.
-    pub const ALL: [Flaw; 58] = [
+    pub const ALL: [Flaw; 63] = [
         Flaw::ReplyUnchosen,
         Flaw::SkipSecondLook,
         Flaw::LostIsRefused,
@@ -192,6 +202,11 @@ impl Flaw {
         Flaw::KeepFeedAfterRecover,
         Flaw::ChildWithoutBase,
         Flaw::MergeLosesItem,
+        Flaw::OldImageStale,
+        Flaw::DeliverInFlight,
+        Flaw::IgnoreVersions,
+        Flaw::IgnoreFloor,
+        Flaw::ChildSkipsBackfill,
     ];
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Body, Change, Config, Control, Note, Place, Record};
 use crate::derived::stream::{Shard, ShardId};
+use crate::planted::{self, Flaw};
 use crate::table::{from_json, to_json};
 
 /// A lagging partition admits a write this often, even if nothing is delivered.
@@ -147,6 +148,8 @@ impl Queue {
     ) -> (Queue, Record<'a>) {
         let Inheritance { position, time_micros, backfilled, stream, shard_micros, .. } =
             inheritance;
+        let skipped = config.base().filter(|_| planted::has(Flaw::ChildSkipsBackfill));
+        let backfilled = skipped.map_or(backfilled, |base| base.backfill());
         let state = State { backfilled, ..State::default() };
         let queue =
             Queue::new(group, Place { time_micros, ..Place::default() }, state, config.clone());

@@ -117,8 +117,12 @@ impl World {
         self.hear();
         self.look_for_pauses();
         self.look_at_memds();
+        (0..self.nodes.len()).for_each(|number| self.set_wall_clock(number));
         if self.options.archive {
             self.look_at_archive();
+        }
+        if self.options.indexes {
+            self.look_at_indexes();
         }
         self.note_members();
         self.look_at_repair();
@@ -145,6 +149,7 @@ impl World {
         let unserved = || splits::what_is_unserved(&self.nodes, table, self.now);
         let nobodys = || splits::what_is_nobodys(&self.nodes, &self.work);
         (self.archiving.as_ref().and_then(Archiving::what_is_left))
+            .or_else(|| self.indexing.as_ref()?.what_is_left())
             .or_else(|| membership::what_is_left(&self.nodes, self.now))
             .or_else(unserved)
             .or_else(nobodys)

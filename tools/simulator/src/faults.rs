@@ -259,8 +259,8 @@ impl World {
     /// snapshot, and whoever has it may be right for a while: only the end tells.
     fn forge(&mut self, number: usize) {
         let shard = self.nodes[number].shard.as_mut();
-        let key = b"\0forged\0\0\x01x";
-        let Some(group) = shard.and_then(|shard| shard.forge(key, &items::forged())) else {
+        let Some(group) = shard.and_then(|shard| shard.forge(items::FORGED_KEY, &items::forged()))
+        else {
             return self.trace.say(self.now, || format!("node {number} has no state to forge"));
         };
         self.stats.forged += 1;

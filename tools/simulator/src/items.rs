@@ -11,6 +11,9 @@ use forebay_core::item::{Item, ItemRef, ItemWriter, Number, Value, ValueRef};
 /// The table's partition key.
 pub(super) const PK: &str = "pk";
 
+/// The encoded key of a forged item, which no client asks for.
+pub(super) const FORGED_KEY: &[u8] = b"\0forged\0\0\x01x";
+
 /// The longest name.
 const NAME_BYTES_MAX: usize = 32;
 

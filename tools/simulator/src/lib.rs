@@ -27,6 +27,8 @@
 //! | `node`, `disk`, `clock` | a production shard on simulated hardware |
 //! | `roles` | routers, MemDS and GAC servers |
 //! | `archive` | pumps, an object store, and restores |
+//! | `indexes` | secondary indexes and a stream, their pumps, and their checks |
+//! | `process` | runs the pumps' async code |
 //! | `capacity` | checks a table's capacity limit |
 //! | `network` | connections that delay, fragment or drop bytes |
 //! | `client`, `workload`, `items` | requests, in real frames and with the real clients' routing |
@@ -78,6 +80,8 @@
 //! | a restore equals the chosen history at its time; the reference replica finds no difference | runs with `--archive`, every 4 s | `archive` |
 //! | a base has the last chosen item of each key; no full disk keeps a feed's cursor from moving | the same | `archive` |
 //! | the archive has no gap unless a budget was exceeded, keeps its retention period, and reaches the last write | the same | `archive` |
+//! | an index becomes ready and equals its table's projection; its verification never finds a difference | runs with `--indexes`, in the end | `indexes` |
+//! | a stream has each chosen change once, in order along its shards' lineage, with the right old image | the same | `indexes` |
 //! | a node starts again whatever happened to it; time goes on | always | `world` |
 //!
 //! `forebay simulate --seeds 1000` runs seeds on one thread, `--jobs 2` on two; a seed of a minute
@@ -109,6 +113,7 @@ mod disk;
 mod disk_faults;
 mod faults;
 mod history;
+mod indexes;
 mod items;
 mod leases;
 mod ledger;
@@ -119,6 +124,7 @@ mod moves;
 mod network;
 mod node;
 mod plan;
+mod process;
 mod queue;
 mod rebuilds;
 mod repair;
@@ -245,6 +251,8 @@ pub struct Options {
     pub routers: bool,
     /// Pumps archive the tables, and restores are checked. It combines with every kind of run.
     pub archive: bool,
+    /// The table gets indexes and a stream, which are checked. It combines with every kind of run.
+    pub indexes: bool,
     /// For tests of the checkers.
     pub planted: Option<Planted>,
     /// Say what happened.
@@ -270,6 +278,7 @@ impl Options {
             rebuilds: false,
             routers: false,
             archive: false,
+            indexes: false,
             planted: None,
             trace: false,
         }
@@ -335,6 +344,8 @@ pub enum FailureKind {
     Work,
     /// A restore that is wrong or missing, or a reference replica that differs.
     Archive,
+    /// An index or a stream that differs from its table.
+    Index,
     /// Time does not go on.
     Standstill,
 }
@@ -419,6 +430,12 @@ pub struct Stats {
     pub archive_gaps: u64,
     /// Partitions that the last verification compared with their reference replicas.
     pub references_compared: u64,
+    /// Rows of indexes that equalled their table's projection.
+    pub index_rows: u64,
+    /// Records of a stream that equalled the chosen history.
+    pub stream_records: u64,
+    /// The shards that held them.
+    pub stream_shards: u64,
     /// Times that a member began to lead and serve.
     pub elections: u64,
     /// Leads without their lease, as seen five times a second.

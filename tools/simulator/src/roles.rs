@@ -1,4 +1,4 @@
-//! Simulated routers, MemDS and GAC servers, and [pumps](super::archive), which run the production state machines.
+//! Simulated routers, MemDS and GAC servers, and [pumps](super::process), which run the production state machines.
 //!
 //! ```text
 //!   client ─► router ─► node            places 4, 5   routers
@@ -31,6 +31,7 @@ use forebay_storage::sim_disk::SimRandom;
 use super::archive::Archiving;
 use super::checks::LIVENESS_NANOS;
 use super::clock::Clock;
+use super::indexes::Indexing;
 use super::network::Owner;
 use super::node::{Down, Node};
 use super::plan::Place;
@@ -57,6 +58,10 @@ enum Duty {
     Gac,
     /// Of this node.
     Pump(usize),
+    /// The pump and the coordinator of this node's indexes and streams.
+    Indexer(usize),
+    /// It adds indexes and a stream to the table, and checks them.
+    Auditor,
 }
 
 const DUTIES: [Duty; 6] =
@@ -85,6 +90,8 @@ impl Duty {
             Duty::Memds => format!("MemDS server {nth}"),
             Duty::Gac => format!("GAC server {nth}"),
             Duty::Pump(node) => format!("the pump of node {node}"),
+            Duty::Indexer(node) => format!("the indexer of node {node}"),
+            Duty::Auditor => "the auditor".to_owned(),
         }
     }
 }
@@ -137,13 +144,20 @@ impl Role {
     pub(super) fn all(options: &Options) -> Vec<Role> {
         let servers = DUTIES.into_iter().filter(|_| options.routers);
         let pumps = (0..options.nodes).filter(|_| options.archive).map(Duty::Pump);
+        let indexers = (0..options.nodes).map(Duty::Indexer).chain([Duty::Auditor]);
+        let indexers = indexers.filter(|_| options.indexes);
         let role =
             |(number, duty)| Role::new(number, duty, mixed(options.seed, 600 + number as u64));
-        servers.chain(pumps).enumerate().map(role).collect()
+        servers.chain(pumps).chain(indexers).enumerate().map(role).collect()
     }
 
     /// Starts the process, which is told where nodes are.
-    fn start(&mut self, nodes: Vec<SocketAddr>, archiving: Option<&Archiving>, now: u64) {
+    fn start(
+        &mut self,
+        nodes: Vec<SocketAddr>,
+        (archiving, indexing): (Option<&Archiving>, Option<&Indexing>),
+        now: u64,
+    ) {
         let local = self.shell.clock.local(now);
         let seed = mixed(self.seed, u64::from(self.shell.incarnation));
         let (machine, counted): (Box<dyn Machine>, Counted) = match self.duty {
@@ -151,6 +165,13 @@ impl Role {
                 archiving.expect("it archives").start_pump(node, seed, local, now),
                 Counted::Nothing,
             ),
+            Duty::Indexer(node) => (
+                indexing.expect("it indexes").start_indexer(node, seed, local, now),
+                Counted::Nothing,
+            ),
+            Duty::Auditor => {
+                (indexing.expect("it indexes").start_auditor(seed, local, now), Counted::Nothing)
+            }
             Duty::Router => {
                 let metrics = Arc::new(RouterMetrics::default());
                 let router = Router::new(RouterContext {
@@ -238,10 +259,16 @@ impl World {
         }
     }
 
-    /// The numbers of the pumps.
+    /// The numbers of the archive's pumps.
     pub(super) fn pumps(&self) -> Vec<usize> {
         let pumps = self.roles.iter().filter(|role| matches!(role.duty, Duty::Pump(_)));
         pumps.map(|role| role.number).collect()
+    }
+
+    /// The numbers of the indexers.
+    pub(super) fn indexers(&self) -> Vec<usize> {
+        let indexers = self.roles.iter().filter(|role| matches!(role.duty, Duty::Indexer(_)));
+        indexers.map(|role| role.number).collect()
     }
 
     /// Starts one that does not run.
@@ -250,7 +277,11 @@ impl World {
             return;
         }
         let nodes = self.nodes.iter().map(Node::native).collect();
-        self.roles[number].start(nodes, self.archiving.as_ref(), self.now);
+        self.roles[number].start(
+            nodes,
+            (self.archiving.as_ref(), self.indexing.as_ref()),
+            self.now,
+        );
         self.trace.say(self.now, || format!("{} starts", self.roles[number].duty.name(number)));
         self.turn_soon(self.nodes.len() + number);
     }

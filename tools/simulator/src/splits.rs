@@ -31,7 +31,7 @@ use super::queue::What;
 use super::scenarios::Harm;
 use super::workload::{REGISTERS, Workload};
 use super::world::World;
-use super::{FailureKind, between, mixed};
+use super::{FailureKind, between, indexes, mixed};
 
 const MICRO: u64 = 1_000;
 const MILLI: u64 = 1_000_000;
@@ -333,7 +333,8 @@ pub(super) fn what_is_unserved(
 pub(super) fn what_is_nobodys(nodes: &[Node], work: &Workload) -> Option<String> {
     nodes.iter().find_map(|node| {
         let members = node.members();
-        let (group, _) = members.iter().find(|(group, _)| !work.has_group(*group))?;
+        let is_needed = |group| work.has_group(group) || indexes::is_derived(node, group);
+        let (group, _) = members.iter().find(|(group, _)| !is_needed(*group))?;
         Some(format!("node {} has a member of group {group}, whose table is gone", node.number))
     })
 }

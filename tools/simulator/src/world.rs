@@ -28,6 +28,7 @@ use super::at_most_once::Once;
 use super::checks::{INSPECT_NANOS, LIVENESS_NANOS, SETUP_NANOS_MAX};
 use super::client::{Client, READER};
 use super::clock::Clock;
+use super::indexes::Indexing;
 use super::leases::{self, Leases};
 use super::membership::Unled;
 use super::moves::Moves;
@@ -67,9 +68,10 @@ pub(super) struct World {
     pub(super) queue: Queue,
     pub(super) random: SimRandom,
     pub(super) nodes: Vec<Node>,
-    /// Routers, MemDS and GAC servers, in runs with routers; then the pumps.
+    /// Routers, MemDS and GAC servers, in runs with routers; then the pumps, and the indexes' auditor.
     pub(super) roles: Vec<Role>,
     pub(super) archiving: Option<Archiving>,
+    pub(super) indexing: Option<Indexing>,
     /// MemDS servers may have to wait for something else until then.
     pub(super) memds_disturbed_until: u64,
     pub(super) clients: Vec<Client>,
@@ -170,6 +172,7 @@ impl World {
             nodes,
             roles,
             archiving,
+            indexing: options.indexes.then(|| Indexing::draw(options)),
             memds_disturbed_until: 0,
             clients,
             network: Network::new(places, mixed(seed, 2)),
@@ -215,6 +218,7 @@ impl World {
             self.start(node);
         }
         self.inform_pumps();
+        self.inform_indexers();
         (0..self.roles.len()).for_each(|role| self.start_role(role));
         (0..self.clients.len()).for_each(|client| self.wake_client(client));
         if let Some(at) = self.schedule.next_at() {
@@ -527,6 +531,7 @@ impl World {
                     groups.ordinal(entry.group).and_then(|it| groups.lineage(it)?.origin());
                 misdated = misdated.or(archiving.chosen.applied(&entry, origin).err());
             }
+            self.indexing.iter().for_each(|indexing| indexing.applied(&entry));
             differs = differs.or(self.agreement.applied(number, &entry).err());
             repeats = repeats.or(self.once.applied(&entry).err());
         }

@@ -33,6 +33,7 @@ const EXAMPLES: &str = "Examples:
   forebay simulate --rebuilds --seeds 100   faults during replica rebuilds, with small WALs
   forebay simulate --routers --seeds 100    with routers, MemDS and GAC servers
   forebay simulate --archive --seeds 100    with an archive, from which restores are checked
+  forebay simulate --indexes --seeds 100    with secondary indexes and a stream, which are checked
   forebay simulate --seeds 10000 --jobs 2   on two threads
 
 A seed determines the whole run. If a run fails, the command removes every fault that the failure does not need,
@@ -90,6 +91,10 @@ pub(crate) struct Args {
     /// combines with the other options
     #[arg(long)]
     archive: bool,
+    /// Add secondary indexes and a stream to the table, and compare them with its items and
+    /// history; combines with the other options
+    #[arg(long)]
+    indexes: bool,
     /// The number of threads, each of which runs one seed at a time
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
@@ -168,6 +173,9 @@ impl Totals {
         sum.restores += stats.restores;
         sum.archive_gaps += stats.archive_gaps;
         sum.references_compared += stats.references_compared;
+        sum.index_rows += stats.index_rows;
+        sum.stream_records += stats.stream_records;
+        sum.stream_shards += stats.stream_shards;
         sum.splits += stats.splits;
         sum.restarts += stats.restarts;
         sum.snapshots += stats.snapshots;
@@ -238,9 +246,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.moves, ", with moves"),
         (args.rebuilds, ", with slow rebuilds"),
         (args.archive, ", with an archive"),
+        (args.indexes, ", with indexes"),
         (args.routers, ", with routers"),
     ];
-    let kind = kinds.iter().find(|(given, _)| *given).map_or("", |(_, words)| *words);
+    let kind: String = kinds.iter().filter(|(given, _)| *given).map(|(_, words)| *words).collect();
     console::print(&format!(
         "seed {first}, {} seed(s) of {} s with {} node(s){kind}\n",
         args.seeds, args.seconds, args.nodes
@@ -334,6 +343,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         moves: args.moves,
         rebuilds: args.rebuilds,
         archive: args.archive,
+        indexes: args.indexes,
         routers: args.routers,
         trace: args.trace,
         #[cfg(feature = "planted-bugs")]
@@ -471,6 +481,12 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
             stats.restores, stats.archive_gaps, stats.references_compared
         ));
     }
+    if stats.index_rows > 0 {
+        console::print(&format!(
+            "indexes   {} rows equal to their items, {} stream records in {} shards equal to the history\n",
+            stats.index_rows, stats.stream_records, stats.stream_shards
+        ));
+    }
     if stats.long_rebuilds > 0 {
         console::print(&format!("rebuilds  {} outlasted the WAL\n", stats.long_rebuilds));
     }
@@ -529,10 +545,11 @@ fn again(args: &Args, seed: u64) -> String {
         (args.splits, " --splits"),
         (args.moves, " --moves"),
         (args.rebuilds, " --rebuilds"),
-        (args.archive, " --archive"),
         (args.routers, " --routers"),
     ];
-    let kind = kinds.into_iter().find(|(given, _)| *given).map_or("", |(_, name)| name);
+    let additions = [(args.archive, " --archive"), (args.indexes, " --indexes")];
+    let given = kinds.into_iter().chain(additions).filter(|(given, _)| *given);
+    let kind: String = given.map(|(_, name)| name).collect();
     let Args { nodes, seconds, shards, .. } = args;
     let shards = if *shards > 1 { format!(" --shards {shards}") } else { String::new() };
     format!("forebay simulate --seed {seed} --nodes {nodes}{shards} --seconds {seconds}{kind}")

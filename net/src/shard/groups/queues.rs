@@ -8,6 +8,7 @@ use forebay_core::entry::Write;
 use forebay_core::feed::{Stamp, rows};
 use forebay_core::item::ItemRef;
 use forebay_core::message::ErrorCode;
+use forebay_core::planted::{self, Flaw};
 use forebay_core::table::from_json;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Read, Visit};
@@ -272,6 +273,11 @@ impl Groups {
             }
             Current::Damaged => Some(Err(damaged())),
             Current::Item { .. } | Current::Absent { .. } => {
+                if planted::has(Flaw::OldImageStale)
+                    && let Read::Item(applied) = self.store.get(group, write.key)
+                {
+                    applied.clone_into(&mut old);
+                }
                 let old = Some(&old[..]).filter(|old| !old.is_empty());
                 let change = Change { write, old, is_expiry, stream: None, archived: None };
                 (old != write.item).then(|| self.log_change(group, change))

@@ -4,9 +4,11 @@ use std::ops::Bound;
 
 use forebay_core::changes::{Config, Place, TRIM_ROWS_MAX};
 use forebay_core::derived::{self, Row};
+use forebay_core::feed::rows::queue_key;
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::key::KeyRef;
 use forebay_core::message::{ChangeReply, ChangeRequest, PartitionQueue, PartitionRequest};
+use forebay_core::planted::{self, Flaw};
 use forebay_core::table::{from_json, to_json};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
@@ -193,7 +195,7 @@ impl Items {
         let row = Row::parse(value).ok_or_else(Refusal::malformed)?;
         let table = check_key(groups, group, key)?;
         // **Rule F9.** The tombstone that would outrank such a row may be gone.
-        if row.version < floor {
+        if row.version < floor && !planted::has(Flaw::IgnoreFloor) {
             return Ok(());
         }
         self.old.clear();
@@ -203,7 +205,8 @@ impl Items {
             Current::Item { .. } | Current::Absent { .. } => {}
         }
         let old = Row::parse(&self.old);
-        if old.is_some_and(|old| old.version >= row.version) {
+        if old.is_some_and(|old| old.version >= row.version) && !planted::has(Flaw::IgnoreVersions)
+        {
             return Ok(());
         }
         let old_bytes = old.map_or(0, |old| old.payload.len());
@@ -331,6 +334,13 @@ fn read(
             Visit::Stop
         }
     });
+    if planted::has(Flaw::DeliverInFlight) && end == RangeEnd::Exhausted {
+        let position = delivered.position + 1 + records.len() as u64;
+        let (key, mut record) = (queue_key(groups.store.groups.id(group), position), Vec::new());
+        if let Current::Item { .. } = groups.store.current(group, &key, &mut record) {
+            records.push(record);
+        }
+    }
     if records.is_empty() {
         crate::shard::groups::feeds::read(end)?;
     }

@@ -148,7 +148,9 @@ impl Memtable {
             assert!(!row.in_flight, "an entry is proposed once");
             self.overlay.set_slot(row.staged, slot);
             // **Rule F1.** Only applied entries are records.
-            row.in_flight = row.part != Part::Record || planted::has(Flaw::ExportInFlight);
+            row.in_flight = row.part != Part::Record
+                || planted::has(Flaw::ExportInFlight)
+                || planted::has(Flaw::DeliverInFlight);
             if row.in_flight {
                 self.in_flight.insert(row.staged, row.hash);
             }

@@ -10,7 +10,6 @@
 //! run's plan.
 
 mod chosen;
-mod process;
 mod store;
 
 use std::cell::RefCell;
@@ -23,32 +22,29 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, ClusterId, Definition, Limits, LocalBoxFuture, Maintenance, MaintenanceOptions,
-    MemoryObjects, Pump, PumpOptions, SnapshotPolicy, TableKey, Timeline, VerifyOptions,
+    Archive, Cluster, ClusterError, ClusterId, Definition, Limits, LocalBoxFuture, Maintenance,
+    MaintenanceOptions, MemoryObjects, Pump, PumpOptions, SnapshotPolicy, TableKey, Timeline,
+    VerifyOptions,
 };
 use forebay_core::feed::{Event, Records};
-use forebay_core::ids::GroupId;
-use forebay_core::message::{ErrorCode, FeedCommand, FeedRequest};
+use forebay_core::ids::{GroupId, TableId};
+use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest};
 use forebay_core::table::{TableDescription, TableSettings};
 use forebay_core::time::Nanos;
 use forebay_net::machine::Machine;
 use forebay_storage::sim_disk::SimRandom;
 
+use super::process::{Host, Process, Refusal, Response, START_MICROS, cluster_error, unix_micros};
 use super::world::World;
 use super::{FailureKind, Options, between, mixed};
 pub(super) use chosen::Chosen;
 use chosen::Contents;
-use process::{Host, Process, Reply};
 use store::FaultyObjects;
 
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000_000_000;
 
 const CLUSTER: ClusterId = ClusterId([0x5e; 16]);
-/// The true wall clock when a run begins.
-const START_MICROS: u64 = 1_700_000_000_000_000;
-/// A node's wall clock is wrong by up to this much.
-const SKEW_MILLIS_MAX: u64 = 400;
 /// A budget that no backlog reaches.
 const UNLIMITED_BYTES: u64 = 1 << 40;
 /// The least size of a disk that the table and its backlog can fill, and how much more it may have.
@@ -69,7 +65,43 @@ struct Shared {
     is_store_down: bool,
     has_faults: bool,
     /// The pumps' reads and commands since the last check.
-    exchanges: Vec<(FeedRequest, Reply)>,
+    exchanges: Vec<(FeedRequest, Result<FeedReply, Refusal>)>,
+}
+
+impl Cluster for Host<Shared> {
+    fn id(&self) -> ClusterId {
+        CLUSTER
+    }
+
+    fn shards(&self) -> Vec<SocketAddr> {
+        self.shared.borrow().shards[self.node].clone()
+    }
+
+    fn feed(
+        &self,
+        shard: SocketAddr,
+        request: FeedRequest,
+    ) -> LocalBoxFuture<'_, Result<FeedReply, ClusterError>> {
+        Box::pin(async move {
+            let reply = self.send(shard, &request).await.map(|response| match response {
+                Response::Feed(reply) => reply,
+                other => panic!("{other:?} in response to {request:?}"),
+            });
+            if request != FeedRequest::List {
+                self.shared.borrow_mut().exchanges.push((request, reply.clone()));
+            }
+            reply.map_err(cluster_error)
+        })
+    }
+
+    fn table<'a>(
+        &'a self,
+        _: &'a str,
+        id: TableId,
+    ) -> LocalBoxFuture<'a, Result<Option<Definition>, ClusterError>> {
+        let found = self.shared.borrow().tables.iter().find(|table| table.record.id == id).cloned();
+        Box::pin(std::future::ready(Ok(found)))
+    }
 }
 
 /// See the module's docs.
@@ -88,10 +120,6 @@ pub(super) struct Archiving {
     first_micros: Option<u64>,
     /// The archive has every write, and the pumps have stopped.
     is_finished: bool,
-}
-
-fn unix_micros(now: u64) -> u64 {
-    START_MICROS + now / Nanos::PER_MICRO
 }
 
 /// Runs a future that waits for nothing.
@@ -265,15 +293,6 @@ impl Archiving {
 }
 
 impl World {
-    /// Sets a node's wall clock to the true time, but for its skew.
-    pub(super) fn set_wall_clock(&mut self, number: usize) {
-        let (Some(archiving), node) = (&self.archiving, &mut self.nodes[number]) else { return };
-        let skew_millis = mixed(archiving.seed, node.place() as u64) % (2 * SKEW_MILLIS_MAX);
-        let unix_millis = unix_micros(self.now) / 1_000 + skew_millis - SKEW_MILLIS_MAX;
-        let zero_millis = unix_millis - node.shell.clock.local(self.now).0 / MILLI;
-        node.shard.iter_mut().for_each(|shard| shard.set_wall_clock(zero_millis));
-    }
-
     /// Tells the pumps where their nodes are, which tables exist, and whether the store works.
     pub(super) fn inform_pumps(&mut self) {
         let Some(archiving) = &self.archiving else { return };
@@ -286,10 +305,7 @@ impl World {
         let exchanges = archiving.shared.take().exchanges;
         *archiving.shared.borrow_mut() = Shared {
             exchanges,
-            shards: self.nodes[..self.options.nodes]
-                .iter()
-                .map(|node| node.listed().native)
-                .collect(),
+            shards: self.shards_by_node(),
             tables: tables.map(definition).collect(),
             is_store_down: has_faults && archiving.outages.iter().any(|it| it.contains(&self.now)),
             has_faults,
@@ -298,7 +314,6 @@ impl World {
 
     /// Five times a second.
     pub(super) fn look_at_archive(&mut self) {
-        (0..self.nodes.len()).for_each(|number| self.set_wall_clock(number));
         self.inform_pumps();
         let archiving = self.archiving.as_mut().expect("it archives");
         if archiving.disk_bytes.take_if(|_| self.now >= self.healed_at).is_some() {

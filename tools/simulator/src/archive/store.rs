@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use forebay_archive::{Entry, LocalBoxFuture, MemoryObjects, ObjectError, Objects, Runtime};
 
+use super::super::process::Host;
 use super::Shared;
-use super::process::Host;
 
 /// The longest delay before a request takes effect, and after it.
 const DELAY_MILLIS_MAX: u64 = 60;
@@ -17,7 +17,7 @@ const FAILS_ONE_IN: u64 = 60;
 /// One process's client of the store.
 pub(super) struct FaultyObjects {
     pub(super) objects: MemoryObjects,
-    pub(super) host: Rc<Host>,
+    pub(super) host: Rc<Host<Shared>>,
     pub(super) shared: Rc<RefCell<Shared>>,
 }
 

@@ -1,5 +1,5 @@
-//! A pump's process as a [`Machine`]: a small executor that runs the production pump and maintenance, over simulated
-//! connections and a simulated object store.
+//! A process that runs async production code as a [`Machine`]: a small executor, with simulated clocks and connections.
+//! The pumps of the [archive](super::archive) and of [indexes](super::indexes) run in it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -12,22 +12,51 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use forebay_archive::{
-    Cluster, ClusterError, ClusterId, Definition, LocalBoxFuture, Runtime, Scratch,
-};
-use forebay_core::ids::TableId;
+use forebay_archive::{ClusterError, LocalBoxFuture, Runtime, Scratch};
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedFeedReply, ErrorCode, FeedReply, FeedRequest, Kind,
+    ArchivedChangeReply, ArchivedErrorReply, ArchivedFeedReply, ArchivedSettingsReply, ChangeReply,
+    ErrorCode, FeedReply, Kind, Message,
 };
 use forebay_core::time::Nanos;
-use forebay_net::frame::{self, Frame, Inbox};
+use forebay_net::frame::{self, Frame, FrameSerializer, Inbox};
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_storage::sim_disk::SimRandom;
+use rkyv::Serialize;
+use rkyv::rancor::Failure;
 
-use super::{CLUSTER, Shared};
+use super::mixed;
+use super::world::World;
+
+/// The true wall clock when a run begins.
+pub(super) const START_MICROS: u64 = 1_700_000_000_000_000;
+/// A node's wall clock is wrong by up to this much.
+const SKEW_MILLIS_MAX: u64 = 400;
+
+/// The true wall clock.
+pub(super) fn unix_micros(now: u64) -> u64 {
+    START_MICROS + now / Nanos::PER_MICRO
+}
+
+/// A shard's response.
+#[derive(Debug)]
+pub(super) enum Response {
+    Feed(FeedReply),
+    Change(ChangeReply),
+    /// A table's record and settings.
+    Settings(Vec<u8>),
+}
 
 /// An error has no code if the connection has ended.
-pub(super) type Reply = Result<FeedReply, (Option<ErrorCode>, String)>;
+pub(super) type Refusal = (Option<ErrorCode>, String);
+type Reply = Result<Response, Refusal>;
+
+/// A refusal, as a node passes it to its pumps.
+pub(super) fn cluster_error((code, message): Refusal) -> ClusterError {
+    match code {
+        Some(ErrorCode::ConditionFailed | ErrorCode::NotLeader) => ClusterError::Stale,
+        _ => ClusterError::Failed(message),
+    }
+}
 
 /// A connection to a shard.
 #[derive(Default)]
@@ -95,31 +124,53 @@ impl<F: FnMut()> Drop for Cleanup<F> {
     }
 }
 
-/// What the pump sees of the world.
-pub(super) struct Host {
-    node: usize,
+/// What a process sees of the world. `S` is what the two tell each other.
+pub(super) struct Host<S> {
+    pub(super) node: usize,
     /// The wall clock when the process's clock was zero.
     zero_micros: u64,
-    shared: Rc<RefCell<Shared>>,
+    pub(super) shared: Rc<RefCell<S>>,
     random: RefCell<SimRandom>,
     state: RefCell<State>,
 }
 
-impl Host {
+impl<S> Host<S> {
     pub(super) fn new(
         node: usize,
-        shared: Rc<RefCell<Shared>>,
+        shared: Rc<RefCell<S>>,
         seed: u64,
         now: Nanos,
         unix_micros: u64,
-    ) -> Host {
+    ) -> Host<S> {
         let zero_micros = unix_micros - now.0 / Nanos::PER_MICRO;
         let state = RefCell::new(State { now, ..State::default() });
         Host { node, zero_micros, shared, random: RefCell::new(SimRandom::new(seed)), state }
     }
+
+    /// Sends a request to a shard, and waits for the response.
+    pub(super) async fn send<M>(&self, shard: SocketAddr, request: &M) -> Reply
+    where
+        M: Message + for<'a> Serialize<FrameSerializer<'a>>,
+    {
+        let number = {
+            let mut state = self.state.borrow_mut();
+            let number = state.next_number();
+            frame::append(&mut state.links.entry(shard).or_default().unsent, number, request);
+            state.calls.insert(number, Call { shard, reply: None, waker: None });
+            number
+        };
+        let _cleanup = Cleanup(|| _ = self.state.borrow_mut().calls.remove(&number));
+        poll_fn(|context| {
+            let mut state = self.state.borrow_mut();
+            let call = state.calls.get_mut(&number).expect("it stays until the cleanup");
+            call.waker = Some(context.waker().clone());
+            call.reply.take().map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
 }
 
-impl Runtime for Host {
+impl<S> Runtime for Host<S> {
     fn now_micros(&self) -> u64 {
         self.zero_micros + self.state.borrow().now.0 / Nanos::PER_MICRO
     }
@@ -154,66 +205,23 @@ impl Runtime for Host {
     }
 }
 
-impl Cluster for Host {
-    fn id(&self) -> ClusterId {
-        CLUSTER
-    }
-
-    fn shards(&self) -> Vec<SocketAddr> {
-        self.shared.borrow().shards[self.node].clone()
-    }
-
-    fn feed(
-        &self,
-        shard: SocketAddr,
-        request: FeedRequest,
-    ) -> LocalBoxFuture<'_, Result<FeedReply, ClusterError>> {
-        Box::pin(async move {
-            let number = {
-                let mut state = self.state.borrow_mut();
-                let number = state.next_number();
-                frame::append(&mut state.links.entry(shard).or_default().unsent, number, &request);
-                state.calls.insert(number, Call { shard, reply: None, waker: None });
-                number
-            };
-            let _cleanup = Cleanup(|| _ = self.state.borrow_mut().calls.remove(&number));
-            let reply = poll_fn(|context| {
-                let mut state = self.state.borrow_mut();
-                let call = state.calls.get_mut(&number).expect("it stays until the cleanup");
-                call.waker = Some(context.waker().clone());
-                call.reply.take().map_or(Poll::Pending, Poll::Ready)
-            })
-            .await;
-            if request != FeedRequest::List {
-                self.shared.borrow_mut().exchanges.push((request, reply.clone()));
-            }
-            reply.map_err(|(code, message)| match code {
-                Some(ErrorCode::ConditionFailed | ErrorCode::NotLeader) => ClusterError::Stale,
-                _ => ClusterError::Failed(message),
-            })
-        })
-    }
-
-    fn table<'a>(
-        &'a self,
-        _: &'a str,
-        id: TableId,
-    ) -> LocalBoxFuture<'a, Result<Option<Definition>, ClusterError>> {
-        let found = self.shared.borrow().tables.iter().find(|table| table.record.id == id).cloned();
-        Box::pin(std::future::ready(Ok(found)))
-    }
-}
-
 fn decode(frame: Frame<'_>) -> Reply {
+    const INTACT: &str = "the frame's checksum is right";
     match Kind::from_wire(frame.kind) {
         Some(Kind::FeedReply) => {
-            let reply =
-                frame.message::<ArchivedFeedReply>().expect("the frame's checksum is right");
-            Ok(rkyv::deserialize::<_, rkyv::rancor::Failure>(reply).expect("it is valid"))
+            let reply = frame.message::<ArchivedFeedReply>().expect(INTACT);
+            Ok(Response::Feed(rkyv::deserialize::<_, Failure>(reply).expect("it is valid")))
+        }
+        Some(Kind::ChangeReply) => {
+            let reply = frame.message::<ArchivedChangeReply>().expect(INTACT);
+            Ok(Response::Change(rkyv::deserialize::<_, Failure>(reply).expect("it is valid")))
+        }
+        Some(Kind::SettingsReply) => {
+            let reply = frame.message::<ArchivedSettingsReply<'_>>().expect(INTACT);
+            Ok(Response::Settings(reply.table.get().to_vec()))
         }
         Some(Kind::ErrorReply) => {
-            let error =
-                frame.message::<ArchivedErrorReply<'_>>().expect("the frame's checksum is right");
+            let error = frame.message::<ArchivedErrorReply<'_>>().expect(INTACT);
             Err((ErrorCode::from_wire(error.code.to_native()), error.message.get().to_owned()))
         }
         _ => Err((Some(ErrorCode::NotLeader), String::new())),
@@ -230,20 +238,20 @@ impl Wake for Woken {
 }
 
 /// See the module's docs.
-pub(super) struct Process {
+pub(super) struct Process<S> {
     tasks: Vec<(Arc<Woken>, LocalBoxFuture<'static, ()>)>,
-    host: Rc<Host>,
+    host: Rc<Host<S>>,
 }
 
-impl Process {
+impl<S> Process<S> {
     /// The tasks never end.
-    pub(super) fn new(host: Rc<Host>, tasks: Vec<LocalBoxFuture<'static, ()>>) -> Process {
+    pub(super) fn new(host: Rc<Host<S>>, tasks: Vec<LocalBoxFuture<'static, ()>>) -> Process<S> {
         let woken = || Arc::new(Woken(AtomicBool::new(true)));
         Process { tasks: tasks.into_iter().map(|task| (woken(), task)).collect(), host }
     }
 }
 
-impl Machine for Process {
+impl<S> Machine for Process<S> {
     fn connected(&mut self, conn: ConnId, _: usize, token: Option<u64>, _: Nanos) {
         let mut state = self.host.state.borrow_mut();
         let shard = state.dialed[token.expect("it has no listener") as usize];
@@ -316,5 +324,24 @@ impl Machine for Process {
             }
         }
         fx.wake_at = timers.keys().next().map(|(at, _)| *at);
+    }
+}
+
+impl World {
+    /// Sets a node's wall clock to the true time, but for its skew. Only runs with pumps have wall clocks.
+    pub(super) fn set_wall_clock(&mut self, number: usize) {
+        if !self.options.archive && !self.options.indexes {
+            return;
+        }
+        let (seed, node) = (mixed(self.options.seed, 700), &mut self.nodes[number]);
+        let skew_millis = mixed(seed, node.place() as u64) % (2 * SKEW_MILLIS_MAX);
+        let unix_millis = unix_micros(self.now) / 1_000 + skew_millis - SKEW_MILLIS_MAX;
+        let zero_millis = unix_millis - node.shell.clock.local(self.now).0 / Nanos::PER_MILLI;
+        node.shard.iter_mut().for_each(|shard| shard.set_wall_clock(zero_millis));
+    }
+
+    /// The native addresses of each node's shards.
+    pub(super) fn shards_by_node(&self) -> Vec<Vec<SocketAddr>> {
+        self.nodes[..self.options.nodes].iter().map(|node| node.listed().native).collect()
     }
 }

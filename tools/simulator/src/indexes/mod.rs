@@ -1,0 +1,307 @@
+//! Secondary indexes and a stream: an indexer beside each node, and an auditor that adds them and checks them.
+//!
+//! ```text
+//!   nodes ─ change queues ─► indexers ─► derived tables ─► the auditor ─┐
+//!     └─ applied entries ─► each key's chosen writes ───────────────────┴─► equal
+//! ```
+//!
+//! An *indexer* runs a node's production pump and coordinator. Indexers are killed and paused at random. Their requests
+//! are delayed, and some arrive again seconds later, as from a pump that was paused after it sent them. The derived
+//! tables split. Intervals and stream shards are so small that a run purges tombstones, verifies its indexes, and
+//! closes shards many times. These faults come on top of the run's plan.
+
+mod auditor;
+mod compare;
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use forebay_archive::{ClusterError, LocalBoxFuture, Runtime};
+use forebay_core::changes::Limits;
+use forebay_core::derived;
+use forebay_core::ids::GroupId;
+use forebay_core::item::ItemRef;
+use forebay_core::message::{CatalogRequest, ChangeReply, ChangeRequest};
+use forebay_core::routing::Separator;
+use forebay_core::table::{
+    Features, Index, KeySchema, KeyType, Progress, Projected, StreamView, TableDescription,
+    from_json,
+};
+use forebay_core::time::Nanos;
+use forebay_indexer::{Cluster, Coordinator, CoordinatorOptions, Pump, PumpOptions};
+use forebay_net::machine::Machine;
+use forebay_storage::sim_disk::SimRandom;
+use forebay_storage::store::ChosenEntry;
+
+use super::items::PK;
+use super::membership::leads_system;
+use super::node::Node;
+use super::process::{Host, Process, Response, cluster_error, unix_micros};
+use super::world::World;
+use super::{FailureKind, Options, between, mixed};
+use auditor::Auditor;
+use compare::{Compared, Writes};
+
+const MILLI: u64 = 1_000_000;
+const SECOND: u64 = 1_000_000_000;
+
+/// No write is chosen later than this after the clients have stopped.
+const QUIET_NANOS: u64 = 3 * SECOND;
+/// One request in so many is delayed, and by how much at most.
+const DELAYS: (u64, u64) = (8, 300);
+/// One request in so many arrives again.
+const REPEATS_ONE_IN: u64 = 16;
+const PAUSE_NANOS_MAX: u64 = 5 * SECOND;
+
+/// What the world, the indexers and the auditor tell each other.
+#[derive(Debug, Default)]
+struct Shared {
+    /// By node.
+    shards: Vec<Vec<SocketAddr>>,
+    /// By node: its shard that led the system group at the last look.
+    system_leaders: Vec<Option<SocketAddr>>,
+    table: Option<TableDescription>,
+    has_faults: bool,
+    /// A replica's state was forged, so verification may find a difference.
+    is_forged: bool,
+    /// Requests that are to arrive again.
+    repeats: Vec<(SocketAddr, ChangeRequest)>,
+    writes: Writes,
+    /// What the auditor waits for.
+    awaited: String,
+    verdict: Option<Result<Compared, String>>,
+}
+
+impl Shared {
+    fn note_request(&mut self, shard: SocketAddr, request: &ChangeRequest, roll: u64) {
+        if let ChangeRequest::Catalog(CatalogRequest::Report { progress, .. }) = request {
+            let progress: Progress = from_json(progress.as_bytes()).expect("a report is JSON");
+            let differing = progress.indexes.iter().find(|(_, it)| it.differences > 0);
+            if let Some((name, index)) = differing.filter(|_| !self.is_forged) {
+                let count = index.differences;
+                self.verdict =
+                    Some(Err(format!("verification finds {count} differences in {name}")));
+            }
+        }
+        let has_effect = !matches!(request, ChangeRequest::List { .. } | ChangeRequest::Watch);
+        if self.has_faults && has_effect && roll.is_multiple_of(REPEATS_ONE_IN) {
+            self.repeats.push((shard, request.clone()));
+        }
+    }
+}
+
+impl Host<Shared> {
+    async fn change(
+        &self,
+        shard: SocketAddr,
+        request: &ChangeRequest,
+    ) -> Result<ChangeReply, ClusterError> {
+        match self.send(shard, request).await.map_err(cluster_error)? {
+            Response::Change(reply) => Ok(reply),
+            other => panic!("{other:?} in response to {request:?}"),
+        }
+    }
+}
+
+impl Cluster for Host<Shared> {
+    fn own_shards(&self) -> Vec<SocketAddr> {
+        self.shared.borrow().shards[self.node].clone()
+    }
+
+    fn all_shards(&self) -> Vec<SocketAddr> {
+        self.shared.borrow().shards.concat()
+    }
+
+    fn system_leader(&self) -> Option<SocketAddr> {
+        self.shared.borrow().system_leaders[self.node]
+    }
+
+    fn call(
+        &self,
+        shard: SocketAddr,
+        request: ChangeRequest,
+    ) -> LocalBoxFuture<'_, Result<ChangeReply, ClusterError>> {
+        Box::pin(async move {
+            self.shared.borrow_mut().note_request(shard, &request, self.random());
+            if self.shared.borrow().has_faults && self.random().is_multiple_of(DELAYS.0) {
+                let longest_millis = 1 + self.random() % DELAYS.1;
+                self.sleep(Duration::from_millis(self.random() % longest_millis)).await;
+            }
+            self.change(shard, &request).await
+        })
+    }
+}
+
+/// See the module's docs.
+pub(super) struct Indexing {
+    shared: Rc<RefCell<Shared>>,
+    random: SimRandom,
+    features: Features,
+    /// When the features are added, and when the last write has been chosen.
+    times: (u64, u64),
+    shard_bytes: u64,
+}
+
+/// Whether the node has a member of this group, and the group belongs to a derived table.
+pub(super) fn is_derived(node: &Node, group: GroupId) -> bool {
+    let groups = node.shard.iter().flat_map(|shard| shard.store().groups.list());
+    groups.filter(|(_, known)| known.id == group).any(|(_, known)| {
+        let table = ItemRef::validate(known.payload).ok().map(TableDescription::from_item);
+        table.is_some_and(|table| table.is_ok_and(|it| derived::kind_of(&it.name).is_some()))
+    })
+}
+
+impl Indexing {
+    /// It has a random stream of its own.
+    pub(super) fn draw(options: &Options) -> Indexing {
+        let mut random = SimRandom::new(mixed(options.seed, 800));
+        let index = |name: &str, key, key_type, projected| Index {
+            name: name.to_owned(),
+            schema: KeySchema::partition_only(key, key_type),
+            projected,
+            is_local: false,
+            declared_capacity: None,
+        };
+        // Every write moves an item's row in the first index, and replaces it in the second.
+        let mut indexes = vec![
+            index("by-value", "v", KeyType::N, Projected::KeysOnly),
+            index("by-key", PK, KeyType::S, Projected::All),
+        ];
+        indexes.truncate(1 + random.below(2));
+        let stream_view = Some(StreamView::NewAndOldImages);
+        let features = Features { indexes, stream_view, ttl_attribute: None };
+        // New tables have elections, which a run of gray failures allows only at its start.
+        let latest = if options.gray { 0 } else { options.nanos / 2 };
+        let times = (between(&mut random, 0, latest), options.nanos + QUIET_NANOS);
+        let shard_bytes = [20 << 10, 200 << 10, Limits::default().shard_bytes][random.below(3)];
+        Indexing { shared: Rc::default(), random, features, times, shard_bytes }
+    }
+
+    /// Starts a node's indexer, whose clock shows `local`.
+    pub(super) fn start_indexer(
+        &self,
+        node: usize,
+        seed: u64,
+        local: Nanos,
+        now: u64,
+    ) -> Box<dyn Machine> {
+        let host = Rc::new(Host::new(node, Rc::clone(&self.shared), seed, local, unix_micros(now)));
+        let options = PumpOptions {
+            // A backfill lasts long enough for faults and splits.
+            backfill_bytes_per_second: 16 << 10,
+            purge_pause: Duration::from_secs(1),
+            ..PumpOptions::default()
+        };
+        let pump = Pump::new(host.clone(), host.clone(), options);
+        let limits = Limits { shard_bytes: self.shard_bytes, ..Limits::default() };
+        let options = CoordinatorOptions {
+            poll_interval: Duration::from_millis(100),
+            check_interval: Duration::from_millis(500),
+            purge_interval: Duration::from_secs(1),
+            verify_interval: Duration::from_secs(3),
+            limits,
+            ..CoordinatorOptions::default()
+        };
+        let coordinator = Coordinator::new(host.clone(), host.clone(), options);
+        let tasks: Vec<LocalBoxFuture<'static, ()>> = vec![
+            Box::pin(async move { pump.run().await }),
+            Box::pin(async move { coordinator.run().await }),
+        ];
+        Box::new(Process::new(host, tasks))
+    }
+
+    /// Starts the auditor, which is never killed.
+    pub(super) fn start_auditor(&self, seed: u64, local: Nanos, now: u64) -> Box<dyn Machine> {
+        let host = Rc::new(Host::new(0, Rc::clone(&self.shared), seed, local, unix_micros(now)));
+        let (auditor, repeater) = (Auditor(Rc::clone(&host)), Auditor(Rc::clone(&host)));
+        let (features, (from, quiet)) = (self.features.clone(), self.times);
+        let tasks: Vec<LocalBoxFuture<'static, ()>> = vec![
+            Box::pin(auditor.run(features, unix_micros(from), unix_micros(quiet))),
+            Box::pin(repeater.repeat_requests()),
+        ];
+        Box::new(Process::new(host, tasks))
+    }
+
+    /// A member has applied this entry.
+    pub(super) fn applied(&self, entry: &ChosenEntry) {
+        self.shared.borrow_mut().writes.applied(entry);
+    }
+
+    /// Why the run is not over yet.
+    pub(super) fn what_is_left(&self) -> Option<String> {
+        let shared = self.shared.borrow();
+        shared.verdict.is_none().then(|| format!("the auditor waits for {}", shared.awaited))
+    }
+}
+
+impl World {
+    /// Tells the indexers where the nodes are, and which of them leads the system group.
+    pub(super) fn inform_indexers(&mut self) {
+        let Some(indexing) = &self.indexing else { return };
+        let leader = |node| {
+            let mut shards = self.beside(node).map(|number| &self.nodes[number]);
+            shards.find(|shard| leads_system(shard)).map(Node::native)
+        };
+        let mut shared = indexing.shared.borrow_mut();
+        shared.shards = self.shards_by_node();
+        shared.system_leaders = (0..self.options.nodes).map(leader).collect();
+        shared.table.clone_from(&self.work.table);
+        shared.has_faults = self.now < self.healed_at;
+        shared.is_forged = self.agreement.expects_differences();
+    }
+
+    /// Five times a second.
+    pub(super) fn look_at_indexes(&mut self) {
+        self.inform_indexers();
+        let indexing = self.indexing.as_mut().expect("it indexes");
+        let mut random = SimRandom::new(indexing.random.bits());
+        let verdict = indexing.shared.borrow().verdict.clone();
+        let has_faults = self.now < self.healed_at;
+        for indexer in self.indexers() {
+            // Indexers never stop writing, and the replicas are to be compared at rest.
+            if verdict.is_some() || has_faults && random.chance(1, 100) {
+                self.kill_role(indexer);
+            } else if has_faults && random.chance(1, 100) {
+                let until = self.now + between(&mut random, MILLI, PAUSE_NANOS_MAX);
+                let shell = &mut self.roles[indexer].shell;
+                shell.paused_until = shell.paused_until.max(until.min(self.healed_at));
+            } else if !has_faults || random.chance(1, 3) {
+                self.start_role(indexer);
+            }
+        }
+        if has_faults && !self.options.gray && random.chance(1, 20) {
+            self.split_derived(&mut random);
+        }
+        match verdict {
+            Some(Ok(compared)) => {
+                self.stats.index_rows = compared.index_rows;
+                self.stats.stream_records = compared.stream_records;
+                self.stats.stream_shards = compared.stream_shards;
+            }
+            Some(Err(message)) => self.fail(FailureKind::Index, message),
+            None => {}
+        }
+    }
+
+    /// Splits a partition of a derived table, if a random shard leads one that has a random key.
+    fn split_derived(&mut self, random: &mut SimRandom) {
+        let number = random.below(self.nodes.len());
+        let node = &mut self.nodes[number];
+        let mut groups = node.members();
+        groups.retain(|(group, _)| is_derived(node, *group));
+        let local = node.shell.clock.local(self.now);
+        let Some(shard) = node.shard.as_mut().filter(|_| node.shell.paused_until <= self.now)
+        else {
+            return;
+        };
+        let cut = Separator::before_hash(random.bits().max(1));
+        let split =
+            groups.iter().find(|(group, _)| shard.split(*group, cut.clone(), local).is_ok());
+        if let Some((group, _)) = split {
+            self.trace.say(self.now, || format!("node {number} splits the derived group {group}"));
+            self.turn_soon(number);
+        }
+    }
+}
