@@ -108,6 +108,24 @@ def until_processed(call, items, **parameters):
     return responses
 
 
+def eventually(is_so):
+    deadline = time.monotonic() + 120
+    while not is_so():
+        assert time.monotonic() < deadline, "two minutes have passed"
+        time.sleep(0.02)
+
+
+def pages(read, **parameters):
+    found = [read(**parameters)]
+    while "LastEvaluatedKey" in found[-1]:
+        found.append(read(**parameters, ExclusiveStartKey=found[-1]["LastEvaluatedKey"]))
+    return found
+
+
+def values(found, name):
+    return [item[name] for page in found for item in page["Items"]]
+
+
 class Case(unittest.TestCase):
     numbers = itertools.count()
 
@@ -119,7 +137,10 @@ class Case(unittest.TestCase):
         """A new table, as a boto3 resource."""
         resource = boto3.resource("dynamodb", endpoint_url=self.dev.url, config=PATIENT)
         self.addCleanup(resource.meta.client.close)
-        return resource.create_table(**definition(f"table-{next(self.numbers)}", sort, **more))
+        table = resource.create_table(**definition(f"table-{next(self.numbers)}", sort, **more))
+        if table.table_status != "ACTIVE":
+            table.wait_until_exists(WaiterConfig={"Delay": 1, "MaxAttempts": 120})
+        return table
 
     def fails(self, code, words, call, **parameters):
         """Returns the error response."""

@@ -1,4 +1,4 @@
-"""The AWS CLI, the JavaScript SDK, and the README's example."""
+"""The AWS CLI, the JavaScript SDK, ElectroDB, and the README's example."""
 
 import json
 import os
@@ -33,6 +33,9 @@ class OtherClients(Case):
 
     def test_the_javascript_sdk(self):
         self.run_client("node", "--test", "javascript.test.mjs", cwd=CLIENTS, env={**os.environ, "ENDPOINT": self.dev.url})
+
+    def test_an_electrodb_application(self):
+        self.run_client("node", "--test", "electrodb.test.mjs", cwd=CLIENTS, env={**os.environ, "ENDPOINT": self.dev.url})
 
     def test_the_readmes_example(self):
         readme = (Path(__file__).parents[2] / "README.md").read_text()

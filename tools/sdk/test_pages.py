@@ -1,18 +1,7 @@
 """Query and Scan through boto3, across partition borders."""
 
 from boto3.dynamodb.conditions import Attr, Key
-from support import Case, forebay
-
-
-def pages(read, **parameters):
-    found = [read(**parameters)]
-    while "LastEvaluatedKey" in found[-1]:
-        found.append(read(**parameters, ExclusiveStartKey=found[-1]["LastEvaluatedKey"]))
-    return found
-
-
-def values(found, name):
-    return [item[name] for page in found for item in page["Items"]]
+from support import Case, forebay, pages, values
 
 
 class Pages(Case):

@@ -16,7 +16,7 @@ import boto3
 from botocore import UNSIGNED
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
-from support import CLIENTS, FOREBAY, ONCE, PATIENT, Case, definition, forebay
+from support import CLIENTS, FOREBAY, ONCE, PATIENT, Case, definition, eventually, forebay
 
 
 class Server:
@@ -102,10 +102,10 @@ class Cluster:
             eventually(lambda: error_of(self.client(key, router).describe_limits) is None)
         return key
 
-    def client(self, key, router=None, config=PATIENT):
+    def client(self, key, router=None, config=PATIENT, service="dynamodb"):
         credentials = {"aws_access_key_id": key["AccessKeyId"], "aws_secret_access_key": key["SecretAccessKey"]}
         url = (router or self.https).ready["dynamodb"]
-        return boto3.client("dynamodb", endpoint_url=url, verify=self.bundle, config=config, **credentials)
+        return boto3.client(service, endpoint_url=url, verify=self.bundle, config=config, **credentials)
 
 
 def error_of(call):
@@ -116,13 +116,6 @@ def error_of(call):
     except BotoCoreError as error:
         return type(error).__name__
     return None
-
-
-def eventually(is_so):
-    deadline = time.monotonic() + 120
-    while not is_so():
-        assert time.monotonic() < deadline, "two minutes have passed"
-        time.sleep(0.02)
 
 
 shared = functools.cache(Cluster)
@@ -162,6 +155,21 @@ class Access(Case):
         self.assertNotIn(key["SecretAccessKey"], shown)
         cluster.keys("revoke", "reader")
         eventually(lambda: error_of(reader.list_tables) == "UnrecognizedClientException")
+
+    def test_a_stream_needs_the_right_to_read_its_table(self):
+        cluster = self.cluster
+        stream = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
+        self.client.create_table(**definition("audited", StreamSpecification=stream))
+        keys = [cluster.create_key(f"audit-{right}", f"--{right}", "audited") for right in ["read", "write"]]
+        reader, writer = (cluster.client(key, service="dynamodbstreams") for key in keys)
+        arn = reader.list_streams(TableName="audited")["Streams"][0]["StreamArn"]
+        shards = lambda: reader.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
+        eventually(shards)
+        start = {"StreamArn": arn, "ShardId": shards()[0]["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
+        iterator = reader.get_shard_iterator(**start)["ShardIterator"]
+        self.assertEqual(reader.get_records(ShardIterator=iterator)["Records"], [])
+        self.fails("AccessDeniedException", "dynamodb:GetShardIterator", writer.get_shard_iterator, **start)
+        self.fails("AccessDeniedException", "dynamodb:GetRecords", writer.get_records, ShardIterator=iterator)
 
     def test_the_aws_cli_takes_the_printed_variables(self):
         exports = self.cluster.keys("create", "cli", "--read", "*")

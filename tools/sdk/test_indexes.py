@@ -1,0 +1,103 @@
+"""Global and local secondary indexes through boto3."""
+
+from boto3.dynamodb.conditions import Attr, Key
+from support import Case, eventually, forebay, pages, values
+
+TYPES = {"pk": "S", "sk": "N", "color": "S", "weight": "N"}
+RED = Key("color").eq("red")
+
+
+def index(name, keys, projection="ALL", **more):
+    schema = [{"AttributeName": key, "KeyType": role} for key, role in zip(keys, ["HASH", "RANGE"])]
+    return {"IndexName": name, "KeySchema": schema, "Projection": {"ProjectionType": projection, **more}}
+
+
+def attributes(*names):
+    return [{"AttributeName": name, "AttributeType": TYPES[name]} for name in names]
+
+
+def count(table, name):
+    return sum(page["Count"] for page in pages(table.scan, IndexName=name, Select="COUNT"))
+
+
+class GlobalIndexes(Case):
+    def indexed(self, *indexes):
+        return self.create("N", AttributeDefinitions=attributes(*TYPES), GlobalSecondaryIndexes=list(indexes))
+
+    def test_an_index_is_sparse_and_follows_updates_and_deletes(self):
+        table = self.indexed(index("by-color", ["color", "weight"]))
+        red = lambda: values([table.query(IndexName="by-color", KeyConditionExpression=RED)], "sk")
+        for sk, more in enumerate([{"weight": 10}, {"weight": -1}, {"weight": 9}, {}]):
+            table.put_item(Item={"pk": "a", "sk": sk, "color": "red", **more})
+        eventually(lambda: red() == [1, 2, 0])
+        table.update_item(Key={"pk": "a", "sk": 0}, AttributeUpdates={"weight": {"Value": -5}})
+        table.update_item(Key={"pk": "a", "sk": 1}, AttributeUpdates={"color": {"Value": "blue"}})
+        table.delete_item(Key={"pk": "a", "sk": 2})
+        table.update_item(Key={"pk": "a", "sk": 3}, AttributeUpdates={"weight": {"Value": 0}})
+        eventually(lambda: red() == [0, 3] and count(table, "by-color") == 3)
+
+    def test_pages_are_exact_among_equal_index_keys(self):
+        table = self.indexed(index("by-color", ["color", "weight"]))
+        with table.batch_writer() as batch:
+            for n in range(20):
+                batch.put_item(Item={"pk": f"p{n}", "sk": n, "color": "red", "weight": n // 5, "odd": n % 2})
+        eventually(lambda: count(table, "by-color") == 20)
+        query = {"IndexName": "by-color", "KeyConditionExpression": RED & Key("weight").between(1, 2)}
+        order = values([table.query(**query)], "sk")
+        self.assertEqual((sorted(order), [sk // 5 for sk in order]), (list(range(5, 15)), [1] * 5 + [2] * 5))
+        found = pages(table.query, **query, Limit=3)
+        self.assertEqual((values(found, "sk"), [page["Count"] for page in found]), (order, [3, 3, 3, 1]))
+        self.assertEqual(found[0]["LastEvaluatedKey"], {name: found[0]["Items"][-1][name] for name in TYPES})
+        self.assertEqual(values(pages(table.query, **query, Limit=3, ScanIndexForward=False), "sk"), order[::-1])
+        odd = pages(table.query, **query, Limit=1, FilterExpression=Attr("odd").eq(1), ProjectionExpression="sk")
+        self.assertEqual(values(odd, "sk"), [sk for sk in order if sk % 2])
+        scans = [pages(table.scan, IndexName="by-color", Limit=7, Segment=n, TotalSegments=2) for n in range(2)]
+        self.assertEqual(sorted(values(scans[0] + scans[1], "sk")), list(range(20)))
+
+    def test_an_index_returns_its_projection(self):
+        include = index("include", ["color"], "INCLUDE", NonKeyAttributes=["note"])
+        table = self.indexed(index("keys", ["color"], "KEYS_ONLY"), include, index("all", ["color", "weight"]))
+        item = {"pk": "a", "sk": 1, "color": "red", "note": "n", "weight": 2, "other": True}
+        table.put_item(Item=item)
+        for name, size in [("keys", 3), ("include", 4), ("all", 6)]:
+            eventually(lambda: count(table, name))
+            self.assertEqual(table.query(IndexName=name, KeyConditionExpression=RED)["Items"], [dict(list(item.items())[:size])])
+        query = {"IndexName": "keys", "KeyConditionExpression": RED}
+        self.fails("ValidationException", "ALL_ATTRIBUTES", table.query, **query, Select="ALL_ATTRIBUTES")
+        self.fails("ValidationException", "Consistent reads are not supported", table.query, **query, ConsistentRead=True)
+        self.fails("ValidationException", "Type mismatch for Index Key", table.put_item, Item={**item, "color": 1})
+        self.fails("ValidationException", "empty string", table.put_item, Item={**item, "color": ""})
+
+    def test_an_index_is_backfilled_during_writes_and_can_be_dropped(self):
+        table = self.create("N")
+        with table.batch_writer() as batch:
+            for n in range(200):
+                # The backfill skips a key of the wrong type.
+                batch.put_item(Item={"pk": f"p{n}", "sk": n, "color": "red" if n else 7})
+        split = forebay("admin", "split", self.dev.node, "--table", table.name, "--at", "p1")
+        self.assertEqual(split.returncode, 0, split.stderr)
+        table.update(AttributeDefinitions=attributes("color", "sk"), GlobalSecondaryIndexUpdates=[{"Create": index("late", ["color", "sk"])}])
+        for n in range(150, 200):
+            table.delete_item(Key={"pk": f"p{n}", "sk": n})
+        indexes = lambda: self.client.describe_table(TableName=table.name)["Table"].get("GlobalSecondaryIndexes")
+        eventually(lambda: indexes()[0]["IndexStatus"] == "ACTIVE")
+        query = {"IndexName": "late", "KeyConditionExpression": RED}
+        eventually(lambda: values(pages(table.query, **query), "sk") == list(range(1, 150)))
+        table.update(GlobalSecondaryIndexUpdates=[{"Delete": {"IndexName": "late"}}])
+        eventually(lambda: not indexes())
+        self.assertFalse([name for name in self.client.list_tables()["TableNames"] if name.startswith("forebay.")])
+
+
+class LocalIndexes(Case):
+    def test_a_consistent_read_sees_every_write_and_fetches_unprojected_attributes(self):
+        local = [index("by-weight", ["pk", "weight"], "KEYS_ONLY")]
+        table = self.create("N", AttributeDefinitions=attributes("pk", "sk", "weight"), LocalSecondaryIndexes=local)
+        query = {"IndexName": "by-weight", "KeyConditionExpression": Key("pk").eq("a"), "ConsistentRead": True}
+        for n in range(10):
+            table.put_item(Item={"pk": "a", "sk": n, "weight": -n, "note": f"n{n}"})
+            self.assertEqual(table.query(**query, Limit=1)["Items"], [{"pk": "a", "sk": n, "weight": -n}])
+        notes = [f"n{n}" for n in reversed(range(10))]
+        self.assertEqual(values(pages(table.query, **query, Limit=4, Select="ALL_ATTRIBUTES"), "note"), notes)
+        self.assertEqual(values([table.query(**query, ProjectionExpression="note")], "note"), notes)
+        table.delete_item(Key={"pk": "a", "sk": 0})
+        self.assertEqual(table.scan(IndexName="by-weight", ConsistentRead=True)["Count"], 9)
