@@ -205,8 +205,15 @@ impl SystemState {
         }
         is_settled &= wanted.is_empty();
         for (name, capacity, derived) in wanted {
-            if self.named(&name).is_none() && !self.is_creating(&name) {
-                self.create_derived(name, capacity, derived);
+            let Some(holder) = self.named(&name).map(|record| record.id) else {
+                if !self.is_creating(&name) {
+                    self.create_derived(name, capacity, derived);
+                }
+                continue;
+            };
+            // `forebay recover` keeps a derived table even if its settings are lost.
+            if self.changeable(holder).is_ok_and(|table| table.settings.derived.is_none()) {
+                self.delete(holder);
             }
         }
         is_settled
