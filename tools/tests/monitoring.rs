@@ -69,11 +69,36 @@ fn node(dir: &Path) -> Node {
     node
 }
 
+/// The metrics of a node whose indexer runs, which it does only once a table has features.
+fn metrics_with_indexer(data: &Path) -> String {
+    let mut dev = command();
+    dev.arg("dev").arg("--data").arg(data).args(["--nodes", "1", "--memory", "64MiB"]);
+    dev.args(["--native", "127.0.0.1:0", "--http", "127.0.0.1:0", "--dynamodb", "127.0.0.1:0"]);
+    dev.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let node = Node::spawn(dev);
+    let at = node.value("dynamodb").trim_start_matches("http://").parse().unwrap();
+    let table = serde_json::json!({
+        "TableName": "shop",
+        "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
+        "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
+        "BillingMode": "PAY_PER_REQUEST",
+        "StreamSpecification": {"StreamEnabled": true, "StreamViewType": "KEYS_ONLY"},
+    });
+    let metrics = || http::get(node.http(), "/metrics").body;
+    assert!(!metrics().contains("forebay_indexer"));
+    wait_for("created", || http::dynamodb(at, "CreateTable", &table).is_some());
+    wait_for("indexing", || metrics().contains("forebay_indexer_lag_milliseconds{table=\"shop\"}"));
+    let text = metrics();
+    node.stop();
+    text
+}
+
 #[test]
 fn every_metric_that_is_asked_for_is_there() {
     let Some(dir) = scratch() else { return };
     let node = node(dir.path());
-    let there = names(&http::get(node.http(), "/metrics").body);
+    let of_indexer = metrics_with_indexer(&dir.path().join("indexed"));
+    let there = names(&(http::get(node.http(), "/metrics").body + &of_indexer));
     let asked = names(&(queries().join("\n") + &generated(&["alerts"])));
     // The job's rules are in a file of this name.
     assert!(asked.len() > 30, "{asked:?}");

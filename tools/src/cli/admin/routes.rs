@@ -103,14 +103,16 @@ pub(super) fn show(name: &str, table: Option<&str>, json: bool) -> Result<(), Fa
 
 /// One line a partition. Keys are shown as they are ordered: by their hash, in hexadecimal digits.
 pub(super) fn render(routes: &[RouteDescription]) -> String {
+    let names = routes.iter().filter_map(|route| route.table.as_ref());
+    let width = names.map(String::len).fold(20, usize::max);
     let mut text = format!(
-        "{:<20} {:<18} {:<18} {:<20} {:>5}  {:<22} {:>10} {:>10}  {}\n",
+        "{:<width$} {:<18} {:<18} {:<20} {:>5}  {:<22} {:>10} {:>10}  {}\n",
         "table", "from", "up to", "group", "epoch", "leader", "items", "size", "split"
     );
     for route in routes {
         let known = |value: Option<String>| value.unwrap_or_else(|| "?".to_owned());
         text.push_str(&format!(
-            "{:<20} {:<18} {:<18} {:<20} {:>5}  {:<22} {:>10} {:>10}  {}\n",
+            "{:<width$} {:<18} {:<18} {:<20} {:>5}  {:<22} {:>10} {:>10}  {}\n",
             route.table.as_deref().unwrap_or("(system)"),
             if route.first.is_empty() { "the first key" } else { &route.first },
             route.end.as_deref().unwrap_or("the last key"),

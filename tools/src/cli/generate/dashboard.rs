@@ -230,9 +230,9 @@ const PANELS: &[Panel] = &[
         ],
     },
     Panel {
-        title: "Index and stream lag",
+        title: "Tables whose indexes or stream lag",
         unit: "ms",
-        lines: &[("{{table}}", "max by (table) (forebay_indexer_lag_milliseconds@)")],
+        lines: &[("{{table}}", "max by (table) (forebay_indexer_lag_milliseconds@) > 0")],
     },
     Panel {
         title: "Archive lag",
