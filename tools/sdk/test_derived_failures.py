@@ -1,6 +1,8 @@
 """An index and a stream stay equal to their table while nodes are killed, partitions split, and a node is drained."""
 
 import itertools
+import json
+import pathlib
 import random
 import threading
 import time
@@ -82,15 +84,14 @@ class DerivedFailures(unittest.TestCase):
         self.addCleanup(ledger.end)
 
         def split():
-            cluster.admin("split", "--table", "ledger", "--cluster", nodes[0].ready["native"])
+            cluster.admin("split", "--table", "ledger", nodes[0].ready["native"])
 
         def restart(node):
-            with open(node.file) as file:
-                text = file.read()
-            with open(node.file, "w") as file:
-                for port in ["native", "peer"]:
-                    text = text.replace(f'{port} = "127.0.0.1:0"', f'{port} = "{node.ready[port].split(",")[0]}"')
-                file.write(text)
+            listed = json.loads(cluster.admin("nodes", node.ready["native"], "--json"))
+            own = next(it for it in listed if it["native"][0] == node.ready["native"])
+            file = pathlib.Path(node.file)
+            for port in ["native", "peer"]:
+                file.write_text(file.read_text().replace(f'{port} = "127.0.0.1:0"', f'{port} = "{own[port][0]}"'))
             node.kill()
             ledger.await_more()
             node.start()
