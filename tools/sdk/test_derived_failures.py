@@ -10,7 +10,7 @@ import unittest
 
 import boto3
 from botocore.exceptions import BotoCoreError, ClientError
-from support import ONCE, PATIENT, definition, forebay
+from support import ONCE, PATIENT, Dev, definition, forebay
 from test_production import Cluster, eventually
 
 INDEX = {
@@ -135,3 +135,20 @@ class DerivedFailures(unittest.TestCase):
             return is_whole and [items[key] for key in sorted(items)] == scan(client, ConsistentRead=True)
 
         eventually(replays_to_the_table)
+
+    def test_a_recovered_node_rebuilds_its_indexes(self):
+        dev = Dev("--nodes", "1")
+        self.addCleanup(dev.remove)
+        table = definition("ledger", GlobalSecondaryIndexes=[INDEX])
+        table["AttributeDefinitions"].append({"AttributeName": "owner", "AttributeType": "S"})
+        dev.client.create_table(**table)
+        items = [{"pk": {"S": f"key-{number:02}"}, "owner": {"S": "ada"}, "serial": {"N": str(number)}} for number in range(40)]
+        for item in items:
+            dev.client.put_item(TableName="ledger", Item=item)
+        dev.kill()
+        recovered = forebay("recover", "--yes", f"{dev.directory}/data")
+        self.assertEqual(recovered.returncode, 0, recovered.stderr)
+        dev.start()
+        dev.client.delete_item(TableName="ledger", Key={"pk": items.pop()["pk"]})
+        eventually(lambda: "rebuilding the index by-owner" in dev.log())
+        eventually(lambda: scan(dev.client, IndexName="by-owner") == items)

@@ -155,7 +155,7 @@ impl Queue {
             Queue::new(group, Place { time_micros, ..Place::default() }, state, config.clone());
         let shard = Some((stream, ShardId { opened_micros: shard_micros, group: parent }));
         let record =
-            queue.reconfigure(config, epoch, (Some((parent, position)), shard), now_micros, to);
+            queue.reconfigure(config, epoch, Some((parent, position)), shard, now_micros, to);
         (queue, record)
     }
 
@@ -314,7 +314,7 @@ impl Queue {
         to: &'a mut Vec<u8>,
     ) -> Record<'a> {
         let shard = self.state.shard.map(|shard| (shard.stream, shard.id));
-        self.reconfigure(config, epoch, (None, shard), now_micros, to)
+        self.reconfigure(config, epoch, None, shard, now_micros, to)
     }
 
     /// `earlier` is the stream and the shard that have the last changes of the partition's keys.
@@ -322,7 +322,8 @@ impl Queue {
         &self,
         config: &Config,
         epoch: u64,
-        (after, earlier): (Option<(u64, u64)>, Option<(u64, ShardId)>),
+        after: Option<(u64, u64)>,
+        earlier: Option<(u64, ShardId)>,
         now_micros: u64,
         to: &'a mut Vec<u8>,
     ) -> Record<'a> {

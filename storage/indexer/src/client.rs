@@ -31,6 +31,9 @@ pub(crate) type Result<T> = std::result::Result<T, ClusterError>;
 /// Encoded keys and values.
 pub(crate) type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
+/// By table and first key, which a split leaves unchanged.
+type Routes = BTreeMap<(u64, Vec<u8>), Rc<Partition>>;
+
 /// A row that was read. An absent one has an empty value.
 pub(crate) struct Fetched {
     pub(crate) value: Vec<u8>,
@@ -43,8 +46,7 @@ pub(crate) struct Fetched {
 pub(crate) struct Client {
     pub(crate) cluster: Rc<dyn Cluster>,
     pub(crate) runtime: Rc<dyn Runtime>,
-    /// By table and first key, which a split leaves unchanged.
-    routes: RefCell<BTreeMap<(u64, Vec<u8>), Rc<Partition>>>,
+    routes: RefCell<Routes>,
 }
 
 impl Client {

@@ -92,14 +92,23 @@ enum Job {
     Sweep(u64),
 }
 
+/// A partition's next slice to sweep.
+#[derive(Clone, Default, PartialEq)]
+struct Sweep {
+    due: Duration,
+    after: Vec<u8>,
+    /// Those before it in this sweep.
+    slices: u32,
+}
+
 #[derive(Default)]
 struct State {
     /// By group.
     partitions: BTreeMap<u64, Rc<Partition>>,
     /// Groups that may have undelivered records.
     stirred: BTreeSet<u64>,
-    /// When each partition's next sweep is due, and the key after which it starts.
-    sweeps: BTreeMap<u64, (Duration, Vec<u8>)>,
+    /// By group.
+    sweeps: BTreeMap<u64, Sweep>,
     /// By table name; only the counters.
     counts: BTreeMap<String, TableStats>,
     errors: BTreeMap<Job, String>,
@@ -186,11 +195,9 @@ impl Pump {
         let busy = running.iter().filter(|job| matches!(job, Job::Backfill(_))).count();
         due.extend(backfills.take(SCANS_MAX - busy));
 
-        let sweeps = state
-            .sweeps
-            .iter()
-            .filter(|(group, (at, _))| *at <= now && !running.contains(&Job::Sweep(**group)));
-        let mut sweeps: Vec<_> = sweeps.map(|(group, (at, _))| (*at, Job::Sweep(*group))).collect();
+        let sweeps = state.sweeps.iter().map(|(group, sweep)| (sweep.due, Job::Sweep(*group)));
+        let mut sweeps: Vec<_> =
+            sweeps.filter(|(due, job)| *due <= now && !running.contains(job)).collect();
         sweeps.sort_unstable();
         let busy = running.iter().filter(|job| matches!(job, Job::Sweep(_))).count();
         due.extend(sweeps.into_iter().map(|(_, job)| job).take(SCANS_MAX - busy));
@@ -249,7 +256,9 @@ impl Pump {
             Some(_) => Some(now + self.options.purge_pause),
         };
         match first_sweep {
-            Some(at) => _ = state.sweeps.entry(partition.group).or_insert((at, Vec::new())),
+            Some(due) => {
+                _ = state.sweeps.entry(partition.group).or_insert(Sweep { due, ..Sweep::default() })
+            }
             None => _ = state.sweeps.remove(&partition.group),
         }
         state.partitions.insert(partition.group, Rc::clone(&partition));
@@ -328,7 +337,10 @@ impl Pump {
     async fn apply(&self, partition: &Partition, records: &[Record<'_>]) -> Result<()> {
         let Some(config) = partition.base() else { return Ok(()) };
         for (parent, position) in records.iter().filter_map(|record| rows::note_of(record).after) {
-            let is_parent = |it: &Partition| it.group == parent;
+            // A deposed leader that does not know of the split does not know the backlog either.
+            let is_parent = |it: &Partition| {
+                it.group == parent && it.end.as_ref().is_some_and(|end| *end <= partition.first)
+            };
             let found =
                 self.client.survey(&[partition.table], |found| found.iter().any(is_parent)).await;
             let mut statuses =
@@ -397,28 +409,33 @@ impl Pump {
     /// Sweeps one slice, so that large partitions take turns with small ones.
     async fn sweep(&self, group: u64) -> Result<()> {
         let (partition, runtime) = (self.partition(group)?, &*self.client.runtime);
-        let after = self.state.borrow().sweeps.get(&group).ok_or(ClusterError::Stale)?.1.clone();
-        let request =
-            PartitionRequest::Sweep { after: after.clone(), now_micros: self.common_time().await? };
+        let sweep = self.state.borrow().sweeps.get(&group).ok_or(ClusterError::Stale)?.clone();
+        let request = PartitionRequest::Sweep {
+            after: sweep.after.clone(),
+            now_micros: self.common_time().await?,
+        };
         let (reply, _) = self.client.ask(&partition, request).await?;
         let is_base = partition.base().is_some();
         if is_base {
             self.state.borrow_mut().counts_of(&partition).expired_items += reply.count;
         }
-        if reply.next.is_some() {
-            self.sweep_throttle.pay(runtime, SLICE_BYTES).await;
-        }
-        let pause = match (&reply.next, is_base) {
-            (Some(_), _) => Duration::ZERO,
-            // More than a slice is not read again and again.
-            (None, true) if !after.is_empty() => self.options.ttl_pause * 30,
-            (None, true) => self.options.ttl_pause,
-            (None, false) => self.options.purge_pause,
+        let pause = match is_base {
+            true => self.options.ttl_pause * (sweep.slices / 8).clamp(1, 600),
+            false => self.options.purge_pause,
         };
-        if let Some(sweep) =
-            self.state.borrow_mut().sweeps.get_mut(&group).filter(|(_, from)| *from == after)
+        // The last slice, which is all of a small partition, is mostly short.
+        self.sweep_throttle
+            .pay(runtime, if reply.next.is_some() { SLICE_BYTES } else { SLICE_BYTES / 8 })
+            .await;
+        let next = match reply.next {
+            Some(after) => Sweep { due: runtime.elapsed(), after, slices: sweep.slices + 1 },
+            None => Sweep { due: runtime.elapsed() + pause, ..Sweep::default() },
+        };
+        // A new configuration may have begun the sweep anew.
+        if let Some(known) =
+            self.state.borrow_mut().sweeps.get_mut(&group).filter(|it| **it == sweep)
         {
-            *sweep = (runtime.elapsed() + pause, reply.next.unwrap_or_default());
+            *known = next;
         }
         Ok(())
     }
