@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from .model import DATA_TABLES, Difference, Json, Observation, Request
+from .model import DEFINITIONS, Difference, Json, Observation, Request
 from .observe import OK, observe, state
 from .servers import Server
 
@@ -13,8 +13,8 @@ class Comparison:
         self.oracles = oracles
         self.servers = [forebay, *oracles]
         for server in self.servers:
-            for table in DATA_TABLES.values():
-                require(server, "CreateTable", table.definition())
+            for definition in DEFINITIONS.values():
+                require(server, "CreateTable", definition)
 
     def run(self, request: Request) -> list[Observation]:
         """Forebay's observation, then the oracles'."""
@@ -35,7 +35,7 @@ class Comparison:
 
     def equalize(self, table: str, states: list[Any]) -> None:
         """Lets the next request begin from equal tables."""
-        if table not in DATA_TABLES:
+        if table not in DEFINITIONS:
             for server in self.servers:
                 drop(server, table)
             return
@@ -43,7 +43,7 @@ class Comparison:
             if found != states[0]:
                 # An oracle may hold an item whose key it rejects in DeleteItem.
                 drop(oracle, table)
-                require(oracle, "CreateTable", DATA_TABLES[table].definition())
+                require(oracle, "CreateTable", DEFINITIONS[table])
                 for item in states[0]:
                     require(oracle, "PutItem", {"TableName": table, "Item": item})
 

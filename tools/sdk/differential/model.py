@@ -48,6 +48,28 @@ DATA_TABLES = {
     table.name: table
     for table in [Table("simple", "S"), Table("numbers", "S", "N"), Table("strings", "N", "S"), Table("bytes", "B", "B")]
 }
+
+
+def index(name: str, keys: list[str], projection: Json) -> Json:
+    schema = [{"AttributeName": key, "KeyType": role} for key, role in zip(keys, ["HASH", "RANGE"])]
+    return {"IndexName": name, "KeySchema": schema, "Projection": projection}
+
+
+# The keys of this table's indexes. Its own keys are `pk` and `id`.
+INDEXED = Table("indexed", "S", "N")
+# CreateTable's parameters for every table that holds items.
+DEFINITIONS = {name: table.definition() for name, table in DATA_TABLES.items()} | {
+    INDEXED.name: INDEXED.definition()
+    | {
+        "KeySchema": index("", ["pk", "id"], {})["KeySchema"],
+        "AttributeDefinitions": [*INDEXED.definition()["AttributeDefinitions"], {"AttributeName": "id", "AttributeType": "N"}],
+        "GlobalSecondaryIndexes": [
+            index("all", ["pk", "sk"], {"ProjectionType": "ALL"}),
+            index("include", ["pk", "sk"], {"ProjectionType": "INCLUDE", "NonKeyAttributes": ["s", "m"]}),
+        ],
+        "LocalSecondaryIndexes": [index("local", ["pk", "sk"], {"ProjectionType": "KEYS_ONLY"})],
+    }
+}
 # Requests create, change and delete these tables, which hold no items.
 SCRATCH_TABLES = ["scratch-a", "scratch.b"]
 

@@ -3,16 +3,16 @@
 import json
 from typing import Any
 
-from .model import DATA_TABLES, Json, Observation, Request, Response, arn
+from .model import DEFINITIONS, Json, Observation, Request, Response, arn
 from .servers import Server
 
 OK = "200"
 # No table of a run has as many items; a server that returns more pages is in a loop.
 PAGES_MAX = 50
 # Members whose value differs from server to server. Only their presence is compared.
-VARIABLE = {"CreationDateTime", "TableId", "Address", "TableSizeBytes"}
+VARIABLE = {"CreationDateTime", "TableId", "Address", "TableSizeBytes", "IndexSizeBytes", "LatestStreamArn", "LatestStreamLabel"}
 # Lists whose order has no meaning.
-UNORDERED = {"SS", "NS", "BS", "Tags", "AttributeDefinitions", "ConsumedCapacity"}
+UNORDERED = {"SS", "NS", "BS", "Tags", "AttributeDefinitions", "ConsumedCapacity", "GlobalSecondaryIndexes"}
 
 
 def observe(server: Server, request: Request) -> Observation:
@@ -86,7 +86,7 @@ def ordered(elements: list[Any]) -> list[Any]:
 
 def state(server: Server, table: str) -> Any:
     """The items of a data table. Of a scratch table, its settings and tags; None if it does not exist."""
-    if table in DATA_TABLES:
+    if table in DEFINITIONS:
         return ordered(server.call("Scan", {"TableName": table, "ConsistentRead": True}).body["Items"])
     description = server.call("DescribeTable", {"TableName": table}).body.get("Table")
     return description and {
@@ -95,5 +95,8 @@ def state(server: Server, table: str) -> Any:
         "units": [description.get("ProvisionedThroughput", {}).get(f"{kind}CapacityUnits", 0) for kind in ["Read", "Write"]],
         "class": description.get("TableClassSummary", {}).get("TableClass", "STANDARD"),
         "is_protected": description.get("DeletionProtectionEnabled", False),
+        "indexes": sorted(it["IndexName"] for kind in ["Global", "Local"] for it in description.get(f"{kind}SecondaryIndexes", [])),
+        "stream": description.get("StreamSpecification", {}).get("StreamViewType"),
+        "ttl": server.call("DescribeTimeToLive", {"TableName": table}).body["TimeToLiveDescription"].get("AttributeName"),
         "tags": ordered(server.call("ListTagsOfResource", {"ResourceArn": arn(table)}).body.get("Tags", [])),
     }

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .model import Difference
+from .model import INDEXED, Difference
 
 ONE_ERROR = "1 validation error detected: "
 CONDITION_FAILED = "400 ConditionalCheckFailedException"
@@ -134,6 +134,16 @@ def not_contains(difference: Difference) -> bool:
     return difference.forebay["outcome"] == CONDITION_FAILED and difference.aspect == "outcome"
 
 
+def fetches_from_the_table(difference: Difference) -> bool:
+    """Whether a read of the local index names attributes, and the oracles return only its keys."""
+    if difference.request.body.get("IndexName") != "local" or difference.aspect not in ("Items", "Count"):
+        return False
+    if difference.aspect == "Count" or difference.forebay["Count"] != difference.oracles[0]["Count"]:
+        return request_has(difference, '"(FilterExpression|QueryFilter|ScanFilter)"')
+    items = [item for page in difference.theirs for item in (page if isinstance(page, list) else [page])]
+    return request_has(difference, "Projection|AttributesToGet|ALL_ATTR") and all(set(item) <= {"pk", "sk", "id"} for item in items)
+
+
 def without_layer_wording(message: str) -> str:
     """What is left of a message without the details in which DynamoDB's two validation layers differ."""
     message = message.removeprefix(ONE_ERROR)
@@ -192,6 +202,24 @@ REASONS = [
             and re.match("invalid type: .*, expected (an AttributeValue|a string) ", our_message(it))
             and re.match("Supplied AttributeValue is empty|The provided starting key is invalid", their_message(it))
         ),
+    ),
+    Reason("A local index fetches attributes that it does not project (developer guide)", fetches_from_the_table),
+    Reason(
+        "The capacity that Forebay reports for a write omits the indexes, and a local index is read as whole items (dynamodb.md)",
+        lambda it: (
+            it.aspect == "ConsumedCapacity"
+            and it.request.body["TableName"] == INDEXED.name
+            and (it.request.writes or it.request.body.get("IndexName") == "local")
+        ),
+    ),
+    missed("a global index projects the requested attributes (developer guide)", "Global secondary index .* does not project"),
+    missed("an enabled stream has a view type (developer guide)", "StreamViewType must be specified"),
+    missed("UpdateTimeToLive changes the setting (API reference)", "TimeToLive is (already|active on a different)"),
+    missed("UpdateTable enables only a disabled stream, and the reverse (API reference)", "no stream to disable|has an enabled stream"),
+    missed("a provisioned table's global index has a throughput (API reference)", "must be specified for index"),
+    Reason(
+        "Several indexes have the invalid key, and Forebay names another of them",
+        lambda it: it.aspect == "message" and len({re.sub(r"IndexName: \w+", "", text) for text in (it.ours, it.theirs)}) == 1,
     ),
     missed("a condition's first operand differs from the others (DynamoDB Local)", "The first operand must be distinct"),
     missed(

@@ -1,7 +1,7 @@
 """Requests about tables, their tags and the account."""
 
 from .dice import Dice
-from .model import DATA_TABLES, SCRATCH_TABLES, Json, Request, Table, arn
+from .model import DATA_TABLES, SCRATCH_TABLES, Json, Request, Table, arn, index
 
 TAG_KEYS = ["a", "b", "Cost center", "é"]
 
@@ -28,6 +28,26 @@ def tags(dice: Dice) -> Json:
     return {"Tags": [{"Key": key, "Value": dice.choice(["", "v", "w"])} for key in keys]}
 
 
+def stream(dice: Dice) -> Json:
+    views = ["KEYS_ONLY", "NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES"]
+    view = {} if dice.fault(0.1) else {"StreamViewType": dice.choice(views)}
+    return dice.optional(0.2, StreamSpecification=[{"StreamEnabled": True} | view, {"StreamEnabled": False}])
+
+
+def add_index(dice: Dice, body: Json) -> None:
+    is_local = (len(body["KeySchema"]) == 2 and dice.chance(0.5)) or dice.fault(0.05)
+    keys = ["pk", "other"] if is_local != dice.fault(0.05) else dice.choice([["other"], ["other", "pk"]])
+    projection: Json = {"ProjectionType": dice.choice(["ALL", "KEYS_ONLY", "INCLUDE"])}
+    if (projection["ProjectionType"] == "INCLUDE") != dice.fault(0.1):
+        projection["NonKeyAttributes"] = ["a"]
+    declared = index("second", keys, projection)
+    if not is_local and ("ProvisionedThroughput" in body) != dice.fault(0.1):
+        declared |= throughput(dice)
+    if not dice.fault(0.05):
+        body["AttributeDefinitions"].append({"AttributeName": "other", "AttributeType": dice.choice("SNB")})
+    body["LocalSecondaryIndexes" if is_local else "GlobalSecondaryIndexes"] = [declared] * (2 if dice.fault(0.05) else 1)
+
+
 def create_table(dice: Dice) -> Request:
     name = dice.choice(SCRATCH_TABLES)
     body = Table(name, dice.choice("SNB"), dice.choice([None, *"SNB"])).definition()
@@ -40,12 +60,22 @@ def create_table(dice: Dice) -> Request:
             lambda: definitions.append({"AttributeName": dice.choice(["pk", "other"]), "AttributeType": "S"}),
             lambda: definitions[0].update(AttributeName="other"),
         )
-    return Request("CreateTable", body | billing(dice) | settings(dice) | (tags(dice) if dice.chance(0.3) else {}), (name,))
+    body |= billing(dice) | settings(dice) | stream(dice)
+    if dice.chance(0.4):
+        add_index(dice, body)
+    return Request("CreateTable", body | (tags(dice) if dice.chance(0.3) else {}), (name,))
 
 
 def update_table(dice: Dice) -> Request:
     name = dice.choice(SCRATCH_TABLES)
-    return Request("UpdateTable", {"TableName": name} | (billing(dice) if dice.chance(0.6) else {}) | settings(dice), (name,))
+    changes = stream(dice) or (billing(dice) if dice.chance(0.6) else {}) | settings(dice)
+    return Request("UpdateTable", {"TableName": name} | changes, (name,))
+
+
+def update_time_to_live(dice: Dice) -> Request:
+    name = dice.choice(SCRATCH_TABLES)
+    specification = {"Enabled": dice.chance(0.6), "AttributeName": dice.choice(["expires", "expires", "ttl"])}
+    return Request("UpdateTimeToLive", {"TableName": name, "TimeToLiveSpecification": specification}, (name,))
 
 
 def delete_table(dice: Dice) -> Request:
@@ -83,7 +113,8 @@ def tag_operation(dice: Dice) -> Request:
 GENERATORS = {
     create_table: 15,
     update_table: 12,
-    delete_table: 4,
+    update_time_to_live: 5,
+    delete_table: 8,
     describe_table: 15,
     list_tables: 6,
     describe_account: 2,
