@@ -5,6 +5,7 @@ use forebay_core::derived::stream_table_name;
 use forebay_core::expression::SortKeyCondition;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyRef;
+use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
 use serde_json::json;
 
 use super::stream_iterator::trimmed;
@@ -125,8 +126,13 @@ impl Operation for GetRecords {
         let mut next = ShardIterator { issued_micros: context.now_micros, ..self.iterator.clone() };
         // The end of a shard expires like its records.
         let mut is_over = next.closed_micros.is_some_and(|closed| closed < horizon_micros);
-        let mut records = Vec::new();
+        let (mut records, mut page_bytes) = (Vec::new(), 0);
         for row in rows.payloads {
+            // A native page includes the row that exceeds its budget.
+            page_bytes += row.len();
+            if page_bytes > PAGE_ITEM_BYTES_MAX && !records.is_empty() {
+                break;
+            }
             match Entry::parse(row).ok_or_else(unreadable)? {
                 Entry::End => is_over = true,
                 Entry::Record(record) if record.time_micros < horizon_micros => {

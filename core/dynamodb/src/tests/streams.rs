@@ -253,6 +253,20 @@ fn every_iterator_type_reads_from_its_position_to_the_end_of_a_closed_shard() {
 }
 
 #[test]
+fn a_page_ends_before_the_record_that_exceeds_one_megabyte() {
+    let mut world = World::new();
+    let large = Item::new().with("v", "x".repeat(400_000).as_str()).to_bytes().unwrap();
+    for row in world.rows.values_mut() {
+        if let Some(Entry::Record(record)) = Entry::parse(row) {
+            *row = Entry::Record(Record { new: Some(&large), ..record }).to_bytes();
+        }
+    }
+    let start = world.iterator("TRIM_HORIZON", &Value::Null);
+    assert_eq!(world.call("GetRecords", &start)["Records"].as_array().unwrap().len(), 2);
+    assert_eq!(world.read(start).len(), 4);
+}
+
+#[test]
 fn iterators_records_shards_and_disabled_streams_expire() {
     let mut world = World::new();
     let start = world.iterator("TRIM_HORIZON", &Value::Null);
