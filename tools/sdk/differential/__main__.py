@@ -6,14 +6,14 @@ import random
 import sys
 from contextlib import ExitStack
 
-from . import indexes, items, tables
+from . import items, tables
 from .compare import Comparison
 from .dice import Dice
 from .model import Request
 from .report import Report
 from .servers import Ministack, start_dynoxide, start_forebay
 
-GENERATORS = items.GENERATORS | indexes.GENERATORS | tables.GENERATORS
+GENERATORS = items.GENERATORS | tables.GENERATORS
 
 
 def generate(dice: Dice) -> Request:

@@ -2,9 +2,10 @@
 
 from typing import Any
 
-from .model import DEFINITIONS, Difference, Json, Observation, Request
-from .observe import OK, observe, state
-from .servers import Server
+from .model import DATA_TABLES, Difference, Observation, Request
+from .observe import OK, index_items, observe, state
+from .servers import Server, require
+from .streams import StreamReader
 
 
 class Comparison:
@@ -12,9 +13,19 @@ class Comparison:
         self.forebay = forebay
         self.oracles = oracles
         self.servers = [forebay, *oracles]
+        # By the names of server and table.
+        self.streams: dict[tuple[str, str], StreamReader] = {}
         for server in self.servers:
-            for definition in DEFINITIONS.values():
-                require(server, "CreateTable", definition)
+            for table in DATA_TABLES:
+                self.create(server, table, [])
+
+    def create(self, server: Server, table: str, items: list[Any]) -> None:
+        require(server, "CreateTable", DATA_TABLES[table].definition())
+        for item in items:
+            require(server, "PutItem", {"TableName": table, "Item": item})
+        if DATA_TABLES[table].stream_view:
+            reader = self.streams[server.name, table] = StreamReader(server, table)
+            reader.new_records()
 
     def run(self, request: Request) -> list[Observation]:
         """Forebay's observation, then the oracles'."""
@@ -29,13 +40,25 @@ class Comparison:
             states = [state(server, table) for server in self.servers]
             for observation, found in zip(observations, states):
                 observation.setdefault("state", []).append(found)
-            if any(found != states[0] for found in states):
+            is_equal = all(found == states[0] for found in states)
+            if table in DATA_TABLES:
+                for server, observation in zip(self.servers, observations):
+                    effects = self.effects(server, table)
+                    observation |= effects if is_equal else {}
+            if not is_equal:
                 self.equalize(table, states)
         return observations
 
+    def effects(self, server: Server, table: str) -> Observation:
+        """The indexes and the new stream records. In `forebay dev`, reading an index also waits for the stream."""
+        effects: Observation = {f"index {name} of {table}": items for name, items in index_items(server, table).items()}
+        if reader := self.streams.get((server.name, table)):
+            effects[f"stream of {table}"] = reader.new_records()
+        return effects
+
     def equalize(self, table: str, states: list[Any]) -> None:
         """Lets the next request begin from equal tables."""
-        if table not in DEFINITIONS:
+        if table not in DATA_TABLES:
             for server in self.servers:
                 drop(server, table)
             return
@@ -43,9 +66,7 @@ class Comparison:
             if found != states[0]:
                 # An oracle may hold an item whose key it rejects in DeleteItem.
                 drop(oracle, table)
-                require(oracle, "CreateTable", DEFINITIONS[table])
-                for item in states[0]:
-                    require(oracle, "PutItem", {"TableName": table, "Item": item})
+                self.create(oracle, table, states[0])
 
 
 def differences(request: Request, forebay: Observation, oracles: list[Observation]) -> list[Difference]:
@@ -61,12 +82,6 @@ def differences(request: Request, forebay: Observation, oracles: list[Observatio
 
 def agree(observations: list[Observation], aspect: str) -> bool:
     return all(observation.get(aspect) == observations[0].get(aspect) for observation in observations)
-
-
-def require(server: Server, operation: str, body: Json) -> None:
-    response = server.call(operation, body)
-    if response.status != 200:
-        raise RuntimeError(f"{server.name} rejects {operation} {body}: {response.body}")
 
 
 def drop(server: Server, table: str) -> None:

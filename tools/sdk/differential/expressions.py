@@ -4,7 +4,7 @@ import re
 
 from . import values
 from .dice import Dice
-from .model import Json, Table
+from .model import Json, Keyed
 from .values import ATTRIBUTES
 
 NESTED_PATHS = {
@@ -26,7 +26,7 @@ COMPARATORS = ["=", "<>", "<", "<=", ">", ">="]
 class Expressions:
     """Writes the expressions of one request, and collects their placeholders."""
 
-    def __init__(self, dice: Dice, table: Table) -> None:
+    def __init__(self, dice: Dice, table: Keyed) -> None:
         self.dice = dice
         self.table = table
         self.names: dict[str, str] = {}
@@ -150,16 +150,17 @@ class Expressions:
         def key(name: str) -> str:
             return self.placeholder(values.key_value(dice, self.table, name))
 
-        partition = f"{self.spelled('pk')} {dice.choice(COMPARATORS) if dice.fault(0.02) else '='} {key('pk')}"
+        pk, sk = self.table.partition_key, self.table.sort_key
+        partition = f"{self.spelled(pk)} {dice.choice(COMPARATORS) if dice.fault(0.02) else '='} {key(pk)}"
         if dice.fault(0.04):
             return f"{partition} {dice.choice(['AND', 'OR'])} {self.predicate()}"
-        if not self.table.sort_type or dice.chance(0.3):
+        if not sk or dice.chance(0.3):
             return partition
         sort = dice.one(
-            lambda: f"{self.spelled('sk')} {dice.choice(COMPARATORS)} {key('sk')}",
-            lambda: f"{key('sk')} {dice.choice(COMPARATORS)} sk",
-            lambda: f"sk {self.between([values.key_value(dice, self.table, 'sk') for _ in range(2)])}",
-            lambda: f"begins_with(sk, {key('sk')})" if self.table.sort_type != "N" or dice.fault(0.3) else f"sk = {key('sk')}",
+            lambda: f"{self.spelled(sk)} {dice.choice(COMPARATORS)} {key(sk)}",
+            lambda: f"{key(sk)} {dice.choice(COMPARATORS)} {sk}",
+            lambda: f"{sk} {self.between([values.key_value(dice, self.table, sk) for _ in range(2)])}",
+            lambda: f"begins_with({sk}, {key(sk)})" if self.table.key_types[sk] != "N" or dice.fault(0.3) else f"{sk} = {key(sk)}",
         )
         return dice.choice(["{0} AND {1}", "{0} AND {1}", "{1} and {0}", "({0}) AND ({1})"]).format(partition, sort)
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from . import legacy, values
 from .dice import Dice
 from .expressions import Expressions
-from .model import DATA_TABLES, Json, Request, Table, arn
+from .model import DATA_TABLES, Index, Json, Keyed, Request, Table, arn
 
 
 def data_table(dice: Dice) -> Table:
@@ -26,7 +26,7 @@ def capacity(dice: Dice) -> Json:
     return dice.optional(0.3, ReturnConsumedCapacity=["TOTAL", "INDEXES", "NONE"])
 
 
-def clauses(dice: Dice, table: Table, **probabilities: float) -> Json:
+def clauses(dice: Dice, table: Keyed, **probabilities: float) -> Json:
     """Each of these clauses with its probability: all as expressions, or all as legacy parameters."""
     writer = Expressions(dice, table)
     forms: dict[str, tuple[str, Callable[[], str], Callable[[], Json]]] = {
@@ -89,12 +89,22 @@ def get_item(dice: Dice) -> Request:
     )
 
 
-def page_options(dice: Dice, table: Table, body: Json) -> Json:
+def index_of(dice: Dice, table: Table) -> Index | None:
+    return dice.choice(table.indexes) if table.indexes and dice.chance(0.9) else None
+
+
+def page_options(dice: Dice, table: Table, index: Index | None, body: Json) -> Json:
     has_projection = "ProjectionExpression" in body or "AttributesToGet" in body
     selections = ["SPECIFIC_ATTRIBUTES"] if has_projection else ["COUNT", "ALL_ATTRIBUTES"]
-    options = dice.optional(0.2, Select=selections) | dice.optional(0.3, Limit=[1, 2, 3, 4, 100]) | read_options(dice)
+    if index and not has_projection:
+        selections.append("ALL_PROJECTED_ATTRIBUTES")
+    options = dice.optional(0.2, Select=selections) | dice.optional(0.3, Limit=[1, 2, 3, 4, 100])
+    if not index or index.is_local or dice.fault(0.05):
+        options |= read_options(dice)
+    if index:
+        options["IndexName"] = index.name
     if dice.chance(0.1):
-        options["ExclusiveStartKey"] = values.key(dice, table)
+        options["ExclusiveStartKey"] = values.key(dice, table) | (values.key(dice, index) if index else {})
     if dice.fault(0.03):
         options["Select"] = dice.choice(["COUNT", "ALL_ATTRIBUTES", "SPECIFIC_ATTRIBUTES", "ALL_PROJECTED_ATTRIBUTES"])
     if dice.fault(0.01):
@@ -104,14 +114,16 @@ def page_options(dice: Dice, table: Table, body: Json) -> Json:
 
 def query(dice: Dice) -> Request:
     table = data_table(dice)
-    body = common(dice, table) | clauses(dice, table, key=1, query_filter=0.4, projection=0.3)
-    return Request("Query", body | page_options(dice, table, body) | dice.optional(0.5, ScanIndexForward=[True, False]))
+    index = index_of(dice, table)
+    body = common(dice, table) | clauses(dice, index or table, key=1, query_filter=0.4, projection=0.3)
+    return Request("Query", body | page_options(dice, table, index, body) | dice.optional(0.5, ScanIndexForward=[True, False]))
 
 
 def scan(dice: Dice) -> Request:
     table = data_table(dice)
+    index = index_of(dice, table)
     body = common(dice, table) | clauses(dice, table, scan_filter=0.85, projection=0.3)
-    body |= page_options(dice, table, body)
+    body |= page_options(dice, table, index, body)
     # Which segment a key belongs to is each server's own choice.
     if "ExclusiveStartKey" not in body and dice.chance(0.1):
         segments = dice.randint(1, 3)

@@ -2,7 +2,7 @@
 
 from . import values
 from .dice import Dice
-from .model import Json, Table
+from .model import Json, Keyed
 from .values import ATTRIBUTES
 
 KEY_OPERATORS = ["EQ", "LE", "LT", "GE", "GT", "BEGINS_WITH", "BETWEEN"]
@@ -51,13 +51,15 @@ def condition(dice: Dice, parameter: str) -> Json:
     return {parameter: tests} | dice.optional(0.7 * may_join, ConditionalOperator=["AND", "OR"])
 
 
-def key_conditions(dice: Dice, table: Table) -> Json:
+def key_conditions(dice: Dice, table: Keyed) -> Json:
     def test(name: str, operators: list[str]) -> Json:
         operator = dice.choice(OPERATORS if dice.fault(0.05) else operators)
         operands = [values.key_value(dice, table, name) for _ in range(operand_count(dice, operator))]
         return {name: test_of(dice, operator, operands)}
 
-    tests = test("pk", ["EQ"]) | (test("sk", KEY_OPERATORS) if table.sort_type and dice.chance(0.7) else {})
+    tests = test(table.partition_key, ["EQ"])
+    if table.sort_key and dice.chance(0.7):
+        tests |= test(table.sort_key, KEY_OPERATORS)
     return {"KeyConditions": tests | ({"s": comparison(dice, "s")} if dice.fault(0.03) else {})}
 
 

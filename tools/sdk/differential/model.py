@@ -8,6 +8,9 @@ Json = dict[str, Any]
 # What a server did with a request, by aspect: "outcome", "message", "state", and each member of the response.
 Observation = dict[str, Any]
 
+# What an index with the projection type INCLUDE holds beside the keys.
+INCLUDED = ("m", "x")
+
 
 @dataclass(frozen=True)
 class Request:
@@ -24,54 +27,102 @@ class Response:
 
 
 @dataclass(frozen=True)
-class Table:
-    """A table that exists throughout a run. Its keys are `pk` and, with a `sort_type`, `sk`."""
+class Keyed:
+    """A table or an index."""
 
     name: str
-    partition_type: str
-    sort_type: str | None = None
+    # The type of each key attribute, the partition key first.
+    key_types: dict[str, str]
 
     @property
-    def key_types(self) -> dict[str, str]:
-        return {"pk": self.partition_type} | ({"sk": self.sort_type} if self.sort_type else {})
+    def partition_key(self) -> str:
+        return next(iter(self.key_types))
+
+    @property
+    def sort_key(self) -> str | None:
+        return [*self.key_types, None][1]
+
+    def key_schema(self) -> list[Json]:
+        return [{"AttributeName": name, "KeyType": role} for name, role in zip(self.key_types, ["HASH", "RANGE"])]
+
+
+@dataclass(frozen=True)
+class Index(Keyed):
+    projection_type: str
+    is_local: bool = False
+
+    @property
+    def may_repeat_keys(self) -> bool:
+        return not {"pk", "sk"} <= set(self.key_types)
 
     def definition(self) -> Json:
-        return {
+        included = {"NonKeyAttributes": list(INCLUDED)} if self.projection_type == "INCLUDE" else {}
+        projection = {"ProjectionType": self.projection_type} | included
+        return {"IndexName": self.name, "KeySchema": self.key_schema(), "Projection": projection}
+
+
+@dataclass(frozen=True)
+class Table(Keyed):
+    """Its keys are `pk` and, optionally, `sk`."""
+
+    indexes: tuple[Index, ...] = ()
+    stream_view: str | None = None
+
+    @property
+    def index_key_types(self) -> dict[str, str]:
+        return {name: kind for index in self.indexes for name, kind in index.key_types.items() if name not in self.key_types}
+
+    def definition(self) -> Json:
+        body: Json = {
             "TableName": self.name,
-            "KeySchema": [{"AttributeName": name, "KeyType": role} for name, role in zip(self.key_types, ["HASH", "RANGE"])],
-            "AttributeDefinitions": [{"AttributeName": name, "AttributeType": kind} for name, kind in self.key_types.items()],
+            "KeySchema": self.key_schema(),
+            "AttributeDefinitions": attribute_definitions(self.key_types | self.index_key_types),
             "BillingMode": "PAY_PER_REQUEST",
         }
+        for index in self.indexes:
+            body.setdefault("LocalSecondaryIndexes" if index.is_local else "GlobalSecondaryIndexes", []).append(index.definition())
+        if self.stream_view:
+            body["StreamSpecification"] = {"StreamEnabled": True, "StreamViewType": self.stream_view}
+        return body
 
 
+def attribute_definitions(types: dict[str, str]) -> list[Json]:
+    return [{"AttributeName": name, "AttributeType": kind} for name, kind in types.items()]
+
+
+# These tables exist throughout a run.
 DATA_TABLES = {
     table.name: table
-    for table in [Table("simple", "S"), Table("numbers", "S", "N"), Table("strings", "N", "S"), Table("bytes", "B", "B")]
-}
-
-
-def index(name: str, keys: list[str], projection: Json) -> Json:
-    schema = [{"AttributeName": key, "KeyType": role} for key, role in zip(keys, ["HASH", "RANGE"])]
-    return {"IndexName": name, "KeySchema": schema, "Projection": projection}
-
-
-# The keys of this table's indexes. Its own keys are `pk` and `id`.
-INDEXED = Table("indexed", "S", "N")
-# CreateTable's parameters for every table that holds items.
-DEFINITIONS = {name: table.definition() for name, table in DATA_TABLES.items()} | {
-    INDEXED.name: INDEXED.definition()
-    | {
-        "KeySchema": index("", ["pk", "id"], {})["KeySchema"],
-        "AttributeDefinitions": [*INDEXED.definition()["AttributeDefinitions"], {"AttributeName": "id", "AttributeType": "N"}],
-        "GlobalSecondaryIndexes": [
-            index("all", ["pk", "sk"], {"ProjectionType": "ALL"}),
-            index("include", ["pk", "sk"], {"ProjectionType": "INCLUDE", "NonKeyAttributes": ["s", "m"]}),
-        ],
-        "LocalSecondaryIndexes": [index("local", ["pk", "sk"], {"ProjectionType": "KEYS_ONLY"})],
-    }
+    for table in [
+        Table("simple", {"pk": "S"}),
+        Table("numbers", {"pk": "S", "sk": "N"}),
+        Table("strings", {"pk": "N", "sk": "S"}),
+        Table("bytes", {"pk": "B", "sk": "B"}),
+        Table(
+            "global",
+            {"pk": "S"},
+            (Index("by-s-n", {"s": "S", "n": "N"}, "ALL"), Index("by-b", {"b": "B"}, "INCLUDE")),
+            "NEW_AND_OLD_IMAGES",
+        ),
+        Table(
+            "local",
+            {"pk": "S", "sk": "N"},
+            (
+                Index("by-s", {"pk": "S", "s": "S"}, "INCLUDE", is_local=True),
+                Index("by-b", {"pk": "S", "b": "B"}, "ALL", is_local=True),
+                Index("inverted", {"sk": "N", "pk": "S"}, "KEYS_ONLY"),
+            ),
+            "NEW_AND_OLD_IMAGES",
+        ),
+    ]
 }
 # Requests create, change and delete these tables, which hold no items.
 SCRATCH_TABLES = ["scratch-a", "scratch.b"]
+
+
+def index_read_by(body: Json) -> Index | None:
+    table = DATA_TABLES.get(str(body.get("TableName")).rpartition("/")[2])
+    return next((index for index in table.indexes if index.name == body.get("IndexName")), None) if table else None
 
 
 def arn(table: str) -> str:

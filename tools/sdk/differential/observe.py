@@ -3,7 +3,7 @@
 import json
 from typing import Any
 
-from .model import DEFINITIONS, Json, Observation, Request, Response, arn
+from .model import DATA_TABLES, Json, Observation, Request, Response, arn, index_read_by
 from .servers import Server
 
 OK = "200"
@@ -12,7 +12,7 @@ PAGES_MAX = 50
 # Members whose value differs from server to server. Only their presence is compared.
 VARIABLE = {"CreationDateTime", "TableId", "Address", "TableSizeBytes", "IndexSizeBytes", "LatestStreamArn", "LatestStreamLabel"}
 # Lists whose order has no meaning.
-UNORDERED = {"SS", "NS", "BS", "Tags", "AttributeDefinitions", "ConsumedCapacity", "GlobalSecondaryIndexes"}
+UNORDERED = {"SS", "NS", "BS", "Tags", "AttributeDefinitions", "ConsumedCapacity", "GlobalSecondaryIndexes", "LocalSecondaryIndexes"}
 
 
 def observe(server: Server, request: Request) -> Observation:
@@ -20,6 +20,8 @@ def observe(server: Server, request: Request) -> Observation:
     if response.status != 200:
         return of_error(response)
     match request.operation:
+        case "Query" if (index := index_read_by(request.body)) and index.may_repeat_keys:
+            body = whole_index_query(server, request.body, response.body, index.sort_key)
         case "Query":
             body = joined(pages(server, request.operation, request.body, response.body))
         case "Scan":
@@ -50,6 +52,27 @@ def joined(found: list[Json]) -> Json:
     return {member: [page.get(member) for page in found] for member in {member for page in found for member in page}}
 
 
+def totals(found: list[Json]) -> Json:
+    """What the pages hold together, in whatever order."""
+    result: Json = {member: sum(page.get(member, 0) for page in found) for member in ["Count", "ScannedCount"]}
+    if "Items" in found[0]:
+        result["Items"] = ordered([item for page in found for item in page.get("Items", [])])
+    return result
+
+
+def whole_index_query(server: Server, body: Json, first: Json, sort_key: str | None) -> Json:
+    """All pages, because each server has an order of its own among items with equal index keys."""
+    if body.get("ExclusiveStartKey"):
+        return {}
+    found = pages(server, "Query", body, first)
+    last_keys = [page.get("LastEvaluatedKey", {}) for page in found]
+    return totals(found) | {
+        "order": [item.get(sort_key) for page in found for item in page.get("Items", [])],
+        "page ends": [[sorted(key), key.get(sort_key)] for key in last_keys],
+        "ConsumedCapacity": first.get("ConsumedCapacity") if len(found) == 1 else None,
+    }
+
+
 def whole_scan(server: Server, body: Json, first: Json) -> Json:
     """All pages of all segments, because each server scans in an order of its own."""
     if body.get("ExclusiveStartKey"):
@@ -60,9 +83,7 @@ def whole_scan(server: Server, body: Json, first: Json) -> Json:
         found += pages(server, "Scan", part, server.call("Scan", part).body)
     if (body.get("TotalSegments") or 1) > PAGES_MAX or body.get("Segment"):
         return {}
-    result: Json = {member: sum(page.get(member, 0) for page in found) for member in ["Count", "ScannedCount"]}
-    if "Items" in first:
-        result["Items"] = ordered([item for page in found for item in page.get("Items", [])])
+    result = totals(found)
     if "TotalSegments" not in body:
         result["pages"] = len(found)
         if len(found) == 1:
@@ -84,9 +105,16 @@ def ordered(elements: list[Any]) -> list[Any]:
     return sorted(map(normalized, elements), key=lambda element: json.dumps(element, sort_keys=True))
 
 
+def index_items(server: Server, table: str) -> Json:
+    return {
+        index.name: ordered(server.call("Scan", {"TableName": table, "IndexName": index.name}).body["Items"])
+        for index in DATA_TABLES[table].indexes
+    }
+
+
 def state(server: Server, table: str) -> Any:
     """The items of a data table. Of a scratch table, its settings and tags; None if it does not exist."""
-    if table in DEFINITIONS:
+    if table in DATA_TABLES:
         return ordered(server.call("Scan", {"TableName": table, "ConsistentRead": True}).body["Items"])
     description = server.call("DescribeTable", {"TableName": table}).body.get("Table")
     return description and {
@@ -95,8 +123,14 @@ def state(server: Server, table: str) -> Any:
         "units": [description.get("ProvisionedThroughput", {}).get(f"{kind}CapacityUnits", 0) for kind in ["Read", "Write"]],
         "class": description.get("TableClassSummary", {}).get("TableClass", "STANDARD"),
         "is_protected": description.get("DeletionProtectionEnabled", False),
-        "indexes": sorted(it["IndexName"] for kind in ["Global", "Local"] for it in description.get(f"{kind}SecondaryIndexes", [])),
+        "indexes": ordered(
+            [
+                [kind, index["IndexName"], index["KeySchema"], index["Projection"]]
+                for kind in ["Global", "Local"]
+                for index in description.get(f"{kind}SecondaryIndexes", [])
+            ]
+        ),
         "stream": description.get("StreamSpecification", {}).get("StreamViewType"),
-        "ttl": server.call("DescribeTimeToLive", {"TableName": table}).body["TimeToLiveDescription"].get("AttributeName"),
+        "ttl": server.call("DescribeTimeToLive", {"TableName": table}).body.get("TimeToLiveDescription"),
         "tags": ordered(server.call("ListTagsOfResource", {"ResourceArn": arn(table)}).body.get("Tags", [])),
     }

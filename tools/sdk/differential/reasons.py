@@ -10,7 +10,8 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .model import INDEXED, Difference
+from .model import DATA_TABLES, INCLUDED, Difference, Index, index_read_by
+from .values import ATTRIBUTES
 
 ONE_ERROR = "1 validation error detected: "
 CONDITION_FAILED = "400 ConditionalCheckFailedException"
@@ -18,6 +19,8 @@ CONDITION_FAILED = "400 ConditionalCheckFailedException"
 # Messages of faults that all servers detect, in the order in which Forebay checks for them.
 CHECKS = [
     "failed to satisfy constraint",
+    "element in the KeySchema have the same name",
+    "Some index key attribute have no definition",
     "must both be specified when BillingMode|at most 50 tags",
     "ExpressionAttribute\\w+ contains invalid",
     "Invalid KeyConditionExpression|Invalid operator used in KeyConditionExpression",
@@ -36,6 +39,7 @@ CHECKS = [
 ]
 # What an update can find wrong with the item.
 UPDATE_FAULTS = "document path provided in the update expression|attribute that does not exist in the item|operand in the update expression has an incorrect"
+INDEX_KEY_FAULTS = "Index Key|secondary index key"
 
 
 @dataclass(frozen=True)
@@ -134,14 +138,51 @@ def not_contains(difference: Difference) -> bool:
     return difference.forebay["outcome"] == CONDITION_FAILED and difference.aspect == "outcome"
 
 
-def fetches_from_the_table(difference: Difference) -> bool:
-    """Whether a read of the local index names attributes, and the oracles return only its keys."""
-    if difference.request.body.get("IndexName") != "local" or difference.aspect not in ("Items", "Count"):
+def omits_index_units(difference: Difference) -> bool:
+    """Whether a write's units differ only for tables with indexes, and there only by being fewer in total."""
+    if difference.aspect != "ConsumedCapacity" or not difference.request.writes or not (difference.ours and difference.theirs):
         return False
-    if difference.aspect == "Count" or difference.forebay["Count"] != difference.oracles[0]["Count"]:
-        return request_has(difference, '"(FilterExpression|QueryFilter|ScanFilter)"')
-    items = [item for page in difference.theirs for item in (page if isinstance(page, list) else [page])]
-    return request_has(difference, "Projection|AttributesToGet|ALL_ATTR") and all(set(item) <= {"pk", "sk", "id"} for item in items)
+    ours, theirs = (
+        {entry["TableName"].rpartition("/")[2]: entry for entry in (units if isinstance(units, list) else [units])}
+        for units in (difference.ours, difference.theirs)
+    )
+    return ours.keys() == theirs.keys() and all(
+        DATA_TABLES[table].indexes
+        and ours[table]["CapacityUnits"] < theirs[table]["CapacityUnits"]
+        and ours[table].get("Table") == theirs[table].get("Table")
+        for table in ours
+        if ours[table] != theirs[table]
+    )
+
+
+def is_partial_local(index: Index | None) -> bool:
+    return index is not None and index.is_local and index.projection_type != "ALL"
+
+
+def reads_beyond_local_index(difference: Difference) -> bool:
+    """Whether a read of a local index names an attribute that the index does not project."""
+    body = difference.request.body
+    index = index_read_by(body)
+    if not (index and is_partial_local(index)):
+        return False
+    expressions = f"{body.get('ProjectionExpression')} {body.get('FilterExpression')}"
+    named = set(re.findall(r"(?<![.\w])(?<!\.#)\w+", expressions))
+    named.update(*(body.get(parameter) or [] for parameter in ["AttributesToGet", "QueryFilter", "ScanFilter"]))
+    return bool(named & set(ATTRIBUTES) - {*index.key_types, *INCLUDED}) or body.get("Select") == "ALL_ATTRIBUTES"
+
+
+def applies_part_of_batch(difference: Difference) -> bool:
+    return (
+        (difference.request.operation, difference.aspect) == ("BatchWriteItem", "state")
+        and re.search(INDEX_KEY_FAULTS, our_message(difference)) is not None
+    )
+
+
+def changes_nothing(difference: Difference) -> bool:
+    """Whether the oracles' streams have the same records as Forebay's, and others whose two images are equal."""
+    return difference.aspect.startswith("stream of") and difference.ours == [
+        record for record in difference.theirs if not record["NewImage"] or record["OldImage"] != record["NewImage"]
+    ]
 
 
 def without_layer_wording(message: str) -> str:
@@ -203,23 +244,37 @@ REASONS = [
             and re.match("Supplied AttributeValue is empty|The provided starting key is invalid", their_message(it))
         ),
     ),
-    Reason("A local index fetches attributes that it does not project (developer guide)", fetches_from_the_table),
+    Reason("A write's ConsumedCapacity lacks the units of its indexes (a limit of Forebay; see dynamodb.md)", omits_index_units),
     Reason(
-        "The capacity that Forebay reports for a write omits the indexes, and a local index is read as whole items (dynamodb.md)",
-        lambda it: (
-            it.aspect == "ConsumedCapacity"
-            and it.request.body["TableName"] == INDEXED.name
-            and (it.request.writes or it.request.body.get("IndexName") == "local")
-        ),
+        "Responses have no ItemCollectionMetrics (a limit of Forebay; see dynamodb.md)",
+        lambda it: it.aspect == "ItemCollectionMetrics" and it.ours is None,
     ),
-    missed("a global index projects the requested attributes (developer guide)", "Global secondary index .* does not project"),
-    missed("an enabled stream has a view type (developer guide)", "StreamViewType must be specified"),
-    missed("UpdateTimeToLive changes the setting (API reference)", "TimeToLive is (already|active on a different)"),
-    missed("UpdateTable enables only a disabled stream, and the reverse (API reference)", "no stream to disable|has an enabled stream"),
-    missed("a provisioned table's global index has a throughput (API reference)", "must be specified for index"),
     Reason(
-        "Several indexes have the invalid key, and Forebay names another of them",
-        lambda it: it.aspect == "message" and len({re.sub(r"IndexName: \w+", "", text) for text in (it.ours, it.theirs)}) == 1,
+        "A local index also serves the attributes that it does not project (developer guide)",
+        lambda it: it.aspect in ("Items", "Count", "order") and reads_beyond_local_index(it),
+    ),
+    Reason(
+        "Forebay charges a read of a local index for complete items (see dynamodb.md)",
+        lambda it: it.aspect == "ConsumedCapacity" and is_partial_local(index_read_by(it.request.body)),
+    ),
+    Reason(
+        "Forebay checks a write's condition before the types of its index keys; both faults reject the write",
+        lambda it: it.ours == CONDITION_FAILED and re.search(INDEX_KEY_FAULTS, their_message(it)),
+    ),
+    Reason("An invalid index key does not stop a batch's other writes (a limit of Forebay; see dynamodb.md)", applies_part_of_batch),
+    Reason("A write that changes nothing makes no stream record (developer guide)", changes_nothing),
+    missed("a global index projects the requested attributes (API reference)", "Global secondary index .* does not project"),
+    missed("a new global index does not have a local one's name (Alternator tests)", "an index which already exists"),
+    missed("UpdateTable creates or deletes one index at most (API reference)", "Only 1 online index"),
+    missed(
+        "a global index has throughput exactly if its table is provisioned (developer guide)",
+        "ProvisionedThroughput (must|should not) be specified for index",
+    ),
+    missed("an enabled stream has a view type (CloudFormation's reference)", "StreamViewType must be specified"),
+    missed("UpdateTable changes the stream's status (API reference)", "no stream to disable|already has an enabled stream"),
+    missed(
+        "UpdateTimeToLive changes the status, and names the active attribute (Alternator tests)",
+        "TimeToLive is (already|active on a different)",
     ),
     missed("a condition's first operand differs from the others (DynamoDB Local)", "The first operand must be distinct"),
     missed(
@@ -270,6 +325,15 @@ REASONS = [
         "A table without a sort key has no second key condition (wording of DynamoDB Local)",
         "^Query key condition not supported",
         "The number of query conditions",
+    ),
+    worded(
+        "Forebay reports an empty index key in an update as it does in a put, with the index's name",
+        "A value specified for a secondary index key is not supported",
+        "The update expression attempted to update a secondary index key",
+    ),
+    Reason(
+        "Several indexes have the invalid key, and Forebay names another of them",
+        lambda it: it.aspect == "message" and len({re.sub(r"IndexName: [\w-]+", "", text) for text in (it.ours, it.theirs)}) == 1,
     ),
     worded("ConditionalOperator is AND or OR (service model)", r"'conditionalOperator'.*\[AND, OR\]", r"\[ALL, OR\]"),
     Reason("Three paths overlap, and Forebay names another pair of them", names_other_paths),

@@ -20,14 +20,25 @@ HEADERS = {
     # No server verifies it, but Dynoxide checks its form.
     "authorization": "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/dynamodb/aws4_request, SignedHeaders=host, Signature=0",
 }
-TARGET_PREFIX = "DynamoDB_20120810."
+STREAM_OPERATIONS = {"ListStreams", "DescribeStream", "GetShardIterator", "GetRecords"}
 TIMEOUT_SECONDS = 60
+
+
+def target(operation: str) -> str:
+    return f"DynamoDB{'Streams' if operation in STREAM_OPERATIONS else ''}_20120810.{operation}"
 
 
 class Server(Protocol):
     name: str
 
     def call(self, operation: str, body: Json) -> Response: ...
+
+
+def require(server: Server, operation: str, body: Json) -> Json:
+    response = server.call(operation, body)
+    if response.status != 200:
+        raise RuntimeError(f"{server.name} rejects {operation} {body}: {response.body}")
+    return response.body
 
 
 class HttpServer:
@@ -44,7 +55,7 @@ class HttpServer:
     def call(self, operation: str, body: Json) -> Response:
         text = json.dumps(body)
         self.socket.sendall(
-            f"{self.head}x-amz-target: {TARGET_PREFIX}{operation}\r\ncontent-length: {len(text)}\r\n\r\n{text}".encode()
+            f"{self.head}x-amz-target: {target(operation)}\r\ncontent-length: {len(text)}\r\n\r\n{text}".encode()
         )
         status_line = self.reader.readline()
         if not status_line:
@@ -57,18 +68,20 @@ class HttpServer:
 
 
 class Ministack:
-    """Calls Ministack's DynamoDB module in this process. Its server would start dozens of other services."""
+    """Calls Ministack's DynamoDB modules in this process. Its server would start dozens of other services."""
 
     name = "Ministack"
 
     def __init__(self, stack: ExitStack) -> None:
         logging.disable()  # It logs every expression that it rejects.
         self.module = importlib.import_module("ministack.services.dynamodb")
+        self.streams_module = importlib.import_module("ministack.services.dynamodb_streams")
         self.loop = stack.enter_context(asyncio.Runner()).get_loop()
 
     def call(self, operation: str, body: Json) -> Response:
-        handler = self.module.handle_request(
-            "POST", "/", HEADERS | {"x-amz-target": TARGET_PREFIX + operation}, json.dumps(body).encode(), {}
+        module = self.streams_module if operation in STREAM_OPERATIONS else self.module
+        handler = module.handle_request(
+            "POST", "/", HEADERS | {"x-amz-target": target(operation)}, json.dumps(body).encode(), {}
         )
         try:
             status, _, text = self.loop.run_until_complete(handler)

@@ -1,9 +1,11 @@
-"""Requests about tables, their tags and the account."""
+"""Requests about tables, their indexes, streams, TTL and tags, and about the account."""
 
 from .dice import Dice
-from .model import DATA_TABLES, SCRATCH_TABLES, Json, Request, Table, arn, index
+from .model import DATA_TABLES, SCRATCH_TABLES, Index, Json, Request, Table, arn, attribute_definitions
 
 TAG_KEYS = ["a", "b", "Cost center", "é"]
+INDEX_NAMES = ["first", "second", "third"]
+STREAM_VIEWS = ["KEYS_ONLY", "NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES"]
 
 
 def throughput(dice: Dice) -> Json:
@@ -28,30 +30,44 @@ def tags(dice: Dice) -> Json:
     return {"Tags": [{"Key": key, "Value": dice.choice(["", "v", "w"])} for key in keys]}
 
 
-def stream(dice: Dice) -> Json:
-    views = ["KEYS_ONLY", "NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES"]
-    view = {} if dice.fault(0.1) else {"StreamViewType": dice.choice(views)}
-    return dice.optional(0.2, StreamSpecification=[{"StreamEnabled": True} | view, {"StreamEnabled": False}])
+def new_index(dice: Dice, name: str, key_types: dict[str, str]) -> Index:
+    """An index for a table with these keys."""
+    is_local = dice.chance(0.4) if "sk" in key_types else dice.fault(0.05)
+    types = key_types | {"s": "S", "n": "N", "b": "B"}
+    keys = ["pk", dice.choice("snb")] if is_local and not dice.fault(0.1) else dice.some(list(types), 1, 2)
+    return Index(name, {key: types[key] for key in keys}, dice.choice(["ALL", "KEYS_ONLY", "INCLUDE"]), is_local)
 
 
-def add_index(dice: Dice, body: Json) -> None:
-    is_local = (len(body["KeySchema"]) == 2 and dice.chance(0.5)) or dice.fault(0.05)
-    keys = ["pk", "other"] if is_local != dice.fault(0.05) else dice.choice([["other"], ["other", "pk"]])
-    projection: Json = {"ProjectionType": dice.choice(["ALL", "KEYS_ONLY", "INCLUDE"])}
-    if (projection["ProjectionType"] == "INCLUDE") != dice.fault(0.1):
-        projection["NonKeyAttributes"] = ["a"]
-    declared = index("second", keys, projection)
-    if not is_local and ("ProvisionedThroughput" in body) != dice.fault(0.1):
-        declared |= throughput(dice)
-    if not dice.fault(0.05):
-        body["AttributeDefinitions"].append({"AttributeName": "other", "AttributeType": dice.choice("SNB")})
-    body["LocalSecondaryIndexes" if is_local else "GlobalSecondaryIndexes"] = [declared] * (2 if dice.fault(0.05) else 1)
+def spoil_index(dice: Dice, definition: Json) -> None:
+    """Puts the request's fault into an index's definition, or leaves it valid."""
+    if dice.fault(0.15):
+        dice.one(
+            definition["KeySchema"].reverse,
+            lambda: definition["KeySchema"][-1].update(AttributeName=dice.choice(["pk", "other"])),
+            lambda: definition["Projection"].update(ProjectionType=dice.choice(["ALL", "KEYS_ONLY", "INCLUDE"])),
+            lambda: definition["Projection"].update(NonKeyAttributes=dice.choice([[], ["x"]])),
+            lambda: definition.update(IndexName=dice.choice([*INDEX_NAMES, "ab", "not valid!"])),
+        )
+
+
+def stream_specification(dice: Dice) -> Json:
+    is_enabled = dice.chance(0.7)
+    view = {"StreamViewType": dice.choice(STREAM_VIEWS)} if is_enabled != dice.fault(0.1) else {}
+    return {"StreamSpecification": {"StreamEnabled": is_enabled} | view}
 
 
 def create_table(dice: Dice) -> Request:
     name = dice.choice(SCRATCH_TABLES)
-    body = Table(name, dice.choice("SNB"), dice.choice([None, *"SNB"])).definition()
+    key_types = {key: dice.choice("SNB") for key in ["pk", "sk"][: dice.choice([1, 2, 2])]}
+    names = [f"index-{n}" for n in range(26)] if dice.fault(0.02) else dice.some(INDEX_NAMES, 0, 2)
+    body = Table(name, key_types, tuple(new_index(dice, index, key_types) for index in names)).definition()
     del body["BillingMode"]
+    body |= billing(dice) | (stream_specification(dice) if dice.chance(0.3) else {})
+    for index in body.get("GlobalSecondaryIndexes", []):
+        if ("ProvisionedThroughput" in body) != dice.fault(0.05):
+            index |= throughput(dice)
+    for index in body.get("GlobalSecondaryIndexes", []) + body.get("LocalSecondaryIndexes", []):
+        spoil_index(dice, index)
     keys, definitions = body["KeySchema"], body["AttributeDefinitions"]
     if dice.fault(0.3):
         dice.one(
@@ -60,21 +76,47 @@ def create_table(dice: Dice) -> Request:
             lambda: definitions.append({"AttributeName": dice.choice(["pk", "other"]), "AttributeType": "S"}),
             lambda: definitions[0].update(AttributeName="other"),
         )
-    body |= billing(dice) | settings(dice) | stream(dice)
-    if dice.chance(0.4):
-        add_index(dice, body)
-    return Request("CreateTable", body | (tags(dice) if dice.chance(0.3) else {}), (name,))
+    return Request("CreateTable", body | settings(dice) | (tags(dice) if dice.chance(0.3) else {}), (name,))
 
 
 def update_table(dice: Dice) -> Request:
     name = dice.choice(SCRATCH_TABLES)
-    changes = stream(dice) or (billing(dice) if dice.chance(0.6) else {}) | settings(dice)
-    return Request("UpdateTable", {"TableName": name} | changes, (name,))
+    return Request("UpdateTable", {"TableName": name} | (billing(dice) if dice.chance(0.6) else {}) | settings(dice), (name,))
+
+
+def update_indexes(dice: Dice) -> Request:
+    name = dice.choice(SCRATCH_TABLES)
+    types: dict[str, str] = {}
+
+    def create(index_name: str) -> Json:
+        keys = {key: key.upper() for key in dice.some("snb", 1, 2)}
+        types.update({} if dice.fault(0.05) else keys)
+        definition = Index(index_name, keys, dice.choice(["ALL", "KEYS_ONLY", "INCLUDE"])).definition()
+        spoil_index(dice, definition)
+        # The generator does not know the table's billing mode.
+        return {"Create": definition | dice.choice([{}, throughput(dice)])}
+
+    def action(index_name: str) -> Json:
+        return dice.one(
+            lambda: create(index_name),
+            lambda: create(index_name),
+            lambda: {"Update": {"IndexName": index_name} | throughput(dice)},
+            lambda: {"Delete": {"IndexName": index_name}},
+        )
+
+    updates = [action(dice.choice(INDEX_NAMES)) for _ in range(2 if dice.fault(0.1) else 1)]
+    definitions = {"AttributeDefinitions": attribute_definitions(types)} if types else {}
+    return Request("UpdateTable", {"TableName": name, "GlobalSecondaryIndexUpdates": updates} | definitions, (name,))
+
+
+def update_stream(dice: Dice) -> Request:
+    name = dice.choice(SCRATCH_TABLES)
+    return Request("UpdateTable", {"TableName": name} | stream_specification(dice), (name,))
 
 
 def update_time_to_live(dice: Dice) -> Request:
     name = dice.choice(SCRATCH_TABLES)
-    specification = {"Enabled": dice.chance(0.6), "AttributeName": dice.choice(["expires", "expires", "ttl"])}
+    specification = {"AttributeName": dice.choice(["expires", "expires", "other"]), "Enabled": dice.chance(0.6)}
     return Request("UpdateTimeToLive", {"TableName": name, "TimeToLiveSpecification": specification}, (name,))
 
 
@@ -111,10 +153,12 @@ def tag_operation(dice: Dice) -> Request:
 
 # With their weights.
 GENERATORS = {
-    create_table: 15,
+    create_table: 35,
     update_table: 12,
-    update_time_to_live: 5,
-    delete_table: 8,
+    update_indexes: 20,
+    update_stream: 6,
+    update_time_to_live: 8,
+    delete_table: 20,
     describe_table: 15,
     list_tables: 6,
     describe_account: 2,

@@ -5,7 +5,7 @@ from decimal import Decimal
 from typing import Any
 
 from .dice import Dice
-from .model import Json, Table
+from .model import Json, Keyed, Table
 
 SCALARS = {
     "S": ["", "a", "ab", "b", "B", "é𝄞", "\uffff", 'a "b"\n'],
@@ -50,14 +50,14 @@ def value(dice: Dice, kind: str | None = None, depth: int = 0) -> Json:
             return {kind: kind == "NULL" or dice.chance(0.5)}
 
 
-def key_value(dice: Dice, table: Table, name: str) -> Json:
+def key_value(dice: Dice, table: Keyed, name: str) -> Json:
     kind = table.key_types[name]
     if dice.fault(0.02):
         return dice.choice([{kind: ""}, {kind: "1" * 2736}, {"N" if kind == "S" else "S": "1"}, {"BOOL": True}])
-    return {kind: dice.choice(KEY_VALUES[kind][: 2 if name == "pk" and table.sort_type else None])}
+    return {kind: dice.choice(KEY_VALUES[kind][: 2 if name == table.partition_key and table.sort_key else None])}
 
 
-def key(dice: Dice, table: Table) -> Json:
+def key(dice: Dice, table: Keyed) -> Json:
     attributes = {name: key_value(dice, table, name) for name in table.key_types}
     if dice.fault(0.02):
         return dice.choice(
@@ -68,6 +68,10 @@ def key(dice: Dice, table: Table) -> Json:
 
 def item(dice: Dice, table: Table) -> Json:
     attributes = key(dice, table) | {name: value(dice, ATTRIBUTES[name]) for name in dice.some(list(ATTRIBUTES), 2, 8)}
+    for index in table.indexes:
+        for name in index.key_types:
+            if name in attributes and name not in table.key_types:
+                attributes[name] = value(dice) if dice.fault(0.1) else key_value(dice, index, name)
     if dice.chance(0.03):
         # Around the borders of capacity units.
         attributes["x"] = {"S": "x" * (dice.choice([1024, 4096]) - dice.randrange(100))}
