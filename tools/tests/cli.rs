@@ -78,6 +78,9 @@ fn every_command_has_help_with_examples() {
         "delete",
         "query",
         "scan",
+        "index",
+        "ttl",
+        "tail",
     ];
     for command in commands {
         let output = forebay(&[command, "--help"]);

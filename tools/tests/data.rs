@@ -1,7 +1,9 @@
 //! Tables and items by hand, as a person at a terminal reads and writes them.
 
-use std::io::Write;
+use std::io::{BufRead as _, BufReader, Write};
 use std::process::{Command, Output, Stdio};
+
+use forebay_net::client::{Client, ClientConfig, Item};
 
 use crate::support::nodes::Nodes;
 use crate::support::process::{Node, code, command, stderr, stdout};
@@ -113,6 +115,87 @@ fn a_person_makes_a_table_and_works_with_its_items() {
     node.stop();
     let output = command().args(["tables", "--node", &address]).output().unwrap();
     assert_eq!(code(&output), 18, "{}", stderr(&output));
+}
+
+#[test]
+fn indexes_ttl_and_tail_work_across_a_split() {
+    let Some(dir) = scratch() else { return };
+    let node = Node::dev(&dir.path().join("data"), &["--http", "off"]);
+    let shell = Shell { address: node.native().to_string(), node };
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let user = |id: u32, age: u32| format!("{{\"age\":{age},\"city\":\"Rome\",\"id\":{id}}}\n");
+    shell.says(&words("tables create users --key id:N --partitions 2"), "");
+    let put_all = |age: u32| {
+        let items: String = (0..20).map(|id| user(id, age + id)).collect();
+        assert_eq!(code(&shell.put_all("users", &items)), 0);
+    };
+    put_all(0);
+
+    shell.says(&words("index create users by-city --key city:S --sort age:N"), "");
+    shell.refuses(&words("index create users by-city --key city:S"), 1, "has this name");
+    shell.says(&words("index list users"), "by-city\tglobal\tcity:S,age:N\tall\tready\n");
+    let query = words("query users Rome --index by-city --from 3 --to 4 --descending");
+    shell.says(&query, &(user(4, 4) + &user(3, 3)));
+    shell.refuses(&words("scan users --index other"), 1, "table users has no index other");
+
+    shell.refuses(&words("tail users"), 1, "add --enable");
+    let tail = |line| {
+        let mut command = shell.command(&words(line));
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut note = String::new();
+        BufReader::new(child.stderr.as_mut().unwrap()).read_line(&mut note).unwrap();
+        assert!(note.contains("following"), "{note}");
+        child
+    };
+    let live = tail("tail users --enable");
+    put_all(100);
+    let split = ["admin", "split", &shell.address, "--table", "users", "--at", "7"];
+    let split = command().args(split).output().unwrap();
+    assert_eq!(code(&split), 0, "{}", stderr(&split));
+    put_all(200);
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = Client::connect([&*shell.address], ClientConfig::default()).await.unwrap();
+        let table = client.table("users").await.unwrap();
+        let index = table.index("by-city").await.unwrap();
+        for id in 20..25 {
+            let item = Item::new().with("id", id).with("city", "Oslo").with("age", id);
+            table.put(&item).send().await.unwrap();
+            let page = index.query("Oslo").consistent(true).descending().send().await.unwrap();
+            assert_eq!(page.items.first(), Some(&item));
+        }
+        let (mut items, mut count) = (index.scan().consistent(true).limit(4).items(), 0);
+        while items.next().await.unwrap().is_some() {
+            count += 1;
+        }
+        assert_eq!(count, 25);
+    });
+
+    let replay = tail("tail users --from-start");
+    shell.says(&words("tail users --disable"), "");
+    for child in [live, replay] {
+        let output = child.wait_with_output().unwrap();
+        let lines = stdout(&output);
+        assert_eq!((code(&output), lines.lines().count()), (0, 45), "{lines}{}", stderr(&output));
+        let mut ages: Vec<u64> = (0..20).collect();
+        for line in lines.lines().filter(|line| line.contains("MODIFY")) {
+            let record: serde_json::Value = serde_json::from_str(line).unwrap();
+            let age = &mut ages[record["key"]["id"].as_u64().unwrap() as usize];
+            assert_eq!(record["old"]["age"], *age, "{lines}");
+            *age = record["new"]["age"].as_u64().unwrap();
+        }
+        assert_eq!(ages, Vec::from_iter(200..220));
+    }
+
+    shell.says(&words("ttl users expires"), "");
+    shell.says(&words("ttl users"), "expires\n");
+    shell.says(&words("ttl users --off"), "");
+    shell.says(&words("ttl users"), "");
+    shell.refuses(&words("index drop users by-city"), 22, "--yes");
+    shell.says(&words("index drop users by-city --yes"), "");
+    shell.says(&words("index list users"), "");
+    shell.node.stop();
 }
 
 #[test]

@@ -64,11 +64,14 @@ mod endpoint;
 mod error;
 mod exchange;
 mod expression;
+mod features;
 pub mod frame;
+mod index;
 mod operator;
 mod page;
 mod read;
 mod record;
+mod stream;
 mod table;
 pub mod tls;
 mod transport;
@@ -91,13 +94,16 @@ use forebay_core::table::{NODES_ATTRIBUTE, validate_table_name};
 use tokio::task::JoinSet;
 
 // What every application needs of it, so that one package to depend on is enough.
+pub use forebay_core::derived::stream::Event as StreamEvent;
 pub use forebay_core::expression::{
     Comparison, Condition, ConditionExpression, ExpressionError, Operand, Path, Projection,
     SetValue, UpdateExpression, UpdateOperand, ValueType,
 };
 pub use forebay_core::item::{Item, Number, Value};
 pub use forebay_core::message::ErrorCode;
-pub use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableDescription};
+pub use forebay_core::table::{
+    KeyAttribute, KeySchema, KeyType, Projected, StreamView, TableDescription,
+};
 
 pub use addresses::IntoAddresses;
 #[doc(inline)]
@@ -107,9 +113,12 @@ pub use config::ClientConfig;
 pub use consumed::{CapacityMeter, ConsumedCapacity};
 pub use error::{ClientError, Lost, ProtocolError, UnknownCause};
 pub use expression::{IntoCondition, IntoProjection, IntoUpdate, SortKey};
+pub use features::IndexDescription;
+pub use index::Index;
 pub use page::{Items, Page, Pages, Query, Resume, Scan};
 pub use read::{Get, ReadLag};
 pub use record::{RecordError, from_item, to_item};
+pub use stream::{Follower, StreamRecord, StreamStart};
 pub use table::Table;
 pub use tls::{ClientTls, TlsError, TlsFiles};
 #[doc(hidden)]
@@ -123,7 +132,7 @@ use cluster::{Cluster, Place};
 use consumed::Tally;
 use deadline::{Deadline, back_off};
 use table::Known;
-use wire::{Call, Request, append, check_size, not_understood};
+use wire::{Call, Request, append, append_barrier, check_size, not_understood};
 
 /// Descriptions kept for tables that nobody has a [`Table`] of at the moment.
 const TABLES_CACHED_MAX: usize = 1024;
@@ -336,6 +345,22 @@ impl Client {
         deadline: Deadline,
     ) -> Result<Received, ClientError> {
         self.call(Place::SYSTEM, request, deadline).await
+    }
+
+    /// Sends a Query or Scan that returns no items, once the partition's earlier writes are in its derived tables.
+    async fn barrier<M: Request>(
+        &self,
+        place: Place,
+        request: &M,
+        deadline: Deadline,
+    ) -> Result<Received, ClientError> {
+        let Inner { cluster, config, .. } = &*self.inner;
+        let encode = |out: &mut SendBuf, correlation| append_barrier(out, correlation, request);
+        let call = Call::new(&encode, M::KIND, true);
+        Attempts::new(cluster, config, call, place, deadline)
+            .run()
+            .await
+            .map(Received::without_budget)
     }
 
     async fn attempt<M: Request>(

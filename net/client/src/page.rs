@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use forebay_core::derived::index::{partition_key, sort_key_condition};
 use forebay_core::expression::{Condition, ExpressionError, Projection};
 use forebay_core::item::{Item, Value};
 use forebay_core::key::{KEY_HASH_BYTES, KeyBuf, KeyPart, KeyRef};
@@ -19,12 +20,25 @@ use super::consumed::send_with_consumed_capacity;
 use super::deadline::Deadline;
 use super::error::{ClientError, ProtocolError};
 use super::expression::{IntoCondition, IntoProjection, SortKey, key_bytes};
+use super::index::Index;
 use super::read::{ReadLag, staleness_millis};
 use super::table::Table;
 use super::wire::{Lengths, Received, Request, item};
 
 /// Segments that one scan may have, as DynamoDB allows.
 const SEGMENTS_MAX: u64 = 1_000_000;
+/// See [`Content::Payloads`].
+pub(super) const PAYLOAD: &str = "payload";
+
+/// What a page holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Content {
+    Items,
+    /// The rows of a stream table, each as an item with the binary attribute [`PAYLOAD`].
+    Payloads,
+    /// Nothing: see [`Client::barrier`](super::Client::barrier).
+    Barrier,
+}
 
 /// Where the next page begins. Opaque, but stable: it may be kept as bytes and used later by any
 /// client, in the same read of the same table.
@@ -85,9 +99,9 @@ pub struct Page {
 }
 
 impl Page {
-    fn read(received: &Received, consistent: bool) -> Result<Page, ProtocolError> {
+    fn read(received: &Received, options: &Options) -> Result<Page, ProtocolError> {
         let malformed = ProtocolError::Malformed { kind: Kind::PageReply as u16 };
-        let (reply, lag): (&ArchivedPageReply<'_>, ReadLag) = if consistent {
+        let (reply, lag): (&ArchivedPageReply<'_>, ReadLag) = if options.consistent {
             (received.message(Kind::PageReply)?, ReadLag::NONE)
         } else {
             let answer = received.eventual::<ArchivedLagging<PageReply<'_>>>(Kind::PageReply)?;
@@ -97,7 +111,11 @@ impl Page {
         let mut items = Vec::new();
         while !encoded.is_empty() {
             let bytes = encoded.length().and_then(|length| encoded.bytes(length));
-            items.extend(item(Some(bytes.ok_or(malformed)?), Kind::PageReply)?);
+            let bytes = bytes.ok_or(malformed)?;
+            items.extend(match options.content {
+                Content::Payloads => Some(Item::new().with(PAYLOAD, bytes.to_vec())),
+                _ => item(Some(bytes), Kind::PageReply)?,
+            });
         }
         if items.len() != reply.count.to_native() as usize {
             return Err(malformed);
@@ -115,6 +133,7 @@ impl Page {
 /// What Query and Scan have in common.
 #[derive(Clone, Debug)]
 struct Options {
+    content: Content,
     limit: u32,
     filter: Result<Option<Condition>, ExpressionError>,
     projection: Result<Option<Projection>, ExpressionError>,
@@ -127,6 +146,7 @@ struct Options {
 impl Options {
     fn new() -> Options {
         Options {
+            content: Content::Items,
             limit: 0,
             filter: Ok(None),
             projection: Ok(None),
@@ -136,9 +156,12 @@ impl Options {
             timeout: None,
         }
     }
-}
 
-impl Options {
+    /// The options of the barrier before a read with these options.
+    fn barrier(&self) -> Options {
+        Options { content: Content::Barrier, timeout: self.timeout, ..Options::new() }
+    }
+
     /// Asks for one page, in the words that the wanted consistency takes.
     async fn ask<R>(
         &self,
@@ -152,18 +175,39 @@ impl Options {
         Eventual<R>: Request,
     {
         let client = table.client();
-        let received = if self.consistent {
+        let received = if self.content == Content::Barrier {
+            client.barrier(place, &read, deadline).await?
+        } else if self.consistent {
             client.call(place, &read, deadline).await?
         } else {
             let staleness_max_millis = staleness_millis(self.staleness_max);
             client.read(place, &Eventual { read, staleness_max_millis }, false, deadline).await?
         };
-        Page::read(&received, self.consistent).map_err(ClientError::Protocol)
+        Page::read(&received, self).map_err(ClientError::Protocol)
     }
 }
 
 macro_rules! option_methods {
     () => {
+        pub(super) fn of_index(self, index: &'a Index) -> Self {
+            Self { index: Some(index), ..self }.consistent(index.description().is_local)
+        }
+
+        /// The table that has the rows.
+        fn source(&self) -> &'a Table {
+            self.index.map_or(self.table, |index| &index.rows)
+        }
+
+        /// Waits until the indexes and the stream have the earlier writes of the table's partitions that this reads.
+        pub(super) async fn await_delivery(&self) -> Result<(), ClientError> {
+            let barrier = Self { index: None, options: self.options.barrier(), ..self.clone() };
+            let mut page = barrier.run(None).await?;
+            while let Some(resume) = page.resume {
+                page = barrier.run(Some(&resume)).await?;
+            }
+            Ok(())
+        }
+
         /// Reads at most so many items for a page, before the filter.
         pub fn limit(mut self, limit: u32) -> Self {
             self.options.limit = limit;
@@ -214,6 +258,7 @@ macro_rules! option_methods {
 #[must_use = "nothing happens until it is sent"]
 pub struct Query<'a> {
     table: &'a Table,
+    index: Option<&'a Index>,
     partition_key: Value,
     sort_key: Option<SortKey>,
     descending: bool,
@@ -222,7 +267,14 @@ pub struct Query<'a> {
 
 impl<'a> Query<'a> {
     pub(super) fn new(table: &'a Table, partition_key: Value) -> Query<'a> {
-        Query { table, partition_key, sort_key: None, descending: false, options: Options::new() }
+        Query {
+            table,
+            index: None,
+            partition_key,
+            sort_key: None,
+            descending: false,
+            options: Options::new(),
+        }
     }
 
     option_methods!();
@@ -230,6 +282,11 @@ impl<'a> Query<'a> {
     /// Reads only items with such sort keys.
     pub fn sort_key(mut self, condition: SortKey) -> Self {
         self.sort_key = Some(condition);
+        self
+    }
+
+    pub(super) fn payloads(mut self) -> Self {
+        self.options.content = Content::Payloads;
         self
     }
 
@@ -257,12 +314,24 @@ impl<'a> Query<'a> {
     }
 
     async fn page(&self, resume: Option<&Resume>) -> Result<Page, ClientError> {
-        self.table.counted(Operation::Read, self.run(resume)).await
+        let read = async {
+            if let Some(index) = self.index.filter(|_| self.options.consistent) {
+                if index.description().is_local {
+                    Query { sort_key: None, ..self.clone() }.await_delivery().await?;
+                } else {
+                    Scan { options: self.options.barrier(), ..self.table.scan() }
+                        .await_delivery()
+                        .await?;
+                }
+            }
+            self.run(resume).await
+        };
+        self.table.counted(Operation::Read, read).await
     }
 
     async fn run(&self, resume: Option<&Resume>) -> Result<Page, ClientError> {
-        let (table, mut route) = (self.table, self.table.route());
-        let deadline = table.deadline_of(self.options.timeout);
+        let (table, mut route) = (self.source(), self.source().route());
+        let deadline = self.table.deadline_of(self.options.timeout);
         let resume = match resume.map(Resume::place) {
             None => None,
             Some(Start::After(key)) => Some(key.as_bytes()),
@@ -270,19 +339,26 @@ impl<'a> Query<'a> {
         };
         let mut prefix = KeyBuf::new();
         loop {
-            let schema = &route.description.schema;
-            let value = key_bytes(&schema.partition, KeyPart::Partition, &self.partition_key)?;
-            prefix.set_partition(&route.description.hash_seed, &value)?;
+            let seed = &route.description.hash_seed;
+            let schema =
+                self.index.map_or(&route.description.schema, |it| &it.description().schema);
+            let mut value = key_bytes(&schema.partition, KeyPart::Partition, &self.partition_key)?;
+            let mut sort_key = self.sort_key.as_ref().map(|it| it.compile(schema)).transpose()?;
+            if let Some(index) = self.index {
+                index.check(&route)?;
+                value = partition_key(seed, &value).into_owned();
+                sort_key = sort_key.as_ref().map(sort_key_condition);
+            }
+            prefix.set_partition(seed, &value)?;
             if resume.is_some_and(|key| !key.starts_with(prefix.as_bytes())) {
                 return Err(ClientError::InvalidResume);
             }
-            let sort_key = self.sort_key.as_ref().map(|condition| condition.compile(schema));
             let target = route.of_hash(prefix.as_key().hash());
             let request = QueryRequest {
                 table: route.id(),
                 epoch: target.epoch,
                 partition_key: &value,
-                sort_key: sort_key.transpose()?,
+                sort_key,
                 descending: self.descending,
                 limit: self.options.limit,
                 filter: self.options.filter.clone()?,
@@ -290,7 +366,7 @@ impl<'a> Query<'a> {
                 resume,
                 consistent: self.options.consistent,
             };
-            match self.options.ask(table, target.place, request, deadline).await {
+            match self.options.ask(self.table, target.place, request, deadline).await {
                 Ok(page) => return Ok(page),
                 Err(error) if table.refresh(&mut route, &error, deadline).await? => {}
                 Err(error) => return Err(error),
@@ -304,13 +380,14 @@ impl<'a> Query<'a> {
 #[must_use = "nothing happens until it is sent"]
 pub struct Scan<'a> {
     table: &'a Table,
+    index: Option<&'a Index>,
     segment: (u64, u64),
     options: Options,
 }
 
 impl<'a> Scan<'a> {
     pub(super) fn new(table: &'a Table) -> Scan<'a> {
-        Scan { table, segment: (0, 1), options: Options::new() }
+        Scan { table, index: None, segment: (0, 1), options: Options::new() }
     }
 
     option_methods!();
@@ -340,12 +417,19 @@ impl<'a> Scan<'a> {
     }
 
     async fn page(&self, resume: Option<&Resume>) -> Result<Page, ClientError> {
-        self.table.counted(Operation::Read, self.run(resume)).await
+        let read = async {
+            if self.index.is_some() && self.options.consistent {
+                // A row's hash differs from its item's, so no segment narrows the barrier.
+                self.clone().segment(0, 1).await_delivery().await?;
+            }
+            self.run(resume).await
+        };
+        self.table.counted(Operation::Read, read).await
     }
 
     async fn run(&self, resume: Option<&Resume>) -> Result<Page, ClientError> {
-        let (table, mut route) = (self.table, self.table.route());
-        let deadline = table.deadline_of(self.options.timeout);
+        let (table, mut route) = (self.source(), self.source().route());
+        let deadline = self.table.deadline_of(self.options.timeout);
         let (mut hash_first, hash_last) = segment_hashes(self.segment)?;
         let (start, resume) = match resume.map(Resume::place) {
             None => (hash_first, None),
@@ -359,6 +443,7 @@ impl<'a> Scan<'a> {
             hash_first = start;
         }
         loop {
+            self.index.map_or(Ok(()), |index| index.check(&route))?;
             let target = route.of_hash(start);
             let request = ScanRequest {
                 table: route.id(),
@@ -370,7 +455,7 @@ impl<'a> Scan<'a> {
                 projection: self.options.projection.clone()?,
                 resume,
             };
-            match self.options.ask(table, target.place, request, deadline).await {
+            match self.options.ask(self.table, target.place, request, deadline).await {
                 Ok(page) => return Ok(page),
                 Err(error) if table.refresh(&mut route, &error, deadline).await? => {}
                 Err(error) => return Err(error),

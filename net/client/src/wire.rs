@@ -7,8 +7,9 @@ use forebay_core::admission::Units;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedNotLeaderReply, EVENTUAL_VERSION, ErrorCode, Kind, Message,
-    layout_of, split_consumed, version_of,
+    ArchivedErrorReply, ArchivedNotLeaderReply, BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET,
+    EVENTUAL_VERSION, ErrorCode, Kind, Message, PageBudget, PageContent, layout_of, split_consumed,
+    version_of,
 };
 use forebay_core::routing;
 use rkyv::api::high::{HighSerializer, HighValidator, to_bytes_in};
@@ -96,6 +97,15 @@ pub(super) fn append(out: &mut SendBuf, correlation: u64, message: &impl Request
     frame::append(out, correlation, message);
 }
 
+/// Appends a Query or Scan for [`PageContent::Delivered`].
+pub(super) fn append_barrier<M: Request>(out: &mut SendBuf, correlation: u64, message: &M) {
+    let start = frame::begin(out);
+    let budget = PageBudget { content: PageContent::Delivered, ..PageBudget::default() };
+    out.extend_from_slice(&budget.preamble());
+    frame::archive(out, message);
+    frame::seal(out, start, M::KIND as u16, M::VERSION + BUDGET_VERSION_OFFSET, correlation);
+}
+
 /// A reply, out of its frame.
 #[derive(Debug)]
 pub struct Received {
@@ -150,6 +160,15 @@ impl Received {
             self.version = layout_of(self.version).0;
         }
         consumed
+    }
+
+    /// Turns the reply to a request with a budget into a plain page.
+    pub(super) fn without_budget(mut self) -> Received {
+        if self.version == BUDGET_REPLY_VERSION {
+            self.payload.resize(self.payload.len().saturating_sub(size_of::<u64>()), 0);
+            self.version = version_of(Kind::PageReply);
+        }
+        self
     }
 
     /// The message, if it is the expected kind and valid.

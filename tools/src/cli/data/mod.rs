@@ -1,8 +1,9 @@
-//! The data commands: `get`, `put`, `delete`, `query`, `scan` and `tables`.
+//! The data commands: `get`, `put`, `delete`, `query`, `scan`, `tables`, and those in [`features`].
 //!
 //! Keys are command-line arguments, parsed according to the table's schema. Items are [`json`], one
 //! per line. The commands use the same client as applications, [`forebay_net::client`].
 
+mod features;
 pub(crate) mod json;
 pub(crate) mod retry;
 mod tables;
@@ -17,7 +18,7 @@ use forebay_core::key::{KeyBuf, KeyError, KeyPart};
 use forebay_core::routing::Separator;
 use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableDescription};
 use forebay_net::client::{
-    CapacityMeter, Client, ClientConfig, ClientError, Pages, SortKey, Table,
+    CapacityMeter, Client, ClientConfig, ClientError, Index, Pages, SortKey, Table,
 };
 use forebay_net::tls::ClientTls;
 use serde_json::value::RawValue;
@@ -28,6 +29,7 @@ use crate::common::{address, console};
 use json::Form;
 use retry::Retries;
 
+pub(crate) use features::{IndexArgs, TailArgs, TtlArgs, index, tail, ttl};
 pub(crate) use tables::{Args as TablesArgs, attribute, run as tables, show};
 
 /// The options for connecting to a cluster.
@@ -61,6 +63,9 @@ struct Metering {
 /// The options that `query` and `scan` share.
 #[derive(Debug, clap::Args)]
 struct ListArgs {
+    /// Read this secondary index instead of the table
+    #[arg(long, value_name = "NAME")]
+    index: Option<String>,
     /// Print at most this many items
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -132,7 +137,8 @@ pub(crate) struct DeleteArgs {
 const QUERY_EXAMPLES: &str = "Examples:
   forebay query visits ada                 all items with the partition key ada
   forebay query visits ada --from 10 --to 30 --descending --limit 5
-  forebay query logs db-1 --prefix 2026-12";
+  forebay query logs db-1 --prefix 2026-12
+  forebay query users London --index by-city";
 
 /// Print the items with a given partition key, in sort key order
 #[derive(Debug, clap::Args)]
@@ -197,6 +203,11 @@ impl Notation {
 }
 
 impl ListArgs {
+    async fn open_index(&self, table: &Table) -> Result<Option<Index>, Failure> {
+        let Some(name) = &self.index else { return Ok(None) };
+        table.index(name).await.map(Some).map_err(failed)
+    }
+
     /// Keeps a short listing from reading, and paying for, a full page. 0 is no limit.
     fn page_limit(&self) -> u32 {
         self.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(0)
@@ -384,9 +395,14 @@ pub(crate) fn query(args: &QueryArgs) -> Result<(), Failure> {
     finish(async {
         let client = args.list.connection.connect().await?;
         let query = async |table: Table| {
-            let schema = table.description().schema.clone();
-            let mut query = table.query(value_of(&schema.partition, &args.key)?);
-            if let Some(range) = sort_keys(args, &schema)? {
+            let (index, description) = (args.list.open_index(&table).await?, table.description());
+            let schema = index.as_ref().map_or(&description.schema, |it| &it.description().schema);
+            let key = value_of(&schema.partition, &args.key)?;
+            let mut query = match &index {
+                Some(index) => index.query(key),
+                None => table.query(key),
+            };
+            if let Some(range) = sort_keys(args, schema)? {
                 query = query.sort_key(range);
             }
             if args.descending {
@@ -404,7 +420,9 @@ fn sort_keys(args: &QueryArgs, schema: &KeySchema) -> Result<Option<SortKey>, Fa
         return Ok(None);
     }
     let Some(sort) = &schema.sort else {
-        return Err(Failure::new(Exit::Usage, format!("table {} has no sort key", args.table)));
+        let (kind, name) =
+            args.list.index.as_ref().map_or(("table", &args.table), |it| ("index", it));
+        return Err(Failure::new(Exit::Usage, format!("{kind} {name} has no sort key")));
     };
     let value = |text: &String| value_of(sort, text);
     Ok(match (&args.from, &args.to, &args.prefix) {
@@ -420,7 +438,9 @@ pub(crate) fn scan(args: &ScanArgs) -> Result<(), Failure> {
     finish(async {
         let client = args.list.connection.connect().await?;
         let scan = async |table: Table| {
-            print_all(table.scan().limit(args.list.page_limit()).pages(), &args.list).await
+            let index = args.list.open_index(&table).await?;
+            let scan = index.as_ref().map_or_else(|| table.scan(), Index::scan);
+            print_all(scan.limit(args.list.page_limit()).pages(), &args.list).await
         };
         args.list.metering.on(&client, &args.table, scan).await
     })

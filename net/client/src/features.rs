@@ -1,0 +1,185 @@
+//! Reads and changes a table's [features](forebay_core::table::Features): global indexes, TTL and stream.
+
+use std::time::Duration;
+
+use forebay_core::item::{Item, ItemRef};
+use forebay_core::message::{
+    ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest,
+    ErrorCode, Kind,
+};
+use forebay_core::table::{self, KeySchema, Projected, StreamView, TableRecord, TableSettings};
+
+use super::error::{ClientError, ProtocolError, UnknownCause};
+use super::table::Table;
+
+/// The pause between two requests for something that the client waits for.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A secondary index's definition and state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IndexDescription {
+    /// Unique in its table.
+    pub name: String,
+    /// Items that lack one of these attributes are not in the index.
+    pub schema: KeySchema,
+    /// What it holds besides its own and the table's key attributes.
+    pub projected: Projected,
+    /// It was created with its table, and has the table's partition key.
+    pub is_local: bool,
+    /// Its first backfill is complete, so it serves reads.
+    pub is_ready: bool,
+    /// The progress of its first backfill; 100 once it is ready.
+    pub backfill_percent: u8,
+}
+
+pub(super) fn invalid(message: String) -> ClientError {
+    ClientError::refused(ErrorCode::InvalidRequest, message)
+}
+
+impl Table {
+    /// Adds a global index with the table's capacity, and starts its backfill. See [`Table::wait_for_index`].
+    pub async fn add_index(
+        &self,
+        name: &str,
+        schema: KeySchema,
+        projected: Projected,
+    ) -> Result<(), ClientError> {
+        self.configure(|record, settings| {
+            settings.features.indexes.push(table::Index {
+                name: name.to_owned(),
+                schema: schema.clone(),
+                projected: projected.clone(),
+                is_local: false,
+                declared_capacity: settings.declared_capacity.or(record.capacity),
+            });
+            Ok(())
+        })
+        .await
+    }
+
+    /// Lists the global and local indexes.
+    pub async fn indexes(&self) -> Result<Vec<IndexDescription>, ClientError> {
+        let (_, TableSettings { features, feature_state, .. }) = self.settings().await?;
+        let describe = |table::Index { name, schema, projected, is_local, .. }| {
+            let state = feature_state.indexes.get(&name).cloned().unwrap_or_default();
+            let is_ready = state.is_ready();
+            let backfill_percent = if is_ready { 100 } else { state.progress.percent };
+            IndexDescription { name, schema, projected, is_local, is_ready, backfill_percent }
+        };
+        Ok(features.indexes.into_iter().map(describe).collect())
+    }
+
+    /// Waits, without a time limit, until an index is ready. Calls `on_progress` with each new backfill percentage.
+    pub async fn wait_for_index(
+        &self,
+        name: &str,
+        mut on_progress: impl FnMut(u8),
+    ) -> Result<(), ClientError> {
+        let mut reported = None;
+        loop {
+            let IndexDescription { is_ready, backfill_percent, .. } =
+                self.describe_index(name).await?;
+            if reported.replace(backfill_percent) != Some(backfill_percent) {
+                on_progress(backfill_percent);
+            }
+            if is_ready {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Drops a global index.
+    pub async fn drop_index(&self, name: &str) -> Result<(), ClientError> {
+        self.configure(|_, settings| {
+            if settings.features.index(name).ok_or_else(|| self.no_index(name))?.is_local {
+                return Err(invalid(format!("index {name} is local, and cannot be dropped")));
+            }
+            settings.features.indexes.retain(|index| index.name != name);
+            Ok(())
+        })
+        .await
+    }
+
+    /// The TTL attribute, if the table has one.
+    pub async fn ttl(&self) -> Result<Option<String>, ClientError> {
+        Ok(self.settings().await?.1.features.ttl_attribute)
+    }
+
+    /// Sets or clears the TTL attribute. An item expires when that is a number of seconds since 1970 that has passed.
+    pub async fn set_ttl(&self, attribute: Option<&str>) -> Result<(), ClientError> {
+        self.configure(|_, settings| {
+            settings.features.ttl_attribute = attribute.map(str::to_owned);
+            Ok(())
+        })
+        .await
+    }
+
+    /// What the stream's records hold, if a stream is enabled.
+    pub async fn stream_view(&self) -> Result<Option<StreamView>, ClientError> {
+        Ok(self.settings().await?.1.features.stream_view)
+    }
+
+    /// Enables the stream, or disables it with None, and waits until every partition has switched. A different view
+    /// ends the current stream and starts a new one.
+    pub async fn set_stream_view(&self, view: Option<StreamView>) -> Result<(), ClientError> {
+        self.configure(|_, settings| {
+            settings.features.stream_view = view;
+            Ok(())
+        })
+        .await?;
+        let (deadline, waited) = (self.deadline(), self.client().request_timeout);
+        loop {
+            let state = self.settings().await.map(|(_, settings)| settings.feature_state);
+            if state.is_ok_and(|state| state.applied >= state.revision) {
+                return Ok(());
+            }
+            if !deadline.pause(POLL_INTERVAL).await {
+                return Err(ClientError::Unknown { cause: UnknownCause::Timeout { waited } });
+            }
+        }
+    }
+
+    pub(super) async fn describe_index(&self, name: &str) -> Result<IndexDescription, ClientError> {
+        let found = self.indexes().await?.into_iter().find(|index| index.name == name);
+        found.ok_or_else(|| self.no_index(name))
+    }
+
+    fn no_index(&self, name: &str) -> ClientError {
+        invalid(format!("table {} has no index {name}", self.name()))
+    }
+
+    pub(super) async fn settings(&self) -> Result<(TableRecord, TableSettings), ClientError> {
+        let request = DescribeSettingsRequest { name: self.name() };
+        let received = self.client().call_system(&request, self.deadline()).await?;
+        let reply = received.message::<ArchivedSettingsReply<'_>>(Kind::SettingsReply);
+        let item = ItemRef::validate(reply.map_err(ClientError::Protocol)?.table.get()).ok();
+        let read =
+            |item| TableRecord::from_item(item).ok().zip(TableSettings::from_item(item).ok());
+        let malformed = ProtocolError::Malformed { kind: Kind::SettingsReply as u16 };
+        item.and_then(read).ok_or(ClientError::Protocol(malformed))
+    }
+
+    /// Reads the settings and stores their next revision; starts again if another change came first.
+    async fn configure(
+        &self,
+        change: impl Fn(&TableRecord, &mut TableSettings) -> Result<(), ClientError>,
+    ) -> Result<(), ClientError> {
+        let deadline = self.deadline();
+        loop {
+            let (record, mut settings) = self.settings().await?;
+            change(&record, &mut settings)?;
+            settings.revision += 1;
+            let request = ConfigureTableRequest {
+                table: ConfigureTarget::Existing(record.id.0),
+                settings: &settings.add_to(Item::new()).to_bytes()?,
+                enforce_capacity: false,
+            };
+            match self.client().call_system(&request, deadline).await {
+                Err(error) if error.condition_failed() && deadline.pause(POLL_INTERVAL).await => {}
+                stored => return stored.map(drop),
+            }
+        }
+    }
+}
