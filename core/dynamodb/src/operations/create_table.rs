@@ -96,6 +96,16 @@ impl Declared {
         }
     }
 
+    /// The same for a new table.
+    fn first_stream_view(&self) -> Result<Option<StreamView>> {
+        match self.stream {
+            Some((false, Some(_))) => Err(Error::invalid_parameter(
+                "Table is being created with a stream disabled, UpdateViewType should not be specified",
+            )),
+            _ => self.stream_view(),
+        }
+    }
+
     pub(super) fn has_billing(&self) -> bool {
         self.mode.is_some() || self.throughput.is_some()
     }
@@ -189,7 +199,8 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let capacity = declared.capacity(false)?;
     let indexes = indexes.indexes(&schema, &definitions, capacity)?;
     check_all_used(&definitions, &schema, &indexes)?;
-    let features = Features { indexes, stream_view: declared.stream_view()?, ttl_attribute: None };
+    let features =
+        Features { indexes, stream_view: declared.first_stream_view()?, ttl_attribute: None };
     features.validate(&schema).map_err(Error::invalid_parameter)?;
     let mut settings = TableSettings {
         features,

@@ -256,6 +256,10 @@ fn create_table_names_what_is_wrong_or_missing() {
             "StreamViewType must be specified",
         ),
         (
+            json!({ "StreamSpecification": { "StreamEnabled": false, "StreamViewType": "KEYS_ONLY" } }),
+            "with a stream disabled, UpdateViewType should not be specified",
+        ),
+        (
             json!({ "OnDemandThroughput": {} }),
             "Forebay does not support the parameter OnDemandThroughput",
         ),
