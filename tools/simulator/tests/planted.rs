@@ -17,7 +17,12 @@ use forebay_simulator::{Failure, Options, Planted, run};
 const SEEDS: u64 = 32;
 
 /// Bugs that must be caught by so few. The others need an unlikely moment.
-const SOON: [&str; 36] = [
+const SOON: [&str; 41] = [
+    "OldImageStale",
+    "DeliverInFlight",
+    "IgnoreVersions",
+    "IgnoreFloor",
+    "ChildSkipsBackfill",
     "CopyStale",
     "RejectCursorWhenFull",
     "ReplayWithoutRecord",
@@ -60,7 +65,8 @@ const SOON: [&str; 36] = [
 const OF_DISKS: [&str; 1] = ["LeadOnDeadDisk"];
 
 /// Bugs of splits: they show when partitions divide all the time.
-const OF_SPLITS: [&str; 15] = [
+const OF_SPLITS: [&str; 16] = [
+    "ChildSkipsBackfill",
     "ReadBehindFence",
     "KeepOldRange",
     "VouchForHalf",
@@ -100,6 +106,10 @@ const OF_ARCHIVE: [&str; 13] = [
     "ChildWithoutBase",
     "MergeLosesItem",
 ];
+
+/// Bugs of change queues and derived tables.
+const OF_INDEXES: [&str; 5] =
+    ["OldImageStale", "DeliverInFlight", "IgnoreVersions", "IgnoreFloor", "ChildSkipsBackfill"];
 
 /// Seeds before these ones did not catch the bug when it was last looked for, and are left out to save time.
 const FIRST_SEEDS: [(&str, u64); 12] = [
@@ -159,13 +169,14 @@ fn variable(name: &str) -> Option<String> {
 fn catch(
     planted: Planted,
     seeds: Option<u64>,
-    sound: &Mutex<BTreeSet<(u64, [bool; 5])>>,
+    sound: &Mutex<BTreeSet<(u64, [bool; 6])>>,
 ) -> Option<(u64, Failure)> {
     let name = planted.name();
     let is_in = |list: &[&str]| list.contains(&name.as_str());
     let (disks, splits, routers) = (is_in(&OF_DISKS), is_in(&OF_SPLITS), is_in(&OF_ROUTERS));
-    let (moves, archive) = (is_in(&OF_MOVES), is_in(&OF_ARCHIVE));
-    let nanos = if moves || splits || routers || archive { 30_000_000_000 } else { 60_000_000_000 };
+    let (moves, archive, indexes) = (is_in(&OF_MOVES), is_in(&OF_ARCHIVE), is_in(&OF_INDEXES));
+    let is_short = moves || splits || routers || archive || indexes;
+    let nanos = if is_short { 30_000_000_000 } else { 60_000_000_000 };
     let first = FIRST_SEEDS.iter().find(|(bug, _)| *bug == name && seeds.is_none());
     let first = first.map_or(0, |(_, seed)| *seed);
     (first..first + seeds.unwrap_or(SEEDS)).find_map(|seed| {
@@ -175,6 +186,7 @@ fn catch(
             routers,
             moves,
             archive,
+            indexes,
             nanos,
             ..Options::new(seed, 3 + usize::from(moves))
         };
@@ -182,7 +194,7 @@ fn catch(
         if sound
             .lock()
             .expect("nobody panics")
-            .insert((seed, [disks, splits, routers, moves, archive]))
+            .insert((seed, [disks, splits, routers, moves, archive, indexes]))
         {
             let failure = run(&options).failure;
             assert_eq!(failure, None, "seed {seed} fails without a bug");

@@ -1,6 +1,6 @@
 //! Fixed seeds of the simulator, and proof that its checkers bite.
 
-use forebay_simulator::{FailureKind, NANOS_MIN, Options, Planted, minimise, run};
+use forebay_simulator::{FailureKind, NANOS_MIN, Options, Outcome, Planted, minimise, run};
 
 fn short(seed: u64, nodes: usize) -> Options {
     Options { nanos: NANOS_MIN, ..Options::new(seed, nodes) }
@@ -213,6 +213,25 @@ fn restores_equal_the_chosen_history_whatever_happens_meanwhile() {
 }
 
 #[test]
+fn indexes_equal_their_table_and_the_stream_has_each_change_once() {
+    let indexed =
+        |seed, nodes| Options { indexes: true, nanos: 30_000_000_000, ..Options::new(seed, nodes) };
+    let runs = [
+        indexed(0, 1),
+        indexed(1, 3),
+        Options { archive: true, ..indexed(2, 3) },
+        Options { shards: 2, ..indexed(3, 3) },
+        Options { splits: true, ..indexed(4, 3) },
+        Options { moves: true, ..indexed(5, 4) },
+    ];
+    for options in runs {
+        let Outcome { failure, stats, .. } = run(&options);
+        assert_eq!(failure, None, "{options:?}");
+        assert!(stats.index_rows > 100 && stats.stream_records > 100, "{stats:?}");
+    }
+}
+
+#[test]
 fn only_the_reference_replica_finds_a_merge_that_is_wrong_on_all_replicas() {
     let planted = Some(Planted::Flaw(forebay_core::planted::Flaw::MergeLosesItem));
     let outcome = run(&Options { archive: true, gray: true, planted, ..Options::new(0, 3) });
@@ -236,7 +255,13 @@ fn nodes_of_two_shards_are_like_others() {
 #[test]
 fn a_seed_repeats_its_history() {
     for (nodes, routers) in [(1, false), (3, false), (3, true)] {
-        let options = Options { trace: true, routers, archive: routers, ..short(77, nodes) };
+        let options = Options {
+            trace: true,
+            routers,
+            archive: routers,
+            indexes: routers,
+            ..short(77, nodes)
+        };
         let (first, second) = (run(&options), run(&options));
         assert_eq!(first.stats, second.stats);
         assert_eq!(first.trace, second.trace);

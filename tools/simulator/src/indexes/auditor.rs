@@ -22,8 +22,6 @@ use super::compare::{self, Compared, Rows};
 
 const RETRY: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// Repeated requests wait in a pool of this size, and leave it in random order.
-const REPEATS_HELD: usize = 24;
 
 /// See the module's docs.
 pub(super) struct Auditor(pub(super) Rc<Host<Shared>>);
@@ -51,7 +49,9 @@ impl Auditor {
             .await;
         let stream = state.stream().expect("it was enabled").created;
         let verdict = self.compare(&table, &features, stream).await;
-        self.0.shared.borrow_mut().verdict.get_or_insert(verdict);
+        let alarm = self.0.shared.borrow_mut().alarm.take();
+        self.0.shared.borrow_mut().verdict =
+            Some(verdict.and_then(|compared| alarm.map_or(Ok(compared), Err)));
         std::future::pending().await
     }
 
@@ -59,10 +59,11 @@ impl Auditor {
     pub(super) async fn repeat_requests(self) {
         loop {
             let repeat = {
-                let Shared { repeats, has_faults, .. } = &mut *self.0.shared.borrow_mut();
-                let held = if *has_faults { REPEATS_HELD } else { 0 };
-                (repeats.len() > held)
-                    .then(|| repeats.swap_remove(self.0.random() as usize % repeats.len()))
+                let repeats = &mut self.0.shared.borrow_mut().repeats;
+                repeats
+                    .first_entry()
+                    .filter(|it| *it.key() <= self.0.now_micros())
+                    .map(|it| it.remove())
             };
             match repeat {
                 Some((shard, request)) => {
@@ -178,7 +179,10 @@ impl Auditor {
         let items = read(&table.name).await;
         let mut index_rows = 0;
         for index in &features.indexes {
-            let rows = read(&index_table_name(&table.name, &index.name)).await;
+            let name = index_table_name(&table.name, &index.name);
+            let purged =
+                async || self.read(&name).await.filter(|rows| !compare::has_tombstones(rows));
+            let rows = self.until("an index without tombstones", purged).await;
             index_rows += compare::index(table, index, &items, &rows)?;
         }
         let rows = read(&stream_table_name(&table.name)).await;

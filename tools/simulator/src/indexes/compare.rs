@@ -81,6 +81,10 @@ fn payloads(rows: &Rows) -> impl Iterator<Item = (&[u8], &[u8])> {
     rows.filter(|(_, payload)| !payload.is_empty())
 }
 
+pub(super) fn has_tombstones(rows: &Rows) -> bool {
+    payloads(rows).count() < rows.len()
+}
+
 /// Checks that the index has each item's projection, and nothing else. Returns the number of rows.
 pub(super) fn index(
     table: &TableDescription,

@@ -14,6 +14,7 @@ mod auditor;
 mod compare;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -49,10 +50,10 @@ const SECOND: u64 = 1_000_000_000;
 
 /// No write is chosen later than this after the clients have stopped.
 const QUIET_NANOS: u64 = 3 * SECOND;
-/// One request in so many is delayed, and by how much at most.
+/// One request in so many is delayed, and by how many milliseconds at most.
 const DELAYS: (u64, u64) = (8, 300);
-/// One request in so many arrives again.
-const REPEATS_ONE_IN: u64 = 16;
+/// One request in so many arrives again, and after how many microseconds at most.
+const REPEATS: (u64, u64) = (16, 8_000_000);
 const PAUSE_NANOS_MAX: u64 = 5 * SECOND;
 
 /// What the world, the indexers and the auditor tell each other.
@@ -66,28 +67,30 @@ struct Shared {
     has_faults: bool,
     /// A replica's state was forged, so verification may find a difference.
     is_forged: bool,
-    /// Requests that are to arrive again.
-    repeats: Vec<(SocketAddr, ChangeRequest)>,
+    /// Requests that are to arrive again, by their time in microseconds.
+    repeats: BTreeMap<u64, (SocketAddr, ChangeRequest)>,
     writes: Writes,
+    /// A difference that a coordinator has reported.
+    alarm: Option<String>,
     /// What the auditor waits for.
     awaited: String,
     verdict: Option<Result<Compared, String>>,
 }
 
 impl Shared {
-    fn note_request(&mut self, shard: SocketAddr, request: &ChangeRequest, roll: u64) {
+    fn note_request(&mut self, shard: SocketAddr, request: &ChangeRequest, runtime: &dyn Runtime) {
         if let ChangeRequest::Catalog(CatalogRequest::Report { progress, .. }) = request {
             let progress: Progress = from_json(progress.as_bytes()).expect("a report is JSON");
             let differing = progress.indexes.iter().find(|(_, it)| it.differences > 0);
             if let Some((name, index)) = differing.filter(|_| !self.is_forged) {
                 let count = index.differences;
-                self.verdict =
-                    Some(Err(format!("verification finds {count} differences in {name}")));
+                self.alarm = Some(format!("verification finds {count} differences in {name}"));
             }
         }
         let has_effect = !matches!(request, ChangeRequest::List { .. } | ChangeRequest::Watch);
-        if self.has_faults && has_effect && roll.is_multiple_of(REPEATS_ONE_IN) {
-            self.repeats.push((shard, request.clone()));
+        if self.has_faults && has_effect && runtime.random().is_multiple_of(REPEATS.0) {
+            let due_micros = runtime.now_micros() + runtime.random() % REPEATS.1;
+            self.repeats.insert(due_micros, (shard, request.clone()));
         }
     }
 }
@@ -124,7 +127,7 @@ impl Cluster for Host<Shared> {
         request: ChangeRequest,
     ) -> LocalBoxFuture<'_, Result<ChangeReply, ClusterError>> {
         Box::pin(async move {
-            self.shared.borrow_mut().note_request(shard, &request, self.random());
+            self.shared.borrow_mut().note_request(shard, &request, self);
             if self.shared.borrow().has_faults && self.random().is_multiple_of(DELAYS.0) {
                 let longest_millis = 1 + self.random() % DELAYS.1;
                 self.sleep(Duration::from_millis(self.random() % longest_millis)).await;
