@@ -272,10 +272,10 @@ impl Coordinator {
                 });
             let (mut floor, oldest) =
                 (floors.max().unwrap_or(0), state.indexes[&target.index.name].progress.backfilled);
-            if floor < changed_micros && floor + purge_micros <= self.client.runtime.now_micros() {
+            if floor <= changed_micros && floor + purge_micros <= self.client.runtime.now_micros() {
                 tick_before = tick_before.max(floor + purge_micros);
             }
-            if floor < changed_micros && floor + purge_micros <= watermark {
+            if floor <= changed_micros && floor + purge_micros <= watermark {
                 floor = watermark;
             }
             offers.push((target.table, Config::Index { floor: floor.max(oldest), oldest }));
