@@ -65,6 +65,8 @@ struct Shared {
     system_leaders: Vec<Option<SocketAddr>>,
     table: Option<TableDescription>,
     has_faults: bool,
+    /// The pumps find no shards of their own yet.
+    are_pumps_late: bool,
     /// A replica's state was forged, so verification may find a difference.
     is_forged: bool,
     /// Requests that are to arrive again, by their time in microseconds.
@@ -110,7 +112,8 @@ impl Host<Shared> {
 
 impl Cluster for Host<Shared> {
     fn own_shards(&self) -> Vec<SocketAddr> {
-        self.shared.borrow().shards[self.node].clone()
+        let shared = self.shared.borrow();
+        if shared.are_pumps_late { Vec::new() } else { shared.shards[self.node].clone() }
     }
 
     fn all_shards(&self) -> Vec<SocketAddr> {
@@ -144,6 +147,8 @@ pub(super) struct Indexing {
     features: Features,
     /// When the features are added, and when the last write has been chosen.
     times: (u64, u64),
+    /// The pumps start then, so that partitions split with a backlog, and before their backfill.
+    pumps_from: u64,
     shard_bytes: u64,
 }
 
@@ -179,7 +184,8 @@ impl Indexing {
         let latest = if options.gray { 0 } else { options.nanos / 2 };
         let times = (between(&mut random, 0, latest), options.nanos + QUIET_NANOS);
         let shard_bytes = [20 << 10, 200 << 10, Limits::default().shard_bytes][random.below(3)];
-        Indexing { shared: Rc::default(), random, features, times, shard_bytes }
+        let pumps_from = times.0 + [0, 3 * SECOND, 8 * SECOND][random.below(3)];
+        Indexing { shared: Rc::default(), random, features, times, pumps_from, shard_bytes }
     }
 
     /// Starts a node's indexer, whose clock shows `local`.
@@ -252,6 +258,7 @@ impl World {
         shared.system_leaders = (0..self.options.nodes).map(leader).collect();
         shared.table.clone_from(&self.work.table);
         shared.has_faults = self.now < self.healed_at;
+        shared.are_pumps_late = self.now < indexing.pumps_from;
         shared.is_forged = self.agreement.expects_differences();
     }
 
