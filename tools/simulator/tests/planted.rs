@@ -112,7 +112,8 @@ const OF_INDEXES: [&str; 5] =
     ["OldImageStale", "DeliverInFlight", "IgnoreVersions", "IgnoreFloor", "ChildSkipsBackfill"];
 
 /// Seeds before these ones did not catch the bug when it was last looked for, and are left out to save time.
-const FIRST_SEEDS: [(&str, u64); 12] = [
+const FIRST_SEEDS: [(&str, u64); 13] = [
+    ("DeliverInFlight", 4),
     ("CopyStale", 4),
     ("RejectCursorWhenFull", 13),
     ("ExportInFlight", 2),
