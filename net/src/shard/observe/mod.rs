@@ -46,6 +46,7 @@ pub const METRIC_NAMES: MetricNames = MetricNames {
         "configure_table",
         "feed",
         "restore",
+        "change",
         "other",
     ],
     replies: &[

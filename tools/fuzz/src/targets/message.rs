@@ -156,7 +156,7 @@ fn request(kind: Kind, frame: &Frame<'_>) {
             frame.message::<ArchivedFeedRequest>();
         }
         Kind::Change => {
-            frame.message::<forebay_core::message::ArchivedChangeRequest>();
+            frame.message::<ArchivedChangeRequest>();
         }
         Kind::Restore => {
             frame.message::<ArchivedRestoreRequest<'_>>();
@@ -270,6 +270,9 @@ fn reply(kind: Kind, frame: &Frame<'_>) {
                 let again = NotLeaderReply::leader_is(leader);
                 assert_eq!(again.leader_port, reply.leader_port.to_native());
             }
+        }
+        Kind::ChangeReply => {
+            frame.message::<ArchivedChangeReply>();
         }
         Kind::FeedReply => {
             frame.message::<ArchivedFeedReply>();
