@@ -65,7 +65,10 @@ impl Deriving {
             None => return,
         };
         self.listed.insert(id);
-        self.due.insert(base);
+        // A full disk cancels a derived table's creation or deletion. Beginning it again at once would flood the log.
+        if base == id || !self.waiting.contains(&base) {
+            self.due.insert(base);
+        }
         self.generation = self.generation.wrapping_add(2);
     }
 

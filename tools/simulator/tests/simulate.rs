@@ -232,6 +232,19 @@ fn indexes_equal_their_table_and_the_stream_has_each_change_once() {
 }
 
 #[test]
+fn a_full_disk_does_not_make_the_creation_of_an_index_flood_the_log() {
+    let options = Options {
+        archive: true,
+        indexes: true,
+        nanos: 30_000_000_000,
+        ..Options::new(8_102_005, 3)
+    };
+    let Outcome { failure, stats, .. } = run(&options);
+    assert_eq!(failure, None);
+    assert!(stats.entries_compared < 60_000, "{stats:?}");
+}
+
+#[test]
 fn only_the_reference_replica_finds_a_merge_that_is_wrong_on_all_replicas() {
     let planted = Some(Planted::Flaw(forebay_core::planted::Flaw::MergeLosesItem));
     let outcome = run(&Options { archive: true, gray: true, planted, ..Options::new(0, 3) });
