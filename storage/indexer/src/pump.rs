@@ -431,7 +431,7 @@ impl Pump {
             Some(after) => Sweep { due: runtime.elapsed(), after, slices: sweep.slices + 1 },
             None => Sweep { due: runtime.elapsed() + pause, ..Sweep::default() },
         };
-        // A new configuration may have begun the sweep anew.
+        // A new configuration may have restarted the sweep.
         if let Some(known) =
             self.state.borrow_mut().sweeps.get_mut(&group).filter(|it| **it == sweep)
         {

@@ -69,7 +69,7 @@ impl Shards {
             let mut settings = TableSettings::from_item(item).ok()?;
             // Canaries and reports would keep every archive busy.
             settings.archive_disabled |= is_internal_table(&record.name);
-            // A restore begins the features anew, so their progress is no reason to store another definition.
+            // A restore resets the feature state, so the archive does not store it.
             settings.feature_state = FeatureState::default();
             Some(Definition { record, settings })
         };
