@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use forebay_core::item::Item;
 use forebay_net::client::Client;
 
-use super::addresses;
+use super::{addresses, all_items};
 use crate::support::nodes::PATIENCE;
 use crate::support::process::{Node, command, stderr, stdout};
 
@@ -23,11 +23,7 @@ fn run(dir: &Path, arguments: &[&str]) {
 
 async fn scan(client: &Client, name: &str) -> Vec<Item> {
     let table = client.table(name).await.expect("it is there");
-    let (mut pages, mut items) = (table.scan().consistent(true).items(), Vec::new());
-    while let Some(item) = pages.next().await.expect("it is scanned") {
-        items.push(item);
-    }
-    items
+    all_items(table.scan()).await
 }
 
 /// Reads every object, without a cluster.

@@ -10,6 +10,7 @@
 
 mod archive;
 mod expected;
+mod features;
 mod placement;
 mod write;
 
@@ -22,7 +23,8 @@ use expected::{Expected, digest, key_of};
 use forebay_core::expression::UpdateExpression;
 use forebay_core::item::{Item, Value};
 use forebay_core::table::{KeySchema, KeyType};
-use forebay_net::client::{Client, ClientConfig};
+use forebay_core::version::ClusterVersion;
+use forebay_net::client::{Client, ClientConfig, Scan};
 use placement::Placement;
 
 use crate::support::process::{Node, piped, smallest_config};
@@ -86,6 +88,14 @@ async fn connect(node: &Node) -> Client {
     Client::connect(&addresses(node, "native")[..], config).await.expect("it serves")
 }
 
+async fn all_items(scan: Scan<'_>) -> Vec<Item> {
+    let (mut pages, mut items) = (scan.consistent(true).items(), Vec::new());
+    while let Some(item) = pages.next().await.expect("it is scanned") {
+        items.push(item);
+    }
+    items
+}
+
 /// An item of 32 nested containers, which the first programs took and DynamoDB does not, can be changed
 /// elsewhere, and not be stored anew. Leaves it as it was.
 async fn updates_the_deepest(client: &Client) {
@@ -125,6 +135,8 @@ async fn opens_whole(case: Case) {
             serde_json::from_slice::<Placement>(&json.expect("where it must be")).unwrap()
         });
 
+        let format = tarball.parent().and_then(|it| text(it).rsplit_once('-')?.1.parse().ok());
+        let has_features = format.map(ClusterVersion) >= Some(ClusterVersion::INDEXES);
         let has_archive = dir.path().join("archive").exists();
         if has_archive {
             archive::verify(dir.path());
@@ -134,6 +146,9 @@ async fn opens_whole(case: Case) {
         let client = connect(&node).await;
         expected.check(&client).await;
         placement.iter().for_each(|placement| placement.check(&node));
+        if has_features {
+            features::check(&node, &client).await;
+        }
         if is_first {
             updates_the_deepest(&client).await;
         }
@@ -151,6 +166,9 @@ async fn opens_whole(case: Case) {
         let client = connect(&node).await;
         expected.check(&client).await;
         placement.iter().for_each(|placement| placement.check(&node));
+        if has_features {
+            features::check(&node, &client).await;
+        }
         if has_archive {
             archive::check_restores(dir.path(), &node, &client).await;
         }

@@ -43,6 +43,10 @@ fn admin(node: &Node, command: &str, arguments: &[&str]) -> Option<Value> {
     output.status.success().then(|| serde_json::from_slice(&output.stdout).expect("JSON"))
 }
 
+pub(crate) fn dynamodb_address(node: &Node) -> SocketAddr {
+    node.value("dynamodb").trim_start_matches("http://").parse().expect("an address")
+}
+
 /// Calls an operation of a cluster's DynamoDB API that names the table by its ARN.
 pub(crate) fn call_on_table(
     node: &Node,
@@ -51,8 +55,7 @@ pub(crate) fn call_on_table(
     mut body: Value,
 ) -> Option<Value> {
     body["ResourceArn"] = format!("arn:aws:dynamodb:us-east-1:000000000000:table/{table}").into();
-    let at = node.value("dynamodb").trim_start_matches("http://").parse().expect("an address");
-    http::dynamodb(at, operation, &body)
+    http::dynamodb(dynamodb_address(node), operation, &body)
 }
 
 impl Placement {

@@ -15,7 +15,7 @@ use super::expected::{Expected, Key, State, digest, key_of};
 use super::placement::{Placement, call_on_table};
 use super::{
     CLUSTER_CLOSED, CLUSTER_KILLED, Case, LONE_CLOSED, LONE_KILLED, addresses, archive, connect,
-    stored,
+    features, stored,
 };
 use crate::support::process::{Node, stderr};
 use crate::support::{self, http, text};
@@ -25,7 +25,7 @@ const NESTED: usize = 31;
 /// Writers that a kill interrupts.
 const WRITERS: usize = 12;
 /// Between two writes of one of them, so that the log stays small.
-const PAUSE: Duration = Duration::from_millis(5);
+const PAUSE: Duration = Duration::from_millis(25);
 
 /// A table, and what its keys hold.
 struct Book {
@@ -121,11 +121,15 @@ async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
     let mut visits = Book::create(client, "visits", schema, 2).await;
     let mut blobs = Book::create(client, "blobs", by("hash", KeyType::B), 1).await;
     let mut gone = Book::create(client, "gone", by("id", KeyType::N), 2).await;
+    features::declare(&mixed.table).await;
+    mixed.put(&features::lasting_item()).await;
+    let orders = if case.nodes > 1 { Some(fill_orders(node, client).await) } else { None };
     let before = checkpoints(node);
     for round in 0..2 {
         let again = |number: u64| round == 0 || number.is_multiple_of(3);
         for number in (0..100).filter(|&number| again(number)) {
             let item = Item::new().with("id", format!("mixed-{number}")).with("round", round);
+            let item = item.with("number", number + round);
             mixed.put(&item.with("value", value(number))).await;
         }
         for number in (0..90).filter(|&number| again(number)) {
@@ -154,7 +158,21 @@ async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
     }
     blobs.delete(&Item::new().with("hash", vec![1, 255])).await;
     client.delete_table("gone").await.expect("it is deleted");
-    vec![mixed, visits, blobs]
+    [mixed, visits, blobs].into_iter().chain(orders).collect()
+}
+
+/// Fills the table with a local index. Some items move in the index, and some leave it.
+async fn fill_orders(node: &Node, client: &Client) -> Book {
+    features::create_orders(node);
+    let table = client.table(features::ORDERS).await.expect("it is there");
+    table.wait_for_index("by-price", |_| {}).await.expect("it is ready");
+    let schema = table.description().schema.clone();
+    let mut orders = Book { table, schema, items: BTreeMap::new() };
+    for write in 0..30_u64 {
+        let item = Item::new().with("user", "ada").with("number", write % 20).with("note", write);
+        orders.put(&if write % 7 == 0 { item } else { item.with("price", 100 - write) }).await;
+    }
+    orders
 }
 
 /// Puts and deletes until the node is gone; a write that it left open may be there.

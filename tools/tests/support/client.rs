@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::{
-    ArchivedBatchWriteReply, ArchivedDescribeNodeReply, ArchivedErrorReply, ArchivedGetReply,
-    ArchivedPageReply, ArchivedTableReply, ArchivedWriteReply, CreateTableRequest, DeleteRequest,
-    DescribeNodeRequest, DescribeTableRequest, ErrorCode, GetRequest, Kind, Message, PutRequest,
-    ReturnValues,
+    ArchivedBatchWriteReply, ArchivedChangeReply, ArchivedDescribeNodeReply, ArchivedErrorReply,
+    ArchivedGetReply, ArchivedPageReply, ArchivedTableReply, ArchivedWriteReply, ChangeReply,
+    CreateTableRequest, DeleteRequest, DescribeNodeRequest, DescribeTableRequest, ErrorCode,
+    GetRequest, Kind, Message, PutRequest, ReturnValues,
 };
 use forebay_core::table::TableDescription;
 use forebay_net::frame::{self, Frame, FrameSerializer, PROTOCOL_VERSION};
@@ -29,6 +29,7 @@ pub enum Answer {
     Page { items: Vec<Item>, more: bool },
     Table(TableDescription),
     Ports(Vec<u16>),
+    Change(ChangeReply),
     Refused { code: ErrorCode, message: String, retry_after: Duration },
 }
 
@@ -301,6 +302,10 @@ fn answer(frame: &Frame<'_>) -> io::Result<Answer> {
         Kind::DescribeNodeReply => {
             let reply = frame.message::<ArchivedDescribeNodeReply>().ok_or_else(bad)?;
             Answer::Ports(reply.shards.iter().map(|shard| shard.port.to_native()).collect())
+        }
+        Kind::ChangeReply => {
+            let reply = frame.message::<ArchivedChangeReply>().ok_or_else(bad)?;
+            Answer::Change(rkyv::deserialize::<_, rkyv::rancor::Failure>(reply).map_err(|_| bad())?)
         }
         Kind::ErrorReply => {
             let reply = frame.message::<ArchivedErrorReply<'_>>().ok_or_else(bad)?;
