@@ -492,6 +492,9 @@ impl World {
             self.unled.note(group, led.is_some(), self.now);
             let Some(Led { members, .. }) = led else { continue };
             let members: Vec<_> = members.iter().map(|member| (member.id, member.role)).collect();
+            if !self.members.contains_key(&group) {
+                self.note_new_group(group);
+            }
             let known = self.members.entry(group).or_insert_with(|| members.clone());
             if *known != members {
                 let (now, counts) = (self.now, members.len());

@@ -157,6 +157,15 @@ impl World {
         missing.or_else(|| what_is_damaged(&self.nodes))
     }
 
+    /// A shard that has lost its WAL founds no group, so a new table needs a repair, however late it is created.
+    pub(super) fn note_new_group(&mut self, group: GroupId) {
+        let stores = || self.nodes.iter().filter_map(|node| Some(node.shard.as_ref()?.store()));
+        let origin = stores().find_map(|it| it.groups.lineage(it.groups.ordinal(group)?)?.origin());
+        if origin.is_none() && stores().any(|store| store.repair.logs_lost() > 0) {
+            self.is_due_again();
+        }
+    }
+
     /// Whatever is damaged now has its time from here on.
     pub(super) fn is_due_again(&mut self) {
         self.repair.due = self.now.max(self.healed_at) + REPAIR_NANOS;

@@ -438,7 +438,10 @@ impl World {
             };
             let child =
                 split.child(begun.parent).and_then(|child| store.groups.ordinal(child.group));
-            let is_led = child.is_some_and(|child| replication.is_some_and(|r| r.leads(child)));
+            // The store has the child before the replication has its member.
+            let is_led = child.zip(replication).is_some_and(|(child, replication)| {
+                replication.has_member(child) && replication.leads(child)
+            });
             let now = if is_led {
                 Moment::Led
             } else if number != begun.leader {
