@@ -165,9 +165,13 @@ impl Call {
         }
         // The operation finds out why an index is missing.
         self.resolving.truncate(self.operation.table_names().len());
-        match self.resolving.drain(..).flatten().collect::<Result<_>>() {
-            Ok(tables) => self.context.tables = tables,
-            Err(error) => return Step::Respond(error.response()),
+        self.context.tables.clear();
+        for table in self.resolving.drain(..).flatten() {
+            let tables = &mut self.context.tables;
+            let found = table.map(|table| tables.push(table));
+            if let Err(error) = found.or_else(|it| self.operation.lookup_failed(tables.len(), it)) {
+                return Step::Respond(error.response());
+            }
         }
         self.start()
     }

@@ -22,6 +22,7 @@ pub(crate) enum Exception {
     InvalidSignature,
     AccessDenied,
     ConditionalCheckFailed,
+    DuplicateItem,
     LimitExceeded,
     ProvisionedThroughputExceeded,
     ResourceInUse,

@@ -15,6 +15,7 @@
 //! | `json` | request parameters, and attribute values to and from the item encoding |
 //! | `expression` | the five expression grammars |
 //! | `legacy` | the parameters that expressions replaced |
+//! | `partiql` | the grammar of PartiQL, and the keys that a statement names |
 //! | `operations` | one state machine for each operation |
 //! | `call` | table name resolution around an operation |
 //! | `native` | native requests and replies |
@@ -35,6 +36,7 @@ mod json;
 mod legacy;
 mod native;
 mod operations;
+mod partiql;
 #[cfg(test)]
 mod tests;
 

@@ -11,7 +11,7 @@ use crate::operations::check_key_bytes;
 
 const ORDERED_TYPES: [&str; 3] = ["S", "N", "B"];
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Test {
     Compare(Comparison, Value),
     Between(Value, Value),
@@ -19,7 +19,7 @@ enum Test {
 }
 
 /// One or two tests, each of another attribute.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct KeyCondition(Vec<(String, Test)>);
 
 impl KeyCondition {
@@ -153,7 +153,7 @@ fn typed_constant(operand: Operand, operator: Operator, types: &[&str]) -> Resul
 }
 
 /// The comparison with its operands swapped.
-fn mirrored(comparison: Comparison) -> Comparison {
+pub(crate) fn mirrored(comparison: Comparison) -> Comparison {
     match comparison {
         Comparison::Less => Comparison::Greater,
         Comparison::LessOrEqual => Comparison::GreaterOrEqual,

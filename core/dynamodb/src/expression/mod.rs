@@ -16,8 +16,8 @@ mod reserved;
 mod tree;
 mod update;
 
-pub(crate) use key_condition::KeyCondition;
+pub(crate) use key_condition::{KeyCondition, mirrored};
 pub(crate) use parser::{parse_condition, parse_projection};
 pub(crate) use placeholders::Placeholders;
-pub(crate) use tree::{Node, check_bounds, compile_error};
+pub(crate) use tree::{Node, attribute_of, check_bounds, compile_error};
 pub(crate) use update::{CompiledUpdate, parse_update};

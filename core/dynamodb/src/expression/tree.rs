@@ -100,7 +100,7 @@ impl Node {
 }
 
 /// The top-level attribute that a path begins with.
-pub(super) fn attribute_of(path: &Path) -> &str {
+pub(crate) fn attribute_of(path: &Path) -> &str {
     match path.steps().first() {
         Some(Step::Name(name)) => name,
         _ => unreachable!("a path is built from an attribute"),

@@ -20,10 +20,25 @@ use crate::error::Result;
 const PARAMETER: &str = "UpdateExpression";
 
 /// An update, and the top-level attributes that it changes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct CompiledUpdate {
     pub(crate) update: Update,
     pub(crate) targets: Vec<String>,
+}
+
+impl CompiledUpdate {
+    /// `targets` are the paths of the actions, in the order in which `parameter` has them.
+    pub(crate) fn new(
+        parameter: &str,
+        update: UpdateExpression,
+        targets: &[Path],
+    ) -> Result<CompiledUpdate> {
+        let update = update
+            .compile()
+            .map_err(|error| compile_error(parameter, &in_written_order(error, targets)))?;
+        let targets = targets.iter().map(|path| attribute_of(path).to_owned()).collect();
+        Ok(CompiledUpdate { update, targets })
+    }
 }
 
 impl Default for CompiledUpdate {
@@ -39,11 +54,7 @@ pub(crate) fn parse_update(
     placeholders: &mut Placeholders<'_>,
 ) -> Result<CompiledUpdate> {
     let (update, targets) = Parser::run(PARAMETER, text, placeholders, Parser::update)?;
-    let update = update
-        .compile()
-        .map_err(|error| compile_error(PARAMETER, &in_written_order(error, &targets)))?;
-    let targets = targets.iter().map(|path| attribute_of(path).to_owned()).collect();
-    Ok(CompiledUpdate { update, targets })
+    CompiledUpdate::new(PARAMETER, update, &targets)
 }
 
 impl Parser<'_, '_> {

@@ -261,7 +261,7 @@ impl Decoder<'_> {
     }
 }
 
-fn number(text: &str) -> Result<Number> {
+pub(crate) fn number(text: &str) -> Result<Number> {
     text.parse().map_err(|error| {
         Error::validation(match error {
             NumberError::TooManyDigits => {

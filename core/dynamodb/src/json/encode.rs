@@ -79,7 +79,7 @@ fn write_attributes(attributes: Attributes<'_>, out: &mut Vec<u8>) {
     });
 }
 
-pub(super) fn write_value(value: ValueRef<'_>, out: &mut Vec<u8>) {
+pub(crate) fn write_value(value: ValueRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(b"{\"");
     out.extend_from_slice(value.type_name().as_bytes());
     out.extend_from_slice(b"\":");

@@ -4,11 +4,13 @@ mod archive_call;
 mod backups;
 mod batch;
 mod batch_get;
+mod batch_statements;
 mod batch_write;
 mod capacity;
 mod clauses;
 mod continuous_backups;
 mod create_table;
+mod execute_statement;
 mod index_definition;
 mod index_read;
 mod item;
@@ -16,6 +18,7 @@ mod key;
 mod names;
 mod page;
 mod restore;
+mod statement;
 mod stream_describe;
 mod stream_iterator;
 mod stream_list;
@@ -106,6 +109,16 @@ pub(crate) trait Operation: Debug + Send {
         None
     }
 
+    /// The right that the caller needs, if that depends on more than the operation's name, for which it is `listed`.
+    fn right(&self, listed: Option<Right>) -> Option<Right> {
+        listed
+    }
+
+    /// Fails, or goes on without the table at this index of [`Operation::table_names`] and removes it there.
+    fn lookup_failed(&mut self, _index: usize, error: Error) -> Result<()> {
+        Err(error)
+    }
+
     /// Checks the request against the tables' schemas, and begins from the start.
     fn start(&mut self, context: &Context) -> Result<Next>;
 
@@ -140,6 +153,8 @@ pub(crate) fn parse(target: &str, body: &[u8]) -> Result<(Box<dyn Operation>, Op
             "Scan" => (page::scan, Some(Right::Read)),
             "BatchGetItem" => (batch_get::parse, Some(Right::Read)),
             "BatchWriteItem" => (batch_write::parse, Some(Right::Write)),
+            "ExecuteStatement" => (execute_statement::parse, Some(Right::Write)),
+            "BatchExecuteStatement" => (batch_statements::parse, Some(Right::Write)),
             "CreateTable" => (create_table::parse, Some(Right::Admin)),
             "UpdateTable" => (update_table::parse, Some(Right::Admin)),
             "DescribeTable" => (table::describe, Some(Right::Describe)),
@@ -169,5 +184,7 @@ pub(crate) fn parse(target: &str, body: &[u8]) -> Result<(Box<dyn Operation>, Op
                 return Err(Error::new(Exception::UnknownOperation, message));
             }
         };
-    Ok((parse(&mut Params::of_body(body)?)?, right))
+    let operation = parse(&mut Params::of_body(body)?)?;
+    let right = operation.right(right);
+    Ok((operation, right))
 }

@@ -4,6 +4,8 @@
 //!
 //! A read of an index goes to the index's derived table, and may have two stages before its first page.
 
+pub(super) mod select;
+
 use forebay_core::admission::Units;
 use forebay_core::derived::{self, index_table_name};
 use forebay_core::expression::{ArchivedSortKeyCondition, Projection, SortKeyCondition};
@@ -23,8 +25,9 @@ use super::names::{optional_name, table_name};
 use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
-use crate::json::{ObjectWriter, Params, decode_item, write_item};
+use crate::json::{ObjectWriter, Params, decode_item};
 use crate::native::{self, NativeReply, NativeRequest, unreadable};
+use crate::partiql::Columns;
 
 const SEGMENTS_MAX: i64 = 1_000_000;
 /// How often and how many times a read looks up an index that is ready, but that MemDS does not know yet.
@@ -85,6 +88,8 @@ struct Page {
     select: Option<&'static str>,
     consistent: bool,
     report: Report,
+    /// What the router writes of each item. Only a SELECT chooses less than everything.
+    columns: Columns,
     /// What the shards apply.
     projection: Option<Projection>,
     stage: Stage,
@@ -157,6 +162,7 @@ impl Page {
             select,
             consistent,
             report,
+            columns: Columns::default(),
             projection: None,
             stage: Stage::Reading,
             lookups: 0,
@@ -337,7 +343,7 @@ impl Page {
             if !progress.items.is_empty() {
                 progress.items.push(b',');
             }
-            write_item(item, &mut progress.items);
+            self.columns.write(item, &mut progress.items);
         }
         progress.count += u64::from(page.count.to_native());
         progress.scanned_count += u64::from(page.scanned_count.to_native());

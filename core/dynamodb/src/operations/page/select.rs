@@ -1,0 +1,181 @@
+//! A SELECT that names no single item: a Scan, or one Query after another, which share `Limit` and 1 MB.
+
+use forebay_core::admission::Units;
+use forebay_core::derived::index_table_name;
+use forebay_core::item::ItemRef;
+use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
+
+use super::super::capacity::Report;
+use super::super::clauses::Clauses;
+use super::super::index_read::IndexRead;
+use super::super::statement::Prepared;
+use super::super::{Context, Next, Operation};
+use super::{Page, Progress, Range, Stage};
+use crate::error::{Error, Result};
+use crate::json::ObjectWriter;
+use crate::native::NativeReply;
+use crate::partiql::{self, Columns, Fingerprint, KeyRange, Position, Statement, Verb};
+
+const WHOLE_TABLE: Range = Range::Scan { segment: 0, segments: 1 };
+
+#[derive(Debug)]
+pub(in crate::operations) struct Select {
+    /// Reads the current range.
+    page: Page,
+    limit: Option<u64>,
+    fingerprint: Fingerprint,
+    /// None for a scan.
+    ranges: Option<Vec<KeyRange>>,
+    position: Position,
+    /// Of the ranges that are finished.
+    total: Progress,
+    consumed: Units,
+}
+
+impl Select {
+    pub(in crate::operations) fn new(
+        prepared: &Prepared,
+        limit: Option<u64>,
+        consistent: bool,
+        report: Report,
+    ) -> Select {
+        let Statement { table, index, .. } = &prepared.statement;
+        let page = Page {
+            table_name: [table.clone()],
+            index: index.as_ref().map(|name| (name.clone(), index_table_name(table, name))),
+            range: WHOLE_TABLE,
+            clauses: Clauses::default(),
+            start_key: None,
+            limit,
+            select: None,
+            consistent,
+            report,
+            columns: Columns::default(),
+            projection: None,
+            stage: Stage::Reading,
+            lookups: 0,
+            progress: Progress::default(),
+        };
+        Select {
+            page,
+            limit,
+            fingerprint: prepared.fingerprint,
+            ranges: None,
+            position: Position::default(),
+            total: Progress::default(),
+            consumed: Units::ZERO,
+        }
+    }
+
+    pub(in crate::operations) fn index_table_name(&self) -> Option<&String> {
+        self.page.index_table_name()
+    }
+
+    pub(in crate::operations) fn start(
+        &mut self,
+        context: &Context,
+        statement: &Statement,
+        position: Position,
+    ) -> Result<Next> {
+        let Verb::Select { columns, order } = &statement.verb else {
+            unreachable!("every other statement names one item")
+        };
+        let schema = match IndexRead::of(context) {
+            Some(it) if self.page.consistent && !it.index.is_local => {
+                return Err(Error::validation(
+                    "Strongly consistent read is not supported on Global Secondary Indexes",
+                ));
+            }
+            Some(it) => &it.index.schema,
+            // The page finds out why the index is missing, and then fails or has the call start again.
+            None if statement.index.is_some() => return self.page.start(context),
+            None => &context.tables[0].schema,
+        };
+        self.ranges = partiql::plan(statement.condition.as_ref(), order, schema)?;
+        self.page.columns = columns.clone();
+        self.page.clauses = Clauses {
+            condition: statement.condition.clone().map(partiql::compile).transpose()?,
+            projection: columns.projection.clone(),
+            projection_attributes: columns.attributes(),
+            ..Clauses::default()
+        };
+        (self.position, self.total, self.consumed) = (position, Progress::default(), Units::ZERO);
+        match self.range_count() {
+            0 => Ok(self.respond(context)),
+            _ if self.is_finished() => Err(Position::invalid()),
+            _ => self.read_range(context),
+        }
+    }
+
+    pub(in crate::operations) fn reply(
+        &mut self,
+        context: &Context,
+        reply: &NativeReply,
+    ) -> Result<Next> {
+        let next = self.page.reply(context, 0, reply)?;
+        if !matches!(next, Next::Done(_)) {
+            return Ok(next);
+        }
+        let mut read = std::mem::take(&mut self.page.progress);
+        if !self.total.items.is_empty() && !read.items.is_empty() {
+            self.total.items.push(b',');
+        }
+        self.total.items.append(&mut read.items);
+        self.total.scanned_count += read.scanned_count;
+        self.total.item_bytes += read.item_bytes;
+        let price = if self.page.consistent { Units::strong_read } else { Units::eventual_read };
+        self.consumed += price(read.item_bytes);
+        // Several items of an index can have the same key.
+        let is_one_item = self.page.index.is_none() && self.range().is_some_and(|it| it.is_one_key);
+        self.position.last_key = read.last_key.filter(|_| !is_one_item);
+        self.position.range += u8::from(self.position.last_key.is_none());
+        let is_full = self.total.item_bytes >= PAGE_ITEM_BYTES_MAX
+            || self.limit.is_some_and(|limit| self.total.scanned_count >= limit);
+        match is_full || self.is_finished() {
+            true => Ok(self.respond(context)),
+            false => self.read_range(context),
+        }
+    }
+
+    fn range(&self) -> Option<&KeyRange> {
+        Some(&self.ranges.as_ref()?[usize::from(self.position.range)])
+    }
+
+    fn range_count(&self) -> usize {
+        self.ranges.as_ref().map_or(1, Vec::len)
+    }
+
+    fn is_finished(&self) -> bool {
+        usize::from(self.position.range) >= self.range_count()
+    }
+
+    fn read_range(&mut self, context: &Context) -> Result<Next> {
+        (self.page.range, self.page.clauses.key) = match self.range().cloned() {
+            Some(KeyRange { condition, is_descending: descending, .. }) => {
+                let range = Range::Query { descending, partition_key: Vec::new(), sort_key: None };
+                (range, Some(condition))
+            }
+            None => (WHOLE_TABLE, None),
+        };
+        self.page.start_key = self.position.last_key.clone();
+        self.page.limit = self.limit.map(|limit| limit - self.total.scanned_count);
+        self.page.start(context)
+    }
+
+    fn respond(&self, context: &Context) -> Next {
+        let mut body = ObjectWriter::new();
+        body.list("Items", [&self.total.items], |items, out| out.extend_from_slice(items));
+        if !self.is_finished() {
+            body.string("NextToken", &self.position.to_token(self.fingerprint));
+            if let Some(key) = &self.position.last_key {
+                body.item("LastEvaluatedKey", ItemRef::trusted(key));
+            }
+        }
+        let Page { table_name: [name], report, .. } = &self.page;
+        match IndexRead::of(context) {
+            Some(it) => report.write_for_index(&mut body, name, it.index, self.consumed),
+            None => report.write(&mut body, name, self.consumed),
+        }
+        Next::Done(body.finish())
+    }
+}

@@ -1,0 +1,83 @@
+//! DynamoDB's subset of PartiQL, translated to the types that expressions compile to.
+//!
+//! ```text
+//!   text ─► lexer ─► parser ─► Statement ─┬─► keys::item_key ─► one item, and the rest of WHERE
+//!       parameters ─────┘                 └─► keys::plan ─► key ranges, or a scan
+//! ```
+//!
+//! The parser takes a parameter as a finished value, so no parameter can change what a statement does. Which
+//! attributes are keys is known only with the table's schema, so `keys` runs after the table's lookup.
+
+mod columns;
+mod condition;
+mod keys;
+mod lexer;
+mod literal;
+mod parser;
+mod token;
+mod update;
+
+use forebay_core::expression::Condition;
+use forebay_core::message::ReturnValues;
+
+use crate::error::{Error, Result};
+use crate::expression::{CompiledUpdate, Node};
+pub(crate) use columns::Columns;
+pub(crate) use keys::{KeyRange, directions, item_key, plan};
+pub(crate) use parser::parse;
+pub(crate) use token::{Fingerprint, Position};
+
+/// DynamoDB's limit on a statement, in UTF-16 units.
+pub(crate) const STATEMENT_LENGTH_MAX: usize = 8192;
+/// What the errors of the expression module call a statement.
+const PARAMETER: &str = "Statement";
+
+/// A statement with its parameters substituted.
+#[derive(Debug)]
+pub(crate) struct Statement {
+    pub(crate) table: String,
+    pub(crate) index: Option<String>,
+    pub(crate) verb: Verb,
+    /// The WHERE clause.
+    pub(crate) condition: Option<Node>,
+    pub(crate) returning: ReturnValues,
+}
+
+/// What a statement does.
+#[derive(Debug)]
+pub(crate) enum Verb {
+    Select {
+        columns: Columns,
+        order: Vec<Order>,
+    },
+    /// The encoded item.
+    Insert(Vec<u8>),
+    Update(CompiledUpdate),
+    Delete,
+    /// `EXISTS(SELECT …)`, the condition check of a transaction.
+    Exists,
+}
+
+/// A term of ORDER BY.
+#[derive(Debug)]
+pub(crate) struct Order {
+    attribute: String,
+    is_descending: bool,
+}
+
+/// Compiles a WHERE clause or a part of it.
+pub(crate) fn compile(node: Node) -> Result<Condition> {
+    node.compile(PARAMETER, &mut Vec::new()).map_err(without_parameter)
+}
+
+/// DynamoDB's messages about a statement name no parameter.
+fn without_parameter(error: Error) -> Error {
+    match error.message.strip_prefix(&format!("Invalid {PARAMETER}: ")) {
+        Some(problem) => Error::validation(problem),
+        None => error,
+    }
+}
+
+fn malformed(problem: impl std::fmt::Display) -> Error {
+    Error::validation(format!("Statement wasn't well formed, can't be processed: {problem}"))
+}

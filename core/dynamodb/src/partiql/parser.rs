@@ -1,0 +1,336 @@
+//! A recursive-descent parser for statements. Keywords and functions are case-insensitive; names are not.
+//!
+//! ```text
+//!   statement = select | EXISTS "(" select ")" | INSERT INTO name VALUE value
+//!             | UPDATE name actions [ where ] [ returning ] | DELETE FROM name [ where ] [ returning ]
+//!   select    = SELECT ( "*" | path, … ) FROM name [ "." name ] [ where ] [ ORDER BY name [ ASC | DESC ], … ]
+//!   where     = WHERE condition                 returning = RETURNING ( ALL | MODIFIED ) ( OLD | NEW ) "*"
+//!   path      = name { "." name | "[" digits "]" | "[" 'text' "]" }                name = word | "name"
+//! ```
+
+use forebay_core::expression::Path;
+use forebay_core::item::{Item, Value};
+use forebay_core::message::ReturnValues;
+
+use super::lexer::{Token, tokenize};
+use super::{Columns, Order, Statement, Verb, compile, malformed};
+use crate::error::{Error, Result};
+
+/// Bounds the recursion: parentheses, NOT, function calls and the levels of a literal.
+const DEPTH_MAX: usize = 64;
+/// Words that are names only in quotes.
+const KEYWORDS: &str = "AND AS BETWEEN BY DELETE DISTINCT FALSE FROM IN INSERT INTO IS LIKE LIMIT MISSING NOT NULL \
+                        OR ORDER REMOVE RETURNING SELECT SET TRUE UPDATE VALUE WHERE";
+
+/// Parses a statement. Each `?` stands for the next of the `parameters`.
+pub(crate) fn parse(text: &str, parameters: Vec<Value>) -> Result<Statement> {
+    let tokens = tokenize(text)?;
+    if tokens.iter().filter(|token| **token == Token::Symbol("?")).count() != parameters.len() {
+        return Err(Error::validation(
+            "Number of parameters in request and statement don't match.",
+        ));
+    }
+    let parameters = parameters.into_iter();
+    let mut parser = Parser { tokens, position: 0, parameters, depth: 0, operators: 0 };
+    let statement = parser.statement()?;
+    parser.finish()?;
+    if statement.index.is_some() && !matches!(statement.verb, Verb::Select { .. }) {
+        return Err(Error::validation("This operation is not supported on an index"));
+    }
+    // DynamoDB reports what is wrong with the operands before it looks for the table.
+    statement.condition.clone().map(compile).transpose()?;
+    Ok(statement)
+}
+
+pub(super) struct Parser<'t> {
+    tokens: Vec<Token<'t>>,
+    position: usize,
+    pub(super) parameters: std::vec::IntoIter<Value>,
+    depth: usize,
+    /// The logical operators so far.
+    pub(super) operators: usize,
+}
+
+/// What all grammars share.
+impl<'t> Parser<'t> {
+    pub(super) fn peek(&self, ahead: usize) -> &Token<'t> {
+        &self.tokens[(self.position + ahead).min(self.tokens.len() - 1)]
+    }
+
+    pub(super) fn advance(&mut self) -> Token<'t> {
+        let token = self.peek(0).clone();
+        self.position += 1;
+        token
+    }
+
+    /// Whether this symbol or keyword comes next.
+    pub(super) fn is_at(&self, text: &str) -> bool {
+        matches!(self.peek(0), Token::Word(it) | Token::Symbol(it) if it.eq_ignore_ascii_case(text))
+    }
+
+    pub(super) fn accept(&mut self, text: &str) -> bool {
+        let is_next = self.is_at(text);
+        self.position += usize::from(is_next);
+        is_next
+    }
+
+    pub(super) fn expect(&mut self, text: &str) -> Result<()> {
+        if self.accept(text) { Ok(()) } else { Err(self.expected(text)) }
+    }
+
+    pub(super) fn expected(&self, what: &str) -> Error {
+        let found = match self.peek(0) {
+            Token::Word(text) | Token::Number(text) | Token::Symbol(text) => (*text).to_owned(),
+            Token::Name(name) => format!("\"{name}\""),
+            Token::Text(text) => format!("'{text}'"),
+            Token::End => "the end of the statement".to_owned(),
+        };
+        malformed(format_args!("Expected {what}, found {found}"))
+    }
+
+    pub(super) fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        if self.depth == DEPTH_MAX {
+            return Err(malformed(format_args!("More than {DEPTH_MAX} levels of nesting")));
+        }
+        self.depth += 1;
+        let parsed = parse(self);
+        self.depth -= 1;
+        parsed
+    }
+
+    /// One or more elements, separated by commas.
+    pub(super) fn list<T>(
+        &mut self,
+        mut element: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let mut elements = Vec::new();
+        while elements.is_empty() || self.accept(",") {
+            elements.push(element(self)?);
+        }
+        Ok(elements)
+    }
+
+    /// Any number of elements, and the symbol that closes them.
+    pub(super) fn list_until<T>(
+        &mut self,
+        close: &str,
+        element: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let elements = match self.is_at(close) {
+            true => Vec::new(),
+            false => self.nested(|parser| parser.list(element))?,
+        };
+        self.expect(close).map(|()| elements)
+    }
+
+    /// Consumes a function's name and opening parenthesis, if they come next. The name is in lower case.
+    pub(super) fn accept_function(&mut self) -> Option<String> {
+        let (Token::Word(name), Token::Symbol("(")) = (self.peek(0), self.peek(1)) else {
+            return None;
+        };
+        let name = name.to_ascii_lowercase();
+        self.position += 2;
+        Some(name)
+    }
+
+    pub(super) fn is_at_name(&self) -> bool {
+        match self.peek(0) {
+            Token::Word(word) => !KEYWORDS.split(' ').any(|it| it.eq_ignore_ascii_case(word)),
+            token => matches!(token, Token::Name(_)),
+        }
+    }
+
+    fn name(&mut self) -> Result<String> {
+        if self.is_at_name() { self.component() } else { Err(self.expected("a name")) }
+    }
+
+    /// A name in a place where a keyword has no meaning.
+    fn component(&mut self) -> Result<String> {
+        let name = match self.peek(0) {
+            Token::Word(word) => (*word).to_owned(),
+            Token::Name(name) => name.clone(),
+            _ => return Err(self.expected("a name")),
+        };
+        self.position += 1;
+        not_empty(name)
+    }
+
+    pub(super) fn path(&mut self) -> Result<Path> {
+        let mut path = Path::attribute(self.name()?);
+        loop {
+            if self.accept(".") {
+                path = path.entry(self.component()?);
+            } else if self.accept("[") {
+                let sign = if self.accept("-") { "-" } else { "" };
+                path = match self.advance() {
+                    Token::Text(name) if sign.is_empty() => path.entry(not_empty(name)?),
+                    Token::Number(digits) => path.element(list_index(&format!("{sign}{digits}"))?),
+                    _ => return Err(Error::validation("Unexpected path component")),
+                };
+                self.expect("]")?;
+            } else {
+                return Ok(path);
+            }
+        }
+    }
+}
+
+/// The grammar of statements.
+impl Parser<'_> {
+    fn statement(&mut self) -> Result<Statement> {
+        if self.accept("SELECT") {
+            self.select()
+        } else if self.accept("INSERT") {
+            self.insert()
+        } else if self.accept("UPDATE") {
+            let source = self.source()?;
+            let verb = Verb::Update(self.actions()?);
+            self.write(source, verb)
+        } else if self.accept("DELETE") {
+            self.expect("FROM")?;
+            let source = self.source()?;
+            self.write(source, Verb::Delete)
+        } else if self.accept("EXISTS") {
+            self.expect("(")?;
+            self.expect("SELECT")?;
+            let select = self.select()?;
+            self.expect(")").map(|()| Statement { verb: Verb::Exists, ..select })
+        } else {
+            Err(malformed("Expected data manipulation"))
+        }
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        let clauses = ["LIMIT", "OFFSET", "GROUP", "HAVING", "JOIN", "ORDER"];
+        if let Some(clause) = clauses.into_iter().find(|clause| self.is_at(clause)) {
+            return Err(Error::validation(format!("Unsupported clause: {clause}")));
+        }
+        self.accept(";");
+        match self.peek(0) {
+            Token::End => Ok(()),
+            _ => Err(self.expected("the end of the statement")),
+        }
+    }
+
+    fn select(&mut self) -> Result<Statement> {
+        let paths = if self.accept("*") { Vec::new() } else { self.list(Parser::path)? };
+        self.reject_alias()?;
+        self.expect("FROM")?;
+        let (table, index) = self.source()?;
+        let condition = self.where_clause()?;
+        let mut order = Vec::new();
+        if self.accept("ORDER") {
+            self.expect("BY")?;
+            order = self.list(|parser| {
+                let attribute = parser.name()?;
+                let is_descending = !parser.accept("ASC") && parser.accept("DESC");
+                Ok(Order { attribute, is_descending })
+            })?;
+            if condition.is_none() {
+                return Err(Error::validation(
+                    "Must have WHERE clause in the statement when using ORDER BY clause.",
+                ));
+            }
+        }
+        let verb = Verb::Select { columns: Columns::new(paths)?, order };
+        Ok(Statement { table, index, verb, condition, returning: ReturnValues::None })
+    }
+
+    fn insert(&mut self) -> Result<Statement> {
+        self.expect("INTO")?;
+        let (table, index) = self.source()?;
+        self.expect("VALUE")?;
+        let Value::M(attributes) = self.value()? else {
+            return Err(Error::validation(
+                "Unsupported format in item expression. Please use struct format {...} to express item values \
+                 for insert statement.",
+            ));
+        };
+        if self.is_at("RETURNING") {
+            return Err(Error::validation("RETURNING is not supported in INSERT"));
+        }
+        let verb = Verb::Insert(Item(attributes).to_bytes()?);
+        Ok(Statement { table, index, verb, condition: None, returning: ReturnValues::None })
+    }
+
+    /// The end of an UPDATE or DELETE.
+    fn write(&mut self, (table, index): (String, Option<String>), verb: Verb) -> Result<Statement> {
+        let condition = self.where_clause()?;
+        let mut returning = ReturnValues::None;
+        if self.accept("RETURNING") {
+            let scope = self.one_of(["ALL", "MODIFIED"])?;
+            let image = self.one_of(["OLD", "NEW"])?;
+            self.expect("*")?;
+            returning = match (scope, image) {
+                ("ALL", "OLD") => ReturnValues::AllOld,
+                _ if matches!(verb, Verb::Delete) => {
+                    return Err(Error::validation(format!(
+                        "Invalid returning clause: RETURNING {scope} {image} *. Only RETURNING ALL OLD * is \
+                         allowed in DELETE statements."
+                    )));
+                }
+                ("ALL", _) => ReturnValues::AllNew,
+                (_, "OLD") => ReturnValues::UpdatedOld,
+                _ => ReturnValues::UpdatedNew,
+            };
+        }
+        Ok(Statement { table, index, verb, condition, returning })
+    }
+
+    fn one_of(&mut self, keywords: [&'static str; 2]) -> Result<&'static str> {
+        let found = keywords.into_iter().find(|keyword| self.accept(keyword));
+        found.ok_or_else(|| self.expected(&keywords.join(" or ")))
+    }
+
+    /// A table, and one of its indexes.
+    fn source(&mut self) -> Result<(String, Option<String>)> {
+        let table = self.name()?;
+        let index = self.accept(".").then(|| self.component()).transpose()?;
+        if self.is_at(".") {
+            return Err(Error::validation(
+                "A path may contain at most 2 components in the FROM clause",
+            ));
+        }
+        self.reject_alias().map(|()| (table, index))
+    }
+
+    fn reject_alias(&self) -> Result<()> {
+        if self.is_at("AS") { Err(Error::validation("Aliasing is not supported")) } else { Ok(()) }
+    }
+}
+
+fn not_empty(name: String) -> Result<String> {
+    match name.is_empty() {
+        true => Err(Error::validation("Path component cannot be an empty string")),
+        false => Ok(name),
+    }
+}
+
+fn list_index(digits: &str) -> Result<u32> {
+    digits.parse().map_err(|_| {
+        Error::validation(format!(
+            "List index is not within the allowable range; index: [{digits}]"
+        ))
+    })
+}
+
+/// Exactly `N` arguments of a function.
+pub(super) fn arguments<T, const N: usize>(function: &str, given: Vec<T>) -> Result<[T; N]> {
+    given.try_into().map_err(|given: Vec<T>| {
+        Error::validation(format!(
+            "Incorrect number of operands for operator or function; operator or function: {function}, number of \
+             operands: {}",
+            given.len()
+        ))
+    })
+}
+
+pub(super) fn needs_path(function: &str) -> Error {
+    Error::validation(format!(
+        "Operator or function requires a document path; operator or function: {function}"
+    ))
+}
+
+pub(super) fn unrecognized(function: &str) -> Error {
+    Error::validation(format!("Unrecognized function: {function}"))
+}
