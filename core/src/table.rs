@@ -34,9 +34,9 @@ use crate::liveness::Peer;
 use crate::paxos::{Az, CONFIGURATION_AT_BYTES_MAX, ConfigurationAt, MemberId};
 
 pub use features::{
-    Derived, FeatureState, Features, GLOBAL_INDEXES_MAX, Index, IndexProgress, IndexState,
-    LOCAL_INDEXES_MAX, PROJECTED_ATTRIBUTES_MAX, Progress, Projected, Stream, StreamView,
-    from_json, to_json,
+    Derived, FeatureState, Features, GLOBAL_INDEXES_MAX, Index, IndexKey, IndexProgress,
+    IndexState, LOCAL_INDEXES_MAX, PROJECTED_ATTRIBUTES_MAX, Progress, Projected, Stream,
+    StreamView, from_json, to_json,
 };
 pub use record::{RANGES_MAX, TableRecord, founded_by, partitions_a_range};
 pub use recovery::{LocalPartition, RecoveredTable, recover_tables};

@@ -68,6 +68,32 @@ class GlobalIndexes(Case):
         self.fails("ValidationException", "Type mismatch for Index Key", table.put_item, Item={**item, "color": 1})
         self.fails("ValidationException", "empty string", table.put_item, Item={**item, "color": ""})
 
+    def test_a_batch_with_an_invalid_index_key_writes_nothing(self):
+        table = self.indexed(index("by-color", ["color"]))
+        for color, words in [(1, "Type mismatch"), ("", "empty string"), ("x" * 2049, "Size limit exceeded")]:
+            puts = [{"PutRequest": {"Item": {"pk": f"p{n}", "sk": n, "color": color if n == 9 else "red"}}} for n in range(10)]
+            self.fails("ValidationException", words, table.meta.client.batch_write_item, RequestItems={table.name: puts})
+        self.assertEqual(table.scan(ConsistentRead=True)["Count"], 0)
+
+    def test_a_write_reports_the_units_of_each_index_that_it_changes(self):
+        table = self.indexed(index("keys", ["color"], "KEYS_ONLY"), index("all", ["weight"]))
+        key, report = {"pk": "a", "sk": 1}, {"ReturnConsumedCapacity": "INDEXES"}
+        update = lambda name, value, **more: table.update_item(Key=key, AttributeUpdates={name: {"Value": value}}, **report, **more)
+
+        def units(response):
+            consumed = response["ConsumedCapacity"]
+            indexes = consumed.get("GlobalSecondaryIndexes", {})
+            return consumed["CapacityUnits"], {name: entry["CapacityUnits"] for name, entry in indexes.items()}
+
+        self.assertEqual(units(table.put_item(Item=key, **report)), (1, {}))
+        item = {**key, "color": "red", "weight": 1, "note": "x" * 1500}
+        self.assertEqual(units(table.put_item(Item=item, **report)), (5, {"keys": 1, "all": 2}))
+        self.assertEqual(units(table.put_item(Item=item, **report)), (2, {}))
+        self.assertEqual(units(update("note", "short")), (4, {"all": 2}))
+        moved = update("color", "blue", ReturnValues="UPDATED_OLD")
+        self.assertEqual((units(moved), moved["Attributes"]), ((4, {"keys": 2, "all": 1}), {"color": "red"}))
+        self.assertEqual(units(table.delete_item(Key=key, ReturnConsumedCapacity="TOTAL")), (3, {}))
+
     def test_an_index_is_backfilled_during_writes_and_can_be_dropped(self):
         table = self.create("N")
         with table.batch_writer() as batch:
@@ -101,3 +127,18 @@ class LocalIndexes(Case):
         self.assertEqual(values([table.query(**query, ProjectionExpression="note")], "note"), notes)
         table.delete_item(Key={"pk": "a", "sk": 0})
         self.assertEqual(table.scan(IndexName="by-weight", ConsistentRead=True)["Count"], 9)
+
+    def test_writes_report_their_item_collections_and_units(self):
+        local = [index("by-weight", ["pk", "weight"], "KEYS_ONLY")]
+        table = self.create("N", AttributeDefinitions=attributes("pk", "sk", "weight"), LocalSecondaryIndexes=local)
+        key, size = {"pk": "a", "sk": 1}, {"ReturnItemCollectionMetrics": "SIZE"}
+        metrics = lambda pk: {"ItemCollectionKey": {"pk": pk}, "SizeEstimateRangeGB": [0, 1]}
+        self.assertNotIn("ItemCollectionMetrics", table.put_item(Item=key))
+        self.assertEqual(table.put_item(Item=key, **size)["ItemCollectionMetrics"], metrics("a"))
+        self.assertEqual(table.update_item(Key=key, AttributeUpdates={"weight": {"Value": 1}}, **size)["ItemCollectionMetrics"], metrics("a"))
+        self.assertEqual(table.delete_item(Key=key, **size)["ItemCollectionMetrics"], metrics("a"))
+        puts = [{"PutRequest": {"Item": {"pk": pk, "sk": n, "weight": n, "note": "x" * 1500}}} for n, pk in enumerate("aab")]
+        batch = table.meta.client.batch_write_item(RequestItems={table.name: puts}, ReturnConsumedCapacity="INDEXES", **size)
+        self.assertCountEqual(batch["ItemCollectionMetrics"][table.name], [metrics("a"), metrics("b")])
+        [consumed] = batch["ConsumedCapacity"]
+        self.assertEqual((consumed["CapacityUnits"], consumed["LocalSecondaryIndexes"]), (9, {"by-weight": {"CapacityUnits": 3}}))

@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use forebay_core::table::{Derived, TableRecord};
+use forebay_core::table::{Derived, IndexKey, TableRecord};
 
 use crate::auth::{KeyInfo, Right};
 use crate::error::{Error, Exception, Result};
@@ -51,6 +51,8 @@ pub enum Task {
 pub enum Completion {
     /// The table that was looked up.
     Table(Arc<TableRecord>),
+    /// The same for a table with indexes.
+    Indexed(Arc<TableRecord>, Arc<[IndexKey]>),
     /// The same for a derived table, with what it holds.
     Derived(Arc<TableRecord>, Arc<Derived>),
     /// The reply to a request, or the error of a lookup.
@@ -104,6 +106,7 @@ impl Call {
             now_micros: request.unix_seconds * 1_000_000,
             tables: Vec::new(),
             index: None,
+            index_keys: Vec::new(),
         };
         if let Some((key, right)) = key.zip(right) {
             let tables = operation.resources();
@@ -126,6 +129,7 @@ impl Call {
         let names = self.operation.table_names().iter().chain(self.operation.index_table_name());
         let tasks: Vec<Task> = names.map(resolve).collect();
         self.context.index = None;
+        self.context.index_keys.clear();
         if tasks.is_empty() {
             return self.start();
         }
@@ -152,6 +156,10 @@ impl Call {
             }
             Completion::Reply(error) => Err(error.exception(String::new)),
             Completion::Table(table) => Ok(table),
+            Completion::Indexed(table, keys) => {
+                self.context.index_keys.push((table.id, keys));
+                Ok(table)
+            }
             Completion::Derived(record, derived) => {
                 if index == self.operation.table_names().len() {
                     self.context.index = Some(IndexTable { record: Arc::clone(&record), derived });

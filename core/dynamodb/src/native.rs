@@ -3,8 +3,8 @@
 use forebay_core::admission::{Cause, Units};
 use forebay_core::item::ItemRef;
 use forebay_core::message::{
-    ArchivedErrorReply, ArchivedPageReply, BUDGET_VERSION_OFFSET, ErrorCode, Kind, Message,
-    PageBudget, asking_version, split_consumed,
+    ArchivedErrorReply, ArchivedPageReply, BUDGET_VERSION_OFFSET, ErrorCode, IndexUnits, Kind,
+    Message, PageBudget, asking_version, split_consumed,
 };
 use rkyv::api::high::{HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
@@ -101,6 +101,11 @@ impl NativeReply {
         let (archive, consumed) =
             split_consumed(self.version, &self.payload).ok_or_else(unreadable)?;
         Ok((access(archive)?, consumed.unwrap_or_default()))
+    }
+
+    /// What the write that this reply acknowledges cost its table's indexes, if it asked.
+    pub(crate) fn index_units(&self) -> Result<Vec<IndexUnits>> {
+        IndexUnits::in_reply(self.version, &self.payload).ok_or_else(unreadable)
     }
 
     /// The page and the item bytes that were read for it, or the exception.

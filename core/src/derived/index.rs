@@ -12,6 +12,7 @@ use std::borrow::Cow;
 
 use siphasher::sip128::SipHasher13;
 
+use crate::admission::Units;
 use crate::expression::SortKeyCondition;
 use crate::item::{ItemRef, ItemWriter};
 use crate::key::{KeyBuf, KeyError, KeyPart};
@@ -67,50 +68,45 @@ pub fn sort_key_condition(condition: &SortKeyCondition) -> SortKeyCondition {
     }
 }
 
+/// The item's values of the index's key attributes, in key form. Without a sort key, the second is empty.
+fn key_values<'a>(schema: &KeySchema, item: ItemRef<'a>) -> [Result<&'a [u8], KeyError>; 2] {
+    let parts = [
+        (Some(&schema.partition), KeyPart::Partition, PARTITION_KEY_BYTES_MAX),
+        (schema.sort.as_ref(), KeyPart::Sort, SORT_KEY_BYTES_MAX),
+    ];
+    parts.map(|(attribute, part, limit)| {
+        let value = attribute.map_or(Ok(&[][..]), |it| it.key_bytes(part, item))?;
+        let bytes = value.len();
+        if bytes > limit { Err(KeyError::TooLong { part, bytes, limit }) } else { Ok(value) }
+    })
+}
+
+/// Checks an item that is about to be written against an index's name and schema. The error is DynamoDB's message.
+pub fn check_item(index: &str, schema: &KeySchema, item: ItemRef<'_>) -> Result<(), String> {
+    const INVALID: &str = "One or more parameter values were invalid";
+    for (attribute, value) in schema.keys().zip(key_values(schema, item)) {
+        let key = &attribute.name;
+        return Err(match value {
+            Err(KeyError::WrongType { expected, found, .. }) => format!(
+                "{INVALID}: Type mismatch for Index Key {key} Expected: {expected} Actual: {found} IndexName: {index}"
+            ),
+            Err(KeyError::Empty { .. }) => format!(
+                "One or more parameter values are not valid. A value specified for a secondary index key is not \
+                 supported. The AttributeValue for a key attribute cannot contain an empty {} value. IndexName: \
+                 {index}, IndexKey: {key}",
+                if attribute.key_type == crate::table::KeyType::B { "binary" } else { "string" }
+            ),
+            Err(KeyError::TooLong { bytes, limit, .. }) => format!(
+                "{INVALID}: Size limit exceeded for Index Key {key} Actual Size: {bytes} bytes Max Size: {limit} \
+                 bytes IndexName: {index}"
+            ),
+            _ => continue,
+        });
+    }
+    Ok(())
+}
+
 impl Index {
-    /// The item's values of the index's key attributes, in key form. Without a sort key, the second is empty.
-    fn key_values<'a>(&self, item: ItemRef<'a>) -> [Result<&'a [u8], KeyError>; 2] {
-        let parts = [
-            (Some(&self.schema.partition), KeyPart::Partition, PARTITION_KEY_BYTES_MAX),
-            (self.schema.sort.as_ref(), KeyPart::Sort, SORT_KEY_BYTES_MAX),
-        ];
-        parts.map(|(attribute, part, limit)| {
-            let value = attribute.map_or(Ok(&[][..]), |it| it.key_bytes(part, item))?;
-            let bytes = value.len();
-            if bytes > limit { Err(KeyError::TooLong { part, bytes, limit }) } else { Ok(value) }
-        })
-    }
-
-    /// Checks an item that is about to be written. The error is DynamoDB's message.
-    pub fn check_item(&self, item: ItemRef<'_>) -> Result<(), String> {
-        const INVALID: &str = "One or more parameter values were invalid";
-        let index = &self.name;
-        for (attribute, value) in self.schema.keys().zip(self.key_values(item)) {
-            let key = &attribute.name;
-            return Err(match value {
-                Err(KeyError::WrongType { expected, found, .. }) => format!(
-                    "{INVALID}: Type mismatch for Index Key {key} Expected: {expected} Actual: {found} IndexName: {index}"
-                ),
-                Err(KeyError::Empty { .. }) => format!(
-                    "One or more parameter values are not valid. A value specified for a secondary index key is not \
-                     supported. The AttributeValue for a key attribute cannot contain an empty {} value. IndexName: \
-                     {index}, IndexKey: {key}",
-                    if attribute.key_type == crate::table::KeyType::B {
-                        "binary"
-                    } else {
-                        "string"
-                    }
-                ),
-                Err(KeyError::TooLong { bytes, limit, .. }) => format!(
-                    "{INVALID}: Size limit exceeded for Index Key {key} Actual Size: {bytes} bytes Max Size: {limit} \
-                     bytes IndexName: {index}"
-                ),
-                _ => continue,
-            });
-        }
-        Ok(())
-    }
-
     /// The encoded key of the item's row. `item_key` is its encoded key in the base table. `item` needs only the
     /// index's key attributes; an error means that it is not in the index.
     pub fn row_key(
@@ -119,7 +115,7 @@ impl Index {
         item_key: &[u8],
         item: ItemRef<'_>,
     ) -> Result<Vec<u8>, KeyError> {
-        let [partition, sort] = self.key_values(item);
+        let [partition, sort] = key_values(&self.schema, item);
         let mut prefix = KeyBuf::new();
         prefix.set_partition(seed, &partition_key(seed, partition?))?;
         Ok([prefix.as_bytes(), &escaped(sort?, &END), &hash(seed, item_key)].concat())
@@ -139,7 +135,32 @@ impl Index {
     /// The payload of the item's row. A local index stores whole items, and its readers project them.
     #[must_use]
     pub fn payload<'a>(&self, table: &KeySchema, item: ItemRef<'a>) -> Cow<'a, [u8]> {
-        if self.is_local || self.projected == Projected::All {
+        if self.is_local { item.bytes().into() } else { self.project(table, item) }
+    }
+
+    /// What DynamoDB charges the index for replacing `old` by `new`: nothing if the projection is unchanged, and a
+    /// delete and a put if the index key changes.
+    #[must_use]
+    pub fn write_units(
+        &self,
+        table: &KeySchema,
+        old: Option<ItemRef<'_>>,
+        new: Option<ItemRef<'_>>,
+    ) -> Units {
+        let [old, new] = [old, new].map(|item| {
+            let [partition, sort] = key_values(&self.schema, item?);
+            Some(((partition.ok()?, sort.ok()?), self.project(table, item?)))
+        });
+        let size = |projection: &[u8]| ItemRef::trusted(projection).size_bytes();
+        match (&old, &new) {
+            _ if old == new => Units::ZERO,
+            (Some(old), Some(new)) if old.0 == new.0 => Units::write(size(&old.1), size(&new.1)),
+            _ => old.iter().chain(&new).map(|(_, it)| Units::write(0, size(it))).sum(),
+        }
+    }
+
+    fn project<'a>(&self, table: &KeySchema, item: ItemRef<'a>) -> Cow<'a, [u8]> {
+        if self.projected == Projected::All {
             return item.bytes().into();
         }
         let mut bytes = Vec::new();

@@ -10,7 +10,7 @@
 //!
 //! Timestamps rise along a lineage, and serve as sequence numbers. A shard's entries become visible in their order,
 //! after the shard's own row, and that after its parent's. Rows expire [`RETENTION_MICROS`] after their version, except
-//! those of open shards. They are deleted some time later, so readers hide them.
+//! those of open shards. They are deleted after [`STORED_MICROS`], so readers hide them.
 //!
 //! | bytes | field of an entry |
 //! |---|---|
@@ -26,6 +26,11 @@ use crate::changes::{push_part, take_part};
 
 /// How long a stream keeps a record.
 pub const RETENTION_MICROS: u64 = 24 * 3_600 * 1_000_000;
+/// How long a reader may go on from a position that had not expired when it last read.
+pub const ITERATOR_LIFETIME_MICROS: u64 = 15 * 60 * 1_000_000;
+/// How long a row is stored. A reader that has fallen behind thus finds the expired record, and reports it instead of
+/// skipping it. The last ten minutes allow for clock skew.
+pub const STORED_MICROS: u64 = RETENTION_MICROS + ITERATOR_LIFETIME_MICROS + 600 * 1_000_000;
 /// The version of an open shard's row, which never expires.
 pub const OPEN_VERSION: u64 = 1;
 
@@ -73,6 +78,7 @@ pub fn records_key(shard: ShardId) -> Vec<u8> {
 
 /// What happened to an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Event {
     /// It was created.
     Insert = 1,
@@ -82,6 +88,14 @@ pub enum Event {
     Remove = 3,
     /// Its TTL had passed.
     Expire = 4,
+}
+
+impl Event {
+    /// The name in capitals. DynamoDB has the same, except for `EXPIRE`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["INSERT", "MODIFY", "REMOVE", "EXPIRE"][self as usize - 1]
+    }
 }
 
 /// One change in a stream.

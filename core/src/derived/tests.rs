@@ -67,8 +67,40 @@ fn a_row_has_the_keys_and_the_projected_attributes() {
 }
 
 #[test]
+fn a_write_costs_an_index_up_to_two_writes_of_its_projection() {
+    let item = |sort: u8, kept_bytes: usize, other: i64| {
+        let keys = Item::new().with("id", "a").with("p", vec![1u8]).with("s", vec![sort]);
+        Some(
+            keys.with("kept", vec![0u8; kept_bytes])
+                .with("other", other)
+                .with("large", vec![0u8; 9000]),
+        )
+    };
+    let sparse = Some(Item::new().with("id", "a").with("p", vec![1u8]));
+    let cases = [
+        (None, sparse.clone(), 0),
+        (item(1, 1, 1), item(1, 1, 2), 0),
+        (None, item(1, 1, 1), 1),
+        (item(1, 1500, 1), sparse, 2),
+        (item(1, 2500, 1), item(1, 1, 1), 3),
+        (item(1, 2500, 1), item(2, 1, 1), 4),
+    ];
+    let table = KeySchema::partition_only("id", KeyType::S);
+    for (old, new, units) in cases {
+        let bytes = [old, new].map(|item| item.map(|item| item.to_bytes().unwrap()));
+        let [old, new] = bytes.each_ref().map(|item| item.as_deref().map(ItemRef::trusted));
+        for is_local in [false, true] {
+            let index = Index { is_local, ..by_bytes() };
+            assert_eq!(index.write_units(&table, old, new).halves, 2 * units);
+        }
+    }
+}
+
+#[test]
 fn a_present_index_key_is_checked_even_if_the_other_is_missing() {
-    let check = |item: Item| by_bytes().check_item(ItemRef::trusted(&item.to_bytes().unwrap()));
+    let check = |item: Item| {
+        index::check_item("index", &by_bytes().schema, ItemRef::trusted(&item.to_bytes().unwrap()))
+    };
     assert_eq!(check(Item::new().with("s", vec![1u8])), Ok(()));
     assert!(
         check(Item::new().with("s", "text")).unwrap_err().contains("Type mismatch for Index Key s")

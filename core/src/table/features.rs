@@ -25,6 +25,7 @@ pub const LOCAL_INDEXES_MAX: usize = 5;
 pub const PROJECTED_ATTRIBUTES_MAX: usize = 100;
 
 pub(super) const DERIVED: &str = "derived";
+const INDEX_KEYS: &str = "index_keys";
 
 /// What users declare. The default is a table without features.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,8 +53,35 @@ pub struct Index {
     pub declared_capacity: Option<Capacity>,
 }
 
+/// What a router needs to know of an [`Index`] to write to its table. It is small, because every lookup returns it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexKey {
+    /// See [`Index::name`].
+    pub name: String,
+    /// See [`Index::schema`].
+    pub schema: KeySchema,
+    /// See [`Index::is_local`].
+    pub is_local: bool,
+}
+
+impl IndexKey {
+    /// A table's record with its indexes' keys, if it has any: the form in which routers learn them from MemDS.
+    #[must_use]
+    pub fn add_all(indexes: &[Index], item: Item) -> Item {
+        let key = |Index { name, schema, is_local, .. }| IndexKey { name, schema, is_local };
+        let keys: Vec<IndexKey> = indexes.iter().cloned().map(key).collect();
+        if keys.is_empty() { item } else { item.with(INDEX_KEYS, to_json(&keys).as_str()) }
+    }
+
+    /// Reads what [`IndexKey::add_all`] wrote.
+    pub fn read_all(item: ItemRef<'_>) -> Result<Vec<IndexKey>, TableError> {
+        read_json(item.as_map(), INDEX_KEYS)
+    }
+}
+
 /// See [`Index::projected`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Projected {
     /// Nothing.
     KeysOnly,
@@ -63,8 +91,21 @@ pub enum Projected {
     All,
 }
 
+impl Projected {
+    /// DynamoDB's name.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Projected::KeysOnly => "KEYS_ONLY",
+            Projected::Include(_) => "INCLUDE",
+            Projected::All => "ALL",
+        }
+    }
+}
+
 /// Which images a stream's records hold besides the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum StreamView {
     /// None.
     KeysOnly = 1,

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use forebay_core::derived::stream::{
-    Entry, Event, RETENTION_MICROS, Record, Shard, ShardId, records_key, shards_key,
+    Entry, Event, ITERATOR_LIFETIME_MICROS, RETENTION_MICROS, Record, Shard, ShardId, records_key,
+    shards_key,
 };
 use forebay_core::derived::stream_table_name;
 use forebay_core::item::{Item, ItemRef, Value};
 use forebay_core::key::KeyRef;
-use forebay_core::message::Kind;
+use forebay_core::message::{ErrorCode, Kind};
 use forebay_core::table::from_json;
 
 use super::error::{ClientError, ProtocolError};
@@ -52,7 +53,8 @@ pub struct StreamRecord {
 
 /// Reads all shards of a stream, parents before their children, so each item's changes arrive in order.
 ///
-/// A follower that falls more than 24 hours behind skips the expired records.
+/// A follower that falls more than 24 hours behind may have missed records. [`Follower::next`] then always fails with
+/// [`ErrorCode::TooStale`], and a new follower continues at [`StreamStart::Oldest`].
 #[derive(Debug)]
 pub struct Follower {
     table: Table,
@@ -61,6 +63,10 @@ pub struct Follower {
     stream: u64,
     /// The timestamp of each shard's last record that was read, or [`ENDED`].
     positions: BTreeMap<ShardId, u64>,
+    /// Records up to this time had expired when the follower started.
+    start_micros: u64,
+    /// Every record up to this time was read, or is before the start.
+    read_micros: u64,
     records: VecDeque<StreamRecord>,
     /// The stream is disabled, and has received all its records.
     is_complete: bool,
@@ -71,11 +77,15 @@ impl Table {
     pub async fn follow(&self, start: StreamStart) -> Result<Follower, ClientError> {
         let stream = self.settings().await?.1.feature_state.stream();
         let no_stream = || format!("table {} has no stream; call set_stream_view", self.name());
+        let now_micros = unix_micros();
+        let start_micros = now_micros.saturating_sub(RETENTION_MICROS);
         let mut follower = Follower {
             table: self.clone(),
             stream: stream.ok_or_else(|| invalid(no_stream()))?.created,
             rows: self.derived(&stream_table_name(self.name())).await?,
             positions: BTreeMap::new(),
+            start_micros,
+            read_micros: if start == StreamStart::Latest { now_micros } else { start_micros },
             records: VecDeque::new(),
             is_complete: false,
         };
@@ -117,15 +127,15 @@ impl Follower {
 
     /// Reads one page of each shard whose parent has ended. Returns whether any shard has not ended.
     async fn poll(&mut self) -> Result<bool, ClientError> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let horizon_micros = (now.as_micros() as u64).saturating_sub(RETENTION_MICROS);
+        let mut read_micros = unix_micros();
         let (shards, mut open) = (self.shards().await?, BTreeSet::new());
+        self.check_not_trimmed()?;
         self.positions.retain(|id, _| shards.binary_search_by_key(id, |shard| shard.id).is_ok());
         for Shard { id, parent, closed_micros, .. } in shards {
             let mut after =
-                self.positions.get(&id).map_or(horizon_micros, |it| horizon_micros.max(*it));
+                self.positions.get(&id).map_or(self.start_micros, |it| self.start_micros.max(*it));
             // The end of a shard expires like its records.
-            if after == ENDED || closed_micros.is_some_and(|closed| closed <= horizon_micros) {
+            if after == ENDED || closed_micros.is_some_and(|closed| closed <= self.start_micros) {
                 continue;
             }
             if parent.is_none_or(|parent| !open.contains(&parent)) {
@@ -138,6 +148,7 @@ impl Follower {
                 {
                     rows = page.items;
                 }
+                self.check_not_trimmed()?;
                 for row in &rows {
                     let entry = entry(row)?;
                     if let Entry::Record(record) = entry {
@@ -146,12 +157,33 @@ impl Follower {
                     after = position(entry);
                     self.positions.insert(id, after);
                 }
+                if !rows.is_empty() {
+                    // After its end, a shard's children may have more.
+                    let closed_micros = closed_micros.filter(|_| after == ENDED);
+                    read_micros = read_micros.min(closed_micros.unwrap_or(after));
+                }
             }
             if after != ENDED {
                 open.insert(id);
             }
         }
+        self.read_micros = read_micros;
         Ok(!open.is_empty())
+    }
+
+    /// Fails if the stream may have deleted a record that was not read.
+    fn check_not_trimmed(&self) -> Result<(), ClientError> {
+        if unix_micros().saturating_sub(self.read_micros)
+            <= RETENTION_MICROS + ITERATOR_LIFETIME_MICROS
+        {
+            return Ok(());
+        }
+        let message = format!(
+            "the reader of table {}'s stream fell more than 24 hours behind, and may have missed records; start \
+             again at the oldest record",
+            self.table.name()
+        );
+        Err(ClientError::refused(ErrorCode::TooStale, message))
     }
 
     /// In the order of their ids, which puts a parent before its children.
@@ -180,6 +212,10 @@ impl Follower {
             new: item(record.new, Kind::PageReply).ok()?,
         })
     }
+}
+
+pub(super) fn unix_micros() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
 }
 
 fn payload(row: &Item) -> Option<&[u8]> {

@@ -5,6 +5,7 @@ mod consumed;
 mod fake;
 mod outcomes;
 mod paging;
+mod stream;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

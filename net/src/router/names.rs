@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ErrorCode, Question};
-use forebay_core::table::{Derived, TableRecord, TableStatus};
+use forebay_core::table::{Derived, IndexKey, TableRecord, TableStatus};
 use forebay_dynamodb::Completion;
 
 use super::Router;
@@ -17,10 +17,13 @@ use super::requests::{Caller, Stage};
 /// A full cache is emptied.
 const NAMES_MAX: usize = 64 * 1024;
 
-/// A table's record, and what it holds if it is a derived table.
+/// A table's record, its indexes' keys, and what it holds if it is a derived table.
 #[derive(Clone, Debug)]
 struct Entry {
+    /// As MemDS sent it.
+    bytes: Arc<[u8]>,
     record: Arc<TableRecord>,
+    index_keys: Arc<[IndexKey]>,
     derived: Option<Arc<Derived>>,
 }
 
@@ -28,7 +31,8 @@ impl Entry {
     fn completion(self) -> Completion {
         match self.derived {
             Some(derived) => Completion::Derived(self.record, derived),
-            None => Completion::Table(self.record),
+            None if self.index_keys.is_empty() => Completion::Table(self.record),
+            None => Completion::Indexed(self.record, self.index_keys),
         }
     }
 }
@@ -37,19 +41,27 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(super) struct Names {
     tables: HashMap<String, Entry>,
-    /// The base table and the derived table that were learned last, with their bytes: most answers repeat one.
-    last: [Option<(Box<[u8]>, Entry)>; 2],
+    /// The base table and the derived table that were learned last: most answers repeat one.
+    last: [Option<Entry>; 2],
 }
 
 impl Names {
     /// Takes in a record from MemDS. None if the bytes are no record.
     fn learn(&mut self, bytes: &[u8]) -> Option<Entry> {
-        if let Some((_, entry)) = self.last.iter().flatten().find(|(last, _)| **last == *bytes) {
+        if let Some(entry) = self.last.iter().flatten().find(|last| *last.bytes == *bytes) {
             return Some(entry.clone());
         }
         let item = ItemRef::validate(bytes).ok()?;
-        let record = Arc::new(TableRecord::from_item(item).ok()?);
-        let entry = Entry { record, derived: Derived::from_item(item).ok()?.map(Arc::new) };
+        let record = TableRecord::from_item(item).ok()?;
+        let entry = match self.tables.get(&record.name).filter(|known| *known.bytes == *bytes) {
+            Some(known) => known.clone(),
+            None => Entry {
+                bytes: bytes.into(),
+                record: Arc::new(record),
+                index_keys: IndexKey::read_all(item).ok()?.into(),
+                derived: Derived::from_item(item).ok()?.map(Arc::new),
+            },
+        };
         self.forget(&entry.record.name);
         if self.tables.len() >= NAMES_MAX {
             *self = Names::default();
@@ -57,14 +69,14 @@ impl Names {
         if entry.record.status != TableStatus::Deleting {
             self.tables.insert(entry.record.name.clone(), entry.clone());
         }
-        self.last[usize::from(entry.derived.is_some())] = Some((bytes.into(), entry.clone()));
+        self.last[usize::from(entry.derived.is_some())] = Some(entry.clone());
         Some(entry)
     }
 
     pub(super) fn forget(&mut self, name: &str) {
         self.tables.remove(name);
         for last in &mut self.last {
-            last.take_if(|(_, entry)| entry.record.name == name);
+            last.take_if(|entry| entry.record.name == name);
         }
     }
 }

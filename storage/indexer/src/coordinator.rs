@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use forebay_archive::{ClusterError, Runtime, Throttle};
 use forebay_core::changes::{BaseConfig, Config, IndexTarget, Limits, QueueStatus};
-use forebay_core::derived::stream::RETENTION_MICROS;
+use forebay_core::derived::stream::STORED_MICROS;
 use forebay_core::item::ItemRef;
 use forebay_core::key::hash_hint;
 use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
@@ -52,8 +52,7 @@ impl Default for CoordinatorOptions {
             purge_interval: Duration::from_secs(300),
             verify_interval: Duration::from_secs(6 * 3_600),
             verify_bytes_per_second: 4 << 20,
-            // Readers hide what is older, by clocks of their own.
-            retention: Duration::from_micros(RETENTION_MICROS) + Duration::from_secs(600),
+            retention: Duration::from_micros(STORED_MICROS),
             limits: Limits::default(),
         }
     }

@@ -11,6 +11,7 @@ OK = "200"
 PAGES_MAX = 50
 # Members whose value differs from server to server. Only their presence is compared.
 VARIABLE = {"CreationDateTime", "TableId", "Address", "TableSizeBytes", "IndexSizeBytes", "LatestStreamArn", "LatestStreamLabel"}
+VARIABLE |= {"SizeEstimateRangeGB"}
 # Lists whose order has no meaning.
 UNORDERED = {"SS", "NS", "BS", "Tags", "AttributeDefinitions", "ConsumedCapacity", "GlobalSecondaryIndexes", "LocalSecondaryIndexes"}
 

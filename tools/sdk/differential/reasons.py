@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .model import DATA_TABLES, INCLUDED, Difference, Index, index_read_by
+from .model import INCLUDED, Difference, Index, index_read_by
 from .values import ATTRIBUTES
 
 ONE_ERROR = "1 validation error detected: "
@@ -138,23 +138,6 @@ def not_contains(difference: Difference) -> bool:
     return difference.forebay["outcome"] == CONDITION_FAILED and difference.aspect == "outcome"
 
 
-def omits_index_units(difference: Difference) -> bool:
-    """Whether a write's units differ only for tables with indexes, and there only by being fewer in total."""
-    if difference.aspect != "ConsumedCapacity" or not difference.request.writes or not (difference.ours and difference.theirs):
-        return False
-    ours, theirs = (
-        {entry["TableName"].rpartition("/")[2]: entry for entry in (units if isinstance(units, list) else [units])}
-        for units in (difference.ours, difference.theirs)
-    )
-    return ours.keys() == theirs.keys() and all(
-        DATA_TABLES[table].indexes
-        and ours[table]["CapacityUnits"] < theirs[table]["CapacityUnits"]
-        and ours[table].get("Table") == theirs[table].get("Table")
-        for table in ours
-        if ours[table] != theirs[table]
-    )
-
-
 def is_partial_local(index: Index | None) -> bool:
     return index is not None and index.is_local and index.projection_type != "ALL"
 
@@ -169,13 +152,6 @@ def reads_beyond_local_index(difference: Difference) -> bool:
     named = set(re.findall(r"(?<![.\w])(?<!\.#)\w+", expressions))
     named.update(*(body.get(parameter) or [] for parameter in ["AttributesToGet", "QueryFilter", "ScanFilter"]))
     return bool(named & set(ATTRIBUTES) - {*index.key_types, *INCLUDED}) or body.get("Select") == "ALL_ATTRIBUTES"
-
-
-def applies_part_of_batch(difference: Difference) -> bool:
-    return (
-        (difference.request.operation, difference.aspect) == ("BatchWriteItem", "state")
-        and re.search(INDEX_KEY_FAULTS, our_message(difference)) is not None
-    )
 
 
 def changes_nothing(difference: Difference) -> bool:
@@ -244,11 +220,6 @@ REASONS = [
             and re.match("Supplied AttributeValue is empty|The provided starting key is invalid", their_message(it))
         ),
     ),
-    Reason("A write's ConsumedCapacity lacks the units of its indexes (a limit of Forebay; see dynamodb.md)", omits_index_units),
-    Reason(
-        "Responses have no ItemCollectionMetrics (a limit of Forebay; see dynamodb.md)",
-        lambda it: it.aspect == "ItemCollectionMetrics" and it.ours is None,
-    ),
     Reason(
         "A local index also serves the attributes that it does not project (developer guide)",
         lambda it: it.aspect in ("Items", "Count", "order") and reads_beyond_local_index(it),
@@ -258,10 +229,9 @@ REASONS = [
         lambda it: it.aspect == "ConsumedCapacity" and is_partial_local(index_read_by(it.request.body)),
     ),
     Reason(
-        "Forebay checks a write's condition before the types of its index keys; both faults reject the write",
-        lambda it: it.ours == CONDITION_FAILED and re.search(INDEX_KEY_FAULTS, their_message(it)),
+        "Forebay checks an update's condition before the types of its index keys; both faults reject the write",
+        lambda it: it.request.operation == "UpdateItem" and it.ours == CONDITION_FAILED and re.search(INDEX_KEY_FAULTS, their_message(it)),
     ),
-    Reason("An invalid index key does not stop a batch's other writes (a limit of Forebay; see dynamodb.md)", applies_part_of_batch),
     Reason("A write that changes nothing makes no stream record (developer guide)", changes_nothing),
     missed("a global index projects the requested attributes (API reference)", "Global secondary index .* does not project"),
     missed("a new global index does not have a local one's name (Alternator tests)", "an index which already exists"),

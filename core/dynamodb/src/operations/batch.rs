@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use forebay_core::admission::Units;
 
+use super::capacity::Consumed;
 use super::names::checked_table_name;
 use crate::error::{Error, Exception, Result};
 use crate::json::{Params, Raw};
@@ -38,18 +39,22 @@ pub(super) struct Tally {
     /// Why the first unprocessed item was not processed.
     rejection: Option<Error>,
     /// By table.
-    pub(super) consumed: Vec<Units>,
+    pub(super) consumed: Vec<Consumed>,
 }
 
 impl Tally {
     pub(super) fn new(tables: usize, requests: usize) -> Tally {
-        Tally { outstanding: requests, consumed: vec![Units::ZERO; tables], ..Tally::default() }
+        Tally {
+            outstanding: requests,
+            consumed: vec![Consumed::default(); tables],
+            ..Tally::default()
+        }
     }
 
     pub(super) fn succeeded(&mut self, table: usize, consumed: Units) {
         self.outstanding -= 1;
         self.has_success = true;
-        self.consumed[table] += consumed;
+        self.consumed[table].add_table(consumed);
     }
 
     /// "Unprocessed" promises that an item had no effect, so an unknown outcome fails the batch.

@@ -1,11 +1,14 @@
-//! BatchWriteItem. Every write is validated before any is sent.
+//! BatchWriteItem. Every write is validated before any is sent, against the table's keys and those of its indexes.
+//!
+//! If the router does not know a new index yet, the leader rejects a write with an invalid key, and the others stand.
 
 use forebay_core::item::ItemRef;
 use forebay_core::limits::BATCH_WRITE_ITEMS_MAX;
 use forebay_core::message::{ArchivedWriteReply, Kind};
 
 use super::batch::{Tables, Tally, request_items};
-use super::capacity::{Report, read_collection_metrics};
+use super::capacity::Report;
+use super::collection_metrics::CollectionMetrics;
 use super::key::{check_distinct, key_of_batch_item, key_of_key};
 use super::write_request::{Action, WriteRequest};
 use super::{Context, Next, Operation, Parsed};
@@ -33,13 +36,14 @@ struct BatchWrite {
     tables: Tables,
     writes: Vec<Write>,
     report: Report,
+    metrics: CollectionMetrics,
     tally: Tally,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let (tables, requests) = request_items(params)?;
     let report = Report::read(params)?;
-    read_collection_metrics(params)?;
+    let metrics = CollectionMetrics::read(params)?;
     params.finish()?;
     let mut listed = Vec::new();
     for (table, raw) in requests.into_iter().enumerate() {
@@ -64,7 +68,7 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         Ok(Write { table, request, is_processed: false })
     };
     let writes = listed.into_iter().map(write).collect::<Result<_>>()?;
-    Ok(Box::new(BatchWrite { tables, writes, report, tally: Tally::default() }))
+    Ok(Box::new(BatchWrite { tables, writes, report, metrics, tally: Tally::default() }))
 }
 
 fn write_request(request: &mut Params<'_>) -> Result<WriteRequest> {
@@ -96,31 +100,47 @@ impl Operation for BatchWrite {
             let table = &context.tables[write.table];
             let WriteRequest { action, attributes, .. } = &write.request;
             let key_of = if matches!(action, Action::Put) { key_of_batch_item } else { key_of_key };
-            Ok((table.id, key_of(table, attributes)?))
+            let key = key_of(table, attributes)?;
+            write.request.check_index_keys(context.indexes_of(table))?;
+            Ok((table.id, key))
         };
         check_distinct(self.writes.iter().map(key).collect::<Result<Vec<_>>>()?)?;
         self.tally = Tally::new(context.tables.len(), self.writes.len());
         let request = |write: &Write| {
-            write.request.to_native(&context.tables[write.table]).metered(self.report.is_wanted())
+            let table = &context.tables[write.table];
+            self.report.meter_write(write.request.to_native(table), context.indexes_of(table))
         };
         Ok(Next::Send(self.writes.iter().map(request).collect()))
     }
 
     fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next> {
-        let write = &mut self.writes[index];
-        let table_arn = || context.table_arn(&self.tables.names[write.table]);
-        match reply.read::<ArchivedWriteReply<'_>>(Kind::WriteReply, table_arn) {
-            Ok((_, consumed)) => {
-                self.tally.succeeded(write.table, consumed);
-                write.is_processed = true;
-            }
-            Err(error) => self.tally.failed(error),
+        if self.metrics.is_measuring() {
+            self.metrics.reply(index, reply);
+        } else if !self.written(context, index, reply)? {
+            return Ok(Next::Wait);
         }
-        Ok(if self.tally.is_complete()? { Next::Done(self.body()) } else { Next::Wait })
+        Ok(self.metrics.next(context).unwrap_or_else(|| Next::Done(self.body())))
     }
 }
 
 impl BatchWrite {
+    /// Takes the reply to one write. Returns whether it was the last.
+    fn written(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<bool> {
+        let write = &mut self.writes[index];
+        let table_arn = || context.table_arn(&self.tables.names[write.table]);
+        let read = reply.read::<ArchivedWriteReply<'_>>(Kind::WriteReply, table_arn);
+        match read.and_then(|(_, units)| Ok((units, reply.index_units()?))) {
+            Ok((units, index_units)) => {
+                self.tally.succeeded(write.table, units);
+                self.tally.consumed[write.table].add_indexes(index_units);
+                self.metrics.add(context, write.table, &write.request.attributes);
+                write.is_processed = true;
+            }
+            Err(error) => self.tally.failed(error),
+        }
+        self.tally.is_complete()
+    }
+
     fn body(&self) -> Vec<u8> {
         let mut unprocessed = ObjectWriter::new();
         for (table, table_key) in self.tables.keys.iter().enumerate() {
@@ -140,6 +160,7 @@ impl BatchWrite {
         let mut body = ObjectWriter::new();
         body.object("UnprocessedItems", unprocessed);
         self.report.write_all(&mut body, &self.tables.keys, &self.tally.consumed);
+        self.metrics.write_all(&mut body, &self.tables.keys);
         body.finish()
     }
 }

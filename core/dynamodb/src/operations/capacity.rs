@@ -1,11 +1,41 @@
 //! `ReturnConsumedCapacity` and `ConsumedCapacity`.
 
+use std::collections::BTreeMap;
+
 use forebay_core::admission::Units;
-use forebay_core::table::Index;
+use forebay_core::message::{INDEX_UNITS_VERSION, IndexUnits};
+use forebay_core::table::{Index, IndexKey};
 use serde_json::json;
 
 use crate::error::Result;
 use crate::json::{ObjectWriter, Params};
+use crate::native::NativeRequest;
+
+/// What a request consumed of one table and its indexes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Consumed {
+    table: Units,
+    /// The global and the local ones, by name.
+    indexes: [BTreeMap<String, Units>; 2],
+}
+
+impl From<Units> for Consumed {
+    fn from(table: Units) -> Consumed {
+        Consumed { table, ..Consumed::default() }
+    }
+}
+
+impl Consumed {
+    pub(super) fn add_table(&mut self, units: Units) {
+        self.table += units;
+    }
+
+    pub(super) fn add_indexes(&mut self, indexes: impl IntoIterator<Item = IndexUnits>) {
+        for IndexUnits { name, is_local, halves } in indexes {
+            *self.indexes[usize::from(is_local)].entry(name).or_default() += Units { halves };
+        }
+    }
+}
 
 /// How much a response says about consumed capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,9 +58,22 @@ impl Report {
         self != Report::None
     }
 
-    pub(super) fn write(self, body: &mut ObjectWriter, table_name: &str, units: Units) {
+    /// Makes a Put, Delete or Update of a table with these indexes ask for what the response needs.
+    pub(super) fn meter_write(self, write: NativeRequest, indexes: &[IndexKey]) -> NativeRequest {
+        match self.is_wanted() && !indexes.is_empty() {
+            true => NativeRequest { version: INDEX_UNITS_VERSION, ..write },
+            false => write.metered(self.is_wanted()),
+        }
+    }
+
+    pub(super) fn write(
+        self,
+        body: &mut ObjectWriter,
+        table_name: &str,
+        consumed: impl Into<Consumed>,
+    ) {
         if self.is_wanted() {
-            body.object("ConsumedCapacity", self.entry(table_name, units));
+            body.object("ConsumedCapacity", self.entry(table_name, &consumed.into()));
         }
     }
 
@@ -42,14 +85,9 @@ impl Report {
         index: &Index,
         units: Units,
     ) {
-        if self != Report::Indexes {
-            return self.write(body, table_name, units);
-        }
-        let mut entry = Report::Total.entry(table_name, units);
-        entry.literal("Table", json!({ "CapacityUnits": 0.0 }));
-        let kind = if index.is_local { "LocalSecondaryIndexes" } else { "GlobalSecondaryIndexes" };
-        entry.literal(kind, json!({ &index.name: { "CapacityUnits": units.as_f64() } }));
-        body.object("ConsumedCapacity", entry);
+        let (mut consumed, name) = (Consumed::default(), index.name.clone());
+        consumed.add_indexes([IndexUnits { name, is_local: index.is_local, halves: units.halves }]);
+        self.write(body, table_name, consumed);
     }
 
     /// The list that a batch returns.
@@ -57,28 +95,34 @@ impl Report {
         self,
         body: &mut ObjectWriter,
         table_names: &[String],
-        units: &[Units],
+        consumed: &[impl Clone + Into<Consumed>],
     ) {
         if self.is_wanted() {
-            body.list("ConsumedCapacity", table_names.iter().zip(units), |(name, units), out| {
-                out.append(&mut self.entry(name, *units).finish());
-            });
+            body.list(
+                "ConsumedCapacity",
+                table_names.iter().zip(consumed),
+                |(name, consumed), out| {
+                    out.append(&mut self.entry(name, &consumed.clone().into()).finish());
+                },
+            );
         }
     }
 
-    fn entry(self, table_name: &str, units: Units) -> ObjectWriter {
-        let units = units.as_f64();
+    fn entry(self, table_name: &str, Consumed { table, indexes }: &Consumed) -> ObjectWriter {
+        let total: Units = indexes.iter().flat_map(BTreeMap::values).chain([table]).copied().sum();
         let mut entry = ObjectWriter::new();
         entry.string("TableName", table_name);
-        entry.literal("CapacityUnits", format_args!("{units:.1}"));
-        if self == Report::Indexes {
-            entry.literal("Table", format_args!("{{\"CapacityUnits\":{units:.1}}}"));
+        entry.literal("CapacityUnits", format_args!("{:.1}", total.as_f64()));
+        if self != Report::Indexes {
+            return entry;
+        }
+        let capacity = |units: &Units| json!({ "CapacityUnits": units.as_f64() });
+        entry.literal("Table", capacity(table));
+        let kinds = ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"].into_iter().zip(indexes);
+        for (kind, indexes) in kinds.filter(|(_, indexes)| !indexes.is_empty()) {
+            let by_name = indexes.iter().map(|(name, units)| (name, capacity(units)));
+            entry.literal(kind, serde_json::Value::from_iter(by_name));
         }
         entry
     }
-}
-
-/// Validates `ReturnItemCollectionMetrics`. No response has such metrics: item collections have no size limit.
-pub(super) fn read_collection_metrics(params: &mut Params<'_>) -> Result<()> {
-    params.choice("ReturnItemCollectionMetrics", &["SIZE", "NONE"]).map(drop)
 }

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use forebay_core::expression::Projection;
 use forebay_core::item::{ItemRef, ItemWriter};
 use forebay_core::key::KeyBuf;
-use forebay_core::message::{PageBudget, PageContent, QueryRequest, ScanRequest};
+use forebay_core::message::PageContent;
 use forebay_core::table::{Derived, Index, KeySchema, Projected, TableRecord};
 
 use super::Context;
 use super::clauses::Clauses;
 use super::key::{key_mismatch, key_of_part};
+use super::page_request::PageRequest;
 use super::table_description::Table;
 use crate::error::{Error, Result};
 use crate::native::{NativeRequest, unreadable};
@@ -131,36 +132,12 @@ impl<'a> IndexRead<'a> {
         hash_first: u64,
         resume: Option<&[u8]>,
     ) -> NativeRequest {
-        let budget = PageBudget { content: PageContent::Delivered, ..PageBudget::default() };
-        let (table, epoch, limit, filter, projection) = (self.base.id.0, 0, 0, None, None);
-        let Some(partition_key) = partition_key.filter(|_| self.index.is_local) else {
+        let request = PageRequest::without_items(self.base.id.0, PageContent::Delivered, resume);
+        match partition_key.filter(|_| self.index.is_local) {
+            Some(partition_key) => request.query(partition_key, None, false),
             // A row's hash differs from its item's if the partition key is long, so no segment narrows this.
-            let hash_last = u64::MAX;
-            let scan = ScanRequest {
-                table,
-                epoch,
-                hash_first,
-                hash_last,
-                limit,
-                filter,
-                projection,
-                resume,
-            };
-            return NativeRequest::with_budget(budget, &scan);
-        };
-        let query = QueryRequest {
-            table,
-            epoch,
-            partition_key,
-            sort_key: None,
-            descending: false,
-            limit,
-            filter,
-            projection,
-            resume,
-            consistent: true,
-        };
-        NativeRequest::with_budget(budget, &query)
+            None => request.scan(hash_first, u64::MAX),
+        }
     }
 }
 

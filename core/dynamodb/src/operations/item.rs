@@ -1,9 +1,10 @@
-//! GetItem, PutItem, UpdateItem and DeleteItem: one native request each.
+//! GetItem, PutItem, UpdateItem and DeleteItem: one native request each, besides those for collection metrics.
 
 use forebay_core::message::{ArchivedGetReply, ArchivedWriteReply, GetRequest, Kind, ReturnValues};
 
-use super::capacity::{Report, read_collection_metrics};
+use super::capacity::{Consumed, Report};
 use super::clauses::{Clause, Clauses, Source};
+use super::collection_metrics::CollectionMetrics;
 use super::key::key_of_key;
 use super::names::table_name;
 use super::write_request::{Action, WriteRequest};
@@ -79,6 +80,9 @@ struct Write {
     table_name: [String; 1],
     request: WriteRequest,
     report: Report,
+    metrics: CollectionMetrics,
+    /// The response so far.
+    body: ObjectWriter,
 }
 
 pub(super) fn put(params: &mut Params<'_>) -> Parsed {
@@ -97,7 +101,7 @@ fn write(params: &mut Params<'_>, verb: Verb, attributes: &str, clauses: &[Claus
     let table_name = [table_name(params)?];
     let attributes = params.require(attributes).raw(attributes);
     let report = Report::read(params)?;
-    read_collection_metrics(params)?;
+    let metrics = CollectionMetrics::read(params)?;
     let choices = ["ALL_NEW", "UPDATED_OLD", "ALL_OLD", "NONE", "UPDATED_NEW"];
     let return_values = match params.choice("ReturnValues", &choices)? {
         Some("ALL_OLD") => ReturnValues::AllOld,
@@ -122,7 +126,7 @@ fn write(params: &mut Params<'_>, verb: Verb, attributes: &str, clauses: &[Claus
     let return_old_on_failure = on_failure == Some("ALL_OLD");
     let request =
         WriteRequest { action, attributes, condition, return_values, return_old_on_failure };
-    Ok(Box::new(Write { table_name, request, report }))
+    Ok(Box::new(Write { table_name, request, report, metrics, body: ObjectWriter::new() }))
 }
 
 impl Operation for Write {
@@ -133,19 +137,37 @@ impl Operation for Write {
     fn start(&mut self, context: &Context) -> Result<Next> {
         let table = &context.tables[0];
         self.request.check(table)?;
-        Ok(Next::send(self.request.to_native(table).metered(self.report.is_wanted())))
+        let indexes = context.indexes_of(table);
+        self.request.check_index_keys(indexes)?;
+        Ok(Next::send(self.report.meter_write(self.request.to_native(table), indexes)))
     }
 
-    fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
-        let [name] = &self.table_name;
-        let (reply, consumed) =
-            reply.read::<ArchivedWriteReply<'_>>(Kind::WriteReply, || context.table_arn(name))?;
-        let attributes = reply.attributes.as_ref().map(|item| native::item(item)).transpose()?;
-        let mut body = ObjectWriter::new();
-        if let Some(attributes) = attributes.filter(|attributes| !attributes.is_empty()) {
-            body.item("Attributes", attributes);
+    fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next> {
+        match self.metrics.is_measuring() {
+            true => self.metrics.reply(index, reply),
+            false => self.written(context, reply)?,
         }
-        self.report.write(&mut body, name, consumed);
-        Ok(Next::Done(body.finish()))
+        Ok(self.metrics.next(context).unwrap_or_else(|| {
+            let mut body = std::mem::replace(&mut self.body, ObjectWriter::new());
+            self.metrics.write(&mut body);
+            Next::Done(body.finish())
+        }))
+    }
+}
+
+impl Write {
+    fn written(&mut self, context: &Context, reply: &NativeReply) -> Result<()> {
+        let [name] = &self.table_name;
+        let (written, units) =
+            reply.read::<ArchivedWriteReply<'_>>(Kind::WriteReply, || context.table_arn(name))?;
+        let attributes = written.attributes.as_ref().map(|item| native::item(item)).transpose()?;
+        if let Some(attributes) = attributes.filter(|attributes| !attributes.is_empty()) {
+            self.body.item("Attributes", attributes);
+        }
+        let mut consumed = Consumed::from(units);
+        consumed.add_indexes(reply.index_units()?);
+        self.report.write(&mut self.body, name, consumed);
+        self.metrics.add(context, 0, &self.request.attributes);
+        Ok(())
     }
 }

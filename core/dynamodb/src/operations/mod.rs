@@ -8,6 +8,7 @@ mod batch_statements;
 mod batch_write;
 mod capacity;
 mod clauses;
+mod collection_metrics;
 mod continuous_backups;
 mod create_table;
 mod execute_statement;
@@ -17,6 +18,7 @@ mod item;
 mod key;
 mod names;
 mod page;
+mod page_request;
 mod restore;
 mod statement;
 mod stream_describe;
@@ -36,7 +38,8 @@ mod write_request;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use forebay_core::table::TableRecord;
+use forebay_core::ids::TableId;
+use forebay_core::table::{IndexKey, TableRecord};
 
 use crate::auth::Right;
 use crate::call::Options;
@@ -59,6 +62,15 @@ pub(crate) struct Context {
     pub(crate) tables: Vec<Arc<TableRecord>>,
     /// The table of [`Operation::index_table_name`], if it was found.
     pub(crate) index: Option<IndexTable>,
+    /// Of those tables that have indexes.
+    pub(crate) index_keys: Vec<(TableId, Arc<[IndexKey]>)>,
+}
+
+impl Context {
+    /// The indexes of one of [`Context::tables`]. They may be stale, so the leader checks their keys too.
+    fn indexes_of(&self, table: &TableRecord) -> &[IndexKey] {
+        self.index_keys.iter().find(|(id, _)| *id == table.id).map_or(&[], |(_, keys)| keys)
+    }
 }
 
 /// What an operation does next.

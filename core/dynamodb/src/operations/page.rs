@@ -12,7 +12,7 @@ use forebay_core::expression::{ArchivedSortKeyCondition, Projection, SortKeyCond
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
-use forebay_core::message::{Eventual, PageBudget, PageContent, QueryRequest, ScanRequest};
+use forebay_core::message::{PageBudget, PageContent};
 use forebay_core::table::even_range;
 use forebay_core::time::Nanos;
 use rkyv::rancor::Failure;
@@ -22,11 +22,12 @@ use super::clauses::{Clause, Clauses, Source};
 use super::index_read::{IndexRead, check_readable};
 use super::key::{find_key_attribute, key_of_key};
 use super::names::{optional_name, table_name};
+use super::page_request::PageRequest;
 use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
 use crate::json::{ObjectWriter, Params, decode_item};
-use crate::native::{self, NativeReply, NativeRequest, unreadable};
+use crate::native::{self, NativeReply, unreadable};
 use crate::partiql::Columns;
 
 const SEGMENTS_MAX: i64 = 1_000_000;
@@ -268,12 +269,15 @@ impl Page {
             self.progress;
         let item_bytes_max = (PAGE_ITEM_BYTES_MAX - item_bytes) as u32;
         let content = if self.is_count_only() { PageContent::Count } else { PageContent::Items };
-        let budget = PageBudget { item_bytes_max, content };
-        let table = index.map_or(base.id.0, |index| index.table_id);
-        let (epoch, consistent) = (0, self.is_strong(context));
-        let limit = self.limit.map_or(0, |limit| (limit - scanned_count) as u32);
-        let (filter, projection) = (self.clauses.condition.clone(), self.projection.clone());
-        let resume = self.progress.resume.as_deref();
+        let request = PageRequest {
+            table: index.map_or(base.id.0, |index| index.table_id),
+            budget: PageBudget { item_bytes_max, content },
+            limit: self.limit.map_or(0, |limit| (limit - scanned_count) as u32),
+            filter: self.clauses.condition.clone(),
+            projection: self.projection.clone(),
+            resume: self.progress.resume.as_deref(),
+            is_eventual: !self.is_strong(context),
+        };
         Next::send(match &self.range {
             Range::Query { descending, partition_key, sort_key } => {
                 let (partition_key, sort_key) = match index {
@@ -283,40 +287,9 @@ impl Page {
                     ),
                     None => (partition_key.into(), sort_key.clone()),
                 };
-                let (partition_key, descending) = (&*partition_key, *descending);
-                let query = QueryRequest {
-                    table,
-                    epoch,
-                    partition_key,
-                    sort_key,
-                    descending,
-                    limit,
-                    filter,
-                    projection,
-                    resume,
-                    consistent,
-                };
-                NativeRequest::with_budget(budget, &query)
+                request.query(&partition_key, sort_key, *descending)
             }
-            Range::Scan { .. } => {
-                let read = ScanRequest {
-                    table,
-                    epoch,
-                    hash_first,
-                    hash_last,
-                    limit,
-                    filter,
-                    projection,
-                    resume,
-                };
-                match consistent {
-                    true => NativeRequest::with_budget(budget, &read),
-                    false => NativeRequest::with_budget(
-                        budget,
-                        &Eventual { read, staleness_max_millis: 0 },
-                    ),
-                }
-            }
+            Range::Scan { .. } => request.scan(hash_first, hash_last),
         })
     }
 

@@ -1,6 +1,6 @@
 //! GetRecords: one Query of the stream table. The iterator has all else, so polling never reaches the system group.
 
-use forebay_core::derived::stream::{Entry, Event, Record, records_key};
+use forebay_core::derived::stream::{Entry, Event, ITERATOR_LIFETIME_MICROS, Record, records_key};
 use forebay_core::derived::stream_table_name;
 use forebay_core::expression::SortKeyCondition;
 use forebay_core::item::ItemRef;
@@ -18,7 +18,6 @@ use crate::native::{self, NativeReply, unreadable};
 
 const RECORDS_MAX: i64 = 1000;
 const MICROS_PER_SECOND: u64 = 1_000_000;
-const ITERATOR_LIFETIME_MICROS: u64 = 15 * 60 * MICROS_PER_SECOND;
 
 #[derive(Debug)]
 struct GetRecords {
@@ -73,11 +72,7 @@ impl GetRecords {
         change.literal("SizeBytes", size_bytes);
         change.string("StreamViewType", self.iterator.view.name());
 
-        let event_name = match record.event {
-            Event::Insert => "INSERT",
-            Event::Modify => "MODIFY",
-            Event::Remove | Event::Expire => "REMOVE",
-        };
+        let event = if record.event == Event::Expire { Event::Remove } else { record.event };
         let mut body = ObjectWriter::new();
         body.string("awsRegion", context.region());
         body.object("dynamodb", change);
@@ -85,7 +80,7 @@ impl GetRecords {
             "eventID",
             &format!("{:016x}{:016x}", record.time_micros, self.iterator.shard.group),
         );
-        body.string("eventName", event_name);
+        body.string("eventName", event.name());
         body.string("eventSource", "aws:dynamodb");
         body.string("eventVersion", "1.1");
         if record.event == Event::Expire {

@@ -2,16 +2,15 @@
 
 use forebay_core::derived::stream::{RETENTION_MICROS, Shard};
 use forebay_core::expression::SortKeyCondition;
-use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
-use forebay_core::message::{PageBudget, PageContent, QueryRequest};
 use forebay_core::table::{Stream, TableRecord, from_json};
 
 use super::names::stream_label;
+use super::page_request::PageRequest;
 use super::stream_names::StreamName;
 use super::table_description::Table;
 use super::{Context, Next};
 use crate::error::{Error, Exception, Result};
-use crate::native::{NativeReply, NativeRequest, unreadable};
+use crate::native::{NativeReply, unreadable};
 
 /// Rows with an earlier timestamp have expired, even if they are still stored.
 pub(super) fn horizon_micros(context: &Context) -> u64 {
@@ -59,21 +58,9 @@ pub(super) struct RowQuery<'a> {
 impl RowQuery<'_> {
     pub(super) fn send(self, stream_table: &TableRecord) -> Next {
         let RowQuery { partition_key, sort_key, descending, limit, resume } = self;
-        let query = QueryRequest {
-            table: stream_table.id.0,
-            epoch: 0,
-            partition_key,
-            sort_key,
-            descending,
-            limit,
-            filter: None,
-            projection: None,
-            resume,
-            consistent: true,
-        };
-        let item_bytes_max = PAGE_ITEM_BYTES_MAX as u32;
-        let budget = PageBudget { item_bytes_max, content: PageContent::Items };
-        Next::send(NativeRequest::with_budget(budget, &query))
+        let request =
+            PageRequest { table: stream_table.id.0, limit, resume, ..PageRequest::default() };
+        Next::send(request.query(partition_key, sort_key, descending))
     }
 }
 

@@ -149,13 +149,10 @@ impl Table {
     }
 
     fn index_json(&self, index: &Index, context: &Context) -> Value {
-        let projection = match &index.projected {
-            Projected::All => json!({ "ProjectionType": "ALL" }),
-            Projected::KeysOnly => json!({ "ProjectionType": "KEYS_ONLY" }),
-            Projected::Include(names) => {
-                json!({ "ProjectionType": "INCLUDE", "NonKeyAttributes": names })
-            }
-        };
+        let mut projection = json!({ "ProjectionType": index.projected.name() });
+        if let Projected::Include(names) = &index.projected {
+            projection["NonKeyAttributes"] = json!(names);
+        }
         let mut description = json!({
             "IndexArn": context.index_arn(&self.record.name, &index.name),
             "IndexName": index.name,

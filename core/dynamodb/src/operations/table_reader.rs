@@ -8,14 +8,15 @@ use std::ops::ControlFlow;
 
 use forebay_core::derived::index_table_name;
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
-use forebay_core::message::{ErrorCode, Eventual, PageBudget, PageContent, ScanRequest};
+use forebay_core::message::{ErrorCode, PageBudget, PageContent};
 use forebay_core::table::TableStatus;
 use forebay_core::time::Nanos;
 
 use super::Next;
+use super::page_request::PageRequest;
 use super::table_description::{Table, Totals, describe_request};
 use crate::error::Result;
-use crate::native::{NativeReply, NativeRequest};
+use crate::native::NativeReply;
 
 /// How often and how many times an operation checks whether its change of features has taken effect.
 const SETTLE_POLL_NANOS: u64 = 20 * Nanos::PER_MILLI;
@@ -125,19 +126,10 @@ impl TableReader {
     fn count_next(&mut self, table: Table, resume: Option<&[u8]>) -> ControlFlow<Table, Next> {
         let Some(id) = self.counted else { return ControlFlow::Break(table) };
         self.table = Some(table);
-        let read = ScanRequest {
-            table: id,
-            epoch: 0,
-            hash_first: self.hash_first,
-            hash_last: u64::MAX,
-            limit: 0,
-            filter: None,
-            projection: None,
-            resume,
-        };
         let item_bytes_max = (PAGE_ITEM_BYTES_MAX as u64).saturating_sub(self.totals.bytes) as u32;
         let budget = PageBudget { item_bytes_max, content: PageContent::Totals };
-        let scan = NativeRequest::with_budget(budget, &Eventual { read, staleness_max_millis: 0 });
-        ControlFlow::Continue(Next::send(scan))
+        let request =
+            PageRequest { table: id, budget, resume, is_eventual: true, ..PageRequest::default() };
+        ControlFlow::Continue(Next::send(request.scan(self.hash_first, u64::MAX)))
     }
 }

@@ -1,8 +1,10 @@
 //! The native request for one write, of a batch or by itself.
 
+use forebay_core::derived::index::check_item;
 use forebay_core::expression::Condition;
+use forebay_core::item::ItemRef;
 use forebay_core::message::{DeleteRequest, PutRequest, ReturnValues, UpdateRequest};
-use forebay_core::table::TableRecord;
+use forebay_core::table::{IndexKey, TableRecord};
 
 use super::key::{find_key_attribute, key_of_item, key_of_key};
 use crate::error::{Error, Result};
@@ -51,6 +53,16 @@ impl WriteRequest {
             )));
         }
         Ok(())
+    }
+
+    /// Checks the index keys of a put. Only the leader knows the item that an update results in.
+    pub(super) fn check_index_keys(&self, indexes: &[IndexKey]) -> Result<()> {
+        if !matches!(self.action, Action::Put) {
+            return Ok(());
+        }
+        let check =
+            |it: &IndexKey| check_item(&it.name, &it.schema, ItemRef::trusted(&self.attributes));
+        indexes.iter().try_for_each(check).map_err(Error::validation)
     }
 
     pub(super) fn to_native(&self, table: &TableRecord) -> NativeRequest {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use forebay_core::derived::stream::{
-    Entry, Event, RETENTION_MICROS, Record, Shard, ShardId, records_key, shards_key,
+    Entry, Event, RETENTION_MICROS, Record, STORED_MICROS, Shard, ShardId, records_key, shards_key,
 };
 use forebay_core::derived::stream_table_name;
 use forebay_core::item::{Item, ItemRef};
@@ -291,6 +291,20 @@ fn iterators_records_shards_and_disabled_streams_expire() {
     assert_eq!(world.describe(&json!({}))["Shards"].as_array().unwrap().len(), 2);
     world.tables.get_mut("things").unwrap().feature_state.streams[0].disabled = Some(CLOSED);
     assert_error(&world.call("DescribeStream", &json!({ "StreamArn": ARN })), "ResourceNotFound");
+}
+
+#[test]
+fn an_iterator_that_falls_behind_reports_the_trim_for_as_long_as_it_is_valid() {
+    let mut world = World::new();
+    world.now_micros = CREATED + SECOND + RETENTION_MICROS;
+    let at_first = world.iterator("AT_SEQUENCE_NUMBER", &json!("100001767268801000000"));
+    world.now_micros += 900 * SECOND;
+    // The stream table's sweep, by a clock that is five minutes ahead.
+    let oldest = (world.now_micros + 300 * SECOND - STORED_MICROS).to_be_bytes();
+    world
+        .rows
+        .retain(|(partition, sort), _| *partition != records_key(PARENT) || sort[..] >= oldest[..]);
+    assert_error(&world.call("GetRecords", &at_first), "TrimmedDataAccess");
 }
 
 #[test]

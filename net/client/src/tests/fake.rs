@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use forebay_core::admission::Units;
+use forebay_core::derived::stream_table_name;
 use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::message::{
     ArchivedDescribeTableRequest, DescribeNodeReply, ErrorCode, ErrorReply, Kind, Message,
@@ -260,7 +261,7 @@ impl Shared {
             }
             Kind::DescribeTable => {
                 let name = asked.message::<ArchivedDescribeTableRequest<'_>>().name.get();
-                if name != "tab" {
+                if name != "tab" && name != stream_table_name("tab") {
                     return asked.refuse(ErrorCode::UnknownTable, 0);
                 }
                 self.described.fetch_add(1, Ordering::Relaxed);

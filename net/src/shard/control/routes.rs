@@ -20,7 +20,7 @@ use forebay_core::message::{
     ArchivedRoutesRequest, ErrorCode, RouteChange, RoutesReply, ShardPlace,
 };
 use forebay_core::routing::{KeyRange, PartitionRecord};
-use forebay_core::table::TableRecord;
+use forebay_core::table::{IndexKey, TableRecord};
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
@@ -291,9 +291,10 @@ impl Control {
         let record = lead.table(TableId(place))?;
         // `founded` is internal to the shards, so MemDS does not get it.
         let record = TableRecord { founded: false, ..record.clone() };
-        let item = match &lead.settings(record.id)?.derived {
+        let settings = lead.settings(record.id)?;
+        let item = match &settings.derived {
             Some(derived) => derived.add_to(record.to_item()),
-            None => record.to_item(),
+            None => IndexKey::add_all(&settings.features.indexes, record.to_item()),
         };
         Some((place, item.to_bytes().expect("a table's item is far smaller than items may be")))
     }

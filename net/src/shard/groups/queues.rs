@@ -4,10 +4,11 @@
 //! [handlers](crate::shard::items::queue) serve pumps and the coordinator.
 
 use forebay_core::changes::{Change, Config, LAG_THROTTLE, Place, Queue, Record, State};
+use forebay_core::derived::index::check_item;
 use forebay_core::entry::Write;
 use forebay_core::feed::{Stamp, rows};
 use forebay_core::item::ItemRef;
-use forebay_core::message::ErrorCode;
+use forebay_core::message::{ErrorCode, IndexUnits};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::table::from_json;
 use forebay_core::time::Nanos;
@@ -233,9 +234,22 @@ impl Groups {
     ) -> Result<(), Refusal> {
         let base = self.queue(group).and_then(|queue| queue.config().base());
         let mut indexes = base.into_iter().flat_map(|base| &base.indexes);
-        let checked =
-            indexes.try_for_each(|target| target.index.check_item(ItemRef::trusted(item)));
+        let checked = indexes.try_for_each(|target| {
+            check_item(&target.index.name, &target.index.schema, ItemRef::trusted(item))
+        });
         checked.map_err(|words| Refusal::new(ErrorCode::InvalidItem, words))
+    }
+
+    /// What the write of `item` that was just proposed costs the group's indexes.
+    pub(in crate::shard) fn index_units(
+        &self,
+        group: GroupOrdinal,
+        item: Option<&[u8]>,
+    ) -> Vec<IndexUnits> {
+        // If there is an index, `propose_change` has left the old image here.
+        let old = Some(&self.feeds.old[..]).filter(|old| !old.is_empty());
+        let base = self.queue(group).and_then(|queue| queue.config().base());
+        base.map_or_else(Vec::new, |base| IndexUnits::of_write(base, old, item))
     }
 
     /// Proposes a write as a change, if the group's loaded queue needs one. Otherwise None.

@@ -23,7 +23,7 @@ use forebay_core::expression::{ArchivedCondition, ArchivedProjection};
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::message::{
-    ArchivedQueryRequest, ArchivedScanRequest, BUDGET_REPLY_VERSION, ErrorCode, Kind, Lag, Lagging,
+    ArchivedQueryRequest, ArchivedScanRequest, BUDGET_REPLY_VERSION, ErrorCode, Lag, Lagging,
     PageBudget, PageContent, PageReply,
 };
 use forebay_core::planted::{self, Flaw};
@@ -35,7 +35,6 @@ use rkyv::option::ArchivedOption;
 
 use super::Items;
 use super::read::{Consistency, check_projection, damaged};
-use crate::frame;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::groups::tables::Position;
@@ -498,18 +497,13 @@ impl Items {
             next_hash,
         };
         if caller.trailer == Trailer::BytesRead {
-            requests.connections.reply_by(caller.conn, |out| {
-                let start = frame::begin(out);
-                frame::archive(out, &reply);
-                out.extend_from_slice(&(page.item_bytes as u64).to_le_bytes());
-                frame::seal(
-                    out,
-                    start,
-                    Kind::PageReply as u16,
-                    BUDGET_REPLY_VERSION,
-                    caller.correlation,
-                );
-            });
+            let trailer = (page.item_bytes as u64).to_le_bytes();
+            requests.connections.answer_with_trailer(
+                caller,
+                &reply,
+                BUDGET_REPLY_VERSION,
+                &trailer,
+            );
         } else if caller.eventual {
             requests.connections.answer(caller, &Lagging { reply, lag: page.lag });
         } else {

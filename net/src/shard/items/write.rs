@@ -12,7 +12,7 @@ use forebay_core::item::{ItemError, ItemRef};
 use forebay_core::limits::BATCH_WRITE_ITEMS_MAX;
 use forebay_core::message::{
     ArchivedBatchOperation, ArchivedBatchWriteRequest, ArchivedDeleteRequest, ArchivedPutRequest,
-    ArchivedReturnValues, ArchivedUpdateRequest, ErrorCode,
+    ArchivedReturnValues, ArchivedUpdateRequest, ErrorCode, IndexUnits,
 };
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
@@ -26,6 +26,7 @@ use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
 use crate::shard::groups::Mark;
 use crate::shard::request::Requests;
+use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::{Outcome, Progress, message};
 use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::{Derived, Request, Then, Wait};
@@ -84,6 +85,15 @@ fn returned(
         ArchivedReturnValues::UpdatedOld => old.map(touched).transpose()?,
         ArchivedReturnValues::UpdatedNew => Some(touched(new_item)?),
     })
+}
+
+/// Adds the indexes' units to a write's acknowledgement.
+fn with_index_units(then: Then, indexes: &[IndexUnits], table: Units) -> Then {
+    if indexes.is_empty() {
+        return then;
+    }
+    let attributes = if let Then::Attributes(bytes) = then { Some(bytes) } else { None };
+    Then::Indexed(Box::new((attributes, IndexUnits::trailer(indexes, table))))
 }
 
 /// The progress of a BatchWrite.
@@ -561,6 +571,12 @@ impl Items {
     ) -> Result<Outcome, Refusal> {
         Ok(match self.begin_write(groups, caller, group, item)? {
             Some((mark, consumed)) => {
+                let then = match caller.trailer {
+                    Trailer::IndexUnits => {
+                        with_index_units(then, &groups.index_units(group, item), consumed)
+                    }
+                    _ => then,
+                };
                 Outcome::Answer(mark, Request { caller: caller.consumed(consumed), then })
             }
             None => groups.stall(None),

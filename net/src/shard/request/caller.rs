@@ -30,6 +30,8 @@ pub(in crate::shard) enum Trailer {
     None,
     /// The capacity that was consumed.
     Consumed,
+    /// The same, and a write's [`IndexUnits`](forebay_core::message::IndexUnits).
+    IndexUnits,
     /// The item bytes that were read for a request with a [`PageBudget`](forebay_core::message::PageBudget).
     BytesRead,
 }
@@ -37,7 +39,7 @@ pub(in crate::shard) enum Trailer {
 impl Caller {
     #[inline]
     pub(in crate::shard) fn reports_consumed(self) -> bool {
-        self.trailer == Trailer::Consumed
+        matches!(self.trailer, Trailer::Consumed | Trailer::IndexUnits)
     }
 
     /// A placeholder for control-plane steps, which have no client.

@@ -224,6 +224,24 @@ impl Connections {
         });
     }
 
+    /// Responds with a message of this version, which has `trailer` after its archive.
+    pub(in crate::shard) fn answer_with_trailer<M>(
+        &mut self,
+        caller: Caller,
+        message: &M,
+        version: u16,
+        trailer: &[u8],
+    ) where
+        M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
+    {
+        self.reply_by(caller.conn, |out| {
+            let start = frame::begin(out);
+            frame::archive(out, message);
+            out.extend_from_slice(trailer);
+            frame::seal(out, start, M::KIND as u16, version, caller.correlation);
+        });
+    }
+
     /// Queues a throttling error. [`Pacing`] decides when it is sent.
     pub(in crate::shard) fn throttle(
         &mut self,

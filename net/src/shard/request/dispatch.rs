@@ -17,7 +17,8 @@ use forebay_core::message::{
     ArchivedFeedRequest, ArchivedGetRequest, ArchivedGrantsRequest, ArchivedListTablesRequest,
     ArchivedPutRequest, ArchivedQueryRequest, ArchivedRestoreRequest, ArchivedRoutesRequest,
     ArchivedScanRequest, ArchivedUpdateRequest, BatchGetRequest, ChangeRequest, EVENTUAL_VERSION,
-    ErrorCode, GetRequest, Kind, QueryRequest, ScanRequest, has_budget, layout_of, versions_of,
+    ErrorCode, GetRequest, INDEX_UNITS_VERSION, Kind, QueryRequest, ScanRequest, has_budget,
+    layout_of, versions_of,
 };
 use forebay_core::time::Nanos;
 use forebay_storage::tree::PageRef;
@@ -153,6 +154,7 @@ impl Shard {
             table,
             eventual: layout == EVENTUAL_VERSION,
             trailer: match reports_consumed {
+                true if frame.message_version == INDEX_UNITS_VERSION => Trailer::IndexUnits,
                 true => Trailer::Consumed,
                 false if has_budget(frame.message_version) => Trailer::BytesRead,
                 false => Trailer::None,

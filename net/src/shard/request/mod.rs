@@ -121,6 +121,7 @@ impl Requests {
             }
             Then::Written
             | Then::Attributes(_)
+            | Then::Indexed(_)
             | Then::Batch(..)
             | Then::Feed(_)
             | Then::Change(_)

@@ -15,7 +15,7 @@
 //! every version retry until their timeout.
 
 use forebay_core::ids::Slot;
-use forebay_core::message::{BatchWriteReply, ErrorCode, WriteReply};
+use forebay_core::message::{BatchWriteReply, ErrorCode, INDEX_UNITS_VERSION, WriteReply};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
@@ -145,6 +145,15 @@ impl Shard {
             Then::Written => self.requests.acknowledge_write(caller),
             Then::Attributes(bytes) => {
                 self.requests.connections.answer(caller, &WriteReply { attributes: Some(&bytes) });
+            }
+            Then::Indexed(reply) => {
+                let (message, trailer) = (WriteReply { attributes: reply.0.as_deref() }, &reply.1);
+                self.requests.connections.answer_with_trailer(
+                    caller,
+                    &message,
+                    INDEX_UNITS_VERSION,
+                    trailer,
+                );
             }
             Then::Batch(outcomes, mut marks) => {
                 // Another group's entries may have been applied before this one's.

@@ -83,6 +83,8 @@ pub(in crate::shard) enum Then {
     Written,
     /// A write is acknowledged with these attributes.
     Attributes(Vec<u8>),
+    /// A write is acknowledged with its attributes, if any, and the trailer with its indexes' units.
+    Indexed(Box<(Option<Vec<u8>>, Vec<u8>)>),
     /// A batch gets these outcomes, once these marks are reached too.
     Batch(Vec<u16>, Vec<Mark>),
     /// A response that depends on entries in flight is sent.
@@ -117,6 +119,7 @@ impl Then {
                 payload.len() + progress.as_deref().map_or(0, Progress::bytes)
             }
             Then::Attributes(bytes) => bytes.len(),
+            Then::Indexed(reply) => reply.0.as_ref().map_or(0, Vec::len) + reply.1.len(),
             Then::Batch(outcomes, _) => 2 * outcomes.len(),
             Then::Derived(derived) => {
                 let item = derived.refusal.as_ref().and_then(|refusal| refusal.item.as_ref());

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use forebay_core::table::{KeyAttribute, KeySchema};
 use forebay_net::client::{
-    IndexDescription, Projected, StreamEvent, StreamRecord, StreamStart, StreamView, Table,
+    IndexDescription, Projected, StreamRecord, StreamStart, StreamView, Table,
 };
 
 use super::retry::Retries;
@@ -156,9 +156,9 @@ fn index_line(index: &IndexDescription) -> String {
     let kind = if index.is_local { "local" } else { "global" };
     let key = index.schema.keys().map(show).collect::<Vec<_>>().join(",");
     let attributes = match &index.projected {
-        Projected::All => "all".to_owned(),
         Projected::KeysOnly => "keys".to_owned(),
         Projected::Include(names) => format!("keys,{}", names.join(",")),
+        other => other.name().to_lowercase(),
     };
     let status = match index.is_ready {
         true => "ready".to_owned(),
@@ -210,12 +210,7 @@ pub(crate) fn tail(args: &TailArgs) -> Result<(), Failure> {
 }
 
 fn record_line(record: &StreamRecord, written: Notation) -> String {
-    let event = match record.event {
-        StreamEvent::Insert => "INSERT",
-        StreamEvent::Modify => "MODIFY",
-        StreamEvent::Remove => "REMOVE",
-        StreamEvent::Expire => "EXPIRE",
-    };
+    let event = record.event.name();
     let mut line = format!(r#"{{"event":"{event}","time_micros":{}"#, record.time_micros);
     let items =
         [("key", Some(&record.key)), ("old", record.old.as_ref()), ("new", record.new.as_ref())];
