@@ -92,6 +92,8 @@ class GlobalIndexes(Case):
         self.assertEqual(units(update("note", "short")), (4, {"all": 2}))
         moved = update("color", "blue", ReturnValues="UPDATED_OLD")
         self.assertEqual((units(moved), moved["Attributes"]), ((4, {"keys": 2, "all": 1}), {"color": "red"}))
+        statement = f"UPDATE \"{table.name}\" SET note = 'other' WHERE pk = 'a' AND sk = 1"
+        self.assertEqual(units(self.client.execute_statement(Statement=statement, **report)), (2, {"all": 1}))
         self.assertEqual(units(table.delete_item(Key=key, ReturnConsumedCapacity="TOTAL")), (3, {}))
 
     def test_an_index_is_backfilled_during_writes_and_can_be_dropped(self):

@@ -3,8 +3,6 @@
 
 use std::borrow::Cow;
 
-use forebay_core::admission::Units;
-
 use super::capacity::Consumed;
 use super::names::checked_table_name;
 use crate::error::{Error, Exception, Result};
@@ -51,10 +49,10 @@ impl Tally {
         }
     }
 
-    pub(super) fn succeeded(&mut self, table: usize, consumed: Units) {
+    pub(super) fn succeeded(&mut self, table: usize, consumed: impl Into<Consumed>) {
         self.outstanding -= 1;
         self.has_success = true;
-        self.consumed[table].add_table(consumed);
+        self.consumed[table].add(&consumed.into());
     }
 
     /// "Unprocessed" promises that an item had no effect, so an unknown outcome fails the batch.

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::admission::Units;
-
-use super::capacity::Report;
+use super::capacity::{Consumed, Report};
 use super::key::{check_distinct, key_of_batch_item};
 use super::statement::{ItemAction, Prepared, Source};
 use super::{Context, Next, Operation, Parsed};
@@ -27,7 +25,7 @@ enum Outcome {
     Succeeded {
         table_name: String,
         row: Option<Vec<u8>>,
-        consumed: Units,
+        consumed: Consumed,
     },
 }
 
@@ -121,7 +119,7 @@ impl Operation for BatchStatements {
                 Ok(action) => {
                     keys.push((table.id, key_of_batch_item(table, action.attributes())?));
                     let request = action.to_native(table, *consistent);
-                    requests.push(request.metered(self.report.is_wanted()));
+                    requests.push(self.report.meter(request, context.indexes_of(table)));
                     self.sent.push(action);
                 }
                 Err(error) if self.is_fresh => {
@@ -163,10 +161,10 @@ impl BatchStatements {
     fn respond(&self) -> Next {
         let mut body = ObjectWriter::new();
         body.list("Responses", self.outcomes.values(), |it, out| out.append(&mut it.to_json()));
-        let mut by_table = BTreeMap::new();
+        let mut by_table: BTreeMap<_, Consumed> = BTreeMap::new();
         for outcome in self.outcomes.values() {
             if let Outcome::Succeeded { table_name, consumed, .. } = outcome {
-                *by_table.entry(table_name.clone()).or_insert(Units::ZERO) += *consumed;
+                by_table.entry(table_name.clone()).or_default().add(consumed);
             }
         }
         let (names, units): (Vec<_>, Vec<_>) = by_table.into_iter().unzip();

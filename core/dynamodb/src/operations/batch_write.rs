@@ -7,7 +7,7 @@ use forebay_core::limits::BATCH_WRITE_ITEMS_MAX;
 use forebay_core::message::{ArchivedWriteReply, Kind};
 
 use super::batch::{Tables, Tally, request_items};
-use super::capacity::Report;
+use super::capacity::{Consumed, Report};
 use super::collection_metrics::CollectionMetrics;
 use super::key::{check_distinct, key_of_batch_item, key_of_key};
 use super::write_request::{Action, WriteRequest};
@@ -108,7 +108,7 @@ impl Operation for BatchWrite {
         self.tally = Tally::new(context.tables.len(), self.writes.len());
         let request = |write: &Write| {
             let table = &context.tables[write.table];
-            self.report.meter_write(write.request.to_native(table), context.indexes_of(table))
+            self.report.meter(write.request.to_native(table), context.indexes_of(table))
         };
         Ok(Next::Send(self.writes.iter().map(request).collect()))
     }
@@ -129,10 +129,9 @@ impl BatchWrite {
         let write = &mut self.writes[index];
         let table_arn = || context.table_arn(&self.tables.names[write.table]);
         let read = reply.read::<ArchivedWriteReply<'_>>(Kind::WriteReply, table_arn);
-        match read.and_then(|(_, units)| Ok((units, reply.index_units()?))) {
-            Ok((units, index_units)) => {
-                self.tally.succeeded(write.table, units);
-                self.tally.consumed[write.table].add_indexes(index_units);
+        match read.and_then(|(_, units)| Ok(Consumed::new(units, reply.index_units()?))) {
+            Ok(consumed) => {
+                self.tally.succeeded(write.table, consumed);
                 self.metrics.add(context, write.table, &write.request.attributes);
                 write.is_processed = true;
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use forebay_core::admission::Units;
-use forebay_core::message::{INDEX_UNITS_VERSION, IndexUnits};
+use forebay_core::message::{INDEX_UNITS_VERSION, IndexUnits, Kind};
 use forebay_core::table::{Index, IndexKey};
 use serde_json::json;
 
@@ -26,13 +26,18 @@ impl From<Units> for Consumed {
 }
 
 impl Consumed {
-    pub(super) fn add_table(&mut self, units: Units) {
-        self.table += units;
+    pub(super) fn new(table: Units, indexes: impl IntoIterator<Item = IndexUnits>) -> Consumed {
+        let mut consumed = Consumed::from(table);
+        for IndexUnits { name, is_local, halves } in indexes {
+            consumed.indexes[usize::from(is_local)].insert(name, Units { halves });
+        }
+        consumed
     }
 
-    pub(super) fn add_indexes(&mut self, indexes: impl IntoIterator<Item = IndexUnits>) {
-        for IndexUnits { name, is_local, halves } in indexes {
-            *self.indexes[usize::from(is_local)].entry(name).or_default() += Units { halves };
+    pub(super) fn add(&mut self, other: &Consumed) {
+        self.table += other.table;
+        for (sums, more) in self.indexes.iter_mut().zip(&other.indexes) {
+            more.iter().for_each(|(name, units)| *sums.entry(name.clone()).or_default() += *units);
         }
     }
 }
@@ -58,11 +63,11 @@ impl Report {
         self != Report::None
     }
 
-    /// Makes a Put, Delete or Update of a table with these indexes ask for what the response needs.
-    pub(super) fn meter_write(self, write: NativeRequest, indexes: &[IndexKey]) -> NativeRequest {
-        match self.is_wanted() && !indexes.is_empty() {
-            true => NativeRequest { version: INDEX_UNITS_VERSION, ..write },
-            false => write.metered(self.is_wanted()),
+    /// Makes a request for one item of a table with these indexes ask for what the response needs.
+    pub(super) fn meter(self, request: NativeRequest, indexes: &[IndexKey]) -> NativeRequest {
+        match self.is_wanted() && request.kind != Kind::Get && !indexes.is_empty() {
+            true => NativeRequest { version: INDEX_UNITS_VERSION, ..request },
+            false => request.metered(self.is_wanted()),
         }
     }
 
@@ -85,9 +90,9 @@ impl Report {
         index: &Index,
         units: Units,
     ) {
-        let (mut consumed, name) = (Consumed::default(), index.name.clone());
-        consumed.add_indexes([IndexUnits { name, is_local: index.is_local, halves: units.halves }]);
-        self.write(body, table_name, consumed);
+        let (name, is_local) = (index.name.clone(), index.is_local);
+        let index = IndexUnits { name, is_local, halves: units.halves };
+        self.write(body, table_name, Consumed::new(Units::ZERO, [index]));
     }
 
     /// The list that a batch returns.
@@ -95,14 +100,14 @@ impl Report {
         self,
         body: &mut ObjectWriter,
         table_names: &[String],
-        consumed: &[impl Clone + Into<Consumed>],
+        consumed: &[Consumed],
     ) {
         if self.is_wanted() {
             body.list(
                 "ConsumedCapacity",
                 table_names.iter().zip(consumed),
                 |(name, consumed), out| {
-                    out.append(&mut self.entry(name, &consumed.clone().into()).finish());
+                    out.append(&mut self.entry(name, consumed).finish());
                 },
             );
         }

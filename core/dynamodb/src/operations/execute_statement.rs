@@ -59,7 +59,7 @@ impl Operation for ExecuteStatement {
             (Some(_), Some(_)) => Err(Position::invalid()),
             (Some(action), None) => {
                 let request = action.to_native(table, self.consistent);
-                Ok(Next::send(request.metered(self.report.is_wanted())))
+                Ok(Next::send(self.report.meter(request, context.indexes_of(table))))
             }
         }
     }

@@ -139,7 +139,7 @@ impl Operation for Write {
         self.request.check(table)?;
         let indexes = context.indexes_of(table);
         self.request.check_index_keys(indexes)?;
-        Ok(Next::send(self.report.meter_write(self.request.to_native(table), indexes)))
+        Ok(Next::send(self.report.meter(self.request.to_native(table), indexes)))
     }
 
     fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next> {
@@ -164,8 +164,7 @@ impl Write {
         if let Some(attributes) = attributes.filter(|attributes| !attributes.is_empty()) {
             self.body.item("Attributes", attributes);
         }
-        let mut consumed = Consumed::from(units);
-        consumed.add_indexes(reply.index_units()?);
+        let consumed = Consumed::new(units, reply.index_units()?);
         self.report.write(&mut self.body, name, consumed);
         self.metrics.add(context, 0, &self.request.attributes);
         Ok(())

@@ -7,7 +7,6 @@
 
 use std::borrow::Cow;
 
-use forebay_core::admission::Units;
 use forebay_core::expression::{ArchivedCondition, Condition, Path, Projection};
 use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::limits::EXPRESSION_VALUE_BYTES_MAX;
@@ -16,6 +15,7 @@ use forebay_core::table::TableRecord;
 use rkyv::rancor::Failure;
 
 use super::Context;
+use super::capacity::Consumed;
 use super::key::key_of_key;
 use super::names::checked_table_name;
 use super::write_request::{Action, WriteRequest};
@@ -179,23 +179,23 @@ impl Prepared {
         action: &ItemAction,
         context: &Context,
         reply: &NativeReply,
-    ) -> Result<(Option<Vec<u8>>, Units)> {
+    ) -> Result<(Option<Vec<u8>>, Consumed)> {
         let table_arn = || context.table_arn(self.table_name());
         if let ItemAction::Get(read) = action {
             let (reply, consumed) =
                 reply.read::<ArchivedGetReply<'_>>(Kind::GetReply, table_arn)?;
             let row = reply.item.as_ref().map(|item| read.row(native::item(item)?));
-            return Ok((row.transpose()?.flatten(), consumed));
+            return Ok((row.transpose()?.flatten(), consumed.into()));
         }
         let written = reply.read::<ArchivedWriteReply<'_>>(Kind::WriteReply, table_arn);
-        let (reply, consumed) = written.map_err(|error| self.failure(error))?;
-        let attributes = reply.attributes.as_ref().map(|item| native::item(item)).transpose()?;
+        let (written, units) = written.map_err(|error| self.failure(error))?;
+        let attributes = written.attributes.as_ref().map(|item| native::item(item)).transpose()?;
         let row = attributes.filter(|attributes| !attributes.is_empty()).map(|attributes| {
             let mut row = Vec::new();
             write_item(attributes, &mut row);
             row
         });
-        Ok((row, consumed))
+        Ok((row, Consumed::new(units, reply.index_units()?)))
     }
 }
 
