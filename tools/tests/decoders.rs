@@ -76,6 +76,7 @@ each_alone! {
     http,
     operation,
     expression,
+    partiql,
     signature,
     archive,
 }

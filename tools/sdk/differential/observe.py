@@ -27,6 +27,8 @@ def observe(server: Server, request: Request) -> Observation:
             body = joined(pages(server, request.operation, request.body, response.body))
         case "Scan":
             body = whole_scan(server, request.body, response.body)
+        case "ExecuteStatement":
+            body = whole_statement(server, request.body, response.body)
         case "BatchGetItem":
             body = response.body | {"Responses": {table: ordered(items) for table, items in response.body["Responses"].items()}}
         case _:
@@ -90,6 +92,16 @@ def whole_scan(server: Server, body: Json, first: Json) -> Json:
         if len(found) == 1:
             result["ConsumedCapacity"] = first.get("ConsumedCapacity")
     return result
+
+
+def whole_statement(server: Server, body: Json, first: Json) -> Json:
+    """All pages, because a token is opaque, and only ORDER BY fixes the order."""
+    found = [first]
+    while "NextToken" in found[-1] and len(found) < PAGES_MAX:
+        found.append(server.call("ExecuteStatement", body | {"NextToken": found[-1]["NextToken"]}).body)
+    items = [item for page in found for item in page.get("Items", [])]
+    capacity = None if body.get("Limit") else first.get("ConsumedCapacity")
+    return {"Items": items if "ORDER BY" in str(body.get("Statement")) else ordered(items), "ConsumedCapacity": capacity}
 
 
 def normalized(value: Any, name: str = "") -> Any:

@@ -86,6 +86,7 @@ struct Page {
     clauses: Clauses,
     start_key: Option<Vec<u8>>,
     limit: Option<u64>,
+    item_bytes_max: usize,
     select: Option<&'static str>,
     consistent: bool,
     report: Report,
@@ -160,6 +161,7 @@ impl Page {
             clauses,
             start_key,
             limit,
+            item_bytes_max: PAGE_ITEM_BYTES_MAX,
             select,
             consistent,
             report,
@@ -267,7 +269,7 @@ impl Page {
         let (base, index) = (&context.tables[0], IndexRead::of(context));
         let Progress { scanned_count, item_bytes, hashes: (hash_first, hash_last), .. } =
             self.progress;
-        let item_bytes_max = (PAGE_ITEM_BYTES_MAX - item_bytes) as u32;
+        let item_bytes_max = (self.item_bytes_max - item_bytes) as u32;
         let content = if self.is_count_only() { PageContent::Count } else { PageContent::Items };
         let request = PageRequest {
             table: index.map_or(base.id.0, |index| index.table_id),
@@ -323,7 +325,7 @@ impl Page {
         progress.item_bytes = progress.item_bytes.saturating_add(item_bytes as usize);
         progress.resume = page.resume.as_ref().map(|key| key.to_vec());
         let next_hash = page.next_hash.as_ref().map(|hash| hash.to_native());
-        let is_full = progress.item_bytes >= PAGE_ITEM_BYTES_MAX
+        let is_full = progress.item_bytes >= self.item_bytes_max
             || self.limit.is_some_and(|limit| progress.scanned_count >= limit);
         if !is_full && (progress.resume.is_some() || next_hash.is_some()) {
             progress.hashes.0 = next_hash.unwrap_or(progress.hashes.0);

@@ -3,6 +3,7 @@
 mod expressions;
 mod indexed_writes;
 mod indexes;
+mod partiql;
 mod replies;
 mod streams;
 mod validation;

@@ -28,6 +28,7 @@ pub mod message;
 pub mod number;
 pub mod operation;
 pub mod page;
+pub mod partiql;
 pub mod partition;
 pub mod peer;
 pub mod recovery;
@@ -86,6 +87,7 @@ targets! {
     http: 100_000,
     operation: 100_000,
     expression: 50_000,
+    partiql: 50_000,
     signature: 50_000,
     archive: 50_000,
 }

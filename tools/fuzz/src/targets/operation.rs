@@ -113,7 +113,10 @@ pub(super) fn translate(operation: &str, body: &[u8]) -> bool {
             }
         }
     });
-    response.unwrap_or_else(Some).inspect(|response| assert_eq!(response.status, 400)).is_none()
+    // A batch reports invalid statements with status 200, and a SELECT may have no key to read.
+    let is_valid = |status| status == 200 && operation.ends_with("Statement");
+    let rejection = response.unwrap_or_else(Some).filter(|response| !is_valid(response.status));
+    rejection.inspect(|response| assert_eq!(response.status, 400)).is_none()
 }
 
 fn check(request: &NativeRequest) {

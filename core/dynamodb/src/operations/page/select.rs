@@ -47,6 +47,7 @@ impl Select {
             clauses: Clauses::default(),
             start_key: None,
             limit,
+            item_bytes_max: PAGE_ITEM_BYTES_MAX,
             select: None,
             consistent,
             report,
@@ -159,6 +160,7 @@ impl Select {
         };
         self.page.start_key = self.position.last_key.clone();
         self.page.limit = self.limit.map(|limit| limit - self.total.scanned_count);
+        self.page.item_bytes_max = PAGE_ITEM_BYTES_MAX - self.total.item_bytes;
         self.page.start(context)
     }
 
