@@ -41,7 +41,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "SELECT * FROM abc WHERE p IN ['a', 'b'] AND (r BETWEEN 1 AND 2 OR r > 3 AND 9 >= r) ORDER BY p, r DESC",
         "select * from abc.def /* an index */ where not (a is null or b is not missing) and c not in (1, x)",
         "SELECT * FROM abc WHERE begins_with(a, 'it''s') OR contains(a, b) = true OR attribute_type(a, 'SS')",
-        "INSERT INTO abc VALUE {'p': 'a', 'r': -1.5e3, 'l': [true, NULL, {}], 's': <<'a', ?>>, 'n': <<.5>>}",
+        "INSERT INTO abc VALUE {'p': 'a', 'r': -1.5e3, 'l': [true, NULL, {}], 's': <<'b', ?>>, 'n': <<.5>>}",
         "UPDATE abc SET a = ?, b = if_not_exists(b, 0) + ?, c = set_add(c, ?) SET d = list_append(d, ?) \
          REMOVE e[1], f WHERE p = 'a' AND r = 1 AND attribute_exists(g) RETURNING MODIFIED OLD *",
         "DELETE FROM abc WHERE p = 'a' AND r = 1 AND a <> b RETURNING ALL OLD *",
