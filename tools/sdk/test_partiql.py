@@ -113,6 +113,7 @@ class Statements(Case):
         self.assertEqual(found["ConsumedCapacity"]["GlobalSecondaryIndexes"], {"by-team": {"CapacityUnits": 0.5}})
         for words, statement, more in [
             ("does not project [x]", 'SELECT x FROM T."by-team"', {}),
+            ("filter attributes: [x]", """SELECT * FROM T."by-team" WHERE team = 'a' AND x = 1""", {}),
             ("Strongly consistent", 'SELECT * FROM T."by-team"', {"ConsistentRead": True}),
             ("does not have the specified index", "SELECT * FROM T.absent WHERE team = 'a'", {}),
         ]:

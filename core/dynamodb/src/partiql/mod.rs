@@ -67,7 +67,12 @@ pub(crate) struct Order {
 
 /// Compiles a WHERE clause or a part of it.
 pub(crate) fn compile(node: Node) -> Result<Condition> {
-    node.compile(PARAMETER, &mut Vec::new()).map_err(without_parameter)
+    compile_filter(node, &mut Vec::new())
+}
+
+/// The same, and appends the top-level attributes that it reads to `attributes`.
+pub(crate) fn compile_filter(node: Node, attributes: &mut Vec<String>) -> Result<Condition> {
+    node.compile(PARAMETER, attributes).map_err(without_parameter)
 }
 
 /// DynamoDB's messages about a statement name no parameter.

@@ -3,6 +3,7 @@
 //! ```text
 //!   statement = select | EXISTS "(" select ")" | INSERT INTO name VALUE value
 //!             | UPDATE name actions [ where ] [ returning ] | DELETE FROM name [ where ] [ returning ]
+//!             | FROM name [ where ] actions [ returning ]
 //!   select    = SELECT ( "*" | path, … ) FROM name [ "." name ] [ where ] [ ORDER BY name [ ASC | DESC ], … ]
 //!   where     = WHERE condition                 returning = RETURNING ( ALL | MODIFIED ) ( OLD | NEW ) "*"
 //!   path      = name { "." name | "[" digits "]" | "[" 'text' "]" }                name = word | "name"
@@ -15,6 +16,7 @@ use forebay_core::message::ReturnValues;
 use super::lexer::{Token, tokenize};
 use super::{Columns, Order, Statement, Verb, compile, malformed};
 use crate::error::{Error, Result};
+use crate::expression::Node;
 
 /// Bounds the recursion: parentheses, NOT, function calls and the levels of a literal.
 const DEPTH_MAX: usize = 64;
@@ -185,11 +187,16 @@ impl Parser<'_> {
         } else if self.accept("UPDATE") {
             let source = self.source()?;
             let verb = Verb::Update(self.actions()?);
-            self.write(source, verb)
+            let condition = self.where_clause()?;
+            self.write(source, verb, condition)
+        } else if self.accept("FROM") {
+            let (source, condition) = (self.source()?, self.where_clause()?);
+            let verb = Verb::Update(self.actions()?);
+            self.write(source, verb, condition)
         } else if self.accept("DELETE") {
             self.expect("FROM")?;
-            let source = self.source()?;
-            self.write(source, Verb::Delete)
+            let (source, condition) = (self.source()?, self.where_clause()?);
+            self.write(source, Verb::Delete, condition)
         } else if self.accept("EXISTS") {
             self.expect("(")?;
             self.expect("SELECT")?;
@@ -254,8 +261,12 @@ impl Parser<'_> {
     }
 
     /// The end of an UPDATE or DELETE.
-    fn write(&mut self, (table, index): (String, Option<String>), verb: Verb) -> Result<Statement> {
-        let condition = self.where_clause()?;
+    fn write(
+        &mut self,
+        (table, index): (String, Option<String>),
+        verb: Verb,
+        condition: Option<Node>,
+    ) -> Result<Statement> {
         let mut returning = ReturnValues::None;
         if self.accept("RETURNING") {
             let scope = self.one_of(["ALL", "MODIFIED"])?;

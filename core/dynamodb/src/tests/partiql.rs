@@ -62,6 +62,11 @@ fn a_write_is_the_same_native_request_as_its_expressions() {
             }),
         ),
         (
+            "FROM things WHERE pk = 'a' AND sk = 1 REMOVE a",
+            "UpdateItem",
+            json!({ "Key": key(1), "UpdateExpression": "REMOVE a", "ConditionExpression": "attribute_exists(pk)" }),
+        ),
+        (
             "DELETE FROM things WHERE pk = 'a' AND sk = 1 AND a NOT IN [1] RETURNING ALL OLD *",
             "DeleteItem",
             json!({

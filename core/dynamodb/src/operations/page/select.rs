@@ -1,9 +1,12 @@
 //! A SELECT that names no single item: a Scan, or one Query after another, which share `Limit` and 1 MB.
 
+use std::collections::BTreeSet;
+
 use forebay_core::admission::Units;
 use forebay_core::derived::index_table_name;
 use forebay_core::item::ItemRef;
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
+use forebay_core::table::{Index, KeySchema};
 
 use super::super::capacity::Report;
 use super::super::clauses::Clauses;
@@ -93,9 +96,15 @@ impl Select {
             None => &context.tables[0].schema,
         };
         self.ranges = partiql::plan(statement.condition.as_ref(), order, schema)?;
+        let mut attributes = Vec::new();
+        let filter = |node| partiql::compile_filter(node, &mut attributes);
+        let condition = statement.condition.clone().map(filter).transpose()?;
+        if let Some(it) = IndexRead::of(context).filter(|_| self.ranges.is_some()) {
+            check_projected(it.index, &context.tables[0].schema, attributes)?;
+        }
         self.page.columns = columns.clone();
         self.page.clauses = Clauses {
-            condition: statement.condition.clone().map(partiql::compile).transpose()?,
+            condition,
             projection: columns.projection.clone(),
             projection_attributes: columns.attributes(),
             ..Clauses::default()
@@ -179,5 +188,19 @@ impl Select {
             None => report.write(&mut body, name, self.consumed),
         }
         Next::Done(body.finish())
+    }
+}
+
+/// DynamoDB checks this for the Queries of a SELECT, but not for its Scan.
+fn check_projected(index: &Index, table: &KeySchema, filtered: Vec<String>) -> Result<()> {
+    let missing: BTreeSet<_> =
+        filtered.into_iter().filter(|it| !index.projects(table, it)).collect();
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(Error::invalid_parameter(format_args!(
+            "Secondary index {} does not project one or more filter attributes: [{}]",
+            index.name,
+            Vec::from_iter(missing).join(", ")
+        ))),
     }
 }
