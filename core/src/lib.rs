@@ -29,4 +29,5 @@ pub mod split;
 pub mod table;
 pub mod text;
 pub mod time;
+pub mod transaction;
 pub mod version;

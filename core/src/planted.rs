@@ -139,6 +139,36 @@ pub enum Flaw {
     IgnoreFloor,
     /// The child of a split takes its parent's unfinished backfill for finished.
     ChildSkipsBackfill,
+    /// A Prepare is answered before its locks are chosen.
+    PrepareUnchosen,
+    /// An item that a transaction only checks is not locked.
+    CheckWithoutLock,
+    /// A new leader does not load the locks.
+    ForgetLocks,
+    /// Plain writes ignore locks.
+    WriteThroughLock,
+    /// A coordinator releases its locks when its Decide gets no reply.
+    ReleaseAfterSilence,
+    /// A home commits an attempt that began at or before its floor.
+    IgnoreAbortFloor,
+    /// A Release removes another attempt's locks.
+    ReleaseAnyLock,
+    /// A coordinator cancels after a failed Prepare, without asking for a receipt.
+    CancelWithoutReceipt,
+    /// A split's child does not refer transactions to its parent's receipts.
+    IgnoreAncestors,
+    /// A coordinator answers before its Commits are chosen.
+    AnswerBeforeCommits,
+    /// The receipt of an unfinished commit expires.
+    ExpireUnfinished,
+    /// A partition splits while it has locks.
+    SplitWithLocks,
+    /// A transactional read has no second round.
+    SkipValidation,
+    /// The commit time ignores the participants' prepare times.
+    CommitTimeOfHome,
+    /// A restore selects a transaction's writes by the times of their records.
+    RestoreByRecordTime,
 }
 
 impl Flaw {

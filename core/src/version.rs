@@ -15,6 +15,7 @@
 //! | 8 | those whose system group stores access keys |
 //! | 9 | those in which partitions have change feeds, and tables can be restored from an archive |
 //! | 10 | those in which tables have indexes, streams and TTL |
+//! | 11 | those that serve transactions |
 
 use serde::{Deserialize, Serialize};
 
@@ -44,8 +45,10 @@ impl ClusterVersion {
     pub const FEEDS: ClusterVersion = ClusterVersion(9);
     /// From it on tables may have [features](crate::table::Features), and partitions [change queues](crate::changes).
     pub const INDEXES: ClusterVersion = ClusterVersion(10);
+    /// From it on partitions may have rows of [transactions](crate::transaction).
+    pub const TRANSACTIONS: ClusterVersion = ClusterVersion(11);
     /// The newest that this program knows.
-    pub const NEWEST: ClusterVersion = ClusterVersion::INDEXES;
+    pub const NEWEST: ClusterVersion = ClusterVersion::TRANSACTIONS;
 
     /// The number by which greetings name it.
     #[must_use]

@@ -316,6 +316,14 @@ shard_metrics! {
     Gauge feature_tables;
     /// Partitions led here that have a change queue.
     Gauge change_queues;
+    /// Partitions led here that have served transactions.
+    Gauge transaction_partitions;
+    /// Keys that transactions have locked in the partitions led here.
+    Gauge transaction_locks;
+    /// The age of the oldest of those locks; 0 without locks.
+    Gauge transaction_oldest_lock_nanoseconds;
+    /// Steps of transactions, and plain writes, that another transaction's lock or write has cancelled.
+    Counter transaction_conflicts;
     /// Members that have stopped because their log contradicts their leader's.
     Gauge members_contradicted;
     /// Members that stay inactive until peers have confirmed that this node's data is current.

@@ -28,7 +28,7 @@ mod state;
 mod tests;
 mod writer;
 
-pub use record::{Control, Event, Head, Inheritance, Record, Records, Writes, push_record};
+pub use record::{Control, Event, Head, Inheritance, Record, Records, Times, Writes, push_record};
 pub(crate) use record::{push_numbers, take_numbers};
 pub use state::{Base, FeedStatus, State, Stop, StopReason};
 pub use writer::{Feed, Stamp, TRIM_ROWS_MAX};

@@ -2,13 +2,14 @@
 //!
 //! | offset | bytes | field | meaning |
 //! |---|---|---|---|
-//! | 0 | 1 | kind | 1 writes, 2 begin, 3 copy, 4 tick, 5 stop |
+//! | 0 | 1 | kind | 1 writes, 2 begin, 3 copy, 4 tick, 5 stop; plus 128 if it has [transaction times](Times) |
 //! | 1 | 8 | position | from 1, without gaps in a group |
 //! | 9 | 8 | slot | of its entry in the group's log |
 //! | 17 | 8 | time | microseconds since 1970; rises with every record |
 //! | 25 | 8 | offset | bytes of all earlier records of the group |
 //! | 33 | 8 | previous | [`Head::hash`] of the record before it |
-//! | 41 | | control | unless the kind is 1 |
+//! | 41 | 16 | times | with 128 in the kind: the closed time, and the commit time or 0 |
+//! | | | control | unless the kind is 1 |
 //! | | the rest | writes | each: key bytes (2), item bytes (4; all ones for a delete), key, item |
 //!
 //! The control part:
@@ -40,6 +41,8 @@ const BEGIN: u8 = 2;
 const COPY: u8 = 3;
 const TICK: u8 = 4;
 const STOP: u8 = 5;
+const TIMED: u8 = 128;
+const TIMES_BYTES: usize = 16;
 const HEADER_BYTES: usize = 41;
 const DELETED: u32 = u32::MAX;
 
@@ -80,6 +83,15 @@ impl Inheritance {
         let [incarnation, position, time_micros, budget_bytes] = take_numbers(bytes)?;
         Some(Inheritance { incarnation, position, time_micros, budget_bytes })
     }
+}
+
+/// What a record says about [transactions](crate::transaction). The default is that of a partition without locks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Times {
+    /// The earliest prepare time of the locks that are open, including that of a committed write itself.
+    pub open_since_micros: Option<u64>,
+    /// Of the transaction that makes the write.
+    pub commit_micros: Option<u64>,
 }
 
 /// Why a control record was written.
@@ -178,15 +190,21 @@ impl<'a> Record<'a> {
     /// Replaces the contents of `to` with the record that follows `previous`.
     pub(super) fn encode<'w>(
         previous: Head,
-        (slot, time_micros): (Slot, u64),
+        (slot, time_micros, times): (Slot, u64, Times),
         control: Option<&Control>,
         writes: impl IntoIterator<Item = Write<'w>>,
         to: &'a mut Vec<u8>,
     ) -> Record<'a> {
         to.clear();
-        to.push(control.map_or(WRITES, Control::kind));
+        let is_timed = times != Times::default();
+        to.push(control.map_or(WRITES, Control::kind) | if is_timed { TIMED } else { 0 });
         let Head { position, offset_bytes, hash, .. } = previous;
         push_numbers(&[position + 1, slot.0, time_micros, offset_bytes, hash], to);
+        if is_timed {
+            let closed_micros =
+                times.open_since_micros.map_or(time_micros, |it| it.min(time_micros));
+            push_numbers(&[closed_micros, times.commit_micros.unwrap_or(0)], to);
+        }
         control.into_iter().for_each(|control| control.encode(to));
         let writes_at = to.len();
         for Write { key, item } in writes {
@@ -201,9 +219,8 @@ impl<'a> Record<'a> {
     /// Checks the record's structure and keys, but not its items. None if this release could not have written it.
     #[must_use]
     pub fn parse(bytes: &'a [u8]) -> Option<Record<'a>> {
-        let mut rest =
-            bytes.get(HEADER_BYTES..).filter(|_| bytes.len() <= ENCODED_ITEM_BYTES_MAX)?;
-        let kind = bytes[0];
+        let first = *bytes.first().filter(|_| bytes.len() <= ENCODED_ITEM_BYTES_MAX)?;
+        let (kind, mut rest) = (first & !TIMED, bytes.get(header_bytes(first)..)?);
         let control = if kind == WRITES { None } else { Some(Control::take(kind, &mut rest)?) };
         let record = Record { bytes, writes_at: bytes.len() - rest.len() };
         let mut writes = record.writes();
@@ -213,7 +230,9 @@ impl<'a> Record<'a> {
         });
         let follows_trimmed =
             control.map_or(0, |control| control.state.trimmed) < record.position();
-        (are_valid && writes.0.is_empty() && follows_trimmed).then_some(record)
+        let has_order =
+            record.closed_micros().max(record.effective_micros()) <= record.time_micros();
+        (are_valid && writes.0.is_empty() && follows_trimmed && has_order).then_some(record)
     }
 
     /// A record that was parsed earlier.
@@ -223,8 +242,8 @@ impl<'a> Record<'a> {
     #[inline]
     #[must_use]
     pub fn trusted(bytes: &'a [u8]) -> Record<'a> {
-        match bytes[0] {
-            WRITES => Record { bytes, writes_at: HEADER_BYTES },
+        match bytes[0] & !TIMED {
+            WRITES => Record { bytes, writes_at: header_bytes(bytes[0]) },
             _ => Record::parse(bytes).expect("the record was parsed"),
         }
     }
@@ -257,6 +276,19 @@ impl<'a> Record<'a> {
         self.number(2)
     }
 
+    /// Every write that takes effect up to this time is in this record or an earlier one (**Rule F12**).
+    #[must_use]
+    pub fn closed_micros(&self) -> u64 {
+        if self.bytes[0] & TIMED == 0 { self.time_micros() } else { self.number(5) }
+    }
+
+    /// When its writes take effect in a restore: at their transaction's commit time, or else at its own time.
+    #[must_use]
+    pub fn effective_micros(&self) -> u64 {
+        let commit_micros = (self.bytes[0] & TIMED != 0).then(|| self.number(6));
+        commit_micros.filter(|it| *it != 0).unwrap_or(self.time_micros())
+    }
+
     /// The [`Head::hash`] that it continues.
     #[must_use]
     pub fn previous_hash(&self) -> u64 {
@@ -277,14 +309,18 @@ impl<'a> Record<'a> {
     /// Whether its writes change items. A copy's do not.
     #[must_use]
     pub fn changes_items(&self) -> bool {
-        self.bytes[0] == WRITES
+        self.bytes[0] & !TIMED == WRITES
     }
 
     /// None for a client's write.
     #[must_use]
     pub fn control(&self) -> Option<Control> {
-        let mut control = &self.bytes[HEADER_BYTES..];
-        if self.changes_items() { None } else { Control::take(self.bytes[0], &mut control) }
+        let mut control = &self.bytes[header_bytes(self.bytes[0])..];
+        if self.changes_items() {
+            None
+        } else {
+            Control::take(self.bytes[0] & !TIMED, &mut control)
+        }
     }
 
     /// Its writes or copied items, in order.
@@ -292,6 +328,10 @@ impl<'a> Record<'a> {
     pub fn writes(&self) -> Writes<'a> {
         Writes(&self.bytes[self.writes_at..])
     }
+}
+
+fn header_bytes(kind: u8) -> usize {
+    HEADER_BYTES + if kind & TIMED == 0 { 0 } else { TIMES_BYTES }
 }
 
 /// The writes of a [`Record`].

@@ -4,8 +4,8 @@
 //! |---|---|---|
 //! | 0 | 10 | zero: no item has a partition key of length 0 |
 //! | 10 | 8 | the group, big-endian |
-//! | 18 | 1 | the tree: 1 the feed's state, 2 the feed, 3 the queue's configuration, 4 its state, 5 the queue |
-//! | 19 | 8 | a record's position, big-endian; otherwise 0 |
+//! | 18 | 1 | the tree: 1 the feed's state, 2 the feed, 3 the queue's configuration, 4 its state, 5 the queue; 6 to 8 [transactions](TransactionRow) |
+//! | 19 | 8 | the position in the tree, big-endian; 0 in a tree of one row |
 //!
 //! Reserved keys sort before every item, and each tree is a contiguous range in an order of its own. They share the
 //! group's B-tree, so checkpoints, snapshots, rebuilds, scrubbing and replica comparison cover them with the items, at
@@ -24,6 +24,9 @@ const FEED: u8 = 2;
 const CONFIG: u8 = 3;
 const QUEUE_STATE: u8 = 4;
 const QUEUE: u8 = 5;
+const FLOOR: u8 = 6;
+const ATTEMPTS: u8 = 7;
+const RECEIPTS: u8 = 8;
 const GROUP_END: usize = KEY_HEADER_BYTES + 8;
 
 /// A reserved key, or a bound between them.
@@ -81,6 +84,48 @@ pub fn queue_state_key(group: GroupId) -> RowKey {
 #[must_use]
 pub fn queue_key(group: GroupId, position: u64) -> RowKey {
     key(group, QUEUE, position)
+}
+
+/// A row of [transactions](crate::transaction). An ordinary put or delete writes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum TransactionRow {
+    /// The partition's floor.
+    Floor,
+    /// A lock, or an unfinished commit.
+    Attempt(u64),
+    /// The receipt of this token.
+    Receipt(u64),
+}
+
+impl TransactionRow {
+    /// Its key.
+    #[must_use]
+    pub fn key(self, group: GroupId) -> RowKey {
+        match self {
+            TransactionRow::Floor => key(group, FLOOR, 0),
+            TransactionRow::Attempt(position) => key(group, ATTEMPTS, position),
+            TransactionRow::Receipt(token) => key(group, RECEIPTS, token),
+        }
+    }
+}
+
+/// The row with this key, if it is one of transactions.
+#[inline]
+#[must_use]
+pub fn transaction_row(key: &[u8]) -> Option<TransactionRow> {
+    let position = u64::from_be_bytes(*key.last_chunk().filter(|_| is_reserved(key))?);
+    match key[GROUP_END] {
+        FLOOR => Some(TransactionRow::Floor),
+        ATTEMPTS => Some(TransactionRow::Attempt(position)),
+        RECEIPTS => Some(TransactionRow::Receipt(position)),
+        _ => None,
+    }
+}
+
+/// The bounds of the rows that a new leader loads into its [`Locks`](crate::transaction::Locks).
+#[must_use]
+pub fn lock_bounds(group: GroupId) -> (RowKey, RowKey) {
+    (key(group, FLOOR, 0), key(group, RECEIPTS, 0))
 }
 
 /// The payload of an entry that writes several rows.

@@ -24,7 +24,11 @@ struct Leader {
 
 impl Leader {
     fn stamp(&self) -> Stamp {
-        Stamp { slot: Slot(self.records.len() as u64 + 10), now_micros: self.now_micros }
+        Stamp {
+            slot: Slot(self.records.len() as u64 + 10),
+            now_micros: self.now_micros,
+            times: Times::default(),
+        }
     }
 
     fn apply(&mut self, bytes: Vec<u8>) {

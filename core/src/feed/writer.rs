@@ -4,7 +4,9 @@
 //! record has its slot, so that a setting binds from its proposal on (**Rule F3**). A new leader builds its [`Feed`]
 //! from the applied rows.
 
-use super::{Base, Control, Event, FeedStatus, Head, Inheritance, Record, State, Stop, StopReason};
+use super::{
+    Base, Control, Event, FeedStatus, Head, Inheritance, Record, State, Stop, StopReason, Times,
+};
 use crate::digest::Digest;
 use crate::entry::Write;
 use crate::ids::{GroupId, Slot};
@@ -21,6 +23,8 @@ pub struct Stamp {
     pub slot: Slot,
     /// The wall clock, in microseconds since 1970.
     pub now_micros: u64,
+    /// See there.
+    pub times: Times,
 }
 
 /// See the module's docs. The default is a partition that never had a feed.
@@ -59,6 +63,12 @@ impl Feed {
         Some(FeedStatus { state: self.state.clone()?, head: self.head })
     }
 
+    /// The time of the last record.
+    #[must_use]
+    pub fn time_micros(&self) -> u64 {
+        self.head.time_micros
+    }
+
     /// Whether writes need records.
     #[inline]
     #[must_use]
@@ -94,9 +104,11 @@ impl Feed {
     }
 
     /// **Rule F6.** Timestamps rise along a lineage, whatever a new leader's clock says.
-    fn time_after(stamp: Stamp, previous_micros: u64) -> (Slot, u64) {
+    fn time_after(stamp: Stamp, previous_micros: u64) -> (Slot, u64, Times) {
         let least = if planted::has(Flaw::TrustWallClock) { 0 } else { previous_micros + 1 };
-        (stamp.slot, stamp.now_micros.max(least))
+        // **Rule T15.** What follows a commit in the partition is later than its commit time.
+        let least = least.max(stamp.times.commit_micros.unwrap_or(0));
+        (stamp.slot, stamp.now_micros.max(least), stamp.times)
     }
 
     /// The record of a client's write.

@@ -32,6 +32,7 @@ mod request;
 mod restore;
 mod routes;
 mod settings;
+pub mod transact;
 
 pub use budget::{BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET, PageBudget, PageContent};
 pub use change::{
@@ -85,6 +86,8 @@ pub use settings::{
     SettingsReply,
 };
 
+use transact::{TransactReply, TransactRequest};
+
 /// What a frame carries. The numbers are the wire's; they are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u16)]
@@ -133,6 +136,8 @@ pub enum Kind {
     Restore = 21,
     /// [`ChangeRequest`]
     Change = 22,
+    /// [`transact::TransactRequest`]
+    Transact = 23,
     /// [`WriteReply`]
     WriteReply = 0x8001,
     /// [`GetReply`]
@@ -163,6 +168,8 @@ pub enum Kind {
     FeedReply = 0x8014,
     /// [`ChangeReply`]
     ChangeReply = 0x8016,
+    /// [`transact::TransactReply`]
+    TransactReply = 0x8017,
     /// [`NotLeaderReply`]
     NotLeaderReply = 0xfffe,
     /// [`ErrorReply`]
@@ -171,7 +178,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, for tables of counters and for tests.
-    pub const ALL: [Kind; 39] = [
+    pub const ALL: [Kind; 41] = [
         Kind::Put,
         Kind::Get,
         Kind::Delete,
@@ -211,6 +218,8 @@ impl Kind {
         Kind::Restore,
         Kind::Change,
         Kind::ChangeReply,
+        Kind::Transact,
+        Kind::TransactReply,
     ];
 
     /// The kind with this number, if there is one.
@@ -305,6 +314,8 @@ messages! {
     FeedReply => FeedReply v 1;
     ChangeRequest => Change v 1;
     ChangeReply => ChangeReply v 1;
+    TransactRequest => Transact v 1;
+    TransactReply => TransactReply v 1;
     NotLeaderReply => NotLeaderReply v 1;
     ErrorReply<'a> => ErrorReply v 1;
 }

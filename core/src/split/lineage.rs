@@ -9,22 +9,24 @@
 //! | 1 | 1 | splits | how many |
 //! | 2 | 2 | n | bytes of the first key |
 //! | 4 | 2 | m | bytes of the end key; 0: to the end of the order |
-//! | 6 | 1 | flags | 1: it began by a split; with that, 2: of a partition with a change feed; 4: with a change queue |
+//! | 6 | 1 | flags | 1: it began by a split; with that, 2: of a partition with a change feed; 4: with a change queue; 8: with transactions |
 //! | 7 | 1 | zero | |
 //! | 8 | 8 | epoch | |
 //! | 16 | 24 | origin | if it has one: the parent's group, slot of the split, epoch of what was divided |
 //! | | 32 | inheritance | with flag 2: its [`Inheritance`] |
 //! | | 48 | inheritance | with flag 4: [that of its queue](changes::Inheritance) |
+//! | | 20 + k | inheritance | with flag 8: [that of its transactions](transaction::Inheritance), k (4 bytes), the parent's first key |
 //! | | n | first key | inclusive |
 //! | | m | end key | exclusive |
 //! | | | splits | of each: slot (8 bytes), bytes (4), the [entry](Split) |
 
 use super::{Split, derived_member};
-use crate::changes;
+use crate::changes::{self, push_part, take_part};
 use crate::feed::Inheritance;
 use crate::ids::{GroupId, Slot};
 use crate::paxos::MemberId;
 use crate::routing::KeyRange;
+use crate::transaction;
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 16;
@@ -63,6 +65,7 @@ pub struct Lineage {
     origin: Option<Origin>,
     feed: Option<Inheritance>,
     queue: Option<changes::Inheritance>,
+    transactions: Option<(transaction::Inheritance, Vec<u8>)>,
     /// This group's splits, in slot order.
     splits: Vec<(Slot, Split)>,
 }
@@ -71,7 +74,8 @@ impl Lineage {
     /// The lineage of a group that has never split.
     #[must_use]
     pub fn new(range: KeyRange, epoch: u64) -> Lineage {
-        Lineage { range, epoch, origin: None, feed: None, queue: None, splits: Vec::new() }
+        let (origin, feed, queue, transactions, splits) = Default::default();
+        Lineage { range, epoch, origin, feed, queue, transactions, splits }
     }
 
     /// The initial lineage of the child of `parent`'s split at `slot`.
@@ -82,6 +86,7 @@ impl Lineage {
             origin,
             feed: split.feed,
             queue: split.queue,
+            transactions: split.transactions.map(|it| (it, split.range.first().as_bytes().into())),
             ..Lineage::new(split.upper(), split.epoch() + 1)
         }
     }
@@ -116,6 +121,12 @@ impl Lineage {
         Some((self.origin?.parent, self.queue?))
     }
 
+    /// What the parent passed on if it had served transactions, and its first key.
+    #[must_use]
+    pub fn inherited_transactions(&self) -> Option<&(transaction::Inheritance, Vec<u8>)> {
+        self.transactions.as_ref()
+    }
+
     /// The newest splits of this group, and where they are in its log.
     #[must_use]
     pub fn splits(&self) -> &[(Slot, Split)] {
@@ -141,15 +152,14 @@ impl Lineage {
     /// If the split was meant for another partition, or is not the newest.
     #[must_use]
     pub fn after(before: Option<&Lineage>, slot: Slot, split: &Split) -> Lineage {
-        let (mut origin, mut feed, mut queue, mut splits) = (None, None, None, Vec::new());
-        if let Some(before) = before {
+        let before = before.inspect(|before| {
             assert!(before.is_meant(split) && before.divided_at() < slot, "splits have an order");
-            (origin, feed, queue) = (before.origin, before.feed, before.queue);
-            splits.clone_from(&before.splits);
-        }
-        splits.drain(..(splits.len() + 1).saturating_sub(SPLITS_MAX));
-        splits.push((slot, split.clone()));
-        Lineage { range: split.lower(), epoch: split.epoch() + 1, origin, feed, queue, splits }
+        });
+        let mut after = before.cloned().unwrap_or_else(|| Lineage::new(KeyRange::ALL, 0));
+        (after.range, after.epoch) = (split.lower(), split.epoch() + 1);
+        after.splits.drain(..(after.splits.len() + 1).saturating_sub(SPLITS_MAX));
+        after.splits.push((slot, split.clone()));
+        after
     }
 
     /// The lineage as of `slot`, as far back as the recorded splits allow.
@@ -183,7 +193,8 @@ impl Lineage {
         to.extend_from_slice(&[
             u8::from(self.origin.is_some())
                 | u8::from(self.feed.is_some()) << 1
-                | u8::from(self.queue.is_some()) << 2,
+                | u8::from(self.queue.is_some()) << 2
+                | u8::from(self.transactions.is_some()) << 3,
             0,
         ]);
         to.extend_from_slice(&self.epoch.to_le_bytes());
@@ -192,6 +203,10 @@ impl Lineage {
         }
         self.feed.iter().for_each(|feed| feed.encode(to));
         self.queue.iter().for_each(|queue| queue.encode(to));
+        if let Some((inheritance, parent_first)) = &self.transactions {
+            inheritance.encode(to);
+            push_part(parent_first, to);
+        }
         self.range.append_to(to);
         for (slot, split) in &self.splits {
             let bytes = split.to_bytes();
@@ -206,7 +221,17 @@ impl Lineage {
     #[must_use]
     pub fn decode_prefix(bytes: &[u8]) -> Option<(Lineage, usize)> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-        let [VERSION, count, a, b, c, d, flags @ (0 | 1 | 3 | 5 | 7), 0, epoch @ ..] = *header
+        let [
+            VERSION,
+            count,
+            a,
+            b,
+            c,
+            d,
+            flags @ (0 | 1 | 3 | 5 | 7 | 9 | 11 | 13 | 15),
+            0,
+            epoch @ ..,
+        ] = *header
         else {
             return None;
         };
@@ -221,6 +246,10 @@ impl Lineage {
         let feed = if flags & 2 != 0 { Some(Inheritance::take(&mut rest)?) } else { None };
         let queue =
             if flags & 4 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
+        let transactions = match flags & 8 {
+            0 => None,
+            _ => Some((transaction::Inheritance::take(&mut rest)?, take_part(&mut rest)?.to_vec())),
+        };
         let (range, mut rest) = KeyRange::read([a, b, c, d], rest)?;
         let mut splits: Vec<(Slot, Split)> = Vec::new();
         if usize::from(count) > SPLITS_MAX {
@@ -238,7 +267,8 @@ impl Lineage {
             rest = after;
         }
         let epoch = u64::from_le_bytes(epoch);
-        Some((Lineage { range, epoch, origin, feed, queue, splits }, bytes.len() - rest.len()))
+        let lineage = Lineage { range, epoch, origin, feed, queue, transactions, splits };
+        Some((lineage, bytes.len() - rest.len()))
     }
 
     /// Reads one that fills `bytes`.

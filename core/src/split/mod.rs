@@ -28,7 +28,7 @@
 //! | offset | bytes | field | meaning |
 //! |---|---|---|---|
 //! | 0 | 1 | version | 1 |
-//! | 1 | 1 | flags | 1: the partition has a running change feed; 2: it has a change queue |
+//! | 1 | 1 | flags | 1: the partition has a running change feed; 2: it has a change queue; 4: it has served transactions |
 //! | 2 | 2 | zero | |
 //! | 4 | 2 | n | bytes of the first key |
 //! | 6 | 2 | m | bytes of the end key; 0: to the end of the order |
@@ -36,6 +36,7 @@
 //! | 16 | 16 + 24 × members | members | a [configuration with its slot](ConfigurationAt) |
 //! | after it | 32 | inheritance | with flag 1: the child's [`Inheritance`] |
 //! | | 48 | inheritance | with flag 2: [that of its queue](changes::Inheritance) |
+//! | | 16 | inheritance | with flag 4: [that of its transactions](transaction::Inheritance) |
 //! | | n | first key | inclusive |
 //! | | m | end key | exclusive |
 //! | | the rest | cut | the first key of the upper half |
@@ -51,6 +52,7 @@ use crate::feed::Inheritance;
 use crate::ids::GroupId;
 use crate::paxos::{CONFIGURATION_AT_BYTES_MAX, Configuration, ConfigurationAt, MemberId};
 use crate::routing::{KeyRange, SEPARATOR_BYTES_MAX, Separator};
+use crate::transaction;
 
 pub use lineage::{Lineage, Origin, SPLITS_MAX};
 
@@ -61,6 +63,7 @@ pub const SPLIT_BYTES_MAX: usize = HEADER_BYTES
     + CONFIGURATION_AT_BYTES_MAX
     + size_of::<Inheritance>()
     + size_of::<changes::Inheritance>()
+    + size_of::<transaction::Inheritance>()
     + 3 * SEPARATOR_BYTES_MAX;
 
 /// "fb-split": the ids of children are part of the format.
@@ -75,6 +78,7 @@ pub struct Split {
     cut: Separator,
     feed: Option<Inheritance>,
     queue: Option<changes::Inheritance>,
+    transactions: Option<transaction::Inheritance>,
 }
 
 /// The initial state of the upper half's group.
@@ -104,6 +108,7 @@ impl Split {
             cut,
             feed: None,
             queue: None,
+            transactions: None,
         })
     }
 
@@ -117,6 +122,12 @@ impl Split {
     #[must_use]
     pub fn with_queue(self, queue: Option<changes::Inheritance>) -> Split {
         Split { queue, ..self }
+    }
+
+    /// The same split, whose child refers transactions to the parent's receipts.
+    #[must_use]
+    pub fn with_transactions(self, transactions: Option<transaction::Inheritance>) -> Split {
+        Split { transactions, ..self }
     }
 
     /// The epoch of the partition to split.
@@ -178,13 +189,16 @@ impl Split {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + CONFIGURATION_AT_BYTES_MAX);
-        let flags = u8::from(self.feed.is_some()) | u8::from(self.queue.is_some()) << 1;
+        let flags = u8::from(self.feed.is_some())
+            | u8::from(self.queue.is_some()) << 1
+            | u8::from(self.transactions.is_some()) << 2;
         bytes.extend_from_slice(&[VERSION, flags, 0, 0]);
         bytes.extend_from_slice(&self.range.lengths());
         bytes.extend_from_slice(&self.epoch.to_le_bytes());
         self.members.encode(&mut bytes);
         self.feed.iter().for_each(|feed| feed.encode(&mut bytes));
         self.queue.iter().for_each(|queue| queue.encode(&mut bytes));
+        self.transactions.iter().for_each(|it| it.encode(&mut bytes));
         self.range.append_to(&mut bytes);
         bytes.extend_from_slice(self.cut.as_bytes());
         bytes
@@ -194,16 +208,18 @@ impl Split {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Split> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-        let [VERSION, flags @ 0..4, 0, 0, a, b, c, d, epoch @ ..] = *header else { return None };
+        let [VERSION, flags @ 0..8, 0, 0, a, b, c, d, epoch @ ..] = *header else { return None };
         let (members, taken) = ConfigurationAt::decode_prefix(rest)?;
         let mut rest = &rest[taken..];
         let feed = if flags & 1 != 0 { Some(Inheritance::take(&mut rest)?) } else { None };
         let queue =
             if flags & 2 != 0 { Some(changes::Inheritance::take(&mut rest)?) } else { None };
+        let transactions =
+            if flags & 4 != 0 { Some(transaction::Inheritance::take(&mut rest)?) } else { None };
         let (range, cut) = KeyRange::read([a, b, c, d], rest)?;
         let split =
             Split::new(u64::from_le_bytes(epoch), range, members, Separator::from_bytes(cut)?);
-        Some(split?.with_feed(feed).with_queue(queue))
+        Some(split?.with_feed(feed).with_queue(queue).with_transactions(transactions))
     }
 }
 
@@ -274,7 +290,8 @@ mod tests {
         let inside_a_key = Separator::from_bytes(key.as_bytes()).unwrap();
         let deep = Split::new(1, KeyRange::ALL, members(0), inside_a_key).unwrap();
         let feed = Inheritance { incarnation: 1, position: 2, time_micros: 3, budget_bytes: 4 };
-        for split in [split(), split().with_feed(Some(feed)), deep] {
+        let floor = transaction::Inheritance { floor_micros: 5, split_micros: 6 };
+        for split in [split(), split().with_feed(Some(feed)).with_transactions(Some(floor)), deep] {
             let bytes = split.to_bytes();
             assert!(bytes.len() <= SPLIT_BYTES_MAX);
             assert_eq!(Split::from_bytes(&bytes).as_ref(), Some(&split));

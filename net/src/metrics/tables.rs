@@ -9,6 +9,7 @@ use std::mem::offset_of;
 use std::sync::Mutex;
 
 use forebay_client::availability::{Operation, Outcome, RequestCounts, TableCounts};
+use forebay_core::message::transact::TransactRequest;
 use forebay_core::message::{
     BatchGetRequest, BatchWriteRequest, DeleteRequest, EVENTUAL_VERSION, Eventual, GetRequest,
     Kind, PutRequest, QueryRequest, ScanRequest, UpdateRequest, layout_of,
@@ -34,6 +35,7 @@ pub(crate) fn table_of(kind: Kind, version: u16, payload: &[u8]) -> u64 {
         (Kind::Delete, _) => from_end!(DeleteRequest<'_>, table),
         (Kind::Update, _) => from_end!(UpdateRequest<'_>, table),
         (Kind::BatchWrite, _) => from_end!(BatchWriteRequest<'_>, table),
+        (Kind::Transact, _) => from_end!(TransactRequest, table),
         (Kind::Get, false) => from_end!(GetRequest<'_>, table),
         (Kind::Query, false) => from_end!(QueryRequest<'_>, table),
         (Kind::Scan, false) => from_end!(ScanRequest<'_>, table),
@@ -62,7 +64,9 @@ impl TableCounter {
             return;
         }
         let operation = match kind {
-            Kind::Put | Kind::Delete | Kind::Update | Kind::BatchWrite => Operation::Write,
+            Kind::Put | Kind::Delete | Kind::Update | Kind::BatchWrite | Kind::Transact => {
+                Operation::Write
+            }
             _ => Operation::Read,
         };
         self.by_id.entry(table).or_default().count(operation, outcome);

@@ -21,6 +21,7 @@ use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::{Lineage, SPLITS_MAX, Split};
 use forebay_core::time::Nanos;
+use forebay_core::transaction;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Divided, GroupOrdinal, Refused, Store};
 use thiserror::Error;
@@ -46,6 +47,10 @@ pub struct SplitOrder {
     pub feed: Option<Inheritance>,
     /// And if it has a change queue.
     pub queue: Option<changes::Inheritance>,
+    /// And if it has served transactions.
+    pub transactions: Option<transaction::Inheritance>,
+    /// Only check whether it could be split now.
+    pub is_dry_run: bool,
 }
 
 /// Why a partition was not divided. Nothing was begun.
@@ -166,7 +171,16 @@ impl Members {
         order: SplitOrder,
         now: Nanos,
     ) -> Result<Slot, NotDivided> {
-        let SplitOrder { cut, founded, epoch, storage_replicas, feed, queue } = order;
+        let SplitOrder {
+            cut,
+            founded,
+            epoch,
+            storage_replicas,
+            feed,
+            queue,
+            transactions,
+            is_dry_run,
+        } = order;
         let Members { liveness, list, effects, .. } = self;
         let member = list[group.0 as usize].as_deref_mut().expect(super::member::A_MEMBER);
         let lineage = store.groups.lineage(group);
@@ -187,9 +201,13 @@ impl Members {
         let split = Split::new(epoch, range, members, cut)
             .ok_or(NotDivided::Outside)?
             .with_feed(feed)
-            .with_queue(queue);
+            .with_queue(queue)
+            .with_transactions(transactions);
         // In one of 2^60 cases the ids are taken, and another epoch's are not.
         split.child(member.group).ok_or(NotDivided::Outside)?;
+        if is_dry_run {
+            return Ok(Slot(0));
+        }
         let bytes = split.to_bytes();
         let handle = store.stage_split(group, &bytes)?;
         let (bytes, cut) = (bytes.len() as u32, split.cut().as_bytes());

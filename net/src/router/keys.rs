@@ -5,12 +5,14 @@
 //! | Get, Put, Update, Delete | its own |
 //! | Query | where the page starts: its first or last possible key, or the one after its resume key |
 //! | Scan | the same, by hash |
+//! | a step of a transaction | the one that it names |
 //! | a batch | each of its keys |
 //! | table requests | none: the system group's leader answers |
 
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyRef};
-use forebay_core::limits::{BATCH_GET_ITEMS_MAX, BATCH_WRITE_ITEMS_MAX};
+use forebay_core::limits::{BATCH_GET_ITEMS_MAX, BATCH_WRITE_ITEMS_MAX, ENCODED_KEY_BYTES_MAX};
+use forebay_core::message::transact::{ArchivedStep, ArchivedTransactRequest};
 use forebay_core::message::{
     ArchivedBatchGetRequest, ArchivedBatchWriteRequest, ArchivedDeleteRequest, ArchivedEventual,
     ArchivedGetRequest, ArchivedPutRequest, ArchivedQueryRequest, ArchivedScanRequest,
@@ -120,6 +122,23 @@ pub(super) fn read(
         Kind::BatchWrite => {
             let batch = message::<ArchivedBatchWriteRequest<'_>>(payload)?;
             about(batch.table.to_native(), true, known, |table| of_writes(table, batch))
+        }
+        Kind::Transact => {
+            let request = message::<ArchivedTransactRequest>(payload)?;
+            // The router's own certificate would lend a client a node's rights.
+            if matches!(request.step, ArchivedStep::Overdue { .. })
+                || request.table == 0
+                || request.key.len() > ENCODED_KEY_BYTES_MAX
+            {
+                return Err(Refusal::constant(
+                    ErrorCode::InvalidRequest,
+                    "the step has no valid address",
+                ));
+            }
+            about(request.table.to_native(), true, known, |_| {
+                key.set_encoded(&request.key);
+                Ok(Keys::One)
+            })
         }
         _ => {
             key.clear();

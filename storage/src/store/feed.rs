@@ -32,7 +32,7 @@ impl Store {
         self.items(group).stage_record(record, unlogged_bytes, is_merged)
     }
 
-    /// Whether the group has, or has inherited, a feed or a change queue. False needs no page to be read.
+    /// Whether the group has reserved rows, or has inherited a feed or a change queue. False needs no page to be read.
     #[inline]
     #[must_use]
     pub fn has_feed(&self, group: GroupOrdinal) -> bool {
@@ -44,7 +44,7 @@ impl Store {
                 .is_some_and(|it| it.inherited_feed().is_some() || it.inherited_queue().is_some())
     }
 
-    /// Whether the group has ever applied a record.
+    /// Whether the group has ever had a reserved row.
     #[must_use]
     pub fn has_records(&self, group: GroupOrdinal) -> bool {
         self.groups.get(group).has_reserved
@@ -78,6 +78,16 @@ impl Store {
         self.walk(group, key(first), Some(key(end)), descending, &mut |_, row| {
             visit(changes::Record::trusted(row))
         })
+    }
+
+    /// Visits the applied reserved rows from the first bound up to the second.
+    pub fn reserved(
+        &mut self,
+        group: GroupOrdinal,
+        (first, end): (rows::RowKey, rows::RowKey),
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
+    ) -> RangeEnd {
+        self.walk(group, first.to_vec(), Some(end.to_vec()), false, visit)
     }
 
     /// Whether this member has proposed a write of the key that is not applied yet.

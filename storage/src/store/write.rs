@@ -35,6 +35,7 @@
 //! [`Replica`]: forebay_core::paxos::Replica
 
 use forebay_core::entry::{Entry, Write};
+use forebay_core::feed::rows::{self, TransactionRow};
 use forebay_core::ids::{Ballot, GroupId, Slot};
 use forebay_core::paxos::{
     Configuration, ConfigurationAt, EntryKind, Handle, MemberId, MemberRole, PersistId,
@@ -92,7 +93,9 @@ impl Store {
         item: Option<&[u8]>,
     ) -> Result<Handle, Refused> {
         let runs = if self.is_merged(group) { Runs::of(key, item) } else { Runs::default() };
-        self.stage_entry(group, key, item, runs, item.is_none())
+        // **Rule T12.** A floor is what lets recovery remove locks.
+        let is_floor = rows::transaction_row(key) == Some(TransactionRow::Floor);
+        self.stage_entry(group, key, item, runs, item.is_none() || is_floor)
     }
 
     /// Whether the group's entries go into a tree here.

@@ -17,6 +17,8 @@ fn order() -> SplitOrder {
         storage_replicas: NODES,
         feed: None,
         queue: None,
+        transactions: None,
+        is_dry_run: false,
     }
 }
 

@@ -38,7 +38,7 @@ pub(in crate::shard) struct RequestCost {
 
 impl RequestCost {
     #[inline]
-    pub(super) fn minimum(&self) -> Units {
+    pub(in crate::shard) fn minimum(&self) -> Units {
         let each = match (self.operation, self.needs_leader) {
             (Operation::Write, _) => Units::write(0, 0),
             (Operation::Read, true) => Units::strong_read(0),
@@ -53,7 +53,7 @@ impl RequestCost {
     }
 
     #[inline]
-    fn writes(target: Target, items: usize) -> RequestCost {
+    pub(in crate::shard) fn writes(target: Target, items: usize) -> RequestCost {
         RequestCost { target, operation: Operation::Write, items, new_bytes: 0, needs_leader: true }
     }
 

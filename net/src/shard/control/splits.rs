@@ -67,7 +67,15 @@ impl Groups {
         }
         let group = self.store.groups.ordinal(group).ok_or(NotDivided::NotHere)?;
         let (_, founded, epoch) = self.tables.partition_of(group).ok_or(NotDivided::NotHere)?;
-        if self.leads(group) && self.has_feed(group) && !self.load_queue(group).unwrap_or(false) {
+        let inherits = self
+            .store
+            .groups
+            .lineage(group)
+            .is_some_and(|it| it.inherited_transactions().is_some());
+        if self.leads(group)
+            && (self.has_feed(group) || inherits)
+            && !self.load_queue(group).unwrap_or(false)
+        {
             return Err(Refused::Overloaded.into());
         }
         if self.is_heir(group) {
@@ -75,6 +83,10 @@ impl Groups {
         }
         let queue = self.queue(group).map(Queue::inheritance);
         let feed = self.led(group).and_then(|led| led.feed.inheritance());
+        let transactions = self.locks(group).and_then(|it| it.inheritance(self.unix_micros()));
+        // **Rule T11.** Locks are reserved rows, which would stay with the parent.
+        let has_locks = self.locks(group).is_some_and(|it| it.count() > 0)
+            && !planted::has(Flaw::SplitWithLocks);
         let replication = self.replication.as_deref_mut().ok_or(NotDivided::NotHere)?;
         let nodes = match replication.topology() {
             // **Rule S13 (least version).**
@@ -88,8 +100,21 @@ impl Groups {
             None => 1,
         };
         let storage_replicas = nodes.min(MEMBERS_WANTED);
-        let order = SplitOrder { cut, founded, epoch, storage_replicas, feed, queue };
-        replication.split(&mut self.store, group, order, now).map(drop)
+        let order = SplitOrder {
+            cut: cut.clone(),
+            founded,
+            epoch,
+            storage_replicas,
+            feed,
+            queue,
+            transactions,
+            is_dry_run: has_locks,
+        };
+        replication.split(&mut self.store, group, order, now)?;
+        if has_locks {
+            self.defer_split(group, cut);
+        }
+        Ok(())
     }
 
     /// The point with about half of the partition's bytes on each side.

@@ -7,11 +7,12 @@
 use std::collections::BTreeSet;
 
 use forebay_core::entry::Write;
-use forebay_core::feed::{Control, Feed, Head, Record, Stamp, State, StopReason, rows};
+use forebay_core::feed::{Control, Feed, Head, Record, Stamp, State, StopReason, Times, rows};
 use forebay_core::ids::{GroupId, IdMap, Slot};
 use forebay_core::message::ErrorCode;
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::time::Nanos;
+use forebay_core::transaction::Locks;
 use forebay_storage::store::{GroupOrdinal, RangeEnd, Read, Visit};
 use forebay_storage::tree::PageRef;
 
@@ -23,7 +24,16 @@ use crate::shard::request::refusal::Refusal;
 /// A full disk lowers a feed's budget to this part.
 const FULL_DISK_BUDGET_PART: u64 = 16;
 
-/// A feed, as its leader has proposed it.
+/// Why a write is proposed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::shard) enum Cause {
+    Client,
+    Expiry,
+    /// A transaction has committed at this time, and still holds the key's lock.
+    Commit(u64),
+}
+
+/// A partition's reserved rows, as its leader has proposed them.
 #[derive(Debug)]
 pub(in crate::shard) struct Led {
     group: GroupId,
@@ -33,6 +43,9 @@ pub(in crate::shard) struct Led {
     pub(in crate::shard) begun_slot: Slot,
     /// None until it is [loaded](Groups::load_queue).
     pub(in crate::shard) queue: Option<LedQueue>,
+    pub(in crate::shard) locks: Locks,
+    /// The key whose lock most requests have met, and by how many it leads.
+    pub(in crate::shard) contended: (Vec<u8>, u8),
 }
 
 /// See the module's docs.
@@ -81,7 +94,7 @@ impl Groups {
         (led.term == self.term(group) && led.group == self.store.groups.id(group)).then_some(led)
     }
 
-    pub(super) fn led_mut(&mut self, group: GroupOrdinal) -> Option<&mut Led> {
+    pub(in crate::shard) fn led_mut(&mut self, group: GroupOrdinal) -> Option<&mut Led> {
         self.led(group)?;
         self.feeds.led.get_mut(&group)
     }
@@ -91,13 +104,16 @@ impl Groups {
         self.feeds.led.remove(&group);
     }
 
-    /// Makes [`Groups::led`] know the feed of a group that this shard leads. False if that has to wait.
+    /// Makes [`Groups::led`] know the feed and the locks of a group that this shard leads. False if that has to wait.
     pub(in crate::shard) fn load_feed(&mut self, group: GroupOrdinal) -> Result<bool, Refusal> {
         if self.led(group).is_some() {
             return Ok(true);
         }
-        let feed = match self.stored_feed(group) {
-            Ok(feed) => feed,
+        let stored = self
+            .stored_locks(group)
+            .and_then(|locks| Ok((self.stored_feed(group, locks.is_used())?, locks)));
+        let (feed, locks) = match stored {
+            Ok(stored) => stored,
             Err(Unread::Damaged) => return Err(damaged()),
             Err(Unread::Wait(page)) => {
                 self.store.fetch(page);
@@ -105,9 +121,10 @@ impl Groups {
             }
         };
         let (id, term) = (self.store.groups.id(group), self.term(group));
+        let (begun_slot, queue, contended) = Default::default();
         self.feeds
             .led
-            .insert(group, Led { group: id, term, feed, begun_slot: Slot(0), queue: None });
+            .insert(group, Led { group: id, term, feed, begun_slot, queue, locks, contended });
         let inherited =
             self.store.groups.lineage(group).and_then(|lineage| lineage.inherited_feed());
         let Some((parent, inheritance)) = inherited.filter(|_| !self.store.has_records(group))
@@ -122,19 +139,19 @@ impl Groups {
         Ok(begun?.is_some())
     }
 
-    fn stored_feed(&mut self, group: GroupOrdinal) -> Result<Feed, Unread> {
+    fn stored_feed(&mut self, group: GroupOrdinal, has_transactions: bool) -> Result<Feed, Unread> {
         if !self.store.has_records(group) {
             return Ok(Feed::default());
         }
         let head = self.head_at(group, u64::MAX)?.unwrap_or_default();
-        let is_unused = head == Head::default() && self.has_only_queue(group)?;
+        let is_unused = head == Head::default() && self.has_other_rows(group, has_transactions)?;
         match self.store.get(group, &rows::state_key(self.store.groups.id(group))) {
             Read::Item(state) => {
                 Ok(Feed::new(head, State::from_bytes(state).ok_or(Unread::Damaged)?))
             }
             Read::Wait(page) => Err(Unread::Wait(page)),
             Read::Damaged => Err(Unread::Damaged),
-            // Unless `forebay recover` has taken the rows too, the reserved ones are a queue's.
+            // Unless `forebay recover` has taken the rows too, the reserved ones are not a feed's.
             Read::Absent if is_unused => Ok(Feed::default()),
             Read::Absent => {
                 let mut trimmed = head;
@@ -148,10 +165,14 @@ impl Groups {
         }
     }
 
-    fn has_only_queue(&mut self, group: GroupOrdinal) -> Result<bool, Unread> {
+    fn has_other_rows(
+        &mut self,
+        group: GroupOrdinal,
+        has_transactions: bool,
+    ) -> Result<bool, Unread> {
         let inherits =
             self.store.groups.lineage(group).is_some_and(|it| it.inherited_feed().is_some());
-        Ok(!inherits && self.place_at(group, u64::MAX)?.is_some())
+        Ok(!inherits && (has_transactions || self.place_at(group, u64::MAX)?.is_some()))
     }
 
     /// The head at the last applied record up to `position`, unless all those are trimmed.
@@ -169,28 +190,33 @@ impl Groups {
     }
 
     /// Like [`Groups::propose`], for a group that [may have a feed](Groups::has_feed).
-    pub(super) fn propose_with_feed(
+    pub(in crate::shard) fn propose_with_feed(
         &mut self,
         group: GroupOrdinal,
         write: Write<'_>,
-        is_expiry: bool,
+        cause: Cause,
     ) -> Result<Option<Mark>, Refusal> {
         if self.leads(group) {
             if !self.load_queue(group)? {
                 return Ok(None);
             }
-            let feed = &self.feeds.led[&group].feed;
+            if !matches!(cause, Cause::Commit(_)) {
+                self.check_unlocked(group, write.key)?;
+            }
+            let Led { feed, locks, .. } = self.feeds.led.get_mut(&group).expect("it is loaded");
+            locks.note_write(write.key);
             if feed.is_running() && feed.is_over_budget() {
                 let stop = |feed: &Feed, range| feed.stop(range, StopReason::Budget, false);
                 if self.log_control(group, [], stop)?.is_none() {
                     return Ok(None);
                 }
             }
-            if let Some(proposed) = self.propose_change(group, write, is_expiry) {
+            if let Some(proposed) = self.propose_change(group, write, cause) {
                 return proposed;
             }
             if self.feeds.led[&group].feed.is_running() {
-                return self.log_record(group, |feed, stamp, to| feed.write(stamp, write, to));
+                return self
+                    .log_record(group, cause, |feed, stamp, to| feed.write(stamp, write, to));
             }
         }
         self.propose_entry(group, Proposal::Write(write))
@@ -202,7 +228,7 @@ impl Groups {
         group: GroupOrdinal,
         key: &[u8],
     ) -> Result<Option<Mark>, Refusal> {
-        let proposed = self.propose_with_feed(group, Write { key, item: None }, true);
+        let proposed = self.propose_with_feed(group, Write { key, item: None }, Cause::Expiry);
         self.feeds.missing_page = None;
         proposed
     }
@@ -216,8 +242,9 @@ impl Groups {
     ) -> Result<Option<Mark>, Refusal> {
         let range = self.unfenced_range(group).ok_or_else(Refusal::not_here)?;
         let control = control(&self.feeds.led[&group].feed, range);
-        let mark =
-            self.log_record(group, |feed, stamp, to| feed.control(stamp, &control, items, to))?;
+        let mark = self.log_record(group, Cause::Client, |feed, stamp, to| {
+            feed.control(stamp, &control, items, to)
+        })?;
         if let (Some(Mark::Slot(_, slot, _)), forebay_core::feed::Event::Begin(_)) =
             (mark, control.event)
         {
@@ -239,14 +266,27 @@ impl Groups {
         )
     }
 
+    /// For the next record of a loaded feed.
+    #[inline]
+    pub(super) fn stamp(&self, group: GroupOrdinal, cause: Cause) -> Stamp {
+        let slot = self.replication.as_deref().expect("it leads").last_slot(group).next();
+        let commit_micros = if let Cause::Commit(micros) = cause { Some(micros) } else { None };
+        let open_since_micros = self.feeds.led[&group].locks.open_since_micros();
+        Stamp {
+            slot,
+            now_micros: self.unix_micros(),
+            times: Times { open_since_micros, commit_micros },
+        }
+    }
+
     #[inline]
     fn log_record(
         &mut self,
         group: GroupOrdinal,
+        cause: Cause,
         make: impl for<'a> FnOnce(&Feed, Stamp, &'a mut Vec<u8>) -> Record<'a>,
     ) -> Result<Option<Mark>, Refusal> {
-        let slot = self.replication.as_deref().expect("it leads").last_slot(group).next();
-        let stamp = Stamp { slot, now_micros: self.unix_micros() };
+        let stamp @ Stamp { slot, .. } = self.stamp(group, cause);
         let mut bytes = std::mem::take(&mut self.feeds.record);
         let record = make(&self.feeds.led[&group].feed, stamp, &mut bytes);
         let proposed = self.propose_entry(group, Proposal::Record(record));
@@ -260,7 +300,7 @@ impl Groups {
 
     /// Lets the feeds give way after a full disk has rejected a write: discards each large backlog.
     #[cold]
-    pub(super) fn shed_backlogs(&mut self, refusal: &Refusal) {
+    pub(in crate::shard) fn shed_backlogs(&mut self, refusal: &Refusal) {
         if refusal.code != ErrorCode::DiskFull {
             return;
         }

@@ -9,11 +9,12 @@
 //!   read ──► check lease ─► read state ─► outbox ── check lease again, with a fresh clock ──► sent
 //! ```
 //!
-//! [`tables`] maps keys to groups, [`feeds`] and [`queues`] add records to writes, and
+//! [`tables`] maps keys to groups, [`feeds`] and [`queues`] add records to writes, [`locks`] keeps them off the keys of transactions, and
 //! [`divergence`] logs replicas that disagree.
 
 mod divergence;
 pub(super) mod feeds;
+pub(super) mod locks;
 pub(super) mod queues;
 pub(super) mod tables;
 
@@ -32,9 +33,10 @@ use crate::replication::{NotProposed, Proposal, Replication, ReplicationIdentity
 use crate::shard::ShardContext;
 use crate::shard::items::read::Consistency;
 use crate::shard::request::refusal::{QUORUM_LOST, RETRY_NANOS, Refusal};
-use feeds::Feeds;
+use feeds::{Cause, Feeds};
 use forebay_core::message::{DescribeNodeReply, ShardAddress};
 use forebay_storage::store::Store;
+use locks::LockWaits;
 use tables::Tables;
 
 /// How long requests wait for a split's child to elect its first leader. The member on the parent
@@ -78,6 +80,7 @@ pub(super) struct Groups {
     pub(super) replication: Option<Box<Replication>>,
     pub(super) tables: Tables,
     pub(super) feeds: Feeds,
+    pub(super) lock_waits: LockWaits,
     /// Each group's current term, by ordinal.
     terms: Vec<Term>,
     /// Children of splits that this shard led, each with the deadline for its first election.
@@ -95,13 +98,14 @@ impl Groups {
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });
-        let (tables, feeds, terms, new_children) = Default::default();
+        let (tables, feeds, lock_waits, terms, new_children) = Default::default();
         Groups {
             context,
             store,
             replication,
             tables,
             feeds,
+            lock_waits,
             terms,
             new_children,
             stopping: false,
@@ -165,9 +169,20 @@ impl Groups {
     ) -> Result<Option<Mark>, Refusal> {
         let write = Write { key, item };
         let proposed = match self.has_feed(group) {
-            true => self.propose_with_feed(group, write, false),
+            true => self.propose_with_feed(group, write, Cause::Client),
             false => self.propose_entry(group, Proposal::Write(write)),
         };
+        proposed.inspect_err(|refusal| self.shed_backlogs(refusal))
+    }
+
+    /// Like [`Groups::propose`], for a reserved row, which gets no record.
+    pub(super) fn propose_row(
+        &mut self,
+        group: GroupOrdinal,
+        key: &[u8],
+        item: Option<&[u8]>,
+    ) -> Result<Option<Mark>, Refusal> {
+        let proposed = self.propose_entry(group, Proposal::Write(Write { key, item }));
         proposed.inspect_err(|refusal| self.shed_backlogs(refusal))
     }
 

@@ -6,7 +6,7 @@
 use forebay_core::changes::{Change, Config, LAG_THROTTLE, Place, Queue, Record, State};
 use forebay_core::derived::index::check_item;
 use forebay_core::entry::Write;
-use forebay_core::feed::{Stamp, rows};
+use forebay_core::feed::rows;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ErrorCode, IndexUnits};
 use forebay_core::planted::{self, Flaw};
@@ -15,7 +15,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Read, Visit};
 use serde::de::DeserializeOwned;
 
-use super::feeds::{Unread, read};
+use super::feeds::{Cause, Unread, read};
 use super::{Groups, Mark, Proposal};
 use crate::shard::items::read::damaged;
 use crate::shard::request::dispatch::{Outcome, Progress};
@@ -252,31 +252,38 @@ impl Groups {
         base.map_or_else(Vec::new, |base| IndexUnits::of_write(base, old, item))
     }
 
+    /// Checks that the group's loaded queue, if it has one, takes one more change now.
+    pub(in crate::shard) fn admit_change(&self, group: GroupOrdinal) -> Result<(), Refusal> {
+        let (words, retry_nanos) = match self.led(group).and_then(|led| led.queue.as_ref()) {
+            Some(LedQueue::Heir) => (
+                "the partition has just split, and waits for its indexes' definitions",
+                RETRY_NANOS,
+            ),
+            Some(LedQueue::Running { queue, .. })
+                if queues_changes(queue) && !queue.admits_change(self.unix_micros()) =>
+            {
+                (LAG_THROTTLE, 50 * Nanos::PER_MILLI)
+            }
+            _ => return Ok(()),
+        };
+        Err(Refusal::constant(ErrorCode::Overloaded, words).retry_after(retry_nanos))
+    }
+
     /// Proposes a write as a change, if the group's loaded queue needs one. Otherwise None.
     pub(super) fn propose_change(
         &mut self,
         group: GroupOrdinal,
         write: Write<'_>,
-        is_expiry: bool,
+        cause: Cause,
     ) -> Option<Result<Option<Mark>, Refusal>> {
-        let queue = match self.led(group)?.queue.as_ref()? {
-            LedQueue::Blank { .. } => return None,
-            LedQueue::Heir => {
-                let words = "the partition has just split, and waits for its indexes' definitions";
-                return Some(Err(
-                    Refusal::constant(ErrorCode::Overloaded, words).retry_after(RETRY_NANOS)
-                ));
+        // **Rule T12.** A commit was checked when it was prepared. An index that was added since skips an unfit key.
+        if !matches!(cause, Cause::Commit(_)) {
+            let checked = write.item.map_or(Ok(()), |item| self.check_index_keys(group, item));
+            if let Err(refusal) = checked.and_then(|()| self.admit_change(group)) {
+                return Some(Err(refusal));
             }
-            LedQueue::Running { queue, .. } => queue,
-        };
-        queue.config().base().filter(|base| base.queues_changes())?;
-        if let Some(Err(refusal)) = write.item.map(|item| self.check_index_keys(group, item)) {
-            return Some(Err(refusal));
         }
-        if !queue.admits_change(self.unix_micros()) {
-            let refusal = Refusal::constant(ErrorCode::Overloaded, LAG_THROTTLE);
-            return Some(Err(refusal.retry_after(50 * Nanos::PER_MILLI)));
-        }
+        self.queue(group).filter(|queue| queues_changes(queue))?;
         let mut old = std::mem::take(&mut self.feeds.old);
         old.clear();
         // **Rule F4.** The old image includes writes in flight, and the record follows in the same turn.
@@ -293,8 +300,9 @@ impl Groups {
                     applied.clone_into(&mut old);
                 }
                 let old = Some(&old[..]).filter(|old| !old.is_empty());
+                let is_expiry = cause == Cause::Expiry;
                 let change = Change { write, old, is_expiry, stream: None, archived: None };
-                (old != write.item).then(|| self.log_change(group, change))
+                (old != write.item).then(|| self.log_change(group, change, cause))
             }
         };
         self.feeds.old = old;
@@ -306,15 +314,12 @@ impl Groups {
         &mut self,
         group: GroupOrdinal,
         change: Change<'_>,
+        cause: Cause,
     ) -> Result<Option<Mark>, Refusal> {
-        let slot = self.replication.as_deref().expect("it leads").last_slot(group).next();
-        let (stamp, mut bytes) = (
-            Stamp { slot, now_micros: self.unix_micros() },
-            std::mem::take(&mut self.feeds.record),
-        );
+        let mut bytes = std::mem::take(&mut self.feeds.record);
         let feed = &self.feeds.led[&group].feed;
         let archived = if feed.is_running() {
-            Some(feed.write(stamp, change.write, &mut bytes))
+            Some(feed.write(self.stamp(group, cause), change.write, &mut bytes))
         } else {
             None
         };
@@ -356,11 +361,11 @@ impl Groups {
         inherits || self.store.has_records(group) && !matches!(config(), Read::Absent)
     }
 
-    /// Loads the queues of new leaders, which may have a backlog although nobody writes. Returns when to try again.
+    /// Loads the queues and locks of new leaders, which may need a pump or recovery although nobody writes. Returns when to try again.
     pub(in crate::shard) fn load_new_queues(&mut self) -> Option<Nanos> {
         for group in std::mem::take(&mut self.feeds.unloaded) {
             if self.leads(group)
-                && self.may_have_queue(group)
+                && (self.may_have_queue(group) || self.may_have_locks(group))
                 && !self.load_queue(group).unwrap_or(true)
             {
                 self.feeds.unloaded.push(group);
@@ -368,4 +373,8 @@ impl Groups {
         }
         (!self.feeds.unloaded.is_empty()).then(|| self.now + RETRY_NANOS)
     }
+}
+
+fn queues_changes(queue: &Queue) -> bool {
+    queue.config().base().is_some_and(|base| base.queues_changes())
 }

@@ -9,6 +9,7 @@
 //! | [`feed`] | a pump's requests about change feeds |
 //! | [`queue`] | requests about change queues and derived tables |
 //! | [`restore`] | loads a restored table |
+//! | [`transact`] | the steps of transactions |
 //!
 //! Each handler finds the key's group, does what it can without waiting, and returns the rest as an
 //! [`Outcome`](crate::shard::request::dispatch::Outcome).
@@ -19,6 +20,7 @@ pub(super) mod query;
 pub(super) mod queue;
 pub(super) mod read;
 pub(super) mod restore;
+pub(super) mod transact;
 pub(super) mod write;
 
 use forebay_core::key::KeyBuf;

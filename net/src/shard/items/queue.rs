@@ -432,8 +432,9 @@ fn sweep(
         expired.extend(config.is_expired(value, now_micros).then(|| key.to_vec()));
     })?;
     for key in expired {
-        // **Rule F4.** A write in flight may have renewed it.
-        if !groups.store.is_in_flight(group, &key) {
+        // **Rule F4.** A write in flight may have renewed it. **Rule F16.** So may a transaction.
+        let is_locked = groups.locks(group).is_some_and(|locks| locks.is_locked(&key));
+        if !is_locked && !groups.store.is_in_flight(group, &key) {
             if !matches!(groups.expire(group, &key), Ok(Some(_))) {
                 reply.next = Some(after);
                 break;

@@ -474,6 +474,9 @@ impl Items {
         return_old_on_failure: bool,
     ) -> Result<Evaluated, Refusal> {
         groups.readable_key(group, self.key.as_bytes())?;
+        if !groups.is_unlocked(group, self.key.as_bytes())? {
+            return Ok(Evaluated::Stop(groups.stall(None)));
+        }
         self.old.clear();
         let current = match groups.store.current(group, self.key.as_bytes(), &mut self.old) {
             Current::Item { in_flight } => CurrentItem { exists: true, in_flight },

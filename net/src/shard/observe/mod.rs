@@ -47,6 +47,7 @@ pub const METRIC_NAMES: MetricNames = MetricNames {
         "feed",
         "restore",
         "change",
+        "transact",
         "other",
     ],
     replies: &[
@@ -149,6 +150,14 @@ impl Shard {
         let archive = self.control.system.leader().and_then(|lead| lead.archive());
         metrics.archive_configured.set(archive.is_some().into());
         metrics.change_queues.set(self.groups.queue_count() as u64);
+        let (locks, now_micros) =
+            (|| self.groups.used_locks().map(|(_, it)| it), self.groups.unix_micros());
+        metrics.transaction_partitions.set(locks().count() as u64);
+        metrics.transaction_locks.set(locks().map(|it| it.count() as u64).sum());
+        let oldest_micros = locks().map(|it| it.oldest_micros(now_micros)).max().unwrap_or(0);
+        metrics
+            .transaction_oldest_lock_nanoseconds
+            .set(oldest_micros.saturating_mul(Nanos::PER_MICRO));
         metrics.partitions_undivided.set(self.control.pending_split_count());
         metrics.waiting_reads.set(self.requests.waiting.counts().page as u64);
         metrics.waiting_page_reads.set(self.requests.waiting.pages() as u64);

@@ -9,6 +9,7 @@
 //! were sent, unless one of them has to wait or meets one that does. A client that needs an order
 //! must wait for the first response.
 
+use forebay_core::message::transact::ArchivedTransactRequest;
 use forebay_core::message::{
     ArchivedAdminRequest, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
     ArchivedChangeRequest, ArchivedConfigureTableRequest, ArchivedCreateTableRequest,
@@ -439,6 +440,12 @@ impl Shard {
                     request => items.change(groups, requests, caller, request),
                 }
             }
+            Kind::Transact => self.items.transact(
+                &mut self.groups,
+                &mut self.requests,
+                caller,
+                message::<ArchivedTransactRequest>(payload)?,
+            ),
             Kind::Lookup => Err(Refusal::constant(
                 ErrorCode::UnknownKind,
                 "this is a storage node; send route lookups to a MemDS server",

@@ -125,6 +125,7 @@ impl Requests {
             | Then::Batch(..)
             | Then::Feed(_)
             | Then::Change(_)
+            | Then::Transact(_)
             | Then::Describe => self.refuse(caller, unknown),
         }
     }

@@ -18,12 +18,14 @@ use forebay_core::ids::Slot;
 use forebay_core::message::{BatchWriteReply, ErrorCode, INDEX_UNITS_VERSION, WriteReply};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
+use forebay_core::transaction::CONFLICT;
 use forebay_storage::store::GroupOrdinal;
 
 use super::dispatch::{Outcome, Payload, Progress};
 use super::refusal::Refusal;
 use super::waiting::{Request, Then, Wait};
 use crate::shard::groups::Mark;
+use crate::shard::groups::locks::LOCK_WAIT_NANOS;
 use crate::shard::items::query::Continuation;
 use crate::shard::{Caller, Shard};
 
@@ -60,6 +62,13 @@ impl Shard {
                     &overloaded("too many reads are waiting for the disk", 10),
                 );
             }
+            Err(refusal) if refusal.message == CONFLICT => {
+                if self.groups.now.since(caller.arrived_at) < LOCK_WAIT_NANOS {
+                    return self.suspend(Wait::Locks, caller, payload, None);
+                }
+                self.groups.context.metrics.transaction_conflicts.add(1);
+                self.requests.refuse(caller, &refusal);
+            }
             Err(refusal) => self.requests.refuse(caller, &refusal),
         }
         self.requests.done_with(payload);
@@ -77,6 +86,7 @@ impl Shard {
         if !self.requests.waiting.can_queue(wait, bytes) {
             let refusal = match wait {
                 Wait::Fence(group) => Refusal::at_fence(group),
+                Wait::Locks => overloaded(CONFLICT, 20),
                 Wait::Share(_) => overloaded(
                     "the shard is overloaded, and this table has more than its share of the \
                      queued requests",
@@ -179,6 +189,9 @@ impl Shard {
             Then::Change(reply) => {
                 self.requests.connections.reply(caller.conn, caller.correlation, &*reply)
             }
+            Then::Transact(reply) => {
+                self.requests.connections.reply(caller.conn, caller.correlation, &*reply)
+            }
             Then::Step(step) => {
                 let now = self.groups.now;
                 return self.control.system_chosen(&mut self.groups, &mut self.requests, step, now);
@@ -244,6 +257,19 @@ impl Shard {
             self.resume_all(Wait::Queues);
         }
         (self.requests.waiting.counts().queues > 0).then_some(self.groups.feeds.look_at)
+    }
+
+    /// Runs the splits and the requests that wait for locks. Returns when to look again.
+    pub(in crate::shard) fn resume_lock_waits(&mut self) -> Option<Nanos> {
+        self.groups.propose_deferred_splits();
+        if self.requests.waiting.counts().locks == 0 {
+            return None;
+        }
+        let (is_due, look_at) = self.groups.poll_lock_waits();
+        if is_due {
+            self.resume_all(Wait::Locks);
+        }
+        Some(look_at)
     }
 
     /// Runs stalled writes while the store has space. A write whose group is changing its members

@@ -18,6 +18,7 @@
 use std::collections::HashMap;
 
 use forebay_core::ids::TableId;
+use forebay_core::message::transact::TransactReply;
 use forebay_core::message::{ChangeReply, FeedReply};
 use forebay_storage::store::{GroupOrdinal, PageId};
 
@@ -65,6 +66,8 @@ pub(in crate::shard) enum Wait {
     Table(TableId),
     /// New records in a change queue, or their delivery. The request also runs again after a while.
     Queues,
+    /// The removal of a transaction's lock. The request also runs again after a while.
+    Locks,
 }
 
 /// A request that waits.
@@ -93,6 +96,8 @@ pub(in crate::shard) enum Then {
     Feed(Box<FeedReply>),
     /// Or this one.
     Change(Box<ChangeReply>),
+    /// A coordinator gets this response to its step.
+    Transact(Box<TransactReply>),
     /// The client gets the description of the table that was created or deleted.
     Describe,
     /// The control plane takes its next step. No client is waiting.
@@ -118,6 +123,12 @@ impl Then {
             Then::Run(payload, progress) => {
                 payload.len() + progress.as_deref().map_or(0, Progress::bytes)
             }
+            Then::Transact(reply) => match &**reply {
+                TransactReply::Items { items, .. } => {
+                    items.iter().flat_map(|(_, item)| item).map(Vec::len).sum()
+                }
+                _ => 0,
+            },
             Then::Attributes(bytes) => bytes.len(),
             Then::Indexed(reply) => reply.0.as_ref().map_or(0, Vec::len) + reply.1.len(),
             Then::Batch(outcomes, _) => 2 * outcomes.len(),
@@ -140,6 +151,7 @@ pub(in crate::shard) struct Counts {
     pub(in crate::shard) outbox: usize,
     pub(in crate::shard) table: usize,
     pub(super) queues: usize,
+    pub(super) locks: usize,
     /// Bytes that count against [`HELD_BYTES_MAX`].
     pub(in crate::shard) held_bytes: usize,
     fence_bytes: usize,
@@ -159,6 +171,7 @@ impl Counts {
             Wait::Chosen(_) => (&mut self.chosen, &mut self.held_bytes),
             Wait::Outbox(_) => (&mut self.outbox, &mut self.outbox_bytes),
             Wait::Table(_) => (&mut self.table, &mut self.held_bytes),
+            Wait::Locks => (&mut self.locks, &mut self.held_bytes),
             Wait::Queues => (&mut self.queues, &mut self.held_bytes),
         }
     }
@@ -272,6 +285,7 @@ impl Waiting {
         match wait {
             Wait::Share(_) => counts.share < SHARING_MAX && self.may_stall(),
             Wait::Page(_) | Wait::Space => self.may_stall(),
+            Wait::Locks => counts.locks < STALLED_MAX,
             Wait::Queues => counts.queues < STALLED_MAX,
             Wait::Fence(_) => {
                 counts.fence < FENCED_MAX && counts.fence_bytes + bytes <= FENCED_BYTES_MAX

@@ -70,7 +70,7 @@ impl Partition {
 
     fn stamp(&mut self, world: &World) -> Stamp {
         self.slot += 1;
-        Stamp { slot: Slot(self.slot), now_micros: world.next_micros() }
+        Stamp { slot: Slot(self.slot), now_micros: world.next_micros(), times: Default::default() }
     }
 
     fn append(&mut self, record: Record<'_>) {

@@ -201,8 +201,8 @@ impl Memtable {
     /// Applies a staged entry that no replica holds.
     pub(super) fn apply_direct(&mut self, handle: Handle, slot: Slot, state: &mut GroupState) {
         let mut mark = state.member.as_deref_mut().and_then(|member| member.digest_mark.as_mut());
-        for StagedEntry { staged, hash, .. } in self.staged.remove(handle) {
-            state.has_reserved |= rows::is_reserved(self.overlay.staged(staged).key);
+        for StagedEntry { staged, hash, is_reserved, .. } in self.staged.remove(handle) {
+            state.has_reserved |= is_reserved;
             self.overlay.set_slot(staged, slot);
             apply_marked(&mut self.overlay, mark.as_deref_mut(), staged, hash);
         }
@@ -268,13 +268,13 @@ impl Memtable {
                 watched.push(ChosenEntry::of(id, slot, accepted.kind, entry));
             }
             for row in self.staged.remove(accepted.handle) {
-                let StagedEntry { staged, hash, in_flight, queued, runs, part, .. } = row;
+                let StagedEntry { staged, hash, in_flight, queued, runs, is_reserved, .. } = row;
                 assert!(queued == 0, "what is applied is in the log");
                 debug_assert_eq!(self.overlay.staged(staged).slot, slot);
                 if in_flight {
                     self.in_flight.remove(&self.overlay, staged, hash);
                 }
-                state.has_reserved |= part == Part::Record;
+                state.has_reserved |= is_reserved;
                 if accepted.kind == EntryKind::Split {
                     split = Some((slot, staged_split(&self.overlay, staged), follows));
                     self.overlay.abandon(staged);

@@ -5,6 +5,7 @@
 //!
 //! A compound entry is a chain with one place for each of its rows. Its handle names the first, which holds the record.
 
+use forebay_core::feed::rows;
 use forebay_core::paxos::Handle;
 
 use crate::overlay::{EntryRef, KeyHash, Overlay, Staged};
@@ -41,6 +42,7 @@ pub(in crate::store) struct StagedEntry {
     /// It is discarded, and kept only because a record of it is queued.
     pub(in crate::store) discarded: bool,
     pub(in crate::store) part: Part,
+    pub(in crate::store) is_reserved: bool,
     /// The entry's next row, if it has one.
     pub(in crate::store) next: Handle,
 }
@@ -65,6 +67,7 @@ impl StagedEntry {
             in_flight: false,
             discarded: false,
             part: Part::Whole,
+            is_reserved: rows::is_reserved(key),
             next: Handle::NONE,
         }
     }

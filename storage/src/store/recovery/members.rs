@@ -298,7 +298,7 @@ impl Opening {
             let mut split = None;
             for row in self.staged.remove(accepted.handle) {
                 let is_record = row.part == Part::Record;
-                self.groups.get_mut(group).has_reserved |= is_record;
+                self.groups.get_mut(group).has_reserved |= row.is_reserved;
                 if accepted.kind == EntryKind::Split {
                     split = Some(staged_split(&self.overlay, row.staged));
                     self.overlay.abandon(row.staged);

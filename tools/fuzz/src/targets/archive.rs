@@ -90,7 +90,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let (range, write) =
         (|| KeyRange::of_hashes(5, 1 << 63), Write { key: KEY, item: Some(b"item") });
     for step in 0..6 {
-        let (stamp, mut bytes) = (Stamp { slot: Slot(step + 3), now_micros: 1000 }, Vec::new());
+        let (stamp, mut bytes) = (
+            Stamp { slot: Slot(step + 3), now_micros: 1000, times: Default::default() },
+            Vec::new(),
+        );
         let control = match step {
             0 => feed.begin(range(), 9, 1 << 20),
             1 => Some(feed.copy(range(), Base::Copying(KEY.to_vec()))),

@@ -14,6 +14,7 @@ use forebay_core::ids::TableId;
 use forebay_core::item::{Item, ItemRef, Value};
 use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::liveness::Peer;
+use forebay_core::message::transact::{ArchivedTransactReply, ArchivedTransactRequest};
 use forebay_core::message::*;
 use forebay_core::routing::{PartitionRecord, RouteMap};
 use forebay_core::table::{TableRecord, TableSettings, validate_table_name};
@@ -158,6 +159,9 @@ fn request(kind: Kind, frame: &Frame<'_>) {
         Kind::Change => {
             frame.message::<ArchivedChangeRequest>();
         }
+        Kind::Transact => {
+            frame.message::<ArchivedTransactRequest>();
+        }
         Kind::Restore => {
             frame.message::<ArchivedRestoreRequest<'_>>();
         }
@@ -270,6 +274,9 @@ fn reply(kind: Kind, frame: &Frame<'_>) {
                 let again = NotLeaderReply::leader_is(leader);
                 assert_eq!(again.leader_port, reply.leader_port.to_native());
             }
+        }
+        Kind::TransactReply => {
+            frame.message::<ArchivedTransactReply>();
         }
         Kind::ChangeReply => {
             frame.message::<ArchivedChangeReply>();

@@ -276,7 +276,11 @@ impl Salvage {
             self.strays += u64::from(split.is_none());
         }
         match entry::Entry::decode(header.kind.0, record.payload) {
-            Some(entry::Entry::Write(write)) => writes.push(write),
+            Some(entry::Entry::Write(write)) => {
+                self.opening.groups.get_mut(found.ordinal).has_reserved |=
+                    forebay_core::feed::rows::is_reserved(write.key);
+                writes.push(write);
+            }
             Some(entry::Entry::Compound(compound)) => {
                 self.opening.groups.get_mut(found.ordinal).has_reserved = true;
                 writes.extend(compound.writes().filter(|_| compound.changes_items()));

@@ -1,0 +1,327 @@
+//! The handler for [steps of transactions](forebay_core::message::transact): runs the
+//! [participant](forebay_core::transaction::serve) on a partition that this shard leads.
+
+use forebay_core::admission::{Operation, Units};
+use forebay_core::entry::Write;
+use forebay_core::feed::rows::{self, TransactionRow};
+use forebay_core::ids::TableId;
+use forebay_core::message::ErrorCode;
+use forebay_core::message::transact::{
+    Address, ArchivedStep, ArchivedTransactRequest, Failure, Reason, TransactReply,
+};
+use forebay_core::planted::{self, Flaw};
+use forebay_core::table::KeySchema;
+use forebay_core::time::Nanos;
+use forebay_core::transaction::{self, Demand, Leader, Locks};
+use forebay_core::version::ClusterVersion;
+use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Visit};
+
+use super::Items;
+use super::feed::{NotLogged, STALLED, check_certificate, require_version};
+use crate::shard::Caller;
+use crate::shard::admission::cost::{RequestCost, Target};
+use crate::shard::groups::feeds::{Cause, Unread, read};
+use crate::shard::groups::locks::LOCK_WAIT_NANOS;
+use crate::shard::groups::tables::Position;
+use crate::shard::groups::{Groups, Mark};
+use crate::shard::request::Requests;
+use crate::shard::request::dispatch::Outcome;
+use crate::shard::request::refusal::Refusal;
+use crate::shard::request::waiting::{Request, Then, Wait};
+
+/// Locked keys of one partition (**Rule T12**).
+const LOCKS_MAX: usize = 8_192;
+/// Receipts that one sweep of a partition reads.
+const SWEEP_ROWS_MAX: usize = 256;
+/// Attempts in one list for recovery.
+const OVERDUE_MAX: usize = 1_024;
+/// What the feed's and the queue's records, or a lock, add to the images of a write, at most.
+const RECORD_OVERHEAD_BYTES: usize = 8 << 10;
+
+const WAITS_FOR_LOCKS: NotLogged = NotLogged::Later(Outcome::Wait(Wait::Locks, None));
+
+impl Items {
+    pub(in crate::shard) fn transact(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        request: &ArchivedTransactRequest,
+    ) -> Result<Outcome, Refusal> {
+        let served = match &request.step {
+            ArchivedStep::Overdue { receipt_micros } => {
+                check_certificate(requests, caller)?;
+                Ok((self.overdue(groups, caller, receipt_micros.to_native()), None))
+            }
+            _ => self.take_step(groups, caller, request),
+        };
+        match served {
+            Ok((reply, Some(mark))) if groups.is_ahead(mark) => {
+                Ok(Outcome::Answer(mark, Request { caller, then: Then::Transact(Box::new(reply)) }))
+            }
+            Ok((reply, _)) => {
+                requests.connections.reply(caller.conn, caller.correlation, &reply);
+                requests.answered(caller);
+                Ok(Outcome::Done)
+            }
+            Err(NotLogged::Later(outcome)) => Ok(outcome),
+            Err(NotLogged::Refused(refusal)) => Err(refusal),
+        }
+    }
+
+    /// Returns the reply, and what must be chosen before it is sent.
+    fn take_step(
+        &mut self,
+        groups: &mut Groups,
+        caller: Caller,
+        request: &ArchivedTransactRequest,
+    ) -> Result<(TransactReply, Option<Mark>), NotLogged> {
+        let table = groups.tables.get(request.table.to_native())?;
+        let (group, _) = table.partition_at(&groups.store, Position::At(&request.key), 0)?;
+        let allowed = match table.derived {
+            Some(_) => table.group_for(&groups.store, &request.key, 0).map(drop),
+            None => require_version(groups, ClusterVersion::TRANSACTIONS, "a transaction"),
+        };
+        groups.readable_key(group, &request.key)?;
+        // A deposed leader may not know of an upgrade, so this follows the check of the lease.
+        if let Err(refusal) = allowed {
+            return Ok((TransactReply::Rejected(refusal.into()), None));
+        }
+        if !groups.load_queue(group)? {
+            return Err(STALLED);
+        }
+        let reply = transaction::serve(&mut self.leading(groups, caller, group), &request.step)?;
+        let waits = match request.step {
+            ArchivedStep::Release(_) | ArchivedStep::Validate { .. } => false,
+            ArchivedStep::Prepare(..) => !planted::has(Flaw::PrepareUnchosen),
+            _ => !matches!(reply, TransactReply::Elsewhere(_)),
+        };
+        if let TransactReply::Cancelled(reasons) = &reply {
+            let is_conflict = reasons.iter().any(|(_, it)| *it == Reason::Conflict);
+            groups.context.metrics.transaction_conflicts.add(is_conflict.into());
+        }
+        Ok((reply, waits.then(|| groups.last_mark(group))))
+    }
+
+    fn leading<'a>(
+        &'a mut self,
+        groups: &'a mut Groups,
+        caller: Caller,
+        group: GroupOrdinal,
+    ) -> Leading<'a> {
+        let table = groups.tables.table_of(group).expect("it is a table's partition");
+        Leading { items: self, groups, caller, target: Target { table, group } }
+    }
+
+    fn overdue(
+        &mut self,
+        groups: &mut Groups,
+        caller: Caller,
+        receipt_micros: u64,
+    ) -> TransactReply {
+        let mut used: Vec<GroupOrdinal> = groups.used_locks().map(|(group, _)| group).collect();
+        used.sort_unstable();
+        used.retain(|it| groups.tables.table_of(*it).is_some() && groups.readable(*it).is_ok());
+        let (mut attempts, mut is_behind, now_micros) = (Vec::new(), false, groups.unix_micros());
+        for group in used {
+            let mut leading = self.leading(groups, caller, group);
+            let (_, address) = leading.partition();
+            let overdue = leading.locks().overdue(now_micros).take(OVERDUE_MAX - attempts.len());
+            attempts.extend(overdue.map(|identity| (identity.clone(), address.clone())));
+            match transaction::sweep(&mut leading, receipt_micros, Leading::receipts) {
+                Ok(has_more) => is_behind |= has_more,
+                Err(NotLogged::Later(Outcome::Fetch(page, _))) => _ = groups.store.fetch(page),
+                // The next sweep tries again.
+                Err(_) => {}
+            }
+        }
+        TransactReply::Overdue { attempts, is_behind }
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Failure {
+        let Refusal { code, message, retry_after_micros, .. } = refusal;
+        Failure { retry_after_micros, ..Failure::new(code, message) }
+    }
+}
+
+/// A partition whose leader is here, holds the lease, and has loaded its locks.
+struct Leading<'a> {
+    items: &'a mut Items,
+    groups: &'a mut Groups,
+    caller: Caller,
+    target: Target,
+}
+
+/// Tokens and their receipts, and whether they are the last.
+type Receipts = (Vec<(u64, Vec<u8>)>, bool);
+
+impl Leading<'_> {
+    fn current(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, Unread> {
+        let mut value = Vec::new();
+        match self.groups.store.current(self.target.group, key, &mut value) {
+            Current::Item { .. } => Ok(Some(value)),
+            Current::Absent { .. } => Ok(None),
+            Current::Wait(page) => Err(Unread::Wait(page)),
+            Current::Damaged => Err(Unread::Damaged),
+        }
+    }
+
+    fn key_of(&self, row: TransactionRow) -> rows::RowKey {
+        row.key(self.groups.store.groups.id(self.target.group))
+    }
+
+    fn proposed(&mut self, mark: Option<Mark>) -> Result<(), NotLogged> {
+        mark.map(drop).ok_or_else(|| NotLogged::Later(self.groups.stall(None)))
+    }
+
+    fn receipts(&mut self, first: u64) -> Result<Receipts, NotLogged> {
+        let (_, end) = rows::bounds(self.groups.store.groups.id(self.target.group));
+        let (bounds, mut found) = ((self.key_of(TransactionRow::Receipt(first)), end), Vec::new());
+        let end = self.groups.store.reserved(self.target.group, bounds, &mut |key, value| {
+            if let Some(TransactionRow::Receipt(token)) = rows::transaction_row(key) {
+                found.push((token, value.to_vec()));
+            }
+            if found.len() < SWEEP_ROWS_MAX { Visit::Continue } else { Visit::Stop }
+        });
+        if let RangeEnd::Wait(page) = end {
+            self.groups.store.fetch(page);
+        }
+        if found.is_empty() {
+            read(end)?;
+        }
+        Ok((found, end == RangeEnd::Exhausted))
+    }
+
+    /// The limits that a plain write meets when it is proposed. A Commit meets none.
+    fn check_limits(&self, keys: usize) -> Result<(), Refusal> {
+        let group = self.target.group;
+        if self.groups.locks(group).map_or(0, Locks::count) + keys > LOCKS_MAX {
+            let words = "the partition has too many transactions in progress";
+            let refusal = Refusal::constant(ErrorCode::Overloaded, words);
+            return Err(refusal.retry_after(10 * Nanos::PER_MILLI));
+        }
+        self.groups.admit_change(group)
+    }
+}
+
+impl Leader for Leading<'_> {
+    type Pause = NotLogged;
+
+    fn locks(&mut self) -> &mut Locks {
+        &mut self.groups.led_mut(self.target.group).expect("they are loaded").locks
+    }
+
+    fn partition(&self) -> (u64, Address) {
+        let (TableId(table), range, _) =
+            self.groups.tables.partition_of(self.target.group).expect("it is a table's partition");
+        let key = range.first().as_bytes().to_vec();
+        (self.groups.store.groups.id(self.target.group).0, Address { table, key })
+    }
+
+    fn keys(&self) -> (&KeySchema, &[u8; 16]) {
+        let table = self.groups.tables.get(self.target.table.0).expect("it has a partition here");
+        (&table.description.schema, &table.description.hash_seed)
+    }
+
+    fn now_micros(&self) -> u64 {
+        self.groups.unix_micros()
+    }
+
+    fn feed_micros(&self) -> u64 {
+        self.groups.led(self.target.group).map_or(0, |led| led.feed.time_micros())
+    }
+
+    fn slot(&self) -> u64 {
+        self.groups.replication.as_deref().expect("it leads").last_slot(self.target.group).0
+    }
+
+    fn holds(&mut self, key: &[u8]) -> Result<bool, NotLogged> {
+        let Target { table, group } = self.target;
+        let found = self.groups.tables.get(table.0)?.group_for(&self.groups.store, key, 0);
+        let holds = found.is_ok_and(|found| found == group);
+        match holds && self.groups.is_fenced(group, key) {
+            true => Err(Refusal::at_fence(group).into()),
+            false => Ok(holds),
+        }
+    }
+
+    fn items(&mut self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, NotLogged> {
+        let (mut items, mut missing) = (Vec::new(), None);
+        for key in keys {
+            match self.current(key) {
+                Ok(item) => items.push(item),
+                // All missing pages are read at once.
+                Err(Unread::Wait(page)) => {
+                    missing.replace(page).map(|earlier| self.groups.store.fetch(earlier));
+                }
+                Err(Unread::Damaged) => return Err(self.damaged()),
+            }
+        }
+        missing.map_or(Ok(items), |page| Err(Unread::Wait(page).into()))
+    }
+
+    fn row(&mut self, row: TransactionRow) -> Result<Option<Vec<u8>>, NotLogged> {
+        Ok(self.current(&self.key_of(row))?)
+    }
+
+    fn damaged(&self) -> NotLogged {
+        Unread::Damaged.into()
+    }
+
+    fn conflict(&mut self, key: &[u8], may_wait: bool) -> Result<(), NotLogged> {
+        self.groups.note_contended(self.target.group, key);
+        let has_time = self.groups.now.since(self.caller.arrived_at) < LOCK_WAIT_NANOS;
+        if may_wait && has_time { Err(WAITS_FOR_LOCKS) } else { Ok(()) }
+    }
+
+    fn check_write(&self, old: Option<&[u8]>, new: Option<&[u8]>) -> Result<(), Failure> {
+        // The table may have a queue by the time of the commit, which nothing may reject.
+        let bytes = [old, new].into_iter().flatten().map(<[u8]>::len).sum::<usize>();
+        if bytes + RECORD_OVERHEAD_BYTES > self.groups.store.entry_bytes_max() {
+            let words = "the old and the new item together are too large for this node's log";
+            return Err(Failure::new(ErrorCode::ItemTooLarge, words));
+        }
+        Ok(new.map_or(Ok(()), |item| self.groups.check_index_keys(self.target.group, item))?)
+    }
+
+    fn admit(&mut self, demand: Demand<'_>) -> Result<Result<(), Failure>, NotLogged> {
+        let (target, count) = (self.target, demand.costs.len());
+        if demand.begins_to_hold && self.groups.is_draining(target.group) {
+            return Err(WAITS_FOR_LOCKS);
+        }
+        let (cost, operation, limits) = match demand.is_write {
+            true => {
+                (RequestCost::writes(target, count), Operation::Write, self.check_limits(count))
+            }
+            false => (RequestCost::reads(target, count, true), Operation::Read, Ok(())),
+        };
+        self.items.key.set_encoded(demand.key);
+        let admitted =
+            limits.and_then(|()| self.items.throttle_located(self.groups, self.caller, &cost));
+        if admitted.is_ok() {
+            let total = Units { halves: demand.costs.iter().map(|cost| cost.halves).sum() };
+            self.items.metering.admission.settle(target.group.0, operation, total, cost.minimum());
+        }
+        Ok(admitted.map_err(Failure::from))
+    }
+
+    fn log_row(&mut self, row: TransactionRow, value: Option<&[u8]>) -> Result<(), NotLogged> {
+        let mark = self.groups.propose_row(self.target.group, &self.key_of(row), value)?;
+        self.groups.lock_waits.has_news |= value.is_none();
+        self.proposed(mark)
+    }
+
+    fn log_item(
+        &mut self,
+        key: &[u8],
+        item: Option<&[u8]>,
+        commit_micros: u64,
+    ) -> Result<(), NotLogged> {
+        let (group, cause) = (self.target.group, Cause::Commit(commit_micros));
+        let mark = self.groups.propose_with_feed(group, Write { key, item }, cause);
+        let mark = mark.inspect_err(|refusal| self.groups.shed_backlogs(refusal))?;
+        self.proposed(mark)
+    }
+}
