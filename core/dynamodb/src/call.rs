@@ -13,9 +13,11 @@
 
 use std::sync::Arc;
 
+use forebay_core::message::transact::Address;
 use forebay_core::table::{Derived, IndexKey, TableRecord};
+use forebay_core::time::Nanos;
 
-use crate::auth::{KeyInfo, Right};
+use crate::auth::KeyInfo;
 use crate::error::{Error, Exception, Result};
 use crate::http::{Request, Response};
 use crate::native::{NativeReply, NativeRequest};
@@ -44,6 +46,19 @@ pub enum Task {
     Send(NativeRequest),
     /// Complete after so many nanoseconds.
     Sleep(u64),
+    /// Find these keys in the route cache, without a lookup.
+    Locate(Vec<Address>),
+}
+
+/// The result of [`Task::Locate`]: all that a transaction needs from the router before it begins.
+#[derive(Clone, Debug)]
+pub struct Placement {
+    /// For each key, the group of its partition, if its route is cached.
+    pub partitions: Vec<Option<u64>>,
+    /// The wall clock, in microseconds since 1970.
+    pub unix_micros: u64,
+    /// A random number from a seed that no other thread or process has.
+    pub random: u64,
 }
 
 /// The result of a [`Task`].
@@ -59,6 +74,8 @@ pub enum Completion {
     Reply(NativeReply),
     /// The time has passed.
     Slept,
+    /// See [`Task::Locate`].
+    Located(Placement),
 }
 
 /// What the router does next for a call.
@@ -104,19 +121,17 @@ impl Call {
             region: request.region,
             host: request.host,
             now_micros: request.unix_seconds * 1_000_000,
+            monotonic: Nanos(0),
             tables: Vec::new(),
             index: None,
             index_keys: Vec::new(),
         };
         if let Some((key, right)) = key.zip(right) {
-            let tables = operation.resources();
-            let forbidden = tables.iter().find(|table| !key.rights.allow(right, table));
-            let unreadable =
-                operation.copied_table().filter(|it| !key.rights.allow(Right::Read, it));
-            let forbidden = forbidden.or(unreadable);
+            let needed = operation.needed_rights(right);
+            let forbidden = needed.iter().find(|(right, table)| !key.rights.allow(*right, table));
             // An operation that fails to name its tables is denied.
-            if forbidden.is_some() || tables.is_empty() {
-                let table = forbidden.map_or("*", String::as_str);
+            if forbidden.is_some() || operation.resources().is_empty() {
+                let table = forbidden.map_or("*", |(_, table)| table.as_str());
                 return Err(denied(key, &request.target, &context.table_arn(table)));
             }
         }
@@ -137,6 +152,22 @@ impl Call {
         Step::Submit(tasks)
     }
 
+    /// Sets the monotonic clock, for the completions that follow.
+    pub fn set_clock(&mut self, now: Nanos) {
+        self.context.monotonic = now;
+    }
+
+    /// Whether the call must go on after its client has disconnected, because it may hold locks.
+    #[must_use]
+    pub fn must_finish(&self) -> bool {
+        self.operation.must_finish()
+    }
+
+    /// Requests that the last step has left to send. The call does not get their replies.
+    pub fn take_afterwards(&mut self) -> Vec<NativeRequest> {
+        self.operation.take_afterwards()
+    }
+
     /// Takes the result of the task with this index in the last [`Step::Submit`].
     ///
     /// # Panics
@@ -148,10 +179,16 @@ impl Call {
                 return self.begin();
             }
             Completion::Slept => return self.start(),
+            Completion::Located(placement) => {
+                let next = self.operation.located(&self.context, placement);
+                return self.step(next, false);
+            }
             Completion::Reply(reply) if self.resolving.is_empty() => {
                 let next = self.operation.reply(&self.context, index, &reply);
-                let is_stale =
-                    matches!(&next, Err(error) if error.exception == Exception::ResourceNotFound);
+                // A transaction's digest covers its tables' ids, so a stale id can also cause a mismatch.
+                let symptoms =
+                    [Exception::ResourceNotFound, Exception::IdempotentParameterMismatch];
+                let is_stale = matches!(&next, Err(error) if symptoms.contains(&error.exception));
                 return self.step(next, is_stale);
             }
             Completion::Reply(error) => Err(error.exception(String::new)),
@@ -199,6 +236,7 @@ impl Call {
                 self.is_fresh = true;
                 self.begin()
             }
+            Ok(Next::Locate(addresses)) => Step::Submit(vec![Task::Locate(addresses)]),
             Ok(Next::Wait) => Step::Wait,
             Ok(Next::StartAfter { nanos }) => Step::Submit(vec![Task::Sleep(nanos)]),
             Ok(Next::Done(body)) => Step::Respond(Response::json(200, body)),

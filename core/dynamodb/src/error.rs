@@ -23,6 +23,10 @@ pub(crate) enum Exception {
     AccessDenied,
     ConditionalCheckFailed,
     DuplicateItem,
+    TransactionCanceled,
+    TransactionConflict,
+    TransactionInProgress,
+    IdempotentParameterMismatch,
     LimitExceeded,
     ProvisionedThroughputExceeded,
     ResourceInUse,
@@ -107,12 +111,39 @@ impl Error {
         Error::new(Exception::ResourceNotFound, "Requested resource not found")
     }
 
+    /// The `Code` that stands for the error when it concerns one member of a batch or a transaction.
+    pub(crate) fn code(&self) -> String {
+        match self.exception {
+            Exception::Validation | Exception::Serialization => "ValidationError".to_owned(),
+            // Of DynamoDB's codes, this one means that the member had no effect and may be repeated.
+            Exception::ServiceUnavailable => "ThrottlingError".to_owned(),
+            other => format!("{other:?}"),
+        }
+    }
+
+    /// A `BatchStatementError` or a `CancellationReason`.
+    pub(crate) fn to_member_error(&self) -> ObjectWriter {
+        let mut object = ObjectWriter::new();
+        object.string("Code", &self.code());
+        object.string("Message", &self.message);
+        if let Some(("Item", item)) = &self.member {
+            object.member("Item").extend_from_slice(item);
+        }
+        object
+    }
+
     pub(crate) fn response(&self) -> Response {
         let mut body = ObjectWriter::new();
         body.string("__type", &self.exception.type_name());
-        // DynamoDB capitalizes the member for these two.
-        let is_capital =
-            matches!(self.exception, Exception::Serialization | Exception::AccessDenied);
+        // DynamoDB capitalizes the member for these.
+        let is_capital = matches!(
+            self.exception,
+            Exception::Serialization
+                | Exception::AccessDenied
+                | Exception::TransactionCanceled
+                | Exception::TransactionInProgress
+                | Exception::IdempotentParameterMismatch
+        );
         body.string(if is_capital { "Message" } else { "message" }, &self.message);
         if let Some((name, json)) = &self.member {
             body.member(name).extend_from_slice(json);

@@ -40,6 +40,6 @@ mod partiql;
 #[cfg(test)]
 mod tests;
 
-pub use call::{Call, Completion, Options, Step, Task};
+pub use call::{Call, Completion, Options, Placement, Step, Task};
 pub use json::{value_from_json, value_to_json};
 pub use native::{NativeReply, NativeRequest};

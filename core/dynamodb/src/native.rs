@@ -2,10 +2,12 @@
 
 use forebay_core::admission::{Cause, Units};
 use forebay_core::item::ItemRef;
+use forebay_core::message::transact::{self, TransactReply};
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedPageReply, BUDGET_VERSION_OFFSET, ErrorCode, IndexUnits, Kind,
     Message, PageBudget, asking_version, split_consumed,
 };
+use forebay_core::transaction::{CONFLICT, Response};
 use rkyv::api::high::{HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Failure;
@@ -123,44 +125,69 @@ impl NativeReply {
     }
 
     pub(crate) fn exception(&self, table_arn: impl FnOnce() -> String) -> Error {
-        let Some((reply, code)) = self.error_reply().zip(self.error_code()) else {
-            return unreadable();
-        };
-        let message = reply.message.get();
-        let exception = match code {
-            ErrorCode::UnknownTable => return Error::not_found(),
-            ErrorCode::ConditionFailed => {
-                return condition_failed(reply.item.as_ref().map(|item| item.get()));
-            }
-            ErrorCode::ItemTooLarge => {
-                return Error::validation(
-                    "Item size to update has exceeded the maximum allowed size",
-                );
-            }
-            ErrorCode::Overloaded if let Some(reason) = Cause::named_in(message) => {
-                return throttled(reason, &table_arn());
-            }
-            ErrorCode::InvalidRequest
-            | ErrorCode::InvalidKey
-            | ErrorCode::InvalidItem
-            | ErrorCode::InvalidExpression => Exception::Validation,
-            ErrorCode::AccessDenied => Exception::AccessDenied,
-            ErrorCode::TableExists | ErrorCode::TableNotActive => Exception::ResourceInUse,
-            ErrorCode::WrongPartition
-            | ErrorCode::NotLeader
-            | ErrorCode::TooStale
-            | ErrorCode::Overloaded
-            | ErrorCode::DiskFull
-            | ErrorCode::ShuttingDown => Exception::ServiceUnavailable,
-            ErrorCode::LeadershipLost
-            | ErrorCode::ShardFailed
-            | ErrorCode::Damaged
-            | ErrorCode::MalformedMessage
-            | ErrorCode::UnsupportedVersion
-            | ErrorCode::UnknownKind => Exception::InternalServerError,
-        };
-        Error::new(exception, capitalized(message))
+        let item = self.error_reply().and_then(|reply| reply.item.as_ref());
+        exception(&self.failure(), item.map(|item| item.get()), table_arn)
     }
+
+    /// The response to a step of a transaction.
+    pub(crate) fn read_step(&self) -> Response {
+        let is_step =
+            self.kind == TransactReply::KIND as u16 && self.version == TransactReply::VERSION;
+        let reply = is_step.then(|| rkyv::from_bytes::<TransactReply, Failure>(&self.payload).ok());
+        reply.flatten().ok_or_else(|| self.failure())
+    }
+
+    /// The error in a reply that is not the expected one.
+    fn failure(&self) -> transact::Failure {
+        match self.error_reply() {
+            Some(reply) => transact::Failure {
+                code: reply.code.to_native(),
+                message: reply.message.get().to_owned(),
+                retry_after_micros: reply.retry_after_micros.to_native(),
+            },
+            None => transact::Failure::new(ErrorCode::MalformedMessage, unreadable().message),
+        }
+    }
+}
+
+/// The exception for a native error. `item` is the current item after a failed condition.
+pub(crate) fn exception(
+    failure: &transact::Failure,
+    item: Option<&[u8]>,
+    table_arn: impl FnOnce() -> String,
+) -> Error {
+    let Some(code) = ErrorCode::from_wire(failure.code) else { return unreadable() };
+    let message = failure.message.as_str();
+    let exception = match code {
+        ErrorCode::UnknownTable => return Error::not_found(),
+        ErrorCode::ConditionFailed => return condition_failed(item),
+        ErrorCode::ItemTooLarge => {
+            return Error::validation("Item size to update has exceeded the maximum allowed size");
+        }
+        ErrorCode::Overloaded if message == CONFLICT => return conflict(),
+        ErrorCode::Overloaded if let Some(reason) = Cause::named_in(message) => {
+            return throttled(reason, &table_arn());
+        }
+        ErrorCode::InvalidRequest
+        | ErrorCode::InvalidKey
+        | ErrorCode::InvalidItem
+        | ErrorCode::InvalidExpression => Exception::Validation,
+        ErrorCode::AccessDenied => Exception::AccessDenied,
+        ErrorCode::TableExists | ErrorCode::TableNotActive => Exception::ResourceInUse,
+        ErrorCode::WrongPartition
+        | ErrorCode::NotLeader
+        | ErrorCode::TooStale
+        | ErrorCode::Overloaded
+        | ErrorCode::DiskFull
+        | ErrorCode::ShuttingDown => Exception::ServiceUnavailable,
+        ErrorCode::LeadershipLost
+        | ErrorCode::ShardFailed
+        | ErrorCode::Damaged
+        | ErrorCode::MalformedMessage
+        | ErrorCode::UnsupportedVersion
+        | ErrorCode::UnknownKind => Exception::InternalServerError,
+    };
+    Error::new(exception, capitalized(message))
 }
 
 pub(crate) fn access<T>(archive: &[u8]) -> Result<&T>
@@ -179,7 +206,11 @@ pub(crate) fn unreadable() -> Error {
     Error::new(Exception::InternalServerError, "The router cannot read a storage node's reply")
 }
 
-fn condition_failed(current: Option<&[u8]>) -> Error {
+pub(crate) fn conflict() -> Error {
+    Error::new(Exception::TransactionConflict, "Transaction is ongoing for the item")
+}
+
+pub(crate) fn condition_failed(current: Option<&[u8]>) -> Error {
     let mut error = Error::new(Exception::ConditionalCheckFailed, "The conditional request failed");
     match current.map(item) {
         None => {}

@@ -84,5 +84,9 @@ fn bind(config: &DynamoDbConfig) -> Result<TcpListener, RingError> {
 }
 
 pub(super) fn unix_seconds() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())
+    unix_micros() / 1_000_000
+}
+
+pub(super) fn unix_micros() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
 }

@@ -428,6 +428,7 @@ impl Router {
         let has_room = match request.caller.origin {
             Origin::Native => self.clients.has_room(payload.len()),
             Origin::Http => self.http.has_room(payload.len()),
+            Origin::Detached => true,
         };
         if reads && !has_room {
             let words = "the router's memory for unsent responses is full, because clients are not reading them";
@@ -452,6 +453,7 @@ impl Router {
                 self.clients.reply_by(conn, |out| append(out, kind, version, correlation, payload))
             }
             Origin::Http => self.http.complete_with(caller, kind, version, payload),
+            Origin::Detached => {}
         }
         if kind != Kind::ErrorReply as u16 {
             self.by_table.count(caller.table, caller.kind, Outcome::Succeeded);

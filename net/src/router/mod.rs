@@ -180,15 +180,15 @@ impl Router {
     }
 
     /// Configures the DynamoDB API, which is served on the thread's second listener.
-    fn serve_dynamodb(&mut self, config: &DynamoDbConfig, unix_seconds: fn() -> u64) {
+    fn serve_dynamodb(&mut self, config: &DynamoDbConfig) {
         self.http.options = forebay_dynamodb::Options {
             enforce_capacity: config.enforce_capacity,
             consistent_indexes: config.is_dev,
         };
-        self.http.unix_seconds = Some(unix_seconds);
+        self.http.unix_micros = Some(api::unix_micros);
         match config.is_dev {
             true => self.upstreams.extra_silence_nanos = DEV_EXTRA_SILENCE_NANOS,
-            false => self.http.access = Some(Access::new(unix_seconds)),
+            false => self.http.access = Some(Access::new(api::unix_seconds)),
         }
     }
 

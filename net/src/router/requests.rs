@@ -32,6 +32,8 @@ pub(super) enum Origin {
     Native,
     /// To the call on an HTTP connection; the correlation id is the index of its task.
     Http,
+    /// Nowhere: an HTTP call has left the request behind.
+    Detached,
 }
 
 /// The sender and kind of a request.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use super::api::{self, ApiPort, ApiShare};
+use super::api::{ApiPort, ApiShare};
 use super::discovery::MemdsList;
 use super::{DynamoDbConfig, Router, RouterContext, RouterMetrics, RouterRole};
 use crate::frame;
@@ -164,7 +164,7 @@ impl RouterConfig {
                 let mut machine = Router::new(RouterContext { ports, ..context });
                 machine.memds_list = memds;
                 if let Some(config) = &dynamodb {
-                    machine.serve_dynamodb(config, api::unix_seconds);
+                    machine.serve_dynamodb(config);
                 }
                 WithTls { machine, role_tls }
             }),

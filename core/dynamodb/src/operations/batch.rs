@@ -64,6 +64,8 @@ impl Tally {
             | Exception::ResourceNotFound => {
                 self.rejection.get_or_insert(error);
             }
+            // A locked item stays unprocessed, even if it is the only one: batches lack this exception.
+            Exception::TransactionConflict => {}
             Exception::InternalServerError => self.fatal = Some(error),
             _ => _ = self.fatal.get_or_insert(error),
         }

@@ -181,7 +181,7 @@ impl Outcome {
         }
         match self {
             Outcome::Rejected(error) | Outcome::Failed { error, .. } => {
-                response.object("Error", statement_error(error));
+                response.object("Error", error.to_member_error());
             }
             Outcome::Succeeded { row: Some(row), .. } => {
                 response.member("Item").extend_from_slice(row);
@@ -190,23 +190,6 @@ impl Outcome {
         }
         response.finish()
     }
-}
-
-/// A `BatchStatementError`.
-fn statement_error(error: &Error) -> ObjectWriter {
-    let code = match error.exception {
-        Exception::Validation | Exception::Serialization => "ValidationError".to_owned(),
-        // Of DynamoDB's codes, this one means that the statement had no effect and may be repeated.
-        Exception::ServiceUnavailable => "ThrottlingError".to_owned(),
-        other => format!("{other:?}"),
-    };
-    let mut object = ObjectWriter::new();
-    object.string("Code", &code);
-    object.string("Message", &error.message);
-    if let Some(("Item", item)) = &error.member {
-        object.member("Item").extend_from_slice(item);
-    }
-    object
 }
 
 fn needs_key() -> Error {

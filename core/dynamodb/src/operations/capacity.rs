@@ -113,6 +113,29 @@ impl Report {
         }
     }
 
+    /// The list that a transaction returns. It repeats each number under the name `kind`.
+    pub(super) fn write_for_transaction(
+        self,
+        body: &mut ObjectWriter,
+        table_names: &[String],
+        units: &[Units],
+        kind: &str,
+    ) {
+        let entry = |(name, units): (&String, &Units)| {
+            let capacity = json!({ "CapacityUnits": units.as_f64(), kind: units.as_f64() });
+            let mut entry = capacity.clone();
+            entry["TableName"] = json!(name);
+            if self == Report::Indexes {
+                entry["Table"] = capacity;
+            }
+            entry
+        };
+        if self.is_wanted() {
+            let entries = table_names.iter().zip(units).map(entry);
+            body.literal("ConsumedCapacity", serde_json::Value::from_iter(entries));
+        }
+    }
+
     fn entry(self, table_name: &str, Consumed { table, indexes }: &Consumed) -> ObjectWriter {
         let total: Units = indexes.iter().flat_map(BTreeMap::values).chain([table]).copied().sum();
         let mut entry = ObjectWriter::new();

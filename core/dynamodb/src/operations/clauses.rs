@@ -71,16 +71,30 @@ pub(super) struct Clauses {
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn read(params: &mut Params<'a>, clauses: &[Clause]) -> Result<Source<'a>> {
+    /// For the members of a transaction, which have no legacy parameters.
+    pub(super) fn read_expressions(
+        params: &mut Params<'a>,
+        clauses: &[Clause],
+    ) -> Result<Source<'a>> {
         let mut source =
             Source { names: params.map("ExpressionAttributeNames")?, ..Source::default() };
         if clauses != [Clause::Projection] {
             source.values = params.map("ExpressionAttributeValues")?;
+        }
+        for &clause in clauses {
+            let (expression, _) = clause.parameters();
+            source.expressions.extend(params.text(expression)?.map(|text| (clause, text)));
+        }
+        Ok(source)
+    }
+
+    pub(super) fn read(params: &mut Params<'a>, clauses: &[Clause]) -> Result<Source<'a>> {
+        let mut source = Source::read_expressions(params, clauses)?;
+        if clauses != [Clause::Projection] {
             source.joiner = params.choice("ConditionalOperator", &["AND", "OR"])?;
         }
         for &clause in clauses {
-            let (expression, parameter) = clause.parameters();
-            source.expressions.extend(params.text(expression)?.map(|text| (clause, text)));
+            let (_, parameter) = clause.parameters();
             let legacy = match clause {
                 Clause::Key => legacy::read_tests(params, parameter)?.map(Legacy::Key),
                 Clause::Update => legacy::read_actions(params)?.map(Legacy::Update),

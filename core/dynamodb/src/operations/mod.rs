@@ -32,6 +32,7 @@ mod table_description;
 mod table_reader;
 mod tags;
 mod time_to_live;
+mod transaction;
 mod update_table;
 mod write_request;
 
@@ -39,10 +40,12 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use forebay_core::ids::TableId;
+use forebay_core::message::transact::Address;
 use forebay_core::table::{IndexKey, TableRecord};
+use forebay_core::time::Nanos;
 
 use crate::auth::Right;
-use crate::call::Options;
+use crate::call::{Options, Placement};
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
 use crate::native::{NativeReply, NativeRequest};
@@ -58,6 +61,8 @@ pub(crate) struct Context {
     pub(crate) host: String,
     /// When the request arrived, in microseconds since 1970.
     pub(crate) now_micros: u64,
+    /// The monotonic clock at the latest completion.
+    pub(crate) monotonic: Nanos,
     /// The records of [`Operation::table_names`], in that order.
     pub(crate) tables: Vec<Arc<TableRecord>>,
     /// The table of [`Operation::index_table_name`], if it was found.
@@ -79,6 +84,8 @@ pub(crate) enum Next {
     Send(Vec<NativeRequest>),
     /// [`Operation::table_names`] has changed: look them up, uncached, and call [`Operation::start`] again.
     Resolve,
+    /// Call [`Operation::located`] for these keys.
+    Locate(Vec<Address>),
     /// Replies are outstanding.
     Wait,
     /// Call [`Operation::start`] again after a pause. An operation on an index gets fresh records first.
@@ -126,6 +133,12 @@ pub(crate) trait Operation: Debug + Send {
         listed
     }
 
+    /// The tables with their rights, given the operation's [right](Operation::right).
+    fn needed_rights(&self, right: Right) -> Vec<(Right, &String)> {
+        let own = self.resources().iter().map(|table| (right, table));
+        own.chain(self.copied_table().map(|table| (Right::Read, table))).collect()
+    }
+
     /// Fails, or goes on without the table at this index of [`Operation::table_names`] and removes it there.
     fn lookup_failed(&mut self, _index: usize, error: Error) -> Result<()> {
         Err(error)
@@ -137,6 +150,21 @@ pub(crate) trait Operation: Debug + Send {
     /// Takes the reply to the request with this index in the last [`Next::Send`]. It may return
     /// [`Exception::ResourceNotFound`] only if nothing was written, because the call may then start again.
     fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next>;
+
+    /// Takes the result of a [`Next::Locate`].
+    fn located(&mut self, _context: &Context, _placement: Placement) -> Result<Next> {
+        unreachable!("only transactions locate their keys")
+    }
+
+    /// See [`Call::must_finish`](crate::Call::must_finish).
+    fn must_finish(&self) -> bool {
+        false
+    }
+
+    /// See [`Call::take_afterwards`](crate::Call::take_afterwards).
+    fn take_afterwards(&mut self) -> Vec<NativeRequest> {
+        Vec::new()
+    }
 }
 
 type Parsed = Result<Box<dyn Operation>>;
@@ -167,6 +195,9 @@ pub(crate) fn parse(target: &str, body: &[u8]) -> Result<(Box<dyn Operation>, Op
             "BatchWriteItem" => (batch_write::parse, Some(Right::Write)),
             "ExecuteStatement" => (execute_statement::parse, Some(Right::Write)),
             "BatchExecuteStatement" => (batch_statements::parse, Some(Right::Write)),
+            "TransactGetItems" => (transaction::get_items, Some(Right::Read)),
+            "TransactWriteItems" => (transaction::write_items, Some(Right::Write)),
+            "ExecuteTransaction" => (transaction::execute, Some(Right::Write)),
             "CreateTable" => (create_table::parse, Some(Right::Admin)),
             "UpdateTable" => (update_table::parse, Some(Right::Admin)),
             "DescribeTable" => (table::describe, Some(Right::Describe)),

@@ -3,6 +3,7 @@
 use forebay_core::calendar::utc;
 use forebay_core::derived;
 use forebay_core::limits::{TABLE_NAME_BYTES_MAX, TABLE_NAME_BYTES_MIN};
+use forebay_core::transaction::HOME_TABLE;
 
 use super::Context;
 use crate::error::{Error, Result};
@@ -51,9 +52,7 @@ pub(super) fn backup_arn(
 ) -> Result<Option<(String, String)>> {
     let Some(arn) = params.sized_text(parameter, 37..=1024)? else { return Ok(None) };
     match name_in_arn(&arn).and_then(|path| path.split_once("/backup/")) {
-        Some((table, id))
-            if is_well_formed(table) && is_well_formed(id) && derived::kind_of(table).is_none() =>
-        {
+        Some((table, id)) if is_well_formed(table) && is_well_formed(id) && !is_internal(table) => {
             Ok(Some((table.to_owned(), id.to_owned())))
         }
         _ => params
@@ -99,8 +98,16 @@ fn check_name(params: &Params<'_>, parameter: &str, name: &str) {
             "not name an internal table of an index or stream",
         );
     }
+    if name == HOME_TABLE {
+        params.violation(parameter, Some(&name), "not name the internal table of transactions");
+    }
     let length = name.encode_utf16().count();
     params.check_length(parameter, &name, length, TABLE_NAME_BYTES_MIN..=TABLE_NAME_BYTES_MAX);
+}
+
+/// Whether the API hides the table with this name.
+pub(super) fn is_internal(name: &str) -> bool {
+    name == HOME_TABLE || derived::kind_of(name).is_some()
 }
 
 fn is_well_formed(name: &str) -> bool {

@@ -85,7 +85,6 @@ pub(super) enum ItemAction {
     /// The condition check of a transaction.
     Check {
         key: Vec<u8>,
-        #[expect(dead_code, reason = "only ExecuteTransaction evaluates it")]
         condition: Condition,
     },
 }
@@ -95,9 +94,21 @@ impl Prepared {
         &self.statement.table
     }
 
-    /// SELECT reads. EXISTS is part of a write transaction.
+    pub(super) fn is_select(&self) -> bool {
+        matches!(self.statement.verb, Verb::Select { .. })
+    }
+
+    /// Whether it is EXISTS, the condition check of a write transaction.
+    pub(super) fn is_check(&self) -> bool {
+        matches!(self.statement.verb, Verb::Exists)
+    }
+
+    pub(super) fn invalid_check() -> Error {
+        Error::validation("EXISTS() must contain a single item read with additional condition")
+    }
+
     pub(super) fn right(&self) -> Right {
-        if matches!(self.statement.verb, Verb::Select { .. }) { Right::Read } else { Right::Write }
+        if self.is_select() || self.is_check() { Right::Read } else { Right::Write }
     }
 
     /// None for a SELECT or EXISTS that does not name one item of the table by its key.
@@ -119,11 +130,7 @@ impl Prepared {
             }
             (Verb::Exists, Some((key, rest))) => {
                 key_of_key(table, &key)?;
-                let rest = rest.ok_or_else(|| {
-                    Error::validation(
-                        "EXISTS() must contain a single item read with additional condition",
-                    )
-                })?;
+                let rest = rest.ok_or_else(Prepared::invalid_check)?;
                 let condition = partiql::compile(exists().and(rest))?;
                 return Ok(Some(ItemAction::Check { key, condition }));
             }

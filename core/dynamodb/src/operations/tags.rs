@@ -1,11 +1,10 @@
 //! TagResource, UntagResource and ListTagsOfResource.
 
-use forebay_core::derived;
 use forebay_core::table::{TableSettings, validate_table_name};
 use serde_json::{Value, json};
 
 use super::Parsed;
-use super::names::name_in_arn;
+use super::names::{is_internal, name_in_arn};
 use super::table::Describe;
 use super::table_description::Table;
 use super::update_table::{Change, modify};
@@ -43,8 +42,8 @@ fn finish_with_arn(params: &mut Params<'_>) -> Result<String> {
     let arn =
         params.require("ResourceArn").sized_text("ResourceArn", 1..=1283)?.unwrap_or_default();
     params.finish()?;
-    let name = name_in_arn(&arn)
-        .filter(|name| validate_table_name(name).is_ok() && derived::kind_of(name).is_none());
+    let name =
+        name_in_arn(&arn).filter(|name| validate_table_name(name).is_ok() && !is_internal(name));
     let invalid = || {
         Error::validation(format!("Invalid TableArn: Invalid ResourceArn provided as input {arn}"))
     };

@@ -151,6 +151,14 @@ impl Connection {
         }
     }
 
+    /// The call of a closed connection, if it must go on.
+    pub(super) fn into_unfinished_call(self) -> Option<Box<Call>> {
+        match self.state {
+            State::Calling { call, .. } if call.must_finish() => Some(call),
+            _ => None,
+        }
+    }
+
     pub(super) fn respond(
         &mut self,
         response: Response,

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Events only buffer; [`Router::serve_http`] does the work once a turn. A task may complete inside `submit`, so
-//! completions pass through a queue.
+//! completions pass through a queue. A transaction goes on after its client has disconnected, so that its locks do not
+//! wait for recovery.
 
 pub(super) mod access;
 pub(super) mod connection;
@@ -15,9 +16,12 @@ pub(super) mod connection;
 use std::collections::VecDeque;
 
 use forebay_core::message::Kind;
+use forebay_core::message::transact::Address;
 use forebay_core::time::Nanos;
 use forebay_dynamodb::http::{Framing, Method, Request, Response};
-use forebay_dynamodb::{Call, Completion, NativeReply, Options, Step, Task};
+use forebay_dynamodb::{
+    Call, Completion, NativeReply, NativeRequest, Options, Placement, Step, Task,
+};
 
 use super::Router;
 use super::requests::{Caller, Origin};
@@ -40,9 +44,11 @@ pub(super) struct Http {
     /// None in `dev`, which accepts any credentials.
     pub(super) access: Option<Access>,
     /// The wall clock. None while the API is not served.
-    pub(super) unix_seconds: Option<fn() -> u64>,
+    pub(super) unix_micros: Option<fn() -> u64>,
     /// By slot.
     connections: Vec<Option<Box<Connection>>>,
+    /// Transactions whose connections have closed, each with the bytes that are counted for it.
+    orphans: Vec<(ConnId, Box<Call>, usize)>,
     /// Connections to poll in this turn.
     ready: Vec<ConnId>,
     /// Each with its task's index.
@@ -99,8 +105,29 @@ impl Http {
     }
 
     pub(super) fn closed(&mut self, conn: ConnId) {
-        let connection = self.connections[conn.slot as usize].take();
-        self.held_bytes -= connection.map_or(0, |connection| connection.counted_bytes);
+        let Some(connection) = self.connections[conn.slot as usize].take() else { return };
+        let counted_bytes = connection.counted_bytes;
+        match connection.into_unfinished_call() {
+            Some(call) => self.orphans.push((conn, call, counted_bytes)),
+            None => self.held_bytes -= counted_bytes,
+        }
+    }
+
+    /// The call that the connection has begun, and how its response is sent.
+    fn call(&mut self, conn: ConnId) -> Option<(&mut Call, Framing)> {
+        match self.orphans.iter().position(|(id, ..)| *id == conn) {
+            Some(at) => Some((&mut *self.orphans[at].1, Framing::default())),
+            None => self.get(conn)?.call(),
+        }
+    }
+
+    fn end_orphan(&mut self, conn: ConnId) {
+        let ended = self.orphans.extract_if(.., |(id, ..)| *id == conn);
+        self.held_bytes -= ended.map(|(.., counted_bytes)| counted_bytes).sum::<usize>();
+    }
+
+    fn unix_micros(&self) -> u64 {
+        self.unix_micros.map_or(0, |clock| clock())
     }
 
     pub(super) fn has_room(&self, bytes: usize) -> bool {
@@ -109,7 +136,7 @@ impl Http {
 
     /// Whether a response is being made or sent.
     pub(super) fn is_busy(&self) -> bool {
-        self.connections.iter().flatten().any(|connection| connection.is_busy())
+        !self.orphans.is_empty() || self.connections.iter().flatten().any(|it| it.is_busy())
     }
 
     pub(super) fn complete(&mut self, caller: &Caller, completion: Completion) {
@@ -164,16 +191,18 @@ impl Router {
             }
         }
         while let Some((conn, index, completion)) = self.http.completions.pop_front() {
-            let Some((call, framing)) = self.http.get(conn).and_then(Connection::call) else {
-                continue;
-            };
+            let Some((call, framing)) = self.http.call(conn) else { continue };
+            call.set_clock(now);
             let step = call.complete(index, completion);
+            for request in call.take_afterwards() {
+                self.send(Origin::Detached, conn, 0, &request);
+            }
             self.take_step(conn, step, framing, fx);
         }
     }
 
     fn http_request(&mut self, conn: ConnId, mut request: Request, fx: &mut Effects) {
-        request.unix_seconds = self.http.unix_seconds.map_or(0, |clock| clock());
+        request.unix_seconds = self.http.unix_micros() / 1_000_000;
         let (mut framing, body_bytes) = (request.framing, request.body.len());
         framing.keep_alive &= self.stop_by.is_none();
         let call = match request.method {
@@ -210,31 +239,42 @@ impl Router {
             Step::Submit(tasks) => tasks,
         };
         for (index, task) in tasks.into_iter().enumerate() {
-            let (origin, correlation, asked_at) = (Origin::Http, index as u64, self.now);
-            let caller = |kind, version, table| Caller {
-                origin,
-                conn,
-                correlation,
-                kind,
-                version,
-                table,
-                asked_at,
-            };
             match task {
                 Task::Resolve { name, is_fresh } => {
-                    self.resolve(caller(Kind::Lookup, 1, 0), &name, is_fresh)
+                    let caller = self.caller(Origin::Http, conn, index);
+                    self.resolve(caller, &name, is_fresh);
                 }
-                Task::Send(request) => {
-                    self.context.metrics.asked(request.kind);
-                    let table = table_of(request.kind, request.version, &request.payload);
-                    self.submit(caller(request.kind, request.version, table), &request.payload);
-                }
+                Task::Send(request) => self.send(Origin::Http, conn, index, &request),
                 Task::Sleep(nanos) => self.http.sleeps.push((self.now + nanos, conn, index)),
+                Task::Locate(addresses) => {
+                    let located = Completion::Located(self.placement(&addresses));
+                    self.http.completions.push_back((conn, index, located));
+                }
             }
         }
     }
 
+    /// The caller of a lookup, for the task with this index.
+    fn caller(&self, origin: Origin, conn: ConnId, index: usize) -> Caller {
+        let (correlation, asked_at) = (index as u64, self.now);
+        Caller { origin, conn, correlation, kind: Kind::Lookup, version: 1, table: 0, asked_at }
+    }
+
+    fn send(&mut self, origin: Origin, conn: ConnId, index: usize, request: &NativeRequest) {
+        let NativeRequest { kind, version, ref payload } = *request;
+        self.context.metrics.asked(kind);
+        let table = table_of(kind, version, payload);
+        self.submit(Caller { kind, version, table, ..self.caller(origin, conn, index) }, payload);
+    }
+
+    fn placement(&mut self, addresses: &[Address]) -> Placement {
+        let group = |it: &Address| Some(self.routes.find(it.table, &it.key)?.record().group.0);
+        let partitions = addresses.iter().map(group).collect();
+        Placement { partitions, unix_micros: self.http.unix_micros(), random: self.random() }
+    }
+
     fn respond(&mut self, conn: ConnId, response: Response, framing: Framing, fx: &mut Effects) {
+        self.http.end_orphan(conn);
         let metrics = &self.context.metrics;
         metrics.dynamodb_responses.add(1);
         metrics.dynamodb_client_errors.add((400..500).contains(&response.status).into());

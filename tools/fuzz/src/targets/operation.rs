@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
+use forebay_core::message::transact::{ArchivedStep, ArchivedTransactRequest, ArchivedVerb};
 use forebay_core::message::{ArchivedPutRequest, ArchivedUpdateRequest, Kind};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus};
 use forebay_dynamodb::http::Request;
-use forebay_dynamodb::{Call, Completion, NativeRequest, Options, Step, Task};
+use forebay_dynamodb::{Call, Completion, NativeRequest, Options, Placement, Step, Task};
 use forebay_net::frame::Frame;
 
 /// A valid request of each operation that has parameters of its own. `KEY` stands for key attributes.
-const REQUESTS: [(&str, &str); 18] = [
+const REQUESTS: [(&str, &str); 21] = [
     (
         "PutItem",
         r#"{"TableName":"abc","Item":{KEY,"m":{"M":{"z":{"L":[{"NULL":true},{"BOOL":false}]},"a":{"B":"AA=="}}},"s":{"SS":["b","\u00e9"]},"n":{"NS":["2","-1e3"]},"b":{"BS":["AQ==",""]}}}"#,
@@ -75,6 +76,18 @@ const REQUESTS: [(&str, &str); 18] = [
         "DynamoDBStreams_20120810.GetRecords",
         r#"{"ShardIterator":"eyJ0YWJsZSI6ImFiYyIsInRhYmxlX2lkcyI6WzEsMV0sInZpZXciOiJLZXlzT25seSIsInNoYXJkIjp7Im9wZW5lZF9taWNyb3MiOjEsImdyb3VwIjoxfSwiaXNzdWVkX21pY3JvcyI6MH0","Limit":1}"#,
     ),
+    (
+        "TransactWriteItems",
+        r#"{"TransactItems":[{"Update":{"TableName":"abc","Key":{KEY},"UpdateExpression":"ADD n :n","ExpressionAttributeValues":{":n":{"N":"1"}}}},{"ConditionCheck":{"TableName":"def","Key":{"p":{"S":"b"},"r":{"N":"2"}},"ConditionExpression":"attribute_exists(p)","ReturnValuesOnConditionCheckFailure":"ALL_OLD"}},{"Put":{"TableName":"abc","Item":{"p":{"S":"c"},"r":{"N":"3"}}}}],"ClientRequestToken":"t"}"#,
+    ),
+    (
+        "TransactGetItems",
+        r#"{"TransactItems":[{"Get":{"TableName":"abc","Key":{KEY},"ProjectionExpression":"a.b"}}],"ReturnConsumedCapacity":"INDEXES"}"#,
+    ),
+    (
+        "ExecuteTransaction",
+        r#"{"TransactStatements":[{"Statement":"UPDATE abc SET n = n + ? WHERE p = 'a' AND r = 1","Parameters":[{"N":"1"}]},{"Statement":"EXISTS(SELECT * FROM abc WHERE p = 'b' AND r = 1 AND n > 0)"}]}"#,
+    ),
 ];
 pub(super) const KEY: &str = r#""p":{"S":"a"},"r":{"N":"1"}"#;
 
@@ -108,6 +121,11 @@ pub(super) fn translate(operation: &str, body: &[u8]) -> bool {
             for (index, task) in tasks.iter().enumerate() {
                 match task {
                     Task::Send(request) => check(request),
+                    Task::Locate(keys) => {
+                        let partitions = vec![None; keys.len()];
+                        let placement = Placement { partitions, unix_micros: 1, random: 1 };
+                        step = call.complete(index, Completion::Located(placement));
+                    }
                     _ => step = call.complete(index, Completion::Table(Arc::clone(&table))),
                 }
             }
@@ -140,6 +158,17 @@ fn check(request: &NativeRequest) {
             let update = frame.message::<ArchivedUpdateRequest<'_>>().expect("an archive");
             ItemRef::validate_new(&update.key).expect("a canonical key");
             update.update.check(&["p", "r"]).expect("a valid update");
+        }
+        Kind::Transact => {
+            let request = frame.message::<ArchivedTransactRequest>().expect("an archive");
+            let ArchivedStep::Decide(decide) = &request.step else { return };
+            for action in decide.actions.iter().map(|numbered| &numbered.1) {
+                ItemRef::validate_new(&action.item).expect("a canonical item or key");
+                action.condition.iter().for_each(|it| it.check().expect("a valid condition"));
+                if let ArchivedVerb::Update(update) = &action.verb {
+                    update.check(&["p", "r"]).expect("a valid update");
+                }
+            }
         }
         _ => {}
     }

@@ -1,0 +1,327 @@
+//! TransactWriteItems, TransactGetItems and ExecuteTransaction: the driver of core's [`Coordinator`] and [`Reader`].
+//!
+//! ```text
+//!   check the members ─► find the home table ─► locate the keys ─► rounds ─► collection metrics ─► respond
+//!                        (writes to several tables)                (writes)
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `parse` | the three requests |
+//! | `member` | one action or read: its checks and its native form |
+//! | `home` | creates the home table |
+//! | `round` | sends a round's steps and collects their responses |
+//! | `cancellation` | `TransactionCanceledException` |
+
+mod cancellation;
+mod home;
+mod member;
+mod parse;
+mod round;
+
+use forebay_core::admission::Units;
+use forebay_core::message::transact::{Address, Cost, Failure, Reason};
+use forebay_core::time::Nanos;
+use forebay_core::transaction::{
+    self, Coordinator, Located, Outcome, ReadOutcome, Reader, Request, Response,
+};
+
+use super::capacity::Report;
+use super::collection_metrics::CollectionMetrics;
+use super::statement::Prepared;
+use super::{Context, Next, Operation};
+use crate::auth::Right;
+use crate::call::Placement;
+use crate::error::{Error, Exception, Result};
+use crate::json::ObjectWriter;
+use crate::native::{self, NativeReply, NativeRequest};
+use home::Home;
+use member::{Member, Size};
+pub(super) use parse::{execute, get_items, write_items};
+use round::Round;
+
+/// After this long, a coordinator repeats no step.
+const TIMEOUT_MICROS: u64 = 10_000_000;
+
+#[derive(Debug)]
+enum Machine {
+    /// With the time at which it began.
+    Write(Box<Coordinator>, Nanos),
+    Read(Reader),
+}
+
+#[derive(Debug)]
+struct Transaction {
+    /// The members' tables, each once, and then the home table if the transaction needs it.
+    table_names: Vec<String>,
+    /// For each member: its table's place in `table_names`, and the right that it needs.
+    targets: Vec<(usize, Right)>,
+    is_write: bool,
+    /// Of an ExecuteTransaction. They become members once the tables' schemas are known.
+    statements: Vec<Prepared>,
+    members: Vec<Member>,
+    addresses: Vec<Address>,
+    token: Option<String>,
+    report: Report,
+    metrics: CollectionMetrics,
+    home: Option<Home>,
+    machine: Option<Machine>,
+    round: Round,
+    afterwards: Vec<NativeRequest>,
+    /// The response so far.
+    body: ObjectWriter,
+}
+
+impl Operation for Transaction {
+    fn table_names(&self) -> &[String] {
+        &self.table_names
+    }
+
+    fn needed_rights(&self, _: Right) -> Vec<(Right, &String)> {
+        self.targets.iter().map(|(table, right)| (*right, &self.table_names[*table])).collect()
+    }
+
+    fn lookup_failed(&mut self, index: usize, error: Error) -> Result<()> {
+        match error.exception {
+            Exception::ResourceNotFound if index == self.table_count() => Ok(()),
+            Exception::ResourceNotFound if !self.statements.is_empty() => {
+                let reason = |(table, _): &(usize, _)| (*table == index).then(|| error.clone());
+                Err(cancellation::error(self.targets.iter().map(reason).collect()))
+            }
+            _ => Err(error),
+        }
+    }
+
+    fn start(&mut self, context: &Context) -> Result<Next> {
+        if let Some(next) = self.round.resume() {
+            return Ok(next);
+        }
+        self.check(context)?;
+        let record = context.tables.get(self.table_count());
+        if let Some(home) = &mut self.home
+            && let Some(next) = home.prepare(record.map(AsRef::as_ref))?
+        {
+            return Ok(next);
+        }
+        Ok(Next::Locate(self.addresses.clone()))
+    }
+
+    fn located(&mut self, context: &Context, placement: Placement) -> Result<Next> {
+        let Placement { partitions, unix_micros, random } = placement;
+        let invalid = |failure: Failure| Error::validation(failure.message);
+        if !self.is_write {
+            let gets = self.locate(&partitions, Member::to_get);
+            let (reader, next) = Reader::new(gets).map_err(invalid)?;
+            self.machine = Some(Machine::Read(reader));
+            return self.follow(context, next, Transaction::read);
+        }
+        let request = Request {
+            actions: self.locate(&partitions, Member::to_action),
+            token: self.token.as_deref(),
+            home_table: context.tables.get(self.table_count()).map(|home| home.id.0),
+            now_micros: unix_micros,
+            random,
+            timeout_micros: TIMEOUT_MICROS,
+        };
+        let (coordinator, next) = Coordinator::new(request).map_err(invalid)?;
+        self.machine = Some(Machine::Write(Box::new(coordinator), context.monotonic));
+        self.follow(context, next, Transaction::written)
+    }
+
+    fn reply(&mut self, context: &Context, index: usize, reply: &NativeReply) -> Result<Next> {
+        if self.metrics.is_measuring() {
+            self.metrics.reply(index, reply);
+            return Ok(self.measure(context));
+        }
+        if let (None, Some(home)) = (&self.machine, &mut self.home) {
+            return home.created(reply);
+        }
+        match self.round.reply(index, reply) {
+            Some(responses) => self.advance(context, responses),
+            None => Ok(Next::Wait),
+        }
+    }
+
+    fn must_finish(&self) -> bool {
+        matches!(self.machine, Some(Machine::Write(..)))
+    }
+
+    fn take_afterwards(&mut self) -> Vec<NativeRequest> {
+        std::mem::take(&mut self.afterwards)
+    }
+}
+
+impl Transaction {
+    /// Without the home table.
+    fn table_count(&self) -> usize {
+        self.table_names.len() - usize::from(self.home.is_some())
+    }
+
+    /// Checks the members against their tables' schemas, and encodes their keys.
+    fn check(&mut self, context: &Context) -> Result<()> {
+        let tables = || self.targets.iter().map(|(table, _)| &*context.tables[*table]);
+        if !self.statements.is_empty() {
+            let mut size = Size::default();
+            let member = |(position, (statement, table))| {
+                let member = Member::of_statement(statement, table);
+                size.count(member.map_err(|error| parse::in_statement(position, &error))?)
+            };
+            let statements = self.statements.iter().zip(tables()).enumerate();
+            self.members = statements.map(member).collect::<Result<_>>()?;
+        }
+        let address = |(member, table): (&Member, _)| member.address(context, table);
+        self.addresses =
+            cancellation::unless_invalid(self.members.iter().zip(tables()).map(address))?;
+        Ok(())
+    }
+
+    /// Keys without a cached route count as one partition. If that is wrong, their steps fill the cache.
+    fn locate<T>(&self, partitions: &[Option<u64>], native: fn(&Member) -> T) -> Vec<Located<T>> {
+        let located = |((member, address), partition): ((_, &Address), &Option<u64>)| Located {
+            address: address.clone(),
+            partition: partition.unwrap_or(u64::MAX),
+            operation: native(member),
+        };
+        self.members.iter().zip(&self.addresses).zip(partitions).map(located).collect()
+    }
+
+    fn advance(&mut self, context: &Context, responses: Vec<Response>) -> Result<Next> {
+        match self.machine.as_mut().expect("it has sent the round") {
+            Machine::Read(reader) => {
+                let next = reader.advance(responses);
+                self.follow(context, next, Transaction::read)
+            }
+            Machine::Write(coordinator, began_at) => {
+                let elapsed_micros = context.monotonic.since(*began_at) / Nanos::PER_MICRO;
+                let next = coordinator.advance(responses, elapsed_micros);
+                self.follow(context, next, Transaction::written)
+            }
+        }
+    }
+
+    fn follow<T>(
+        &mut self,
+        context: &Context,
+        next: transaction::Next<T>,
+        finish: fn(&mut Transaction, &Context, T) -> Result<Next>,
+    ) -> Result<Next> {
+        match next {
+            transaction::Next::Round { pause_micros, requests } => {
+                Ok(self.round.begin(pause_micros, requests))
+            }
+            transaction::Next::Done { outcome, afterwards } => {
+                self.machine = None;
+                self.afterwards.extend(afterwards.iter().map(NativeRequest::new));
+                finish(self, context, outcome)
+            }
+        }
+    }
+
+    fn read(&mut self, context: &Context, outcome: ReadOutcome) -> Result<Next> {
+        let items = match outcome {
+            ReadOutcome::Items(items) => items,
+            ReadOutcome::Cancelled(reasons) => return Err(self.cancelled(reasons)),
+            ReadOutcome::Failed(failure) => return Err(self.failed(context, &failure)),
+        };
+        let response = |(member, (_, item)): (&Member, &(Cost, Option<Vec<u8>>))| {
+            member.item_response(item.as_deref().map(native::item).transpose()?)
+        };
+        let responses = self.members.iter().zip(&items).map(response);
+        let responses = responses.collect::<Result<Vec<_>>>()?;
+        self.body.list("Responses", responses, |mut json, out| out.append(&mut json));
+        self.report_units("ReadCapacityUnits", items.iter().map(|(cost, _)| units(cost)).collect());
+        Ok(self.measure(context))
+    }
+
+    fn written(&mut self, context: &Context, outcome: Outcome) -> Result<Next> {
+        let (exception, message) = match outcome {
+            Outcome::Committed { is_replay, costs } => {
+                return Ok(self.committed(context, is_replay, &costs));
+            }
+            Outcome::Cancelled(reasons) => return Err(self.cancelled(reasons)),
+            Outcome::Failed(failure) => return Err(self.failed(context, &failure)),
+            Outcome::InProgress => (
+                Exception::TransactionInProgress,
+                "Transaction from previous request is still in progress".to_owned(),
+            ),
+            Outcome::Mismatch => (
+                Exception::IdempotentParameterMismatch,
+                "Specified idempotent token was used with different request parameters within the \
+                 idempotency window"
+                    .to_owned(),
+            ),
+            Outcome::Unknown(Failure { message, .. }) => (
+                Exception::InternalServerError,
+                format!(
+                    "The transaction's outcome is unknown. Send it again with the same ClientRequestToken. \
+                     Cause: {message}"
+                ),
+            ),
+        };
+        Err(Error::new(exception, message))
+    }
+
+    fn committed(&mut self, context: &Context, is_replay: bool, costs: &[Cost]) -> Next {
+        if !self.statements.is_empty() {
+            self.body.literal("Responses", "[]");
+        }
+        if is_replay {
+            let units = self.members.iter().map(Member::replay_units).enumerate();
+            self.report_units("ReadCapacityUnits", units.collect());
+        } else {
+            self.report_units("WriteCapacityUnits", costs.iter().map(units).collect());
+        }
+        for (member, (table, _)) in self.members.iter().zip(&self.targets) {
+            if let Member::Write(write) = member {
+                self.metrics.add(context, *table, &write.attributes);
+            }
+        }
+        self.measure(context)
+    }
+
+    /// Adds up the members' units, given by position, for each table.
+    fn report_units(&mut self, kind: &str, units: Vec<(usize, Units)>) {
+        let mut sums = vec![Units::ZERO; self.table_count()];
+        for (position, units) in units {
+            self.targets.get(position).into_iter().for_each(|(table, _)| sums[*table] += units);
+        }
+        self.report.write_for_transaction(&mut self.body, &self.table_names, &sums, kind);
+    }
+
+    /// Responds, once the sizes of item collections are known.
+    fn measure(&mut self, context: &Context) -> Next {
+        self.metrics.next(context).unwrap_or_else(|| {
+            let mut body = std::mem::replace(&mut self.body, ObjectWriter::new());
+            self.metrics.write_all(&mut body, &self.table_names);
+            Next::Done(body.finish())
+        })
+    }
+
+    fn cancelled(&self, reasons: Vec<Option<Reason>>) -> Error {
+        let error = |(position, reason): (usize, Option<Reason>)| {
+            let error = cancellation::of_reason(reason?);
+            Some(match self.statements.get(position) {
+                Some(statement) => statement.failure(error),
+                None => error,
+            })
+        };
+        cancellation::error(reasons.into_iter().enumerate().map(error).collect())
+    }
+
+    fn failed(&self, context: &Context, failure: &Failure) -> Error {
+        let table =
+            context.tables.iter().position(|it| Some(it.id.0) == self.round.throttled_table);
+        let table_arn = || context.table_arn(&self.table_names[table.unwrap_or(0)]);
+        match native::exception(failure, None, table_arn) {
+            // A whole step has waited too long. The transactional operations lack this exception.
+            error if error.exception == Exception::TransactionConflict => {
+                Error { exception: Exception::ServiceUnavailable, ..error }
+            }
+            error => error,
+        }
+    }
+}
+
+fn units(cost: &Cost) -> (usize, Units) {
+    (cost.position.into(), Units { halves: cost.halves })
+}
