@@ -69,7 +69,7 @@ class GlobalIndexes(Case):
         self.fails("ValidationException", "empty string", table.put_item, Item={**item, "color": ""})
 
     def test_a_batch_with_an_invalid_index_key_writes_nothing(self):
-        table = self.indexed(index("by-color", ["color"]))
+        table = self.indexed(index("by-color", ["color", "weight"]))
         for color, words in [(1, "Type mismatch"), ("", "empty string"), ("x" * 2049, "Size limit exceeded")]:
             puts = [{"PutRequest": {"Item": {"pk": f"p{n}", "sk": n, "color": color if n == 9 else "red"}}} for n in range(10)]
             self.fails("ValidationException", words, table.meta.client.batch_write_item, RequestItems={table.name: puts})

@@ -76,7 +76,7 @@ def missed(text: str, message: str, request: str = "") -> Reason:
 def only_removes(difference: Difference) -> bool:
     """Whether the oracles have an item of only the key, which Forebay lacks, after an update that sets nothing."""
     body = difference.request.body
-    if difference.request.operation != "UpdateItem" or difference.aspect not in ("state", "Attributes"):
+    if difference.request.operation != "UpdateItem" or difference.aspect not in ("state", "Attributes", "ConsumedCapacity"):
         return False
     verbs = {action.get("Action") for action in (body.get("AttributeUpdates") or {}).values()}
     verbs |= set(re.findall(r"\b(SET|ADD|REMOVE|DELETE)\b", (body.get("UpdateExpression") or "").upper()))
@@ -231,6 +231,10 @@ REASONS = [
     Reason(
         "Forebay checks an update's condition before the types of its index keys; both faults reject the write",
         lambda it: it.request.operation == "UpdateItem" and it.ours == CONDITION_FAILED and re.search(INDEX_KEY_FAULTS, their_message(it)),
+    ),
+    Reason(
+        "Forebay checks the length of a put's index keys before its condition; both faults reject the write",
+        lambda it: it.theirs == CONDITION_FAILED and "Size limit exceeded for Index Key" in our_message(it),
     ),
     Reason("A write that changes nothing makes no stream record (developer guide)", changes_nothing),
     missed("a global index projects the requested attributes (API reference)", "Global secondary index .* does not project"),
