@@ -44,6 +44,11 @@ pub enum CatalogRequest {
         /// The index's name; None for all.
         index: Option<String>,
     },
+    /// Sets [`ChangeReply::count`] to 1 until the table's deletion is complete. Needs cluster version 11.
+    Exists {
+        /// Its id.
+        table: u64,
+    },
 }
 
 /// See [`ChangeRequest::Partition`].
@@ -111,7 +116,7 @@ pub struct ChangeReply {
     pub version: u64,
     /// Of a slice or a sweep: the key after which the next one starts; None at the partition's end.
     pub next: Option<Vec<u8>>,
-    /// The rows that an apply has dealt with, or that a sweep has deleted.
+    /// The rows that an apply has dealt with, or that a sweep has deleted. See also [`CatalogRequest::Exists`].
     pub count: u64,
 }
 

@@ -9,7 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{ClusterError, Runtime, timeout};
-use forebay_core::message::{ChangeReply, ChangeRequest, PartitionRequest};
+use forebay_core::message::transact::{Failure, TransactRequest};
+use forebay_core::message::{ChangeReply, ChangeRequest, ErrorCode, PartitionRequest};
+use forebay_core::transaction::Response;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -65,6 +67,12 @@ impl Client {
             .ok_or_else(|| ClusterError::Failed(format!("the shard at {shard} does not respond")))?
     }
 
+    pub(crate) async fn transact(&self, shard: SocketAddr, request: TransactRequest) -> Response {
+        let response = self.cluster.transact(shard, request);
+        let lost = || Failure::new(ErrorCode::LeadershipLost, "the shard does not respond");
+        timeout(&*self.runtime, REQUEST_TIMEOUT, response).await.ok_or_else(lost)?
+    }
+
     /// Returns the reply, and the partition as it is now.
     pub(crate) async fn ask(
         &self,
@@ -101,7 +109,7 @@ impl Client {
         found
     }
 
-    fn learn(&self, partition: Partition) -> Rc<Partition> {
+    pub(crate) fn learn(&self, partition: Partition) -> Rc<Partition> {
         let partition = Rc::new(partition);
         self.routes
             .borrow_mut()
@@ -109,7 +117,17 @@ impl Client {
         partition
     }
 
-    fn known(&self, table: u64, key: &[u8]) -> Option<Rc<Partition>> {
+    /// Forgets a route that has failed, unless a newer one has replaced it.
+    pub(crate) fn forget(&self, partition: &Rc<Partition>) {
+        if self
+            .known(partition.table, &partition.first)
+            .is_some_and(|it| Rc::ptr_eq(&it, partition))
+        {
+            self.routes.borrow_mut().remove(&(partition.table, partition.first.clone()));
+        }
+    }
+
+    pub(crate) fn known(&self, table: u64, key: &[u8]) -> Option<Rc<Partition>> {
         let routes = self.routes.borrow();
         let (_, found) = routes.range((table, Vec::new())..=(table, key.to_vec())).next_back()?;
         found.contains(key).then(|| Rc::clone(found))

@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 
 use forebay_archive::{ClusterError, LocalBoxFuture};
 use forebay_core::changes::{BaseConfig, QueueStatus};
+use forebay_core::message::transact::TransactRequest;
 use forebay_core::message::{ChangeReply, ChangeRequest, PartitionQueue};
 use forebay_core::table::from_json;
+use forebay_core::transaction::Response;
 
 /// A client of the cluster. Callers set deadlines by dropping the futures, and send many requests at once.
 pub trait Cluster {
@@ -24,6 +26,10 @@ pub trait Cluster {
         shard: SocketAddr,
         request: ChangeRequest,
     ) -> LocalBoxFuture<'_, Result<ChangeReply, ClusterError>>;
+
+    /// The same for a step of recovery, which may be repeated. An error keeps the shard's code.
+    fn transact(&self, shard: SocketAddr, request: TransactRequest)
+    -> LocalBoxFuture<'_, Response>;
 }
 
 /// A partition, as its leader has reported it.

@@ -1,5 +1,6 @@
 //! The *indexer*: keeps [derived tables](forebay_core::derived) in step with their base tables, and deletes what has
-//! expired. It is a client of the shards, and keeps nothing durable: it may die at any step, and two may run at once.
+//! expired. It also recovers abandoned transactions. It is a client of the shards, and keeps nothing durable: it may die
+//! at any step, and two may run at once.
 //!
 //! ```text
 //!   system group ─ features ─► Coordinator ─ Configure ─► partitions ─ records ─► Pump ─ Apply ─► derived tables
@@ -14,6 +15,7 @@
 //! | `rows` | the rows that a change or an item gives |
 //! | `pump` | on every node: delivers, backfills and sweeps the partitions that it leads |
 //! | `coordinator` | on the system leader's node: configures partitions, and reports progress |
+//! | `recovery` | on every node: commits or aborts the transactions that were abandoned in its partitions |
 //! | `verify` | compares an index with its table while both change |
 #![forbid(unsafe_code)]
 
@@ -21,9 +23,11 @@ mod client;
 mod cluster;
 mod coordinator;
 mod pump;
+mod recovery;
 mod rows;
 mod verify;
 
 pub use cluster::Cluster;
 pub use coordinator::{Coordinator, CoordinatorOptions, CoordinatorStats, IndexStats};
 pub use pump::{Pump, PumpOptions, PumpStats, TableStats};
+pub use recovery::{Recovery, RecoveryOptions, RecoveryStats};

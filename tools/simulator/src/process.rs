@@ -13,6 +13,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use forebay_archive::{ClusterError, LocalBoxFuture, Runtime, Scratch};
+use forebay_core::message::transact::{ArchivedTransactReply, TransactReply};
 use forebay_core::message::{
     ArchivedChangeReply, ArchivedErrorReply, ArchivedFeedReply, ArchivedSettingsReply, ChangeReply,
     ErrorCode, FeedReply, Kind, Message,
@@ -42,6 +43,7 @@ pub(super) fn unix_micros(now: u64) -> u64 {
 pub(super) enum Response {
     Feed(FeedReply),
     Change(ChangeReply),
+    Transact(TransactReply),
     /// A table's record and settings.
     Settings(Vec<u8>),
 }
@@ -215,6 +217,10 @@ fn decode(frame: Frame<'_>) -> Reply {
         Some(Kind::ChangeReply) => {
             let reply = frame.message::<ArchivedChangeReply>().expect(INTACT);
             Ok(Response::Change(rkyv::deserialize::<_, Failure>(reply).expect("it is valid")))
+        }
+        Some(Kind::TransactReply) => {
+            let reply = frame.message::<ArchivedTransactReply>().expect(INTACT);
+            Ok(Response::Transact(rkyv::deserialize::<_, Failure>(reply).expect("it is valid")))
         }
         Some(Kind::SettingsReply) => {
             let reply = frame.message::<ArchivedSettingsReply<'_>>().expect(INTACT);

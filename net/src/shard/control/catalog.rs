@@ -1,4 +1,4 @@
-//! The handler for the coordinator's catalog requests, on the shard that leads the system group.
+//! The handler for the indexers' catalog requests, on the shard that leads the system group.
 
 use forebay_core::ids::TableId;
 use forebay_core::message::{CatalogRequest, ChangeReply, ErrorCode};
@@ -30,7 +30,7 @@ impl Control {
         let asked_micros = groups.unix_millis(caller) * 1000;
         let (lead, _) = self.leads_system(groups, requests)?;
         match &request {
-            CatalogRequest::Read { .. } => {}
+            CatalogRequest::Read { .. } | CatalogRequest::Exists { .. } => {}
             CatalogRequest::Report { table, progress } => {
                 let progress = from_json(progress.as_bytes()).ok_or_else(|| {
                     Refusal::constant(ErrorCode::InvalidRequest, "the progress report is malformed")
@@ -54,6 +54,9 @@ impl Control {
             && known != reply.generation
         {
             read_page(lead, TableId(after), &mut reply);
+        }
+        if let CatalogRequest::Exists { table } = request {
+            reply.count = lead.table(TableId(table)).is_some().into();
         }
         requests.connections.reply(caller.conn, caller.correlation, &reply);
         requests.answered(caller);

@@ -24,7 +24,8 @@ use forebay_core::changes::Limits;
 use forebay_core::derived;
 use forebay_core::ids::GroupId;
 use forebay_core::item::ItemRef;
-use forebay_core::message::{CatalogRequest, ChangeReply, ChangeRequest};
+use forebay_core::message::transact::{Failure, TransactReply, TransactRequest};
+use forebay_core::message::{CatalogRequest, ChangeReply, ChangeRequest, ErrorCode};
 use forebay_core::routing::Separator;
 use forebay_core::table::{
     Features, Index, KeySchema, KeyType, Progress, Projected, StreamView, TableDescription,
@@ -136,6 +137,22 @@ impl Cluster for Host<Shared> {
                 self.sleep(Duration::from_millis(self.random() % longest_millis)).await;
             }
             self.change(shard, &request).await
+        })
+    }
+
+    fn transact(
+        &self,
+        shard: SocketAddr,
+        request: TransactRequest,
+    ) -> LocalBoxFuture<'_, Result<TransactReply, Failure>> {
+        Box::pin(async move {
+            match self.send(shard, &request).await {
+                Ok(Response::Transact(reply)) => Ok(reply),
+                Ok(other) => panic!("{other:?} in response to {request:?}"),
+                Err((code, message)) => {
+                    Err(Failure::new(code.unwrap_or(ErrorCode::LeadershipLost), message))
+                }
+            }
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use forebay_indexer::{CoordinatorStats, IndexStats, PumpStats, TableStats};
+use forebay_indexer::{CoordinatorStats, IndexStats, PumpStats, RecoveryStats, TableStats};
 use forebay_net::control::status::Health;
 use forebay_net::control::{Family, Labelled, RoleSource};
 use forebay_net::tls::NodeTls;
@@ -17,6 +17,7 @@ struct State {
     pump: PumpStats,
     /// Empty unless this node leads the system group.
     indexes: Vec<IndexStats>,
+    recovery: RecoveryStats,
     /// Why the thread has ended.
     failure: Option<String>,
 }
@@ -26,13 +27,20 @@ impl Report {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn set_stats(&self, pump: PumpStats, coordinator: CoordinatorStats) {
+    pub(super) fn set_stats(
+        &self,
+        pump: PumpStats,
+        coordinator: CoordinatorStats,
+        recovery: RecoveryStats,
+    ) {
         let state = &mut *self.state();
-        (state.pump, state.indexes) = (pump, coordinator.indexes);
+        (state.pump, state.indexes, state.recovery) = (pump, coordinator.indexes, recovery);
     }
 
     pub(super) fn set_failure(&self, failure: String) {
-        tracing::error!("indexes, streams and TTL have stopped on this node: {failure}");
+        tracing::error!(
+            "indexes, streams, TTL and the recovery of transactions have stopped on this node: {failure}"
+        );
         self.state().failure = Some(failure);
     }
 }
@@ -81,12 +89,15 @@ impl RoleSource for Report {
             };
             state.indexes.iter().map(labelled).collect()
         };
+        let RecoveryStats { committed, aborted } = state.recovery;
+        let recovered = [("committed", committed), ("aborted", aborted)]
+            .map(|(outcome, value)| Labelled { labels: vec![("outcome", outcome.into())], value });
         let gauge = |name, help, values| Family { name, help, is_counter: false, values };
         let counter = |name, help, values| Family { name, help, is_counter: true, values };
         vec![
             gauge(
                 "problems",
-                "Whether work on indexes, streams or TTL is failing on this node",
+                "Whether work on indexes, streams, TTL or transactions is failing on this node",
                 vec![Labelled { labels: Vec::new(), value: problems }],
             ),
             gauge(
@@ -106,6 +117,11 @@ impl RoleSource for Report {
                 "differences",
                 "Rows that an index's last verification found missing, wrong or left over",
                 by_index(|it| it.state.progress.differences),
+            ),
+            counter(
+                "recovered_transactions",
+                "Abandoned transactions that this node committed or aborted, once for each partition",
+                recovered.into(),
             ),
         ]
     }

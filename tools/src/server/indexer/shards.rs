@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_archive::{ClusterError, LocalBoxFuture};
-use forebay_core::message::{ChangeReply, ChangeRequest, Kind};
+use forebay_core::message::transact::{Failure, TransactReply, TransactRequest};
+use forebay_core::message::{ChangeReply, ChangeRequest, ErrorCode, Kind};
+use forebay_core::transaction::Response;
 use forebay_indexer::Cluster;
 use forebay_net::frame::{self, SendBuf};
 use forebay_net::metrics::ShardMetrics;
 use rkyv::rancor;
 
-use crate::common::admin_client::{Pools, describe};
+use crate::common::admin_client::{Pools, Rejection, describe};
 use crate::common::archive::all_shards;
 use crate::common::blocking;
 
@@ -77,6 +79,25 @@ impl Cluster for Shards {
         Box::pin(async move {
             let response = self.pools.call(shard, out, Kind::ChangeReply, decode).await;
             Ok(response.map_err(|failure| ClusterError::Failed(failure.message))??)
+        })
+    }
+
+    fn transact(
+        &self,
+        shard: SocketAddr,
+        request: TransactRequest,
+    ) -> LocalBoxFuture<'_, Response> {
+        let mut out = SendBuf::new();
+        frame::append(&mut out, 1, &request);
+        let decode =
+            |payload: &[u8]| rkyv::from_bytes::<TransactReply, rancor::Failure>(payload).ok();
+        Box::pin(async move {
+            let response = self.pools.call(shard, out, Kind::TransactReply, decode).await;
+            response.unwrap_or_else(|lost| Err(lost.into())).map_err(
+                |Rejection { failure, code, .. }| {
+                    Failure::new(code.unwrap_or(ErrorCode::LeadershipLost), failure.message)
+                },
+            )
         })
     }
 }
