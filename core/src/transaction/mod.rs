@@ -59,8 +59,8 @@ pub const RECEIPT_MICROS: u64 = 600_000_000;
 /// The age at which recovery takes over an attempt.
 pub const OVERDUE_MICROS: u64 = 1_000_000;
 /// The hidden table whose partitions are the homes of transactions over several tables. It has no items. The first such
-/// transaction creates it.
-pub const HOME_TABLE: &str = "forebay.transactions";
+/// transaction creates it. Earlier versions did not reserve the name, so its random end keeps it apart from users' tables.
+pub const HOME_TABLE: &str = "forebay.transactions.6d1c9a4be07f3258";
 /// The message of a write whose key stayed locked. Its code is `Overloaded`, which released clients retry.
 pub const CONFLICT: &str = "TransactionConflict: a transaction is in progress for the item";
 

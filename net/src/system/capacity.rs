@@ -102,6 +102,11 @@ impl SystemState {
                 "an index's capacity is declared with the index; use UpdateTable".to_owned()
             );
         }
+        if table.record.name == forebay_core::transaction::HOME_TABLE {
+            return Err(
+                "this table holds the decisions of transactions, and has no capacity".to_owned()
+            );
+        }
         if table.record.capacity.unwrap_or_default() == capacity {
             return Ok(false);
         }

@@ -2,11 +2,15 @@
 
 use forebay_core::admission::Capacity;
 use forebay_core::ids::TableId;
-use forebay_core::table::{FeatureState, Features, TableSettings, TableStatus};
+use forebay_core::table::{FeatureState, Features, KeySchema, KeyType, TableSettings, TableStatus};
+use forebay_core::transaction::HOME_TABLE;
 use forebay_core::version::ClusterVersion;
 
 use super::catalog::Table;
 use super::{Chosen, NewTable, SystemState};
+
+/// The table of homes begins with a partition for each shard, up to this. Each one's lease and sweep cost a little.
+const HOME_PARTITIONS_MAX: usize = 64;
 
 /// Why settings were not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +35,16 @@ impl NotStored {
         NotStored::Invalid(format!(
             "the name {name} is reserved for an index or a stream; change the table that it belongs to instead"
         ))
+    }
+
+    /// **Rule T13.** Nobody deletes or configures the table of homes.
+    pub(crate) fn check_not_home(name: &str) -> Result<(), NotStored> {
+        match name == HOME_TABLE {
+            true => Err(NotStored::Invalid(format!(
+                "the name {name} is reserved for the decisions of transactions"
+            ))),
+            false => Ok(()),
+        }
     }
 }
 
@@ -84,6 +98,19 @@ impl SystemState {
         Ok(id)
     }
 
+    /// Begins to create [`HOME_TABLE`].
+    pub(crate) fn create_home(&mut self, created_unix_millis: u64) -> Result<TableId, NotStored> {
+        self.check_version(ClusterVersion::TRANSACTIONS)?;
+        let new = NewTable {
+            name: HOME_TABLE.to_owned(),
+            schema: KeySchema::partition_only("token", KeyType::B),
+            partitions: self.shard_count().min(HOME_PARTITIONS_MAX) as u32,
+            created_unix_millis,
+        };
+        let settings = TableSettings { archive_disabled: true, ..TableSettings::default() };
+        self.create_with_settings(new, settings, None, 0)
+    }
+
     /// The table, if its item may be rewritten now.
     pub(super) fn changeable(&mut self, id: TableId) -> Result<&mut Table, NotStored> {
         let takes_over = self.takes_over();
@@ -106,6 +133,7 @@ impl SystemState {
     ) -> Result<bool, NotStored> {
         self.check_stores(&settings)?;
         let table = self.changeable(id)?;
+        NotStored::check_not_home(&table.record.name)?;
         if table.settings.derived.is_some() {
             return Err(NotStored::derived(&table.record.name));
         }

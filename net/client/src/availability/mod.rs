@@ -31,7 +31,8 @@ pub const CANARY_TABLE: &str = "forebay.canary";
 /// Whether ListTables leaves this table out.
 #[must_use]
 pub fn is_internal_table(name: &str) -> bool {
-    name == HISTORY_TABLE || name == CANARY_TABLE || forebay_core::derived::kind_of(name).is_some()
+    [HISTORY_TABLE, CANARY_TABLE, forebay_core::transaction::HOME_TABLE].contains(&name)
+        || forebay_core::derived::kind_of(name).is_some()
 }
 
 /// The wall-clock time, in seconds since 1970.

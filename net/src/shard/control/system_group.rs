@@ -32,6 +32,7 @@ use forebay_core::table::{
     validate_table_name,
 };
 use forebay_core::time::Nanos;
+use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::store::{GroupOrdinal, PageId, RangeEnd, Visit};
 
 use super::Control;
@@ -455,7 +456,13 @@ impl Control {
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
-        let table = lead.create(new_table(lead, request, created_unix_millis)?);
+        let table = match request.name.get() {
+            HOME_TABLE => {
+                check_is_absent(lead, HOME_TABLE)?;
+                lead.create_home(created_unix_millis)?
+            }
+            _ => lead.create(new_table(lead, request, created_unix_millis)?),
+        };
         Ok(self.await_description(groups, requests, caller, table))
     }
 
@@ -536,6 +543,7 @@ impl Control {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
         let (table, status) = named(lead, request.name.get())?;
+        NotStored::check_not_home(request.name.get())?;
         if lead.settings(table).is_some_and(|settings| settings.derived.is_some()) {
             return Err(NotStored::derived(request.name.get()).into());
         }
@@ -628,6 +636,11 @@ pub(super) fn check_name_is_free(lead: &SystemState, name: &str) -> Result<(), R
     if derived::kind_of(name).is_some() {
         return Err(NotStored::derived(name).into());
     }
+    NotStored::check_not_home(name)?;
+    check_is_absent(lead, name)
+}
+
+fn check_is_absent(lead: &SystemState, name: &str) -> Result<(), Refusal> {
     if lead.named(name).is_some() || lead.is_creating(name) {
         return Err(Refusal::new(ErrorCode::TableExists, format!("table {name} exists already")));
     }

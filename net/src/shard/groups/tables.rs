@@ -6,6 +6,7 @@ use forebay_core::message::ErrorCode;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::table::TableDescription;
+use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::store::{GroupOrdinal, Store};
 
 use crate::shard::request::refusal::Refusal;
@@ -36,6 +37,8 @@ pub(in crate::shard) struct Table {
     pub(in crate::shard) description: TableDescription,
     /// What it holds, if it is a derived table.
     pub(in crate::shard) derived: Option<derived::Kind>,
+    /// False for a derived table, and for [`HOME_TABLE`].
+    has_items: bool,
     /// In key order; this shard's only.
     partitions: Vec<LocalPartition>,
 }
@@ -94,11 +97,21 @@ impl Table {
         key: &[u8],
         epoch: u64,
     ) -> Result<GroupOrdinal, Refusal> {
-        if self.derived.is_some() {
-            let words = "this table holds an index or streams, and serves only Query and Scan";
-            return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
-        }
+        self.check_has_items()?;
         self.partition_at(store, Position::At(key), epoch).map(|(group, _)| group)
+    }
+
+    /// Rejects requests that name items, unless the table can have any.
+    #[inline(always)]
+    pub(in crate::shard) fn check_has_items(&self) -> Result<(), Refusal> {
+        if self.has_items {
+            return Ok(());
+        }
+        let words = match self.derived {
+            Some(_) => "this table holds an index or streams, and serves only Query and Scan",
+            None => "this table holds the decisions of transactions, and has no items",
+        };
+        Err(Refusal::constant(ErrorCode::InvalidRequest, words))
     }
 }
 
@@ -152,6 +165,8 @@ impl Tables {
         let table = self.by_id.entry(description.id).or_insert_with(|| Table {
             description: description.clone(),
             derived: derived::kind_of(&description.name),
+            has_items: derived::kind_of(&description.name).is_none()
+                && description.name != HOME_TABLE,
             partitions: Vec::new(),
         });
         let begins_before = |partition: &LocalPartition| partition.range.first() < range.first();

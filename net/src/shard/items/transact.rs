@@ -78,10 +78,13 @@ impl Items {
     ) -> Result<(TransactReply, Option<Mark>), NotLogged> {
         let table = groups.tables.get(request.table.to_native())?;
         let (group, _) = table.partition_at(&groups.store, Position::At(&request.key), 0)?;
-        let allowed = match table.derived {
-            Some(_) => table.group_for(&groups.store, &request.key, 0).map(drop),
-            None => require_version(groups, ClusterVersion::TRANSACTIONS, "a transaction"),
+        let needs_items = match &request.step {
+            ArchivedStep::Prepare(..) | ArchivedStep::Read { .. } => true,
+            ArchivedStep::Decide(decide) if !decide.actions.is_empty() => true,
+            _ => table.derived.is_some(),
         };
+        let allowed = require_version(groups, ClusterVersion::TRANSACTIONS, "a transaction")
+            .and_then(|()| if needs_items { table.check_has_items() } else { Ok(()) });
         groups.readable_key(group, &request.key)?;
         // A deposed leader may not know of an upgrade, so this follows the check of the lease.
         if let Err(refusal) = allowed {
