@@ -30,6 +30,10 @@ impl Deadline {
         self.began.elapsed()
     }
 
+    pub(super) fn remaining(&self) -> Duration {
+        self.at.saturating_duration_since(Instant::now())
+    }
+
     pub(super) fn timeout(&self) -> ClientError {
         ClientError::Timeout { waited: self.waited() }
     }

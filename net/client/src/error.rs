@@ -12,6 +12,7 @@ use forebay_core::item::{Item, ItemError};
 use forebay_core::key::KeyError;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::TableError;
+use forebay_core::transaction::CONFLICT;
 
 use crate::frame::FrameError;
 
@@ -112,6 +113,12 @@ impl ClientError {
     #[must_use]
     pub fn condition_failed(&self) -> bool {
         self.code() == Some(ErrorCode::ConditionFailed)
+    }
+
+    /// Whether a write failed because a transaction held its item through all retries. It may succeed later.
+    #[must_use]
+    pub fn is_transaction_conflict(&self) -> bool {
+        matches!(self, ClientError::Refused { message, .. } if message == CONFLICT)
     }
 
     /// The node's reason, if it refused.

@@ -17,7 +17,8 @@
 //! # }
 //! ```
 //!
-//! [`to_item`] and [`from_item`] convert your own structs to and from items.
+//! [`to_item`] and [`from_item`] convert your own structs to and from items. [`Client::transact_write`] and
+//! [`Client::transact_get`] begin transactions.
 //!
 //! ```text
 //!   Table ── hash of the key ──► partition ──► group, shard, epoch
@@ -74,6 +75,7 @@ mod record;
 mod stream;
 mod table;
 pub mod tls;
+mod transaction;
 mod transport;
 mod wire;
 mod write;
@@ -121,6 +123,10 @@ pub use record::{RecordError, from_item, to_item};
 pub use stream::{Follower, StreamRecord, StreamStart};
 pub use table::Table;
 pub use tls::{ClientTls, TlsError, TlsFiles};
+pub use transaction::{
+    Action, CancellationReason, Committed, ConditionCheck, TransactGet, TransactWrite,
+    TransactionError,
+};
 #[doc(hidden)]
 pub use wire::Received;
 pub use write::{Delete, Put, Update, UpdateReturn};

@@ -7,6 +7,7 @@ use forebay_core::item::Item;
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
     ArchivedGetReply, ArchivedLag, ArchivedLagging, Eventual, GetReply, GetRequest, Kind, Lag,
+    transact,
 };
 
 use super::IntoProjection;
@@ -66,6 +67,15 @@ impl<'a> Get<'a> {
             staleness_max: None,
             timeout: None,
         }
+    }
+
+    pub(super) fn table(&self) -> &'a Table {
+        self.table
+    }
+
+    /// This read as part of a transaction.
+    pub(super) fn encode(self) -> Result<transact::Get, ClientError> {
+        Ok(transact::Get { key: self.key?.into_owned(), projection: self.projection? })
     }
 
     /// Returns only these attributes.

@@ -1,13 +1,13 @@
 //! The client's handle to a table, which caches the description and maps keys to shards.
 
 use std::borrow::Cow;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use forebay_core::item::{Item, ItemRef, Value};
 use forebay_core::key::{KeyBuf, KeyError};
 use forebay_core::table::TableDescription;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::Client;
 use super::IntoUpdate;
@@ -19,7 +19,11 @@ use super::deadline::Deadline;
 use super::error::ClientError;
 use super::page::{Query, Scan};
 use super::read::Get;
+use super::transport::lock;
 use super::write::{Delete, Put, Update};
+
+/// A description does not show every split, so the signs of one may never cease.
+const BACKGROUND_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One table's description, shared by all who use the table.
 #[derive(Debug)]
@@ -28,6 +32,8 @@ pub(super) struct Known {
     current: RwLock<Arc<TableDescription>>,
     /// Held while the description is read again, so that callers share one reading.
     refreshing: tokio::sync::Mutex<()>,
+    /// When the last background refresh began.
+    background_refresh_at: Mutex<Option<Instant>>,
 }
 
 impl Known {
@@ -36,6 +42,7 @@ impl Known {
             name: description.name.clone(),
             current: RwLock::new(Arc::new(description)),
             refreshing: tokio::sync::Mutex::new(()),
+            background_refresh_at: Mutex::default(),
         }
     }
 
@@ -212,6 +219,22 @@ impl Table {
     /// The deadline of an operation that begins now and has a time of its own, or not.
     pub(super) fn deadline_of(&self, timeout: Option<Duration>) -> Deadline {
         timeout.map_or_else(|| self.deadline(), Deadline::after)
+    }
+
+    /// Reads the description again, because it seems old. An error leaves it as it is.
+    pub(super) fn refresh_in_background(&self) {
+        let mut last = lock(&self.known.background_refresh_at);
+        if last.is_some_and(|last| last.elapsed() < BACKGROUND_REFRESH_INTERVAL) {
+            return;
+        }
+        *last = Some(Instant::now());
+        let table = self.clone();
+        tokio::spawn(async move {
+            let _one = table.known.refreshing.lock().await;
+            if let Ok(description) = table.client.describe_table(table.name()).await {
+                table.known.replace(Arc::new(description));
+            }
+        });
     }
 
     /// After `error`: true if it means that the description was old, and `route` has a new one now

@@ -221,7 +221,7 @@ impl Received {
     }
 }
 
-fn retry_after(micros: u64) -> Option<Duration> {
+pub(super) fn retry_after(micros: u64) -> Option<Duration> {
     (micros > 0).then(|| Duration::from_micros(micros))
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use forebay_core::expression::{self, Condition, ExpressionError};
 use forebay_core::item::{Item, ItemError};
 use forebay_core::key::KeyBuf;
+use forebay_core::message::transact::Verb;
 use forebay_core::message::{
     ArchivedWriteReply, DeleteRequest, Kind, PutRequest, ReturnValues, UpdateRequest,
 };
@@ -15,12 +16,13 @@ use super::availability::Operation;
 use super::consumed::send_with_consumed_capacity;
 use super::error::ClientError;
 use super::table::Table;
+use super::transaction::Action;
 use super::wire::{Received, item, not_understood};
 
 /// The encoding of an item or key, borrowed or made from an owned one.
 pub(super) type Encoded<'a> = Result<Cow<'a, [u8]>, ItemError>;
 
-type MaybeCondition = Result<Option<Condition>, ExpressionError>;
+pub(super) type MaybeCondition = Result<Option<Condition>, ExpressionError>;
 
 /// What a write returned.
 fn returned(received: &Received) -> Result<Option<Item>, ClientError> {
@@ -268,5 +270,29 @@ impl<'a> Update<'a> {
                 Err(error) => return Err(error),
             }
         }
+    }
+}
+
+impl<'a> From<Put<'a>> for Action<'a> {
+    fn from(it: Put<'a>) -> Action<'a> {
+        Action::new(it.table, it.item, Ok(Verb::Put), it.condition, it.return_old_on_failure)
+    }
+}
+
+impl<'a> From<Delete<'a>> for Action<'a> {
+    fn from(it: Delete<'a>) -> Action<'a> {
+        Action::new(it.table, it.key, Ok(Verb::Delete), it.condition, it.return_old_on_failure)
+    }
+}
+
+impl<'a> From<Update<'a>> for Action<'a> {
+    fn from(it: Update<'a>) -> Action<'a> {
+        Action::new(
+            it.table,
+            it.key,
+            it.update.map(Verb::Update),
+            it.condition,
+            it.return_old_on_failure,
+        )
     }
 }

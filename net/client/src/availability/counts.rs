@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use forebay_core::admission::Cause;
 pub use forebay_core::admission::Operation;
 use forebay_core::message::ErrorCode;
+use forebay_core::transaction::CONFLICT;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{ClientError, UnknownCause};
@@ -75,6 +76,7 @@ impl Outcome {
             MalformedMessage | UnsupportedVersion | UnknownKind | InvalidRequest | AccessDenied
             | UnknownTable | TableExists | TableNotActive | InvalidKey | InvalidItem
             | ItemTooLarge | InvalidExpression | ConditionFailed => Outcome::Rejected,
+            Overloaded if message == CONFLICT => Outcome::Rejected,
             Overloaded if Cause::named_in(message).is_some() => Outcome::Throttled,
             Overloaded => Outcome::Overloaded,
             WrongPartition | NotLeader | LeadershipLost | TooStale => Outcome::NoLeader,

@@ -135,14 +135,24 @@ impl Table {
     }
 
     /// Runs an operation on one item or page, and counts it.
-    pub(crate) async fn counted<T>(
+    pub(crate) fn counted<T>(
         &self,
         operation: Operation,
         run: impl Future<Output = Result<T, ClientError>>,
-    ) -> Result<T, ClientError> {
+    ) -> impl Future<Output = Result<T, ClientError>> {
+        self.counted_by(operation, run, Outcome::of_error)
+    }
+
+    /// Like [`Table::counted`], for any type of error.
+    pub(crate) async fn counted_by<T, E>(
+        &self,
+        operation: Operation,
+        run: impl Future<Output = Result<T, E>>,
+        of_error: fn(&E) -> Outcome,
+    ) -> Result<T, E> {
         let Some(mut pending) = self.pending(operation) else { return run.await };
         let (result, trace) = traced(run).await;
-        let outcome = result.as_ref().map_or_else(Outcome::of_error, |_| trace.success());
+        let outcome = result.as_ref().map_or_else(of_error, |_| trace.success());
         pending.outcomes = Some(RequestCounts::one(operation, outcome));
         result
     }
