@@ -18,6 +18,7 @@
 //! | `fair` | tables that share a full shard |
 //! | `splits` | partitions divide under reads and writes |
 //! | `feeds` | change feeds: records, bases, budgets |
+//! | `transactions` | locks meet plain writes, restarts, splits, feeds and full disks |
 //! | `lifecycle` | clean stops, restarts, tables through power cuts, several shards |
 //! | `unreadable` | checksummed bytes that say nothing end the shard by name |
 //! | `workload` | seeded random work against a model, with crashes in between |
@@ -39,6 +40,7 @@ mod restores;
 mod routes;
 mod shell;
 mod splits;
+mod transactions;
 mod unable;
 mod unreadable;
 mod waiting;

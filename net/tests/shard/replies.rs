@@ -3,6 +3,7 @@
 use forebay_core::admission::Report;
 use forebay_core::digest::Digest;
 use forebay_core::item::{Item, ItemRef};
+use forebay_core::message::transact::{ArchivedTransactReply, TransactReply};
 use forebay_core::message::{
     ArchivedAdminReply, ArchivedBatchGetReply, ArchivedBatchWriteReply, ArchivedDescribeNodeReply,
     ArchivedErrorReply, ArchivedFeedReply, ArchivedGetReply, ArchivedGrantsReply,
@@ -29,6 +30,7 @@ pub(crate) enum Reply {
     Node(Vec<(u16, u16)>),
     Routes(Routes),
     Feed(Box<FeedReply>),
+    Transact(Box<TransactReply>),
     /// JSON.
     Admin(Vec<u8>),
     /// What is wanted of tables, and how many shards there are.
@@ -209,6 +211,10 @@ pub(crate) fn decode(frame: Frame<'_>) -> Reply {
             let reply =
                 rkyv::deserialize::<FeedReply, rkyv::rancor::Failure>(read!(ArchivedFeedReply));
             Reply::Feed(Box::new(reply.expect("a reply")))
+        }
+        Kind::TransactReply => {
+            let reply = rkyv::deserialize::<_, rkyv::rancor::Failure>(read!(ArchivedTransactReply));
+            Reply::Transact(Box::new(reply.expect("a reply")))
         }
         Kind::AdminReply => Reply::Admin(read!(ArchivedAdminReply<'_>).answer.to_vec()),
         Kind::NotLeaderReply => {

@@ -1,0 +1,355 @@
+//! Transactions on a real shard: how their locks meet plain writes, restarts, splits, feeds and a full disk.
+//!
+//! The protocol itself is model-checked in `core`, and simulated with whole clusters.
+
+use forebay_core::expression::Condition;
+use forebay_core::feed::Records;
+use forebay_core::ids::GroupId;
+use forebay_core::item::Item;
+use forebay_core::key::KeyBuf;
+use forebay_core::message::transact::{
+    Action, Address, Failure, Get, Reason, Step, TransactReply, TransactRequest, Verb,
+};
+use forebay_core::message::{BatchOperation, ErrorCode, FeedCommand, FeedRequest, PutRequest};
+use forebay_core::planted::{self, Flaw};
+use forebay_core::routing::Separator;
+use forebay_core::table::TableDescription;
+use forebay_core::time::Nanos;
+use forebay_core::transaction::{
+    CONFLICT, Coordinator, Located, Next, Outcome, RECEIPT_MICROS, ReadOutcome, Reader, Request,
+    Response,
+};
+use forebay_storage::block::ShardFile;
+
+use super::requests::*;
+use super::shell::{Client, Reply, Sim, SimConfig};
+
+const TIMEOUT_MICROS: u64 = 1_000_000;
+
+/// A table, and two accounts with 100 each. `low` is in the lower half of the key order, `high` in the upper.
+struct Bank {
+    sim: Sim,
+    client: Client,
+    table: TableDescription,
+    low: String,
+    high: String,
+}
+
+/// A transaction that is under way, and its next requests.
+type Open = (Coordinator, Next<Outcome>);
+
+impl Bank {
+    fn new(partitions: u32) -> Bank {
+        let mut sim = Sim::new(SimConfig::SMALL, 44);
+        let (table, client) = (sim.create_table("bank", None, partitions), sim.connect(0));
+        let mut bank = Bank { sim, client, table, low: String::new(), high: String::new() };
+        let in_half = |is_upper| {
+            let mut names = (0..).map(|number| format!("account-{number}"));
+            names.find(|name| (bank.address(name).key[0] >= 0x80) == is_upper).unwrap()
+        };
+        (bank.low, bank.high) = (in_half(false), in_half(true));
+        for name in [bank.low.clone(), bank.high.clone()] {
+            assert_eq!(bank.put(&item(&name, 100)), Reply::Written(None));
+        }
+        bank
+    }
+
+    fn restart(&mut self) {
+        let now = self.sim.now;
+        self.sim = self.sim.after_power_cut();
+        self.sim.now = self.sim.now.max(now);
+        self.client = self.sim.connect(0);
+    }
+
+    fn address(&self, name: &str) -> Address {
+        let mut key = KeyBuf::new();
+        key.set(&self.table.hash_seed, name.as_bytes(), &[]).unwrap();
+        Address { table: self.table.id.0, key: key.as_bytes().to_vec() }
+    }
+
+    fn put(&mut self, item: &Item) -> Reply {
+        self.sim.call(self.client, &put(self.table.id.0, &bytes(item)))
+    }
+
+    fn assert_balances(&mut self, low: i64, high: i64) {
+        for (name, balance) in [(self.low.clone(), low), (self.high.clone(), high)] {
+            let found = self.sim.call(self.client, &get(self.table.id.0, &key(&name))).item();
+            assert_eq!(found, Some(item(&name, balance)));
+        }
+    }
+
+    /// It guesses that all keys are in one partition.
+    fn located<T>(&self, name: &str, operation: T) -> Located<T> {
+        Located { address: self.address(name), partition: 0, operation }
+    }
+
+    fn action(&self, name: &str, verb: Verb, condition: Option<Condition>) -> Located<Action> {
+        self.located(name, Action { item: key(name), verb, condition, return_old_on_failure: true })
+    }
+
+    fn begin(&mut self, actions: Vec<Located<Action>>, token: &str) -> Open {
+        let now_micros = 1_700_000_000_000_000 + self.sim.now.0 / Nanos::PER_MICRO;
+        let (token, random, timeout_micros) = (Some(token), self.sim.random.bits(), TIMEOUT_MICROS);
+        let request =
+            Request { actions, token, home_table: None, now_micros, random, timeout_micros };
+        Coordinator::new(request).unwrap()
+    }
+
+    /// Begins to move 10 from `high`, its home, to `low`, which it prepares even in the same partition.
+    fn transfer(&mut self, token: &str) -> Open {
+        let debit = self.action(&self.high, Verb::Update(add(-10)), Some(present()));
+        let credit = self.action(&self.low, Verb::Update(add(10)), None);
+        self.begin(vec![debit, Located { partition: 1, ..credit }], token)
+    }
+
+    fn send(&mut self, requests: &[TransactRequest]) -> Vec<Response> {
+        let respond = |request| match self.sim.call(self.client, request) {
+            Reply::Transact(reply) => Ok(*reply),
+            Reply::Error(refused) => Err(Failure::new(refused.code, refused.message)),
+            other => panic!("{request:?} gets {other:?}"),
+        };
+        requests.iter().map(respond).collect()
+    }
+
+    fn round(&mut self, (coordinator, next): &mut Open, elapsed_micros: u64) {
+        let Next::Round { requests, .. } = next else { panic!("it has ended: {next:?}") };
+        *next = coordinator.advance(self.send(requests), elapsed_micros);
+    }
+
+    fn finish(&mut self, mut open: Open) -> Outcome {
+        for round in 0.. {
+            if let Next::Done { outcome, afterwards } = open.1 {
+                self.send(&afterwards);
+                return outcome;
+            }
+            self.round(&mut open, round * TIMEOUT_MICROS / 20);
+        }
+        unreachable!()
+    }
+
+    fn commit(&mut self, open: Open, is_replay: bool) {
+        let outcome = self.finish(open);
+        let is_expected =
+            matches!(outcome, Outcome::Committed { is_replay: it, .. } if it == is_replay);
+        assert!(is_expected, "{outcome:?}");
+    }
+
+    /// A transfer after so many rounds: 1 has locked `low`, and 2 has committed at the home.
+    fn stopped_transfer(&mut self, token: &str, rounds: usize) -> Open {
+        let mut open = self.transfer(token);
+        (0..rounds).for_each(|_| self.round(&mut open, 0));
+        open
+    }
+
+    /// Does the work of a node's recovery, after a pause. Returns how many attempts were overdue.
+    fn recover(&mut self, pause_micros: u64) -> usize {
+        self.sim.now = self.sim.now + pause_micros * Nanos::PER_MICRO;
+        let step = Step::Overdue { receipt_micros: RECEIPT_MICROS };
+        let request = Address { table: 0, key: Vec::new() }.request(step);
+        self.sim.steps(500);
+        let Some(Ok(TransactReply::Overdue { attempts, .. })) = self.send(&[request]).pop() else {
+            panic!("the shard lists nothing");
+        };
+        for (identity, holder) in &attempts {
+            self.finish(Coordinator::recover(identity.clone(), holder.clone(), TIMEOUT_MICROS));
+        }
+        attempts.len()
+    }
+
+    /// Orders a split between the two accounts.
+    fn order_split(&mut self) {
+        let (group, cut) = (self.table.partitions[0].group, Separator::before_hash(1 << 63));
+        while self.sim.hosts[0].shard.split(group, cut.clone(), self.sim.now).is_err() {
+            self.sim.step();
+        }
+        self.sim.steps(200);
+    }
+
+    fn partition_count(&self) -> usize {
+        let groups = self.sim.hosts[0].shard.store().groups.list();
+        groups.filter(|(_, group)| group.id != GroupId::SYSTEM).count()
+    }
+}
+
+#[test]
+fn a_transaction_is_whole_or_absent_and_happens_once() {
+    for partitions in [1, 2] {
+        let mut bank = Bank::new(partitions);
+        let debit = bank.action(&bank.high, Verb::Update(add(-1)), None);
+        let check = bank.action(&bank.low, Verb::Check, Some(absent()));
+        let open = bank.begin(vec![debit.clone(), check], "fails");
+        let old = Reason::ConditionFailed(Some(bytes(&item(&bank.low, 100))));
+        assert_eq!(bank.finish(open), Outcome::Cancelled(vec![None, Some(old)]));
+        for is_replay in [false, true] {
+            let open = bank.transfer("rent");
+            bank.commit(open, is_replay);
+            bank.restart();
+            bank.assert_balances(110, 90);
+        }
+        let open = bank.begin(vec![debit], "rent");
+        assert_eq!(bank.finish(open), Outcome::Mismatch);
+        assert_eq!(bank.recover(2_000_000), 0, "nothing is left");
+
+        // The sweep deletes the receipt, and the token is free again.
+        bank.recover(RECEIPT_MICROS);
+        let open = bank.transfer("rent");
+        bank.commit(open, false);
+        bank.assert_balances(120, 80);
+    }
+}
+
+#[test]
+fn plain_writes_wait_for_a_lock_and_plain_reads_do_not() {
+    let mut bank = Bank::new(2);
+    let (open, table) = (bank.stopped_transfer("rent", 1), bank.table.id.0);
+    bank.restart();
+    bank.assert_balances(100, 100);
+
+    let blind = bytes(&item(&bank.low, 0));
+    let failing = PutRequest { condition: Some(absent()), ..put(table, &blind) };
+    for request in [put(table, &blind), failing] {
+        let Reply::Error(refused) = bank.sim.call(bank.client, &request) else {
+            panic!("it wrote")
+        };
+        assert_eq!((refused.code, &*refused.message), (ErrorCode::Overloaded, CONFLICT));
+    }
+    let other = bytes(&item("other", 0));
+    let operations = [&blind, &other].map(|bytes| BatchOperation { delete: false, bytes });
+    let outcomes = Reply::Outcomes(vec![ErrorCode::Overloaded as u16, 0]);
+    assert_eq!(bank.sim.call(bank.client, &batch(table, operations.into())), outcomes);
+    for (token, outcome) in [
+        ("rent", Outcome::InProgress),
+        ("food", Outcome::Cancelled(vec![None, Some(Reason::Conflict)])),
+    ] {
+        let open = bank.transfer(token);
+        assert_eq!(bank.finish(open), outcome);
+    }
+
+    let waiting = bank.sim.ask(bank.client, &update(table, &key(&bank.low), add(1)));
+    bank.commit(open, false);
+    assert_eq!(bank.sim.wait(bank.client, waiting), Reply::Written(None));
+    bank.assert_balances(111, 90);
+}
+
+#[test]
+fn recovery_ends_what_a_coordinator_has_left() {
+    for (rounds, moved) in [(1, 0), (2, 10)] {
+        let mut bank = Bank::new(2);
+        let paused = bank.stopped_transfer("rent", rounds);
+        assert_eq!(bank.recover(0), 0, "it is too early");
+        bank.restart();
+        assert_eq!(bank.recover(2_000_000), rounds);
+        assert_eq!(bank.recover(2_000_000), 0);
+        bank.assert_balances(100 + moved, 100 - moved);
+        // The coordinator wakes up. If its attempt was aborted, it makes another.
+        bank.commit(paused, false);
+        bank.assert_balances(110, 90);
+    }
+}
+
+#[test]
+fn a_split_waits_for_locks_and_its_child_finds_the_receipts() {
+    let mut bank = Bank::new(1);
+    let open = bank.stopped_transfer("rent", 1);
+    bank.order_split();
+    assert_eq!(bank.partition_count(), 1);
+    bank.commit(open, false);
+    bank.sim.steps(500);
+    assert_eq!(bank.partition_count(), 2);
+    bank.restart();
+    for (token, is_replay) in [("rent", true), ("food", false), ("food", true)] {
+        let open = bank.transfer(token);
+        bank.commit(open, is_replay);
+    }
+    bank.assert_balances(120, 80);
+}
+
+#[test]
+fn a_read_repeats_if_an_item_was_written_between_its_rounds() {
+    let mut bank = Bank::new(2);
+    let get = |(name, partition): (&str, u64)| Located {
+        partition,
+        ..bank.located(name, Get { key: key(name), projection: None })
+    };
+    let (mut reader, mut next) =
+        Reader::new([(&*bank.low, 0), (&*bank.high, 1)].map(get).into()).unwrap();
+    let mut rounds = 0;
+    while let Next::Round { requests, .. } = &next {
+        let mut responses = bank.send(&requests[..1]);
+        if rounds == 0 {
+            let open = bank.transfer("rent");
+            bank.commit(open, false);
+        }
+        responses.extend(bank.send(&requests[1..]));
+        (next, rounds) = (reader.advance(responses), rounds + 1);
+    }
+    let Next::Done { outcome: ReadOutcome::Items(items), .. } = next else { panic!("{next:?}") };
+    let expected = [item(&bank.low, 110), item(&bank.high, 90)].map(|it| Some(bytes(&it)));
+    assert_eq!((Vec::from_iter(items.into_iter().map(|it| it.1)), rounds), (expected.into(), 4));
+}
+
+#[test]
+fn feeds_give_both_writes_one_time_and_stay_open_until_they_have_them() {
+    let mut bank = Bank::new(2);
+    let groups = [0, 1].map(|at| bank.table.partitions[at].group.0);
+    let command = |bank: &mut Bank, command| {
+        for group in groups {
+            bank.sim.call(bank.client, &FeedRequest::Command { group, incarnation: 7, command });
+        }
+    };
+    command(&mut bank, FeedCommand::Begin { budget_bytes: 1 << 20 });
+    let open = bank.stopped_transfer("rent", 2);
+    command(&mut bank, FeedCommand::Tick);
+    bank.commit(open, false);
+    command(&mut bank, FeedCommand::Tick);
+
+    let commit_times = groups.map(|group| {
+        let read = FeedRequest::Read { group, position: 1, bytes_max: 1 << 20 };
+        let Reply::Feed(reply) = bank.sim.call(bank.client, &read) else { panic!("no records") };
+        let records: Vec<_> = Records(&reply.records).map(Option::unwrap).collect();
+        let at = records.iter().position(|record| record.changes_items()).unwrap();
+        let (commit_micros, last) = (records[at].effective_micros(), records.last().unwrap());
+        assert!(records[..=at].iter().all(|record| record.closed_micros() < commit_micros));
+        assert_eq!(last.closed_micros(), last.time_micros());
+        commit_micros
+    });
+    assert_eq!(commit_times[0], commit_times[1]);
+}
+
+#[test]
+fn on_a_full_disk_locks_are_released_and_a_commit_waits_for_space() {
+    for (rounds, moved) in [(1, 0), (2, 10)] {
+        let mut bank = Bank::new(2);
+        bank.stopped_transfer("rent", rounds);
+        let disk = &mut bank.sim.hosts[0].disk;
+        disk.set_bytes_max(ShardFile::Pages, disk.file_bytes(ShardFile::Pages));
+        let fillers = (0..).map(|number| format!("filler-{number}"));
+        let is_written = |name: &String| bank.put(&item(name, "x".repeat(200))).code().is_none();
+        let fillers: Vec<String> = fillers.take(100_000).take_while(is_written).collect();
+        assert!(fillers.len() < 100_000, "the disk fills");
+        assert_eq!(bank.recover(2_000_000), rounds);
+        if moved == 0 {
+            assert_eq!(bank.recover(2_000_000), 0);
+        }
+        for name in fillers {
+            let deleted = bank.sim.call(bank.client, &delete(bank.table.id.0, &key(&name)));
+            assert_eq!(deleted, Reply::Written(None));
+        }
+        assert!((0..20).any(|_| bank.recover(2_000_000) == 0));
+        bank.assert_balances(100 + moved, 100 - moved);
+    }
+}
+
+#[test]
+fn the_planted_bugs_of_shards_are_caught() {
+    let tests: [(Flaw, fn()); 5] = [
+        (Flaw::ForgetLocks, plain_writes_wait_for_a_lock_and_plain_reads_do_not),
+        (Flaw::WriteThroughLock, plain_writes_wait_for_a_lock_and_plain_reads_do_not),
+        (Flaw::IgnoreAbortFloor, recovery_ends_what_a_coordinator_has_left),
+        (Flaw::SplitWithLocks, a_split_waits_for_locks_and_its_child_finds_the_receipts),
+        (Flaw::IgnoreAncestors, a_split_waits_for_locks_and_its_child_finds_the_receipts),
+    ];
+    for (flaw, test) in tests {
+        assert!(planted::is_caught(flaw, test), "{flaw:?}");
+    }
+}
