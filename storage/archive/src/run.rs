@@ -73,7 +73,7 @@ pub(crate) struct Parent {
     pub(crate) time_micros: u64,
 }
 
-/// The run has every write to `range` until a time (**Rule F8**).
+/// The run has every write to `range` that takes effect until a time (**Rules F8 and F12**).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Coverage {
     #[serde(with = "json::range")]
@@ -142,7 +142,7 @@ impl Run {
     }
 
     fn add_control(&mut self, record: Record<'_>, Control { event, state, range, .. }: Control) {
-        let time_micros = record.time_micros();
+        let (time_micros, until_micros) = (record.time_micros(), record.closed_micros());
         match (event, state.stop) {
             (Event::Begin(parent), Stop::Running(previous_stop)) => {
                 let parent = parent.map(|(group, it)| Parent {
@@ -160,8 +160,8 @@ impl Run {
             self.complete_micros = Some(time_micros);
         }
         match self.coverage.iter_mut().find(|coverage| coverage.range == range) {
-            Some(coverage) => coverage.until_micros = coverage.until_micros.max(time_micros),
-            None => self.coverage.push(Coverage { range, until_micros: time_micros }),
+            Some(coverage) => coverage.until_micros = coverage.until_micros.max(until_micros),
+            None => self.coverage.push(Coverage { range, until_micros }),
         }
         self.coverage.sort_by_key(|coverage| coverage.until_micros);
     }

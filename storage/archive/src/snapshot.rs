@@ -47,7 +47,8 @@ pub(crate) struct Snapshot {
     pub(crate) anchors: Vec<Anchor>,
 }
 
-/// The last record of a run that a snapshot includes.
+/// A run's last record at or before a snapshot's time. The snapshot also includes later records of transactions that had
+/// committed by then, and a replay applies these again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Anchor {
     pub(crate) run: RunId,

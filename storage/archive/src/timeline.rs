@@ -9,7 +9,8 @@
 //!
 //! A *route* gives a run's items over a stretch of time: it starts at the newest snapshot or at a complete base, and
 //! follows consecutive records, through splits if necessary (**Rule F11**). A time is restorable if routes cover every
-//! key then (**Rule F8**).
+//! key then (**Rule F8**). A route ends at the closed time of its last record, since a transaction that has locks there
+//! may still commit at any later time (**Rule F12**).
 
 use std::collections::BTreeMap;
 
@@ -245,7 +246,8 @@ impl Timeline {
             let reach = run.reach(start);
             legs.push(Leg { run: run.id, start, end_position: None });
             let floor_micros = if starts_at_snapshot { from_micros } else { 0 };
-            let window = Window { from_micros, until_micros: reach.time_micros.max(floor_micros) };
+            let window =
+                Window { from_micros, until_micros: reach.closed_micros().max(floor_micros) };
             Route { starts_at_snapshot, legs, window, reach_position: reach.position }
         };
         if let Some((snapshot, anchor)) = snapshot.and_then(|it| Some((it, it.anchor(run.id)?))) {
@@ -367,7 +369,7 @@ impl Timeline {
                 Some(_) => GapCause::NotBegun,
             };
         };
-        if let Some(found) = run.breaks.iter().rfind(|it| it.after.time_micros < time_micros) {
+        if let Some(found) = run.breaks.iter().rfind(|it| it.after.closed_micros() < time_micros) {
             return found.cause;
         }
         if covered_micros(run) >= Some(time_micros) {

@@ -7,7 +7,7 @@
 //! | 16 | 4 | n | |
 //! | 20 | n | records | one or more consecutive [`Records`] |
 
-use forebay_core::feed::{Record, Records};
+use forebay_core::feed::{Head, Record, Records};
 use serde::{Deserialize, Serialize};
 
 use super::take;
@@ -30,20 +30,35 @@ pub struct Mark {
     pub time_micros: u64,
     /// Of that record, and thereby of all before it.
     pub hash: u64,
+    /// How far [`Mark::closed_micros`] is behind its time. It is 0 unless a transaction has a lock there.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub open_micros: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Mark {
     pub(crate) fn before(record: Record<'_>) -> Mark {
+        let time_micros = record.time_micros().saturating_sub(1);
+        let closed_micros = record.closed_micros().min(record.effective_micros().saturating_sub(1));
         Mark {
             position: record.position() - 1,
-            time_micros: record.time_micros().saturating_sub(1),
+            time_micros,
             hash: record.previous_hash(),
+            open_micros: time_micros - closed_micros,
         }
     }
 
     pub(crate) fn after(record: Record<'_>) -> Mark {
-        let head = record.head();
-        Mark { position: head.position, time_micros: head.time_micros, hash: head.hash }
+        let Head { position, time_micros, hash, .. } = record.head();
+        Mark { position, time_micros, hash, open_micros: time_micros - record.closed_micros() }
+    }
+
+    /// The writes of all later records take effect after this time (**Rule F12**).
+    pub(crate) fn closed_micros(self) -> u64 {
+        self.time_micros.saturating_sub(self.open_micros)
     }
 
     /// Whether `record` is the next one: by position, hash chain and rising time (**Rule F6**).

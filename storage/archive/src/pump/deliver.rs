@@ -90,13 +90,13 @@ impl Reading {
                 return Err(invalid("has a key outside the partition"));
             }
         }
-        let (head, known) =
-            (record.head(), self.checked.take().and_then(|checked| checked.control));
+        let (mark, known) =
+            (Mark::after(record), self.checked.take().and_then(|checked| checked.control));
         self.checked = Some(Checked {
-            mark: Mark { position, time_micros: head.time_micros, hash: head.hash },
-            offset_bytes: head.offset_bytes,
+            mark,
+            offset_bytes: record.head().offset_bytes,
             has_ended: control.as_ref().is_some_and(|control| control.event == Event::Stop),
-            control: control.map(|control| (control.range, head.time_micros)).or(known),
+            control: control.map(|control| (control.range, mark)).or(known),
         });
         push_record(record.bytes(), &mut self.records);
         (self.next_position, self.count) = (position + 1, self.count + 1);
@@ -225,7 +225,7 @@ impl Pump {
                 {
                     let control = checked.as_ref().and_then(|checked| checked.control.as_ref());
                     partition.archived_micros =
-                        control.map_or(partition.archived_micros, |it| it.1);
+                        control.map_or(partition.archived_micros, |(_, mark)| mark.closed_micros());
                     partition.delivery.uploaded = checked;
                 }
             }

@@ -187,7 +187,8 @@ impl Pump {
         let runtime = &*self.archive.runtime;
         let deadline = runtime.elapsed().saturating_add(patience);
         let round = self.state.borrow_mut().next_round();
-        while let Some(missing) = self.unflushed(table, round) {
+        let began_micros = runtime.now_micros();
+        while let Some(missing) = self.unflushed(table, round, began_micros) {
             if runtime.elapsed() >= deadline {
                 return Err(Error::Behind(missing));
             }
@@ -283,12 +284,13 @@ impl Pump {
     }
 
     /// Asks for the ticks that a flush needs, and returns what it still waits for.
-    fn unflushed(&self, only: Option<TableId>, round: u64) -> Option<String> {
+    fn unflushed(&self, only: Option<TableId>, round: u64, began_micros: u64) -> Option<String> {
         let (mut state, now_micros) = (self.state.borrow_mut(), self.archive.runtime.now_micros());
         let ids: Vec<_> =
             state.tables.keys().copied().filter(|id| only.is_none_or(|it| it.0 == *id)).collect();
         for (_, table) in state.tables.iter_mut().filter(|(id, _)| ids.contains(id)) {
             table.tick_round = table.tick_round.max(round);
+            table.partitions.values_mut().for_each(|it| it.tick_until_closed(began_micros));
         }
         let is_listed = |shard: &SocketAddr| state.listed_rounds.get(shard) >= Some(&round);
         let silent = self.cluster.shards().into_iter().find(|shard| !is_listed(shard));

@@ -60,8 +60,8 @@ impl Job {
 pub(super) struct Checked {
     pub(super) mark: Mark,
     pub(super) offset_bytes: u64,
-    /// The range and time of the last control record.
-    pub(super) control: Option<(KeyRange, u64)>,
+    /// The range and place of the last control record.
+    pub(super) control: Option<(KeyRange, Mark)>,
     pub(super) has_ended: bool,
 }
 
@@ -116,6 +116,16 @@ impl Partition {
             Stop::Stopped { position, .. } => position,
         };
         self.delivered_position() < self.feed.as_ref().map_or(0, target)
+    }
+
+    /// Asks for another tick if the last one is uploaded, and met a lock from before `micros` (**Rule F12**).
+    pub(super) fn tick_until_closed(&mut self, micros: u64) {
+        let control = self.delivery.uploaded.as_ref().and_then(|it| it.control.as_ref());
+        let is_open =
+            control.is_some_and(|(_, it)| it.open_micros > 0 && it.closed_micros() < micros);
+        if is_open && !self.is_behind() {
+            self.delivery.ticked_round = 0;
+        }
     }
 
     fn waiting_bytes(&self) -> u64 {

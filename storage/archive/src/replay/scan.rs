@@ -1,11 +1,13 @@
 //! The first half of a replay: follows each run of a plan through the segments, and sorts the writes.
 //!
 //! The scan does not trust the index. It takes a record only if it continues the hash chain, and a run is done only
-//! when its records reach the plan's time.
+//! when the closed time of its records reaches the plan's time. Until then, a record after that time can still belong to
+//! a transaction that committed before it (**Rule F12**).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_core::feed::{Base, Event, Record};
+use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::KeyRange;
 use futures_util::TryStreamExt;
 
@@ -14,7 +16,7 @@ use crate::archive::{Archive, REQUEST_COST_BYTES, REQUESTS_MAX};
 use crate::error::Error;
 use crate::format::{Mark, RunId, Section};
 use crate::layout::{HOUR_MICROS, Name, TableKey};
-use crate::snapshot::{Anchor, Comparable, LiveDigest};
+use crate::snapshot::{Anchor, Comparable, LiveDigest, Snapshot};
 use crate::timeline::{Plan, Timeline};
 
 /// Hashes of the latest records, with which repeated records are compared. An older repetition is skipped unseen.
@@ -44,6 +46,8 @@ struct Progress {
     start: Mark,
     /// The last record taken.
     mark: Mark,
+    /// The last one at or before the plan's time.
+    anchor: Mark,
     /// The last record that any route needs, if all need the run as an ancestor only.
     end_position: u64,
     has_reached_time: bool,
@@ -67,6 +71,45 @@ impl Progress {
 
     fn is_done(&self) -> bool {
         self.has_reached_time || self.mark.position >= self.end_position
+    }
+
+    /// Takes the next record. Returns whether its writes belong to the plan's time.
+    fn take(&mut self, record: Record<'_>, plan: &Plan<'_>) -> bool {
+        let time_micros = record.time_micros();
+        let (effective_micros, closed_micros) = match planted::has(Flaw::RestoreByRecordTime) {
+            true => (time_micros, time_micros),
+            false => (record.effective_micros(), record.closed_micros()),
+        };
+        let is_effective = effective_micros <= plan.time_micros;
+        self.has_reached_time = closed_micros >= plan.time_micros;
+        // A later digest may include writes that the replay leaves out.
+        if self.mark == self.anchor {
+            self.note_control(record);
+        }
+        if is_effective || !self.has_reached_time {
+            self.mark = Mark::after(record);
+        }
+        if time_micros <= plan.time_micros {
+            self.anchor = self.mark;
+        }
+        if is_effective && record.changes_items() {
+            self.written_slot = record.slot().0;
+            // The snapshot has this write already, and no digest from before it does.
+            let is_early =
+                |it: &Snapshot| (effective_micros..time_micros).contains(&it.name.micros);
+            if plan.snapshot.is_some_and(is_early) {
+                self.compare_from_last_write();
+            }
+        }
+        is_effective
+    }
+
+    /// Gives up the digests from before the last write.
+    fn compare_from_last_write(&mut self) {
+        if let Some(known) = &mut self.comparable {
+            known.from_slot = known.from_slot.max(self.written_slot);
+            known.live = known.live.filter(|it| it.slot >= known.from_slot);
+        }
     }
 
     /// A digest is of the range at its slot, which is known only from a control record at or before that slot.
@@ -132,11 +175,12 @@ fn starts(timeline: &Timeline, plan: &Plan<'_>) -> (BTreeMap<RunId, Progress>, u
     let (mut runs, mut from_micros) = (BTreeMap::new(), u64::MAX);
     for leg in plan.pieces.iter().flat_map(|(_, route)| &route.legs) {
         let anchored = plan.snapshot.and_then(|it| Some((it.name.micros, it.anchor(leg.run)?)));
-        let start_micros = anchored.map_or(leg.start.time_micros, |(micros, _)| micros);
+        let start_micros = anchored.map_or(leg.start.closed_micros(), |(micros, _)| micros);
         from_micros = from_micros.min(start_micros);
         let progress = runs.entry(leg.run).or_insert_with(|| Progress {
             start: leg.start,
             mark: leg.start,
+            anchor: leg.start,
             end_position: 0,
             has_reached_time: start_micros >= plan.time_micros,
             segment_micros_max: timeline.index.run(leg.run).map_or(0, |it| it.segment_micros_max),
@@ -211,15 +255,11 @@ impl Scan<'_> {
             if !run.mark.precedes(record) {
                 return Err(conflict());
             }
-            run.has_reached_time = record.time_micros() >= self.plan.time_micros;
-            run.note_control(record);
-            if record.time_micros() <= self.plan.time_micros {
-                run.mark = Mark::after(record);
-                hashes.push(run.mark.hash);
-                if record.changes_items() {
-                    run.written_slot = record.slot().0;
-                }
+            if run.take(record, self.plan) {
                 sort_writes(self.plan, section.run, record, &mut self.sorter)?;
+            }
+            if run.mark.position == record.position() {
+                hashes.push(run.mark.hash);
             }
             if run.is_done() {
                 break;
@@ -253,17 +293,10 @@ impl Scan<'_> {
         });
         let pieces = pieces.collect();
         // A child that begins after the plan's time has no record in the snapshot, and continues from its parent.
-        let has_begun = |(_, run): &(RunId, Progress)| run.mark.position > 0;
-        let anchors = self.runs.into_iter().filter(has_begun).map(|(run, progress)| {
-            let comparable = progress.comparable.map(|known| {
-                let from_slot = known.from_slot.max(progress.written_slot);
-                Comparable {
-                    from_slot,
-                    live: known.live.filter(|it| it.slot >= from_slot),
-                    ..known
-                }
-            });
-            Anchor { run, mark: progress.mark, comparable }
+        let has_begun = |(_, run): &(RunId, Progress)| run.anchor.position > 0;
+        let anchors = self.runs.into_iter().filter(has_begun).map(|(run, mut progress)| {
+            progress.compare_from_last_write();
+            Anchor { run, mark: progress.anchor, comparable: progress.comparable }
         });
         let (anchors, cost_bytes) = (anchors.collect(), self.cost_bytes);
         Ok(Scanned { pieces, writes: self.sorter.finish()?, anchors, cost_bytes })

@@ -10,7 +10,7 @@ use crate::runtime::{micros, timeout};
 
 const RETENTION: Duration = Duration::from_secs(8);
 
-/// Odd seeds also stop runs, which leaves gaps. Returns the objects at the end.
+/// Odd seeds also stop runs, which leaves gaps. Every other pair of seeds has transactions. Returns the objects at the end.
 fn history(seed: u64) -> Vec<String> {
     let (mut setup, has_stops) = (Setup::new(seed), seed % 2 == 1);
     println!("seed {seed}");
@@ -40,8 +40,9 @@ fn history(seed: u64) -> Vec<String> {
     let background = join3(join_all(pumps), maintain(), maintain());
     world.block_on(beside(background, async {
         world.fault_percent.set(seed % 3 * 2);
-        beside(join(disturb(&setup, has_stops), check_restores(&setup)), setup.write_for(25_000))
-            .await;
+        let transactions = join_all((0..seed / 2 % 2 * 2).map(|_| transact_for(&setup, 25_000)));
+        let writes = join(setup.write_for(25_000), transactions);
+        beside(join(disturb(&setup, has_stops), check_restores(&setup)), writes).await;
         world.fault_percent.set(0);
         world.is_store_down.set(false);
         setup.model.set_archive_disabled(false);
@@ -63,6 +64,21 @@ fn history(seed: u64) -> Vec<String> {
         assert_eq!(verification.compared_partitions, setup.model.partitions.borrow().len() as u64);
     }));
     setup.paths("")
+}
+
+/// Runs slow transactions one after the other, so that ticks, snapshots and stops meet their locks.
+async fn transact_for(Setup { world, model, .. }: &Setup, millis: u64) {
+    let end_micros = world.now_micros() + millis * 1000;
+    while world.now_micros() < end_micros {
+        let transaction = model.prepare((0..3).map(|_| model::key(world.below(KEYS))));
+        world.pause(world.below(100)).await;
+        if world.below(5) > 0 {
+            model.decide(transaction);
+        }
+        while model.unlock_one(transaction) {
+            world.pause(world.below(400)).await;
+        }
+    }
 }
 
 async fn disturb(Setup { world, model, .. }: &Setup, has_stops: bool) {
@@ -124,9 +140,14 @@ fn a_seed_repeats_its_history() {
 #[test]
 fn the_histories_catch_each_planted_bug() {
     use Flaw::*;
-    for flaw in
-        [AdvanceBeforeUpload, IgnoreUncovered, RestoreIncomplete, ExpireNeeded, ChildWithoutBase]
-    {
+    for flaw in [
+        AdvanceBeforeUpload,
+        IgnoreUncovered,
+        RestoreIncomplete,
+        ExpireNeeded,
+        ChildWithoutBase,
+        RestoreByRecordTime,
+    ] {
         assert!(is_caught(flaw, || (0..4).for_each(|seed| drop(history(seed)))), "{flaw:?}");
     }
 }

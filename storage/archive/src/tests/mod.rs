@@ -5,6 +5,7 @@ mod features;
 mod formats;
 mod histories;
 mod model;
+mod transactions;
 mod world;
 
 use std::pin::pin;

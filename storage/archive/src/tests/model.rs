@@ -7,7 +7,9 @@ use std::rc::Rc;
 
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
-use forebay_core::feed::{Base, Control, Feed, Head, Record, Stamp, StopReason, push_record};
+use forebay_core::feed::{
+    Base, Control, Feed, Head, Record, Stamp, StopReason, Times, push_record,
+};
 use forebay_core::ids::{GroupId, Slot, TableId};
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{FeedCommand, FeedReply, FeedRequest, PartitionFeed};
@@ -24,7 +26,7 @@ const COPY_ITEMS: usize = 5;
 
 pub(super) type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A write's time, key and item, which is empty for a delete.
+/// When a write takes effect, its key and item, which is empty for a delete.
 type PastWrite = (u64, Vec<u8>, Vec<u8>);
 
 pub(super) fn definition() -> Definition {
@@ -51,6 +53,15 @@ fn address(node: u16) -> SocketAddr {
     ([127, 0, 0, 1], node).into()
 }
 
+/// A key that a transaction has prepared to write.
+struct Lock {
+    transaction: u64,
+    prepared_micros: u64,
+    item: Vec<u8>,
+    /// Once the transaction has committed.
+    commit_micros: Option<u64>,
+}
+
 pub(super) struct Partition {
     group: u64,
     pub(super) leader: u16,
@@ -58,19 +69,37 @@ pub(super) struct Partition {
     pub(super) feed: Feed,
     pub(super) rows: BTreeMap<u64, Vec<u8>>,
     pub(super) items: Contents,
+    locks: BTreeMap<Vec<u8>, Lock>,
     slot: u64,
     checkpoint: Option<(Slot, Digest)>,
 }
 
 impl Partition {
     fn new(group: u64, range: KeyRange, items: Contents) -> Partition {
-        let (leader, (feed, rows, checkpoint)) = (group as u16 % NODES, Default::default());
-        Partition { group, leader, range, feed, rows, items, slot: 0, checkpoint }
+        let (leader, (feed, rows, locks, checkpoint)) = (group as u16 % NODES, Default::default());
+        Partition { group, leader, range, feed, rows, items, locks, slot: 0, checkpoint }
     }
 
     fn stamp(&mut self, world: &World) -> Stamp {
         self.slot += 1;
-        Stamp { slot: Slot(self.slot), now_micros: world.next_micros(), times: Default::default() }
+        let open_since_micros = self.locks.values().map(|lock| lock.prepared_micros).min();
+        let times = Times { open_since_micros, commit_micros: None };
+        Stamp { slot: Slot(self.slot), now_micros: world.next_micros(), times }
+    }
+
+    /// Returns the time of the write's entry.
+    fn write(&mut self, world: &World, key: &[u8], item: &[u8], commit_micros: Option<u64>) -> u64 {
+        if self.feed.is_over_budget() {
+            self.stop(world, StopReason::Budget, false);
+        }
+        let (mut stamp, mut bytes) = (self.stamp(world), Vec::new());
+        stamp.times.commit_micros = commit_micros;
+        if self.feed.is_running() {
+            let write = Write { key, item: Some(item).filter(|item| !item.is_empty()) };
+            self.append(self.feed.write(stamp, write, &mut bytes));
+        }
+        apply(&mut self.items, key, item);
+        stamp.now_micros
     }
 
     fn append(&mut self, record: Record<'_>) {
@@ -177,16 +206,49 @@ impl Model {
         let key = key(world.below(keys));
         let item = world.random().to_le_bytes().repeat(world.below(5) as usize);
         let partition = partitions.iter_mut().find(|it| it.range.contains(&key)).unwrap();
-        if partition.feed.is_over_budget() {
-            partition.stop(world, StopReason::Budget, false);
+        if !partition.locks.contains_key(&key) {
+            let time_micros = partition.write(world, &key, &item, None);
+            self.history.borrow_mut().push((time_micros, key, item));
         }
-        let (stamp, mut bytes) = (partition.stamp(world), Vec::new());
-        if partition.feed.is_running() {
-            let write = Write { key: &key, item: Some(&item[..]).filter(|item| !item.is_empty()) };
-            partition.append(partition.feed.write(stamp, write, &mut bytes));
+    }
+
+    /// Locks those of the keys that are free, for a new transaction. Returns its number.
+    pub(super) fn prepare(&self, keys: impl IntoIterator<Item = Vec<u8>>) -> u64 {
+        let (world, mut partitions) = (&*self.world, self.partitions.borrow_mut());
+        let transaction = world.random();
+        for key in keys {
+            let item = transaction.to_le_bytes().repeat(1 + world.below(3) as usize);
+            let prepared_micros = world.next_micros();
+            let partition = partitions.iter_mut().find(|it| it.range.contains(&key)).unwrap();
+            let lock = Lock { transaction, prepared_micros, item, commit_micros: None };
+            partition.locks.entry(key).or_insert(lock);
         }
-        apply(&mut partition.items, &key, &item);
-        self.history.borrow_mut().push((stamp.now_micros, key, item));
+        transaction
+    }
+
+    /// Commits a transaction at its home, which no partition learns yet. Returns the commit time.
+    pub(super) fn decide(&self, transaction: u64) -> u64 {
+        let (commit_micros, mut partitions) =
+            (self.world.next_micros(), self.partitions.borrow_mut());
+        let locks = partitions.iter_mut().flat_map(|partition| &mut partition.locks);
+        for (key, lock) in locks.filter(|(_, lock)| lock.transaction == transaction) {
+            lock.commit_micros = Some(commit_micros);
+            self.history.borrow_mut().push((commit_micros, key.clone(), lock.item.clone()));
+        }
+        commit_micros
+    }
+
+    /// Removes one of the transaction's locks, and writes its item if it has committed. False if it has none left.
+    pub(super) fn unlock_one(&self, transaction: u64) -> bool {
+        self.partitions.borrow_mut().iter_mut().any(|partition| {
+            let own = partition.locks.iter().find(|(_, lock)| lock.transaction == transaction);
+            let Some((key, lock)) = own else { return false };
+            let (key, item, commit_micros) = (key.clone(), lock.item.clone(), lock.commit_micros);
+            if commit_micros.is_some() {
+                partition.write(&self.world, &key, &item, commit_micros);
+            }
+            partition.locks.remove(&key).is_some()
+        })
     }
 
     /// Logs a write whose key has another table's hash.
@@ -197,10 +259,13 @@ impl Model {
         partition.append(partition.feed.write(stamp, write, &mut bytes));
     }
 
-    /// Gives the upper half of a partition to a new group.
+    /// Gives the upper half of a partition to a new group, unless it has locks.
     pub(super) fn split(&self, index: usize) {
         let mut partitions = self.partitions.borrow_mut();
         let (group, parent) = (partitions.len() as u64, &mut partitions[index]);
+        if !parent.locks.is_empty() {
+            return;
+        }
         let (first, last) = parent.range.hashes();
         let middle = first.midpoint(last);
         let upper = parent.items.split_off(Separator::before_hash(middle + 1).as_bytes());
