@@ -89,7 +89,7 @@ impl Shard {
                     self.resume_all(Wait::Chosen(Mark::Slot(group, slot, self.groups.term(group))));
                 }
                 Event::Leads(group) => {
-                    self.groups.feeds.unloaded.push(group);
+                    self.groups.queues.unloaded.push(group);
                     self.groups.tables.follow(&self.groups.store, group);
                     self.control.leadership_changed(group);
                     self.groups.context.metrics.leads_won.add(1);

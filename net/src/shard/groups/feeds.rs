@@ -4,8 +4,6 @@
 //! the feed's state (**Rule F3**), and each is proposed as a record. The [handlers](crate::shard::items::feed) serve the
 //! pump.
 
-use std::collections::BTreeSet;
-
 use forebay_core::entry::Write;
 use forebay_core::feed::{Control, Feed, Head, Record, Stamp, State, StopReason, Times, rows};
 use forebay_core::ids::{GroupId, IdMap, Slot};
@@ -52,20 +50,8 @@ pub(in crate::shard) struct Led {
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Feeds {
     pub(super) led: IdMap<GroupOrdinal, Led>,
-    /// The records being proposed, and the old image in one.
+    /// The record being proposed.
     pub(super) record: Vec<u8>,
-    pub(super) queued: Vec<u8>,
-    pub(super) old: Vec<u8>,
-    /// The page with the old image that the last write lacked; see [`Groups::stall`].
-    pub(super) missing_page: Option<PageRef>,
-    /// Groups that have just become leaders here.
-    pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
-    /// The queues that the next watch lists.
-    pub(in crate::shard) stirred: BTreeSet<GroupOrdinal>,
-    /// A request that waits for the queues may be able to go on.
-    pub(in crate::shard) has_news: bool,
-    /// When those requests run again in any case.
-    pub(in crate::shard) look_at: Nanos,
 }
 
 /// Why a feed's rows were not read.
@@ -229,7 +215,7 @@ impl Groups {
         key: &[u8],
     ) -> Result<Option<Mark>, Refusal> {
         let proposed = self.propose_with_feed(group, Write { key, item: None }, Cause::Expiry);
-        self.feeds.missing_page = None;
+        self.queues.missing_page = None;
         proposed
     }
 

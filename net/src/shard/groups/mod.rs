@@ -37,6 +37,7 @@ use feeds::{Cause, Feeds};
 use forebay_core::message::{DescribeNodeReply, ShardAddress};
 use forebay_storage::store::Store;
 use locks::LockWaits;
+use queues::Queues;
 use tables::Tables;
 
 /// How long requests wait for a split's child to elect its first leader. The member on the parent
@@ -80,6 +81,7 @@ pub(super) struct Groups {
     pub(super) replication: Option<Box<Replication>>,
     pub(super) tables: Tables,
     pub(super) feeds: Feeds,
+    pub(super) queues: Queues,
     pub(super) lock_waits: LockWaits,
     /// Each group's current term, by ordinal.
     terms: Vec<Term>,
@@ -98,13 +100,14 @@ impl Groups {
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });
-        let (tables, feeds, lock_waits, terms, new_children) = Default::default();
+        let (tables, feeds, queues, lock_waits, terms, new_children) = Default::default();
         Groups {
             context,
             store,
             replication,
             tables,
             feeds,
+            queues,
             lock_waits,
             terms,
             new_children,

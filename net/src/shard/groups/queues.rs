@@ -3,6 +3,8 @@
 //! No write is proposed before the leader has loaded the queue (**Rule F3**). The
 //! [handlers](crate::shard::items::queue) serve pumps and the coordinator.
 
+use std::collections::BTreeSet;
+
 use forebay_core::changes::{Change, Config, LAG_THROTTLE, Place, Queue, Record, State};
 use forebay_core::derived::index::check_item;
 use forebay_core::entry::Write;
@@ -13,6 +15,7 @@ use forebay_core::planted::{self, Flaw};
 use forebay_core::table::from_json;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Read, Visit};
+use forebay_storage::tree::PageRef;
 use serde::de::DeserializeOwned;
 
 use super::feeds::{Cause, Unread, read};
@@ -31,6 +34,24 @@ pub(in crate::shard) enum LedQueue {
     Heir,
     /// `is_watched`: a pump has read everything, and wants to hear of the next record.
     Running { queue: Box<Queue>, is_watched: bool },
+}
+
+/// What the shard keeps for all its queues.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Queues {
+    /// The record being proposed, and the old image in it.
+    record: Vec<u8>,
+    old: Vec<u8>,
+    /// The page with the old image that the last write lacked; see [`Groups::stall`].
+    pub(super) missing_page: Option<PageRef>,
+    /// Groups that have just become leaders here.
+    pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
+    /// The queues that the next watch lists.
+    pub(in crate::shard) stirred: BTreeSet<GroupOrdinal>,
+    /// A request that waits for the queues may be able to go on.
+    pub(in crate::shard) has_news: bool,
+    /// When those requests run again in any case.
+    pub(in crate::shard) look_at: Nanos,
 }
 
 impl Groups {
@@ -93,8 +114,8 @@ impl Groups {
     }
 
     fn set_queue(&mut self, group: GroupOrdinal, queue: LedQueue) {
-        self.feeds.stirred.insert(group);
-        self.feeds.has_news = true;
+        self.queues.stirred.insert(group);
+        self.queues.has_news = true;
         self.led_mut(group).expect("the feed is loaded").queue = Some(queue);
     }
 
@@ -216,13 +237,13 @@ impl Groups {
         group: GroupOrdinal,
         make: impl for<'a> FnOnce(&Queue, u64, &'a mut Vec<u8>) -> Record<'a>,
     ) -> Result<Option<Mark>, Refusal> {
-        let (mut bytes, now_micros) = (std::mem::take(&mut self.feeds.queued), self.unix_micros());
+        let (mut bytes, now_micros) = (std::mem::take(&mut self.queues.record), self.unix_micros());
         let record = make(self.queue(group).expect("it runs"), now_micros, &mut bytes);
         let proposed = self.propose_entry(group, Proposal::Queued(record));
         if let Ok(Some(_)) = proposed {
             self.queue_mut(group).expect("it runs").0.proposed(record, now_micros);
         }
-        self.feeds.queued = bytes;
+        self.queues.record = bytes;
         proposed
     }
 
@@ -247,7 +268,7 @@ impl Groups {
         item: Option<&[u8]>,
     ) -> Vec<IndexUnits> {
         // If there is an index, `propose_change` has left the old image here.
-        let old = Some(&self.feeds.old[..]).filter(|old| !old.is_empty());
+        let old = Some(&self.queues.old[..]).filter(|old| !old.is_empty());
         let base = self.queue(group).and_then(|queue| queue.config().base());
         base.map_or_else(Vec::new, |base| IndexUnits::of_write(base, old, item))
     }
@@ -284,12 +305,12 @@ impl Groups {
             }
         }
         self.queue(group).filter(|queue| queues_changes(queue))?;
-        let mut old = std::mem::take(&mut self.feeds.old);
+        let mut old = std::mem::take(&mut self.queues.old);
         old.clear();
         // **Rule F4.** The old image includes writes in flight, and the record follows in the same turn.
         let proposed = match self.store.current(group, write.key, &mut old) {
             Current::Wait(page) => {
-                self.feeds.missing_page = Some(page);
+                self.queues.missing_page = Some(page);
                 Some(Ok(None))
             }
             Current::Damaged => Some(Err(damaged())),
@@ -305,7 +326,7 @@ impl Groups {
                 (old != write.item).then(|| self.log_change(group, change, cause))
             }
         };
-        self.feeds.old = old;
+        self.queues.old = old;
         proposed
     }
 
@@ -335,7 +356,7 @@ impl Groups {
 
     /// What a write waits for after [`Groups::propose`] has returned None: its old image, or space.
     pub(in crate::shard) fn stall(&mut self, progress: Option<Box<Progress>>) -> Outcome {
-        match self.feeds.missing_page.take() {
+        match self.queues.missing_page.take() {
             Some(page) => Outcome::Fetch(page, progress),
             None => Outcome::Wait(Wait::Space, progress),
         }
@@ -349,8 +370,8 @@ impl Groups {
             && queue.due() > queue.delivered().position
             && std::mem::take(is_watched)
         {
-            self.feeds.stirred.insert(group);
-            self.feeds.has_news = true;
+            self.queues.stirred.insert(group);
+            self.queues.has_news = true;
         }
     }
 
@@ -363,15 +384,15 @@ impl Groups {
 
     /// Loads the queues and locks of new leaders, which may need a pump or recovery although nobody writes. Returns when to try again.
     pub(in crate::shard) fn load_new_queues(&mut self) -> Option<Nanos> {
-        for group in std::mem::take(&mut self.feeds.unloaded) {
+        for group in std::mem::take(&mut self.queues.unloaded) {
             if self.leads(group)
                 && (self.may_have_queue(group) || self.may_have_locks(group))
                 && !self.load_queue(group).unwrap_or(true)
             {
-                self.feeds.unloaded.push(group);
+                self.queues.unloaded.push(group);
             }
         }
-        (!self.feeds.unloaded.is_empty()).then(|| self.now + RETRY_NANOS)
+        (!self.queues.unloaded.is_empty()).then(|| self.now + RETRY_NANOS)
     }
 }
 

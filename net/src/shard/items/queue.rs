@@ -51,7 +51,7 @@ impl Items {
             ChangeRequest::Catalog(_) => unreachable!("the control plane handles it"),
             ChangeRequest::List { tables } => reply.partitions = list(groups, &tables),
             ChangeRequest::Watch => {
-                let stirred = std::mem::take(&mut groups.feeds.stirred).into_iter();
+                let stirred = std::mem::take(&mut groups.queues.stirred).into_iter();
                 let running =
                     stirred.filter(|group| groups.leads(*group) && groups.queue(*group).is_some());
                 reply.partitions = running.filter_map(|group| describe(groups, group)).collect();
@@ -347,7 +347,7 @@ fn read(
     let (queue, is_watched) = groups.queue_mut(group).expect("it runs");
     queue.note_delivered(delivered, next_micros);
     *is_watched = records.is_empty();
-    groups.feeds.has_news = true;
+    groups.queues.has_news = true;
     tidy(groups, group, TRIM_ROWS_MAX);
     Ok(())
 }

@@ -249,14 +249,14 @@ impl Shard {
     /// Runs the requests that wait for change queues, if there is news or their time may be up. Returns when to look
     /// again.
     pub(in crate::shard) fn resume_queue_waits(&mut self) -> Option<Nanos> {
-        let (feeds, now) = (&mut self.groups.feeds, self.groups.now);
+        let (queues, now) = (&mut self.groups.queues, self.groups.now);
         let is_due =
-            std::mem::take(&mut feeds.has_news) || now >= feeds.look_at || self.groups.stopping;
+            std::mem::take(&mut queues.has_news) || now >= queues.look_at || self.groups.stopping;
         if is_due && self.requests.waiting.counts().queues > 0 {
-            feeds.look_at = now + QUEUES_LOOK_NANOS;
+            queues.look_at = now + QUEUES_LOOK_NANOS;
             self.resume_all(Wait::Queues);
         }
-        (self.requests.waiting.counts().queues > 0).then_some(self.groups.feeds.look_at)
+        (self.requests.waiting.counts().queues > 0).then_some(self.groups.queues.look_at)
     }
 
     /// Runs the splits and the requests that wait for locks. Returns when to look again.
