@@ -169,11 +169,15 @@ pub enum Flaw {
     CommitTimeOfHome,
     /// A restore selects a transaction's writes by the times of their records.
     RestoreByRecordTime,
+    /// F4: a sweep deletes an expired item although a write in flight renews it.
+    ExpireStale,
+    /// A strongly consistent read of an index does not wait for its table's backlog.
+    SkipBarrier,
 }
 
 impl Flaw {
     /// All of them.
-    pub const ALL: [Flaw; 63] = [
+    pub const ALL: [Flaw; 65] = [
         Flaw::ReplyUnchosen,
         Flaw::SkipSecondLook,
         Flaw::LostIsRefused,
@@ -237,6 +241,8 @@ impl Flaw {
         Flaw::IgnoreVersions,
         Flaw::IgnoreFloor,
         Flaw::ChildSkipsBackfill,
+        Flaw::ExpireStale,
+        Flaw::SkipBarrier,
     ];
 }
 

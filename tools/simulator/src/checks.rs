@@ -24,6 +24,8 @@ pub(super) const INSPECT_NANOS: u64 = 200 * MILLI;
 const TAKE_IN_NANOS: u64 = SECOND;
 /// How often a trace says how they stand.
 const DESCRIBE_NANOS: u64 = 10 * SECOND;
+/// Log entries that replicas may compare in [`DESCRIBE_NANOS`]. Runs with indexes reach a third of it.
+const ENTRIES_MAX: u64 = 60_000;
 /// The table must have been made by then.
 pub(super) const SETUP_NANOS_MAX: u64 = 2_900 * MILLI;
 /// After the last fault, clients succeed within this time.
@@ -83,6 +85,13 @@ impl World {
         self.queue.push(self.now + INSPECT_NANOS, What::Inspect);
         if self.now.is_multiple_of(DESCRIBE_NANOS) {
             self.describe_nodes();
+            let total = self.agreement.entries_compared();
+            let entries = total - std::mem::replace(&mut self.stats.entries_compared, total);
+            if entries > ENTRIES_MAX {
+                let seconds = DESCRIBE_NANOS / SECOND;
+                let message = format!("{entries} log entries were compared in {seconds} s");
+                return self.fail(FailureKind::Flood, message);
+            }
         }
         let mut differs = None;
         for (number, node) in self.nodes.iter().enumerate() {

@@ -346,6 +346,8 @@ pub enum FailureKind {
     Archive,
     /// An index or a stream that differs from its table.
     Index,
+    /// Far more log entries than the load explains, as from a retry without a pause.
+    Flood,
     /// Time does not go on.
     Standstill,
 }
@@ -436,6 +438,12 @@ pub struct Stats {
     pub stream_records: u64,
     /// The shards that held them.
     pub stream_shards: u64,
+    /// Items that a TTL deleted, none of them early.
+    pub expired_items: u64,
+    /// Strongly consistent reads of a local index that had every acknowledged write.
+    pub strong_index_reads: u64,
+    /// Forged rows of an index that verification counted, and a rebuild removed.
+    pub forged_rows: u64,
     /// Times that a member began to lead and serve.
     pub elections: u64,
     /// Leads without their lease, as seen five times a second.

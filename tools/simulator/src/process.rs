@@ -15,8 +15,9 @@ use std::time::Duration;
 use forebay_archive::{ClusterError, LocalBoxFuture, Runtime, Scratch};
 use forebay_core::message::transact::{ArchivedTransactReply, TransactReply};
 use forebay_core::message::{
-    ArchivedChangeReply, ArchivedErrorReply, ArchivedFeedReply, ArchivedSettingsReply, ChangeReply,
-    ErrorCode, FeedReply, Kind, Message,
+    ArchivedChangeReply, ArchivedErrorReply, ArchivedFeedReply, ArchivedPageReply,
+    ArchivedSettingsReply, BUDGET_VERSION_OFFSET, ChangeReply, ErrorCode, FeedReply, Kind, Message,
+    PageBudget, PageContent, QueryRequest,
 };
 use forebay_core::time::Nanos;
 use forebay_net::frame::{self, Frame, FrameSerializer, Inbox};
@@ -46,11 +47,16 @@ pub(super) enum Response {
     Transact(TransactReply),
     /// A table's record and settings.
     Settings(Vec<u8>),
+    Written,
+    Page {
+        items: Vec<Vec<u8>>,
+        resume: Option<Vec<u8>>,
+    },
 }
 
 /// An error has no code if the connection has ended.
 pub(super) type Refusal = (Option<ErrorCode>, String);
-type Reply = Result<Response, Refusal>;
+pub(super) type Reply = Result<Response, Refusal>;
 
 /// A refusal, as a node passes it to its pumps.
 pub(super) fn cluster_error((code, message): Refusal) -> ClusterError {
@@ -154,10 +160,27 @@ impl<S> Host<S> {
     where
         M: Message + for<'a> Serialize<FrameSerializer<'a>>,
     {
+        self.exchange(shard, |out, number| frame::append(out, number, request)).await
+    }
+
+    /// Like [`Host::send`], for [`PageContent::Delivered`].
+    pub(super) async fn send_barrier(&self, shard: SocketAddr, query: &QueryRequest<'_>) -> Reply {
+        let budget = PageBudget { content: PageContent::Delivered, ..PageBudget::default() };
+        let version = QueryRequest::VERSION + BUDGET_VERSION_OFFSET;
+        let append = |out: &mut SendBuf, number| {
+            let start = frame::begin(out);
+            out.extend_from_slice(&budget.preamble());
+            frame::archive(out, query);
+            frame::seal(out, start, QueryRequest::KIND as u16, version, number);
+        };
+        self.exchange(shard, append).await
+    }
+
+    async fn exchange(&self, shard: SocketAddr, append: impl FnOnce(&mut SendBuf, u64)) -> Reply {
         let number = {
             let mut state = self.state.borrow_mut();
             let number = state.next_number();
-            frame::append(&mut state.links.entry(shard).or_default().unsent, number, request);
+            append(&mut state.links.entry(shard).or_default().unsent, number);
             state.calls.insert(number, Call { shard, reply: None, waker: None });
             number
         };
@@ -225,6 +248,20 @@ fn decode(frame: Frame<'_>) -> Reply {
         Some(Kind::SettingsReply) => {
             let reply = frame.message::<ArchivedSettingsReply<'_>>().expect(INTACT);
             Ok(Response::Settings(reply.table.get().to_vec()))
+        }
+        Some(Kind::WriteReply) => Ok(Response::Written),
+        Some(Kind::PageReply) => {
+            let reply = frame.message::<ArchivedPageReply<'_>>().expect(INTACT);
+            let (mut items, mut rest) = (Vec::new(), reply.items.get());
+            while let Some((length, after)) = rest.split_first_chunk() {
+                let (item, after) = after.split_at(u32::from_le_bytes(*length) as usize);
+                items.push(item.to_vec());
+                rest = after;
+            }
+            Ok(Response::Page {
+                items,
+                resume: reply.resume.as_ref().map(|key| key.get().to_vec()),
+            })
         }
         Some(Kind::ErrorReply) => {
             let error = frame.message::<ArchivedErrorReply<'_>>().expect(INTACT);

@@ -333,7 +333,7 @@ pub(super) fn what_is_unserved(
 pub(super) fn what_is_nobodys(nodes: &[Node], work: &Workload) -> Option<String> {
     nodes.iter().find_map(|node| {
         let members = node.members();
-        let is_needed = |group| work.has_group(group) || indexes::is_derived(node, group);
+        let is_needed = |group| work.has_group(group) || indexes::is_auxiliary(node, group);
         let (group, _) = members.iter().find(|(group, _)| !is_needed(*group))?;
         Some(format!("node {} has a member of group {group}, whose table is gone", node.number))
     })

@@ -17,7 +17,9 @@ use forebay_simulator::{Failure, Options, Planted, run};
 const SEEDS: u64 = 32;
 
 /// Bugs that must be caught by so few. The others need an unlikely moment.
-const SOON: [&str; 41] = [
+const SOON: [&str; 43] = [
+    "ExpireStale",
+    "SkipBarrier",
     "OldImageStale",
     "DeliverInFlight",
     "IgnoreVersions",
@@ -108,8 +110,15 @@ const OF_ARCHIVE: [&str; 13] = [
 ];
 
 /// Bugs of change queues and derived tables.
-const OF_INDEXES: [&str; 5] =
-    ["OldImageStale", "DeliverInFlight", "IgnoreVersions", "IgnoreFloor", "ChildSkipsBackfill"];
+const OF_INDEXES: [&str; 7] = [
+    "ExpireStale",
+    "SkipBarrier",
+    "OldImageStale",
+    "DeliverInFlight",
+    "IgnoreVersions",
+    "IgnoreFloor",
+    "ChildSkipsBackfill",
+];
 
 /// Seeds before these ones did not catch the bug when it was last looked for, and are left out to save time.
 const FIRST_SEEDS: [(&str, u64); 13] = [

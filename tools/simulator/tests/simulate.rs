@@ -228,7 +228,15 @@ fn indexes_equal_their_table_and_the_stream_has_each_change_once() {
         let Outcome { failure, stats, .. } = run(&options);
         assert_eq!(failure, None, "{options:?}");
         assert!(stats.index_rows > 100 && stats.stream_records > 100, "{stats:?}");
+        assert!(stats.expired_items > 0 && stats.strong_index_reads > 0, "{stats:?}");
     }
+}
+
+#[test]
+fn verification_counts_a_changed_a_missing_and_an_extra_row_and_a_rebuild_removes_them() {
+    let options = Options { indexes: true, keep: Some(Vec::new()), ..short(0, 3) };
+    let Outcome { failure, stats, .. } = run(&options);
+    assert_eq!((failure, stats.forged_rows), (None, 3));
 }
 
 #[test]
@@ -239,9 +247,7 @@ fn a_full_disk_does_not_make_the_creation_of_an_index_flood_the_log() {
         nanos: 30_000_000_000,
         ..Options::new(8_102_005, 3)
     };
-    let Outcome { failure, stats, .. } = run(&options);
-    assert_eq!(failure, None);
-    assert!(stats.entries_compared < 60_000, "{stats:?}");
+    assert_eq!(run(&options).failure, None);
 }
 
 #[test]

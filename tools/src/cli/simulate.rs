@@ -33,7 +33,7 @@ const EXAMPLES: &str = "Examples:
   forebay simulate --rebuilds --seeds 100   faults during replica rebuilds, with small WALs
   forebay simulate --routers --seeds 100    with routers, MemDS and GAC servers
   forebay simulate --archive --seeds 100    with an archive, from which restores are checked
-  forebay simulate --indexes --seeds 100    with secondary indexes and a stream, which are checked
+  forebay simulate --indexes --seeds 100    with secondary indexes, streams and a TTL, which are checked
   forebay simulate --seeds 10000 --jobs 2   on two threads
 
 A seed determines the whole run. If a run fails, the command removes every fault that the failure does not need,
@@ -91,7 +91,7 @@ pub(crate) struct Args {
     /// combines with the other options
     #[arg(long)]
     archive: bool,
-    /// Add secondary indexes and a stream to the table, and compare them with its items and
+    /// Add secondary indexes, streams and a TTL, and compare them with the tables' items and
     /// history; combines with the other options
     #[arg(long)]
     indexes: bool,
@@ -176,6 +176,9 @@ impl Totals {
         sum.index_rows += stats.index_rows;
         sum.stream_records += stats.stream_records;
         sum.stream_shards += stats.stream_shards;
+        sum.expired_items += stats.expired_items;
+        sum.strong_index_reads += stats.strong_index_reads;
+        sum.forged_rows += stats.forged_rows;
         sum.splits += stats.splits;
         sum.restarts += stats.restarts;
         sum.snapshots += stats.snapshots;
@@ -485,6 +488,10 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
         console::print(&format!(
             "indexes   {} rows equal to their items, {} stream records in {} shards equal to the history\n",
             stats.index_rows, stats.stream_records, stats.stream_shards
+        ));
+        console::print(&format!(
+            "          {} items expired, {} strong reads of a local index, {} forged rows found and removed\n",
+            stats.expired_items, stats.strong_index_reads, stats.forged_rows
         ));
     }
     if stats.long_rebuilds > 0 {

@@ -144,7 +144,7 @@ impl PageBuilder {
         // A new leader's queue can end before a position that the last one had proposed.
         let position = awaited.map_or(u64::MAX, |(_, position)| position).min(queue.due());
         self.awaited = Some((group, position));
-        Ok(queue.delivered().position >= position)
+        Ok(queue.delivered().position >= position || planted::has(Flaw::SkipBarrier))
     }
 
     fn take(

@@ -434,7 +434,9 @@ fn sweep(
     for key in expired {
         // **Rule F4.** A write in flight may have renewed it. **Rule F16.** So may a transaction.
         let is_locked = groups.locks(group).is_some_and(|locks| locks.is_locked(&key));
-        if !is_locked && !groups.store.is_in_flight(group, &key) {
+        let is_in_flight =
+            groups.store.is_in_flight(group, &key) && !planted::has(Flaw::ExpireStale);
+        if !is_locked && !is_in_flight {
             if !matches!(groups.expire(group, &key), Ok(Some(_))) {
                 reply.next = Some(after);
                 break;

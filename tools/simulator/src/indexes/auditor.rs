@@ -1,58 +1,87 @@
 //! The auditor: adds the features to the table, waits until the indexers have nothing left to do, and reads all tables.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{Runtime, timeout};
 use forebay_core::changes::QueueStatus;
+use forebay_core::derived::stream::Event;
 use forebay_core::derived::{index_table_name, stream_table_name};
 use forebay_core::item::{Item, ItemRef};
+use forebay_core::key::KeyBuf;
 use forebay_core::message::{
     ChangeReply, ChangeRequest, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest,
     PartitionQueue, PartitionRequest,
 };
-use forebay_core::table::{Features, TableDescription, TableRecord, TableSettings, from_json};
+use forebay_core::table::{Features, IndexState, TableRecord, TableSettings, from_json};
 use forebay_indexer::Cluster;
 
-use super::super::items::FORGED_KEY;
+use super::super::items::{FORGED_KEY, register_name};
 use super::super::process::{Host, Response};
-use super::Shared;
+use super::super::workload::REGISTERS;
 use super::compare::{self, Compared, Rows};
+use super::{Shared, forgery, sessions};
 
-const RETRY: Duration = Duration::from_millis(200);
-const TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const RETRY: Duration = Duration::from_millis(200);
+pub(super) const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// See the module's docs.
 pub(super) struct Auditor(pub(super) Rc<Host<Shared>>);
 
 impl Auditor {
-    /// Adds the features at `from_micros`, and checks them after `quiet_micros`. It never ends.
-    pub(super) async fn run(self, features: Features, from_micros: u64, quiet_micros: u64) {
+    /// Adds the features at `from_micros`, and checks both tables after `quiet_micros`. It never ends.
+    pub(super) async fn run(
+        self,
+        features: Features,
+        (from_micros, quiet_micros): (u64, u64),
+        forges: bool,
+    ) {
         self.sleep_until(from_micros).await;
         let table = self.until("the table", async || self.0.shared.borrow().table.clone()).await;
         self.until("every partition's configuration", async || {
             self.configure(&table, &features).await
         })
         .await;
-        self.0.shared.borrow_mut().writes.begin_stream();
+        self.0.shared.borrow_mut().writes.is_streamed = true;
         self.sleep_until(quiet_micros).await;
-        let verified = async || {
-            let state = self.describe(&table.name).await?.1.feature_state;
-            let mut indexes = state.indexes.values();
-            indexes
-                .all(|it| it.is_ready() && it.progress.verified_micros > quiet_micros)
-                .then_some(state)
-        };
-        let state = self.until("ready and verified indexes", verified).await;
-        self.until("the queues' delivery", async || self.is_delivered(&table).await.then_some(()))
-            .await;
-        let stream = state.stream().expect("it was enabled").created;
-        let verdict = self.compare(&table, &features, stream).await;
-        let alarm = self.0.shared.borrow_mut().alarm.take();
-        self.0.shared.borrow_mut().verdict =
-            Some(verdict.and_then(|compared| alarm.map_or(Ok(compared), Err)));
+        let verdict = self.audit(&table, &features, quiet_micros, forges).await;
+        self.0.shared.borrow_mut().verdict.get_or_insert(verdict);
         std::future::pending().await
+    }
+
+    async fn audit(
+        &self,
+        table: &TableRecord,
+        features: &Features,
+        quiet_micros: u64,
+        forges: bool,
+    ) -> Result<Compared, String> {
+        let mut compared = Compared::default();
+        let register = |register| {
+            let (mut key, name) = (KeyBuf::new(), register_name(register));
+            key.set_partition(&table.hash_seed, name.as_bytes()).expect("a short name");
+            key.as_bytes().to_vec()
+        };
+        self.compare(table, &(0..REGISTERS).map(register).collect(), quiet_micros, &mut compared)
+            .await?;
+
+        let created = async || self.0.shared.borrow().sessions.clone();
+        let sessions = self.until("the table of sessions", created).await;
+        let is_expired = |item: &Vec<u8>| sessions::is_expired(item, quiet_micros);
+        let swept =
+            async || self.read(&sessions.name).await.filter(|it| !it.values().any(is_expired));
+        self.until("the deletion of expired sessions", swept).await;
+        let keys = self.0.shared.borrow().session_keys.clone();
+        self.compare(&sessions, &keys, quiet_micros, &mut compared).await?;
+
+        self.0.shared.borrow_mut().alarm.take().map_or(Ok(()), Err)?;
+        // A forged replica may add differences of its own.
+        if forges && !self.0.shared.borrow().is_forged {
+            compared.forged_rows = forgery::run(self, table, &features.indexes[0]).await?;
+        }
+        Ok(compared)
     }
 
     /// Sends the indexers' requests again, late and out of order. It never ends.
@@ -74,12 +103,12 @@ impl Auditor {
         }
     }
 
-    async fn sleep_until(&self, micros: u64) {
+    pub(super) async fn sleep_until(&self, micros: u64) {
         self.0.sleep(Duration::from_micros(micros.saturating_sub(self.0.now_micros()))).await;
     }
 
     /// Repeats an attempt until it succeeds.
-    async fn until<T>(&self, awaited: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
+    pub(super) async fn until<T>(&self, awaited: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
         awaited.clone_into(&mut self.0.shared.borrow_mut().awaited);
         loop {
             match attempt().await {
@@ -89,11 +118,11 @@ impl Auditor {
         }
     }
 
-    fn system_leader(&self) -> Option<SocketAddr> {
+    pub(super) fn system_leader(&self) -> Option<SocketAddr> {
         self.0.shared.borrow().system_leaders.iter().find_map(|leader| *leader)
     }
 
-    async fn describe(&self, name: &str) -> Option<(TableRecord, TableSettings)> {
+    pub(super) async fn describe(&self, name: &str) -> Option<(TableRecord, TableSettings)> {
         let request = DescribeSettingsRequest { name };
         let response =
             timeout(&*self.0, TIMEOUT, self.0.send(self.system_leader()?, &request)).await;
@@ -103,7 +132,7 @@ impl Auditor {
     }
 
     /// Declares the features, unless the table has them. Some, once all its partitions follow them.
-    async fn configure(&self, table: &TableDescription, features: &Features) -> Option<()> {
+    async fn configure(&self, table: &TableRecord, features: &Features) -> Option<()> {
         let (_, settings) = self.describe(&table.name).await?;
         if settings.features == *features {
             return (settings.feature_state.applied == settings.feature_state.revision)
@@ -123,12 +152,16 @@ impl Auditor {
         None
     }
 
-    async fn call(&self, shard: SocketAddr, request: ChangeRequest) -> Option<ChangeReply> {
+    pub(super) async fn call(
+        &self,
+        shard: SocketAddr,
+        request: ChangeRequest,
+    ) -> Option<ChangeReply> {
         timeout(&*self.0, TIMEOUT, self.0.change(shard, &request)).await?.ok()
     }
 
     /// A table's partitions and their leaders, if they hold each key once.
-    async fn partitions(&self, table: u64) -> Option<Vec<(SocketAddr, PartitionQueue)>> {
+    pub(super) async fn partitions(&self, table: u64) -> Option<Vec<(SocketAddr, PartitionQueue)>> {
         let mut partitions = Vec::new();
         for shard in self.0.all_shards() {
             let listed = self.call(shard, ChangeRequest::List { tables: vec![table] }).await;
@@ -142,7 +175,7 @@ impl Auditor {
         is_complete.then_some(partitions)
     }
 
-    async fn is_delivered(&self, table: &TableDescription) -> bool {
+    async fn is_delivered(&self, table: &TableRecord) -> bool {
         self.partitions(table.id.0).await.is_some_and(|partitions| {
             partitions.iter().all(|(_, partition)| {
                 let status = partition.status.as_ref().and_then(|json| from_json(json.as_bytes()));
@@ -151,7 +184,7 @@ impl Auditor {
         })
     }
 
-    async fn read(&self, name: &str) -> Option<Rows> {
+    pub(super) async fn read(&self, name: &str) -> Option<Rows> {
         let mut rows = Rows::new();
         for (shard, partition) in self.partitions(self.describe(name).await?.0.id.0).await? {
             let mut next = Some(Vec::new());
@@ -169,26 +202,40 @@ impl Auditor {
         Some(rows)
     }
 
+    /// Compares a table with its indexes and its stream, once the indexers have nothing left to do.
     async fn compare(
         &self,
-        table: &TableDescription,
-        features: &Features,
-        stream: u64,
-    ) -> Result<Compared, String> {
+        table: &TableRecord,
+        keys: &BTreeSet<Vec<u8>>,
+        quiet_micros: u64,
+        compared: &mut Compared,
+    ) -> Result<(), String> {
+        let is_verified =
+            |it: &IndexState| it.is_ready() && it.progress.verified_micros > quiet_micros;
+        let verified = async || {
+            let (_, settings) = self.describe(&table.name).await?;
+            settings.feature_state.indexes.values().all(is_verified).then_some(settings)
+        };
+        let settings = self.until("ready and verified indexes", verified).await;
+        self.until("the queues' delivery", async || self.is_delivered(table).await.then_some(()))
+            .await;
         let read = async |name: &str| self.until(name, async || self.read(name).await).await;
         let items = read(&table.name).await;
-        let mut index_rows = 0;
-        for index in &features.indexes {
+        for index in &settings.features.indexes {
             let name = index_table_name(&table.name, &index.name);
             let purged =
                 async || self.read(&name).await.filter(|rows| !compare::has_tombstones(rows));
             let rows = self.until("an index without tombstones", purged).await;
-            index_rows += compare::index(table, index, &items, &rows)?;
+            compared.index_rows += compare::index(table, index, &items, &rows)?;
         }
         let rows = read(&stream_table_name(&table.name)).await;
+        let stream = settings.feature_state.stream().expect("it was enabled").created;
         let shards = compare::lineage(stream, &rows)?;
-        let stream_records =
-            compare::stream(table, &shards, &items, &self.0.shared.borrow().writes)?;
-        Ok(Compared { index_rows, stream_records, stream_shards: shards.len() as u64 })
+        compared.stream_records +=
+            compare::stream(&shards, &items, keys, &self.0.shared.borrow().writes)?;
+        compared.stream_shards += shards.len() as u64;
+        let records = shards.values().flat_map(|(_, records)| records);
+        compared.expired_items += records.filter(|it| it.event == Event::Expire).count() as u64;
+        Ok(())
     }
 }

@@ -9,12 +9,11 @@ use forebay_core::derived::stream::{
 use forebay_core::digest::Digest;
 use forebay_core::ids::Slot;
 use forebay_core::item::ItemRef;
-use forebay_core::key::{KeyBuf, KeyRef};
-use forebay_core::table::{Index, TableDescription, from_json};
+use forebay_core::key::KeyRef;
+use forebay_core::table::{Index, TableRecord, from_json};
 use forebay_storage::store::ChosenEntry;
 
-use super::super::items::register_name;
-use super::super::workload::REGISTERS;
+use super::sessions;
 
 /// A table's values by their encoded keys.
 pub(super) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -22,11 +21,13 @@ pub(super) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 type Lineage<'a> = BTreeMap<ShardId, (Shard, Vec<Record<'a>>)>;
 
 /// What was found to be right.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Compared {
     pub(super) index_rows: u64,
     pub(super) stream_records: u64,
     pub(super) stream_shards: u64,
+    pub(super) expired_items: u64,
+    pub(super) forged_rows: u64,
 }
 
 /// A chosen write.
@@ -42,7 +43,8 @@ struct Written {
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     by_key: BTreeMap<u128, BTreeMap<Slot, Written>>,
-    is_streamed: bool,
+    /// The streams must have every write from now on.
+    pub(super) is_streamed: bool,
 }
 
 impl Writes {
@@ -51,11 +53,6 @@ impl Writes {
         let item = entry.stores.then_some(Digest(entry.digest));
         let written = Written { item, is_streamed: self.is_streamed };
         self.by_key.entry(key.0).or_default().entry(entry.slot).or_insert(written);
-    }
-
-    /// The stream must have every later write.
-    pub(super) fn begin_stream(&mut self) {
-        self.is_streamed = true;
     }
 
     /// The states of an item, from its absence before the first write. Deleting an absent item changes nothing.
@@ -87,7 +84,7 @@ pub(super) fn has_tombstones(rows: &Rows) -> bool {
 
 /// Checks that the index has each item's projection, and nothing else. Returns the number of rows.
 pub(super) fn index(
-    table: &TableDescription,
+    table: &TableRecord,
     index: &Index,
     items: &Rows,
     rows: &Rows,
@@ -143,10 +140,11 @@ pub(super) fn lineage(stream: u64, rows: &Rows) -> Result<Lineage<'_>, String> {
 }
 
 /// Checks that each item's records are its last chosen changes, and lead to the table's item. Returns their number.
+/// The stream also owes the changes of `keys`, which may be absent now.
 pub(super) fn stream(
-    table: &TableDescription,
     lineage: &Lineage<'_>,
     items: &Rows,
+    keys: &BTreeSet<Vec<u8>>,
     writes: &Writes,
 ) -> Result<u64, String> {
     let mut by_key: BTreeMap<&[u8], Vec<(ShardId, Record<'_>)>> = BTreeMap::new();
@@ -161,16 +159,7 @@ pub(super) fn stream(
             earlier.push((*id, *record));
         }
     }
-    // A register may be absent now, although the stream owes its changes.
-    let registers: Vec<_> = (0..REGISTERS)
-        .map(|register| {
-            let mut key = KeyBuf::new();
-            key.set_partition(&table.hash_seed, register_name(register).as_bytes())
-                .expect("a short name");
-            key
-        })
-        .collect();
-    for key in items.keys().map(Vec::as_slice).chain(registers.iter().map(KeyBuf::as_bytes)) {
+    for key in items.keys().chain(keys) {
         by_key.entry(key).or_default();
     }
     for (key, records) in &by_key {
@@ -201,9 +190,17 @@ fn check_item(
     for (record, change) in records.iter().rev().zip(states.windows(2).rev()) {
         let event = match (change[0].item, change[1].item) {
             (None, _) => Event::Insert,
+            // Users delete no sessions, and only sessions have a TTL.
+            (_, None) if record.old.is_some_and(|old| sessions::is_expired(old, u64::MAX)) => {
+                Event::Expire
+            }
             (_, None) => Event::Remove,
             _ => Event::Modify,
         };
+        let is_due = |old| sessions::is_expired(old, record.time_micros);
+        if event == Event::Expire && !record.old.is_some_and(is_due) {
+            return Err(format!("loses an item before its expiry, at {} µs", record.time_micros));
+        }
         let checks = [
             (digest(record.new) == change[1].item, "new image"),
             (digest(record.old) == change[0].item, "old image"),

@@ -9,12 +9,16 @@
 //! are delayed, and some arrive again seconds later, as from a pump that was paused after it sent them. The derived
 //! tables split. Intervals and stream shards are so small that a run purges tombstones, verifies its indexes, and
 //! closes shards many times. These faults come on top of the run's plan.
+//!
+//! A second table, of [`sessions`], has a TTL and a local index. Every fourth short run ends with a [`forgery`].
 
 mod auditor;
 mod compare;
+mod forgery;
+mod sessions;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,7 +33,7 @@ use forebay_core::message::{CatalogRequest, ChangeReply, ChangeRequest, ErrorCod
 use forebay_core::routing::Separator;
 use forebay_core::table::{
     Features, Index, KeySchema, KeyType, Progress, Projected, StreamView, TableDescription,
-    from_json,
+    TableRecord, from_json,
 };
 use forebay_core::time::Nanos;
 use forebay_indexer::{Cluster, Coordinator, CoordinatorOptions, Pump, PumpOptions};
@@ -64,7 +68,13 @@ struct Shared {
     shards: Vec<Vec<SocketAddr>>,
     /// By node: its shard that led the system group at the last look.
     system_leaders: Vec<Option<SocketAddr>>,
-    table: Option<TableDescription>,
+    table: Option<TableRecord>,
+    /// The table of sessions, once its users have begun.
+    sessions: Option<TableRecord>,
+    /// The encoded keys that they have tried to write.
+    session_keys: BTreeSet<Vec<u8>>,
+    /// Their reads of the local index that were checked.
+    strong_reads: u64,
     has_faults: bool,
     /// The pumps find no shards of their own yet.
     are_pumps_late: bool,
@@ -167,14 +177,17 @@ pub(super) struct Indexing {
     /// The pumps start then, so that partitions split with a backlog, and before their backfill.
     pumps_from: u64,
     shard_bytes: u64,
+    /// The auditor forges rows of an index in the end.
+    forges: bool,
 }
 
-/// Whether the node has a member of this group, and the group belongs to a derived table.
-pub(super) fn is_derived(node: &Node, group: GroupId) -> bool {
+/// Whether the node has a member of this group, and the group belongs to the sessions or to a derived table.
+pub(super) fn is_auxiliary(node: &Node, group: GroupId) -> bool {
     let groups = node.shard.iter().flat_map(|shard| shard.store().groups.list());
     groups.filter(|(_, known)| known.id == group).any(|(_, known)| {
         let table = ItemRef::validate(known.payload).ok().map(TableDescription::from_item);
-        table.is_some_and(|table| table.is_ok_and(|it| derived::kind_of(&it.name).is_some()))
+        let name = table.and_then(Result::ok).map(|table| table.name);
+        name.is_some_and(|name| name == sessions::TABLE || derived::kind_of(&name).is_some())
     })
 }
 
@@ -202,7 +215,9 @@ impl Indexing {
         let times = (between(&mut random, 0, latest), options.nanos + QUIET_NANOS);
         let shard_bytes = [20 << 10, 200 << 10, Limits::default().shard_bytes][random.below(3)];
         let pumps_from = times.0 + [0, 3 * SECOND, 8 * SECOND][random.below(3)];
-        Indexing { shared: Rc::default(), random, features, times, pumps_from, shard_bytes }
+        // A larger table's slow rebuild would outlast the run.
+        let forges = options.seed.is_multiple_of(4) && options.nanos <= 30 * SECOND;
+        Indexing { shared: Rc::default(), random, features, times, pumps_from, shard_bytes, forges }
     }
 
     /// Starts a node's indexer, whose clock shows `local`.
@@ -217,6 +232,8 @@ impl Indexing {
         let options = PumpOptions {
             // A backfill lasts long enough for faults and splits.
             backfill_bytes_per_second: 16 << 10,
+            // Sweeps often meet a renewal in flight.
+            ttl_pause: Duration::from_millis(50),
             purge_pause: Duration::from_secs(1),
             ..PumpOptions::default()
         };
@@ -241,11 +258,13 @@ impl Indexing {
     /// Starts the auditor, which is never killed.
     pub(super) fn start_auditor(&self, seed: u64, local: Nanos, now: u64) -> Box<dyn Machine> {
         let host = Rc::new(Host::new(0, Rc::clone(&self.shared), seed, local, unix_micros(now)));
-        let (auditor, repeater) = (Auditor(Rc::clone(&host)), Auditor(Rc::clone(&host)));
-        let (features, (from, quiet)) = (self.features.clone(), self.times);
+        let auditor = || Auditor(Rc::clone(&host));
+        let [from, end, quiet] =
+            [self.times.0, self.times.1 - QUIET_NANOS, self.times.1].map(unix_micros);
         let tasks: Vec<LocalBoxFuture<'static, ()>> = vec![
-            Box::pin(auditor.run(features, unix_micros(from), unix_micros(quiet))),
-            Box::pin(repeater.repeat_requests()),
+            Box::pin(auditor().run(self.features.clone(), (from, quiet), self.forges)),
+            Box::pin(auditor().repeat_requests()),
+            Box::pin(sessions::run(auditor(), from, end)),
         ];
         Box::new(Process::new(host, tasks))
     }
@@ -273,7 +292,7 @@ impl World {
         let mut shared = indexing.shared.borrow_mut();
         shared.shards = self.shards_by_node();
         shared.system_leaders = (0..self.options.nodes).map(leader).collect();
-        shared.table.clone_from(&self.work.table);
+        shared.table = self.work.table.as_ref().map(TableDescription::record);
         shared.has_faults = self.now < self.healed_at;
         shared.are_pumps_late = self.now < indexing.pumps_from;
         shared.is_forged = self.agreement.expects_differences();
@@ -285,6 +304,7 @@ impl World {
         let indexing = self.indexing.as_mut().expect("it indexes");
         let mut random = SimRandom::new(indexing.random.bits());
         let verdict = indexing.shared.borrow().verdict.clone();
+        self.stats.strong_index_reads = indexing.shared.borrow().strong_reads;
         let has_faults = self.now < self.healed_at;
         for indexer in self.indexers() {
             // Indexers never stop writing, and the replicas are to be compared at rest.
@@ -299,25 +319,27 @@ impl World {
             }
         }
         if has_faults && !self.options.gray && random.chance(1, 20) {
-            self.split_derived(&mut random);
+            self.split_auxiliary(&mut random);
         }
         match verdict {
             Some(Ok(compared)) => {
                 self.stats.index_rows = compared.index_rows;
                 self.stats.stream_records = compared.stream_records;
                 self.stats.stream_shards = compared.stream_shards;
+                self.stats.expired_items = compared.expired_items;
+                self.stats.forged_rows = compared.forged_rows;
             }
             Some(Err(message)) => self.fail(FailureKind::Index, message),
             None => {}
         }
     }
 
-    /// Splits a partition of a derived table, if a random shard leads one that has a random key.
-    fn split_derived(&mut self, random: &mut SimRandom) {
+    /// Splits a partition of the sessions or of a derived table, if a random shard leads one that has a random key.
+    fn split_auxiliary(&mut self, random: &mut SimRandom) {
         let number = random.below(self.nodes.len());
         let node = &mut self.nodes[number];
         let mut groups = node.members();
-        groups.retain(|(group, _)| is_derived(node, *group));
+        groups.retain(|(group, _)| is_auxiliary(node, *group));
         let local = node.shell.clock.local(self.now);
         let Some(shard) = node.shard.as_mut().filter(|_| node.shell.paused_until <= self.now)
         else {
@@ -327,7 +349,7 @@ impl World {
         let split =
             groups.iter().find(|(group, _)| shard.split(*group, cut.clone(), local).is_ok());
         if let Some((group, _)) = split {
-            self.trace.say(self.now, || format!("node {number} splits the derived group {group}"));
+            self.trace.say(self.now, || format!("node {number} splits the group {group}"));
             self.turn_soon(number);
         }
     }
