@@ -106,3 +106,52 @@ fn entry_of(change: Change<'_>, view: StreamView, time_micros: u64) -> Entry<'_>
     let new = change.write.item.filter(|_| has(StreamView::NewImage));
     Entry::Record(stream::Record { event, time_micros, key: change.write.key, old, new })
 }
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::changes::{Config, Limits, Place, Queue, State};
+    use forebay_core::entry::Write;
+    use forebay_core::item::Item;
+    use forebay_core::table::{KeySchema, KeyType, Projected};
+
+    use super::*;
+
+    /// A transaction commits such an item if the index was added after its prepare.
+    #[test]
+    fn an_item_with_an_index_key_of_another_type_has_no_row() {
+        let index = Index {
+            name: "by-size".to_owned(),
+            schema: KeySchema::partition_only("size", KeyType::N),
+            projected: Projected::All,
+            is_local: false,
+            declared_capacity: None,
+        };
+        let config = BaseConfig {
+            revision: 1,
+            schema: KeySchema::partition_only("id", KeyType::S),
+            hash_seed: [7; 16],
+            indexes: Vec::new(),
+            ttl_attribute: None,
+            stream: None,
+            stream_table: None,
+            limits: Limits::default(),
+        };
+        let mut key = KeyBuf::new();
+        key.set(&config.hash_seed, b"a", &[]).unwrap();
+        let (key, item) = (key.as_bytes(), || Item::new().with("id", "a"));
+        let [fit, unfit] =
+            [item().with("size", 1), item().with("size", "large")].map(|it| it.to_bytes().unwrap());
+        let queue =
+            Queue::new(1, Place::default(), State::default(), Config::Base(config.clone().into()));
+        let payloads = |old: Option<&[u8]>, new: &[u8]| -> Vec<Vec<u8>> {
+            let (write, mut bytes) = (Write { key, item: Some(new) }, Vec::new());
+            let change = Change { write, old, is_expiry: false, stream: None, archived: None };
+            let rows = of_changes(&config, &index, &[queue.change(change, 1, &mut bytes)]);
+            rows.iter().map(|(_, row)| Row::parse(row).unwrap().payload.to_vec()).collect()
+        };
+        assert!(payloads(None, &unfit).is_empty());
+        assert_eq!(payloads(Some(&fit), &unfit), [b""], "the old row gets a tombstone");
+        assert_eq!(payloads(Some(&unfit), &fit), [&fit[..]]);
+        assert!(of_items(&config, &index, &vec![(key.to_vec(), unfit)], 1).is_empty());
+    }
+}

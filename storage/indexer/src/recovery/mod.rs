@@ -8,6 +8,9 @@
 //! Attempts share the search for routes, which asks each shard on its own. So a dead node delays only the attempts that
 //! need it, and many such attempts cause no more requests than one.
 
+#[cfg(test)]
+mod tests;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -86,6 +89,8 @@ struct State {
     sought: BTreeSet<u64>,
     /// Tables that the system group's leader does not have. Ids are never used again.
     deleted: BTreeSet<u64>,
+    /// Shards whose failure is in the log.
+    refusing: BTreeSet<SocketAddr>,
     stats: RecoveryStats,
 }
 
@@ -179,12 +184,18 @@ impl Recovery {
     async fn poll(&self, shard: SocketAddr) -> bool {
         let step = Step::Overdue { receipt_micros: self.options.receipt_micros };
         let request = TransactRequest { table: 0, key: Vec::new(), step };
-        let Ok(TransactReply::Overdue { attempts, is_behind }) =
-            self.client.transact(shard, request).await
-        else {
-            return false;
-        };
-        let State { identities, waiting, .. } = &mut *self.state.borrow_mut();
+        let response = self.client.transact(shard, request).await;
+        let State { identities, waiting, refusing, .. } = &mut *self.state.borrow_mut();
+        // A shard that starts, stops or stalls does not respond.
+        let is_passing =
+            |it: &Failure| it.is(ErrorCode::LeadershipLost) || it.is(ErrorCode::ShuttingDown);
+        if let Some(failure) = response.as_ref().err().filter(|it| !is_passing(it))
+            && refusing.insert(shard)
+        {
+            tracing::warn!(%shard, error = failure.message, "the recovery of transactions failed, and will be retried");
+        }
+        let Ok(TransactReply::Overdue { attempts, is_behind }) = response else { return false };
+        refusing.remove(&shard);
         for (identity, holder) in attempts {
             let key = (identity.attempt, holder);
             if identities.insert(key.clone(), identity).is_none() {
