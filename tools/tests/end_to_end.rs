@@ -1,6 +1,7 @@
 //! The tests of the real program. They are one test program, because each one more compiles `support` and the
 //! client again: `cargo test -p forebay-tools --test end_to_end bad_input::` runs those of one file.
 
+mod abandoned;
 mod admission;
 mod archive;
 mod availability;

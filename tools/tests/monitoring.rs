@@ -177,6 +177,11 @@ const CASES: &[(&str, &str, &str)] = &[
     ("ForebayArchiveCorrupt", "forebay_archive_corrupt_objects{instance=\"a\"}", "0x30 1x30"),
     ("ForebayIndexerFailing", "forebay_indexer_problems{instance=\"a\"}", "0x30 1x30"),
     ("ForebayIndexLag", "forebay_indexer_lag_milliseconds{instance=\"a\"}", "5x30 60000x30"),
+    (
+        "ForebayOldLock",
+        "forebay_shard_transaction_oldest_lock_nanoseconds{instance=\"a\"}",
+        "1200000000x30 60000000000x30",
+    ),
     ("ForebayIndexDiffers", "forebay_indexer_differences{instance=\"a\"}", "0x30 1x30"),
     (
         "ForebayHttpsCertificateEnds",

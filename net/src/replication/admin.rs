@@ -490,6 +490,12 @@ pub struct PartitionHeat {
     /// a limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub top_keys: Vec<(String, u8)>,
+    /// How often a request found its key locked by a transaction. One that waits counts each time that it looks.
+    #[serde(default)]
+    pub lock_conflicts: u64,
+    /// The key with the most of these.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contended_key: Option<String>,
 }
 
 /// What a shard does.

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use forebay_core::item::{Item, ItemRef};
+use forebay_core::message::transact::{ArchivedTransactReply, TransactReply};
 use forebay_core::message::{
     ArchivedBatchWriteReply, ArchivedChangeReply, ArchivedDescribeNodeReply, ArchivedErrorReply,
     ArchivedGetReply, ArchivedPageReply, ArchivedTableReply, ArchivedWriteReply, ChangeReply,
@@ -30,6 +31,7 @@ pub enum Answer {
     Table(TableDescription),
     Ports(Vec<u16>),
     Change(ChangeReply),
+    Transact(TransactReply),
     Refused { code: ErrorCode, message: String, retry_after: Duration },
 }
 
@@ -306,6 +308,12 @@ fn answer(frame: &Frame<'_>) -> io::Result<Answer> {
         Kind::ChangeReply => {
             let reply = frame.message::<ArchivedChangeReply>().ok_or_else(bad)?;
             Answer::Change(rkyv::deserialize::<_, rkyv::rancor::Failure>(reply).map_err(|_| bad())?)
+        }
+        Kind::TransactReply => {
+            let reply = frame.message::<ArchivedTransactReply>().ok_or_else(bad)?;
+            Answer::Transact(
+                rkyv::deserialize::<_, rkyv::rancor::Failure>(reply).map_err(|_| bad())?,
+            )
         }
         Kind::ErrorReply => {
             let reply = frame.message::<ArchivedErrorReply<'_>>().ok_or_else(bad)?;

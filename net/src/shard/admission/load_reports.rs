@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use forebay_core::admission::{Capacity, Consumed};
 use forebay_core::item::ValueRef;
+use forebay_core::key::KeyRef;
 use forebay_core::routing::KeyRange;
 use forebay_storage::store::GroupOrdinal;
 
@@ -23,9 +24,24 @@ const SHOWN_BYTES_MAX: usize = 64;
 const PUBLISHED_MAX: usize = 64;
 
 /// The sort key that puts the hottest partitions first.
-fn rank(consumed: &Consumed) -> Reverse<(u64, u64)> {
+fn rank(consumed: &Consumed, lock_conflicts: u64) -> Reverse<(u64, u64)> {
     let [reads, writes] = consumed.units;
-    Reverse((consumed.throttled.iter().sum(), reads.halves + 6 * (writes.halves / 2)))
+    let hindered = consumed.throttled.iter().sum::<u64>() + lock_conflicts;
+    Reverse((hindered, reads.halves + 6 * (writes.halves / 2)))
+}
+
+/// The lock conflicts of the last second, and the encoded key with the most.
+fn contention(groups: &Groups, group: GroupOrdinal) -> (u64, Option<&[u8]>) {
+    groups.led(group).map_or((0, None), |led| led.contention.in_last_second(groups.now))
+}
+
+/// The partition key, and the sort key if the table has one.
+fn shown_key(groups: &Groups, group: GroupOrdinal, key: &[u8]) -> Option<String> {
+    let table = groups.tables.get(groups.tables.table_of(group)?.0).ok()?;
+    let key = KeyRef::validate(key).ok()?;
+    let parts = table.description.schema.keys().zip([key.partition_key(), key.sort_key()]);
+    let parts = parts.map(|(attribute, bytes)| attribute.key_type.value_of(bytes).ok().map(shown));
+    Some(parts.collect::<Option<Vec<_>>>()?.join(", "))
 }
 
 fn shown(value: ValueRef<'_>) -> String {
@@ -117,7 +133,9 @@ impl Metering {
             return TableHeat::default();
         };
         let mut partitions: Vec<(GroupOrdinal, &KeyRange)> = table.partitions().collect();
-        partitions.sort_by_key(|(group, _)| rank(&self.admission.in_last_second(group.0)));
+        partitions.sort_by_key(|(group, _)| {
+            rank(&self.admission.in_last_second(group.0), contention(groups, *group).0)
+        });
         partitions.truncate(HEAT_MAX);
         TableHeat {
             table: name.to_owned(),
@@ -137,6 +155,7 @@ impl Metering {
         range: &KeyRange,
     ) -> PartitionHeat {
         let consumed = self.admission.in_last_second(group.0);
+        let (lock_conflicts, contended) = contention(groups, group);
         PartitionHeat {
             group: groups.store.groups.id(group).0,
             first: format!("{:?}", range.first()),
@@ -148,6 +167,8 @@ impl Metering {
             writes_throttled: consumed.throttled[1],
             causes: consumed.by_cause().map(|(name, count)| (name.to_owned(), count)).collect(),
             top_keys: self.top_keys(groups, group).collect(),
+            lock_conflicts,
+            contended_key: contended.and_then(|key| shown_key(groups, group, key)),
         }
     }
 
@@ -159,9 +180,11 @@ impl Metering {
             let partitions = table.partitions().map(|(group, range)| {
                 (self.admission.in_last_second(group.0), table, group, range)
             });
-            used.extend(partitions.filter(|(consumed, ..)| *consumed != Consumed::default()));
+            used.extend(partitions.filter(|(consumed, _, group, _)| {
+                *consumed != Consumed::default() || contention(groups, *group).0 > 0
+            }));
         }
-        used.sort_by_key(|(consumed, ..)| rank(consumed));
+        used.sort_by_key(|(consumed, _, group, _)| rank(consumed, contention(groups, *group).0));
         let mut tables: BTreeMap<&str, TableHeat> = BTreeMap::new();
         for (_, table, group, range) in used.into_iter().take(PUBLISHED_MAX) {
             let heat = tables.entry(&table.description.name).or_default();

@@ -14,6 +14,7 @@ use forebay_core::transaction::Locks;
 use forebay_storage::store::{GroupOrdinal, RangeEnd, Read, Visit};
 use forebay_storage::tree::PageRef;
 
+use super::contention::Contention;
 use super::queues::LedQueue;
 use super::{Groups, Mark, Proposal, Term};
 use crate::shard::items::read::damaged;
@@ -42,8 +43,7 @@ pub(in crate::shard) struct Led {
     /// None until it is [loaded](Groups::load_queue).
     pub(in crate::shard) queue: Option<LedQueue>,
     pub(in crate::shard) locks: Locks,
-    /// The key whose lock most requests have met, and by how many it leads.
-    pub(in crate::shard) contended: (Vec<u8>, u8),
+    pub(in crate::shard) contention: Contention,
 }
 
 /// See the module's docs.
@@ -107,10 +107,10 @@ impl Groups {
             }
         };
         let (id, term) = (self.store.groups.id(group), self.term(group));
-        let (begun_slot, queue, contended) = Default::default();
+        let (begun_slot, queue, contention) = Default::default();
         self.feeds
             .led
-            .insert(group, Led { group: id, term, feed, begun_slot, queue, locks, contended });
+            .insert(group, Led { group: id, term, feed, begun_slot, queue, locks, contention });
         let inherited =
             self.store.groups.lineage(group).and_then(|lineage| lineage.inherited_feed());
         let Some((parent, inheritance)) = inherited.filter(|_| !self.store.has_records(group))

@@ -92,15 +92,8 @@ impl Groups {
 
     /// Notes that a request has met the key's lock.
     pub(in crate::shard) fn note_contended(&mut self, group: GroupOrdinal, key: &[u8]) {
-        let Some((leading, votes)) = self.led_mut(group).map(|led| &mut led.contended) else {
-            return;
-        };
-        // A majority vote: a key with more than half of the recent conflicts stays in the lead.
-        match *votes {
-            _ if leading == key => *votes = votes.saturating_add(1),
-            0 => (*leading, *votes) = (key.to_vec(), 1),
-            _ => *votes -= 1,
-        }
+        let now = self.now;
+        self.led_mut(group).into_iter().for_each(|led| led.contention.note(key, now));
     }
 
     /// Has the partition split as soon as it has no locks.

@@ -12,6 +12,7 @@
 //! [`tables`] maps keys to groups, [`feeds`] and [`queues`] add records to writes, [`locks`] keeps them off the keys of transactions, and
 //! [`divergence`] logs replicas that disagree.
 
+mod contention;
 mod divergence;
 pub(super) mod feeds;
 pub(super) mod locks;

@@ -49,7 +49,7 @@ fn halves(units: u64) -> String {
     format!("{}{}", units / 2, if units % 2 == 1 { ".5" } else { "" })
 }
 
-/// One line per partition, hottest first, each followed by its throttling causes and hot keys.
+/// One line per partition, hottest first, each followed by its throttling causes, hot keys and lock conflicts.
 fn render(heat: &Heat) -> String {
     let sum = |of: fn(&PartitionHeat) -> u64| {
         heat.partitions.iter().map(|partition| of(&partition.heat)).sum::<u64>()
@@ -83,6 +83,11 @@ fn render(heat: &Heat) -> String {
         let keys: Vec<String> = keys.collect();
         if !keys.is_empty() {
             text.push_str(&format!("  requests by key: {}\n", keys.join(", ")));
+        }
+        if heat.lock_conflicts > 0 {
+            let most = heat.contended_key.as_ref().map(|key| format!(", most for key {key}"));
+            let (count, most) = (heat.lock_conflicts, most.unwrap_or_default());
+            text.push_str(&format!("  {count} conflict(s) with transactions' locks{most}\n"));
         }
     }
     let more = heat.partitions.len().saturating_sub(SHOWN);

@@ -284,13 +284,19 @@ const ALERTS: &[Alert] = &[
         "ForebayIndexerFailing",
         "5m",
         "forebay_indexer_problems > 0",
-        "cannot work on indexes, streams or TTL. Its `/health` and its log show why.",
+        "cannot work on indexes, streams, TTL or transactions. Its `/health` and its log show why.",
     ),
     soon(
         "ForebayIndexLag",
         "2m",
         "forebay_indexer_lag_milliseconds > 10000",
         "has a table whose indexes or stream lag, which will throttle its writes. Check the indexes' capacity.",
+    ),
+    urgent(
+        "ForebayOldLock",
+        "1m",
+        "forebay_shard_transaction_oldest_lock_nanoseconds > 10e9",
+        "has items that a transaction keeps locked, so their writes fail. Look for groups without a leader with `forebay admin groups`.",
     ),
     urgent(
         "ForebayIndexDiffers",

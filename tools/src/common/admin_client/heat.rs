@@ -51,6 +51,8 @@ pub(crate) fn merge_reports(table: &str, told: Vec<(SocketAddr, TableHeat)>) -> 
             for (cause, count) in heat.causes {
                 *sum.causes.entry(cause).or_default() += count;
             }
+            sum.lock_conflicts += heat.lock_conflicts;
+            sum.contended_key = sum.contended_key.take().or(heat.contended_key);
             if sum.top_keys.is_empty() {
                 sum.top_keys = heat.top_keys;
             }
@@ -58,8 +60,8 @@ pub(crate) fn merge_reports(table: &str, told: Vec<(SocketAddr, TableHeat)>) -> 
     }
     let mut partitions: Vec<Partition> = partitions.into_values().collect();
     partitions.sort_by_key(|Partition { heat, .. }| {
-        let throttled = heat.reads_throttled + heat.writes_throttled;
-        std::cmp::Reverse((throttled, heat.read_half_units + 6 * heat.write_units))
+        let hindered = heat.reads_throttled + heat.writes_throttled + heat.lock_conflicts;
+        std::cmp::Reverse((hindered, heat.read_half_units + 6 * heat.write_units))
     });
     splits.sort_by_key(|note| note.seconds_ago);
     Heat { table: table.to_owned(), capacity, partitions, splits }
