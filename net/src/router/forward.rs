@@ -442,6 +442,9 @@ impl Router {
     fn answered(&mut self, slot: u32, kind: u16, version: u16, payload: &[u8]) {
         let caller = self.requests.at(slot).caller;
         self.context.metrics.answer_nanoseconds.add(self.now.since(caller.asked_at));
+        if caller.kind == Kind::ConfigureTable && kind == Kind::SettingsReply as u16 {
+            self.names.forget_configured(payload);
+        }
         self.deliver(&caller, kind, version, payload);
     }
 

@@ -5,11 +5,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use forebay_core::item::ItemRef;
-use forebay_core::message::{ErrorCode, Question};
+use forebay_core::message::{ArchivedSettingsReply, ErrorCode, Question};
 use forebay_core::table::{Derived, IndexKey, TableRecord, TableStatus};
 use forebay_dynamodb::Completion;
 
 use super::Router;
+use super::keys::message;
 use super::lookups::{Asked, What};
 use super::refusal::Refusal;
 use super::requests::{Caller, Stage};
@@ -73,6 +74,15 @@ impl Names {
         Some(entry)
     }
 
+    /// Forgets the table of a [`SettingsReply`](forebay_core::message::SettingsReply). Its indexes may have changed.
+    pub(super) fn forget_configured(&mut self, payload: &[u8]) {
+        let reply = message::<ArchivedSettingsReply<'_>>(payload).ok();
+        let item = reply.and_then(|reply| ItemRef::validate(&reply.table).ok());
+        if let Some(record) = item.and_then(|item| TableRecord::from_item(item).ok()) {
+            self.forget(&record.name);
+        }
+    }
+
     pub(super) fn forget(&mut self, name: &str) {
         self.tables.remove(name);
         for last in &mut self.last {
@@ -125,5 +135,39 @@ impl Router {
         }
         self.http.complete(&caller, entry.completion());
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::ids::TableId;
+    use forebay_core::message::SettingsReply;
+    use forebay_core::table::{Index, KeySchema, KeyType, Projected};
+
+    use super::*;
+
+    #[test]
+    fn an_entry_follows_its_tables_indexes_and_ends_with_a_change_of_settings() {
+        let schema = KeySchema::partition_only("id", KeyType::S);
+        let record = TableRecord {
+            id: TableId(1),
+            name: "things".to_owned(),
+            schema: schema.clone(),
+            hash_seed: [1; 16],
+            status: TableStatus::Active,
+            created_unix_millis: 0,
+            founded: false,
+            capacity: None,
+        };
+        let (name, projected) = ("by-id".to_owned(), Projected::All);
+        let index = Index { name, schema, projected, is_local: false, declared_capacity: None };
+        let mut names = Names::default();
+        for indexes in [vec![], vec![index], vec![]] {
+            names.learn(&IndexKey::add_all(&indexes, record.to_item()).to_bytes().unwrap());
+            assert_eq!(names.tables["things"].index_keys.len(), indexes.len());
+        }
+        let reply = SettingsReply { table: &record.to_item().to_bytes().unwrap() };
+        names.forget_configured(&rkyv::to_bytes::<rkyv::rancor::Failure>(&reply).unwrap());
+        assert!(names.tables.is_empty());
     }
 }
