@@ -29,6 +29,9 @@ def observe(server: Server, request: Request) -> Observation:
             body = whole_scan(server, request.body, response.body)
         case "ExecuteStatement":
             body = whole_statement(server, request.body, response.body)
+        case "BatchExecuteStatement":
+            errors = [member["Error"] for member in response.body["Responses"] if "Error" in member]
+            body = response.body | {"message": "; ".join(error.pop("Message", "") for error in errors)}
         case "BatchGetItem":
             body = response.body | {"Responses": {table: ordered(items) for table, items in response.body["Responses"].items()}}
         case _:

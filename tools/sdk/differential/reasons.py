@@ -171,7 +171,57 @@ def without_layer_wording(message: str) -> str:
     return message.lower() if message.startswith("Value at") else message
 
 
+def in_statement(text: str, applies: Callable[[Difference], object]) -> Reason:
+    return Reason(text, lambda it: it.request.operation.endswith("Statement") and applies(it))
+
+
+def only_we_report(text: str, message: str) -> Reason:
+    """In a batch, the statement's error also changes the responses, the capacity and the tables."""
+    return in_statement(
+        f"The oracles do not check that {text}",
+        lambda it: len(re.findall(message, our_message(it))) > len(re.findall(message, their_message(it))),
+    )
+
+
+def words_of(message: str) -> list[str]:
+    return sorted(re.findall(r"\w+", message))
+
+
+def reads_unprojected(difference: Difference) -> bool:
+    """Whether a statement names an attribute that its local index does not project."""
+    statement = difference.request.body.get("Statement", "")
+    names = set(re.findall(r"\w+", re.sub(r"'[^']*'|\.\w+", "", statement)))
+    return bool(re.search(r'"local" ?\. ?"by-s"', statement) and names & set(ATTRIBUTES) - {"s", *INCLUDED})
+
+
+def is_syntax_error(message: str) -> bool:
+    return bool(re.search("wasn't well formed|Aliasing|Unexpected (path|from)|resolves to a boolean|Number of parameters", message))
+
+
+STATEMENT_REASONS = [
+    in_statement(
+        "Forebay's syntax errors name what the parser expected and found (partiql.md)",
+        lambda it: it.aspect == "message" and is_syntax_error(it.ours) and is_syntax_error(it.theirs),
+    ),
+    in_statement(
+        "A message has the same words in another order or with other punctuation",
+        lambda it: it.aspect == "message" and words_of(it.ours) == words_of(it.theirs),
+    ),
+    in_statement(
+        "A batch's capacity omits the statements that failed (partiql.md)",
+        lambda it: it.aspect == "ConsumedCapacity" and our_message(it),
+    ),
+    in_statement(
+        "A local index stores complete items, which a Scan tests and which cost no second read (partiql.md, dynamodb.md)",
+        lambda it: it.aspect in ("Items", "ConsumedCapacity") and reads_unprojected(it),
+    ),
+    only_we_report("a statement's key is not empty or too long, as the other operations do", "key attribute cannot contain an empty|Size of hashkey|size of all range keys"),
+    only_we_report("the index projects the attributes under OR and NOT, too", "does not project one or more filter attributes"),
+    only_we_report("an INSERT is too large before it is a duplicate", "Item size has exceeded"),
+]
+
 REASONS = [
+    *STATEMENT_REASONS,
     Reason("An update that only removes creates no item (API reference, AttributeUpdates; Alternator tests)", only_removes),
     Reason(
         "UPDATED_OLD and UPDATED_NEW return the changed element of a list, not the whole list (Alternator tests)",

@@ -10,6 +10,28 @@ from .model import Json, Keyed, Request, Table
 from .values import ATTRIBUTES
 
 
+def literal(value: Json) -> str | None:
+    if value in values.INVALID:
+        return None
+    [(kind, content)] = value.items()
+    match kind:
+        case "S" if len(content) < 100:
+            return f"'{content}'"
+        case "N" if re.fullmatch(r"-?\d{1,9}(\.\d+)?", content):
+            return content
+        case "BOOL" | "NULL":
+            return "NULL" if kind == "NULL" else str(content).lower()
+        case "SS" | "NS":
+            form, parts = "<<{}>>", [literal({kind[0]: member}) for member in content]
+        case "L":
+            form, parts = "[{}]", [literal(element) for element in content]
+        case "M":
+            form, parts = "{{{}}}", [(text := literal(member)) and f"'{name}': {text}" for name, member in content.items()]
+        case _:
+            return None
+    return form.format(", ".join(map(str, parts))) if all(parts) else None
+
+
 class Statement:
     """Writes one statement from left to right, and collects its parameters."""
 
@@ -28,22 +50,9 @@ class Statement:
         return {"Statement": text} | ({"Parameters": self.parameters} if self.parameters else {})
 
     def value(self, value: Json) -> str:
-        """A literal or a parameter."""
-        if value not in values.INVALID and self.dice.chance(0.7):
-            [(kind, content)] = value.items()
-            match kind:
-                case "S" if len(content) < 100:
-                    return f"'{content}'"
-                case "N" if re.fullmatch(r"-?\d{1,9}(\.\d+)?", content):
-                    return content
-                case "BOOL" | "NULL":
-                    return "NULL" if kind == "NULL" else str(content).lower()
-                case "SS" | "NS":
-                    return f"<<{', '.join(self.value({kind[0]: member}) for member in content)}>>"
-                case "L":
-                    return f"[{', '.join(map(self.value, content))}]"
-                case "M":
-                    return "{" + ", ".join(f"'{name}': {self.value(member)}" for name, member in content.items()) + "}"
+        """A literal or a parameter. The oracles take no parameter within a list, map or set."""
+        if (text := literal(value)) and self.dice.chance(0.7):
+            return text
         self.parameters.append(value)
         return "?"
 
@@ -79,7 +88,8 @@ class Statement:
         def of(name: str) -> str:
             return self.value(values.key_value(dice, keyed, name))
 
-        text = dice.one(lambda: f"{pk} = {of(pk)}", lambda: f"{pk} IN [{of(pk)}, {of(pk)}]")
+        choices = {str(value): value for value in [values.key_value(dice, keyed, pk) for _ in range(2)]}.values()
+        text = dice.one(lambda: f"{pk} = {of(pk)}", lambda: f"{pk} IN [{', '.join(map(self.value, choices))}]")
         if sk and dice.chance(0.6):
             text += " AND " + dice.one(
                 lambda: f"{sk} {dice.choice(COMPARATORS)} {of(sk)}",
@@ -91,10 +101,12 @@ class Statement:
         return f"WHERE {keys}" + (f" AND {self.condition()}" if self.dice.chance(0.4) else "")
 
     def columns(self) -> str:
-        return "*" if self.dice.chance(0.6) else ", ".join(self.dice.some(["pk", *PATHS], 1, 3))
+        by_name = {path.rpartition(".")[2]: path for path in self.dice.some(["pk", *PATHS], 1, 3)}
+        return "*" if self.dice.chance(0.6) else ", ".join(by_name.values())
 
-    def select_item(self, item: Json) -> str:
-        return f"SELECT {self.columns()} FROM {self.name} {self.where(self.key(self.key_of(item)))}"
+    def select_item(self, item: Json, may_filter: bool = True) -> str:
+        key = self.key(self.key_of(item))
+        return f"SELECT {self.columns()} FROM {self.name} " + (self.where(key) if may_filter else f"WHERE {key}")
 
     def select(self) -> str:
         dice, index = self.dice, index_of(self.dice, self.table)
@@ -161,7 +173,7 @@ def batch_execute_statement(dice: Dice) -> Request:
         statement = Statement(dice, table)
         if is_write != dice.fault(0.02):
             return statement.members(statement.write(item)) | failure_option(dice)
-        return statement.members(statement.select_item(item)) | read_options(dice)
+        return statement.members(statement.select_item(item, dice.fault(0.05))) | read_options(dice)
 
     items = values.distinct(dice, table, [values.item(dice, table) for _ in range(batch_size(dice, 25))])
     return Request("BatchExecuteStatement", {"Statements": list(map(member, items))} | capacity(dice), (table.name,))

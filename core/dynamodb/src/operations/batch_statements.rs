@@ -16,7 +16,7 @@ const STATEMENTS_MAX: usize = 25;
 /// What became of a statement.
 #[derive(Debug)]
 enum Outcome {
-    /// It was not sent.
+    /// It is invalid, or its lookup failed. The response names no table.
     Rejected(Error),
     Failed {
         table_name: String,
@@ -115,7 +115,7 @@ impl Operation for BatchStatements {
         for Pending { place, prepared, consistent } in &self.pending {
             let index = self.table_names.binary_search(prepared.table_name());
             let table = &context.tables[index.expect("a pending statement's table was found")];
-            match prepared.item_action(table).and_then(|action| action.ok_or_else(needs_key)) {
+            match prepared.item_action(table).and_then(batch_action) {
                 Ok(action) => {
                     keys.push((table.id, key_of_batch_item(table, action.attributes())?));
                     let request = action.to_native(table, *consistent);
@@ -144,6 +144,9 @@ impl Operation for BatchStatements {
             Ok((row, consumed)) => Some(Outcome::Succeeded { table_name, row, consumed }),
             // The table may exist again with another id.
             Err(error) if error.exception == Exception::ResourceNotFound && !self.is_fresh => None,
+            Err(error) if error.exception == Exception::Validation => {
+                Some(Outcome::Rejected(error))
+            }
             Err(error) => Some(Outcome::Failed { table_name, error }),
         };
         self.outcomes.extend(outcome.map(|outcome| (*place, outcome)));
@@ -168,7 +171,9 @@ impl BatchStatements {
             }
         }
         let (names, units): (Vec<_>, Vec<_>) = by_table.into_iter().unzip();
-        self.report.write_all(&mut body, &names, &units);
+        if !names.is_empty() {
+            self.report.write_all(&mut body, &names, &units);
+        }
         Next::Done(body.finish())
     }
 }
@@ -192,8 +197,10 @@ impl Outcome {
     }
 }
 
-fn needs_key() -> Error {
-    Error::validation(
+/// The WHERE clause of a SELECT in a batch is the key and nothing else.
+fn batch_action(action: Option<ItemAction>) -> Result<ItemAction> {
+    let action = action.filter(|it| !matches!(it, ItemAction::Get(read) if read.filter.is_some()));
+    action.ok_or_else(|| Error::validation(
         "Select statements within BatchExecuteStatement must specify the primary key in the where clause.",
-    )
+    ))
 }

@@ -65,6 +65,9 @@ impl<'a> Source<'a> {
         statement.index = statement.index.map(|it| checked_table_name(&names, "IndexName", &it));
         names.check_constraints()?;
         let fingerprint = Fingerprint::new(&text, &encoded);
+        // DynamoDB does not return the item that an INSERT duplicates.
+        let return_old_on_failure =
+            return_old_on_failure && !matches!(statement.verb, Verb::Insert(_));
         Ok(Prepared { statement, fingerprint, return_old_on_failure })
     }
 }
@@ -162,10 +165,9 @@ impl Prepared {
     /// The statement's exception for that of its action: the failed condition of an INSERT is a duplicate.
     pub(super) fn failure(&self, error: Error) -> Error {
         match (&self.statement.verb, error.exception) {
-            (Verb::Insert(_), Exception::ConditionalCheckFailed) => Error {
-                member: error.member,
-                ..Error::new(Exception::DuplicateItem, "Duplicate primary key exists in table")
-            },
+            (Verb::Insert(_), Exception::ConditionalCheckFailed) => {
+                Error::new(Exception::DuplicateItem, "Duplicate primary key exists in table")
+            }
             _ => error,
         }
     }
@@ -238,7 +240,7 @@ pub(super) struct ItemRead {
     pub(super) key: Vec<u8>,
     columns: Columns,
     /// The rest of the WHERE clause. A native Get has no filter, so the router applies it.
-    filter: Option<Condition>,
+    pub(super) filter: Option<Condition>,
 }
 
 impl ItemRead {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use forebay_core::item::{Map, Value};
 
 use super::lexer::Token;
-use super::parser::Parser;
+use super::parser::{Parser, parameter_count_mismatch};
 use crate::error::{Error, Result};
 use crate::json::number;
 
@@ -39,7 +39,7 @@ impl Parser<'_> {
             Token::Number(digits) => Value::N(number(&format!("{}{digits}", sign.unwrap_or("")))?),
             _ if sign.is_some() => return Err(self.expected("a number")),
             Token::Text(text) => Value::S(text.clone()),
-            Token::Symbol("?") => self.parameters.next().expect("the parameters were counted"),
+            Token::Symbol("?") => self.parameters.next().ok_or_else(parameter_count_mismatch)?,
             _ if self.is_at("TRUE") => Value::Bool(true),
             _ if self.is_at("FALSE") => Value::Bool(false),
             _ if self.is_at("NULL") => Value::Null,

@@ -21,21 +21,19 @@ use crate::expression::Node;
 /// Bounds the recursion: parentheses, NOT, function calls and the levels of a literal.
 const DEPTH_MAX: usize = 64;
 /// Words that are names only in quotes.
-const KEYWORDS: &str = "AND AS BETWEEN BY DELETE DISTINCT FALSE FROM IN INSERT INTO IS LIKE LIMIT MISSING NOT NULL \
-                        OR ORDER REMOVE RETURNING SELECT SET TRUE UPDATE VALUE WHERE";
+const KEYWORDS: &str = "AND AS BETWEEN BY DELETE DISTINCT FALSE FROM GROUP HAVING IN INSERT INTO IS JOIN LIKE \
+                        LIMIT MISSING NOT NULL OFFSET OR ORDER REMOVE RETURNING SELECT SET TRUE UPDATE VALUE WHERE";
 
 /// Parses a statement. Each `?` stands for the next of the `parameters`.
 pub(crate) fn parse(text: &str, parameters: Vec<Value>) -> Result<Statement> {
     let tokens = tokenize(text)?;
-    if tokens.iter().filter(|token| **token == Token::Symbol("?")).count() != parameters.len() {
-        return Err(Error::validation(
-            "Number of parameters in request and statement don't match.",
-        ));
-    }
     let parameters = parameters.into_iter();
     let mut parser = Parser { tokens, position: 0, parameters, depth: 0, operators: 0 };
     let statement = parser.statement()?;
     parser.finish()?;
+    if parser.parameters.len() > 0 {
+        return Err(parameter_count_mismatch());
+    }
     if statement.index.is_some() && !matches!(statement.verb, Verb::Select { .. }) {
         return Err(Error::validation("This operation is not supported on an index"));
     }
@@ -306,7 +304,11 @@ impl Parser<'_> {
     }
 
     fn reject_alias(&self) -> Result<()> {
-        if self.is_at("AS") { Err(Error::validation("Aliasing is not supported")) } else { Ok(()) }
+        if self.is_at("AS") || self.is_at_name() {
+            Err(Error::validation("Aliasing is not supported"))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -344,4 +346,8 @@ pub(super) fn needs_path(function: &str) -> Error {
 
 pub(super) fn unrecognized(function: &str) -> Error {
     Error::validation(format!("Unrecognized function: {function}"))
+}
+
+pub(super) fn parameter_count_mismatch() -> Error {
+    Error::validation("Number of parameters in request and statement don't match.")
 }

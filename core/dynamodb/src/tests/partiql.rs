@@ -170,7 +170,9 @@ fn invalid_statements_are_rejected_in_dynamodbs_words() {
     let hidden = derived::index_table_name("things", "by-age");
     for (statement, words) in [
         ("SELEC 1".to_owned(), "can't be processed: Expected data manipulation"),
-        (format!("SELECT * FROM things t {one}"), "Expected the end of the statement, found t"),
+        (format!("SELECT * FROM things t {one}"), "Aliasing is not supported"),
+        (select("x = 1 y"), "Expected the end of the statement, found y"),
+        (select("x = ?"), "Number of parameters"),
         (format!("SELECT * FROM \"{hidden}\""), "not name an internal table"),
         ("SELECT a.b, b FROM things".to_owned(), "Duplicate identifiers in select clause: b"),
         ("SELECT * FROM things ORDER BY sk".to_owned(), "Must have WHERE clause"),
