@@ -103,6 +103,7 @@ impl Votes {
 
 /// See the module's docs.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(Hash))]
 pub struct Coordinator {
     /// Empty in recovery.
     actions: Arc<[Located<Action>]>,
@@ -147,6 +148,8 @@ impl Coordinator {
     }
 
     /// Begins to recover an attempt of which `holder` has rows. [`Outcome::Unknown`] means that it has to be tried again.
+    ///
+    /// The driver passes on `UnknownTable` only when the system group has confirmed that the table does not exist.
     #[must_use]
     pub fn recover(
         identity: Identity,
@@ -213,7 +216,7 @@ impl Coordinator {
     /// Prepares these parts; with none, decides.
     fn prepare(&mut self, parts: Vec<Part>) -> Next<Outcome> {
         if !self.has_time() {
-            return self.fail(Failure::new(ErrorCode::Overloaded, "the transaction timed out"));
+            return self.time_out();
         }
         if parts.is_empty() {
             return self.decide();
@@ -268,7 +271,7 @@ impl Coordinator {
             actions: parts::operations(&self.actions, self.own),
             participants: votes.holders.clone(),
             prepared_micros: votes.prepared_micros,
-            prepared_bytes: votes.costs.iter().map(|cost| cost.bytes).sum(),
+            prepared_bytes: parts::total_bytes(&votes.costs),
             may_commit: votes.may_commit(),
             consulted: votes.consulted,
         };
@@ -307,6 +310,9 @@ impl Coordinator {
     }
 
     fn look_up(&mut self, group: u64, ancestor: &Address) -> Next<Outcome> {
+        if !self.has_time() {
+            return self.time_out();
+        }
         self.phase = Phase::Lookup(group);
         let step = Step::Lookup { token: self.identity.token, digest: self.digest };
         Next::round(vec![ancestor.request(step)])
@@ -325,8 +331,16 @@ impl Coordinator {
             _ if !self.has_time() => Next::done(Outcome::Unknown(cause)),
             Ok(TransactReply::Absent(Some(parent))) => self.resolve(parent, cause, 0),
             Ok(TransactReply::Absent(None)) => self.fail(cause),
-            // The home's table is the only one, so nothing can be left of the transaction.
-            Err(failure) if failure.is(ErrorCode::UnknownTable) && self.own != 0 => {
+            // Recovery's driver makes sure that the table does not exist. Without a home, the locks would stay for good.
+            Err(failure) if failure.is(ErrorCode::UnknownTable) && self.actions.is_empty() => {
+                self.fail(failure)
+            }
+            // The Decide has not found the table either. Otherwise the home may have committed, and then moved.
+            Err(failure)
+                if failure.is(ErrorCode::UnknownTable)
+                    && cause.is(ErrorCode::UnknownTable)
+                    && self.own != 0 =>
+            {
                 Next::done(Outcome::Failed(failure))
             }
             // A node or a router of an earlier version has not understood the Decide either.
@@ -377,6 +391,10 @@ impl Coordinator {
     fn fail(&mut self, failure: Failure) -> Next<Outcome> {
         let repeats = is_transient(&failure) && self.may_repeat();
         self.settle(None, (!repeats).then_some(Outcome::Failed(failure)))
+    }
+
+    fn time_out(&mut self) -> Next<Outcome> {
+        self.fail(Failure::new(ErrorCode::Overloaded, "the transaction timed out"))
     }
 
     fn may_repeat(&self) -> bool {

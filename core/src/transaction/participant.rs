@@ -8,7 +8,7 @@ use rkyv::rancor::Panic;
 
 use super::evaluate::{self, Evaluated};
 use super::locks::Locks;
-use super::parts::too_large;
+use super::parts::{too_large, total_bytes};
 use super::rows::{self, AttemptRow, Body, Effect, Receipt, UNFINISHED};
 use super::{ACTIONS_MAX, BYTES_MAX, RECEIPT_MICROS};
 use crate::feed::rows::TransactionRow;
@@ -246,10 +246,13 @@ impl<L: Leader> Participant<'_, L> {
         actions: &Numbered<ArchivedAction>,
         bytes: u64,
     ) -> Stepped<(Vec<Ready>, Vec<Cost>), L> {
+        if bytes > BYTES_MAX {
+            return Err(too_large().into());
+        }
         let keys = self.locate(actions, evaluate::action_key)?;
         let first = keys.first().map(|key| key.as_bytes().to_vec());
         let (mut ready, mut costs, mut reasons) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut bytes, mut returned_bytes) = (bytes.min(BYTES_MAX + 1), 0);
+        let (mut bytes, mut returned_bytes) = (bytes, 0);
         for ((action, old), key) in actions.iter().zip(self.items(&keys)?).zip(keys) {
             let (position, old) = (action.0, old.as_deref());
             let evaluated = match self.conflict(identity, position, key.as_bytes())? {
@@ -347,30 +350,31 @@ impl<L: Leader> Participant<'_, L> {
         stored.map(|bytes| Receipt::parse(&bytes).ok_or_else(|| self.damaged())).transpose()
     }
 
-    fn commitment(&mut self, receipt: Receipt, costs: Vec<Cost>) -> Stepped<TransactReply, L> {
-        let Receipt { attempt, commit_micros, .. } = receipt;
-        let held = self.0.locks().held(attempt);
-        let (has_locks, is_unfinished) =
-            held.map_or((false, false), |it| (!it.keys.is_empty(), it.is_unfinished));
-        let (mut participants, own) = (Vec::new(), self.0.partition().1);
-        if is_unfinished {
-            let bytes = self.row(attempt_row(attempt, UNFINISHED))?.unwrap_or_default();
-            let Some(Body::Unfinished(all)) =
-                AttemptRow::parse(UNFINISHED, &bytes).map(|it| it.body)
-            else {
-                return Err(self.damaged());
-            };
-            participants = all;
+    /// The answer of a receipt that an earlier step has logged.
+    fn commitment(&mut self, receipt: Receipt) -> Stepped<TransactReply, L> {
+        let mut participants = Vec::new();
+        if self.0.locks().held(receipt.attempt).is_some_and(|it| it.is_unfinished) {
+            let bytes = self.row(attempt_row(receipt.attempt, UNFINISHED))?.unwrap_or_default();
+            match AttemptRow::parse(UNFINISHED, &bytes).map(|it| it.body) {
+                Some(Body::Unfinished(all)) => participants = all,
+                _ => return Err(self.damaged()),
+            }
         }
-        participants.extend(has_locks.then(|| own.clone()));
-        let keeper = is_unfinished.then_some(own);
-        Ok(TransactReply::Committed(Commitment {
-            attempt,
-            commit_micros,
-            participants,
-            keeper,
-            costs,
-        }))
+        Ok(self.committed(receipt, participants, Vec::new()))
+    }
+
+    /// `participants` are those of the unfinished commit, if there is one.
+    fn committed(
+        &mut self,
+        Receipt { attempt, commit_micros, .. }: Receipt,
+        mut participants: Vec<Address>,
+        costs: Vec<Cost>,
+    ) -> TransactReply {
+        let own = self.0.partition().1;
+        let keeper = (!participants.is_empty()).then(|| own.clone());
+        let has_locks = self.0.locks().held(attempt).is_some_and(|it| !it.keys.is_empty());
+        participants.extend(has_locks.then_some(own));
+        TransactReply::Committed(Commitment { attempt, commit_micros, participants, keeper, costs })
     }
 
     /// Stops with the answer of the token's receipt, if it has one that counts.
@@ -379,7 +383,7 @@ impl<L: Leader> Participant<'_, L> {
         match self.receipt(token)? {
             Some(receipt) if !is_expired(self.0.locks(), receipt, now_micros, RECEIPT_MICROS) => {
                 Err(Stop::Reply(match receipt.digest == digest {
-                    true => self.commitment(receipt, Vec::new())?,
+                    true => self.commitment(receipt)?,
                     false => TransactReply::Mismatch,
                 }))
             }
@@ -404,7 +408,7 @@ impl<L: Leader> Participant<'_, L> {
         let (identity, digest): (Identity, _) =
             (owned(&decide.identity), decide.digest.to_native());
         let (attempt, token) = (identity.attempt, identity.token);
-        // **Rule T8.** A receipt outranks every other answer. It may be this attempt's own, if the step has run before.
+        // **Rule T8.** A receipt outranks every other answer.
         self.replay(token, digest)?;
         let group = self.0.partition().0;
         if decide.consulted.as_ref().is_none_or(|it| *it != group)
@@ -432,9 +436,8 @@ impl<L: Leader> Participant<'_, L> {
         let prepared_micros = self.lock(&identity, &ready)?;
         if !participants.is_empty() {
             // It precedes the receipt, which it keeps from expiring (**Rule T9**).
-            let row =
-                AttemptRow { identity, prepared_micros, body: Body::Unfinished(participants) };
-            self.log_attempt_row(UNFINISHED, &row)?;
+            let body = Body::Unfinished(participants.clone());
+            self.log_attempt_row(UNFINISHED, &AttemptRow { identity, prepared_micros, body })?;
         }
         let others_micros = match planted::has(Flaw::CommitTimeOfHome) {
             true => 0,
@@ -443,9 +446,10 @@ impl<L: Leader> Participant<'_, L> {
         let receipt =
             Receipt { attempt, digest, commit_micros: prepared_micros.max(others_micros) + 1 };
         self.log_row(TransactionRow::Receipt(token), Some(&receipt.to_bytes()))?;
-        // If this pauses, the reply names the home as a participant.
+        // From here on the step must reply: after a split or an expiry, another run might not find the receipt. If this
+        // pauses, the reply names the home as a participant.
         let _ = self.commit(attempt, receipt.commit_micros);
-        self.commitment(receipt, costs)
+        Ok(self.committed(receipt, participants, costs))
     }
 
     fn positions(&mut self, attempt: Attempt) -> Vec<u8> {
@@ -486,7 +490,7 @@ impl<L: Leader> Participant<'_, L> {
 
     fn resolve(&mut self, attempt: Attempt, token: u64) -> Stepped<TransactReply, L> {
         if let Some(receipt) = self.receipt(token)?.filter(|it| it.attempt == attempt) {
-            return self.commitment(receipt, Vec::new());
+            return self.commitment(receipt);
         }
         if attempt.start_micros > self.0.now_micros() + 4 * SKEW_MICROS_MAX {
             return Err(invalid("the attempt's start is far ahead of this node's clock"));
@@ -516,9 +520,7 @@ impl<L: Leader> Participant<'_, L> {
             Demand { key: first.as_bytes(), costs: &costs, is_write: false, begins_to_hold: false };
         self.0.admit(demand).map_err(Stop::Pause)??;
         let reply_bytes = items.iter().flat_map(|(_, item)| item).map(Vec::len).sum::<usize>();
-        if costs.iter().map(|cost| cost.bytes).sum::<u64>() > BYTES_MAX
-            || reply_bytes as u64 > 3 * BYTES_MAX
-        {
+        if total_bytes(&costs) > BYTES_MAX || reply_bytes as u64 > 3 * BYTES_MAX {
             return Err(too_large().into());
         }
         let slot = self.0.slot();

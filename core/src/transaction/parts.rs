@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ACTIONS_MAX;
 use crate::message::ErrorCode;
-use crate::message::transact::{Address, Failure};
+use crate::message::transact::{Address, Cost, Failure};
 
 /// An action or a read, with its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +79,10 @@ pub(super) fn failure_of(response: super::Response) -> Failure {
         Err(failure) | Ok(crate::message::transact::TransactReply::Rejected(failure)) => failure,
         Ok(_) => Failure::new(ErrorCode::MalformedMessage, "the reply does not fit the step"),
     }
+}
+
+pub(super) fn total_bytes<'a>(costs: impl IntoIterator<Item = &'a Cost>) -> u64 {
+    costs.into_iter().fold(0, |total, cost| total.saturating_add(cost.bytes))
 }
 
 /// The error for items that exceed [`BYTES_MAX`](super::BYTES_MAX) together.

@@ -28,6 +28,7 @@ pub enum ReadOutcome {
 
 /// See the module's docs.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(Hash))]
 pub struct Reader {
     gets: Arc<[Located<Get>]>,
     tries: u8,
@@ -93,7 +94,7 @@ impl Reader {
         if reasons.iter().any(Option::is_some) {
             return self.repeat(0, ReadOutcome::Cancelled(reasons));
         }
-        if self.items.iter().map(|(cost, _)| cost.bytes).sum::<u64>() > BYTES_MAX {
+        if parts::total_bytes(self.items.iter().map(|(cost, _)| cost)) > BYTES_MAX {
             return Next::done(ReadOutcome::Failed(parts::too_large()));
         }
         if !self.reading.is_empty() {
