@@ -40,6 +40,8 @@ mod participant;
 mod parts;
 mod reader;
 mod rows;
+#[cfg(test)]
+mod tests;
 
 pub use coordinator::{Coordinator, Outcome, Request};
 pub use locks::Locks;

@@ -1,0 +1,15 @@
+//! Tests of transactions, on the production coordinator, reader and participant.
+//!
+//! | module | job |
+//! |---|---|
+//! | `cluster` | partitions in memory, and the requests of the tests |
+//! | `model` | the states, faults and properties for the model checker |
+//! | `scenarios` | the cases that it explores, and the planted bugs that it must catch |
+//! | `steps` | single histories: limits, wrong guesses, clocks, and bad requests and replies |
+//! | `formats` | the stored bytes |
+
+mod cluster;
+mod formats;
+mod model;
+mod scenarios;
+mod steps;

@@ -1,0 +1,185 @@
+//! The cases that the model checker explores, each exhaustively. `--nocapture` prints the numbers of states.
+//!
+//! `FOREBAY_MORE_FAULTS=1` allows one more fault in each history, which takes about ten times as long.
+
+use stateright::{Checker, HasDiscoveries, Model};
+
+use super::cluster::Op::{Add, Check, Create, Delete};
+use super::cluster::{OTHER, W, X, Z};
+use super::model::Fault::{
+    self, Expiry, NewLeader, Pause, Recovery, Split, SplitHomeTable, Timeout,
+};
+use super::model::Job::{self, Read, Write};
+use super::model::{
+    AT_MOST_ONCE, ATOMIC, COMMIT_TIMES, CONSISTENT_READS, SERIALIZABLE, Scenario, TRUE_ANSWERS,
+};
+use crate::planted::Flaw;
+
+fn check(name: &str, mut scenario: Scenario) {
+    scenario.faults_max += std::env::var("FOREBAY_MORE_FAULTS").map_or(0, |it| it.parse().unwrap());
+    let checker = scenario.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
+    println!("{name}: {} states, depth {}", checker.unique_state_count(), checker.max_depth());
+    let mut found = checker.discoveries();
+    let missing =
+        Vec::from_iter(scenario.sometimes.iter().filter(|it| found.remove(*it).is_none()));
+    if let Some((property, path)) = found.into_iter().next() {
+        panic!("{name}: this history breaks \"{property}\": {:#?}", path.into_actions());
+    }
+    assert!(missing.is_empty(), "{name}: no history has {missing:?}");
+}
+
+fn breaks(scenario: Scenario, property: &'static str) -> bool {
+    let checker = scenario.checker().finish_when(HasDiscoveries::AnyOf([property].into()));
+    checker.spawn_bfs().join().discovery(property).is_some()
+}
+
+fn scenario(
+    jobs: &'static [Job],
+    (faults_max, faults): (u8, &'static [Fault]),
+    sometimes: &'static [&'static str],
+) -> Scenario {
+    Scenario { jobs, faults, faults_max, sometimes, ..Scenario::default() }
+}
+
+/// Its home has [`X`].
+const TRANSFER: Job = Write("a", &[(Add, X), (Add, Z)]);
+const SINGLE: Job = Write("a", &[(Add, X)]);
+const CREATION: Job = Write("a", &[(Create, X), (Create, Z)]);
+const REPEATED: &[&str] = &["committed", "a later attempt committed"];
+
+fn transfer() -> Scenario {
+    scenario(&[TRANSFER], (3, &[Timeout, Pause, NewLeader, Recovery]), REPEATED)
+}
+
+fn plain_writes() -> Scenario {
+    let faults = (2, &[Timeout, Pause, NewLeader, Recovery][..]);
+    Scenario { plain_writes: &[(Z, 10), (X, 20)], ..scenario(&[TRANSFER], faults, REPEATED) }
+}
+
+fn write_skew() -> Scenario {
+    let jobs = &[Write("a", &[(Create, X), (Check, Z)]), Write("b", &[(Create, Z), (Check, X)])];
+    scenario(jobs, (2, &[Timeout, Pause, NewLeader, Recovery]), &["committed", "cancelled"])
+}
+
+fn retry() -> Scenario {
+    let faults = (2, &[Timeout, Pause, NewLeader, Recovery, Split(X)][..]);
+    scenario(&[CREATION, CREATION], faults, &["replayed", "in progress"])
+}
+
+fn retry_at_the_home() -> Scenario {
+    scenario(&[SINGLE, SINGLE], (3, &[Timeout, Pause, NewLeader, Split(X)]), &["replayed"])
+}
+
+fn split() -> Scenario {
+    scenario(&[TRANSFER], (3, &[Timeout, Pause, Recovery, Split(X)]), REPEATED)
+}
+
+fn expiry() -> Scenario {
+    let faults = (3, &[Timeout, Pause, Recovery, Expiry][..]);
+    scenario(&[TRANSFER], faults, &["swept", "unknown, but committed"])
+}
+
+/// X is never 0 while Z is 1, but both rounds of a read can find them so.
+fn repeating_values() -> Scenario {
+    let plain_writes = &[(X, 1), (Z, 1), (Z, 0), (X, 0), (X, 1), (Z, 1)];
+    let jobs = &[Read(&[X, Z])];
+    Scenario {
+        plain_writes,
+        ..scenario(jobs, (1, &[NewLeader, Split(X)]), &["read written items"])
+    }
+}
+
+#[test]
+fn a_transaction_is_whole_or_absent_through_any_three_faults() {
+    check("transfer", transfer());
+}
+
+#[test]
+fn a_transaction_within_one_partition_is_whole_or_absent() {
+    let jobs = &[Write("a", &[(Add, W), (Add, X)])];
+    let faults = (3, &[Timeout, Pause, NewLeader, Recovery, Split(X)][..]);
+    check("one partition", scenario(jobs, faults, REPEATED));
+}
+
+#[test]
+fn a_transaction_over_two_tables_is_whole_or_absent() {
+    let jobs = &[Write("a", &[(Add, X), (Add, OTHER)])];
+    let faults = (2, &[Timeout, Pause, NewLeader, Recovery, SplitHomeTable][..]);
+    check("two tables", scenario(jobs, faults, REPEATED));
+}
+
+#[test]
+fn plain_writes_come_before_or_after_a_transaction() {
+    check("plain writes", plain_writes());
+}
+
+#[test]
+fn transactions_on_the_same_items_are_serializable() {
+    check("write skew", write_skew());
+    let jobs = &[TRANSFER, Write("b", &[(Add, Z), (Delete, X)])];
+    check("opposite orders", scenario(jobs, (2, &[Pause, Recovery]), &["two committed"]));
+}
+
+#[test]
+fn a_token_commits_at_most_once() {
+    check("retry", retry());
+    check("retry at the home", retry_at_the_home());
+    let jobs = &[SINGLE, TRANSFER];
+    check("other actions", scenario(jobs, (2, &[Timeout, Pause, Split(X)]), &["mismatch"]));
+}
+
+#[test]
+fn a_decision_survives_a_split_of_its_home() {
+    check("split", split());
+}
+
+#[test]
+fn a_receipt_outlives_the_locks_of_its_transaction() {
+    check("expiry", expiry());
+}
+
+#[test]
+fn a_read_sees_one_state_although_values_repeat() {
+    check("repeating values", repeating_values());
+    let jobs = &[Read(&[X, Z]), Read(&[X, Z])];
+    let plain_writes = &[(X, 1), (Z, 1)];
+    check("two readers", Scenario { jobs, plain_writes, ..repeating_values() });
+}
+
+#[test]
+fn a_read_sees_all_of_a_transaction_or_nothing() {
+    let jobs = &[TRANSFER, Read(&[X, Z])];
+    check("read", scenario(jobs, (1, &[Pause, NewLeader]), &["read written items"]));
+    let jobs = &[Write("a", &[(Add, W), (Add, X)]), Read(&[W, X])];
+    let faults = (2, &[Pause, NewLeader, Split(X)][..]);
+    check("read of one partition", scenario(jobs, faults, &["read written items"]));
+}
+
+#[test]
+fn a_repeated_prepare_would_write_twice() {
+    let faults = &[Fault::RepeatedPrepare, Recovery];
+    assert!(breaks(Scenario { faults, ..plain_writes() }, ATOMIC));
+}
+
+#[test]
+fn the_model_catches_every_planted_bug_of_transactions() {
+    let cases = [
+        (Flaw::PrepareUnchosen, transfer(), ATOMIC),
+        (Flaw::CheckWithoutLock, write_skew(), SERIALIZABLE),
+        (Flaw::ForgetLocks, transfer(), ATOMIC),
+        (Flaw::WriteThroughLock, plain_writes(), ATOMIC),
+        (Flaw::ReleaseAfterSilence, transfer(), ATOMIC),
+        (Flaw::IgnoreAbortFloor, transfer(), ATOMIC),
+        (Flaw::ReleaseAnyLock, transfer(), ATOMIC),
+        (Flaw::CancelWithoutReceipt, retry(), TRUE_ANSWERS),
+        (Flaw::IgnoreAncestors, retry_at_the_home(), AT_MOST_ONCE),
+        (Flaw::AnswerBeforeCommits, transfer(), TRUE_ANSWERS),
+        (Flaw::ExpireUnfinished, expiry(), ATOMIC),
+        (Flaw::SplitWithLocks, split(), ATOMIC),
+        (Flaw::SkipValidation, repeating_values(), CONSISTENT_READS),
+        (Flaw::CommitTimeOfHome, transfer(), COMMIT_TIMES),
+    ];
+    for (flaw, scenario, property) in cases {
+        assert!(breaks(Scenario { flaw: Some(flaw), ..scenario }, property), "{flaw:?} was missed");
+    }
+}
