@@ -121,9 +121,15 @@ def ordered(elements: list[Any]) -> list[Any]:
     return sorted(map(normalized, elements), key=lambda element: json.dumps(element, sort_keys=True))
 
 
+def scanned(server: Server, body: Json) -> list[Any]:
+    """The items, or the error: Ministack's PartiQL can store a key of the wrong type, and its Scan then fails."""
+    response = server.call("Scan", body).body
+    return ordered(response.get("Items", [response]))
+
+
 def index_items(server: Server, table: str) -> Json:
     return {
-        index.name: ordered(server.call("Scan", {"TableName": table, "IndexName": index.name}).body["Items"])
+        index.name: scanned(server, {"TableName": table, "IndexName": index.name})
         for index in DATA_TABLES[table].indexes
     }
 
@@ -131,7 +137,7 @@ def index_items(server: Server, table: str) -> Json:
 def state(server: Server, table: str) -> Any:
     """The items of a data table. Of a scratch table, its settings and tags; None if it does not exist."""
     if table in DATA_TABLES:
-        return ordered(server.call("Scan", {"TableName": table, "ConsistentRead": True}).body["Items"])
+        return scanned(server, {"TableName": table, "ConsistentRead": True})
     description = server.call("DescribeTable", {"TableName": table}).body.get("Table")
     return description and {
         "keys": [description["KeySchema"], ordered(description["AttributeDefinitions"])],
