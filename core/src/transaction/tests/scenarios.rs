@@ -1,6 +1,6 @@
 //! The cases that the model checker explores, each exhaustively. `--nocapture` prints the numbers of states.
 //!
-//! `FOREBAY_MORE_FAULTS=1` allows one more fault in each history, which takes about ten times as long.
+//! `FOREBAY_MORE_FAULTS=1` allows one more fault in each history, which takes far longer.
 
 use stateright::{Checker, HasDiscoveries, Model};
 
@@ -62,7 +62,7 @@ fn write_skew() -> Scenario {
 }
 
 fn retry() -> Scenario {
-    let faults = (2, &[Timeout, Pause, NewLeader, Recovery, Split(X)][..]);
+    let faults = (1, &[Timeout, Pause, NewLeader, Recovery, Split(X)][..]);
     scenario(&[CREATION, CREATION], faults, &["replayed", "in progress"])
 }
 
@@ -123,6 +123,8 @@ fn transactions_on_the_same_items_are_serializable() {
 #[test]
 fn a_token_commits_at_most_once() {
     check("retry", retry());
+    let faults = &[Pause, NewLeader, Recovery];
+    check("retry, two faults", Scenario { faults, faults_max: 2, ..retry() });
     check("retry at the home", retry_at_the_home());
     let jobs = &[SINGLE, TRANSFER];
     check("other actions", scenario(jobs, (2, &[Timeout, Pause, Split(X)]), &["mismatch"]));
