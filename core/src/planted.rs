@@ -177,7 +177,7 @@ pub enum Flaw {
 
 impl Flaw {
     /// All of them.
-    pub const ALL: [Flaw; 65] = [
+    pub const ALL: [Flaw; 80] = [
         Flaw::ReplyUnchosen,
         Flaw::SkipSecondLook,
         Flaw::LostIsRefused,
@@ -243,6 +243,21 @@ impl Flaw {
         Flaw::ChildSkipsBackfill,
         Flaw::ExpireStale,
         Flaw::SkipBarrier,
+        Flaw::PrepareUnchosen,
+        Flaw::CheckWithoutLock,
+        Flaw::ForgetLocks,
+        Flaw::WriteThroughLock,
+        Flaw::ReleaseAfterSilence,
+        Flaw::IgnoreAbortFloor,
+        Flaw::ReleaseAnyLock,
+        Flaw::CancelWithoutReceipt,
+        Flaw::IgnoreAncestors,
+        Flaw::AnswerBeforeCommits,
+        Flaw::ExpireUnfinished,
+        Flaw::SplitWithLocks,
+        Flaw::SkipValidation,
+        Flaw::CommitTimeOfHome,
+        Flaw::RestoreByRecordTime,
     ];
 }
 

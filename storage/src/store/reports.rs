@@ -10,13 +10,14 @@
 use forebay_core::changes::Body;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Entry;
+use forebay_core::feed::rows;
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::paxos::{EntryKind, PersistId};
 
 use super::{DigestAt, Divided, GroupOrdinal};
 
 /// A summary of an entry that a member knows to be chosen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChosenEntry {
     /// Of which group.
     pub group: GroupId,
@@ -30,6 +31,12 @@ pub struct ChosenEntry {
     pub key_digest: Option<Digest>,
     /// Its timestamp, if it is a record of a feed.
     pub time_micros: Option<u64>,
+    /// When that record takes effect in a restore.
+    pub effective_micros: Option<u64>,
+    /// The key of the item or the reserved row that it writes; otherwise empty.
+    pub key: Vec<u8>,
+    /// The key's new value, unless it deletes the key.
+    pub item: Option<Vec<u8>>,
 }
 
 impl ChosenEntry {
@@ -40,16 +47,14 @@ impl ChosenEntry {
         kind: EntryKind,
         entry: Option<Entry<'_>>,
     ) -> ChosenEntry {
-        let (write, bytes, time_micros) = match entry {
+        let (write, bytes, record) = match entry {
             Some(Entry::Write(write)) => (Some(write), &[][..], None),
             Some(Entry::Compound(record)) if record.changes_items() => {
-                (record.writes().next(), &[][..], Some(record.time_micros()))
+                (record.writes().next(), &[][..], Some(record))
             }
-            Some(Entry::Compound(record)) => (None, record.bytes(), Some(record.time_micros())),
+            Some(Entry::Compound(record)) => (None, record.bytes(), Some(record)),
             Some(Entry::Queued(record)) => match record.body() {
-                Body::Change(it) => {
-                    (Some(it.write), &[][..], it.archived.map(|it| it.time_micros()))
-                }
+                Body::Change(it) => (Some(it.write), &[][..], it.archived),
                 Body::Control(_) => (None, record.bytes(), None),
             },
             Some(Entry::Split(bytes) | Entry::Configuration(bytes)) => (None, bytes, None),
@@ -58,7 +63,18 @@ impl ChosenEntry {
         let key_digest = write.map(|write| Digest::of(write.key, &[]));
         let item = write.and_then(|write| Some(Digest::of(write.key, write.item?)));
         let digest = item.or(key_digest).unwrap_or_else(|| Digest::of(&[kind as u8], bytes)).0;
-        ChosenEntry { group, slot, digest, stores: item.is_some(), key_digest, time_micros }
+        let is_item = write.is_some_and(|write| !rows::is_reserved(write.key));
+        ChosenEntry {
+            group,
+            slot,
+            digest,
+            stores: is_item && item.is_some(),
+            key_digest: key_digest.filter(|_| is_item),
+            time_micros: record.map(|it| it.time_micros()),
+            effective_micros: record.map(|it| it.effective_micros()),
+            key: write.map_or(Vec::new(), |write| write.key.to_vec()),
+            item: write.and_then(|write| write.item.map(<[u8]>::to_vec)),
+        }
     }
 }
 

@@ -7,7 +7,7 @@
 //!
 //! Clients never store the same value twice, and a client or router may resend a request only if it had no effect.
 //! So no item is ever chosen in two slots. The system group is exempt, because it sometimes rewrites identical
-//! items.
+//! items. So are the keys of [transactions](super::transactions), which have a check of their own.
 
 use std::collections::HashMap;
 
@@ -46,7 +46,18 @@ mod tests {
         let mut once = Once::default();
         let entry = |group, slot, digest, stores| {
             let (group, slot) = (GroupId(group), Slot(slot));
-            ChosenEntry { group, slot, digest, stores, key_digest: None, time_micros: None }
+            let (key_digest, time_micros, effective_micros, key, item) = Default::default();
+            ChosenEntry {
+                group,
+                slot,
+                digest,
+                stores,
+                key_digest,
+                time_micros,
+                effective_micros,
+                key,
+                item,
+            }
         };
         let mut is_fine = |entry| once.applied(&entry).is_ok();
         assert!(is_fine(entry(7, 3, 1, true)) && is_fine(entry(7, 3, 1, true)));

@@ -133,6 +133,9 @@ impl World {
         if self.options.indexes {
             self.look_at_indexes();
         }
+        if self.options.transactions {
+            self.look_at_transactions();
+        }
         self.note_members();
         self.look_at_repair();
         if self.options.moves {
@@ -159,6 +162,7 @@ impl World {
         let nobodys = || splits::what_is_nobodys(&self.nodes, &self.work);
         (self.archiving.as_ref().and_then(Archiving::what_is_left))
             .or_else(|| self.indexing.as_ref()?.what_is_left())
+            .or_else(|| self.transacting.as_ref()?.what_is_left())
             .or_else(|| membership::what_is_left(&self.nodes, self.now))
             .or_else(unserved)
             .or_else(nobodys)

@@ -28,7 +28,8 @@
 //! | `roles` | routers, MemDS and GAC servers |
 //! | `archive` | pumps, an object store, and restores |
 //! | `indexes` | secondary indexes and a stream, their pumps, and their checks |
-//! | `process` | runs the pumps' async code |
+//! | `transactions` | clients of transactions, recovery, and their checks |
+//! | `process` | runs the async code of those three |
 //! | `capacity` | checks a table's capacity limit |
 //! | `network` | connections that delay, fragment or drop bytes |
 //! | `client`, `workload`, `items` | requests, in real frames and with the real clients' routing |
@@ -82,6 +83,8 @@
 //! | the archive has no gap unless a budget was exceeded, keeps its retention period, and reaches the last write | the same | `archive` |
 //! | an index becomes ready and equals its table's projection; its verification never finds a difference | runs with `--indexes`, in the end | `indexes` |
 //! | a stream has each chosen change once, in order along its shards' lineage, with the right old image | the same | `indexes` |
+//! | transactions and plain requests have one serial order; each is whole or absent, and takes effect once | runs with `--transactions`, in the end | `transactions` |
+//! | a transactional read and a restore have the accounts' sum; no lock outlasts the last fault by 5 s | the same, each answer and five times a second | `transactions` |
 //! | a node starts again whatever happened to it; time goes on | always | `world` |
 //!
 //! `forebay simulate --seeds 1000` runs seeds on one thread, `--jobs 2` on two; a seed of a minute
@@ -136,6 +139,7 @@ mod shell;
 mod splits;
 mod staleness;
 mod trace;
+mod transactions;
 mod upgrade;
 mod workload;
 mod world;
@@ -151,6 +155,7 @@ pub use minimise::{Minimised, minimise};
 pub use plan::{FAULTS_PER_MINUTE_MIN, Fault, NANOS_MIN, Plan, Planned};
 pub use scenarios::Plot;
 pub use splits::{Deed, Moment};
+pub use transactions::Transactions;
 pub use workload::Operations;
 use world::World;
 
@@ -253,6 +258,8 @@ pub struct Options {
     pub archive: bool,
     /// The table gets indexes and a stream, which are checked. It combines with every kind of run.
     pub indexes: bool,
+    /// Further clients run transactions, which are checked. It combines with every kind of run.
+    pub transactions: bool,
     /// For tests of the checkers.
     pub planted: Option<Planted>,
     /// Say what happened.
@@ -279,6 +286,7 @@ impl Options {
             routers: false,
             archive: false,
             indexes: false,
+            transactions: false,
             planted: None,
             trace: false,
         }
@@ -346,6 +354,8 @@ pub enum FailureKind {
     Archive,
     /// An index or a stream that differs from its table.
     Index,
+    /// Transactions that no serial order explains, or one that is not whole or takes effect twice.
+    Transaction,
     /// Far more log entries than the load explains, as from a retry without a pause.
     Flood,
     /// Time does not go on.
@@ -444,6 +454,8 @@ pub struct Stats {
     pub strong_index_reads: u64,
     /// Forged rows of an index that verification counted, and a rebuild removed.
     pub forged_rows: u64,
+    /// What the clients of transactions did.
+    pub transactions: Transactions,
     /// Times that a member began to lead and serve.
     pub elections: u64,
     /// Leads without their lease, as seen five times a second.

@@ -1,5 +1,6 @@
 //! A process that runs async production code as a [`Machine`]: a small executor, with simulated clocks and connections.
-//! The pumps of the [archive](super::archive) and of [indexes](super::indexes) run in it.
+//! The pumps of the [archive](super::archive) and of [indexes](super::indexes) run in it, and so do
+//! [transactions](super::transactions).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,13 +14,17 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use forebay_archive::{ClusterError, LocalBoxFuture, Runtime, Scratch};
-use forebay_core::message::transact::{ArchivedTransactReply, TransactReply};
+use forebay_core::message::transact::{
+    self, ArchivedTransactReply, TransactReply, TransactRequest,
+};
 use forebay_core::message::{
-    ArchivedChangeReply, ArchivedErrorReply, ArchivedFeedReply, ArchivedPageReply,
-    ArchivedSettingsReply, BUDGET_VERSION_OFFSET, ChangeReply, ErrorCode, FeedReply, Kind, Message,
-    PageBudget, PageContent, QueryRequest,
+    ArchivedChangeReply, ArchivedErrorReply, ArchivedFeedReply, ArchivedGetReply,
+    ArchivedPageReply, ArchivedSettingsReply, ArchivedTableReply, BUDGET_VERSION_OFFSET,
+    ChangeReply, ChangeRequest, ErrorCode, FeedReply, Kind, Message, PageBudget, PageContent,
+    QueryRequest,
 };
 use forebay_core::time::Nanos;
+use forebay_core::transaction;
 use forebay_net::frame::{self, Frame, FrameSerializer, Inbox};
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_storage::sim_disk::SimRandom;
@@ -47,6 +52,9 @@ pub(super) enum Response {
     Transact(TransactReply),
     /// A table's record and settings.
     Settings(Vec<u8>),
+    /// A table's description.
+    Table(Vec<u8>),
+    Item(Option<Vec<u8>>),
     Written,
     Page {
         items: Vec<Vec<u8>>,
@@ -163,6 +171,37 @@ impl<S> Host<S> {
         self.exchange(shard, |out, number| frame::append(out, number, request)).await
     }
 
+    pub(super) async fn change(
+        &self,
+        shard: SocketAddr,
+        request: &ChangeRequest,
+    ) -> Result<ChangeReply, ClusterError> {
+        match self.send(shard, request).await.map_err(cluster_error)? {
+            Response::Change(reply) => Ok(reply),
+            other => panic!("{other:?} in response to {request:?}"),
+        }
+    }
+
+    /// Sends a step of a transaction to a shard.
+    pub(super) async fn take_step(
+        &self,
+        shard: SocketAddr,
+        request: TransactRequest,
+    ) -> transaction::Response {
+        match self.send(shard, &request).await {
+            Ok(Response::Transact(reply)) => Ok(reply),
+            Ok(other) => panic!("{other:?} in response to {request:?}"),
+            Err((code, message)) => {
+                Err(transact::Failure::new(code.unwrap_or(ErrorCode::LeadershipLost), message))
+            }
+        }
+    }
+
+    /// Whether a connection to the server is open. If not, it opens one.
+    pub(super) fn connect(&self, server: SocketAddr) -> bool {
+        self.state.borrow_mut().links.entry(server).or_default().conn.is_some()
+    }
+
     /// Like [`Host::send`], for [`PageContent::Delivered`].
     pub(super) async fn send_barrier(&self, shard: SocketAddr, query: &QueryRequest<'_>) -> Reply {
         let budget = PageBudget { content: PageContent::Delivered, ..PageBudget::default() };
@@ -248,6 +287,14 @@ fn decode(frame: Frame<'_>) -> Reply {
         Some(Kind::SettingsReply) => {
             let reply = frame.message::<ArchivedSettingsReply<'_>>().expect(INTACT);
             Ok(Response::Settings(reply.table.get().to_vec()))
+        }
+        Some(Kind::TableReply) => {
+            let reply = frame.message::<ArchivedTableReply<'_>>().expect(INTACT);
+            Ok(Response::Table(reply.description.get().to_vec()))
+        }
+        Some(Kind::GetReply) => {
+            let reply = frame.message::<ArchivedGetReply<'_>>().expect(INTACT);
+            Ok(Response::Item(reply.item.as_ref().map(|item| item.get().to_vec())))
         }
         Some(Kind::WriteReply) => Ok(Response::Written),
         Some(Kind::PageReply) => {
@@ -371,9 +418,9 @@ impl<S> Machine for Process<S> {
 }
 
 impl World {
-    /// Sets a node's wall clock to the true time, but for its skew. Only runs with pumps have wall clocks.
+    /// Sets a node's wall clock to the true time, but for its skew. Only runs that need wall clocks have them.
     pub(super) fn set_wall_clock(&mut self, number: usize) {
-        if !self.options.archive && !self.options.indexes {
+        if !self.options.archive && !self.options.indexes && !self.options.transactions {
             return;
         }
         let (seed, node) = (mixed(self.options.seed, 700), &mut self.nodes[number]);

@@ -36,6 +36,7 @@ use super::network::Owner;
 use super::node::{Down, Node};
 use super::plan::Place;
 use super::shell::{Host, Shell};
+use super::transactions::{self, Transacting};
 use super::world::World;
 use super::{FailureKind, Options, between, mixed};
 
@@ -47,6 +48,7 @@ const COMPLETE_NANOS: u64 = 5 * SECOND;
 /// How often a router forgets its routes; 0: it keeps none.
 const FORGET_NANOS: [Option<u64>; 6] =
     [None, None, None, Some(0), Some(20 * MILLI), Some(2 * SECOND)];
+const PAUSE_NANOS_MAX: u64 = 5 * SECOND;
 /// The first of them listens here, clients and nodes elsewhere.
 const PORT: u16 = 4900;
 
@@ -62,6 +64,10 @@ enum Duty {
     Indexer(usize),
     /// It adds indexes and a stream to the table, and checks them.
     Auditor,
+    /// A process of clients of transactions, by its number.
+    Clients(usize),
+    /// Of the transactions on this node.
+    Recovery(usize),
 }
 
 const DUTIES: [Duty; 6] =
@@ -92,11 +98,13 @@ impl Duty {
             Duty::Pump(node) => format!("the pump of node {node}"),
             Duty::Indexer(node) => format!("the indexer of node {node}"),
             Duty::Auditor => "the auditor".to_owned(),
+            Duty::Clients(number) => format!("process {number} of transactions' clients"),
+            Duty::Recovery(node) => format!("the recovery of node {node}"),
         }
     }
 }
 
-fn address(number: usize) -> SocketAddr {
+pub(super) fn address(number: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], PORT + number as u16))
 }
 
@@ -146,16 +154,23 @@ impl Role {
         let pumps = (0..options.nodes).filter(|_| options.archive).map(Duty::Pump);
         let indexers = (0..options.nodes).map(Duty::Indexer).chain([Duty::Auditor]);
         let indexers = indexers.filter(|_| options.indexes);
+        let clients = (0..transactions::PROCESSES).map(Duty::Clients);
+        let transacting = clients.chain((0..options.nodes).map(Duty::Recovery));
+        let transacting = transacting.filter(|_| options.transactions);
         let role =
             |(number, duty)| Role::new(number, duty, mixed(options.seed, 600 + number as u64));
-        servers.chain(pumps).chain(indexers).enumerate().map(role).collect()
+        servers.chain(pumps).chain(indexers).chain(transacting).enumerate().map(role).collect()
     }
 
     /// Starts the process, which is told where nodes are.
     fn start(
         &mut self,
         nodes: Vec<SocketAddr>,
-        (archiving, indexing): (Option<&Archiving>, Option<&Indexing>),
+        (archiving, indexing, transacting): (
+            Option<&Archiving>,
+            Option<&Indexing>,
+            Option<&Transacting>,
+        ),
         now: u64,
     ) {
         let local = self.shell.clock.local(now);
@@ -172,6 +187,14 @@ impl Role {
             Duty::Auditor => {
                 (indexing.expect("it indexes").start_auditor(seed, local, now), Counted::Nothing)
             }
+            Duty::Clients(number) => (
+                transacting.expect("it has transactions").start_clients(number, seed, local, now),
+                Counted::Nothing,
+            ),
+            Duty::Recovery(node) => (
+                transacting.expect("it has transactions").start_recovery(node, seed, local, now),
+                Counted::Nothing,
+            ),
             Duty::Router => {
                 let metrics = Arc::new(RouterMetrics::default());
                 let router = Router::new(RouterContext {
@@ -271,6 +294,26 @@ impl World {
         indexers.map(|role| role.number).collect()
     }
 
+    /// The numbers of the clients and the recoveries of transactions.
+    pub(super) fn transacting_roles(&self) -> Vec<usize> {
+        let is_one = |role: &&Role| matches!(role.duty, Duty::Clients(_) | Duty::Recovery(_));
+        self.roles.iter().filter(is_one).map(|role| role.number).collect()
+    }
+
+    /// Kills or pauses it at random while the run has faults, and otherwise starts it, unless its work is over.
+    pub(super) fn disturb_role(&mut self, number: usize, is_over: bool, random: &mut SimRandom) {
+        let has_faults = self.now < self.healed_at;
+        if is_over || has_faults && random.chance(1, 100) {
+            self.kill_role(number);
+        } else if has_faults && random.chance(1, 100) {
+            let until = self.now + between(random, MILLI, PAUSE_NANOS_MAX);
+            let shell = &mut self.roles[number].shell;
+            shell.paused_until = shell.paused_until.max(until.min(self.healed_at));
+        } else if !has_faults || random.chance(1, 3) {
+            self.start_role(number);
+        }
+    }
+
     /// Starts one that does not run.
     pub(super) fn start_role(&mut self, number: usize) {
         if self.roles[number].machine.is_some() {
@@ -279,7 +322,7 @@ impl World {
         let nodes = self.nodes.iter().map(Node::native).collect();
         self.roles[number].start(
             nodes,
-            (self.archiving.as_ref(), self.indexing.as_ref()),
+            (self.archiving.as_ref(), self.indexing.as_ref(), self.transacting.as_ref()),
             self.now,
         );
         self.trace.say(self.now, || format!("{} starts", self.roles[number].duty.name(number)));

@@ -44,6 +44,7 @@ use super::schedule::Schedule;
 use super::shell::Host;
 use super::splits::Divisions;
 use super::trace::Trace;
+use super::transactions::Transacting;
 use super::upgrade::Upgrade;
 use super::workload::{Stage, Workload};
 use super::{Failure, FailureKind, Options, Planted, Stats, between, mixed};
@@ -68,10 +69,12 @@ pub(super) struct World {
     pub(super) queue: Queue,
     pub(super) random: SimRandom,
     pub(super) nodes: Vec<Node>,
-    /// Routers, MemDS and GAC servers, in runs with routers; then the pumps, and the indexes' auditor.
+    /// Routers, MemDS and GAC servers, in runs with routers; then the processes of the archive, of indexes and of
+    /// transactions.
     pub(super) roles: Vec<Role>,
     pub(super) archiving: Option<Archiving>,
     pub(super) indexing: Option<Indexing>,
+    pub(super) transacting: Option<Transacting>,
     /// MemDS servers may have to wait for something else until then.
     pub(super) memds_disturbed_until: u64,
     pub(super) clients: Vec<Client>,
@@ -173,6 +176,7 @@ impl World {
             roles,
             archiving,
             indexing: options.indexes.then(|| Indexing::draw(options)),
+            transacting: options.transactions.then(|| Transacting::draw(options)),
             memds_disturbed_until: 0,
             clients,
             network: Network::new(places, mixed(seed, 2)),
@@ -219,6 +223,7 @@ impl World {
         }
         self.inform_pumps();
         self.inform_indexers();
+        self.inform_transactions();
         (0..self.roles.len()).for_each(|role| self.start_role(role));
         (0..self.clients.len()).for_each(|client| self.wake_client(client));
         if let Some(at) = self.schedule.next_at() {
@@ -267,6 +272,7 @@ impl World {
         if self.failure.as_ref().is_none_or(liveness) {
             self.check_ages();
             self.check_histories();
+            self.check_transactions();
         }
     }
 
@@ -533,7 +539,9 @@ impl World {
             }
             self.indexing.iter().for_each(|indexing| indexing.applied(&entry));
             differs = differs.or(self.agreement.applied(number, &entry).err());
-            repeats = repeats.or(self.once.applied(&entry).err());
+            if !self.transacting.as_ref().is_some_and(|it| it.applied(&entry, now)) {
+                repeats = repeats.or(self.once.applied(&entry).err());
+            }
         }
         // What it has to write down before it starts again it does.
         let failure = shard.store().failure().filter(|_| shard.store().has_ended());

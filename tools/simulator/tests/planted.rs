@@ -67,7 +67,9 @@ const SOON: [&str; 43] = [
 const OF_DISKS: [&str; 1] = ["LeadOnDeadDisk"];
 
 /// Bugs of splits: they show when partitions divide all the time.
-const OF_SPLITS: [&str; 16] = [
+const OF_SPLITS: [&str; 18] = [
+    "IgnoreAncestors",
+    "SplitWithLocks",
     "ChildSkipsBackfill",
     "ReadBehindFence",
     "KeepOldRange",
@@ -93,7 +95,9 @@ const OF_ROUTERS: [&str; 3] = ["RepeatRouted", "AskOnMiss", "GrantTwice"];
 const OF_MOVES: [&str; 1] = ["RemoveNeeded"];
 
 /// Bugs of feeds and of the archive.
-const OF_ARCHIVE: [&str; 13] = [
+const OF_ARCHIVE: [&str; 15] = [
+    "CommitTimeOfHome",
+    "RestoreByRecordTime",
     "ExportInFlight",
     "ReplayWithoutRecord",
     "ForgetFeedState",
@@ -118,6 +122,25 @@ const OF_INDEXES: [&str; 7] = [
     "IgnoreVersions",
     "IgnoreFloor",
     "ChildSkipsBackfill",
+];
+
+/// Bugs of transactions. Few seeds catch them, like those in [`SOON`].
+const OF_TRANSACTIONS: [&str; 15] = [
+    "PrepareUnchosen",
+    "CheckWithoutLock",
+    "ForgetLocks",
+    "WriteThroughLock",
+    "ReleaseAfterSilence",
+    "IgnoreAbortFloor",
+    "ReleaseAnyLock",
+    "CancelWithoutReceipt",
+    "IgnoreAncestors",
+    "AnswerBeforeCommits",
+    "ExpireUnfinished",
+    "SplitWithLocks",
+    "SkipValidation",
+    "CommitTimeOfHome",
+    "RestoreByRecordTime",
 ];
 
 /// Seeds before these ones did not catch the bug when it was last looked for, and are left out to save time.
@@ -179,13 +202,14 @@ fn variable(name: &str) -> Option<String> {
 fn catch(
     planted: Planted,
     seeds: Option<u64>,
-    sound: &Mutex<BTreeSet<(u64, [bool; 6])>>,
+    sound: &Mutex<BTreeSet<(u64, [bool; 7])>>,
 ) -> Option<(u64, Failure)> {
     let name = planted.name();
     let is_in = |list: &[&str]| list.contains(&name.as_str());
     let (disks, splits, routers) = (is_in(&OF_DISKS), is_in(&OF_SPLITS), is_in(&OF_ROUTERS));
     let (moves, archive, indexes) = (is_in(&OF_MOVES), is_in(&OF_ARCHIVE), is_in(&OF_INDEXES));
-    let is_short = moves || splits || routers || archive || indexes;
+    let transactions = is_in(&OF_TRANSACTIONS);
+    let is_short = transactions || moves || splits || routers || archive || indexes;
     let nanos = if is_short { 30_000_000_000 } else { 60_000_000_000 };
     let first = FIRST_SEEDS.iter().find(|(bug, _)| *bug == name && seeds.is_none());
     let first = first.map_or(0, |(_, seed)| *seed);
@@ -197,6 +221,7 @@ fn catch(
             moves,
             archive,
             indexes,
+            transactions,
             nanos,
             ..Options::new(seed, 3 + usize::from(moves))
         };
@@ -204,7 +229,7 @@ fn catch(
         if sound
             .lock()
             .expect("nobody panics")
-            .insert((seed, [disks, splits, routers, moves, archive, indexes]))
+            .insert((seed, [disks, splits, routers, moves, archive, indexes, transactions]))
         {
             let failure = run(&options).failure;
             assert_eq!(failure, None, "seed {seed} fails without a bug");
@@ -232,7 +257,10 @@ fn planted_bugs_are_caught() {
     let seeds = variable("FOREBAY_SIMULATE_SEEDS").and_then(|seeds| seeds.parse().ok());
     let is_wanted = |planted: &Planted| match &only {
         Some(only) => *only == planted.name(),
-        None => seeds.is_some() || SOON.contains(&planted.name().as_str()),
+        None => {
+            seeds.is_some()
+                || SOON.iter().chain(&OF_TRANSACTIONS).any(|name| *name == planted.name())
+        }
     };
     let bugs: Vec<Planted> = Planted::all().filter(is_wanted).collect();
     let (next, sound, missed) = (AtomicUsize::new(0), Mutex::default(), Mutex::new(Vec::new()));

@@ -240,6 +240,29 @@ fn verification_counts_a_changed_a_missing_and_an_extra_row_and_a_rebuild_remove
 }
 
 #[test]
+fn transactions_are_serializable_and_whole_in_every_restore() {
+    let transacting = |seed, nodes| Options {
+        transactions: true,
+        nanos: 30_000_000_000,
+        ..Options::new(seed, nodes)
+    };
+    let runs = [
+        Options { nanos: 60_000_000_000, ..transacting(0, 1) },
+        Options { routers: true, ..transacting(1, 3) },
+        Options { archive: true, indexes: true, ..transacting(2, 3) },
+        Options { shards: 2, splits: true, ..transacting(3, 3) },
+    ];
+    let mut sum = forebay_simulator::Transactions::default();
+    for options in runs {
+        let Outcome { failure, stats, .. } = run(&options);
+        assert_eq!(failure, None, "{options:?}");
+        assert!(stats.transactions.committed > 10 && stats.transactions.reads > 10, "{stats:?}");
+        sum.add(&stats.transactions);
+    }
+    assert!(sum.replayed > 0 && sum.abandoned > 0 && sum.expired_receipts > 0, "{sum:?}");
+}
+
+#[test]
 fn a_full_disk_does_not_make_the_creation_of_an_index_flood_the_log() {
     let options = Options {
         archive: true,
@@ -279,6 +302,7 @@ fn a_seed_repeats_its_history() {
             routers,
             archive: routers,
             indexes: routers,
+            transactions: routers,
             ..short(77, nodes)
         };
         let (first, second) = (run(&options), run(&options));

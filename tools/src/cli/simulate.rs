@@ -34,6 +34,7 @@ const EXAMPLES: &str = "Examples:
   forebay simulate --routers --seeds 100    with routers, MemDS and GAC servers
   forebay simulate --archive --seeds 100    with an archive, from which restores are checked
   forebay simulate --indexes --seeds 100    with secondary indexes, streams and a TTL, which are checked
+  forebay simulate --transactions           with transactions, which must be serializable
   forebay simulate --seeds 10000 --jobs 2   on two threads
 
 A seed determines the whole run. If a run fails, the command removes every fault that the failure does not need,
@@ -95,6 +96,10 @@ pub(crate) struct Args {
     /// history; combines with the other options
     #[arg(long)]
     indexes: bool,
+    /// Add clients that run transactions and die at any step, and check that all are atomic and
+    /// serializable; combines with the other options
+    #[arg(long)]
+    transactions: bool,
     /// The number of threads, each of which runs one seed at a time
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
@@ -179,6 +184,7 @@ impl Totals {
         sum.expired_items += stats.expired_items;
         sum.strong_index_reads += stats.strong_index_reads;
         sum.forged_rows += stats.forged_rows;
+        sum.transactions.add(&stats.transactions);
         sum.splits += stats.splits;
         sum.restarts += stats.restarts;
         sum.snapshots += stats.snapshots;
@@ -250,6 +256,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.rebuilds, ", with slow rebuilds"),
         (args.archive, ", with an archive"),
         (args.indexes, ", with indexes"),
+        (args.transactions, ", with transactions"),
         (args.routers, ", with routers"),
     ];
     let kind: String = kinds.iter().filter(|(given, _)| *given).map(|(_, words)| *words).collect();
@@ -347,6 +354,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         rebuilds: args.rebuilds,
         archive: args.archive,
         indexes: args.indexes,
+        transactions: args.transactions,
         routers: args.routers,
         trace: args.trace,
         #[cfg(feature = "planted-bugs")]
@@ -494,6 +502,18 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
             stats.expired_items, stats.strong_index_reads, stats.forged_rows
         ));
     }
+    let transactions = stats.transactions;
+    if transactions.committed > 0 {
+        console::print(&format!(
+            "transact  {} committed, {} replayed, {} cancelled, {} abandoned; {} reads; {} receipts expired\n",
+            transactions.committed,
+            transactions.replayed,
+            transactions.cancelled,
+            transactions.abandoned,
+            transactions.reads,
+            transactions.expired_receipts
+        ));
+    }
     if stats.long_rebuilds > 0 {
         console::print(&format!("rebuilds  {} outlasted the WAL\n", stats.long_rebuilds));
     }
@@ -554,7 +574,11 @@ fn again(args: &Args, seed: u64) -> String {
         (args.rebuilds, " --rebuilds"),
         (args.routers, " --routers"),
     ];
-    let additions = [(args.archive, " --archive"), (args.indexes, " --indexes")];
+    let additions = [
+        (args.archive, " --archive"),
+        (args.indexes, " --indexes"),
+        (args.transactions, " --transactions"),
+    ];
     let given = kinds.into_iter().chain(additions).filter(|(given, _)| *given);
     let kind: String = given.map(|(_, name)| name).collect();
     let Args { nodes, seconds, shards, .. } = args;

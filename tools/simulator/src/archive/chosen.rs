@@ -40,7 +40,7 @@ impl Chosen {
     ) -> Result<(), String> {
         let group = self.groups.entry(entry.group).or_default();
         group.origin = group.origin.or(origin);
-        if group.entries.insert(entry.slot, *entry).is_some() {
+        if group.entries.insert(entry.slot, entry.clone()).is_some() {
             return Ok(());
         }
         let mut earlier = group.entries.range(..entry.slot).rev();
@@ -83,7 +83,7 @@ impl Chosen {
             let entries = self.groups.get(&id).into_iter().flat_map(|group| group.entries.values());
             let mut times = Vec::new();
             for entry in entries {
-                let time = entry.time_micros.unwrap_or(counts_from);
+                let time = entry.effective_micros.unwrap_or(counts_from);
                 counts_from = entry.time_micros.map_or(counts_from, |time| time + 1);
                 times.push((entry.slot, counts_from));
                 if let Some(key) = entry.key_digest.filter(|_| time <= time_micros) {

@@ -22,9 +22,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, Cluster, ClusterError, ClusterId, Definition, Limits, LocalBoxFuture, Maintenance,
-    MaintenanceOptions, MemoryObjects, Pump, PumpOptions, SnapshotPolicy, TableKey, Timeline,
-    VerifyOptions,
+    Archive, Batch, Cluster, ClusterError, ClusterId, Definition, Limits, LocalBoxFuture,
+    Maintenance, MaintenanceOptions, MemoryObjects, Pump, PumpOptions, Replay, SnapshotPolicy,
+    TableKey, Timeline, VerifyOptions,
 };
 use forebay_core::feed::{Event, Records};
 use forebay_core::ids::{GroupId, TableId};
@@ -36,7 +36,7 @@ use forebay_storage::sim_disk::SimRandom;
 
 use super::process::{Host, Process, Refusal, Response, START_MICROS, cluster_error, unix_micros};
 use super::world::World;
-use super::{FailureKind, Options, between, mixed};
+use super::{FailureKind, Options, between, mixed, transactions};
 pub(super) use chosen::Chosen;
 use chosen::Contents;
 use store::FaultyObjects;
@@ -111,6 +111,7 @@ pub(super) struct Archiving {
     shared: Rc<RefCell<Shared>>,
     random: SimRandom,
     seed: u64,
+    has_transactions: bool,
     budget_bytes: u64,
     retention: Duration,
     outages: Vec<Range<u64>>,
@@ -130,6 +131,14 @@ fn finish<T>(future: impl Future<Output = T>) -> T {
             return result;
         }
     }
+}
+
+async fn batches(replay: &Replay) -> Result<Vec<Batch>, forebay_archive::Error> {
+    let (mut items, mut batches) = (replay.items(None).await?, Vec::new());
+    while let Some(batch) = items.next_batch().await? {
+        batches.push(batch);
+    }
+    Ok(batches)
 }
 
 impl Archiving {
@@ -155,6 +164,7 @@ impl Archiving {
             shared,
             random,
             seed,
+            has_transactions: options.transactions,
             budget_bytes,
             retention,
             outages,
@@ -239,11 +249,18 @@ impl Archiving {
                 .windows()
                 .iter()
                 .any(|it| (it.from_micros..=it.until_micros).contains(&time_micros));
-            let totals = match finish(archive.replay(timeline, time_micros)) {
-                Ok(replay) => replay.totals(),
+            let replay = match finish(archive.replay(timeline, time_micros)) {
+                Ok(replay) => replay,
                 Err(_) if !is_offered => continue,
                 Err(error) => return Err(format!("{at} fails: {error}")),
             };
+            if self.has_transactions {
+                let batches =
+                    finish(batches(&replay)).map_err(|error| format!("{at} fails: {error}"))?;
+                transactions::check_restored(batches.iter().flat_map(Batch::iter))
+                    .map_err(|problem| format!("{at} gives {problem}"))?;
+            }
+            let totals = replay.totals();
             let (found, expected) = (
                 Contents { items: totals.items, digest: totals.digest },
                 self.chosen.contents_at(&founded, time_micros),

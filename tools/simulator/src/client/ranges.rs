@@ -15,6 +15,7 @@ use forebay_core::message::{ArchivedPageReply, ScanRequest};
 
 use super::super::between;
 use super::super::items::{PK, forged, value_of};
+use super::super::transactions::keys;
 use super::super::workload::{Target, Workload};
 use super::requests::Of;
 use super::{Client, Request};
@@ -138,6 +139,9 @@ impl RangeRead {
         let Some(ValueRef::S(name)) = view.get(PK) else {
             return Err("a page with an item that has no key".to_owned());
         };
+        if keys::number(name.as_bytes()).is_some() {
+            return Ok(());
+        }
         value_of(item, name)?;
         let hash = partition_hash(&work.table().hash_seed, name.as_bytes());
         let entry = name.strip_prefix("entry-").and_then(|number| number.parse().ok());

@@ -29,7 +29,7 @@ use forebay_core::derived;
 use forebay_core::ids::GroupId;
 use forebay_core::item::ItemRef;
 use forebay_core::message::transact::{Failure, TransactReply, TransactRequest};
-use forebay_core::message::{CatalogRequest, ChangeReply, ChangeRequest, ErrorCode};
+use forebay_core::message::{CatalogRequest, ChangeReply, ChangeRequest};
 use forebay_core::routing::Separator;
 use forebay_core::table::{
     Features, Index, KeySchema, KeyType, Progress, Projected, StreamView, TableDescription,
@@ -44,13 +44,12 @@ use forebay_storage::store::ChosenEntry;
 use super::items::PK;
 use super::membership::leads_system;
 use super::node::Node;
-use super::process::{Host, Process, Response, cluster_error, unix_micros};
+use super::process::{Host, Process, unix_micros};
 use super::world::World;
-use super::{FailureKind, Options, between, mixed};
+use super::{FailureKind, Options, between, mixed, transactions};
 use auditor::Auditor;
 use compare::{Compared, Writes};
 
-const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000_000_000;
 
 /// No write is chosen later than this after the clients have stopped.
@@ -59,7 +58,6 @@ const QUIET_NANOS: u64 = 3 * SECOND;
 const DELAYS: (u64, u64) = (8, 300);
 /// One request in so many arrives again, and after how many microseconds at most.
 const REPEATS: (u64, u64) = (16, 8_000_000);
-const PAUSE_NANOS_MAX: u64 = 5 * SECOND;
 
 /// What the world, the indexers and the auditor tell each other.
 #[derive(Debug, Default)]
@@ -108,19 +106,6 @@ impl Shared {
     }
 }
 
-impl Host<Shared> {
-    async fn change(
-        &self,
-        shard: SocketAddr,
-        request: &ChangeRequest,
-    ) -> Result<ChangeReply, ClusterError> {
-        match self.send(shard, request).await.map_err(cluster_error)? {
-            Response::Change(reply) => Ok(reply),
-            other => panic!("{other:?} in response to {request:?}"),
-        }
-    }
-}
-
 impl Cluster for Host<Shared> {
     fn own_shards(&self) -> Vec<SocketAddr> {
         let shared = self.shared.borrow();
@@ -155,15 +140,7 @@ impl Cluster for Host<Shared> {
         shard: SocketAddr,
         request: TransactRequest,
     ) -> LocalBoxFuture<'_, Result<TransactReply, Failure>> {
-        Box::pin(async move {
-            match self.send(shard, &request).await {
-                Ok(Response::Transact(reply)) => Ok(reply),
-                Ok(other) => panic!("{other:?} in response to {request:?}"),
-                Err((code, message)) => {
-                    Err(Failure::new(code.unwrap_or(ErrorCode::LeadershipLost), message))
-                }
-            }
-        })
+        Box::pin(self.take_step(shard, request))
     }
 }
 
@@ -181,13 +158,15 @@ pub(super) struct Indexing {
     forges: bool,
 }
 
-/// Whether the node has a member of this group, and the group belongs to the sessions or to a derived table.
+/// Whether the node has a member of this group, and the group belongs to a derived table, or to one that runs with
+/// indexes or transactions add.
 pub(super) fn is_auxiliary(node: &Node, group: GroupId) -> bool {
     let groups = node.shard.iter().flat_map(|shard| shard.store().groups.list());
     groups.filter(|(_, known)| known.id == group).any(|(_, known)| {
         let table = ItemRef::validate(known.payload).ok().map(TableDescription::from_item);
         let name = table.and_then(Result::ok).map(|table| table.name);
-        name.is_some_and(|name| name == sessions::TABLE || derived::kind_of(&name).is_some())
+        let is_added = |name: &str| name == sessions::TABLE || transactions::TABLES.contains(&name);
+        name.is_some_and(|name| is_added(&name) || derived::kind_of(&name).is_some())
     })
 }
 
@@ -308,15 +287,7 @@ impl World {
         let has_faults = self.now < self.healed_at;
         for indexer in self.indexers() {
             // Indexers never stop writing, and the replicas are to be compared at rest.
-            if verdict.is_some() || has_faults && random.chance(1, 100) {
-                self.kill_role(indexer);
-            } else if has_faults && random.chance(1, 100) {
-                let until = self.now + between(&mut random, MILLI, PAUSE_NANOS_MAX);
-                let shell = &mut self.roles[indexer].shell;
-                shell.paused_until = shell.paused_until.max(until.min(self.healed_at));
-            } else if !has_faults || random.chance(1, 3) {
-                self.start_role(indexer);
-            }
+            self.disturb_role(indexer, verdict.is_some(), &mut random);
         }
         if has_faults && !self.options.gray && random.chance(1, 20) {
             self.split_auxiliary(&mut random);
@@ -334,8 +305,8 @@ impl World {
         }
     }
 
-    /// Splits a partition of the sessions or of a derived table, if a random shard leads one that has a random key.
-    fn split_auxiliary(&mut self, random: &mut SimRandom) {
+    /// Splits a partition of an [auxiliary](is_auxiliary) table, if a random shard leads one that has a random key.
+    pub(super) fn split_auxiliary(&mut self, random: &mut SimRandom) {
         let number = random.below(self.nodes.len());
         let node = &mut self.nodes[number];
         let mut groups = node.members();

@@ -99,9 +99,13 @@ fn draw(random: &mut SimRandom, nodes: usize) -> Fault {
     // Another one, with which it may have to do.
     let other = match DUTIES[place - first] {
         Duty::Router => random.below(first + DUTIES.len()),
-        Duty::Memds | Duty::Gac | Duty::Pump(_) | Duty::Indexer(_) | Duty::Auditor => {
-            random.below(nodes)
-        }
+        Duty::Memds
+        | Duty::Gac
+        | Duty::Pump(_)
+        | Duty::Indexer(_)
+        | Duty::Auditor
+        | Duty::Clients(_)
+        | Duty::Recovery(_) => random.below(nodes),
     };
     let other = if other == place { nodes } else { other };
     let router = first + random.below(2);
