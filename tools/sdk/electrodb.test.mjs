@@ -82,3 +82,20 @@ test("a cursor continues a consistent range query of the local index", async () 
   const second = await due.go({ cursor: first.cursor, consistent: true });
   assert.deepEqual([ids(first.data), ids(second.data), second.cursor], [["t5", "t4"], ["t3"], null]);
 });
+
+test("a transaction adds a user with a task, or neither", async () => {
+  const onboard = (login, id) =>
+    tracker.transaction
+      .write(({ user, task }) => [
+        user.create({ login, team: "core" }).commit(),
+        task.create({ project: "intro", id, login, due: "2030-02-01" }).commit(),
+      ])
+      .go();
+  assert.equal((await onboard("eve", "i1")).canceled, false);
+  const again = await onboard("eve", "i2");
+  assert.deepEqual([again.canceled, again.data.map((it) => it.code)], [true, ["ConditionalCheckFailed", "None"]]);
+  const { data } = await tracker.transaction
+    .get(({ task }) => ["i1", "i2"].map((id) => task.get({ project: "intro", id }).commit()))
+    .go();
+  assert.deepEqual(data.map((it) => it.item?.login), ["eve", undefined]);
+});

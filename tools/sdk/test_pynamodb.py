@@ -1,11 +1,13 @@
-"""A forum in one table, written with PynamoDB: two models, a global and a local index, versions and TTL."""
+"""A forum in one table, written with PynamoDB: two models, a global and a local index, versions, TTL and transactions."""
 
 from datetime import timedelta
 
 from pynamodb.attributes import DiscriminatorAttribute, NumberAttribute, TTLAttribute, UnicodeAttribute, VersionAttribute
-from pynamodb.exceptions import PutError
+from pynamodb.connection import Connection
+from pynamodb.exceptions import PutError, TransactWriteError
 from pynamodb.indexes import AllProjection, GlobalSecondaryIndex, IncludeProjection, LocalSecondaryIndex
 from pynamodb.models import Model
+from pynamodb.transactions import TransactGet, TransactWrite
 from support import Case, eventually, shared
 
 
@@ -70,3 +72,17 @@ class Forum(Case):
         eventually(lambda: Entry.count("rust", consistent_read=True) == 7)
         eventually(lambda: [(type(it), it.id) for it in Entry.by_author.query("ada", page_size=3)] == expected)
         eventually(lambda: Entry.by_author.count("bob", Entry.id.startswith("post")) == 3)
+
+        def publish(post):
+            with TransactWrite(connection=connection) as transaction:
+                transaction.delete(Draft("rust", "draft-new"), condition=Draft.id.exists())
+                transaction.update(post, [Post.votes.add(1)])
+
+        connection = Connection(host=self.dev.url, max_retry_attempts=5)
+        with self.assertRaises(TransactWriteError) as caught:
+            publish(stale)
+        self.assertEqual([it and it.code for it in caught.exception.cancellation_reasons], [None, "ConditionalCheckFailed"])
+        publish(post)
+        with TransactGet(connection=connection) as transaction:
+            posts = [transaction.get(Post, "rust", f"post-{n}") for n in range(2)]
+        self.assertEqual([it.get().votes for it in posts], [11, 1])

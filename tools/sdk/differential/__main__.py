@@ -6,14 +6,14 @@ import random
 import sys
 from contextlib import ExitStack
 
-from . import items, statements, tables
+from . import items, statements, tables, transactions
 from .compare import Comparison
 from .dice import Dice
 from .model import Request
 from .report import Report
 from .servers import Ministack, start_dynoxide, start_forebay
 
-GENERATORS = items.GENERATORS | statements.GENERATORS | tables.GENERATORS
+GENERATORS = items.GENERATORS | statements.GENERATORS | tables.GENERATORS | transactions.GENERATORS
 
 
 def generate(dice: Dice) -> Request:

@@ -133,7 +133,7 @@ class Statement:
             return special[kind]()
         return f"REMOVE {name}" if dice.chance(0.3) else f"SET {name} = {self.any(kind)}"
 
-    def write(self, item: Json) -> str:
+    def write(self, item: Json, may_return: bool = True) -> str:
         dice = self.dice
         if dice.chance(0.3):
             entries = ", ".join(f"'{name}': {self.value(value)}" for name, value in item.items())
@@ -144,7 +144,7 @@ class Statement:
         else:
             text = f"UPDATE {self.name} " + " ".join(map(self.action, dice.some(list(ATTRIBUTES), 1, 3)))
         text += " " + self.where(self.key(self.key_of(item)))
-        return text + (f" RETURNING {dice.choice(returned)} *" if dice.chance(0.6) else "")
+        return text + (f" RETURNING {dice.choice(returned)} *" if may_return and dice.chance(0.6) else "")
 
 
 def failure_option(dice: Dice) -> Json:

@@ -161,6 +161,7 @@ impl World {
                         let id = self.table_id + u64::from(*name == stream_table_name("things"));
                         Completion::Table(Arc::new(table(id)))
                     }
+                    Task::Locate(_) => unreachable!("only transactions locate keys"),
                     Task::Sleep(_) => Completion::Slept,
                 };
                 step = call.complete(index, completion);

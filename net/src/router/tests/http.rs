@@ -10,8 +10,12 @@ use crate::router::http::connection::{IDLE_NANOS, TRANSFER_NANOS};
 fn put(table: &str, id: u64) -> Vec<u8> {
     let body =
         format!(r#"{{"TableName":"{table}","Item":{{"k":{{"S":"{id}"}},"id":{{"N":"{id}"}}}}}}"#);
-    let head = "POST / HTTP/1.1\r\nX-Amz-Target: DynamoDB_20120810.PutItem\r\nContent-Length";
-    format!("{head}: {}\r\n\r\n{body}", body.len()).into_bytes()
+    post("PutItem", &body)
+}
+
+fn post(operation: &str, body: &str) -> Vec<u8> {
+    let head = format!("POST / HTTP/1.1\r\nX-Amz-Target: DynamoDB_20120810.{operation}");
+    format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).into_bytes()
 }
 
 #[test]
@@ -137,4 +141,34 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage() {
     world.run_for(60_000 * MILLI);
     assert_eq!(statuses(&mut world), [200, 400, 200]);
     assert!((60..63).contains(&world.metrics().access_keys_age_seconds.get()));
+}
+
+#[test]
+fn a_transaction_follows_cached_routes_and_outlives_its_client() {
+    let mut world = World::new(6, 3, 4, None);
+    let conn = world.connect_http();
+    (0..40).for_each(|id| world.send_http(conn, put("users", id)));
+    world.run_for(200 * MILLI);
+    assert_eq!(world.take_statuses(conn), [200; 40]);
+    let transaction = |count: u64| {
+        let put =
+            |id| format!(r#"{{"Put":{{"TableName":"users","Item":{{"k":{{"S":"{id}"}}}}}}}}"#);
+        let puts = Vec::from_iter((0..count).map(put)).join(",");
+        post("TransactWriteItems", &format!(r#"{{"TransactItems":[{puts}]}}"#))
+    };
+    let steps = "Prepare Prepare Prepare Decide Commit Commit Commit Release";
+    // The reply to the Release arrives during the next call.
+    world.send_http(conn, [transaction(40), put("users", 0), transaction(1)].concat());
+    world.run_for(200 * MILLI);
+    assert_eq!(world.take_statuses(conn), [200; 3]);
+    assert_eq!(std::mem::take(&mut world.steps).join(" "), format!("{steps} Decide"));
+
+    world.send_http(conn, transaction(40));
+    while world.steps.is_empty() {
+        world.run_for(MILLI / 100);
+    }
+    world.reset(conn);
+    world.run_for(200 * MILLI);
+    assert_eq!((world.steps.join(" "), world.take_statuses(conn)), (steps.to_owned(), Vec::new()));
+    assert!(world.router.http.has_room(256 << 20) && !world.router.http.is_busy());
 }

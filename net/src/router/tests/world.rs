@@ -14,6 +14,7 @@ use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::item::{Item, ItemRef, Value, ValueRef};
 use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
+use forebay_core::message::transact::{Address, Commitment, Step, TransactReply, TransactRequest};
 use forebay_core::message::{
     AdminReply, AnswerState, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
     ArchivedErrorReply, ArchivedGetRequest, ArchivedLookupRequest, ArchivedPutRequest,
@@ -122,6 +123,8 @@ pub(super) struct World {
     pub(super) items: BTreeMap<Vec<u8>, Vec<u8>>,
     /// How often each write was carried out, by its number.
     pub(super) written: HashMap<u64, u32>,
+    /// The names of the steps of transactions that leaders have taken.
+    pub(super) steps: Vec<&'static str>,
     pub(super) replies: HashMap<u64, Reply>,
     /// Statuses of the responses to HTTP clients.
     statuses: HashMap<ConnId, Vec<u16>>,
@@ -190,6 +193,7 @@ impl World {
             memds: Vec::new(),
             items: BTreeMap::new(),
             written: HashMap::new(),
+            steps: Vec::new(),
             replies: HashMap::new(),
             statuses: HashMap::new(),
             client: ConnId { slot: 0, generation: 1 },
@@ -285,6 +289,10 @@ impl World {
 
     pub(super) fn take_statuses(&mut self, conn: ConnId) -> Vec<u16> {
         self.statuses.remove(&conn).unwrap_or_default()
+    }
+
+    pub(super) fn reset(&mut self, conn: ConnId) {
+        self.after(0, What::Closed(conn));
     }
 
     pub(super) fn is_open(&self, conn: ConnId) -> bool {
@@ -577,6 +585,10 @@ impl World {
                 }
                 say_consumed(out, frame, &BatchGetReply { items: &items }, batch.keys.len());
             }
+            Kind::Transact => {
+                let request = rkyv::from_bytes::<_, rkyv::rancor::Failure>(frame.payload);
+                frame::append(out, correlation, &self.take_step(request.unwrap()));
+            }
             Kind::DescribeTable => {
                 let table =
                     self.table.describe(self.partitions.len(), |at| &self.partitions[at].record);
@@ -586,6 +598,35 @@ impl World {
             }
             kind => panic!("{kind:?} is not served here"),
         }
+    }
+
+    /// Every transaction commits.
+    fn take_step(
+        &mut self,
+        TransactRequest { table, key, step }: TransactRequest,
+    ) -> TransactReply {
+        let (name, reply) = match step {
+            Step::Prepare(..) => {
+                ("Prepare", TransactReply::Prepared { time_micros: 1, costs: Vec::new() })
+            }
+            Step::Decide(decide) => {
+                let (attempt, participants) = (decide.identity.attempt, decide.participants);
+                let keeper = (!participants.is_empty()).then_some(Address { table, key });
+                let commitment = Commitment {
+                    attempt,
+                    commit_micros: 2,
+                    participants,
+                    keeper,
+                    costs: Vec::new(),
+                };
+                ("Decide", TransactReply::Committed(commitment))
+            }
+            Step::Commit { .. } => ("Commit", TransactReply::Done),
+            Step::Release(_) => ("Release", TransactReply::Done),
+            step => panic!("{step:?} is not served here"),
+        };
+        self.steps.push(name);
+        reply
     }
 
     /// Sends a client's request that asks what it consumes.
