@@ -10,6 +10,7 @@ from support import PATIENT, Case, definition, eventually, pages, values
 from test_indexes import attributes, index
 
 CANCELED = "TransactionCanceledException"
+HOME_TABLE = "forebay.transactions.6d1c9a4be07f3258"
 
 
 def key(name):
@@ -134,8 +135,8 @@ class Transactions(Case):
         self.write(put(table, "c"), put(other, "c"))
         self.assertEqual(self.read(get(table, "a"), get(other, "b"), get(table, "c")), [None, None, key("c")])
         names = [name for page in self.client.get_paginator("list_tables").paginate() for name in page["TableNames"]]
-        self.assertNotIn("forebay.transactions", names)
-        self.fails("ValidationException", "internal table", self.client.scan, TableName="forebay.transactions")
+        self.assertNotIn(HOME_TABLE, names)
+        self.fails("ValidationException", "internal table", self.client.scan, TableName=HOME_TABLE)
 
     def test_concurrent_transfers_keep_their_sum(self):
         accounts = [(table, name) for table in [self.create(), self.create()] for name in "abcd"]

@@ -10,11 +10,12 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .model import INCLUDED, Difference, Index, index_read_by
+from .model import INCLUDED, Difference, Index, Json, Observation, Request, index_read_by
 from .values import ATTRIBUTES
 
 ONE_ERROR = "1 validation error detected: "
 CONDITION_FAILED = "400 ConditionalCheckFailedException"
+CANCELED = "400 TransactionCanceledException"
 
 # Messages of faults that all servers detect, in the order in which Forebay checks for them.
 CHECKS = [
@@ -39,6 +40,7 @@ CHECKS = [
 ]
 # What an update can find wrong with the item.
 UPDATE_FAULTS = "document path provided in the update expression|attribute that does not exist in the item|operand in the update expression has an incorrect"
+SCHEMA_FAULTS = "key element does not match|Missing the key|Type mismatch for|data type should match|mandatory equality|[Ss]ize limit"
 INDEX_KEY_FAULTS = "Index Key|secondary index key"
 
 
@@ -78,16 +80,15 @@ def only_removes(difference: Difference) -> bool:
     body = difference.request.body
     if difference.request.operation != "UpdateItem" or difference.aspect not in ("state", "Attributes", "ConsumedCapacity"):
         return False
-    verbs = {action.get("Action") for action in (body.get("AttributeUpdates") or {}).values()}
-    verbs |= set(re.findall(r"\b(SET|ADD|REMOVE|DELETE)\b", (body.get("UpdateExpression") or "").upper()))
     [ours], [theirs] = difference.forebay["state"], difference.oracles[0]["state"]
     added = [item for item in theirs if item not in ours]
-    return (
-        bool(verbs)
-        and verbs <= {"REMOVE", "DELETE"}
-        and len(theirs) == len(ours) + 1
-        and [set(item) for item in added] == [set(body["Key"])]
-    )
+    return sets_nothing(body) and len(theirs) == len(ours) + 1 and [set(item) for item in added] == [set(body["Key"])]
+
+
+def sets_nothing(update: Json) -> bool:
+    verbs = {action.get("Action") for action in (update.get("AttributeUpdates") or {}).values()}
+    verbs |= set(re.findall(r"\b(SET|ADD|REMOVE|DELETE)\b", (update.get("UpdateExpression") or "").upper()))
+    return bool(verbs) and verbs <= {"REMOVE", "DELETE"}
 
 
 def returns_a_list_element(difference: Difference) -> bool:
@@ -220,8 +221,62 @@ STATEMENT_REASONS = [
     only_we_report("an INSERT is too large before it is a duplicate", "Item size has exceeded"),
 ]
 
+def in_transaction(text: str, applies: Callable[[Difference], object]) -> Reason:
+    return Reason(text, lambda it: "Transact" in it.request.operation and applies(it))
+
+
+def removes_in_transaction(difference: Difference) -> bool:
+    """Whether the tables differ only by the keys of updates that set nothing."""
+    if difference.aspect != "state":
+        return False
+    updates = [member.get("Update") or {} for member in difference.request.body.get("TransactItems", [])]
+    ours, theirs = (sum(state, []) for state in (difference.ours, difference.theirs))
+    added = [item for item in theirs if item not in ours]
+    keys = [set(update["Key"]) for update in updates if sets_nothing(update)]
+    return len(theirs) == len(ours) + len(added) and len(added) <= len(keys) and all(set(item) in keys for item in added)
+
+
+def cancels_early(difference: Difference) -> bool:
+    """Whether Forebay reports only faults against the schemas, and the oracles reject those members too."""
+    if not difference.forebay["outcome"] == difference.oracles[0]["outcome"] == CANCELED:
+        return False
+    return all(
+        ours["Code"] == "None" or (re.search(SCHEMA_FAULTS, ours["Message"]) and theirs["Code"] != "None")
+        for ours, theirs in zip(difference.forebay["CancellationReasons"], difference.oracles[0]["CancellationReasons"])
+    ) and difference.aspect in ("message", "CancellationReasons")
+
+
+TRANSACTION_REASONS = [
+    in_transaction("An update in a transaction that only removes creates no item, as in UpdateItem", removes_in_transaction),
+    in_transaction(
+        "A transaction's capacity omits the units of indexes (dynamodb.md)",
+        lambda it: it.aspect == "ConsumedCapacity" and {"global", "local"} & set(it.request.writes),
+    ),
+    in_transaction(
+        "TransactWriteItems returns ItemCollectionMetrics (API reference)",
+        lambda it: it.aspect == "ItemCollectionMetrics" and not it.theirs and "local" in it.request.writes,
+    ),
+    in_transaction(
+        "Forebay rejects an invalid expression or key before the transaction begins; the oracles cancel the transaction",
+        lambda it: (
+            (it.ours, it.theirs) == ("400 ValidationException", CANCELED)
+            and re.search("Invalid (Update|Condition)Expression|key attribute cannot contain an empty", our_message(it))
+        ),
+    ),
+    in_transaction("Forebay evaluates no member of a transaction that does not fit its tables' schemas", cancels_early),
+    in_transaction(
+        "The oracles do not check that an update in a transaction leaves the key alone (API reference)",
+        lambda it: "Cannot update attribute" in str(it.forebay.get("CancellationReasons")),
+    ),
+    in_transaction(
+        "Forebay names the statement that has an invalid parameter",
+        lambda it: it.aspect == "message" and "cannot be converted to a numeric" in it.theirs and f"]: {it.theirs}" in it.ours,
+    ),
+]
+
 REASONS = [
     *STATEMENT_REASONS,
+    *TRANSACTION_REASONS,
     Reason("An update that only removes creates no item (API reference, AttributeUpdates; Alternator tests)", only_removes),
     Reason(
         "UPDATED_OLD and UPDATED_NEW return the changed element of a list, not the whole list (Alternator tests)",
@@ -240,7 +295,7 @@ REASONS = [
         "Forebay rejects a parameter that the operation does not have, and the oracles ignore it",
         lambda it: (
             our_message(it) == "Forebay does not support the parameter ExpressionAttributeValues"
-            and it.request.operation.endswith("GetItem")
+            and it.request.operation.endswith(("GetItem", "GetItems"))
         ),
     ),
     Reason(
@@ -369,5 +424,34 @@ REASONS = [
 ]
 
 
+def of_member(observation: Observation, position: int) -> Observation:
+    """What a transaction's response says about one member, in the form of a request by itself."""
+    if observation["outcome"] != CANCELED:
+        message = re.sub(r"^Validation failed in TransactStatements\[\d+\]: ", "", observation.get("message", ""))
+        return {"outcome": observation["outcome"], "message": message}
+    reason = observation["CancellationReasons"][position]
+    outcome = {"None": "200", "ValidationError": "400 ValidationException"}.get(reason["Code"], f"400 {reason['Code']}Exception")
+    return {"outcome": outcome, "message": reason.get("Message", ""), "Item": reason.get("Item")}
+
+
+def member_differences(difference: Difference) -> list[Difference]:
+    """The differences of a failed transaction's members, so that the reasons for single requests apply."""
+    request = difference.request
+    members = request.body.get("TransactItems") or request.body.get("TransactStatements")
+    if not isinstance(members, list) or difference.aspect not in ("outcome", "message", "CancellationReasons"):
+        return []
+    found = []
+    for position, member in enumerate(members):
+        verb = next(iter(member), "") if isinstance(member, dict) else ""
+        alone = Request("ExecuteStatement" if request.operation == "ExecuteTransaction" else f"{verb}Item", request.body)
+        ours, theirs = (of_member(observation, position) for observation in (difference.forebay, difference.oracles[0]))
+        aspects = [aspect for aspect in ("outcome", "message", "Item") if ours.get(aspect) != theirs.get(aspect)]
+        found += [Difference(alone, aspect, ours, [theirs]) for aspect in aspects[:1]]
+    return found
+
+
 def reason_for(difference: Difference) -> str | None:
-    return next((reason.text for reason in REASONS if reason.applies(difference)), None)
+    if text := next((reason.text for reason in REASONS if reason.applies(difference)), None):
+        return text
+    texts = list(map(reason_for, member_differences(difference))) if "Transact" in difference.request.operation else []
+    return texts[0] if texts and all(texts) else None

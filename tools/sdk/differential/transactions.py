@@ -1,4 +1,4 @@
-"""TransactWriteItems, TransactGetItems and ExecuteTransaction."""
+"""TransactWriteItems, TransactGetItems and ExecuteTransaction. The oracles lack PartiQL's EXISTS."""
 
 from . import values
 from .dice import Dice
@@ -59,12 +59,8 @@ def execute_transaction(dice: Dice) -> Request:
     def member(table: Table, item: Json) -> Json:
         statement = Statement(dice, table)
         if is_write == dice.fault(0.02):
-            return statement.members(statement.select_item(item))
-        if dice.chance(0.1):
-            text = f"EXISTS(SELECT * FROM {statement.name} WHERE {statement.key(statement.key_of(item))} AND {statement.condition()})"
-        else:
-            text = statement.write(item, may_return=dice.fault(0.02))
-        return statement.members(text) | failure_option(dice)
+            return statement.members(statement.select_item(item, may_filter=dice.fault(0.05)))
+        return statement.members(statement.write(item, may_return=dice.fault(0.02))) | failure_option(dice)
 
     return Request("ExecuteTransaction", {"TransactStatements": [member(*it) for it in chosen]} | capacity(dice), written(chosen))
 

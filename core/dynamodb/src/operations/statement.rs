@@ -244,6 +244,10 @@ pub(super) struct ItemRead {
 }
 
 impl ItemRead {
+    pub(super) fn has_filter(&self) -> bool {
+        self.filter.is_some()
+    }
+
     /// The projection to read the item with.
     pub(super) fn projection(&self) -> Option<Projection> {
         self.columns.projection.clone().filter(|_| self.filter.is_none())

@@ -225,13 +225,12 @@ fn reads_are_returned_by_position() {
         json!([{}, { "Item": { "pk": { "S": "a" }, "n": { "N": "1" } } }])
     );
     assert_eq!(body["ConsumedCapacity"][0]["ReadCapacityUnits"], 4.0);
-    for (n, second) in [(1, json!({ "Item": { "n": { "N": "1" } } })), (2, json!({}))] {
-        let [first, filtered] = [1, 2]
-            .map(|sk| format!("SELECT n FROM things WHERE pk = 'a' AND sk = {sk} AND n = {n}"));
-        let mut selects =
-            Script::located("ExecuteTransaction", &statements(&[&first, &filtered]), &[3, 3]);
-        assert_eq!(selects.reply(0, found()).response().1, json!({ "Responses": [{}, second] }));
-    }
+    let [first, second] =
+        [1, 2].map(|sk| format!("SELECT n FROM things WHERE pk = 'a' AND sk = {sk}"));
+    let mut selects =
+        Script::located("ExecuteTransaction", &statements(&[&first, &second]), &[3, 3]);
+    let expected = json!({ "Responses": [{}, { "Item": { "n": { "N": "1" } } }] });
+    assert_eq!(selects.reply(0, found()).response().1, expected);
 }
 
 #[test]
@@ -285,11 +284,17 @@ fn statements_fail_with_their_positions() {
             [select, "SELECT * FROM things WHERE pk = 'a'"],
             "Statements[1]: Select statements within",
         ),
+        ([&format!("{select} AND n = 1"), select], "Statements[0]: Select statements within"),
         (["SELECT * FROM things.abc", select], "Statements[0]: Reads on indices"),
         ([delete, "EXISTS(SELECT * FROM things)"], "Statements[1]: EXISTS() must contain"),
     ] {
         Script::new("ExecuteTransaction", &statements(&texts)).assert_invalid(words);
     }
+    let keyless = Script::new(
+        "ExecuteTransaction",
+        &statements(&[delete, "DELETE FROM things WHERE pk = 'b'"]),
+    );
+    assert_eq!(keyless.reasons()[1]["Code"], "ValidationError");
     let body = statements(&[delete, "INSERT INTO things VALUE {'pk': 'a', 'sk': 2}"]);
     let failed = (0..2).map(|position| (position, Reason::ConditionFailed(None))).collect();
     let mut script = Script::located("ExecuteTransaction", &body, &[3, 3]);

@@ -28,16 +28,17 @@ pub(super) enum Member {
 }
 
 impl Member {
-    pub(super) fn of_statement(statement: &Prepared, table: &TableRecord) -> Result<Member> {
+    /// `action` is the result of [`Prepared::item_action`].
+    pub(super) fn of_statement(statement: &Prepared, action: Option<ItemAction>) -> Result<Member> {
         let return_old_on_failure = statement.return_old_on_failure;
-        match statement.item_action(table)? {
-            Some(ItemAction::Get(read)) => Ok(Member::Select(read)),
+        match action {
+            Some(ItemAction::Get(read)) if !read.has_filter() => Ok(Member::Select(read)),
             Some(ItemAction::Write(write)) => Ok(Member::Write(write)),
             Some(ItemAction::Check { key, condition }) => {
                 Ok(Member::Check { key, condition: Some(condition), return_old_on_failure })
             }
             None if statement.is_check() => Err(Prepared::invalid_check()),
-            None => Err(Error::validation(
+            _ => Err(Error::validation(
                 "Select statements within ExecuteTransaction must specify the primary key in the where clause.",
             )),
         }

@@ -161,12 +161,14 @@ impl Transaction {
     fn check(&mut self, context: &Context) -> Result<()> {
         let tables = || self.targets.iter().map(|(table, _)| &*context.tables[*table]);
         if !self.statements.is_empty() {
-            let mut size = Size::default();
-            let member = |(position, (statement, table))| {
-                let member = Member::of_statement(statement, table);
+            let actions =
+                self.statements.iter().zip(tables()).map(|(it, table)| it.item_action(table));
+            let (actions, mut size) = (cancellation::unless_invalid(actions)?, Size::default());
+            let member = |(position, (statement, action))| {
+                let member = Member::of_statement(statement, action);
                 size.count(member.map_err(|error| parse::in_statement(position, &error))?)
             };
-            let statements = self.statements.iter().zip(tables()).enumerate();
+            let statements = self.statements.iter().zip(actions).enumerate();
             self.members = statements.map(member).collect::<Result<_>>()?;
         }
         let address = |(member, table): (&Member, _)| member.address(context, table);
