@@ -61,6 +61,7 @@ fn a_snapshot_with_a_late_commit_is_not_compared_with_earlier_digests() {
             // Its locks hold the watermark, and so the snapshot, just after that commit time.
             let holder = model.prepare([model::key(KEYS)]);
             let snapshot_micros = world.now_micros();
+            world.pause(3000).await;
             model.partitions.borrow_mut().iter_mut().for_each(model::Partition::checkpoint);
             world.pause(3000).await;
             while model.unlock_one(late) {}
