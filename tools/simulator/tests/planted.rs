@@ -67,7 +67,8 @@ const SOON: [&str; 43] = [
 const OF_DISKS: [&str; 1] = ["LeadOnDeadDisk"];
 
 /// Bugs of splits: they show when partitions divide all the time.
-const OF_SPLITS: [&str; 18] = [
+const OF_SPLITS: [&str; 19] = [
+    "PrepareUnchosen",
     "IgnoreAncestors",
     "SplitWithLocks",
     "ChildSkipsBackfill",
@@ -144,7 +145,10 @@ const OF_TRANSACTIONS: [&str; 15] = [
 ];
 
 /// Seeds before these ones did not catch the bug when it was last looked for, and are left out to save time.
-const FIRST_SEEDS: [(&str, u64); 13] = [
+const FIRST_SEEDS: [(&str, u64); 16] = [
+    ("CheckWithoutLock", 4),
+    ("ExpireUnfinished", 3),
+    ("SplitWithLocks", 3),
     ("DeliverInFlight", 4),
     ("CopyStale", 4),
     ("RejectCursorWhenFull", 13),

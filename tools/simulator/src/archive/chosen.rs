@@ -73,6 +73,13 @@ impl Chosen {
         Ok(())
     }
 
+    /// The commit times of transactions. The records of their writes are later.
+    pub(super) fn commit_times(&self) -> Vec<u64> {
+        let entries = self.groups.values().flat_map(|group| group.entries.values());
+        let committed = entries.filter(|entry| entry.effective_micros < entry.time_micros);
+        committed.filter_map(|entry| entry.effective_micros).collect()
+    }
+
     /// The items at `time_micros` of the table that began with these groups.
     pub(super) fn contents_at(&self, founded: &BTreeSet<GroupId>, time_micros: u64) -> Contents {
         // A child's slots follow its parent's, so the highest slot of a key is its last write.

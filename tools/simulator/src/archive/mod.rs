@@ -227,7 +227,8 @@ impl Archiving {
         Archive::new(Rc::new(self.objects.clone()), Rc::new(host)).with_limits(LIMITS)
     }
 
-    /// Restores the table to random times, among them the edges of its windows. Returns how many were restorable.
+    /// Restores the table to random times, among them the edges of its windows and the commit times of transactions.
+    /// Returns how many were restorable.
     fn check_restores(
         &mut self,
         (archive, timeline): (&Archive, &Timeline),
@@ -237,8 +238,12 @@ impl Archiving {
     ) -> Result<u64, String> {
         let founded: BTreeSet<_> =
             table.partitions.iter().map(|partition| partition.group).collect();
-        let edges: Vec<u64> =
+        let mut edges: Vec<u64> =
             timeline.windows().iter().flat_map(|it| [it.from_micros, it.until_micros]).collect();
+        let commits = self.chosen.commit_times();
+        for _ in 0..commits.len().min(2) {
+            edges.push(commits[self.random.below(commits.len())]);
+        }
         let mut restored = 0;
         for _ in 0..count {
             let edge = edges.get(self.random.below(2 * edges.len() + 1)).copied();

@@ -20,6 +20,7 @@ use forebay_core::transaction::{
 };
 use futures_util::future::{join, join_all};
 
+use super::super::checks::INSPECT_NANOS;
 use super::super::items::PK;
 use super::super::mixed;
 use super::super::process::{Host, Response, START_MICROS};
@@ -30,7 +31,9 @@ use super::keys::{self, ACCOUNTS, CELLS, Change, Content, FLAGS, SPREAD_ACCOUNTS
 use super::{SECOND_TABLE, Shared};
 
 /// All clients begin their operations together, at this interval and on the same set of keys, so that they conflict.
-const BEAT_MICROS: u64 = 200_000;
+const BEAT_MICROS: u64 = INSPECT_NANOS / 1_000;
+/// They begin up to this long before the world's inspection, so that its splits meet locks.
+const LEAD_MICROS: u64 = 10_000;
 /// A coordinator's own timeout.
 pub(super) const TIMEOUT_MICROS: u64 = 1_500_000;
 /// A client begins no request later than this after its first with the token.
@@ -100,9 +103,9 @@ impl Client {
     /// Begins an operation on each beat at which it is free. It never ends.
     pub(super) async fn work(self) {
         loop {
-            let now_micros = self.host().now_micros();
+            let now_micros = self.host().now_micros() + LEAD_MICROS;
             let beat = now_micros / BEAT_MICROS + 1;
-            self.sleep(beat * BEAT_MICROS - now_micros + self.below(10_000)).await;
+            self.sleep(beat * BEAT_MICROS - now_micros + self.below(LEAD_MICROS)).await;
             if self.shared().is_working() {
                 let sets = [ACCOUNTS, SPREAD_ACCOUNTS, CELLS, ACCOUNTS, CELLS, FLAGS];
                 self.operate(sets[mixed(beat, 1) as usize % sets.len()].clone()).await;

@@ -6,7 +6,7 @@
 //! | write-write | B replaced A's version of a key |
 //! | write-read | B read A's version |
 //! | read-overwrite | A read the version that B replaced |
-//! | real time | A was answered before B began. Plain reads ignore locks, so for them this holds only within their key. |
+//! | real time | A was answered before B began; for plain reads, which ignore locks, only within their key |
 
 use std::collections::{BTreeMap, VecDeque};
 

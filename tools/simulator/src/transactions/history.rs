@@ -272,7 +272,7 @@ mod tests {
     use super::Answer::{Cancelled, Committed, Failed, Replayed, Unknown};
     use super::*;
 
-    /// Checks a transaction on keys 0 and 1, which wrote `keys` at tick 10. Its requests began at ticks 0, 20 and so on.
+    /// Checks a transaction on keys 0 and 1 that wrote `keys` at tick 10. Its requests began at ticks 0 and 20.
     fn check(answers: &[Answer], keys: &[usize]) -> Result<(), &'static str> {
         let write = |key| Write { key, change: Change::Put, expects: None };
         let mut record = Record { writes: vec![write(0), write(1)], ..Record::default() };

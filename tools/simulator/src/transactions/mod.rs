@@ -6,11 +6,11 @@
 //!      └─ answers ───────────────────────────────────────────────────────┴─► whole, once, and no cycle
 //! ```
 //!
-//! The [`keys`] are in the run's main table and in a second one. Clients and recoveries are killed and paused at random,
-//! and the second table and the table of homes split. These faults come on top of the run's plan.
+//! The [`keys`] are in the run's main table and in a second one. Clients and recoveries are killed and paused at
+//! random, and the second table and the table of homes split. These faults come on top of the run's plan.
 //!
-//! Receipts expire within a run. In every fourth run they expire within seconds, while one transaction's Commits are all
-//! lost (**Rule T9**). Clients never use a token again in those runs.
+//! Receipts expire within a run. In every fourth run they expire within seconds, and for a while some transactions lose
+//! all their Commits (**Rule T9**). Clients never use a token again in those runs.
 
 mod client;
 mod connection;
@@ -25,7 +25,7 @@ use std::rc::Rc;
 
 use forebay_archive::{ClusterError, LocalBoxFuture};
 use forebay_core::key::KeyRef;
-use forebay_core::message::transact::{Attempt, Step, TransactRequest};
+use forebay_core::message::transact::{Step, TransactRequest};
 use forebay_core::message::{ChangeReply, ChangeRequest};
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
@@ -35,7 +35,7 @@ use forebay_net::machine::Machine;
 use forebay_storage::sim_disk::SimRandom;
 use forebay_storage::store::ChosenEntry;
 
-use super::checks::LIVENESS_NANOS;
+use super::checks::{LIVENESS_NANOS, SETUP_NANOS_MAX};
 use super::process::{Host, Process, unix_micros};
 use super::world::World;
 use super::{FailureKind, Options, between, mixed};
@@ -57,7 +57,7 @@ const CLIENTS_PER_PROCESS: usize = 4;
 const RECEIPT_MICROS: u64 = client::RETRIES_MICROS + client::TIMEOUT_MICROS + 33_000_000;
 /// Without retries, a receipt only has to outlive its coordinator's timeout.
 const SHORT_RECEIPT_MICROS: u64 = 2 * client::TIMEOUT_MICROS;
-/// How long one transaction's Commits are lost.
+/// How long Commits are lost.
 const LOSS_NANOS: u64 = 7 * SECOND;
 /// No request is under way later than this after the clients have stopped.
 const QUIET_NANOS: u64 = 3 * SECOND;
@@ -101,8 +101,8 @@ struct Shared {
     has_faults: bool,
     has_retries: bool,
     is_stopping: bool,
-    /// While it is Some, the Commits of one attempt are lost: of the first that sends any.
-    lost_commits: Option<Option<Attempt>>,
+    /// One attempt in five loses all its Commits.
+    loses_commits: bool,
     history: History,
     counts: Transactions,
     /// A transaction has committed that began after the last fault.
@@ -115,9 +115,9 @@ impl Shared {
         !self.is_stopping && self.tables.iter().all(Option::is_some)
     }
 
-    fn loses(&mut self, step: &Step) -> bool {
-        let Step::Commit { attempt, .. } = step else { return false };
-        self.lost_commits.as_mut().is_some_and(|lost| lost.get_or_insert(*attempt) == attempt)
+    fn loses(&self, step: &Step) -> bool {
+        self.loses_commits
+            && matches!(step, Step::Commit { attempt, .. } if attempt.id.is_multiple_of(5))
     }
 
     /// `is_calm`: the request began after the last fault.
@@ -157,7 +157,7 @@ impl Cluster for Host<Shared> {
         shard: SocketAddr,
         request: TransactRequest,
     ) -> LocalBoxFuture<'_, Response> {
-        if self.shared.borrow_mut().loses(&request.step) {
+        if self.shared.borrow().loses(&request.step) {
             return Box::pin(std::future::ready(Err(connection::lost())));
         }
         Box::pin(self.take_step(shard, request))
@@ -170,7 +170,7 @@ pub(super) struct Transacting {
     random: SimRandom,
     has_routers: bool,
     receipt_micros: u64,
-    /// When one transaction's Commits are lost.
+    /// When Commits are lost.
     loss: Range<u64>,
     /// The clients have stopped, and no lock is left.
     is_settled: bool,
@@ -259,8 +259,7 @@ impl World {
         shared.tables[0].clone_from(&self.work.table);
         shared.has_faults = self.now < self.healed_at;
         shared.is_stopping = self.now >= self.options.nanos;
-        let is_losing = shared.has_faults && transacting.loss.contains(&self.now);
-        shared.lost_commits = is_losing.then_some(shared.lost_commits.flatten());
+        shared.loses_commits = shared.has_faults && transacting.loss.contains(&self.now);
     }
 
     /// Five times a second.
@@ -270,15 +269,19 @@ impl World {
         let mut random = SimRandom::new(transacting.random.bits());
         let (oldest, violation, is_live) = {
             let mut shared = transacting.shared.borrow_mut();
+            let expired_receipts = shared.history.expired_receipts.len() as u64;
+            self.stats.transactions = Transactions { expired_receipts, ..shared.counts };
             (shared.history.oldest_attempt(), shared.violation.take(), shared.is_live)
         };
         let is_quiet = self.now >= self.options.nanos + QUIET_NANOS;
         transacting.is_settled |= is_quiet && oldest.is_none();
-        let (is_settled, has_tables) =
-            (transacting.is_settled, transacting.shared.borrow().is_working());
+        let is_settled = transacting.is_settled;
         // Recoveries never stop deleting receipts, and the replicas are to be compared at rest.
-        for role in self.transacting_roles().into_iter().filter(|_| has_tables || is_settled) {
-            self.disturb_role(role, is_settled, &mut random);
+        for role in self.transacting_roles() {
+            // A run of gray failures allows no elections after its setup, so the tables must not be late.
+            if self.now > SETUP_NANOS_MAX {
+                self.disturb_role(role, is_settled, &mut random);
+            }
         }
         if self.now < self.healed_at && !self.options.gray && random.chance(1, 20) {
             self.split_auxiliary(&mut random);
@@ -300,11 +303,7 @@ impl World {
     /// At the end of the run.
     pub(super) fn check_transactions(&mut self) {
         let Some(transacting) = &self.transacting else { return };
-        let shared = transacting.shared.borrow();
-        let expired_receipts = shared.history.expired_receipts.len() as u64;
-        self.stats.transactions = Transactions { expired_receipts, ..shared.counts };
-        let checked = shared.history.check(transacting.is_settled);
-        drop(shared);
+        let checked = transacting.shared.borrow().history.check(transacting.is_settled);
         if let Err(message) = checked {
             self.failure.take_if(|failure| failure.kind == FailureKind::Liveness);
             self.fail(FailureKind::Transaction, message);
