@@ -265,8 +265,8 @@ TRANSACTION_REASONS = [
     ),
     in_transaction("Forebay evaluates no member of a transaction that does not fit its tables' schemas", cancels_early),
     in_transaction(
-        "The oracles do not check that an update in a transaction leaves the key alone (API reference)",
-        lambda it: "Cannot update attribute" in str(it.forebay.get("CancellationReasons")),
+        "The oracles do not check that a transaction leaves primary keys alone and keeps index keys within their size (API reference)",
+        lambda it: re.search("Cannot update attribute|Size limit exceeded for Index Key", str(it.forebay.get("CancellationReasons"))),
     ),
     in_transaction(
         "Forebay names the statement that has an invalid parameter",
