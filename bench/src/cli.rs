@@ -16,6 +16,7 @@ use crate::idle::IdleArgs;
 use crate::memds::MemdsArgs;
 use crate::run::workers::WorkerArgs;
 use crate::selftest::SelfTestArgs;
+use crate::transfers::TransfersArgs;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -103,6 +104,17 @@ Examples:
   forebay-bench gameday --faults power-node,power-all --rounds 50
   forebay-bench gameday --faults power-all --skip-flushes       the control, which must fail";
 
+const TRANSFERS_EXAMPLES: &str = "\
+Each transfer moves a random amount between two accounts of one bank, and is retried with its request token
+until it commits. Every transactional read of a bank must see a sum of 0. At the end, every account must
+equal its acknowledged transfers.
+
+Examples:
+  forebay-bench transfers --target forebay://127.0.0.1:4700 --duration 1min
+  forebay-bench transfers --table restored --check              check a restored table
+  forebay-bench transfers --target etcd3 --target forebay3      compare the rates
+  forebay-bench transfers --target forebay3 --latency           compare with a Put's latency";
+
 const ENGINES_EXAMPLES: &str = "\
 Examples:
   forebay-bench engines                                       a million items, all engines of this build
@@ -164,6 +176,9 @@ pub(crate) enum Command {
     /// code 1 if a check fails
     #[command(after_help = GAMEDAY_EXAMPLES)]
     Gameday(GamedayArgs),
+    /// Transfer money between accounts in transactions, and verify the sums; exit code 1 if a check fails
+    #[command(after_help = TRANSFERS_EXAMPLES)]
+    Transfers(TransfersArgs),
     /// Measure the network and CPU cost of idle replication groups
     Idle(IdleArgs),
     /// Measure a MemDS server with a million synthetic partitions

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | command line | `cli` |
 //! | one module per command | `compare`, `diff`, `engines`, `failover`, `figures`, `floor`, `gameday`, `heal`, `idle`, `memds`, `selftest`, `spawn` (`run --spawn`) |
-//! | `load`, `run` and `verify-ledger`, which other commands reuse | `run` (with remote `workers`) |
+//! | `load`, `run`, `verify-ledger` and `transfers`, which other commands reuse | `run` (with remote `workers`), `transfers` |
 //! | results, and the stores under test | `report`, `environment`, `fleet` (starts and stops stores) |
 //! | load generation | `args`, `generator` (a thread and an io_uring per core) |
 //! | what to send, and in which protocol | `workload`, `target` |
@@ -43,6 +43,7 @@ mod selftest;
 mod spawn;
 mod sys;
 mod target;
+mod transfers;
 mod url;
 mod workload;
 
@@ -68,6 +69,7 @@ fn main() -> ExitCode {
         Command::Engines(args) => engines::engines(&args),
         Command::Failover(args) => failover::failover(&args),
         Command::Gameday(args) => gameday::gameday(&args),
+        Command::Transfers(args) => transfers::transfers(&args),
         Command::Heal(args) => heal::heal(&args),
         Command::Idle(args) => idle::idle(&args),
         Command::Memds(args) => memds::memds(&args),

@@ -20,4 +20,5 @@ mod report;
 mod router_figures;
 mod scenarios;
 mod support;
+mod transfers;
 mod workers;

@@ -49,7 +49,7 @@ fn no_fault_loses_an_acknowledged_write() {
     let (json, page) = report(dir.path());
     assert_eq!((&json["passed"], &json["power_offs"]), (&true.into(), &3.into()), "{json}");
     assert!(json["acknowledged_writes"].as_u64().unwrap() > 100, "{json}");
-    assert!(page.contains("The archive agrees"), "{page}");
+    assert!(page.contains("The archive agrees") && page.contains("Transfers are atomic"), "{page}");
     assert!(page.contains("Game day passed: 6 faults") && page.contains("<svg"), "{page}");
     assert_eq!(file_count(dir.path()), 1, "only the report remains");
 }

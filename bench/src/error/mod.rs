@@ -3,7 +3,7 @@
 //! | code | meaning |
 //! |-----:|---|
 //! | 0 | success |
-//! | 1 | bad result: no operation succeeded, an acknowledged write is lost, the self-test or a game day failed, or two reports have different loads |
+//! | 1 | bad result: no operation succeeded, an acknowledged write is lost, the self-test, transfers or a game day failed, or two reports have different loads |
 //! | 2 | invalid command line (clap's code) |
 //! | 3 | the target or a worker is unreachable, or does not speak the expected protocol |
 //! | 4 | local failure: a file, io_uring, or a core |
@@ -322,6 +322,12 @@ pub(crate) enum BenchError {
         /// Of its schedule.
         seed: u64,
     },
+    /// A check of `transfers` failed, or an operation could not be completed.
+    #[error("the transfers FAILED: {words}")]
+    TransfersFailed {
+        /// What was found.
+        words: String,
+    },
     /// A signal ended a game day early.
     #[error("interrupted: the verdict covers the faults until then")]
     GamedayInterrupted,
@@ -396,6 +402,7 @@ impl BenchError {
             | BenchError::LoadIncomplete { .. }
             | BenchError::TargetFull { .. }
             | BenchError::NoRateHolds { .. }
+            | BenchError::TransfersFailed { .. }
             | BenchError::GamedayFailed { .. }
             | BenchError::LedgerViolated { .. } => 1,
             BenchError::Unsupported { .. }

@@ -12,6 +12,7 @@ mod page;
 mod results;
 mod schedule;
 mod traffic;
+mod transfers;
 mod verify;
 
 use std::net::SocketAddr;
@@ -33,6 +34,7 @@ use crate::fleet::site::{self, Site, ZONES};
 use crate::fleet::{self, process};
 use crate::interrupt;
 use crate::report::json::{write_json, write_text};
+use crate::transfers::Load;
 use results::{Injected, Results, counted};
 use schedule::{Fault, Kind};
 use traffic::Traffic;
@@ -115,6 +117,13 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
     eprintln!("seed {seed}: starting {} nodes in {ZONES} zones", args.nodes());
     let mut site = Site::start(&args.data_dir, args.nodes(), args.previous.as_deref())?;
     let tables = open_tables(&runtime, &site)?;
+    let is_supported = args.previous.is_none() || transfers::are_supported(&runtime, &tables[0])?;
+    if !is_supported {
+        eprintln!("no transfers: the cluster version of --previous has no transactions");
+    }
+    // In the control, they might wait for lost data.
+    let has_transfers = is_supported && !args.skip_flushes;
+    let load = has_transfers.then(|| transfers::start(&runtime, &tables)).transpose()?;
     if args.skip_flushes {
         site.ignore_flushes()?;
     }
@@ -132,6 +141,7 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
     };
     let recovered = day.run(schedule::rounds(seed, &kinds, args.nodes()));
     let Day { traffic, injected, .. } = day;
+    load.iter().for_each(Load::stop);
     let record = traffic.stop(&runtime);
     drop(ends_early);
 
@@ -147,6 +157,7 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
         checks.push(table);
         // After a loss, the slow checks would only wait for states that cannot come.
         if !has_lost {
+            checks.extend(load.map(|load| transfers::check(&runtime, load)));
             checks.push(verify::replicas(&site));
             checks.extend(site.has_archive().then(|| verify::archive(&site, items)));
         }

@@ -8,6 +8,7 @@ use forebay_net::replication::GroupDescription;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 
+use super::TABLE;
 use super::ledger::Ledger;
 use crate::error::BenchError;
 use crate::failover::load::Verdict;
@@ -115,7 +116,7 @@ pub(super) fn replicas(site: &Site) -> Check {
     Check::of("Replicas are equal", compared.map(detail).map_err(|error| error.to_string()))
 }
 
-/// What `forebay archive verify --json` prints for the only table.
+/// What `forebay archive verify --json` prints for a table.
 #[derive(Debug, Deserialize)]
 struct Rebuilt {
     rebuilt_unix_micros: Option<u64>,
@@ -128,13 +129,13 @@ struct Rebuilt {
 pub(super) fn archive(site: &Site, items: u64) -> Check {
     let now_micros = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
     let verify = || {
-        let json = site.read_archive("verify").map_err(|error| error.to_string())?;
+        let json = site.read_archive("verify", TABLE).map_err(|error| error.to_string())?;
         let json: serde_json::Value = serde_json::from_str(&json).unwrap_or_default();
         Rebuilt::deserialize(&json["tables"][0]).map_err(|error| error.to_string())
     };
     let rebuilt = until("waiting for the archive", || {
         // It fails until the archive has the table. After that, a failed verification is final.
-        site.read_archive("status").map_err(|error| error.to_string())?;
+        site.read_archive("status", TABLE).map_err(|error| error.to_string())?;
         match verify() {
             Ok(it) if it.rebuilt_unix_micros < Some(now_micros) => Err(format!("{it:?}")),
             Ok(it) if it.compared_partitions < it.partitions => Err(format!("{it:?}")),

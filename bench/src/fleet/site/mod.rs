@@ -248,10 +248,14 @@ impl Site {
         self.archive.is_some()
     }
 
-    /// The JSON of `forebay archive COMMAND`, which reads the archive without the cluster.
-    pub(crate) fn read_archive(&self, command: &str) -> Result<String, BenchError> {
+    /// The JSON of `forebay archive COMMAND TABLE`, which reads the archive without the cluster.
+    pub(crate) fn read_archive(&self, command: &str, table: &str) -> Result<String, BenchError> {
         let url = self.archive.as_deref().expect("the cluster has an archive");
-        output_of("forebay", &self.program, &["archive", command, "--archive", url, "--json"])
+        output_of(
+            "forebay",
+            &self.program,
+            &["archive", command, table, "--archive", url, "--json"],
+        )
     }
 
     /// What all nodes have detected. They must be running.

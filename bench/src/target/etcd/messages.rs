@@ -5,8 +5,8 @@
 //! | RangeRequest | key 1, range_end 2, limit 3, serializable 7 |
 //! | RangeResponse | kvs 2 (KeyValue: key 1, value 5), count 4 |
 //! | PutRequest | key 1, value 2 |
-//! | TxnRequest | compare 1 (result 1, target 2, key 3, version 4), success 2 (request_put 2) |
-//! | TxnResponse | succeeded 2 |
+//! | TxnRequest | compare 1 (result 1, target 2, key 3, version 4, value 7), success 2 (request_range 1, request_put 2) |
+//! | TxnResponse | succeeded 2, responses 3 (response_range 1) |
 //! | StatusResponse | header 1 (member_id 2), version 2, leader 4 |
 //! | MemberListResponse | members 2 |
 //!
@@ -14,6 +14,7 @@
 //! without an allocation.
 
 use super::super::ProtocolError;
+use super::Swap;
 
 /// Wire types.
 const VARINT: u32 = 0;
@@ -23,6 +24,8 @@ const FIXED32: u32 = 5;
 
 /// `Compare.result`: GREATER; `Compare.target`: VERSION, the default, which is not sent.
 const GREATER: u64 = 1;
+/// `Compare.target`.
+const VALUE: u64 = 3;
 
 /// Appends a RangeRequest: one key, or everything from `key` to before `end`.
 pub(super) fn range(
@@ -65,6 +68,47 @@ pub(super) fn put_existing(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     push_varint(out, tag(2, BYTES));
     push_varint(out, put_bytes as u64);
     put(out, key, value);
+}
+
+/// A TxnRequest that reads these keys.
+pub(super) fn get_all(keys: &[String]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for key in keys {
+        push_message(&mut out, 2, |operation| {
+            push_message(operation, 1, |it| range(it, key.as_bytes(), None, 0, false));
+        });
+    }
+    out
+}
+
+/// A TxnRequest that writes all new values if all keys have their old ones.
+pub(super) fn swap_all(swaps: &[Swap]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for Swap { key, old, new } in swaps {
+        push_message(&mut out, 1, |compare| {
+            push_bytes(compare, 3, key.as_bytes());
+            let Some(old) = old else { return push_number(compare, 4, 0) };
+            push_number(compare, 2, VALUE);
+            push_bytes(compare, 7, old);
+        });
+        push_message(&mut out, 2, |operation| {
+            push_message(operation, 2, |it| put(it, key.as_bytes(), new));
+        });
+    }
+    out
+}
+
+/// The value that each read of a TxnResponse has found.
+pub(super) fn txn_values(message: &[u8]) -> Result<Vec<Option<Vec<u8>>>, ProtocolError> {
+    let mut values = Vec::new();
+    for field in Fields(message) {
+        if let (3, Value::Bytes(response)) = field?
+            && let Some((1, Value::Bytes(range))) = Fields(response).next().transpose()?
+        {
+            values.push(range_value(range)?.map(<[u8]>::to_vec));
+        }
+    }
+    Ok(values)
 }
 
 /// The value of the first record of a RangeResponse; None if it has none.
@@ -157,6 +201,12 @@ fn push_bytes(out: &mut Vec<u8>, field: u32, bytes: &[u8]) {
     push_varint(out, tag(field, BYTES));
     push_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
+}
+
+fn push_message(out: &mut Vec<u8>, field: u32, fill: impl FnOnce(&mut Vec<u8>)) {
+    let mut message = Vec::new();
+    fill(&mut message);
+    push_bytes(out, field, &message);
 }
 
 /// A field's value.

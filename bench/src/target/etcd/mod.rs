@@ -14,6 +14,7 @@
 //! (by default) is reached; a long run of puts then reports refusals in etcd's own words.
 
 mod messages;
+mod transactions;
 
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
@@ -26,6 +27,7 @@ use super::{
     CONDITION_FAILED, Codec, Outcome, ProtocolError, Request, Setup, Target, TargetUrl, split_key,
 };
 use crate::error::BenchError;
+pub(crate) use transactions::{Swap, Transactions};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -220,18 +222,29 @@ fn ask(address: SocketAddr, path: &'static str, timeout: Duration) -> std::io::R
             return answer;
         }
         let read = stream.read(&mut piece)?;
-        if read == 0 {
-            return Err(std::io::Error::other("the peer closed the connection: is this etcd 3?"));
-        }
-        grpc.receive(&piece[..read], &mut |_, _, end| {
-            answer = Some(match end {
-                CallEnd::Message(message) => Ok(message.to_vec()),
-                CallEnd::Failed(words) => Err(std::io::Error::other(words.to_owned())),
-            });
-        })
-        .map_err(std::io::Error::other)?;
-        grpc.speak(&mut out);
+        answer = answer_of(&mut grpc, &piece[..read], &mut out)?;
     }
+}
+
+/// Takes in the bytes of one read. Returns the answer to the connection's only call, once it is complete.
+fn answer_of(
+    grpc: &mut GrpcConnection,
+    bytes: &[u8],
+    out: &mut SendBuf,
+) -> std::io::Result<Option<std::io::Result<Vec<u8>>>> {
+    if bytes.is_empty() {
+        return Err(std::io::Error::other("the peer closed the connection: is this etcd 3?"));
+    }
+    let mut answer = None;
+    grpc.receive(bytes, &mut |_, _, end| {
+        answer = Some(match end {
+            CallEnd::Message(message) => Ok(message.to_vec()),
+            CallEnd::Failed(words) => Err(std::io::Error::other(words.to_owned())),
+        });
+    })
+    .map_err(std::io::Error::other)?;
+    grpc.speak(out);
+    Ok(answer)
 }
 
 #[cfg(test)]
