@@ -29,7 +29,7 @@ fn run(command: &[&str], options: &[&str]) -> Output {
 }
 
 #[track_caller]
-fn run_well(command: &[&str], options: &[&str]) -> String {
+pub(super) fn run_well(command: &[&str], options: &[&str]) -> String {
     let output = run(command, options);
     assert_eq!(code(&output), 0, "{command:?}: {}{}", stdout(&output), stderr(&output));
     stdout(&output)
@@ -57,7 +57,7 @@ fn now_seconds() -> u64 {
 }
 
 /// Waits until the archive has everything that was written so far, and returns its window.
-fn wait_until_archived(table: &str, options: &[&str]) -> (u64, u64) {
+pub(super) fn wait_until_archived(table: &str, options: &[&str]) -> (u64, u64) {
     let (now, mut found) = (now_seconds(), None);
     wait_for("archived", || {
         std::thread::sleep(Duration::from_millis(300));

@@ -47,6 +47,7 @@ mod standalone_to_cluster;
 mod stored;
 mod support;
 mod tls;
+mod transactions;
 mod transfer;
 mod upgrade;
 mod versions;
