@@ -269,6 +269,10 @@ TRANSACTION_REASONS = [
         lambda it: re.search("Cannot update attribute|Size limit exceeded for Index Key", str(it.forebay.get("CancellationReasons"))),
     ),
     in_transaction(
+        "In a transaction, the oracles do not check the type of begins_with's operand",
+        lambda it: it.aspect == "outcome" and "operator or function: begins_with, operand type" in our_message(it),
+    ),
+    in_transaction(
         "Forebay names the statement that has an invalid parameter",
         lambda it: it.aspect == "message" and "cannot be converted to a numeric" in it.theirs and f"]: {it.theirs}" in it.ours,
     ),
