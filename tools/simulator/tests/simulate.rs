@@ -249,7 +249,7 @@ fn transactions_are_serializable_and_whole_in_every_restore() {
     let runs = [
         Options { nanos: 60_000_000_000, ..transacting(0, 1) },
         Options { routers: true, ..transacting(1, 3) },
-        Options { archive: true, indexes: true, ..transacting(2, 3) },
+        Options { archive: true, indexes: true, ..transacting(100, 3) },
         Options { shards: 2, splits: true, ..transacting(3, 3) },
     ];
     let mut sum = forebay_simulator::Transactions::default();

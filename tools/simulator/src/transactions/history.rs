@@ -59,17 +59,19 @@ pub(super) struct History {
     chosen: Vec<BTreeMap<Slot, Chosen>>,
     /// By a key and the writer that the deletion expects.
     deleters: BTreeMap<(usize, Id), Id>,
-    /// The last slot of each lock and unfinished commit, and since when it exists if it still does.
-    attempt_rows: BTreeMap<Vec<u8>, (Slot, Option<(GroupId, u64)>)>,
+    /// The last slot that has written each lock and each unfinished commit.
+    attempt_slots: BTreeMap<Vec<u8>, Slot>,
+    /// Those that exist: since when, and in which group.
+    attempt_rows: BTreeMap<Vec<u8>, (u64, GroupId)>,
     /// The slots that have deleted a receipt.
     pub(super) expired_receipts: BTreeSet<(GroupId, Slot)>,
 }
 
 impl Default for History {
     fn default() -> History {
-        let (ticks, deleters, attempt_rows, expired_receipts) = Default::default();
+        let (ticks, deleters, attempt_slots, attempt_rows, expired_receipts) = Default::default();
         let (records, chosen) = (vec![Record::default()], vec![BTreeMap::new(); keys::COUNT]);
-        History { ticks, records, chosen, deleters, attempt_rows, expired_receipts }
+        History { ticks, records, chosen, deleters, attempt_slots, attempt_rows, expired_receipts }
     }
 }
 
@@ -127,19 +129,23 @@ impl History {
     pub(super) fn applied(&mut self, entry: &ChosenEntry, now_nanos: u64) -> bool {
         let ChosenEntry { group, slot, effective_micros, .. } = *entry;
         match rows::transaction_row(&entry.key) {
-            Some(TransactionRow::Attempt(_)) => {
-                let row = self.attempt_rows.entry(entry.key.clone()).or_insert((Slot(0), None));
-                if slot > row.0 {
-                    *row = (slot, entry.item.as_ref().map(|_| (group, now_nanos)));
-                }
+            Some(TransactionRow::Attempt(_))
+                if self.attempt_slots.get(&entry.key) < Some(&slot) =>
+            {
+                self.attempt_slots.insert(entry.key.clone(), slot);
+                match entry.item {
+                    Some(_) => self.attempt_rows.insert(entry.key.clone(), (now_nanos, group)),
+                    None => self.attempt_rows.remove(&entry.key),
+                };
             }
             Some(TransactionRow::Receipt(_)) if entry.item.is_none() => {
                 self.expired_receipts.insert((group, slot));
             }
             _ => {}
         }
-        let key = KeyRef::validate(&entry.key).ok().and_then(|it| keys::number(it.partition_key()));
-        let Some(key) = key else { return false };
+        // An index's row may have the same partition key, but has a sort key too.
+        let key = KeyRef::validate(&entry.key).ok().filter(|it| it.sort_key().is_empty());
+        let Some(key) = key.and_then(|it| keys::number(it.partition_key())) else { return false };
         let (content, applied) = (entry.item.as_ref().map(|it| Content::of(key, it)), self.tick());
         self.chosen[key].entry(slot).or_insert(Chosen {
             content,
@@ -152,7 +158,7 @@ impl History {
 
     /// When the oldest lock or unfinished commit was applied, and its group.
     pub(super) fn oldest_attempt(&self) -> Option<(u64, GroupId)> {
-        self.attempt_rows.values().filter_map(|(_, it)| it.map(|(group, at)| (at, group))).min()
+        self.attempt_rows.values().copied().min()
     }
 
     fn describe(&self, id: Id) -> String {
