@@ -5,10 +5,11 @@ use forebay_core::digest::Digest;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::transact::{ArchivedTransactReply, TransactReply};
 use forebay_core::message::{
-    ArchivedAdminReply, ArchivedBatchGetReply, ArchivedBatchWriteReply, ArchivedDescribeNodeReply,
-    ArchivedErrorReply, ArchivedFeedReply, ArchivedGetReply, ArchivedGrantsReply,
-    ArchivedListTablesReply, ArchivedNotLeaderReply, ArchivedPageReply, ArchivedRoutesReply,
-    ArchivedTableReply, ArchivedWriteReply, BUDGET_REPLY_VERSION, ErrorCode, FeedReply, Kind,
+    ArchivedAdminReply, ArchivedBatchGetReply, ArchivedBatchWriteReply, ArchivedChangeReply,
+    ArchivedDescribeNodeReply, ArchivedErrorReply, ArchivedFeedReply, ArchivedGetReply,
+    ArchivedGrantsReply, ArchivedListTablesReply, ArchivedNotLeaderReply, ArchivedPageReply,
+    ArchivedRoutesReply, ArchivedTableReply, ArchivedWriteReply, BUDGET_REPLY_VERSION, ChangeReply,
+    ErrorCode, FeedReply, Kind,
 };
 use forebay_core::table::TableDescription;
 use forebay_net::frame::Frame;
@@ -30,6 +31,7 @@ pub(crate) enum Reply {
     Node(Vec<(u16, u16)>),
     Routes(Routes),
     Feed(Box<FeedReply>),
+    Change(Box<ChangeReply>),
     Transact(Box<TransactReply>),
     /// JSON.
     Admin(Vec<u8>),
@@ -211,6 +213,10 @@ pub(crate) fn decode(frame: Frame<'_>) -> Reply {
             let reply =
                 rkyv::deserialize::<FeedReply, rkyv::rancor::Failure>(read!(ArchivedFeedReply));
             Reply::Feed(Box::new(reply.expect("a reply")))
+        }
+        Kind::ChangeReply => {
+            let reply = rkyv::deserialize::<_, rkyv::rancor::Failure>(read!(ArchivedChangeReply));
+            Reply::Change(Box::new(reply.expect("a reply")))
         }
         Kind::TransactReply => {
             let reply = rkyv::deserialize::<_, rkyv::rancor::Failure>(read!(ArchivedTransactReply));

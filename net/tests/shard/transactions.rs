@@ -2,6 +2,7 @@
 //!
 //! The protocol itself is model-checked in `core`, and simulated with whole clusters.
 
+use forebay_core::changes::{BaseConfig, Config, LAG_THROTTLE, Limits, Record};
 use forebay_core::expression::Condition;
 use forebay_core::feed::Records;
 use forebay_core::ids::GroupId;
@@ -10,10 +11,13 @@ use forebay_core::key::KeyBuf;
 use forebay_core::message::transact::{
     Action, Address, Failure, Get, Reason, Step, TransactReply, TransactRequest, Verb,
 };
-use forebay_core::message::{BatchOperation, ErrorCode, FeedCommand, FeedRequest, PutRequest};
+use forebay_core::message::{
+    BatchOperation, ChangeReply, ChangeRequest, ErrorCode, FeedCommand, FeedRequest,
+    PartitionRequest, PutRequest,
+};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;
-use forebay_core::table::TableDescription;
+use forebay_core::table::{Stream, StreamView, TableDescription, to_json};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::{
     CONFLICT, Coordinator, Located, Next, Outcome, RECEIPT_MICROS, ReadOutcome, Reader, Request,
@@ -165,6 +169,29 @@ impl Bank {
         self.sim.steps(200);
     }
 
+    fn ask_queue(&mut self, request: PartitionRequest) -> ChangeReply {
+        let request = ChangeRequest::Partition(self.table.partitions[0].group.0, request);
+        match self.sim.call(self.client, &request) {
+            Reply::Change(reply) => *reply,
+            other => panic!("{request:?} gets {other:?}"),
+        }
+    }
+
+    /// Gives the first partition a stream that nobody delivers, and makes the balance its TTL.
+    fn configure_queue(&mut self, limits: Limits) {
+        let config = Config::Base(Box::new(BaseConfig {
+            revision: 1,
+            schema: self.table.schema.clone(),
+            hash_seed: self.table.hash_seed,
+            indexes: Vec::new(),
+            ttl_attribute: Some("value".to_owned()),
+            stream: Some(Stream { created: 1, view: StreamView::NewAndOldImages, disabled: None }),
+            stream_table: Some(9),
+            limits,
+        }));
+        self.ask_queue(PartitionRequest::Configure(to_json(&config)));
+    }
+
     fn partition_count(&self) -> usize {
         let groups = self.sim.hosts[0].shard.store().groups.list();
         groups.filter(|(_, group)| group.id != GroupId::SYSTEM).count()
@@ -314,6 +341,41 @@ fn feeds_give_both_writes_one_time_and_stay_open_until_they_have_them() {
         commit_micros
     });
     assert_eq!(commit_times[0], commit_times[1]);
+}
+
+#[test]
+fn expiry_skips_a_locked_item() {
+    let mut bank = Bank::new(2);
+    bank.configure_queue(Limits::default());
+    assert_eq!(bank.put(&item(&bank.low, 1_600_000_000)), Reply::Written(None));
+    let open = bank.stopped_transfer("rent", 1);
+    let sweep = || PartitionRequest::Sweep { after: Vec::new(), now_micros: u64::MAX };
+    assert_eq!(bank.ask_queue(sweep()).count, 0);
+    bank.commit(open, false);
+    bank.assert_balances(1_600_000_010, 90);
+    assert_eq!(bank.ask_queue(sweep()).count, 1);
+}
+
+#[test]
+fn a_lagging_stream_throttles_writes_and_prepares_but_no_commit() {
+    let mut bank = Bank::new(2);
+    bank.configure_queue(Limits { backlog_bytes: 4_000, ..Limits::default() });
+    let open = bank.stopped_transfer("rent", 2);
+    let refused =
+        (0..1_000).find_map(|number| match bank.put(&item(&format!("filler-{number}"), 0)) {
+            Reply::Error(refused) => Some(refused.message),
+            _ => None,
+        });
+    assert_eq!(refused.as_deref(), Some(LAG_THROTTLE));
+    bank.commit(open, false);
+    bank.assert_balances(110, 90);
+    let open = bank.transfer("food");
+    assert!(matches!(bank.finish(open), Outcome::Failed(it) if it.message == LAG_THROTTLE));
+
+    let records = bank.ask_queue(PartitionRequest::Read { delivered: None }).records;
+    let writes = records.iter().filter_map(|bytes| Record::trusted(bytes).write());
+    let key = bank.address(&bank.low).key;
+    assert_eq!(writes.filter(|write| write.key == key).count(), 1);
 }
 
 #[test]

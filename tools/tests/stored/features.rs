@@ -1,7 +1,6 @@
 //! The indexes, the stream and the TTL that a stored directory has from format 10 on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_core::derived::stream::{Entry, Event};
@@ -15,8 +14,8 @@ use serde_json::json;
 
 use super::expected::digest;
 use super::placement::dynamodb_address;
-use super::{addresses, all_items};
-use crate::support::client::{self, Answer};
+use super::{addresses, all_items, shards};
+use crate::support::client::Answer;
 use crate::support::http;
 use crate::support::nodes::PATIENCE;
 use crate::support::process::Node;
@@ -88,13 +87,8 @@ async fn check_index(table: &Table, name: &str, attributes: &[&str]) {
 
 /// The rows of a table's partitions that have a leader now. It bypasses the followers' limit of 24 hours.
 fn rows(node: &Node, table: u64) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    let connect = |at| client::Client::connect(at).expect("it listens");
-    let shards_of = |at: SocketAddr| {
-        connect(at).ports().into_iter().map(move |port| SocketAddr::new(at.ip(), port))
-    };
-    let shards: BTreeSet<_> = addresses(node, "native").into_iter().flat_map(shards_of).collect();
     let mut rows = BTreeMap::new();
-    for mut shard in shards.into_iter().map(connect) {
+    for mut shard in shards(node) {
         let Ok(Answer::Change(listed)) =
             shard.try_call(&ChangeRequest::List { tables: vec![table] })
         else {

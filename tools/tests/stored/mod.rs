@@ -12,9 +12,10 @@ mod archive;
 mod expected;
 mod features;
 mod placement;
+mod transactions;
 mod write;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -83,6 +84,16 @@ fn addresses(node: &Node, name: &str) -> Vec<SocketAddr> {
     node.value(name).split(',').map(|at| at.parse().expect("an address")).collect()
 }
 
+/// A connection to each shard.
+fn shards(node: &Node) -> impl Iterator<Item = support::client::Client> {
+    let connect = |at| support::client::Client::connect(at).expect("it listens");
+    let shards_of = |at: SocketAddr| {
+        connect(at).ports().into_iter().map(move |port| SocketAddr::new(at.ip(), port))
+    };
+    let shards: BTreeSet<_> = addresses(node, "native").into_iter().flat_map(shards_of).collect();
+    shards.into_iter().map(connect)
+}
+
 async fn connect(node: &Node) -> Client {
     let config = ClientConfig { request_timeout: support::nodes::PATIENCE, ..Default::default() };
     Client::connect(&addresses(node, "native")[..], config).await.expect("it serves")
@@ -144,6 +155,9 @@ async fn opens_whole(case: Case) {
 
         let node = case.start(support::process::command(), dir.path());
         let client = connect(&node).await;
+        if format.map(ClusterVersion) >= Some(ClusterVersion::TRANSACTIONS) {
+            transactions::wait_for_recovery(&client).await;
+        }
         expected.check(&client).await;
         placement.iter().for_each(|placement| placement.check(&node));
         if has_features {

@@ -15,7 +15,7 @@ use super::expected::{Expected, Key, State, digest, key_of};
 use super::placement::{Placement, call_on_table};
 use super::{
     CLUSTER_CLOSED, CLUSTER_KILLED, Case, LONE_CLOSED, LONE_KILLED, addresses, archive, connect,
-    features, stored,
+    features, stored, transactions,
 };
 use crate::support::process::{Node, stderr};
 use crate::support::{self, http, text};
@@ -121,6 +121,10 @@ async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
     let mut visits = Book::create(client, "visits", schema, 2).await;
     let mut blobs = Book::create(client, "blobs", by("hash", KeyType::B), 1).await;
     let mut gone = Book::create(client, "gone", by("id", KeyType::N), 2).await;
+    let mut bank = Book::create(client, transactions::BANK, by("id", KeyType::S), 4).await;
+    transactions::open_accounts(client, &bank.table, &mixed.table).await;
+    let accounts = transactions::recovered_accounts();
+    bank.items.extend(accounts.map(|it| (key_of(&bank.schema, &it), vec![Some(digest(&it))])));
     features::declare(&mixed.table).await;
     mixed.put(&features::lasting_item()).await;
     let orders = if case.nodes > 1 { Some(fill_orders(node, client).await) } else { None };
@@ -158,7 +162,7 @@ async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
     }
     blobs.delete(&Item::new().with("hash", vec![1, 255])).await;
     client.delete_table("gone").await.expect("it is deleted");
-    [mixed, visits, blobs].into_iter().chain(orders).collect()
+    [mixed, bank, visits, blobs].into_iter().chain(orders).collect()
 }
 
 /// Fills the table with a local index. Some items move in the index, and some leave it.
@@ -250,6 +254,7 @@ async fn write(case: Case) {
         // The kill comes right after a split.
         admin(&node, "split", "--table mixed");
         placement = observe(&node);
+        transactions::abandon(&node, &books[1].table);
         over.store(true, Relaxed);
         node.kill();
         drop(node.end());
@@ -261,6 +266,7 @@ async fn write(case: Case) {
         }
     } else {
         placement = observe(&node);
+        transactions::abandon(&node, &books[1].table);
         node.stop();
     }
     let json = serde_json::to_string(&placement).unwrap() + "\n";

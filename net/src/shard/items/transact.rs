@@ -81,6 +81,8 @@ impl Items {
         let needs_items = match &request.step {
             ArchivedStep::Prepare(..) | ArchivedStep::Read { .. } => true,
             ArchivedStep::Decide(decide) if !decide.actions.is_empty() => true,
+            // Any table must answer, or a lock that names it as its home would stay.
+            ArchivedStep::Resolve { .. } => false,
             _ => table.derived.is_some(),
         };
         let allowed = require_version(groups, ClusterVersion::TRANSACTIONS, "a transaction")
@@ -129,7 +131,7 @@ impl Items {
         for group in used {
             let mut leading = self.leading(groups, caller, group);
             let (_, address) = leading.partition();
-            let overdue = leading.locks().overdue(now_micros).take(OVERDUE_MAX - attempts.len());
+            let overdue = leading.locks().overdue(now_micros);
             attempts.extend(overdue.map(|identity| (identity.clone(), address.clone())));
             match transaction::sweep(&mut leading, receipt_micros, Leading::receipts) {
                 Ok(has_more) => is_behind |= has_more,
@@ -138,6 +140,10 @@ impl Items {
                 Err(_) => {}
             }
         }
+        // The list starts anywhere, so that attempts with a dead home cannot hide the others.
+        let first = (now_micros / 1_000 * OVERDUE_MAX as u64).checked_rem(attempts.len() as u64);
+        attempts.rotate_left(first.unwrap_or(0) as usize);
+        attempts.truncate(OVERDUE_MAX);
         TransactReply::Overdue { attempts, is_behind }
     }
 }
