@@ -137,10 +137,11 @@ fn several_tables_have_their_home_in_the_home_table() {
 
 #[test]
 fn a_coordinator_with_a_wrong_clock_takes_the_time_of_the_leaders() {
-    for now_micros in [0, START_MICROS - HOUR_MICROS, START_MICROS + HOUR_MICROS, u64::MAX] {
+    for micros in [0, START_MICROS - HOUR_MICROS, START_MICROS + HOUR_MICROS, u64::MAX] {
         let mut cluster = Cluster::new();
-        let outcome = cluster.transact(Request { now_micros, ..request(adds([X, Z]), "a", 0) });
-        assert!(is_first_commit(&outcome), "{now_micros}: {outcome:?}");
+        let outcome =
+            cluster.transact(Request { now_micros: micros, ..request(adds([X, Z]), "a", 0) });
+        assert!(is_first_commit(&outcome), "{micros}: {outcome:?}");
         assert_eq!([X, Z].map(|key| cluster.count(key)), [1, 1]);
     }
 }
