@@ -97,7 +97,7 @@ pub(crate) struct Source {
     /// Which shard that is, once it is known.
     pub(crate) peer: Option<Peer>,
     is_wanted: bool,
-    /// A configured address that is not in the list of nodes. It is polled only while no listed shard is reachable.
+    /// A configured address that is not in the list of nodes. See [`Sources::search`].
     is_spare: bool,
     /// When it last responded, or was discovered.
     pub(crate) heard_at: Nanos,
@@ -206,10 +206,12 @@ impl Sources {
         }
     }
 
-    /// Falls back to the configured addresses while no listed shard is reachable.
+    /// Falls back to the configured addresses while no listed shard is reachable. A node that is in no cluster may have
+    /// answered first, so its list does not count.
     fn search(&mut self, now: Nanos) {
         let is_open = |source: &&Source| source.phase == Phase::Open;
-        if self.wanted().filter(is_open).any(|source| !source.is_spare) {
+        if self.cluster().is_some() && self.wanted().filter(is_open).any(|source| !source.is_spare)
+        {
             let spares = self.all.iter_mut().filter(|source| source.is_spare);
             spares.for_each(|spare| spare.is_wanted = false);
         } else {
@@ -459,5 +461,29 @@ impl Source {
     pub(crate) fn answered(&mut self, number: usize, now: Nanos, pause_nanos: u64) {
         self.questions[number] = Question { asked_at: None, ask_at: now + pause_nanos };
         (self.heard_at, self.failures) = (now, 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::message::ShardPlace;
+    use rkyv::rancor::Failure;
+
+    use super::*;
+
+    #[test]
+    fn a_node_without_a_cluster_does_not_hide_the_other_addresses() {
+        let [spare, member] = [4700, 4701].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let mut sources = Sources::new(vec![spare, member], 1, Nanos(0));
+        let mut answer = |at: At, cluster, address| {
+            sources.get(at).phase = Phase::Open;
+            let bytes = rkyv::to_bytes::<Failure>(&ShardPlace::new(Peer(0), address)).unwrap();
+            let place = rkyv::access::<ArchivedShardPlace, Failure>(&bytes).unwrap();
+            sources.learn(at, cluster, 1, std::slice::from_ref(place), Nanos(0)).unwrap();
+            sources.search(Nanos(0));
+            Vec::from_iter(sources.wanted().map(|source| source.address))
+        };
+        assert_eq!(answer(0, ALONE, spare), [spare, member]);
+        assert_eq!(answer(1, [7; 16], member), [member]);
     }
 }

@@ -59,7 +59,7 @@ impl Three {
     pub(super) fn splits_upto(&self, slot: Slot) -> impl Iterator<Item = (Slot, &Split)> {
         let chosen = self.truth[..slot.0 as usize].iter().zip(1..);
         chosen.filter_map(|((_, wire), slot)| match wire {
-            Wire::Split(split) => Some((Slot(slot), split)),
+            Wire::Split(split) => Some((Slot(slot), &**split)),
             _ => None,
         })
     }

@@ -48,7 +48,7 @@ pub(super) enum Wire {
     NoOp,
     Data(Vec<u8>, Option<Vec<u8>>),
     Configuration(Configuration),
-    Split(Split),
+    Split(Box<Split>),
 }
 
 #[derive(Clone)]
@@ -203,7 +203,7 @@ impl Node {
             }
             EntryKind::Split => {
                 let item = staged(&self.store, held.handle)?.item;
-                Wire::Split(Split::from_bytes(item.expect("it has bytes")).expect("a split"))
+                Wire::Split(Split::from_bytes(item.expect("it has bytes")).expect("a split").into())
             }
             EntryKind::Unknown => return None,
         })
