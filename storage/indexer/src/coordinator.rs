@@ -392,7 +392,7 @@ impl Coordinator {
         if differences > 0 {
             let (table, index) = (&table.record.name, &target.index.name);
             tracing::error!(
-                "the index {index} differs from its table {table} in {differences} row(s); run `forebay admin rebuild-index {table} {index}`"
+                "the index {index} differs from its table {table} in {differences} row(s); run `forebay admin rebuild-index {table} --index {index}`"
             );
         }
         self.verified.borrow_mut().insert(key, (runtime.now_micros(), differences));
