@@ -11,7 +11,7 @@ use crate::feed::rows::{TransactionRow, transaction_row};
 use crate::message::transact::{Attempt, Identity};
 use crate::planted::{self, Flaw};
 
-/// More watches than this are dropped, and their reads repeated.
+/// A read that gives up leaves its watches. Beyond this many, all are dropped, and their reads repeated.
 const WATCHES_MAX: usize = 4_096;
 
 /// The rows of one attempt.
@@ -40,8 +40,8 @@ pub struct Locks {
     by_key: BTreeMap<Vec<u8>, (u64, u8)>,
     /// The latest prepare or commit time.
     pub(super) clock_micros: u64,
-    /// For each watched key, a slot since which nothing has written or locked it.
-    watches: BTreeMap<Vec<u8>, u64>,
+    /// For each watched key, a slot since which nothing has written or locked it, and the reads that watch it.
+    watches: BTreeMap<Vec<u8>, (u64, u32)>,
     /// The token at which the next sweep of receipts starts, and when it may.
     pub(super) sweep: (u64, u64),
 }
@@ -187,11 +187,34 @@ impl Locks {
         if self.watches.len() >= WATCHES_MAX {
             self.watches.clear();
         }
-        keys.for_each(|key| _ = self.watches.entry(key.to_vec()).or_insert(slot));
+        for key in keys {
+            let (_, readers) = self.watches.entry(key.to_vec()).or_insert((slot, 0));
+            *readers = readers.saturating_add(1);
+        }
     }
 
-    /// A watch that was tripped and set again has a later slot, and so has one of a later leader or of a split's child.
-    pub(super) fn is_unchanged(&self, key: &[u8], slot: u64) -> bool {
-        self.watches.get(key).is_some_and(|since| *since <= slot)
+    /// Ends a read's watch, and returns whether the key is unchanged. A watch that was tripped and set again has a later
+    /// slot, and so has one of a later leader or of a split's child.
+    pub(super) fn end_watch(&mut self, key: &[u8], slot: u64) -> bool {
+        match self.watches.get_mut(key).filter(|(since, _)| *since <= slot) {
+            None => return false,
+            Some((_, 1)) => _ = self.watches.remove(key),
+            Some((_, readers)) => *readers -= 1,
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watch_lasts_until_its_last_reader_has_validated() {
+        let mut locks = Locks::default();
+        [7, 8].into_iter().for_each(|slot| locks.watch([&b"key"[..]].into_iter(), slot));
+        assert!(!locks.end_watch(b"key", 6), "a write may have come before the watch");
+        assert!(locks.end_watch(b"key", 8) && locks.end_watch(b"key", 7));
+        assert_eq!(locks, Locks::default());
     }
 }

@@ -538,7 +538,7 @@ impl<L: Leader> Participant<'_, L> {
         let mut reasons = Vec::new();
         for key in keys {
             let is_held = self.0.holds(&key.1).map_err(Stop::Pause)?;
-            if !is_held || !self.0.locks().is_unchanged(&key.1, slot) {
+            if !is_held || !self.0.locks().end_watch(&key.1, slot) {
                 reasons.push((key.0, Reason::Conflict));
             }
         }
