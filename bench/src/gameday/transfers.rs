@@ -1,4 +1,4 @@
-//! The [transfers](crate::transfers) of a game day, in a table of their own.
+//! The [transfers] of a game day, in a table of their own.
 
 use std::time::Duration;
 
