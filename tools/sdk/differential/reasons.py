@@ -218,6 +218,7 @@ STATEMENT_REASONS = [
     ),
     only_we_report("a statement's key is not empty or too long, as the other operations do", "key attribute cannot contain an empty|Size of hashkey|size of all range keys"),
     only_we_report("the index projects the attributes under OR and NOT, too", "does not project one or more filter attributes"),
+    only_we_report("a value follows each comma of a literal", r"Expected a value, found (>>|\])"),
     only_we_report("an INSERT is too large before it is a duplicate", "Item size has exceeded"),
 ]
 
