@@ -11,7 +11,7 @@ use forebay_core::message::{
 };
 use forebay_core::routing::{Event, Refusal};
 use forebay_core::table::{TableDescription, TableStatus};
-use forebay_net::frame::Frame;
+use forebay_net::frame::{Frame, SIGN_OF_LIFE};
 
 use super::super::history::{Call, Outcome};
 use super::super::items::{entry_name, register_name, value_of};
@@ -49,6 +49,9 @@ impl Client {
         let link = &mut self.links[node];
         if link.wire().is_none() {
             return; // Given up while these bytes were looked at.
+        }
+        if frame.correlation == SIGN_OF_LIFE {
+            return; // A shard's keepalive, while it stalls this connection's writes.
         }
         let place = link.asked.iter().position(|asked| asked.correlation == frame.correlation);
         let Some(asked) = place.and_then(|place| link.asked.remove(place)) else {
