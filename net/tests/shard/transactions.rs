@@ -4,7 +4,7 @@
 
 use forebay_core::changes::{BaseConfig, Config, LAG_THROTTLE, Limits, Record};
 use forebay_core::expression::Condition;
-use forebay_core::feed::Records;
+use forebay_core::feed::{Base, Records};
 use forebay_core::ids::GroupId;
 use forebay_core::item::Item;
 use forebay_core::key::KeyBuf;
@@ -341,6 +341,31 @@ fn feeds_give_both_writes_one_time_and_stay_open_until_they_have_them() {
         commit_micros
     });
     assert_eq!(commit_times[0], commit_times[1]);
+}
+
+#[test]
+fn a_base_is_later_than_the_commits_that_its_feed_has_missed() {
+    let mut bank = Bank::new(2);
+    let (_, Next::Round { mut requests, .. }) = bank.stopped_transfer("rent", 2) else { panic!() };
+    let Step::Commit { commit_micros, .. } = &mut requests[0].step else { panic!("{requests:?}") };
+    // The home's clock is ahead.
+    *commit_micros += 1_500_000;
+    let commit_micros = *commit_micros;
+    assert_eq!(bank.send(&requests), [Ok(TransactReply::Done)]);
+    bank.restart();
+
+    let group = bank.table.partitions[0].group.0;
+    let mut command = |command| match bank
+        .sim
+        .call(bank.client, &FeedRequest::Command { group, incarnation: 7, command })
+    {
+        Reply::Feed(mut reply) => reply.partitions.remove(0).feed.unwrap(),
+        other => panic!("{command:?} gets {other:?}"),
+    };
+    command(FeedCommand::Begin { budget_bytes: 1 << 20 });
+    let copied =
+        (0..20).map(|_| command(FeedCommand::Copy)).find(|it| it.state.base == Base::Complete);
+    assert!(copied.expect("the base completes").head.time_micros > commit_micros);
 }
 
 #[test]

@@ -40,6 +40,8 @@ pub(in crate::shard) struct Led {
     pub(in crate::shard) feed: Feed,
     /// Of the run's begin record, if this term proposed it.
     pub(in crate::shard) begun_slot: Slot,
+    /// When this term loaded the feed, or began its run. No later commit lacks a record.
+    pub(super) recording_since: Nanos,
     /// None until it is [loaded](Groups::load_queue).
     pub(in crate::shard) queue: Option<LedQueue>,
     pub(in crate::shard) locks: Locks,
@@ -108,9 +110,19 @@ impl Groups {
         };
         let (id, term) = (self.store.groups.id(group), self.term(group));
         let (begun_slot, queue, contention) = Default::default();
-        self.feeds
-            .led
-            .insert(group, Led { group: id, term, feed, begun_slot, queue, locks, contention });
+        self.feeds.led.insert(
+            group,
+            Led {
+                group: id,
+                term,
+                recording_since: self.now,
+                feed,
+                begun_slot,
+                queue,
+                locks,
+                contention,
+            },
+        );
         let inherited =
             self.store.groups.lineage(group).and_then(|lineage| lineage.inherited_feed());
         let Some((parent, inheritance)) = inherited.filter(|_| !self.store.has_records(group))
@@ -234,7 +246,8 @@ impl Groups {
         if let (Some(Mark::Slot(_, slot, _)), forebay_core::feed::Event::Begin(_)) =
             (mark, control.event)
         {
-            self.feeds.led.get_mut(&group).expect("it is loaded").begun_slot = slot;
+            let led = self.feeds.led.get_mut(&group).expect("it is loaded");
+            (led.begun_slot, led.recording_since) = (slot, self.now);
         }
         Ok(mark)
     }

@@ -23,6 +23,9 @@ const SPLIT_WAIT_NANOS: u64 = 5 * Nanos::PER_SECOND;
 /// For this part of each second of that wait, new transactions wait too. A lock that stays costs them no more.
 const DRAIN_NANOS: u64 = 200 * Nanos::PER_MILLI;
 
+/// How far two nodes' clocks can differ, if each is within a second of most others (**Rule F6**).
+const SKEW_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
+
 /// What waits for locks to be removed.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct LockWaits {
@@ -94,6 +97,15 @@ impl Groups {
     pub(in crate::shard) fn note_contended(&mut self, group: GroupOrdinal, key: &[u8]) {
         let now = self.now;
         self.led_mut(group).into_iter().for_each(|led| led.contention.note(key, now));
+    }
+
+    /// **Rule F12.** A commit from before the feed's run has no record, and its commit time may be ahead of this node's
+    /// clock. A base that is copied before that time would put its writes, alone, into an earlier restore.
+    pub(in crate::shard) fn may_copy_base(&self, group: GroupOrdinal) -> bool {
+        self.led(group).is_none_or(|led| {
+            led.locks.inheritance(0).is_none()
+                || self.now.since(led.recording_since) >= SKEW_NANOS_MAX
+        })
     }
 
     /// Has the partition split as soon as it has no locks.

@@ -10,6 +10,7 @@ use forebay_core::ids::GroupId;
 use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest, PartitionFeed};
 use forebay_core::paxos::MemberRole;
 use forebay_core::planted::{self, Flaw};
+use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Visit};
 
@@ -28,6 +29,8 @@ const READ_BYTES_MAX: usize = 256 << 10;
 const COPY_BYTES_MAX: usize = 64 << 10;
 /// Records that one advance of the cursor logs, at most.
 const TRIM_RECORDS_MAX: usize = 16;
+/// How long a copy waits for its time. Pumps give up after 2 s.
+const COPY_WAIT_NANOS: u64 = Nanos::PER_SECOND / 4;
 
 /// Why a command was not proposed.
 pub(super) enum NotLogged {
@@ -76,7 +79,7 @@ pub(in crate::shard) fn handle(
         }
         FeedRequest::Command { group, incarnation, command } => {
             let group = partition(groups, group)?;
-            return match log(groups, group, incarnation, command) {
+            return match log(groups, caller, group, incarnation, command) {
                 Ok(mark) => {
                     reply.partitions.extend(describe(groups, group));
                     Ok(Outcome::Answer(mark, Request { caller, then: Then::Feed(Box::new(reply)) }))
@@ -183,6 +186,7 @@ pub(super) fn unfit(words: &'static str) -> NotLogged {
 /// Proposes the command's record.
 fn log(
     groups: &mut Groups,
+    caller: Caller,
     group: GroupOrdinal,
     incarnation: u64,
     command: FeedCommand,
@@ -225,6 +229,13 @@ fn log(
             groups.log_control(group, [], |feed, range| feed.tick(range, digest))?
         }
         (FeedCommand::Copy, Some(own)) => match &own.state.base {
+            Base::Copying(_) if !groups.may_copy_base(group) => {
+                // The wait paces the pump, which asks again after a reply without progress.
+                if groups.now.since(caller.arrived_at) < COPY_WAIT_NANOS && !groups.stopping {
+                    return Err(NotLogged::Later(Outcome::Wait(Wait::Locks, None)));
+                }
+                Some(groups.last_mark(group))
+            }
             Base::Copying(after) => copy(groups, group, after)?,
             Base::Complete => Some(groups.last_mark(group)),
         },

@@ -66,7 +66,7 @@ pub(in crate::shard) enum Wait {
     Table(TableId),
     /// New records in a change queue, or their delivery. The request also runs again after a while.
     Queues,
-    /// The removal of a transaction's lock. The request also runs again after a while.
+    /// The removal of a transaction's lock, or a time after its commit. The request also runs again after a while.
     Locks,
 }
 
