@@ -79,14 +79,17 @@ pub(in crate::shard) fn handle(
         }
         FeedRequest::Command { group, incarnation, command } => {
             let group = partition(groups, group)?;
-            return match log(groups, caller, group, incarnation, command) {
-                Ok(mark) => {
-                    reply.partitions.extend(describe(groups, group));
-                    Ok(Outcome::Answer(mark, Request { caller, then: Then::Feed(Box::new(reply)) }))
-                }
-                Err(NotLogged::Later(outcome)) => Ok(outcome),
-                Err(NotLogged::Refused(refusal)) => Err(refusal),
+            let mark = match log(groups, caller, group, incarnation, command) {
+                Ok(mark) => mark,
+                Err(NotLogged::Later(outcome)) => return Ok(outcome),
+                Err(NotLogged::Refused(refusal)) => return Err(refusal),
             };
+            reply.partitions.extend(describe(groups, group));
+            // A command that proposed nothing would otherwise wait for the group's next entry.
+            if groups.is_ahead(mark) {
+                let then = Then::Feed(Box::new(reply));
+                return Ok(Outcome::Answer(mark, Request { caller, then }));
+            }
         }
     }
     requests.connections.reply(caller.conn, caller.correlation, &reply);
