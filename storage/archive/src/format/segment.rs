@@ -30,7 +30,7 @@ pub struct Mark {
     pub time_micros: u64,
     /// Of that record, and thereby of all before it.
     pub hash: u64,
-    /// How far [`Mark::closed_micros`] is behind its time. It is 0 unless a transaction has a lock there.
+    /// How far the closed time is behind its time. It is 0 unless a transaction has a lock there.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub open_micros: u64,
 }
