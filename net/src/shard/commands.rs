@@ -141,11 +141,7 @@ impl Shard {
         let groups: Vec<GroupOrdinal> = of_tables.map(|(group, _, _)| group).collect();
         // Outside its key range, a group's tree may hold another group's items.
         let holds = |group: &GroupOrdinal| {
-            self.groups
-                .store
-                .groups
-                .lineage(*group)
-                .is_none_or(|lineage| lineage.range().contains(key))
+            self.groups.range(*group).is_some_and(|range| range.contains(key))
         };
         let mut able = groups
             .iter()

@@ -240,6 +240,14 @@ fn verification_counts_a_changed_a_missing_and_an_extra_row_and_a_rebuild_remove
 }
 
 #[test]
+fn a_forged_item_lies_within_its_partition_so_that_a_split_keeps_it() {
+    let options = Options { transactions: true, damage: true, ..Options::new(44_800_025, 3) };
+    let Outcome { failure, stats, .. } = run(&options);
+    assert_eq!(failure, None);
+    assert!(stats.forged > 0, "{stats:?}");
+}
+
+#[test]
 fn transactions_are_serializable_and_whole_in_every_restore() {
     let transacting = |seed, nodes| Options {
         transactions: true,

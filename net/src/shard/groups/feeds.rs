@@ -252,12 +252,17 @@ impl Groups {
         Ok(mark)
     }
 
+    /// The keys of a partition's group.
+    pub(in crate::shard) fn range(&self, group: GroupOrdinal) -> Option<KeyRange> {
+        match self.store.groups.lineage(group) {
+            Some(lineage) => Some(lineage.range().clone()),
+            None => Some(self.tables.partition_of(group)?.1),
+        }
+    }
+
     /// The group's keys, without those that a proposed split gives away.
     pub(in crate::shard) fn unfenced_range(&self, group: GroupOrdinal) -> Option<KeyRange> {
-        let range = match self.store.groups.lineage(group) {
-            Some(lineage) => lineage.range().clone(),
-            None => self.tables.partition_of(group)?.1,
-        };
+        let range = self.range(group)?;
         let cut = self.replication.as_deref()?.fence(group).and_then(Separator::from_bytes);
         KeyRange::new(
             range.first().clone(),
