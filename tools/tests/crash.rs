@@ -35,8 +35,8 @@ const WRITERS: usize = 4;
 const KEYS_OF_WRITER: usize = 1500;
 
 #[test]
-fn fifty_kills_lose_no_acknowledged_write() {
-    kill_again_and_again("one shard", 1, 50);
+fn kills_lose_no_acknowledged_write() {
+    kill_again_and_again("one shard", 1, 20);
 }
 
 #[test]

@@ -125,7 +125,8 @@ async fn a_recovery_that_is_killed_again_and_again_ends_well_and_the_old_cluster
     (0..3).for_each(|place| nodes.kill(place));
     let left = nodes.data_dir(1);
     let mut cut_short = 0;
-    for millis in (0..).step_by(23) {
+    // The steps grow, so that a slow machine does not take the square of its time.
+    for millis in std::iter::successors(Some(0), |millis| Some(millis + 23 + millis / 8)) {
         let mut command = command();
         command.args(["recover", "--yes"]).arg(&left);
         piped(&mut command);
