@@ -27,11 +27,15 @@ const CLIENTS: u64 = 4;
 /// Together more than the bound.
 const ITEMS: u64 = 200;
 
-/// The most memory that the process ever had.
+/// The most memory that the process ever had, without the pages of its binary, whose size depends on the build.
 fn peak_bytes(node: &Node) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
+    let [peak, binary] = ["VmHWM:", "RssFile:"].map(|name| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
+    });
+    println!("{} MiB of the binary", binary / MIB);
+    peak - binary
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,7 +145,7 @@ fn send_whole_batches(at: SocketAddr, table: u64, writer: u64, batches: usize) -
 /// Two connections of each client. Returns how often the node closed one.
 fn send_from_all(at: SocketAddr, table: u64) -> u64 {
     let send = move |writer| {
-        let is_done = |_: &u64| send_whole_batches(at, table, writer, 4).is_ok();
+        let is_done = |_: &u64| send_whole_batches(at, table, writer, AHEAD + 1).is_ok();
         (0..10).find(is_done).expect("the node takes it, sooner or later")
     };
     std::thread::scope(|scope| {
