@@ -527,6 +527,16 @@ impl Replication {
         events.append(&mut self.members.events);
     }
 
+    /// The newest incarnation of a shard, which may be this one, that this shard knows of; 0 if none.
+    pub(crate) fn incarnation_of(&self, peer: Peer) -> u64 {
+        let liveness = &self.members.liveness;
+        if peer == self.me().peer {
+            liveness.incarnation()
+        } else {
+            liveness.heard_incarnation(peer)
+        }
+    }
+
     /// Sends a step of a table's creation or deletion; it may be lost.
     pub fn send_table(&mut self, to: Peer, step: StepKind, table: TableId, description: &[u8]) {
         let step = TableStep { step: step as u8, table: table.0, description };

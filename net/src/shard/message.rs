@@ -24,6 +24,8 @@ pub enum ShardMessage {
     CreatePartitions {
         /// The table, or a part of it.
         description: Box<TableDescription>,
+        /// No incarnation of the recipient before this one was asked for them; 0 if the sender cannot tell.
+        first_incarnation: u64,
         /// The shard to notify when they exist.
         from: Peer,
     },

@@ -94,12 +94,22 @@ pub(super) struct Change {
     lacking: usize,
     /// The end of the change is being logged, or was.
     finished: bool,
+    /// Each founder's incarnation when it was first asked. None if an earlier leader may have asked.
+    first_incarnations: Option<BTreeMap<Peer, u64>>,
 }
 
 impl Change {
     pub(super) fn founding() -> Change {
         let parts = BTreeMap::new();
-        Change { asked: false, dropping: false, next: 0, parts, lacking: 0, finished: false }
+        Change {
+            asked: false,
+            dropping: false,
+            next: 0,
+            parts,
+            lacking: 0,
+            finished: false,
+            first_incarnations: None,
+        }
     }
 
     pub(super) fn dropping() -> Change {
@@ -182,7 +192,8 @@ impl SystemState {
         if is_whole {
             self.whole.insert(id);
         }
-        self.changes.insert(id, Change { asked: true, ..Change::founding() });
+        let first_incarnations = Some(BTreeMap::new());
+        self.changes.insert(id, Change { asked: true, first_incarnations, ..Change::founding() });
         self.write_table(&record, Some(Chosen::Creating(id)));
     }
 
@@ -380,6 +391,13 @@ impl SystemState {
         let description = Box::new(table.record.describe_some(some));
         let found = |to: &Peer| Order::Found { to: *to, part: description.clone() };
         self.orders.extend(part.waits_for.iter().map(found));
+    }
+
+    /// For an order to found the table's groups that is about to go to a shard whose incarnation is at least `heard`: no
+    /// incarnation before the result got such an order. **Rule (identity).** A shard that has lost its WAL needs this proof.
+    pub(crate) fn first_incarnation(&mut self, id: TableId, to: Peer, heard: u64) -> u64 {
+        let first = self.changes.get_mut(&id).and_then(|it| it.first_incarnations.as_mut());
+        first.map_or(0, |first| *first.entry(to).or_insert(heard))
     }
 
     fn ask_again(&mut self, due: Due, now: Nanos) {

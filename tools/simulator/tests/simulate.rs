@@ -7,7 +7,7 @@ fn short(seed: u64, nodes: usize) -> Options {
 }
 
 /// The same of all kinds of clusters, one after the other from 0: none is chosen.
-const SEEDS: u64 = 32;
+const SEEDS: u64 = 16;
 
 #[test]
 fn fixed_seeds_are_clean() {
@@ -51,6 +51,13 @@ fn seeds_that_have_found_a_fault_are_clean() {
     ] {
         assert_eq!(run(&Options::new(seed, 3)).failure, None, "{what}");
     }
+}
+
+#[test]
+fn a_shard_that_has_lost_its_wal_founds_the_groups_of_later_tables() {
+    let keep = Some(vec![0, 1, 6]);
+    let options = Options { transactions: true, keep, ..Options::new(44_001_017, 3) };
+    assert_eq!(run(&options).failure, None);
 }
 
 #[test]

@@ -33,8 +33,10 @@ mod table_settings;
 use std::sync::Arc;
 
 use forebay_core::ids::{GroupId, ShardId, TableId};
+use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::StepKind;
+use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
@@ -54,6 +56,9 @@ use routes::Routes;
 use split_reports::SplitReports;
 use splits::SizeSplits;
 use system_group::System;
+
+/// An attribute of the description in an order to create partitions. Older binaries ignore it.
+const FIRST_INCARNATION: &str = "first_incarnation";
 
 /// See the module's docs.
 #[derive(Debug)]
@@ -181,8 +186,9 @@ impl Control {
             return self.outbox.push(Envelope { to, message });
         };
         match message {
-            ShardMessage::CreatePartitions { description, .. } => {
-                let bytes = description.to_item().to_bytes();
+            ShardMessage::CreatePartitions { description, first_incarnation, .. } => {
+                let bytes =
+                    description.to_item().with(FIRST_INCARNATION, first_incarnation).to_bytes();
                 let bytes = bytes.expect("a description has a bounded number of ranges");
                 replication.send_table(to, StepKind::Create, description.id, &bytes);
             }
@@ -216,10 +222,15 @@ impl Control {
         let message = match step {
             StepKind::Create => {
                 // Ignore a description that this release cannot read. The sender will retry.
-                let Some(description) = system_group::read_description(description) else {
+                let Ok(item) = ItemRef::validate(description) else { return };
+                let Ok(description) = TableDescription::from_item(item).map(Box::new) else {
                     return;
                 };
-                ShardMessage::CreatePartitions { description: Box::new(description), from }
+                let first_incarnation = match item.get(FIRST_INCARNATION) {
+                    Some(ValueRef::N(number)) => number.to_number().to_u64().unwrap_or(0),
+                    _ => 0,
+                };
+                ShardMessage::CreatePartitions { description, first_incarnation, from }
             }
             StepKind::Created => {
                 ShardMessage::PartitionsCreated { table, part: read_part(description), from }

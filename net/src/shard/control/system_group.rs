@@ -377,13 +377,13 @@ impl Control {
                 // founders elsewhere. The order will be repeated.
                 Order::Found { .. } if self.has_lapsed(groups, now) => {}
                 Order::Found { to, part: description } => {
-                    self.post(
-                        groups,
-                        requests,
-                        to,
-                        ShardMessage::CreatePartitions { description, from },
-                        now,
-                    );
+                    let heard = groups.replication.as_deref().map_or(0, |it| it.incarnation_of(to));
+                    let lead = self.system.leader_mut();
+                    let first_incarnation =
+                        lead.map_or(0, |lead| lead.first_incarnation(description.id, to, heard));
+                    let message =
+                        ShardMessage::CreatePartitions { description, first_incarnation, from };
+                    self.post(groups, requests, to, message, now);
                 }
                 Order::Drop { to, table } => {
                     self.post(
@@ -664,7 +664,7 @@ pub(in crate::shard) fn named(
 }
 
 /// Decodes the table description in a message or a group's payload.
-pub(super) fn read_description(bytes: &[u8]) -> Option<TableDescription> {
+fn read_description(bytes: &[u8]) -> Option<TableDescription> {
     TableDescription::from_item(ItemRef::validate(bytes).ok()?).ok()
 }
 

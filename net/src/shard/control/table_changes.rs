@@ -63,8 +63,8 @@ impl Control {
         now: Nanos,
     ) {
         match message {
-            ShardMessage::CreatePartitions { description, from } => {
-                self.create_partitions(groups, requests, description, from);
+            ShardMessage::CreatePartitions { description, first_incarnation, from } => {
+                self.create_partitions(groups, requests, description, first_incarnation, from);
             }
             ShardMessage::DropPartitions { table, from } => {
                 self.drop_partitions(groups, requests, table, from)
@@ -109,6 +109,7 @@ impl Control {
         groups: &mut Groups,
         requests: &mut Requests,
         description: Box<TableDescription>,
+        first_incarnation: u64,
         from: Peer,
     ) {
         let mut ticket = groups.store.wal.last_ticket();
@@ -119,14 +120,18 @@ impl Control {
                 continue;
             }
             let payload = payload_of(&description, id);
-            let Some(created) = groups.create_founder(partition, &payload) else { continue };
+            let Some(created) = groups.create_founder(partition, &payload, first_incarnation)
+            else {
+                continue;
+            };
             match created {
                 Ok((group, created)) => {
                     self.adopt(groups, group, id, &payload);
                     ticket = created;
                 }
                 Err(Refused::Overloaded | Refused::DiskFull { .. }) => {
-                    let mail = ShardMessage::CreatePartitions { description, from };
+                    let mail =
+                        ShardMessage::CreatePartitions { description, first_incarnation, from };
                     return self.system.again.push_back(mail);
                 }
                 // The shard is stopping. The system group's leader will repeat the order.

@@ -404,13 +404,15 @@ impl Groups {
         }
     }
 
-    /// Creates this shard's member of a partition's group, if it founds one.
+    /// Creates this shard's member of a partition's group, if it founds one. No incarnation before
+    /// `first_incarnation` was asked to.
     pub(super) fn create_founder(
         &mut self,
         partition: &PartitionDescription,
         payload: &[u8],
+        first_incarnation: u64,
     ) -> Option<Result<(GroupOrdinal, Ticket), Refused>> {
-        if self.store.repair.logs_lost() > 0 {
+        if self.store.repair.logs_lost() > 0 && first_incarnation != self.store.wal.incarnation() {
             // The lost part of the WAL may already have created this member, and a member id must
             // never be reused (**Rule (identity)**). The other founders will replace this member.
             return None;
