@@ -168,6 +168,7 @@ impl Members {
             }
             _ => 0,
         };
+        let last_held = member.replica.figures().last_slot;
         let mut offered = emptied(std::mem::take(&mut self.offered));
         let mut is_full = false;
         for (index, arrived) in entries.enumerate() {
@@ -181,17 +182,25 @@ impl Members {
             };
             let mut handle = Handle::NONE;
             if arrived.kind.is_staged() && index as u64 >= known {
-                let mut stage = |proposal: Proposal<'_>| {
+                let mut stage = |store: &mut Store| {
+                    let proposal = match entry::Entry::from_message(arrived.kind, arrived.bytes)? {
+                        entry::Entry::Split(split) => {
+                            return Some(store.stage_split(ordinal, split));
+                        }
+                        entry::Entry::Write(write) => Proposal::Write(write),
+                        entry::Entry::Compound(record) => Proposal::Record(record),
+                        entry::Entry::Queued(record) => Proposal::Queued(record),
+                        _ => return None,
+                    };
                     let units = Units::write(0, proposal.item_bytes().unwrap_or(0));
-                    proposal.stage(store, ordinal).inspect(|_| self.arrivals.taken_in += units)
+                    Some(
+                        proposal.stage(store, ordinal).inspect(|_| self.arrivals.taken_in += units),
+                    )
                 };
-                let staged = match entry::Entry::from_message(arrived.kind, arrived.bytes) {
-                    Some(entry::Entry::Split(split)) => store.stage_split(ordinal, split),
-                    Some(entry::Entry::Write(write)) => stage(Proposal::Write(write)),
-                    Some(entry::Entry::Compound(record)) => stage(Proposal::Record(record)),
-                    Some(entry::Entry::Queued(record)) => stage(Proposal::Queued(record)),
-                    _ => break,
-                };
+                let is_replacement = arrived.slot <= last_held;
+                let staged =
+                    if is_replacement { store.stage_replacement(stage) } else { stage(store) };
+                let Some(staged) = staged else { break };
                 match staged {
                     Ok(staged) => handle = staged,
                     Err(refused) => {

@@ -24,9 +24,9 @@
 //! **Invariants**
 //! - A chunk belongs to the newest generation that points, or may come to point, into it.
 //! - A chunk with staged entries belongs to the active generation.
-//! - The bytes of each generation (chunks, and index nodes at their worst) never exceed
-//!   [`OverlayConfig::generation_bytes_max`]: [`Overlay::stage`] refuses first, and everything
-//!   staged can be applied.
+//! - [`Overlay::stage`] keeps the bytes of each generation (chunks, and index nodes at their worst) within
+//!   [`OverlayConfig::generation_bytes_max`], and everything staged can be applied. The caller of
+//!   [`Overlay::stage_unbounded`] needs a bound of its own.
 //! - Entries of one key are applied in slot order.
 //! - Abandoned entries alone never keep a generation full: a merge begins only where something was
 //!   applied, so where nothing was their chunks come free without one ([`Overlay::reclaim`]).
@@ -236,15 +236,27 @@ impl Overlay {
         if active_bytes + needed_bytes > generation_bytes_max {
             return Err(OverlayFull { needed_bytes, active_bytes, generation_bytes_max });
         }
+        let staged = self.stage_unbounded(group, slot, key, item);
+        debug_assert_eq!(self.active.bytes(), active_bytes + needed_bytes);
+        Ok(staged)
+    }
+
+    /// Like [`stage`](Self::stage), even if the generation is full.
+    #[inline]
+    pub fn stage_unbounded(
+        &mut self,
+        group: u32,
+        slot: Slot,
+        key: &[u8],
+        item: Option<&[u8]>,
+    ) -> Staged {
         let (staged, grown) = self.arena.append(group, slot, key, item);
         if let Some(chunk) = grown {
-            debug_assert_eq!(self.arena.chunk_bytes(chunk), chunk_bytes);
             self.active.chunks.push(chunk);
-            self.active.chunk_bytes += chunk_bytes;
+            self.active.chunk_bytes += self.arena.chunk_bytes(chunk);
         }
         self.active.entries_charged += 1;
-        debug_assert!(self.active.bytes() <= generation_bytes_max);
-        Ok(staged)
+        staged
     }
 
     /// Gives a staged entry its slot, where that was not known when it was staged.

@@ -98,6 +98,15 @@ impl Store {
         self.stage_entry(group, key, item, runs, item.is_none() || is_floor)
     }
 
+    /// Runs `stage` for an entry whose slot the replica already holds. Such an entry is admitted even if unchosen
+    /// entries fill the memory: they leave it only when they are replaced, so waiting would be a deadlock.
+    pub fn stage_replacement<T>(&mut self, stage: impl FnOnce(&mut Store) -> T) -> T {
+        self.memtable.is_replacing = true;
+        let staged = stage(self);
+        self.memtable.is_replacing = false;
+        staged
+    }
+
     /// Whether the group's entries go into a tree here.
     pub(super) fn is_merged(&self, group: GroupOrdinal) -> bool {
         self.groups.member(group).keeps_state() || self.receiver.is_rebuilding(group)

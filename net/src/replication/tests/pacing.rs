@@ -1,4 +1,7 @@
-//! Followers whose merges are slower than the leader's.
+//! Followers whose merges are slower than the leader's, or whose memory is full.
+
+use forebay_core::message::peer::Entry;
+use forebay_core::paxos::EntryKind;
 
 use super::*;
 
@@ -41,4 +44,32 @@ fn followers_that_merge_slowly_slow_the_leader_evenly() {
     let mean = taken.iter().sum::<u64>() / taken.len() as u64;
     assert!((50..350).contains(&mean), "the followers are the limit: {taken:?}");
     assert!(taken.iter().all(|taken| taken.abs_diff(mean) <= mean / 3), "{taken:?}");
+}
+
+#[test]
+fn a_follower_whose_memory_is_full_of_unchosen_entries_accepts_their_replacements() {
+    let mut config = store_config();
+    config.log.segments = 32;
+    let mut world = World::with_stores([MemberRole::Storage; NODES], 5, config);
+    (world.nodes[1].away, world.nodes[2].away) = (true, true);
+    let accept = |world: &mut World, leader: usize, slot: Slot, chosen: Slot| {
+        let ballot = Ballot(((leader as u64) << 20) + leader as u64 + 1);
+        let mut bytes = Vec::new();
+        let write = Write { key: &slot.0.to_be_bytes(), item: Some(&[7; 8_000]) };
+        forebay_core::entry::Entry::Write(write).append_to_message(&mut bytes);
+        let entry = Entry { slot, kind: EntryKind::Data, origin: ballot, bytes: &bytes };
+        let message = Message::Accept { ballot, first: slot, chosen, trim: Slot(0) };
+        let from = (member(leader), peer_of(leader, ShardId(0)));
+        let Node { replication, store, group, .. } = &mut world.nodes[0];
+        replication.members.hand_in(store, *group, from, &message, [entry].into_iter(), world.now);
+        world.run(1, false);
+    };
+    (1..=150).for_each(|slot| accept(&mut world, 1, Slot(slot), Slot(0)));
+    let last = world.status(0).figures.last_slot;
+    assert!(last < Slot(150) && !world.nodes[0].store.has_room(), "{:?}", world.status(0));
+
+    (1..=last.0).for_each(|slot| accept(&mut world, 2, Slot(slot), Slot(slot)));
+    world.run(500, false);
+    assert_eq!(world.status(0).figures.applied_slot, last);
+    assert!(world.nodes[0].store.has_room());
 }

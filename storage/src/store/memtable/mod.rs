@@ -53,6 +53,8 @@ pub struct Memtable {
     generation_bytes: usize,
     /// Largest key and item together that WAL, overlay and cache can all hold.
     entry_bytes_max: usize,
+    /// Set during [`Store::stage_replacement`](crate::store::Store::stage_replacement).
+    pub(super) is_replacing: bool,
 }
 
 impl Memtable {
@@ -64,7 +66,15 @@ impl Memtable {
         entry_bytes_max: usize,
     ) -> Memtable {
         let in_flight = InFlight::with_capacity(WRITES_IN_FLIGHT);
-        Memtable { overlay, in_flight, staged, staged_count: 0, generation_bytes, entry_bytes_max }
+        Memtable {
+            overlay,
+            in_flight,
+            staged,
+            staged_count: 0,
+            generation_bytes,
+            entry_bytes_max,
+            is_replacing: false,
+        }
     }
 
     /// The newest proposal for the key that is not chosen yet.
@@ -108,13 +118,23 @@ impl Memtable {
     ) -> Option<Handle> {
         let number = groups.in_overlay(group);
         let mut staged = self.overlay.stage(number, Slot(0), key, item);
-        if staged.is_err() && self.reclaim_memory() {
+        if staged.is_err() && self.may_exceed_bound() {
+            staged = Ok(self.overlay.stage_unbounded(number, Slot(0), key, item));
+        } else if staged.is_err() && self.reclaim_memory() {
             staged = self.overlay.stage(number, Slot(0), key, item);
         }
         let staged = staged.ok()?;
         self.staged_count += 1;
         let entry = StagedEntry::new(group, staged, &self.overlay, runs);
         Some(self.staged.insert(StagedEntry { unlogged_bytes: unlogged_bytes as u32, ..entry }))
+    }
+
+    /// Whether the entry being staged is a replacement, and no merge would free memory for it. A replaced entry
+    /// keeps its memory while it is queued for the WAL, so a stalled WAL ends the exception.
+    fn may_exceed_bound(&self) -> bool {
+        self.is_replacing
+            && self.overlay.is_idle()
+            && self.staged.unlogged_bytes() < self.generation_bytes as u64
     }
 
     /// Frees memory that no merge will free, because nothing was applied. Undecided entries can stay
