@@ -14,6 +14,7 @@ pub mod digest;
 pub mod entry;
 pub mod expression;
 pub mod feed;
+pub mod global;
 pub mod ids;
 pub mod item;
 pub mod key;

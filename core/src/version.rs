@@ -16,6 +16,7 @@
 //! | 9 | those in which partitions have change feeds, and tables can be restored from an archive |
 //! | 10 | those in which tables have indexes, streams and TTL |
 //! | 11 | those that serve transactions |
+//! | 12 | those that replicate tables to other regions |
 
 use serde::{Deserialize, Serialize};
 
@@ -47,8 +48,10 @@ impl ClusterVersion {
     pub const INDEXES: ClusterVersion = ClusterVersion(10);
     /// From it on partitions may have rows of [transactions](crate::transaction).
     pub const TRANSACTIONS: ClusterVersion = ClusterVersion(11);
+    /// From it on tables may be [global](crate::global).
+    pub const GLOBAL_TABLES: ClusterVersion = ClusterVersion(12);
     /// The newest that this program knows.
-    pub const NEWEST: ClusterVersion = ClusterVersion::TRANSACTIONS;
+    pub const NEWEST: ClusterVersion = ClusterVersion::GLOBAL_TABLES;
 
     /// The number by which greetings name it.
     #[must_use]

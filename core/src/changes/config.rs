@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::derived::Row;
 use crate::derived::stream::OPEN_VERSION;
+use crate::global::{Regions, Versioned, item_of};
 use crate::item::{ItemRef, Number, ValueRef};
 use crate::table::{Index, KeySchema, Stream};
 
@@ -48,6 +49,9 @@ pub struct BaseConfig {
     pub stream_table: Option<u64>,
     /// When writes are slowed.
     pub limits: Limits,
+    /// Of a table that is or was global. Since cluster version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub regions: Option<Regions>,
 }
 
 /// An index, and where it is.
@@ -66,7 +70,7 @@ pub struct IndexTarget {
 pub struct Limits {
     /// When a change has waited so long, writes are slowed to half the rate of deliveries.
     pub lag_micros: u64,
-    /// Beyond this backlog, writes are rejected.
+    /// Beyond this backlog, writes are rejected. Another region's cursor is dropped instead.
     pub backlog_bytes: u64,
     /// A stream shard is closed after so many bytes of records, so that no partition key grows without end.
     pub shard_bytes: u64,
@@ -82,7 +86,18 @@ impl BaseConfig {
     /// Whether writes need records.
     #[must_use]
     pub fn queues_changes(&self) -> bool {
-        !self.indexes.is_empty() || self.stream.is_some()
+        !self.indexes.is_empty() || self.stream.is_some() || self.origin().is_some()
+    }
+
+    /// The [origin](crate::global::Version::origin) of the writes here, if they need versions.
+    #[must_use]
+    pub fn origin(&self) -> Option<u64> {
+        self.regions.as_ref().filter(|it| it.has_peers()).map(|it| it.table)
+    }
+
+    /// Whether a tombstone that was written at this time can go (**Rule F9**).
+    fn purges(&self, written_micros: u64) -> bool {
+        self.regions.as_ref().is_none_or(|it| !it.has_peers() || written_micros < it.floor_micros)
     }
 
     /// The latest backfill that any index needs; 0 without indexes.
@@ -123,6 +138,9 @@ impl Config {
     pub fn is_expired(&self, value: &[u8], now_micros: u64) -> bool {
         match *self {
             Config::Base(ref base) => {
+                let Some(value) = item_of(value) else {
+                    return base.purges(Versioned::of(value).written_micros());
+                };
                 let attribute = base.ttl_attribute.as_ref();
                 let ttl = attribute.and_then(|name| ItemRef::trusted(value).get(name));
                 let (Some(ValueRef::N(ttl)), now) = (ttl, now_micros / 1_000_000) else {

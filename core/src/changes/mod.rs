@@ -17,16 +17,19 @@
 //! |---|---|
 //! | `config` | what a partition does for its table's features |
 //! | `record` | the format of records |
+//! | `cursor` | how far each other region of a global table is |
 //! | `queue` | [`Queue`]: the leader's state machine |
 
 mod config;
+mod cursor;
 mod queue;
 mod record;
 #[cfg(test)]
 mod tests;
 
 pub use config::{BaseConfig, Config, IndexTarget, Limits};
-pub use queue::{Backfill, Inheritance, Queue, QueueStatus, State};
+pub use cursor::{Cursor, Cursors};
+pub use queue::{Backfill, Inheritance, Lag, Queue, QueueStatus, State};
 pub use record::{Body, Change, Control, Note, Place, Record, TRIM_ROWS_MAX};
 
 /// The message of a write that is throttled because its table's indexes or stream lag. It starts with a cause that

@@ -3,9 +3,11 @@
 //! Making a record changes nothing, because the group may refuse the proposal. [`Queue::proposed`] follows once the
 //! record has its slot. A new leader builds its [`Queue`] from the applied rows, and has them delivered again.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use super::{Body, Change, Config, Control, Note, Place, Record};
+use super::{Body, Change, Config, Control, Cursors, Note, Place, Record, cursor};
 use crate::derived::stream::{Shard, ShardId};
 use crate::planted::{self, Flaw};
 use crate::table::{from_json, to_json};
@@ -28,6 +30,12 @@ pub struct State {
     pub shard: Option<Shard>,
     /// The partition's epoch, and the queue's offset, when that shard was opened.
     pub shard_start: (u64, u64),
+    /// The derived tables have the records up to here, although a cursor may still need them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivered: Option<Place>,
+    /// The other regions of a global table. The child of a split begins without any, and copies its values again.
+    #[serde(default, skip_serializing_if = "Cursors::is_empty")]
+    pub cursors: Cursors,
 }
 
 /// See [`State::backfill`].
@@ -100,6 +108,18 @@ pub struct QueueStatus {
     pub lag_micros: u64,
     /// Bytes of the undelivered records.
     pub backlog_bytes: u64,
+    /// The peers that lack records, by their tables' ids.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub peers: BTreeMap<u64, Lag>,
+}
+
+/// How far another region is behind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lag {
+    /// How long the oldest record has waited.
+    pub micros: u64,
+    /// Bytes of the records that wait.
+    pub bytes: u64,
 }
 
 /// See the module's docs.
@@ -118,17 +138,25 @@ pub struct Queue {
     waiting_since: Option<u64>,
     /// Delivered records that no write of a lagging partition has used up.
     credit: u64,
+    /// Since when each peer's oldest record waits.
+    peers_waiting_since: BTreeMap<u64, u64>,
+    /// The cursors in `state` have moved since a record logged them.
+    has_unlogged_progress: bool,
 }
 
 impl Queue {
     /// The queue whose last applied record, state and configuration are these.
     #[must_use]
     pub fn new(group: u64, head: Place, state: State, config: Config) -> Queue {
+        let behind = state.cursors.iter().filter_map(|(peer, it)| Some((*peer, it.delivered?)));
+        let behind = behind.filter(|(_, delivered)| delivered.position < head.position);
         Queue {
             group,
             config,
             head,
-            delivered: state.trimmed,
+            delivered: state.delivered.unwrap_or(state.trimmed),
+            peers_waiting_since: behind.map(|(peer, it)| (peer, it.time_micros)).collect(),
+            has_unlogged_progress: false,
             state,
             due: head.position,
             configured_position: head.position,
@@ -201,6 +229,59 @@ impl Queue {
             changed_micros: self.changed_micros,
             lag_micros: self.lag_micros(now_micros),
             backlog_bytes: self.waiting_since.map_or(0, |_| self.backlog_bytes()),
+            peers: self.peer_lags(now_micros).collect(),
+        }
+    }
+
+    fn peer_lags(&self, now_micros: u64) -> impl Iterator<Item = (u64, Lag)> {
+        self.peers_waiting_since.iter().filter_map(move |(peer, since)| {
+            // A dropped cursor has no backlog, but its lag goes on growing.
+            let delivered = self.state.cursors.get(peer)?.delivered.unwrap_or(self.head);
+            let bytes = self.head.offset_bytes.saturating_sub(delivered.offset_bytes);
+            Some((*peer, Lag { micros: now_micros.saturating_sub(*since), bytes }))
+        })
+    }
+
+    /// The last position that neither the derived tables nor a peer needs.
+    #[must_use]
+    pub fn trimmable(&self) -> u64 {
+        let peers = self.state.cursors.values().filter_map(|it| it.delivered);
+        peers.map(|it| it.position).fold(self.delivered.position, u64::min)
+    }
+
+    /// Whether a new leader would repeat deliveries that a [trim](Queue::trim) of no rows can spare it.
+    #[must_use]
+    pub fn has_unlogged_progress(&self) -> bool {
+        self.has_unlogged_progress
+    }
+
+    /// A peer has the records up to `place`.
+    pub fn note_shipped(&mut self, peer: u64, place: Place) {
+        let delivered = self.state.cursors.get_mut(&peer).and_then(|it| it.delivered.as_mut());
+        let Some(delivered) = delivered.filter(|it| it.position < place.position) else { return };
+        (*delivered, self.has_unlogged_progress) = (place, true);
+        match place.position < self.due {
+            true => self.peers_waiting_since.insert(peer, place.time_micros),
+            false => self.peers_waiting_since.remove(&peer),
+        };
+    }
+
+    /// A peer has this copy up to a key, or to its end.
+    pub fn note_copied(&mut self, peer: u64, copy: u64, up_to: Option<Vec<u8>>) {
+        if let Some(cursor) = self.state.cursors.get_mut(&peer).filter(|it| it.copy == copy) {
+            cursor.copy_after = cursor.copy_after.take().zip(up_to).map(|(old, new)| old.max(new));
+            self.has_unlogged_progress = true;
+        }
+    }
+
+    /// Drops the cursors whose backlog exceeds this part of the limit. Writes never wait for another region.
+    pub fn drop_cursors(&mut self, limit_part: u64) {
+        let limit_bytes =
+            self.config.base().map_or(0, |base| base.limits.backlog_bytes / limit_part);
+        let is_over =
+            |it: &mut Place| self.head.offset_bytes.saturating_sub(it.offset_bytes) > limit_bytes;
+        for cursor in self.state.cursors.values_mut() {
+            self.has_unlogged_progress |= cursor.delivered.take_if(is_over).is_some();
         }
     }
 
@@ -242,6 +323,8 @@ impl Queue {
             }
             Body::Control(control) => {
                 self.state = from_json(control.state).expect("this queue made the record");
+                self.has_unlogged_progress = false;
+                self.peers_waiting_since.retain(|peer, _| self.state.cursors.contains_key(peer));
                 if let Some(config) = from_json(control.config) {
                     (self.config, self.configured_position) = (config, self.head.position);
                 }
@@ -252,6 +335,9 @@ impl Queue {
         }
         self.due = self.head.position;
         self.waiting_since.get_or_insert(now_micros);
+        for peer in self.state.cursors.keys() {
+            self.peers_waiting_since.entry(*peer).or_insert(now_micros);
+        }
     }
 
     /// The derived tables have the records up to `place`. `next_micros` is the time of the record after it, or now.
@@ -260,12 +346,14 @@ impl Queue {
             // Credit from before the lag must not pay for writes during it.
             self.credit = place.position - self.delivered.position;
             self.delivered = place;
+            self.has_unlogged_progress |= !self.state.cursors.is_empty();
         }
         self.waiting_since = (self.delivered.position < self.due).then_some(next_micros);
     }
 
     /// **Rule F6.** Timestamps rise, whatever a new leader's clock says.
-    fn next_time(&self, now_micros: u64) -> u64 {
+    #[must_use]
+    pub fn next_time(&self, now_micros: u64) -> u64 {
         now_micros.max(self.head.time_micros + 1)
     }
 
@@ -277,7 +365,9 @@ impl Queue {
         now_micros: u64,
         to: &'a mut Vec<u8>,
     ) -> Record<'a> {
+        // In a global table, a write that changes nothing still needs its version.
         let view = self.config.base().and_then(|base| Some(base.stream?.view));
+        let view = view.filter(|_| change.old != change.new_image());
         let stream = view.zip(self.state.shard.map(|shard| shard.id.opened_micros));
         Record::encode(
             self.head,
@@ -294,7 +384,9 @@ impl Queue {
         to: &'a mut Vec<u8>,
     ) -> Record<'a> {
         let trim = (self.state.trimmed.position, state.trimmed.position);
-        let json = [Some(to_json(state)), config.map(to_json), note.as_ref().map(to_json)];
+        let is_held = !state.cursors.is_empty() || state.delivered.is_some();
+        let state = State { delivered: is_held.then_some(self.delivered), ..state.clone() };
+        let json = [Some(to_json(&state)), config.map(to_json), note.as_ref().map(to_json)];
         let [state, config, note] =
             json.each_ref().map(|json| json.as_deref().unwrap_or_default().as_bytes());
         Record::encode(
@@ -333,6 +425,7 @@ impl Queue {
         };
         // A backfill's rows must be at least as new as its revision.
         let time_micros = self.next_time(now_micros.max(base.revision));
+        state.cursors = cursor::follow(&state.cursors, base.regions.as_ref(), self.head);
         let revision = base.backfill();
         if state
             .backfill

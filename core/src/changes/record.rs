@@ -9,7 +9,7 @@
 //!
 //! | bytes | field | meaning |
 //! |---|---|---|
-//! | 1 | flags | 1: the item has expired; 2: the write is a feed record |
+//! | 1 | flags | 1: the item has expired; 2: the write is a feed record; 4: it came from another region |
 //! | 1 | view | the stream's [`StreamView`]; 0 without a stream |
 //! | 8 | shard | when its stream shard was opened |
 //! | 4 + n | old image | empty if there was no item |
@@ -32,6 +32,7 @@ use super::{push_part, take_part};
 use crate::derived::stream::Shard;
 use crate::entry::Write;
 use crate::feed;
+use crate::global::item_of;
 use crate::key::KeyRef;
 use crate::limits::ENCODED_ITEM_BYTES_MAX;
 use crate::table::StreamView;
@@ -43,6 +44,7 @@ const CHANGE: u8 = 1;
 const CONTROL: u8 = 2;
 const EXPIRED: u8 = 1;
 const ARCHIVED: u8 = 2;
+const REMOTE: u8 = 4;
 
 /// Where a record ends in its queue. The default precedes the first record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,16 +60,26 @@ pub struct Place {
 /// A write that changes an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change<'a> {
-    /// The key and the new image.
+    /// The key and the new value, which in a global table is [versioned](crate::global::Versioned).
     pub write: Write<'a>,
     /// The item that it replaces.
     pub old: Option<&'a [u8]>,
     /// The item's TTL had passed.
     pub is_expiry: bool,
+    /// Another region has sent the write, so this one does not send it on.
+    pub is_remote: bool,
     /// The stream's view, and when the change's shard was opened.
     pub stream: Option<(StreamView, u64)>,
     /// The archive's record of the write, while the feed runs.
     pub archived: Option<feed::Record<'a>>,
+}
+
+impl<'a> Change<'a> {
+    /// The item that it leaves.
+    #[must_use]
+    pub fn new_image(&self) -> Option<&'a [u8]> {
+        self.write.item.and_then(item_of)
+    }
 }
 
 /// A change of the queue's own state.
@@ -126,9 +138,10 @@ impl<'a> Record<'a> {
             push(number, to);
         }
         match body {
-            Body::Change(Change { write, old, is_expiry, stream, archived }) => {
-                let flags =
-                    (u8::from(is_expiry) * EXPIRED) | (u8::from(archived.is_some()) * ARCHIVED);
+            Body::Change(Change { write, old, is_expiry, is_remote, stream, archived }) => {
+                let flags = (u8::from(is_expiry) * EXPIRED)
+                    | (u8::from(is_remote) * REMOTE)
+                    | (u8::from(archived.is_some()) * ARCHIVED);
                 to.extend([flags, stream.map_or(0, |(view, _)| view as u8)]);
                 push(stream.map_or(0, |(_, shard)| shard), to);
                 push_part(old.unwrap_or_default(), to);
@@ -179,7 +192,7 @@ impl<'a> Record<'a> {
             let (state, config) = (take_part(&mut rest)?, take_part(&mut rest)?);
             return Some(Body::Control(Control { trim, state, config, note: rest }));
         }
-        let (CHANGE, &[flags @ 0..4, view @ 0..5]) = (kind, rest.split_off(..2)?) else {
+        let (CHANGE, &[flags @ 0..8, view @ 0..5]) = (kind, rest.split_off(..2)?) else {
             return None;
         };
         let view = StreamView::ALL.into_iter().find(|it| *it as u8 == view);
@@ -192,7 +205,8 @@ impl<'a> Record<'a> {
             let archived = feed::Record::parse(rest).filter(|it| it.changes_items())?;
             (archived.writes().next()?, Some(archived))
         };
-        Some(Body::Change(Change { write, old, is_expiry: flags & EXPIRED != 0, stream, archived }))
+        let (is_expiry, is_remote) = (flags & EXPIRED != 0, flags & REMOTE != 0);
+        Some(Body::Change(Change { write, old, is_expiry, is_remote, stream, archived }))
     }
 
     /// Its encoding.

@@ -10,8 +10,14 @@ use crate::table::{KeySchema, KeyType, Stream, StreamView, from_json};
 
 const SECOND: u64 = 1_000_000;
 const WRITE: Write<'_> = Write { key: b"hashhash\x00\x01k", item: Some(b"new") };
-const CHANGE: Change<'_> =
-    Change { write: WRITE, old: Some(b"old"), is_expiry: false, stream: None, archived: None };
+const CHANGE: Change<'_> = Change {
+    write: WRITE,
+    old: Some(b"old"),
+    is_expiry: false,
+    is_remote: false,
+    stream: None,
+    archived: None,
+};
 
 fn config(revision: u64) -> Config {
     Config::Base(Box::new(BaseConfig {
@@ -22,6 +28,7 @@ fn config(revision: u64) -> Config {
         ttl_attribute: Some("ends".to_owned()),
         stream: Some(Stream { created: 5, view: StreamView::NewImage, disabled: None }),
         stream_table: Some(9),
+        regions: None,
         limits: Limits { backlog_bytes: 10_000, ..Limits::default() },
     }))
 }

@@ -212,7 +212,10 @@ impl<'a> Compound<'a> {
                     !record.changes_items() && planted::has(Flaw::RejectCursorWhenFull);
                 record.writes().all(|write| write.item.is_none()) && !is_rejected
             }
-            Compound::Queue(record) => record.write().is_none_or(|write| write.item.is_none()),
+            Compound::Queue(record) => match record.body() {
+                Body::Change(change) => change.new_image().is_none() && change.old.is_some(),
+                Body::Control(_) => true,
+            },
         }
     }
 }

@@ -49,6 +49,21 @@ pub enum CatalogRequest {
         /// Its id.
         table: u64,
     },
+    /// Changes a table's replicas. Needs cluster version 12.
+    ChangeReplicas {
+        /// The table's id.
+        table: u64,
+        /// A [`ReplicaChange`](crate::global::ReplicaChange), in JSON.
+        change: String,
+    },
+    /// From another region: merges its greeting into the table of this name, or creates that table if the greeting asks
+    /// for it. The first of [`ChangeReply::definitions`] is the greeting in response. Needs cluster version 12.
+    Greet {
+        /// The recipient's region.
+        to: String,
+        /// The sender's table, as in [`ChangeReply::definitions`].
+        definition: Vec<u8>,
+    },
 }
 
 /// See [`ChangeRequest::Partition`].
@@ -91,6 +106,44 @@ pub enum PartitionRequest {
         after: Vec<u8>,
         /// The time by most nodes' clocks. The leader takes its own if that is earlier (**Rule F6**).
         now_micros: u64,
+    },
+    /// Of a global table. Needs cluster version 12. The box keeps the other requests' encoding.
+    Global(Box<GlobalRequest>),
+}
+
+/// See [`PartitionRequest::Global`].
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum GlobalRequest {
+    /// Reads this region's own writes from the next applied records into [`ChangeReply::rows`], for a peer. The last
+    /// record's position is [`ChangeReply::count`], 0 if there is none, and its timestamp [`ChangeReply::version`].
+    Ship {
+        /// The id of the peer's table.
+        peer: u64,
+        /// The position and the timestamp up to which the peer now has the records.
+        delivered: Option<(u64, u64)>,
+        /// The records up to this position are on their way.
+        after: u64,
+    },
+    /// Notes how far a [copy](crate::global::Regions::copy) is.
+    Copied {
+        /// The id of the peer's table.
+        peer: u64,
+        /// The request does nothing if another copy is under way.
+        copy: u64,
+        /// None: to the end.
+        up_to: Option<Vec<u8>>,
+    },
+    /// From another region: like [`PartitionRequest::Apply`], with [versioned values](crate::global::Versioned).
+    Replicate {
+        /// The id of the sender's table.
+        peer: u64,
+        /// Encoded keys and values.
+        rows: Vec<(Vec<u8>, Vec<u8>)>,
+    },
+    /// Like [`PartitionRequest::Slice`], with a 128-bit hash in place of each item.
+    Hashes {
+        /// The slice starts after this key.
+        after: Vec<u8>,
     },
 }
 

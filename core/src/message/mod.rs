@@ -37,7 +37,7 @@ pub mod transact;
 pub use budget::{BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET, PageBudget, PageContent};
 pub use change::{
     ArchivedChangeReply, ArchivedChangeRequest, CatalogRequest, ChangeReply, ChangeRequest,
-    PartitionQueue, PartitionRequest,
+    GlobalRequest, PartitionQueue, PartitionRequest,
 };
 pub use consumed::{
     INDEX_UNITS_VERSION, IndexUnits, asking_version, consumed_bytes, has_budget, layout_of,

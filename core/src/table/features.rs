@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{KeySchema, TableError, validate_table_name};
 use crate::admission::Capacity;
 use crate::derived::{index_table_name, stream, stream_table_name};
+use crate::global::{ReplicaChange, Replicas};
 use crate::item::{Item, ItemRef, MapRef, ValueRef};
 use crate::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
 
@@ -200,6 +201,9 @@ pub struct FeatureState {
     pub streams: Vec<Stream>,
     /// The table has had a stream, and keeps its stream table.
     pub has_stream_table: bool,
+    /// Of a table that is or was global. Since cluster version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<Replicas>,
 }
 
 /// See [`FeatureState::indexes`].
@@ -304,6 +308,45 @@ impl FeatureState {
             index.progress = IndexProgress { backfilled, ..IndexProgress::default() };
         }
         true
+    }
+
+    /// Changes the replicas of the table with this id. The error is a message for the user.
+    pub fn change_replicas(
+        &mut self,
+        table: u64,
+        change: &ReplicaChange,
+        now_micros: u64,
+    ) -> Result<(), String> {
+        let mut next = self.clone();
+        // Partitions take their time from revisions, and a write from before the floor would be ignored.
+        let floor_micros = self.replicas.as_ref().map_or(0, |it| it.regions.floor_micros);
+        let revision = next.next_revision(now_micros.max(floor_micros));
+        if let ReplicaChange::Add { own, region } = change {
+            if own == region {
+                return Err(format!("the table is in {region} already"));
+            }
+            if self.replicas.as_ref().is_none_or(|it| it.regions.is_detached()) {
+                next.replicas = Some(Replicas::first(revision, own, table));
+            }
+        }
+        let replicas =
+            next.replicas.as_mut().ok_or("the table has no replicas in other regions")?;
+        if let ReplicaChange::Remove(region) = change
+            && !replicas.regions.members.contains_key(region)
+        {
+            return Err(format!("the table has no replica in {region}"));
+        }
+        replicas.change(change, revision);
+        if self.replicas.as_ref().is_some_and(|it| it.regions == replicas.regions) {
+            next.revision = self.revision;
+        } else if matches!(change, ReplicaChange::RaiseFloor { .. })
+            && self.applied == self.revision
+        {
+            // A partition with a lower floor is not behind, and users see no update under way.
+            next.applied = revision;
+        }
+        *self = next;
+        Ok(())
     }
 
     /// Takes in a report, unless it is about another revision. Readiness never goes back.

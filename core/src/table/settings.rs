@@ -97,10 +97,17 @@ impl TableSettings {
         self.restore.as_ref().is_some_and(|restore| restore.job.is_some())
     }
 
-    /// Whether a cluster with an archive archives the table. A half-restored table must not be restorable.
+    /// Whether the table is closed to clients: it is being restored, or is a new replica that lacks items.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.is_restoring()
+            || self.feature_state.replicas.as_ref().is_some_and(|it| it.is_filling())
+    }
+
+    /// Whether a cluster with an archive archives the table. A half-filled table must not be restorable.
     #[must_use]
     pub fn is_archived(&self) -> bool {
-        !self.archive_disabled && !self.is_restoring()
+        !self.archive_disabled && !self.is_closed()
     }
 
     /// `item` with the settings as one more attribute, unless they are the default.

@@ -193,7 +193,7 @@ impl Catalog {
     }
 
     pub(crate) fn insert(&mut self, table: Table) {
-        if table.settings.is_restoring() {
+        if table.settings.is_closed() {
             self.closed.insert(table.record.id);
         }
         self.names.insert(table.record.name.clone(), table.record.id);

@@ -100,12 +100,12 @@ impl SystemState {
         self.deriving.listed.len()
     }
 
-    /// Those of them that are active and open, by ascending id.
+    /// Those of them that are active and not being restored, by ascending id.
     pub(crate) fn listed_after(&self, id: TableId) -> impl Iterator<Item = TableId> {
         let listed = self.deriving.listed.range((Bound::Excluded(id), Bound::Unbounded)).copied();
         listed.filter(|id| {
             self.table(*id).is_some_and(|it| it.status == TableStatus::Active)
-                && !self.is_closed(*id)
+                && !self.is_restoring(*id)
         })
     }
 

@@ -57,6 +57,7 @@ mod members;
 mod nodes;
 mod placement;
 pub(crate) mod protocol;
+mod replicas;
 mod restores;
 mod settings;
 mod splits;

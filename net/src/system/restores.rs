@@ -14,8 +14,12 @@ impl SystemState {
         self.catalog.closed.contains(&id)
     }
 
-    pub(crate) fn closed_tables(&self) -> impl Iterator<Item = TableId> {
-        self.catalog.closed.iter().copied()
+    pub(crate) fn is_restoring(&self, id: TableId) -> bool {
+        self.is_closed(id) && self.settings(id).is_some_and(|it| it.restore.is_some())
+    }
+
+    pub(crate) fn restoring_tables(&self) -> impl Iterator<Item = TableId> {
+        self.catalog.closed.iter().copied().filter(|id| self.is_restoring(*id))
     }
 
     /// Begins to create a closed table with the hash seed and capacity of `source`.

@@ -63,7 +63,7 @@ impl SystemState {
         })
     }
 
-    fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
+    pub(super) fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
         // A standalone node has marked its directory with the newest version.
         match self.topology.is_none() || self.version >= required {
             true => Ok(()),

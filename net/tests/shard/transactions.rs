@@ -187,6 +187,7 @@ impl Bank {
             ttl_attribute: Some("value".to_owned()),
             stream: Some(Stream { created: 1, view: StreamView::NewAndOldImages, disabled: None }),
             stream_table: Some(9),
+            regions: None,
             limits,
         }));
         self.ask_queue(PartitionRequest::Configure(to_json(&config)));

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use forebay_archive::{ClusterError, Runtime, timeout};
 use forebay_core::message::transact::{Failure, TransactRequest};
-use forebay_core::message::{ChangeReply, ChangeRequest, ErrorCode, PartitionRequest};
+use forebay_core::message::{
+    ChangeReply, ChangeRequest, ErrorCode, GlobalRequest, PartitionRequest,
+};
 use forebay_core::transaction::Response;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -42,6 +44,15 @@ pub(crate) struct Fetched {
     /// See [`ChangeReply::version`].
     pub(crate) version: u64,
     pub(crate) partition: Rc<Partition>,
+}
+
+/// Where a walk over a table goes on.
+#[derive(Default)]
+pub(crate) struct Walk {
+    /// A place in the next partition to ask.
+    at: Vec<u8>,
+    /// The last key that was read.
+    after: Vec<u8>,
 }
 
 /// See the module's docs.
@@ -173,11 +184,41 @@ impl Client {
         }
     }
 
+    /// Reads a table's next slice. Returns it, its partition, and where to go on.
+    pub(crate) async fn walk(
+        &self,
+        table: u64,
+        walk: Walk,
+        request: impl Fn(Vec<u8>) -> PartitionRequest,
+    ) -> Result<(ChangeReply, Rc<Partition>, Option<Walk>)> {
+        let (mut reply, partition) =
+            self.send((table, &walk.at), |_| request(walk.after.clone())).await?;
+        let next = match reply.next.take() {
+            // The partition has split, and the slice is of the wrong half.
+            _ if !partition.contains(&walk.at) => {
+                reply.rows.clear();
+                Some(walk)
+            }
+            Some(after) => Some(Walk { at: after.clone(), after }),
+            None => partition.end.clone().map(|at| Walk { at, after: walk.after }),
+        };
+        Ok((reply, partition, next))
+    }
+
     /// Stores rows in a derived table, each only after those before it.
     pub(crate) async fn apply_in_order(
         &self,
         table: u64,
+        rows: &[(Vec<u8>, Vec<u8>)],
+    ) -> Result<()> {
+        self.store_in_order(table, rows, &|rows| PartitionRequest::Apply { rows }).await
+    }
+
+    async fn store_in_order(
+        &self,
+        table: u64,
         mut rows: &[(Vec<u8>, Vec<u8>)],
+        request: &dyn Fn(Rows) -> PartitionRequest,
     ) -> Result<()> {
         while let Some((key, _)) = rows.first() {
             let request = |partition: &Partition| {
@@ -187,9 +228,7 @@ impl Client {
                     bytes += key.len() + value.len();
                     has_space && partition.contains(key)
                 };
-                PartitionRequest::Apply {
-                    rows: rows.iter().take(ROWS_MAX).take_while(fits).cloned().collect(),
-                }
+                request(rows.iter().take(ROWS_MAX).take_while(fits).cloned().collect())
             };
             let (reply, _) = self.send((table, key), request).await?;
             rows = rows.get(reply.count as usize..).unwrap_or_default();
@@ -198,7 +237,23 @@ impl Client {
     }
 
     /// Stores rows in a derived table, in all its partitions at once.
-    pub(crate) async fn apply(&self, table: u64, mut rows: Rows) -> Result<()> {
+    pub(crate) async fn apply(&self, table: u64, rows: Rows) -> Result<()> {
+        self.store(table, rows, &|rows| PartitionRequest::Apply { rows }).await
+    }
+
+    /// The same for a replica of a global table, with values from the replica `peer`.
+    pub(crate) async fn replicate(&self, peer: u64, table: u64, rows: Rows) -> Result<()> {
+        let request =
+            |rows| PartitionRequest::Global(Box::new(GlobalRequest::Replicate { peer, rows }));
+        self.store(table, rows, &request).await
+    }
+
+    async fn store(
+        &self,
+        table: u64,
+        mut rows: Rows,
+        request: &dyn Fn(Rows) -> PartitionRequest,
+    ) -> Result<()> {
         // Of several rows with one key, the last is the newest.
         rows.reverse();
         rows.sort_by(|a, b| a.0.cmp(&b.0));
@@ -208,7 +263,7 @@ impl Client {
             let partition = self.route(table, key).await?;
             let part;
             (part, rest) = rest.split_at(rest.partition_point(|(key, _)| partition.contains(key)));
-            parts.push(self.apply_in_order(table, part));
+            parts.push(self.store_in_order(table, part, request));
         }
         join_all(parts).await.into_iter().collect()
     }

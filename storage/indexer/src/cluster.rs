@@ -1,9 +1,11 @@
 //! The live cluster, as the indexer sees it.
 
 use std::net::SocketAddr;
+use std::rc::Rc;
 
 use forebay_archive::{ClusterError, LocalBoxFuture};
 use forebay_core::changes::{BaseConfig, QueueStatus};
+use forebay_core::global::Regions;
 use forebay_core::message::transact::TransactRequest;
 use forebay_core::message::{ChangeReply, ChangeRequest, PartitionQueue};
 use forebay_core::table::from_json;
@@ -30,6 +32,11 @@ pub trait Cluster {
     /// The same for a step of recovery, which may be repeated. An error keeps the shard's code.
     fn transact(&self, shard: SocketAddr, request: TransactRequest)
     -> LocalBoxFuture<'_, Response>;
+
+    /// A client of a region that this cluster is paired with. It is the same object until the pairing changes.
+    fn region(&self, _name: &str) -> Option<Rc<dyn Cluster>> {
+        None
+    }
 }
 
 /// A partition, as its leader has reported it.
@@ -59,6 +66,11 @@ impl Partition {
     /// Its configuration, if it is a base table's.
     pub(crate) fn base(&self) -> Option<&BaseConfig> {
         self.status.as_ref()?.config.base()
+    }
+
+    /// Its configuration for other regions, if its table is or was global.
+    pub(crate) fn regions(&self) -> Option<&Regions> {
+        self.base()?.regions.as_ref()
     }
 }
 

@@ -15,14 +15,17 @@ use std::time::Duration;
 use forebay_archive::{ClusterError, Runtime, Throttle};
 use forebay_core::changes::{BaseConfig, Config, IndexTarget, Limits, QueueStatus};
 use forebay_core::derived::stream::STORED_MICROS;
+use forebay_core::global::ReplicaChange;
 use forebay_core::item::ItemRef;
 use forebay_core::key::hash_hint;
 use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
 use forebay_core::table::{IndexState, Progress, TableRecord, TableSettings, to_json};
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 
+use crate::catalog::{Catalog, Table};
 use crate::client::{Client, Result};
 use crate::cluster::{Cluster, Partition, cover_all};
+use crate::global::Overseer;
 use crate::verify::Verifier;
 
 /// The pace and limits of a [`Coordinator`].
@@ -36,6 +39,8 @@ pub struct CoordinatorOptions {
     pub purge_interval: Duration,
     /// How often an index is verified. The first time is so long after its backfill.
     pub verify_interval: Duration,
+    /// The pause between two verifications of a global table against a peer.
+    pub compare_pause: Duration,
     /// The rate at which verification reads.
     pub verify_bytes_per_second: u64,
     /// How long streams keep their records.
@@ -51,6 +56,7 @@ impl Default for CoordinatorOptions {
             check_interval: Duration::from_secs(2),
             purge_interval: Duration::from_secs(300),
             verify_interval: Duration::from_secs(6 * 3_600),
+            compare_pause: Duration::from_secs(60),
             verify_bytes_per_second: 4 << 20,
             retention: Duration::from_micros(STORED_MICROS),
             limits: Limits::default(),
@@ -76,65 +82,6 @@ pub struct IndexStats {
     pub state: IndexState,
 }
 
-/// A table in the catalog.
-struct Table {
-    record: TableRecord,
-    settings: TableSettings,
-}
-
-#[derive(Default)]
-struct Catalog {
-    generation: u64,
-    /// By name.
-    tables: BTreeMap<String, Table>,
-}
-
-impl Catalog {
-    fn bases(&self) -> impl Iterator<Item = &Table> {
-        self.tables.values().filter(|table| table.settings.derived.is_none())
-    }
-
-    /// What the table's partitions should log; None until all its derived tables exist.
-    fn config(&self, Table { record, settings }: &Table, limits: Limits) -> Option<BaseConfig> {
-        let state = &settings.feature_state;
-        let mut config = BaseConfig {
-            revision: state.revision,
-            schema: record.schema.clone(),
-            hash_seed: record.hash_seed,
-            indexes: Vec::new(),
-            ttl_attribute: settings.features.ttl_attribute.clone(),
-            stream: state.stream(),
-            stream_table: None,
-            limits,
-        };
-        for (name, wanted) in state.derived_tables(record.id.0, &record.name, &settings.features) {
-            let found = self.tables.get(&name)?;
-            found
-                .settings
-                .derived
-                .as_ref()
-                .filter(|it| (it.table, it.created) == (wanted.table, wanted.created))?;
-            let table = found.record.id.0;
-            match wanted.index {
-                Some(index) => {
-                    let backfill = state.indexes.get(&index.name)?.backfill;
-                    config.indexes.push(IndexTarget { index, table, backfill });
-                }
-                None => config.stream_table = Some(table),
-            }
-        }
-        Some(config)
-    }
-}
-
-impl Table {
-    fn is_changing(&self) -> bool {
-        let state = &self.settings.feature_state;
-        state.applied < state.revision
-            || state.indexes.values().any(|it| it.progress.backfilled < it.backfill)
-    }
-}
-
 /// See the module's docs.
 pub struct Coordinator {
     client: Client,
@@ -157,7 +104,8 @@ impl Coordinator {
 
     /// Never returns. It works while its node leads the system group. The future may be dropped at any time.
     pub async fn run(&self) {
-        join(self.run_rounds(), self.run_verifications()).await;
+        let overseer = Overseer::new(&self.client, &self.catalog, self.options);
+        join3(self.run_rounds(), self.run_verifications(), overseer.run()).await;
     }
 
     /// The statistics now.
@@ -257,6 +205,21 @@ impl Coordinator {
                 table.record.name
             );
             let request = CatalogRequest::Rebuild { table: id, index: Some(index.name.clone()) };
+            return self.client.call(leader, ChangeRequest::Catalog(request)).await.map(drop);
+        }
+
+        if let Some(regions) = &config.regions
+            && regions.has_peers()
+            && regions.copy <= state.applied
+            && has_blank(id)
+        {
+            tracing::warn!(
+                "a partition was recovered: copying {} between its regions",
+                table.record.name
+            );
+            let change =
+                to_json(&ReplicaChange::Resync { after: regions.copy, has_lost_values: true });
+            let request = CatalogRequest::ChangeReplicas { table: id, change };
             return self.client.call(leader, ChangeRequest::Catalog(request)).await.map(drop);
         }
 

@@ -21,6 +21,7 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::client::{Client, RETRY_PAUSE, Result};
 use crate::cluster::{Cluster, Partition};
+use crate::global::{PeerStats, Shipper, Task, add_stats};
 use crate::rows;
 
 /// Backfills at once, and sweeps at once.
@@ -81,6 +82,8 @@ pub struct TableStats {
     pub delivered_changes: u64,
     /// Counts the items that TTL has deleted.
     pub expired_items: u64,
+    /// The other regions of a global table, by name.
+    pub peers: BTreeMap<String, PeerStats>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +93,7 @@ enum Job {
     Deliver(u64),
     Backfill(u64),
     Sweep(u64),
+    Ship(Task),
 }
 
 /// A partition's next slice to sweep.
@@ -123,6 +127,7 @@ pub struct Pump {
     /// When the clocks were compared, and what most of them showed when [`Runtime::elapsed`] was zero.
     clock: Cell<Option<(Duration, i64)>>,
     state: RefCell<State>,
+    shipper: Shipper,
 }
 
 impl Pump {
@@ -135,6 +140,7 @@ impl Pump {
             sweep_throttle: Throttle::new(options.sweep_bytes_per_second),
             clock: Cell::default(),
             state: RefCell::default(),
+            shipper: Shipper::default(),
         }
     }
 
@@ -168,6 +174,7 @@ impl Pump {
                 ..state.counts.get(name).cloned().unwrap_or_default()
             };
             let table = tables.entry(name).or_insert_with(counts);
+            add_stats(partition, &mut table.peers);
             for status in partition.status.iter() {
                 table.lag_micros = table.lag_micros.max(status.lag_micros);
                 table.backlog_bytes += status.backlog_bytes;
@@ -185,7 +192,17 @@ impl Pump {
         let mut due: Vec<Job> =
             shards.flat_map(|shard| [Job::Watch(shard), Job::List(shard)]).collect();
         due.extend(state.stirred.iter().copied().map(Job::Deliver));
+        due.extend(self.shipper.tasks().into_iter().map(Job::Ship));
         due.retain(|job| !running.contains(job));
+        // Each peer has its own share, so that one that is cut off keeps no other waiting.
+        let mut copies = BTreeMap::<u64, usize>::new();
+        let owed = state.partitions.values().flat_map(|it| Shipper::copies(it)).map(Job::Ship);
+        for job in running.iter().copied().chain(owed.filter(|job| !running.contains(job))) {
+            let Job::Ship(Task::Copy((_, peer))) = job else { continue };
+            let count = copies.entry(peer).or_default();
+            *count += 1;
+            due.extend((*count <= SCANS_MAX && !running.contains(&job)).then_some(job));
+        }
 
         let statuses =
             state.partitions.iter().filter_map(|(group, it)| Some((*group, it.status.as_ref()?)));
@@ -214,6 +231,7 @@ impl Pump {
             Job::Deliver(group) => self.deliver(group).await,
             Job::Backfill(group) => self.backfill(group).await,
             Job::Sweep(group) => self.sweep(group).await,
+            Job::Ship(task) => self.ship(task).await,
         };
         let pause = match result {
             Ok(()) => {
@@ -224,7 +242,7 @@ impl Pump {
             Err(ClusterError::Failed(error)) => {
                 let errors = &mut self.state.borrow_mut().errors;
                 if errors.is_empty() {
-                    tracing::warn!(?job, %error, "work on indexes, streams or TTL failed, and will be retried");
+                    tracing::warn!(?job, %error, "work on indexes, streams, TTL or other regions failed, and will be retried");
                 }
                 errors.insert(job, error);
                 self.options.list_interval / 4
@@ -244,7 +262,21 @@ impl Pump {
         let (mut state, partition) = (self.state.borrow_mut(), Rc::new(partition));
         let now = self.client.runtime.elapsed();
         let first_sweep = match partition.status.as_ref().map(|status| &status.config) {
-            Some(Config::Base(base)) => base.ttl_attribute.as_ref().map(|_| now),
+            Some(Config::Base(base)) if base.ttl_attribute.is_some() => {
+                // A purge that is due later must not keep a new TTL waiting.
+                if state
+                    .partitions
+                    .get(&partition.group)
+                    .and_then(|it| it.base())
+                    .is_some_and(|it| it.ttl_attribute.is_none())
+                {
+                    state.sweeps.remove(&partition.group);
+                }
+                Some(now)
+            }
+            Some(Config::Base(base)) => {
+                base.regions.as_ref().map(|_| now + self.options.purge_pause)
+            }
             Some(Config::Index { floor: 0, .. }) | None => None,
             // What a rebuild has left over is wrong, and must not wait.
             Some(Config::Index { oldest, .. })
@@ -267,8 +299,9 @@ impl Pump {
 
     async fn watch(&self, shard: SocketAddr) -> Result<()> {
         for reported in self.client.call(shard, ChangeRequest::Watch).await?.partitions {
-            let group = self.update(Partition::new(shard, reported)).group;
-            self.state.borrow_mut().stirred.insert(group);
+            let partition = self.update(Partition::new(shard, reported));
+            self.shipper.stir(&partition);
+            self.state.borrow_mut().stirred.insert(partition.group);
         }
         Ok(())
     }
@@ -283,12 +316,19 @@ impl Pump {
             it.status.as_ref().is_some_and(|it| it.backlog_bytes > 0 || !it.is_settled)
         };
         stirred.extend(listed.iter().filter(has_backlog).map(|it| it.group));
+        listed.iter().for_each(|it| self.shipper.stir(it));
+        self.shipper.retain(partitions);
         stirred.retain(|group| partitions.contains_key(group));
         sweeps.retain(|group, _| partitions.contains_key(group));
+        let tasks = BTreeSet::from_iter(self.shipper.tasks());
         errors.retain(|job, _| match job {
             Job::Deliver(group) | Job::Backfill(group) | Job::Sweep(group) => {
                 partitions.contains_key(group)
             }
+            Job::Ship(task @ Task::Copy(_)) => partitions
+                .get(&task.group())
+                .is_some_and(|it| Shipper::copies(it).any(|it| it == *task)),
+            Job::Ship(task) => tasks.contains(task),
             Job::Watch(_) | Job::List(_) => true,
         });
         let names: BTreeSet<_> = partitions.values().map(|it| &it.table_name).collect();
@@ -298,6 +338,14 @@ impl Pump {
             .flat_map(|it| it.indexes.iter().map(|target| target.table).chain(it.stream_table))
             .collect();
         self.client.retain_routes(|table| targets.contains(&table));
+        Ok(())
+    }
+
+    async fn ship(&self, task: Task) -> Result<()> {
+        let partition = self.partition(task.group())?;
+        let reported =
+            self.shipper.work(&self.client, &self.backfill_throttle, &partition, task).await?;
+        reported.into_iter().for_each(|it| _ = self.update(it));
         Ok(())
     }
 
@@ -415,11 +463,11 @@ impl Pump {
             now_micros: self.common_time().await?,
         };
         let (reply, _) = self.client.ask(&partition, request).await?;
-        let is_base = partition.base().is_some();
-        if is_base {
+        let has_ttl = partition.base().is_some_and(|it| it.ttl_attribute.is_some());
+        if has_ttl {
             self.state.borrow_mut().counts_of(&partition).expired_items += reply.count;
         }
-        let pause = match is_base {
+        let pause = match has_ttl {
             true => self.options.ttl_pause * (sweep.slices / 8).clamp(1, 600),
             false => self.options.purge_pause,
         };

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use forebay_core::changes::{BaseConfig, Body, Change, Note, Record};
 use forebay_core::derived::Row;
 use forebay_core::derived::stream::{self, Entry, Event, OPEN_VERSION, Shard, ShardId};
+use forebay_core::global::item_of;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
 use forebay_core::table::{Index, StreamView, from_json, to_json};
@@ -18,7 +19,7 @@ pub(crate) fn index_row<'a>(
     key: &[u8],
     item: Option<&'a [u8]>,
 ) -> Option<(Vec<u8>, Cow<'a, [u8]>)> {
-    let item = ItemRef::validate(item?).ok()?;
+    let item = ItemRef::validate(item_of(item?)?).ok()?;
     Some((index.row_key(&config.hash_seed, key, item).ok()?, index.payload(&config.schema, item)))
 }
 
@@ -32,8 +33,9 @@ pub(crate) fn of_items(config: &BaseConfig, index: &Index, items: &Rows, version
 pub(crate) fn of_changes(config: &BaseConfig, index: &Index, records: &[Record<'_>]) -> Rows {
     let mut rows = Vec::new();
     for record in records {
-        let Body::Change(Change { write, old, .. }) = record.body() else { continue };
-        let [old, new] = [old, write.item].map(|item| index_row(config, index, write.key, item));
+        let Body::Change(change @ Change { write, old, .. }) = record.body() else { continue };
+        let [old, new] =
+            [old, change.new_image()].map(|item| index_row(config, index, write.key, item));
         if old == new {
             continue;
         }
@@ -95,7 +97,7 @@ pub(crate) fn of_stream(seed: &[u8; 16], group: u64, records: &[Record<'_>]) -> 
 }
 
 fn entry_of(change: Change<'_>, view: StreamView, time_micros: u64) -> Entry<'_> {
-    let event = match (change.old, change.write.item) {
+    let event = match (change.old, change.new_image()) {
         (None, _) => Event::Insert,
         (Some(_), Some(_)) => Event::Modify,
         (Some(_), None) if change.is_expiry => Event::Expire,
@@ -103,7 +105,7 @@ fn entry_of(change: Change<'_>, view: StreamView, time_micros: u64) -> Entry<'_>
     };
     let has = |image| view == image || view == StreamView::NewAndOldImages;
     let old = change.old.filter(|_| has(StreamView::OldImage));
-    let new = change.write.item.filter(|_| has(StreamView::NewImage));
+    let new = change.new_image().filter(|_| has(StreamView::NewImage));
     Entry::Record(stream::Record { event, time_micros, key: change.write.key, old, new })
 }
 
@@ -134,6 +136,7 @@ mod tests {
             ttl_attribute: None,
             stream: None,
             stream_table: None,
+            regions: None,
             limits: Limits::default(),
         };
         let mut key = KeyBuf::new();
@@ -145,7 +148,14 @@ mod tests {
             Queue::new(1, Place::default(), State::default(), Config::Base(config.clone().into()));
         let payloads = |old: Option<&[u8]>, new: &[u8]| -> Vec<Vec<u8>> {
             let (write, mut bytes) = (Write { key, item: Some(new) }, Vec::new());
-            let change = Change { write, old, is_expiry: false, stream: None, archived: None };
+            let change = Change {
+                write,
+                old,
+                is_expiry: false,
+                is_remote: false,
+                stream: None,
+                archived: None,
+            };
             let rows = of_changes(&config, &index, &[queue.change(change, 1, &mut bytes)]);
             rows.iter().map(|(_, row)| Row::parse(row).unwrap().payload.to_vec()).collect()
         };

@@ -16,7 +16,7 @@ use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
 use forebay_core::message::PartitionRequest;
 
-use crate::client::{Client, Fetched, RETRY_PAUSE, Result, Rows};
+use crate::client::{Client, Fetched, RETRY_PAUSE, Result, Rows, Walk};
 use crate::cluster::Partition;
 use crate::rows::index_row;
 
@@ -42,7 +42,7 @@ struct Expected {
 impl Verifier<'_> {
     pub(crate) async fn count_differences(&self) -> Result<u64> {
         let (mut differences, index) = (0, &self.target.index);
-        let mut from = Some(Cursor::default());
+        let mut from = Some(Walk::default());
         while let Some(cursor) = from {
             let (items, version, partition);
             (items, version, partition, from) = self.slice(self.table, cursor).await?;
@@ -54,7 +54,7 @@ impl Verifier<'_> {
                 rows.map(|(key, payload)| (key, Expected { payload: payload.into(), version }));
             differences += self.compare(expected.collect()).await?;
         }
-        let mut from = Some(Cursor::default());
+        let mut from = Some(Walk::default());
         while let Some(cursor) = from {
             let rows;
             (rows, _, _, from) = self.slice(self.target.table, cursor).await?;
@@ -67,17 +67,12 @@ impl Verifier<'_> {
     async fn slice(
         &self,
         table: u64,
-        cursor: Cursor,
-    ) -> Result<(Rows, u64, Partition, Option<Cursor>)> {
-        let request = |_: &Partition| PartitionRequest::Slice { after: cursor.after.clone() };
-        let (reply, partition) = self.client.send((table, &cursor.at), request).await?;
+        cursor: Walk,
+    ) -> Result<(Rows, u64, Partition, Option<Walk>)> {
+        let (reply, partition, next) =
+            self.client.walk(table, cursor, |after| PartitionRequest::Slice { after }).await?;
         let bytes = reply.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
         self.throttle.pay(&*self.client.runtime, bytes).await;
-        let next = match reply.next {
-            _ if !partition.contains(&cursor.at) => Some(cursor),
-            Some(after) => Some(Cursor { at: after.clone(), after }),
-            None => partition.end.clone().map(|at| Cursor { at, after: cursor.after }),
-        };
         Ok((reply.rows, reply.version, Partition::clone(&partition), next))
     }
 
@@ -157,13 +152,4 @@ impl Verifier<'_> {
         };
         Ok(expected.values().zip(rows.values()).filter(differs).count() as u64)
     }
-}
-
-/// Where a walk over a table goes on.
-#[derive(Default)]
-struct Cursor {
-    /// A place in the next partition to ask.
-    at: Vec<u8>,
-    /// The last key that was read.
-    after: Vec<u8>,
 }

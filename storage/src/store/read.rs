@@ -5,6 +5,7 @@
 
 use std::ops::Bound;
 
+use forebay_core::global::item_of;
 use forebay_core::ids::Slot;
 use forebay_core::planted::{self, Flaw};
 
@@ -31,6 +32,18 @@ pub enum Read<'a> {
     Wait(PageRef),
     /// A page on the way is damaged or cannot be read.
     Damaged,
+}
+
+impl<'a> Read<'a> {
+    /// What clients see: the item without its [version](forebay_core::global::Versioned), and no tombstone.
+    #[inline]
+    #[must_use]
+    pub fn visible(self) -> Read<'a> {
+        match self {
+            Read::Item(value) => item_of(value).map_or(Read::Absent, Read::Item),
+            other => other,
+        }
+    }
 }
 
 /// The result of a point read that includes proposed entries.
@@ -160,6 +173,20 @@ impl Store {
             Read::Wait(page) => Current::Wait(page),
             Read::Damaged => Current::Damaged,
         }
+    }
+
+    /// Like [`Store::current`], but [as clients see it](Read::visible). `item` is empty at first.
+    pub fn current_visible(
+        &mut self,
+        group: GroupOrdinal,
+        key: &[u8],
+        item: &mut Vec<u8>,
+    ) -> Current {
+        let current = self.current(group, key, item);
+        let Current::Item { in_flight } = current else { return current };
+        let visible_bytes = item_of(item).map(<[u8]>::len);
+        item.drain(..item.len() - visible_bytes.unwrap_or(0));
+        visible_bytes.map_or(Current::Absent { in_flight }, |_| current)
     }
 
     /// Visits the chosen items between the bounds in key order. When a page is absent, it and some

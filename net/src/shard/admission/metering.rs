@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 
 use forebay_core::admission::{Admission, Capacity, Caps, Operation, Units, partition_weight};
+use forebay_core::global::item_of;
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
 use forebay_core::liveness::Peer;
@@ -231,11 +232,11 @@ impl Items {
         }
         // An old item in the B-tree is counted later, by the merge.
         let unmerged = groups.store.get_unmerged(group, self.key.as_bytes());
-        unmerged.map_or(0, |item| ItemRef::trusted(item).size_bytes())
+        unmerged.and_then(item_of).map_or(0, |item| ItemRef::trusted(item).size_bytes())
     }
 
     pub(super) fn cached_bytes(&self, groups: &Groups, group: GroupOrdinal) -> usize {
-        match groups.store.get(group, self.key.as_bytes()) {
+        match groups.store.get(group, self.key.as_bytes()).visible() {
             Read::Item(item) => ItemRef::trusted(item).size_bytes(),
             Read::Absent | Read::Wait(_) | Read::Damaged => 0,
         }

@@ -1,11 +1,17 @@
 //! The handler for the indexers' catalog requests, on the shard that leads the system group.
 
+use forebay_core::admission::Caps;
+use forebay_core::global::{Greeting, Members, ReplicaChange, Replicas};
 use forebay_core::ids::TableId;
+use forebay_core::item::ItemRef;
 use forebay_core::message::{CatalogRequest, ChangeReply, ErrorCode};
-use forebay_core::table::from_json;
+use forebay_core::table::{
+    SETTINGS_BYTES_MAX, TableRecord, TableSettings, TableStatus, from_json, to_json,
+};
 
 use super::Control;
-use super::table_settings::definition_of;
+use super::system_group::check_name_is_free;
+use super::table_settings::{definition_of, partitions_for};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
@@ -24,12 +30,21 @@ impl Control {
         &mut self,
         groups: &mut Groups,
         requests: &mut Requests,
+        caps: &Caps,
         caller: Caller,
         request: CatalogRequest,
     ) -> Result<Outcome, Refusal> {
         let asked_micros = groups.unix_millis(caller) * 1000;
         let (lead, _) = self.leads_system(groups, requests)?;
+        let mut greeting = None;
         match &request {
+            CatalogRequest::ChangeReplicas { table, change } => {
+                let change = from_json(change.as_bytes()).ok_or_else(Refusal::malformed)?;
+                lead.change_replicas(TableId(*table), &change, asked_micros)?;
+            }
+            CatalogRequest::Greet { to, definition } => {
+                greeting = greet(lead, caps, to, definition, asked_micros)?;
+            }
             CatalogRequest::Read { .. } | CatalogRequest::Exists { .. } => {}
             CatalogRequest::Report { table, progress } => {
                 let progress = from_json(progress.as_bytes()).ok_or_else(|| {
@@ -48,6 +63,7 @@ impl Control {
         let mut reply = ChangeReply {
             now_micros: groups.unix_micros(),
             generation: lead.generation(),
+            definitions: greeting.iter().map(|it| to_json(it).into_bytes()).collect(),
             ..ChangeReply::default()
         };
         if let CatalogRequest::Read { known, after } = request
@@ -62,6 +78,58 @@ impl Control {
         requests.answered(caller);
         Ok(Outcome::Done)
     }
+}
+
+/// Returns the greeting in response, unless the table is being created.
+fn greet(
+    lead: &mut SystemState,
+    caps: &Caps,
+    region: &str,
+    definition: &[u8],
+    now_micros: u64,
+) -> Result<Option<Greeting>, Refusal> {
+    if definition.len() > 2 * SETTINGS_BYTES_MAX {
+        return Err(Refusal::malformed());
+    }
+    let item = ItemRef::validate(definition)?;
+    let (source, settings) = (TableRecord::from_item(item)?, TableSettings::from_item(item)?);
+    let greeting =
+        settings.feature_state.replicas.as_ref().ok_or_else(Refusal::malformed)?.greeting();
+    let (table, status) = match lead.named(&source.name) {
+        Some(table) => (table.id, table.status),
+        None if lead.is_creating(&source.name) => return Ok(None),
+        None => {
+            check_name_is_free(lead, &source.name)?;
+            let partitions_min = partitions_for(source.capacity, caps, lead.partitions_max())?;
+            lead.create_replica(
+                region,
+                (&source, settings),
+                &greeting,
+                partitions_min,
+                now_micros,
+            )?;
+            return Ok(None);
+        }
+    };
+    if status != TableStatus::Active {
+        return Ok(None);
+    }
+    let replicas = |lead: &SystemState| {
+        let replicas = lead.settings(table).and_then(|it| it.feature_state.replicas.as_ref());
+        let incarnation = |members: &Members| members.get(region).map(|it| it.incarnation);
+        // A replica that was removed must not pass for the one that is added in its place.
+        let is_meant = |it: &&Replicas| {
+            it.id == greeting.id
+                && incarnation(&it.regions.members) >= incarnation(&greeting.members)
+        };
+        replicas.filter(is_meant).map(Replicas::greeting)
+    };
+    if replicas(lead).is_none() {
+        let words = format!("{region} has another table named {}; delete it there", source.name);
+        return Err(Refusal::new(ErrorCode::TableExists, words));
+    }
+    lead.change_replicas(table, &ReplicaChange::Merge(greeting.clone()), now_micros)?;
+    Ok(replicas(lead))
 }
 
 fn read_page(lead: &SystemState, mut after: TableId, reply: &mut ChangeReply) {

@@ -158,7 +158,7 @@ impl Control {
         let created_unix_millis = groups.unix_micros() / 1000;
         let (lead, _) = self.leads_system(groups, requests)?;
         check_name_is_free(lead, &source.name)?;
-        if lead.closed_tables().count() >= RESTORES_MAX {
+        if lead.restoring_tables().count() >= RESTORES_MAX {
             return invalid("50 restores are unfinished; finish them, or delete their tables");
         }
         let max = lead.partitions_max();
@@ -183,7 +183,7 @@ impl Control {
         let mut answer_poll = |poll: Caller, call| {
             // The jobs are only a hint: a worker claims one by storing it.
             let lead = self.system.leader().into_iter();
-            let jobs = lead.flat_map(|lead| lead.closed_tables().filter_map(|id| lead.job(id)));
+            let jobs = lead.flat_map(|lead| lead.restoring_tables().filter_map(|id| lead.job(id)));
             let state = RestoreState {
                 unix_millis: groups.unix_micros() / 1000,
                 jobs: jobs.collect(),

@@ -500,6 +500,10 @@ impl Control {
             );
             return Err(Refusal::new(ErrorCode::TableNotActive, words));
         }
+        if lead.is_closed(table) {
+            let words = "the table is closed until it has a copy of the items in the other regions";
+            return Err(Refusal::constant(ErrorCode::TableNotActive, words));
+        }
         let description = lead.describe(table).expect("it was just found");
         requests.reply_description(groups, caller, &description);
         Ok(Outcome::Done)
@@ -561,6 +565,11 @@ impl Control {
                 ErrorCode::InvalidRequest,
                 "the table has deletion protection; disable it with the DynamoDB API's UpdateTable",
             ));
+        }
+        let replicas = lead.settings(table).and_then(|it| it.feature_state.replicas.as_ref());
+        if replicas.is_some_and(|it| it.regions.has_peers()) {
+            let words = "the table has replicas in other regions; remove this replica first";
+            return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
         }
         lead.delete(table);
         Ok(self.await_description(groups, requests, caller, table))

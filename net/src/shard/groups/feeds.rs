@@ -28,6 +28,8 @@ const FULL_DISK_BUDGET_PART: u64 = 16;
 pub(in crate::shard) enum Cause {
     Client,
     Expiry,
+    /// Another region has sent this versioned value.
+    Remote,
     /// A transaction has committed at this time, and still holds the key's lock.
     Commit(u64),
 }
@@ -311,6 +313,9 @@ impl Groups {
         let mut groups: Vec<GroupOrdinal> = self.feeds.led.keys().copied().collect();
         groups.sort_unstable();
         for group in groups {
+            if let Some((queue, _)) = self.queue_mut(group) {
+                queue.drop_cursors(FULL_DISK_BUDGET_PART);
+            }
             let status = self.leads(group).then(|| self.led(group)?.feed.status()).flatten();
             if status.is_some_and(|it| {
                 !it.is_finished()

@@ -9,6 +9,7 @@ use forebay_core::changes::{Change, Config, LAG_THROTTLE, Place, Queue, Record, 
 use forebay_core::derived::index::check_item;
 use forebay_core::entry::Write;
 use forebay_core::feed::rows;
+use forebay_core::global::{Content, Version, Versioned, item_of};
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ErrorCode, IndexUnits};
 use forebay_core::planted::{self, Flaw};
@@ -42,6 +43,8 @@ pub(in crate::shard) struct Queues {
     /// The record being proposed, and the old image in it.
     record: Vec<u8>,
     old: Vec<u8>,
+    /// The versioned value in it, for a global table.
+    versioned: Vec<u8>,
     /// The page with the old image that the last write lacked; see [`Groups::stall`].
     pub(super) missing_page: Option<PageRef>,
     /// Groups that have just become leaders here.
@@ -268,7 +271,7 @@ impl Groups {
         item: Option<&[u8]>,
     ) -> Vec<IndexUnits> {
         // If there is an index, `propose_change` has left the old image here.
-        let old = Some(&self.queues.old[..]).filter(|old| !old.is_empty());
+        let old = item_of(&self.queues.old).filter(|old| !old.is_empty());
         let base = self.queue(group).and_then(|queue| queue.config().base());
         base.map_or_else(Vec::new, |base| IndexUnits::of_write(base, old, item))
     }
@@ -299,7 +302,9 @@ impl Groups {
     ) -> Option<Result<Option<Mark>, Refusal>> {
         // **Rule T12.** A commit was checked when it was prepared. An index that was added since skips an unfit key.
         if !matches!(cause, Cause::Commit(_)) {
-            let checked = write.item.map_or(Ok(()), |item| self.check_index_keys(group, item));
+            // Another region may have other indexes.
+            let item = write.item.filter(|_| cause != Cause::Remote);
+            let checked = item.map_or(Ok(()), |item| self.check_index_keys(group, item));
             if let Err(refusal) = checked.and_then(|()| self.admit_change(group)) {
                 return Some(Err(refusal));
             }
@@ -320,14 +325,45 @@ impl Groups {
                 {
                     applied.clone_into(&mut old);
                 }
-                let old = Some(&old[..]).filter(|old| !old.is_empty());
-                let is_expiry = cause == Cause::Expiry;
-                let change = Change { write, old, is_expiry, stream: None, archived: None };
-                (old != write.item).then(|| self.log_change(group, change, cause))
+                self.replace(group, Some(&old[..]).filter(|old| !old.is_empty()), write, cause)
             }
         };
         self.queues.old = old;
         proposed
+    }
+
+    /// Proposes the write that replaces the value `stored` as a change. None if it needs no record.
+    fn replace(
+        &mut self,
+        group: GroupOrdinal,
+        stored: Option<&[u8]>,
+        write: Write<'_>,
+        cause: Cause,
+    ) -> Option<Result<Option<Mark>, Refusal>> {
+        let (old, is_expiry, is_remote) =
+            (stored.and_then(item_of), cause == Cause::Expiry, cause == Cause::Remote);
+        let change = Change { write, old, is_expiry, is_remote, stream: None, archived: None };
+        let (queue, now_micros) = (self.queue(group)?, self.unix_micros());
+        let origin = queue.config().base().and_then(|base| base.origin());
+        // What expires without being an item is a tombstone, whose purge concerns nobody else.
+        let Some(origin) = origin.filter(|_| !is_remote && (old.is_some() || !is_expiry)) else {
+            return (is_remote || old != write.item)
+                .then(|| self.log_change(group, change, cause, now_micros));
+        };
+        // A write outranks what it replaces, however far ahead the clock of that value's region is.
+        let stored = stored.map(Versioned::of);
+        let time_micros =
+            queue.next_time(now_micros.max(stored.map_or(0, |it| it.written_micros() + 1)));
+        let version =
+            stored.filter(|_| is_expiry).map_or(Version { time_micros, origin }, |it| it.version);
+        let content =
+            write.item.map_or(Content::Tombstone { deleted_micros: time_micros }, Content::Item);
+        let mut value = std::mem::take(&mut self.queues.versioned);
+        Versioned { version, content }.encode(&mut value);
+        let change = Change { write: Write { key: write.key, item: Some(&value) }, ..change };
+        let proposed = self.log_change(group, change, cause, time_micros);
+        self.queues.versioned = value;
+        Some(proposed)
     }
 
     /// Proposes one entry with the change and, while the feed runs, the archive's record of it.
@@ -336,6 +372,7 @@ impl Groups {
         group: GroupOrdinal,
         change: Change<'_>,
         cause: Cause,
+        now_micros: u64,
     ) -> Result<Option<Mark>, Refusal> {
         let mut bytes = std::mem::take(&mut self.feeds.record);
         let feed = &self.feeds.led[&group].feed;
@@ -344,8 +381,8 @@ impl Groups {
         } else {
             None
         };
-        let proposed = self.log_queued(group, |queue, now, to| {
-            queue.change(Change { archived, ..change }, now, to)
+        let proposed = self.log_queued(group, |queue, _, to| {
+            queue.change(Change { archived, ..change }, now_micros, to)
         });
         if let (Ok(Some(_)), Some(archived)) = (&proposed, archived) {
             self.led_mut(group).expect("it is loaded").feed.proposed(archived);

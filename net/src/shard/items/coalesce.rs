@@ -120,7 +120,7 @@ impl Shard {
         let mut ends = [End::Answered; TOGETHER_MAX];
         for ((get, read), end) in coalesced.gets.iter().zip(reads).zip(&mut ends) {
             let Caller { conn, correlation, .. } = get.caller;
-            let item = match *read {
+            let item = match read.visible() {
                 _ if !self.requests.connections.wants_requests(conn) => {
                     *end = End::Deferred;
                     continue;

@@ -16,6 +16,7 @@
 
 mod coalesce;
 pub(super) mod feed;
+mod global;
 pub(super) mod query;
 pub(super) mod queue;
 pub(super) mod read;

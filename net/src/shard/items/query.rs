@@ -20,6 +20,7 @@ use forebay_core::admission::Units;
 use forebay_core::derived::{self, Row};
 use forebay_core::digest::Digest;
 use forebay_core::expression::{ArchivedCondition, ArchivedProjection};
+use forebay_core::global::item_of;
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::message::{
@@ -116,17 +117,22 @@ impl PageBuilder {
             }
             return visit;
         }
-        key.clone_into(&mut self.last);
         if payload.is_empty() {
-            self.tombstones += 1;
-            return if self.tombstones < TOMBSTONES_MAX { Visit::Continue } else { Visit::Stop };
+            return self.skip_tombstone(key);
         }
+        key.clone_into(&mut self.last);
         (self.count, self.scanned) = (self.count + 1, self.scanned + 1);
         self.item_bytes += payload.len();
         if self.budget.content == PageContent::Items {
             self.push(payload);
         }
         self.unless_full(walk.limit)
+    }
+
+    fn skip_tombstone(&mut self, key: &[u8]) -> Visit {
+        key.clone_into(&mut self.last);
+        self.tombstones += 1;
+        if self.tombstones < TOMBSTONES_MAX { Visit::Continue } else { Visit::Stop }
     }
 
     fn push(&mut self, item: &[u8]) {
@@ -439,7 +445,12 @@ impl Items {
             _ => {
                 groups.store.range(group, from, to, walk.descending, &mut |key, item| match derived
                 {
-                    None => page.take(key, item, walk.limit, walk.filter, walk.projection),
+                    None => match item_of(item) {
+                        Some(item) => {
+                            page.take(key, item, walk.limit, walk.filter, walk.projection)
+                        }
+                        None => page.skip_tombstone(key),
+                    },
                     Some(kind) => page.take_row(kind, (key, item), walk, ends_with_row),
                 })
             }

@@ -7,7 +7,9 @@ use forebay_core::derived::{self, Row};
 use forebay_core::feed::rows::queue_key;
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::key::KeyRef;
-use forebay_core::message::{ChangeReply, ChangeRequest, PartitionQueue, PartitionRequest};
+use forebay_core::message::{
+    ChangeReply, ChangeRequest, GlobalRequest, PartitionQueue, PartitionRequest,
+};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::table::{from_json, to_json};
 use forebay_core::time::Nanos;
@@ -27,9 +29,9 @@ use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::{Request, Then, Wait};
 
 /// Bytes of records or rows in one response, about. More would make the turn long for clients.
-const READ_BYTES_MAX: usize = 256 << 10;
+pub(super) const READ_BYTES_MAX: usize = 256 << 10;
 /// Rows that one request reads or writes.
-const ROWS_MAX: usize = 512;
+pub(super) const ROWS_MAX: usize = 512;
 /// Trims that one request logs.
 const TRIMS_MAX: usize = 16;
 /// How long a watch waits.
@@ -67,10 +69,13 @@ impl Items {
                     .filter(|it| groups.tables.table_of(*it).is_some());
                 let group = group.ok_or_else(Refusal::not_here)?;
                 // These report what entries in flight may have caused.
-                let is_durable = matches!(
-                    request,
-                    PartitionRequest::Apply { .. } | PartitionRequest::Configure(_)
-                );
+                let is_durable = match &request {
+                    PartitionRequest::Global(it) => matches!(**it, GlobalRequest::Replicate { .. }),
+                    it => matches!(
+                        it,
+                        PartitionRequest::Apply { .. } | PartitionRequest::Configure(_)
+                    ),
+                };
                 match self.serve(groups, caller, group, request, &mut reply) {
                     Ok(()) => reply.partitions.extend(describe(groups, group)),
                     Err(NotLogged::Later(outcome)) => return Ok(outcome),
@@ -116,6 +121,9 @@ impl Items {
                 if kind != groups.tables.name_of(group).and_then(derived::kind_of) {
                     return Err(unfit("the configuration is for another kind of table"));
                 }
+                if config.base().is_some_and(|base| base.regions.is_some()) {
+                    require_version(groups, ClusterVersion::GLOBAL_TABLES, "a global table")?;
+                }
                 groups.configure(group, &config)?
             }
             _ if groups.queue(group).is_none() => {
@@ -147,41 +155,23 @@ impl Items {
                 return fetch(groups, group, keys, &mut reply.rows);
             }
             PartitionRequest::Apply { rows } => {
-                return self.apply(groups, caller, group, &rows, &mut reply.count);
+                let floor = match groups.queue(group).expect("it runs").config() {
+                    Config::Base(_) => return Err(unfit("only a derived table takes rows")),
+                    Config::Index { floor, .. } => *floor,
+                    Config::Stream { .. } => 0,
+                };
+                return store_rows(groups, group, &rows, &mut reply.count, |groups, row| {
+                    self.apply_row(groups, caller, group, row, floor)
+                });
+            }
+            PartitionRequest::Global(request) => {
+                return self.serve_global(groups, caller, group, *request, reply);
             }
             PartitionRequest::Sweep { after, now_micros } => {
                 return sweep(groups, group, after, now_micros, reply);
             }
         };
         logged.map(drop).ok_or(STALLED)
-    }
-
-    /// Counts the first rows that were stored or are outdated. Fails only if there is none.
-    fn apply(
-        &mut self,
-        groups: &mut Groups,
-        caller: Caller,
-        group: GroupOrdinal,
-        rows: &Rows,
-        count: &mut u64,
-    ) -> Result<(), NotLogged> {
-        let floor = match groups.queue(group).expect("it runs").config() {
-            Config::Base(_) => return Err(unfit("only a derived table takes rows")),
-            Config::Index { floor, .. } => *floor,
-            Config::Stream { .. } => 0,
-        };
-        let rows = &rows[..rows.len().min(ROWS_MAX)];
-        for (at, (key, value)) in rows.iter().enumerate() {
-            let Err(reason) = self.apply_row(groups, caller, group, (key, value), floor) else {
-                *count += 1;
-                continue;
-            };
-            if let NotLogged::Later(Outcome::Fetch(..)) = reason {
-                prefetch(groups, group, rows[at + 1..].iter().map(|(key, _)| &key[..]));
-            }
-            return if at == 0 { Err(reason) } else { Ok(()) };
-        }
-        Ok(())
     }
 
     fn apply_row(
@@ -222,8 +212,34 @@ impl Items {
     }
 }
 
+/// Counts the first rows that `store` has stored or found outdated. Fails only if there is none.
+pub(super) fn store_rows(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    rows: &Rows,
+    count: &mut u64,
+    mut store: impl FnMut(&mut Groups, (&[u8], &[u8])) -> Result<(), NotLogged>,
+) -> Result<(), NotLogged> {
+    let rows = &rows[..rows.len().min(ROWS_MAX)];
+    for (at, (key, value)) in rows.iter().enumerate() {
+        let Err(reason) = store(groups, (key, value)) else {
+            *count += 1;
+            continue;
+        };
+        if let NotLogged::Later(Outcome::Fetch(..)) = reason {
+            prefetch(groups, group, rows[at + 1..].iter().map(|(key, _)| &key[..]));
+        }
+        return if at == 0 { Err(reason) } else { Ok(()) };
+    }
+    Ok(())
+}
+
 /// Checks that the group serves the key now. Returns its table.
-fn check_key(groups: &mut Groups, group: GroupOrdinal, key: &[u8]) -> Result<TableId, Refusal> {
+pub(super) fn check_key(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    key: &[u8],
+) -> Result<TableId, Refusal> {
     KeyRef::validate(key)?;
     let table = groups.tables.table_of(group).ok_or_else(Refusal::not_here)?;
     if groups.tables.get(table.0)?.partition_at(&groups.store, Position::At(key), 0)?.0 != group {
@@ -276,16 +292,22 @@ fn describe(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
 
 /// Closes a stream shard that is over, and trims while at least `rows_min` are delivered. What the store does not take
 /// now is logged next time.
-fn tidy(groups: &mut Groups, group: GroupOrdinal, rows_min: u64) {
+pub(super) fn tidy(groups: &mut Groups, group: GroupOrdinal, rows_min: u64) {
     let epoch = groups.epoch(group);
     if groups.queue(group).is_some_and(|queue| queue.is_shard_over(epoch)) {
         let _ = groups
             .log_queued(group, |queue, now, to| queue.configure(queue.config(), epoch, now, to));
     }
+    if let Some((queue, _)) = groups.queue_mut(group) {
+        queue.drop_cursors(1);
+    }
     for _ in 0..TRIMS_MAX {
         let Some(queue) = groups.queue(group) else { return };
-        let (trimmed, delivered) = (queue.state().trimmed, queue.delivered().position);
+        let (trimmed, delivered) = (queue.state().trimmed, queue.trimmable());
         if delivered < trimmed.position + rows_min {
+            if rows_min == 1 && queue.has_unlogged_progress() {
+                let _ = groups.log_queued(group, |queue, now, to| queue.trim(trimmed, now, to));
+            }
             return;
         }
         let position = delivered.min(trimmed.position + TRIM_ROWS_MAX);
@@ -346,21 +368,21 @@ fn read(
     }
     let (queue, is_watched) = groups.queue_mut(group).expect("it runs");
     queue.note_delivered(delivered, next_micros);
-    *is_watched = records.is_empty();
+    *is_watched |= records.is_empty();
     groups.queues.has_news = true;
     tidy(groups, group, TRIM_ROWS_MAX);
     Ok(())
 }
 
 /// See [`ChangeReply::version`].
-fn version(groups: &mut Groups, group: GroupOrdinal) -> Result<u64, NotLogged> {
+pub(super) fn version(groups: &mut Groups, group: GroupOrdinal) -> Result<u64, NotLogged> {
     groups.readable(group)?;
     let place = groups.place_at(group, u64::MAX)?;
     Ok(place.ok_or_else(|| unfit("the configuration is not applied yet"))?.time_micros)
 }
 
 /// Visits the next applied rows. Returns the last key, unless the partition ends there.
-fn slice(
+pub(super) fn slice(
     groups: &mut Groups,
     group: GroupOrdinal,
     after: &[u8],

@@ -129,7 +129,7 @@ impl Items {
             &request.key,
         )?;
         let lag = groups.readable_key_as(group, self.key.as_bytes(), consistency)?;
-        let item = match groups.store.get(group, self.key.as_bytes()) {
+        let item = match groups.store.get(group, self.key.as_bytes()).visible() {
             Read::Item(item) => Some(item),
             Read::Absent => None,
             Read::Wait(page) => return Ok(Outcome::Fetch(page, None)),
@@ -258,7 +258,7 @@ impl Items {
             };
             gets.lag = gets.lag.max(lag);
             gets.serves = true;
-            let read = groups.store.get(group, self.key.as_bytes());
+            let read = groups.store.get(group, self.key.as_bytes()).visible();
             let size_bytes = match read {
                 Read::Item(item) if items.len() + 4 + item.len() <= BATCH_GET_BYTES_MAX => {
                     Some(ItemRef::trusted(item).size_bytes())

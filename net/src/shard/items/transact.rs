@@ -14,7 +14,7 @@ use forebay_core::table::KeySchema;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::{self, Demand, Leader, Locks};
 use forebay_core::version::ClusterVersion;
-use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Visit};
+use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Store, Visit};
 
 use super::Items;
 use super::feed::{NotLogged, STALLED, check_certificate, require_version};
@@ -169,7 +169,8 @@ type Receipts = (Vec<(u64, Vec<u8>)>, bool);
 impl Leading<'_> {
     fn current(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, Unread> {
         let mut value = Vec::new();
-        match self.groups.store.current(self.target.group, key, &mut value) {
+        let read = if rows::is_reserved(key) { Store::current } else { Store::current_visible };
+        match read(&mut self.groups.store, self.target.group, key, &mut value) {
             Current::Item { .. } => Ok(Some(value)),
             Current::Absent { .. } => Ok(None),
             Current::Wait(page) => Err(Unread::Wait(page)),

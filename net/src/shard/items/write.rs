@@ -478,7 +478,8 @@ impl Items {
             return Ok(Evaluated::Stop(groups.stall(None)));
         }
         self.old.clear();
-        let current = match groups.store.current(group, self.key.as_bytes(), &mut self.old) {
+        let current = match groups.store.current_visible(group, self.key.as_bytes(), &mut self.old)
+        {
             Current::Item { in_flight } => CurrentItem { exists: true, in_flight },
             Current::Absent { in_flight } => CurrentItem { exists: false, in_flight },
             Current::Wait(page) => return Ok(Evaluated::Stop(Outcome::Fetch(page, None))),

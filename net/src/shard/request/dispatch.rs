@@ -434,9 +434,13 @@ impl Shard {
                     rkyv::deserialize::<_, Failure>(message::<ArchivedChangeRequest>(payload)?);
                 let Shard { items, control, groups, requests, .. } = self;
                 match request.map_err(|_| Refusal::malformed())? {
-                    ChangeRequest::Catalog(request) => {
-                        control.change_catalog(groups, requests, caller, request)
-                    }
+                    ChangeRequest::Catalog(request) => control.change_catalog(
+                        groups,
+                        requests,
+                        items.metering.admission.caps(),
+                        caller,
+                        request,
+                    ),
                     request => items.change(groups, requests, caller, request),
                 }
             }

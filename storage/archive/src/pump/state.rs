@@ -258,7 +258,7 @@ impl State {
     /// Whether the table should have runs; None while that is unknown.
     pub(super) fn is_wanted(&self, id: u64, now_micros: u64) -> Option<bool> {
         let settings = &self.tables.get(&id)?.definition.as_ref()?.settings;
-        if settings.is_archived() || settings.is_restoring() {
+        if settings.is_archived() || settings.is_closed() {
             return Some(settings.is_archived());
         }
         Some(self.requests.as_ref()?.iter().any(|request| {

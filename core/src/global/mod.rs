@@ -1,0 +1,26 @@
+//! *Global tables*: a table with a *replica* in each of several clusters, the *regions*. All replicas take writes.
+//!
+//! ```text
+//!   write ─► versioned value ─► change queue ─► one cursor for each peer ─► pump ─► Replicate ─► the peer's partition
+//! ```
+//!
+//! A replica stores a peer's value only if it [outranks](Versioned::outranks) its own, so every order and every
+//! repetition of deliveries gives the same table. A replica sends its own writes only. Whenever the [`Members`] change,
+//! every partition also copies all its values to every peer. That one rule fills a new replica, makes up for a dropped
+//! [cursor](crate::changes::Cursor) (**Rule F15**), and spreads the writes that a lost region had sent to only one peer.
+//!
+//! The *watermark* is the time up to which all partitions of all replicas have delivered to all peers, while they agree
+//! on the members. The *floor* follows it: replicas ignore values from before it, and purge such tombstones (**Rule F9**).
+//!
+//! | module | job |
+//! |---|---|
+//! | `value` | the format and the order of versioned values |
+//! | `replicas` | what a region's system group knows of the table's replicas |
+
+mod replicas;
+#[cfg(test)]
+mod tests;
+mod value;
+
+pub use replicas::{Greeting, Member, Members, PeerState, Regions, ReplicaChange, Replicas};
+pub use value::{Content, Version, Versioned, item_of};

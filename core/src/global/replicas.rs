@@ -1,0 +1,279 @@
+//! What a region's system group knows of a global table's replicas.
+//!
+//! No consensus spans the regions. Each changes its own [`Members`], and greets its peers with them; every field only
+//! grows, so all merges end equal. A replica listens only to those that it knows as peers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// One replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// Counts how often its region was added. A replica that was removed never returns, because it lacks tombstones.
+    pub incarnation: u64,
+    /// The id of its table; None until that exists.
+    pub table: Option<u64>,
+    /// It takes no part any more.
+    pub is_removed: bool,
+    /// Counts its requests for new copies.
+    pub resyncs: u64,
+}
+
+impl Member {
+    fn merge(&mut self, other: Member) {
+        if other.incarnation > self.incarnation {
+            *self = other;
+        } else if other.incarnation == self.incarnation {
+            // Two tables: the region has lost the first.
+            let is_split = self.table.zip(other.table).is_some_and(|(own, its)| own != its);
+            self.is_removed |= other.is_removed || is_split;
+            (self.table, self.resyncs) =
+                (self.table.max(other.table), self.resyncs.max(other.resyncs));
+        }
+    }
+}
+
+/// All replicas that a table has or had, by region.
+pub type Members = BTreeMap<String, Member>;
+
+/// What the partitions of a global table log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Regions {
+    /// The name of this region.
+    pub region: String,
+    /// The id of the table here.
+    pub table: u64,
+    /// As far as this region knows.
+    pub members: Members,
+    /// The revision that last changed the members. It names the copies that follow.
+    pub copy: u64,
+    /// Values that were written before this time have reached all replicas (**Rule F9**).
+    pub floor_micros: u64,
+}
+
+impl Regions {
+    /// Whether this replica was removed, and is an ordinary table now.
+    #[must_use]
+    pub fn is_detached(&self) -> bool {
+        self.members
+            .get(&self.region)
+            .is_none_or(|it| it.is_removed || it.table != Some(self.table))
+    }
+
+    /// The other replicas, by region.
+    pub fn peers(&self) -> impl Iterator<Item = (&str, &Member)> {
+        let is_attached = !self.is_detached();
+        let members = self.members.iter().map(|(region, member)| (region.as_str(), member));
+        members.filter(move |(region, it)| is_attached && !it.is_removed && *region != self.region)
+    }
+
+    /// The region of the peer that has this table.
+    #[must_use]
+    pub fn region_of(&self, table: u64) -> Option<&str> {
+        self.peers().find(|(_, it)| it.table == Some(table)).map(|(region, _)| region)
+    }
+
+    /// Whether writes need versions.
+    #[must_use]
+    pub fn has_peers(&self) -> bool {
+        self.peers().next().is_some()
+    }
+}
+
+/// What a region has found out about a peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerState {
+    /// Why the peer has refused the last greeting, for people.
+    pub refusal: Option<String>,
+    /// When the last verification ended, in microseconds since 1970; 0 if none has.
+    pub verified_micros: u64,
+    /// The keys whose items differed then.
+    pub differences: u64,
+    /// The first of them, and its range, for people.
+    pub first_difference: Option<String>,
+}
+
+/// See the module's docs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replicas {
+    /// Equal in all regions. It tells the table from others of its name.
+    pub id: u64,
+    /// See there.
+    pub regions: Regions,
+    /// The replicas' tables that have got a complete copy. Only they serve clients.
+    pub filled: BTreeSet<u64>,
+    /// By region.
+    pub peers: BTreeMap<String, PeerState>,
+}
+
+/// What one replica tells another, and what that one responds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Greeting {
+    /// See [`Replicas::id`].
+    pub id: u64,
+    /// The sender's region.
+    pub from: String,
+    /// The id of the sender's table.
+    pub table: u64,
+    /// The sender's.
+    pub members: Members,
+    /// See [`Replicas::filled`].
+    pub filled: BTreeSet<u64>,
+}
+
+/// A change of [`Replicas`]. Each may be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaChange {
+    /// Adds a replica in `region`.
+    Add {
+        /// The name of this region.
+        own: String,
+        /// Another one's.
+        region: String,
+    },
+    /// Removes the replica in this region, which keeps its items as an ordinary table.
+    Remove(String),
+    /// Takes in a peer's greeting.
+    Merge(Greeting),
+    /// Has all replicas copied to each other again, unless that was asked for after the [copy](Regions::copy) `after`.
+    Resync {
+        /// See above.
+        after: u64,
+        /// A partition here has lost values to `forebay recover`, and needs old ones too (**Rule F14**).
+        has_lost_values: bool,
+    },
+    /// Raises the floor, unless the members have changed since the [copy](Regions::copy) with which it was computed.
+    RaiseFloor {
+        /// See above.
+        copy: u64,
+        /// See [`Regions::floor_micros`].
+        floor_micros: u64,
+    },
+    /// This replica has got a complete copy.
+    Filled,
+    /// A peer has accepted the greeting, or has refused it for this reason.
+    Greeted(String, Option<String>),
+    /// A verification against a peer has ended. The refusal is ignored.
+    Verified(String, PeerState),
+}
+
+impl Replicas {
+    /// Of a table that becomes global, or does so again after it was detached.
+    #[must_use]
+    pub fn first(id: u64, region: &str, table: u64) -> Replicas {
+        let members = [(
+            region.to_owned(),
+            Member { incarnation: 1, table: Some(table), ..Member::default() },
+        )];
+        let regions = Regions {
+            region: region.to_owned(),
+            table,
+            members: members.into(),
+            ..Regions::default()
+        };
+        Replicas { id, regions, filled: [table].into(), peers: BTreeMap::new() }
+    }
+
+    /// Of a new, empty table in `region`. None unless the greeting asks for one.
+    #[must_use]
+    pub fn joining(
+        greeting: &Greeting,
+        region: &str,
+        table: u64,
+        revision: u64,
+    ) -> Option<Replicas> {
+        let mut members = greeting.members.clone();
+        members.get_mut(region).filter(|it| !it.is_removed && it.table.is_none())?.table =
+            Some(table);
+        let regions =
+            Regions { region: region.to_owned(), table, members, copy: revision, floor_micros: 0 };
+        Some(Replicas {
+            id: greeting.id,
+            regions,
+            filled: greeting.filled.clone(),
+            peers: BTreeMap::new(),
+        })
+    }
+
+    /// What it tells its peers.
+    #[must_use]
+    pub fn greeting(&self) -> Greeting {
+        let Regions { region, table, members, .. } = self.regions.clone();
+        Greeting { id: self.id, from: region, table, members, filled: self.filled.clone() }
+    }
+
+    /// Whether this replica waits for its first copy, and is closed to clients.
+    #[must_use]
+    pub fn is_filling(&self) -> bool {
+        !self.filled.contains(&self.regions.table)
+    }
+
+    /// Whether the greeting is a peer's.
+    #[must_use]
+    pub fn knows(&self, greeting: &Greeting) -> bool {
+        let incarnation = greeting.members.get(&greeting.from).map(|it| it.incarnation);
+        let is_sender = |(region, it): (&str, &Member)| {
+            region == greeting.from
+                && Some(it.incarnation) == incarnation
+                && it.table.is_none_or(|table| table == greeting.table)
+        };
+        greeting.id == self.id && self.regions.peers().any(is_sender)
+    }
+
+    /// Makes a change. If that changes the members, `revision` names the copies that follow.
+    pub(crate) fn change(&mut self, change: &ReplicaChange, revision: u64) {
+        let before = self.regions.members.clone();
+        match change {
+            ReplicaChange::Add { region, .. } => {
+                let known = self.regions.members.get(region);
+                if known.is_none_or(|it| it.is_removed) {
+                    let incarnation = known.map_or(0, |it| it.incarnation) + 1;
+                    self.regions
+                        .members
+                        .insert(region.clone(), Member { incarnation, ..Member::default() });
+                }
+            }
+            ReplicaChange::Remove(region) => {
+                self.regions.members.entry(region.clone()).and_modify(|it| it.is_removed = true);
+            }
+            ReplicaChange::Merge(greeting) if self.knows(greeting) => {
+                for (region, member) in &greeting.members {
+                    self.regions.members.entry(region.clone()).or_default().merge(*member);
+                }
+                // Only this replica knows when it is filled.
+                self.filled.extend(greeting.filled.iter().filter(|it| **it != self.regions.table));
+            }
+            &ReplicaChange::Resync { after, has_lost_values } if after == self.regions.copy => {
+                self.regions
+                    .members
+                    .entry(self.regions.region.clone())
+                    .and_modify(|it| it.resyncs += 1);
+                if has_lost_values {
+                    self.regions.floor_micros = 0;
+                }
+            }
+            &ReplicaChange::RaiseFloor { copy, floor_micros } if copy == self.regions.copy => {
+                self.regions.floor_micros = self.regions.floor_micros.max(floor_micros);
+            }
+            ReplicaChange::Filled => _ = self.filled.insert(self.regions.table),
+            ReplicaChange::Greeted(region, refusal) => {
+                self.peers.entry(region.clone()).or_default().refusal.clone_from(refusal);
+            }
+            ReplicaChange::Verified(region, verified) => {
+                let peer = self.peers.entry(region.clone()).or_default();
+                *peer = PeerState { refusal: peer.refusal.take(), ..verified.clone() };
+            }
+            ReplicaChange::Merge(_)
+            | ReplicaChange::Resync { .. }
+            | ReplicaChange::RaiseFloor { .. } => {}
+        }
+        let regions = &mut self.regions;
+        if regions.members != before {
+            regions.copy = revision;
+        }
+        self.peers.retain(|name, it| {
+            *it != PeerState::default() && regions.peers().any(|(region, _)| region == name)
+        });
+    }
+}

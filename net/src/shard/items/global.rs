@@ -1,0 +1,140 @@
+//! Handlers for [the requests of global tables](GlobalRequest).
+
+use forebay_core::changes::{Body, TRIM_ROWS_MAX};
+use forebay_core::digest::Digest;
+use forebay_core::entry::Write;
+use forebay_core::global::{Content, Versioned};
+use forebay_core::message::{ChangeReply, GlobalRequest};
+use forebay_storage::store::{Current, GroupOrdinal, Visit};
+
+use super::Items;
+use super::feed::{NotLogged, STALLED, unfit};
+use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, slice, store_rows, tidy, version};
+use crate::shard::Caller;
+use crate::shard::admission::cost::{RequestCost, Target};
+use crate::shard::groups::Groups;
+use crate::shard::groups::feeds::{Cause, Unread, read};
+use crate::shard::request::refusal::Refusal;
+
+impl Items {
+    /// The group's queue runs.
+    pub(super) fn serve_global(
+        &mut self,
+        groups: &mut Groups,
+        caller: Caller,
+        group: GroupOrdinal,
+        request: GlobalRequest,
+        reply: &mut ChangeReply,
+    ) -> Result<(), NotLogged> {
+        let base = groups.queue(group).expect("it runs").config().base();
+        let regions = base.and_then(|base| base.regions.as_ref()).filter(|it| it.has_peers());
+        let regions = regions.ok_or_else(|| unfit("the table has no replicas in other regions"))?;
+        match request {
+            GlobalRequest::Ship { peer, delivered, after } => {
+                ship(groups, group, peer, delivered, after, reply)
+            }
+            GlobalRequest::Copied { peer, copy, up_to } => {
+                groups.queue_mut(group).expect("it runs").0.note_copied(peer, copy, up_to);
+                Ok(())
+            }
+            GlobalRequest::Replicate { peer, rows } => {
+                // The copies that follow a region's removal must have all that it has sent.
+                regions
+                    .region_of(peer)
+                    .ok_or_else(|| unfit("the sender is no replica of the table"))?;
+                let floor_micros = regions.floor_micros;
+                store_rows(groups, group, &rows, &mut reply.count, |groups, row| {
+                    self.replicate(groups, caller, group, row, floor_micros)
+                })
+            }
+            GlobalRequest::Hashes { after } => {
+                reply.version = version(groups, group)?;
+                reply.next = slice(groups, group, &after, |key, value| {
+                    let (value, mut hashed) = (Versioned::of(value), Vec::new());
+                    let hash = value.item().map(|item| Digest::of(key, item).to_bytes());
+                    let content = hash.as_ref().map_or(value.content, |hash| Content::Item(hash));
+                    Versioned { content, ..value }.encode(&mut hashed);
+                    reply.rows.push((key.to_vec(), hashed));
+                })?;
+                Ok(())
+            }
+        }
+    }
+
+    fn replicate(
+        &mut self,
+        groups: &mut Groups,
+        caller: Caller,
+        group: GroupOrdinal,
+        (key, value): (&[u8], &[u8]),
+        floor_micros: u64,
+    ) -> Result<(), NotLogged> {
+        let new = Versioned::validate(value).ok_or_else(Refusal::malformed)?;
+        let table = check_key(groups, group, key)?;
+        // **Rule F9.** The tombstone that would outrank such a value may be gone.
+        if new.written_micros() < floor_micros {
+            return Ok(());
+        }
+        self.old.clear();
+        let old = match groups.store.current(group, key, &mut self.old) {
+            Current::Wait(page) => return Err(Unread::Wait(page).into()),
+            Current::Damaged => return Err(Unread::Damaged.into()),
+            Current::Item { .. } => Some(Versioned::of(&self.old)),
+            Current::Absent { .. } => None,
+        };
+        if old.is_some_and(|old| !new.outranks(&old)) {
+            return Ok(());
+        }
+        let (old_bytes, item) =
+            (old.and_then(|it| it.item()).map_or(0, <[u8]>::len), new.item().unwrap_or_default());
+        self.key.set_encoded(key);
+        self.throttle_located(groups, caller, &RequestCost::put(Target { table, group }, item))?;
+        // **Rule F16.** A locked key rejects it, and the sender tries again.
+        groups
+            .propose_with_feed(group, Write { key, item: Some(value) }, Cause::Remote)?
+            .ok_or(STALLED)?;
+        self.metering.wrote(group, old_bytes, item.len());
+        Ok(())
+    }
+}
+
+fn ship(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    peer: u64,
+    acknowledged: Option<(u64, u64)>,
+    after: u64,
+    reply: &mut ChangeReply,
+) -> Result<(), NotLogged> {
+    // **Rule F5.** After `forebay recover`, a position can belong to another record.
+    if let Some(acknowledged @ (position, _)) = acknowledged
+        && let Some(place) = groups.place_at(group, position)?
+        && (place.position, place.time_micros) == acknowledged
+    {
+        groups.queue_mut(group).expect("it runs").0.note_shipped(peer, place);
+    }
+    let cursor = groups.queue(group).and_then(|queue| queue.state().cursors.get(&peer));
+    let Some(delivered) = cursor.and_then(|it| it.delivered) else { return Ok(()) };
+    let (mut records, mut bytes) = (0, 0);
+    let end = groups.store.queued(
+        group,
+        after.max(delivered.position).saturating_add(1),
+        false,
+        &mut |record| {
+            if let Body::Change(change) = record.body()
+                && let Some(value) = change.write.item.filter(|_| !change.is_remote)
+            {
+                reply.rows.push((change.write.key.to_vec(), value.to_vec()));
+            }
+            (reply.count, reply.version) = (record.place().position, record.place().time_micros);
+            (records, bytes) = (records + 1, bytes + record.bytes().len());
+            if bytes < READ_BYTES_MAX && records < ROWS_MAX { Visit::Continue } else { Visit::Stop }
+        },
+    );
+    if records == 0 {
+        read(end)?;
+        *groups.queue_mut(group).expect("it runs").1 = true;
+    }
+    tidy(groups, group, TRIM_ROWS_MAX);
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! The work for [global tables](forebay_core::global).
+//!
+//! | module | job |
+//! |---|---|
+//! | `shipper` | on every node: sends the writes and the copies of the partitions that it leads |
+//! | `overseer` | on the system leader's node: greets the peers, and raises the floor |
+//! | `verify` | compares two replicas while both change |
+
+mod overseer;
+mod shipper;
+mod verify;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use forebay_archive::ClusterError;
+use forebay_core::message::{GlobalRequest, PartitionRequest};
+
+use crate::client::{Client, Result};
+
+pub(crate) use overseer::Overseer;
+pub use shipper::PeerStats;
+pub(crate) use shipper::{Shipper, Task, add_stats};
+
+/// A client for each other region.
+#[derive(Default)]
+struct Remotes(RefCell<BTreeMap<String, Rc<Client>>>);
+
+impl Remotes {
+    fn get(&self, local: &Client, region: &str) -> Result<Rc<Client>> {
+        let unpaired =
+            || ClusterError::Failed(format!("this cluster is not paired with the region {region}"));
+        let cluster = local.cluster.region(region).ok_or_else(unpaired)?;
+        let mut clients = self.0.borrow_mut();
+        if clients.get(region).is_none_or(|it| !Rc::ptr_eq(&it.cluster, &cluster)) {
+            clients.insert(
+                region.to_owned(),
+                Rc::new(Client::new(cluster, Rc::clone(&local.runtime))),
+            );
+        }
+        Ok(Rc::clone(&clients[region]))
+    }
+}
+
+fn global(request: GlobalRequest) -> PartitionRequest {
+    PartitionRequest::Global(Box::new(request))
+}

@@ -1,0 +1,277 @@
+//! Sends a partition's writes to each peer. Several batches travel at once, so a long link carries as much as a short one.
+//!
+//! ```text
+//!   Read ─► batch ─► Send ─► done ─► Read, which acknowledges the first batches that are done ─► …
+//!   Copy: Slice ─► Replicate ─► Copied
+//! ```
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use forebay_archive::{ClusterError, Throttle};
+use forebay_core::changes::Cursor;
+use forebay_core::global::{Regions, Versioned};
+use forebay_core::message::{GlobalRequest, PartitionRequest};
+use futures_util::future::join_all;
+
+use super::{Remotes, global};
+use crate::client::{Client, Result, Rows};
+use crate::cluster::Partition;
+
+/// Batches of one partition that are on their way to one peer, at most.
+const WINDOW: usize = 64;
+/// Their bytes, about.
+const WINDOW_BYTES: usize = 4 << 20;
+/// Slices of a copy that travel at once.
+const COPY_SLICES: usize = 8;
+
+/// A partition's group, and the id of a peer's table.
+type LinkId = (u64, u64);
+
+/// A piece of the shipper's work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Task {
+    Read(LinkId),
+    /// The batch that ends at this position.
+    Send(LinkId, u64),
+    Copy(LinkId),
+}
+
+impl Task {
+    pub(crate) fn group(self) -> u64 {
+        let (Task::Read((group, _)) | Task::Send((group, _), _) | Task::Copy((group, _))) = self;
+        group
+    }
+}
+
+/// One peer of one table, over the partitions that a node leads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeerStats {
+    /// How long the oldest write has waited.
+    pub lag_micros: u64,
+    /// Bytes of the records that wait.
+    pub backlog_bytes: u64,
+    /// Partitions that have to be copied.
+    pub copies: u64,
+}
+
+struct Batch {
+    /// The last record's position and timestamp.
+    last: (u64, u64),
+    /// None once the peer has them.
+    rows: Option<Rc<Rows>>,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Link {
+    /// There may be records after `read`.
+    is_stirred: bool,
+    read: u64,
+    batches: VecDeque<Batch>,
+    /// What the partition has yet to hear.
+    delivered: Option<(u64, u64)>,
+}
+
+impl Link {
+    fn has_space(&self) -> bool {
+        self.batches.len() < WINDOW
+            && self.batches.iter().map(|it| it.bytes).sum::<usize>() < WINDOW_BYTES
+    }
+
+    /// **Rule F5.** The cursor passes only batches before which none is missing.
+    fn retire(&mut self) {
+        while self.batches.front().is_some_and(|it| it.rows.is_none()) {
+            self.delivered = self.batches.pop_front().map(|it| it.last);
+        }
+    }
+}
+
+/// See the module's docs.
+#[derive(Default)]
+pub(crate) struct Shipper {
+    remotes: Remotes,
+    links: RefCell<BTreeMap<LinkId, Link>>,
+}
+
+fn cursors(partition: &Partition) -> impl Iterator<Item = (u64, &Cursor)> {
+    partition.status.iter().flat_map(|it| &it.state.cursors).map(|(peer, cursor)| (*peer, cursor))
+}
+
+/// The partition's figures, by the peers' regions.
+pub(crate) fn add_stats(partition: &Partition, to: &mut BTreeMap<String, PeerStats>) {
+    for (peer, cursor) in cursors(partition) {
+        let Some(region) = partition.regions().and_then(|it| it.region_of(peer)) else { continue };
+        let lag = partition
+            .status
+            .as_ref()
+            .and_then(|it| it.peers.get(&peer).copied())
+            .unwrap_or_default();
+        let stats = to.entry(region.to_owned()).or_default();
+        stats.lag_micros = stats.lag_micros.max(lag.micros);
+        stats.backlog_bytes += lag.bytes;
+        stats.copies += u64::from(cursor.watermark_micros().is_none());
+    }
+}
+
+impl Shipper {
+    /// The partition may have new records.
+    pub(crate) fn stir(&self, partition: &Partition) {
+        let (mut links, group) = (self.links.borrow_mut(), partition.group);
+        let lags = partition.status.iter().flat_map(|it| &it.peers);
+        for (peer, _) in lags.filter(|(_, lag)| lag.bytes > 0) {
+            links.entry((group, *peer)).or_default().is_stirred = true;
+        }
+    }
+
+    /// Forgets the links whose partitions are not led here, or have no cursor for the peer.
+    pub(crate) fn retain(&self, partitions: &BTreeMap<u64, Rc<Partition>>) {
+        self.links.borrow_mut().retain(|(group, peer), _| {
+            let mut cursors = partitions.get(group).into_iter().flat_map(|it| cursors(it));
+            cursors.any(|(it, cursor)| it == *peer && cursor.delivered.is_some())
+        });
+    }
+
+    /// The reads and sends that are due, or under way.
+    pub(crate) fn tasks(&self) -> Vec<Task> {
+        let mut tasks = Vec::new();
+        for (id, link) in self.links.borrow().iter() {
+            if link.is_stirred && link.has_space() || link.delivered.is_some() {
+                tasks.push(Task::Read(*id));
+            }
+            let unsent = link.batches.iter().filter(|it| it.rows.is_some());
+            tasks.extend(unsent.map(|it| Task::Send(*id, it.last.0)));
+        }
+        tasks
+    }
+
+    /// The copies that a partition owes. Until its configuration is applied, writes without versions may be in flight.
+    pub(crate) fn copies(partition: &Partition) -> impl Iterator<Item = Task> {
+        let is_settled = partition.status.as_ref().is_some_and(|it| it.is_settled);
+        let owed = cursors(partition)
+            .filter(move |(_, it)| is_settled && it.copy_after.is_some() && it.delivered.is_some());
+        owed.map(|(peer, _)| Task::Copy((partition.group, peer)))
+    }
+
+    /// Returns the partition as its leader has reported it, if it was asked.
+    pub(crate) async fn work(
+        &self,
+        local: &Client,
+        throttle: &Throttle,
+        partition: &Partition,
+        task: Task,
+    ) -> Result<Option<Partition>> {
+        match task {
+            Task::Read(id) => self.read(local, partition, id).await.map(Some),
+            Task::Send(id, position) => {
+                self.send(local, partition, id, position).await.map(|()| None)
+            }
+            Task::Copy((_, peer)) => self.copy(local, throttle, partition, peer).await.map(Some),
+        }
+    }
+
+    fn with_link<T>(&self, id: LinkId, change: impl FnOnce(&mut Link) -> T) -> Result<T> {
+        self.links.borrow_mut().get_mut(&id).map(change).ok_or(ClusterError::Stale)
+    }
+
+    fn remote(
+        &self,
+        local: &Client,
+        partition: &Partition,
+        peer: u64,
+    ) -> Result<(Rc<Client>, u64)> {
+        let regions: &Regions = partition.regions().ok_or(ClusterError::Stale)?;
+        Ok((
+            self.remotes.get(local, regions.region_of(peer).ok_or(ClusterError::Stale)?)?,
+            regions.table,
+        ))
+    }
+
+    async fn read(&self, local: &Client, partition: &Partition, id: LinkId) -> Result<Partition> {
+        let (delivered, read, has_space) = self.with_link(id, |link| {
+            link.is_stirred &= !link.has_space();
+            (link.delivered, link.read, link.has_space())
+        })?;
+        let after = if has_space { read } else { u64::MAX };
+        let asked = local
+            .ask(partition, global(GlobalRequest::Ship { peer: id.1, delivered, after }))
+            .await;
+        self.with_link(id, |link| {
+            let (reply, now) = asked.inspect_err(|_| link.is_stirred = true)?;
+            link.delivered.take_if(|it| Some(*it) == delivered);
+            // The link may have been forgotten and begun anew meanwhile.
+            if reply.count > 0 && link.read == read {
+                let bytes = reply.rows.iter().map(|(key, value)| key.len() + value.len()).sum();
+                let rows = Some(reply.rows).filter(|rows| !rows.is_empty()).map(Rc::new);
+                link.batches.push_back(Batch { last: (reply.count, reply.version), rows, bytes });
+                (link.read, link.is_stirred) = (reply.count, true);
+                link.retire();
+            }
+            Ok(now)
+        })?
+    }
+
+    async fn send(
+        &self,
+        local: &Client,
+        partition: &Partition,
+        id: LinkId,
+        position: u64,
+    ) -> Result<()> {
+        let find =
+            |link: &mut Link| link.batches.iter().find(|it| it.last.0 == position)?.rows.clone();
+        let rows = self.with_link(id, find)?.ok_or(ClusterError::Stale)?;
+        let (remote, table) = self.remote(local, partition, id.1)?;
+        remote.replicate(table, id.1, Rows::clone(&rows)).await?;
+        self.with_link(id, |link| {
+            link.batches
+                .iter_mut()
+                .for_each(|batch| _ = batch.rows.take_if(|it| Rc::ptr_eq(it, &rows)));
+            link.retire();
+        })
+    }
+
+    /// Copies some slices, and notes the progress.
+    async fn copy(
+        &self,
+        local: &Client,
+        throttle: &Throttle,
+        partition: &Partition,
+        peer: u64,
+    ) -> Result<Partition> {
+        let (_, cursor) =
+            cursors(partition).find(|(it, _)| *it == peer).ok_or(ClusterError::Stale)?;
+        let (remote, table) = self.remote(local, partition, peer)?;
+        let (mut up_to, mut slices) = (cursor.copy_after.clone(), Vec::new());
+        while slices.len() < COPY_SLICES
+            && let Some(after) = up_to.take()
+        {
+            let (mut slice, now) = local.ask(partition, PartitionRequest::Slice { after }).await?;
+            if !now.status.as_ref().is_some_and(|it| it.is_settled)
+                || now.regions().map(|it| it.copy) != Some(cursor.copy)
+            {
+                return Ok(now);
+            }
+            let bytes =
+                slice.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+            throttle.pay(&*local.runtime, bytes).await;
+            // The peer would ignore these. Its floor can fall, but only with a change of the members.
+            slice.rows.retain(|(key, value)| {
+                let target = remote.known(peer, key);
+                let both = target.as_ref().and_then(|it| it.regions()).zip(now.regions());
+                both.is_none_or(|(its, own)| {
+                    Versioned::of(value).written_micros() >= its.floor_micros
+                        || its.members != own.members
+                })
+            });
+            slices.push(slice.rows);
+            up_to = slice.next;
+        }
+        let sent =
+            join_all(slices.into_iter().map(|rows| remote.replicate(table, peer, rows))).await;
+        sent.into_iter().collect::<Result<()>>()?;
+        let request = global(GlobalRequest::Copied { peer, copy: cursor.copy, up_to });
+        Ok(local.ask(partition, request).await?.1)
+    }
+}

@@ -1,0 +1,116 @@
+//! Compares two replicas of a global table while both change.
+//!
+//! Both have every value that was written up to the watermark. A key that has a later value on either side proves
+//! nothing, and is skipped. Only hashes cross the link.
+
+use std::collections::BTreeMap;
+
+use forebay_archive::{ClusterError, Throttle};
+use forebay_core::global::{Members, Versioned};
+use forebay_core::message::GlobalRequest;
+
+use super::global;
+use crate::client::{Client, Result, Walk};
+
+/// What the throttle counts for a slice, whose items' size the hashes do not show.
+const SLICE_BYTES: u64 = 256 << 10;
+
+/// A key whose items differ, and the range of its partition.
+pub(super) struct Difference {
+    pub(super) key: Vec<u8>,
+    pub(super) range: (Vec<u8>, Option<Vec<u8>>),
+}
+
+/// One replica, as far as it was read.
+pub(super) struct Side<'a> {
+    client: &'a Client,
+    table: u64,
+    walk: Option<Walk>,
+    /// Of the last slice: its last key, the values that were not compared yet, and its partition's range and floor.
+    reached: Vec<u8>,
+    values: BTreeMap<Vec<u8>, Vec<u8>>,
+    range: (Vec<u8>, Option<Vec<u8>>),
+    floor_micros: u64,
+    /// From before that slice was read.
+    watermark_micros: u64,
+}
+
+impl<'a> Side<'a> {
+    pub(super) fn new(client: &'a Client, table: u64) -> Side<'a> {
+        let (reached, values, range) = Default::default();
+        Side {
+            client,
+            table,
+            walk: Some(Walk::default()),
+            reached,
+            values,
+            range,
+            floor_micros: 0,
+            watermark_micros: 0,
+        }
+    }
+
+    /// Orders the sides by how far they are.
+    fn progress(&self) -> (bool, &[u8]) {
+        (self.walk.is_none(), &self.reached)
+    }
+
+    async fn read(&mut self, walk: Walk, members: &Members, watermark_micros: u64) -> Result<()> {
+        let (reply, partition);
+        (reply, partition, self.walk) = self
+            .client
+            .walk(self.table, walk, |after| global(GlobalRequest::Hashes { after }))
+            .await?;
+        let regions =
+            partition.regions().filter(|it| it.members == *members).ok_or(ClusterError::Stale)?;
+        (self.floor_micros, self.watermark_micros) = (regions.floor_micros, watermark_micros);
+        self.range = (partition.first.clone(), partition.end.clone());
+        reply.rows.last().into_iter().for_each(|(key, _)| key.clone_into(&mut self.reached));
+        self.values.extend(reply.rows);
+        Ok(())
+    }
+}
+
+/// Whether the values, or their absence, prove that the replicas differ.
+fn differ(values: [Option<&[u8]>; 2], watermark_micros: u64) -> bool {
+    let [own, its] = values.map(|value| value.map(Versioned::of));
+    let is_settled = own.iter().chain(&its).all(|it| it.written_micros() <= watermark_micros);
+    is_settled && own.filter(|it| it.item().is_some()) != its.filter(|it| it.item().is_some())
+}
+
+/// Reports each difference. The first side is this region's. `watermark` is the latest one for these members.
+pub(super) async fn compare(
+    mut sides: [Side<'_>; 2],
+    members: &Members,
+    watermark: impl Fn() -> Option<u64>,
+    throttle: &Throttle,
+    mut report: impl FnMut(Difference),
+) -> Result<()> {
+    loop {
+        let behind = &mut sides[usize::from(sides[1].progress() < sides[0].progress())];
+        let Some(walk) = behind.walk.take() else { return Ok(()) };
+        behind.read(walk, members, watermark().ok_or(ClusterError::Stale)?).await?;
+        throttle.pay(&*behind.client.runtime, SLICE_BYTES).await;
+
+        let (is_end, reached) = sides[0].progress().min(sides[1].progress());
+        let after_reached = (!is_end).then(|| [reached, &[0]].concat());
+        let [own, its] = sides.each_mut().map(|side| {
+            let later =
+                after_reached.as_ref().map(|key| side.values.split_off(key)).unwrap_or_default();
+            std::mem::replace(&mut side.values, later)
+        });
+        let watermark_micros = sides[0].watermark_micros.min(sides[1].watermark_micros);
+        for key in own.keys().chain(its.keys().filter(|key| !own.contains_key(*key))) {
+            if differ(
+                [own.get(key), its.get(key)].map(|it| it.map(Vec::as_slice)),
+                watermark_micros,
+            ) {
+                // A later delete may have come and been purged between the two reads.
+                if sides.iter().any(|side| side.floor_micros > watermark_micros) {
+                    return Err(ClusterError::Stale);
+                }
+                report(Difference { key: key.clone(), range: sides[0].range.clone() });
+            }
+        }
+    }
+}
