@@ -173,11 +173,25 @@ pub enum Flaw {
     ExpireStale,
     /// A strongly consistent read of an index does not wait for its table's backlog.
     SkipBarrier,
+    /// A replica of a global table stores whatever arrives last.
+    KeepLastArrival,
+    /// F9: it stores a value from below its floor.
+    ReplicateBelowFloor,
+    /// F9: its floor follows its own deliveries, whatever the other regions still owe.
+    FloorOfOneRegion,
+    /// The replicas do not copy to each other when one is removed.
+    NoCopyAfterLoss,
+    /// A write's version ignores the value that it replaces.
+    VersionByOwnClock,
+    /// F5: a region's cursor passes a batch that has not arrived.
+    SkipUnsentBatch,
+    /// The verification of two replicas compares values that may still be on their way.
+    VerifyPastWatermark,
 }
 
 impl Flaw {
     /// All of them.
-    pub const ALL: [Flaw; 80] = [
+    pub const ALL: [Flaw; 87] = [
         Flaw::ReplyUnchosen,
         Flaw::SkipSecondLook,
         Flaw::LostIsRefused,
@@ -258,6 +272,13 @@ impl Flaw {
         Flaw::SkipValidation,
         Flaw::CommitTimeOfHome,
         Flaw::RestoreByRecordTime,
+        Flaw::KeepLastArrival,
+        Flaw::ReplicateBelowFloor,
+        Flaw::FloorOfOneRegion,
+        Flaw::NoCopyAfterLoss,
+        Flaw::VersionByOwnClock,
+        Flaw::SkipUnsentBatch,
+        Flaw::VerifyPastWatermark,
     ];
 }
 

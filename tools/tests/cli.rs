@@ -80,6 +80,7 @@ fn every_command_has_help_with_examples() {
         "scan",
         "index",
         "ttl",
+        "replicas",
         "tail",
     ];
     for command in commands {

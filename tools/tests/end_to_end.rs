@@ -33,6 +33,7 @@ mod operator_messages;
 mod output;
 mod package;
 mod recover;
+mod regions;
 mod repair;
 mod replicas;
 mod restore;

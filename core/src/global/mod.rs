@@ -22,5 +22,7 @@ mod replicas;
 mod tests;
 mod value;
 
-pub use replicas::{Greeting, Member, Members, PeerState, Regions, ReplicaChange, Replicas};
+pub use replicas::{
+    Greeting, Member, Members, PeerState, Regions, ReplicaChange, Replicas, check_region_name,
+};
 pub use value::{Content, Version, Versioned, item_of};

@@ -7,6 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::planted::{self, Flaw};
+
+/// The error is a message for the user. A region's name is also a label of its certificate's DNS name.
+pub fn check_region_name(name: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_valid = (1..=32).contains(&name.len())
+        && name.bytes().all(is_allowed)
+        && name.starts_with(|first: char| first.is_ascii_lowercase())
+        && !name.ends_with('-');
+    let rule =
+        "a region's name has up to 32 of a-z, 0-9 and '-', and begins with a letter, as in `eu-1`";
+    is_valid.then_some(()).ok_or_else(|| rule.to_owned())
+}
+
 /// One replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
@@ -156,6 +170,8 @@ pub enum ReplicaChange {
     Greeted(String, Option<String>),
     /// A verification against a peer has ended. The refusal is ignored.
     Verified(String, PeerState),
+    /// Makes a verification against this peer due.
+    Verify(String),
 }
 
 impl Replicas {
@@ -207,6 +223,12 @@ impl Replicas {
     #[must_use]
     pub fn is_filling(&self) -> bool {
         !self.filled.contains(&self.regions.table)
+    }
+
+    /// Whether this replica has got a complete copy.
+    #[must_use]
+    pub fn is_filled(&self, member: &Member) -> bool {
+        member.table.is_some_and(|table| self.filled.contains(&table))
     }
 
     /// Whether the greeting is a peer's.
@@ -264,12 +286,18 @@ impl Replicas {
                 let peer = self.peers.entry(region.clone()).or_default();
                 *peer = PeerState { refusal: peer.refusal.take(), ..verified.clone() };
             }
+            ReplicaChange::Verify(region) => {
+                self.peers.entry(region.clone()).and_modify(|it| it.verified_micros = 0);
+            }
             ReplicaChange::Merge(_)
             | ReplicaChange::Resync { .. }
             | ReplicaChange::RaiseFloor { .. } => {}
         }
         let regions = &mut self.regions;
-        if regions.members != before {
+        let removed = |members: &Members| members.values().filter(|it| it.is_removed).count();
+        let skips_copies =
+            planted::has(Flaw::NoCopyAfterLoss) && removed(&regions.members) > removed(&before);
+        if regions.members != before && !skips_copies {
             regions.copy = revision;
         }
         self.peers.retain(|name, it| {

@@ -82,8 +82,8 @@ pub use routes::{
 };
 pub use settings::{
     ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedDescribeSettingsRequest,
-    ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest,
-    SettingsReply,
+    ArchivedReplicaAction, ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget,
+    DescribeSettingsRequest, ReplicaAction, SettingsReply,
 };
 
 use transact::{TransactReply, TransactRequest};

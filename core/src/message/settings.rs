@@ -33,6 +33,28 @@ pub enum ConfigureTarget<'a> {
     /// The table with this id. The reply is a [`SettingsReply`], or
     /// [`ErrorCode::ConditionFailed`](super::ErrorCode::ConditionFailed) unless the new revision follows the stored one.
     Existing(u64),
+    /// A replica of a [global table](crate::global). The settings are ignored, and the reply is a [`SettingsReply`].
+    /// Needs cluster version 12.
+    Replica {
+        /// What to do with it.
+        action: ReplicaAction,
+        /// Where it is.
+        #[rkyv(with = InlineAsBox)]
+        region: &'a str,
+        /// The id of the table in this region.
+        table: u64,
+    },
+}
+
+/// See [`ConfigureTarget::Replica`]. Each may be repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize)]
+pub enum ReplicaAction {
+    /// Creates it, and fills it.
+    Add,
+    /// Leaves it as an ordinary table.
+    Remove,
+    /// Has its next verification begin now.
+    Verify,
 }
 
 /// A table's record and settings.

@@ -18,7 +18,7 @@
 //! ```
 //!
 //! [`to_item`] and [`from_item`] convert your own structs to and from items. [`Client::transact_write`] and
-//! [`Client::transact_get`] begin transactions.
+//! [`Client::transact_get`] begin transactions. [`Regions`] fails over between the replicas of global tables.
 //!
 //! ```text
 //!   Table ── hash of the key ──► partition ──► group, shard, epoch
@@ -72,6 +72,8 @@ mod operator;
 mod page;
 mod read;
 mod record;
+mod regions;
+mod replicas;
 mod stream;
 mod table;
 pub mod tls;
@@ -117,9 +119,13 @@ pub use error::{ClientError, Lost, ProtocolError, UnknownCause};
 pub use expression::{IntoCondition, IntoProjection, IntoUpdate, SortKey};
 pub use features::IndexDescription;
 pub use index::Index;
+#[doc(hidden)]
+pub use operator::ShardLink;
 pub use page::{Items, Page, Pages, Query, Resume, Scan};
 pub use read::{Get, ReadLag};
 pub use record::{RecordError, from_item, to_item};
+pub use regions::{Region, Regions};
+pub use replicas::ReplicaDescription;
 pub use stream::{Follower, StreamRecord, StreamStart};
 pub use table::Table;
 pub use tls::{ClientTls, TlsError, TlsFiles};

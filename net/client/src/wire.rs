@@ -171,6 +171,12 @@ impl Received {
         self
     }
 
+    /// Its kind and its payload.
+    #[must_use]
+    pub fn parts(&self) -> (u16, &[u8]) {
+        (self.kind, &self.payload)
+    }
+
     /// The message, if it is the expected kind and valid.
     pub fn message<T>(&self, kind: Kind) -> Result<&T, ProtocolError>
     where

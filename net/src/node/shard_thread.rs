@@ -363,7 +363,13 @@ fn random_seed() -> u64 {
 fn unix_millis_at_zero() -> u64 {
     let unix_nanos =
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
-    unix_nanos.saturating_sub(boottime_nanos()) / Nanos::PER_MILLI
+    // Tests give a process a wrong clock, which they must not do to the machine.
+    static OFFSET_MILLIS: std::sync::LazyLock<i64> = std::sync::LazyLock::new(|| {
+        let offset = std::env::var("FOREBAY_CLOCK_OFFSET_MILLIS");
+        offset.ok().and_then(|it| it.parse().ok()).unwrap_or(0)
+    });
+    (unix_nanos.saturating_sub(boottime_nanos()) / Nanos::PER_MILLI)
+        .saturating_add_signed(*OFFSET_MILLIS)
 }
 
 /// The shard with its queues to the other shards.

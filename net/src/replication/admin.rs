@@ -115,6 +115,8 @@ pub enum AdminCommand {
     Keys(KeyCommand),
     /// About the cluster's archive. Only for the shard that leads the system group.
     Archive(Box<ArchiveCommand>),
+    /// About the cluster's name and the regions that it is paired with. Only for the shard that leads the system group.
+    Regions(Box<super::RegionCommand>),
 }
 
 impl AdminCommand {
@@ -501,6 +503,9 @@ pub struct PartitionHeat {
 /// What a shard does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLoad {
+    /// Of each partition of a global table that it leads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peers: Vec<super::PeerLoad>,
     /// One word.
     pub phase: String,
     /// Groups that it leads.
@@ -560,6 +565,8 @@ pub enum AdminAnswer {
     Keys(KeyList),
     /// To [`AdminCommand::Archive`].
     Archive(Box<ArchiveState>),
+    /// To [`AdminCommand::Regions`].
+    Regions(Box<super::Pairings>),
     /// It is being done; ask again to see when it has happened.
     Accepted,
     /// To [`AdminCommand::Restore`].

@@ -189,6 +189,8 @@ pub struct Shown<'a> {
     pub operates: bool,
     /// It is a node, or a server with a node's certificate.
     pub is_node: bool,
+    /// It is the region of that name, and may only replicate.
+    pub is_region: bool,
 }
 
 impl Machine for Shard {

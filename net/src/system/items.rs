@@ -9,6 +9,7 @@
 //! | `/maintenance` | | `json`: pairs of a node's id and the end of its maintenance, in Unix milliseconds. Since version 7 |
 //! | `/keys` | | `json`: the [access keys](AccessKeys), with their secrets. Since version 8 |
 //! | `/archive` | | `json`: the [archive's location and settings](ClusterArchive). Since version 9 |
+//! | `/regions` | | `json`: the [pairings](Pairings) with other regions, with their private keys. Since version 12 |
 //!
 //! A table's name cannot contain a slash. A table's partition items are adjacent, and in key order except for those
 //! that share a hash. A partition keeps its item's key when it splits.
@@ -31,6 +32,7 @@ use super::Topology;
 use super::catalog::Partitions;
 use super::keys::AccessKeys;
 use super::protocol::ClusterArchive;
+use crate::replication::Pairings;
 
 /// Key of the list of nodes.
 pub(crate) const NODES_KEY: &str = "/nodes";
@@ -42,6 +44,8 @@ pub(super) const MAINTENANCE_KEY: &str = "/maintenance";
 pub(super) const ACCESS_KEYS_KEY: &str = "/keys";
 /// Key of the archive.
 pub(super) const ARCHIVE_KEY: &str = "/archive";
+/// Key of the pairings.
+pub(super) const REGIONS_KEY: &str = "/regions";
 const PARTITIONS_KEY: &str = "/partitions/";
 const JSON: &str = "json";
 const NAME: &str = "name";
@@ -104,6 +108,12 @@ pub(super) fn archive_item(archive: &ClusterArchive) -> Option<Vec<u8>> {
     Item::new().with(NAME, ARCHIVE_KEY).with(JSON, json).to_bytes().ok()
 }
 
+/// The item of the pairings; None if they do not fit.
+pub(super) fn pairings_item(pairings: &Pairings) -> Option<Vec<u8>> {
+    let json = serde_json::to_vec(pairings).expect("plain data serializes");
+    Item::new().with(NAME, REGIONS_KEY).with(JSON, json).to_bytes().ok()
+}
+
 /// A decoded item of the system group.
 #[derive(Debug)]
 pub(crate) enum Known {
@@ -117,6 +127,8 @@ pub(crate) enum Known {
     AccessKeys(AccessKeys),
     /// The archive.
     Archive(ClusterArchive),
+    /// The pairings with other regions.
+    Pairings(Pairings),
     /// A table, whose partitions have items of their own.
     Table(TableRecord),
     /// A table with its partitions.
@@ -151,6 +163,9 @@ pub(crate) fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     if name == Some(ARCHIVE_KEY.as_bytes()) {
         return read_json(item).map(Known::Archive);
     }
+    if name == Some(REGIONS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Pairings);
+    }
     if is_partition(key) {
         let Some(ValueRef::B(record)) = item.as_map().get(RECORD) else { return None };
         return PartitionRecord::from_bytes(record).map(Known::Partition);
@@ -176,6 +191,7 @@ pub(crate) fn read_tables<'a>(
             | Known::Drains(_)
             | Known::Maintenance(_)
             | Known::AccessKeys(_)
+            | Known::Pairings(_)
             | Known::Archive(_) => {}
             Known::Table(record) => _ = tables.insert(record.id, record),
             Known::Partition(record) => add(record),

@@ -67,6 +67,10 @@ impl SystemState {
                 self.access_keys = keys;
                 Ok((1, None))
             }
+            Known::Pairings(pairings) => {
+                self.pairings = pairings;
+                Ok((1, None))
+            }
             Known::Archive(archive) => {
                 self.archiving.stored = Some(archive);
                 Ok((1, None))

@@ -25,6 +25,7 @@
 //! | `balance` | where to move replicas and leaders |
 //! | `drains` | nodes that are being drained |
 //! | `maintenance` | nodes in announced maintenance |
+//! | `regions`, `replicas` | pairings with other regions, and the replicas of global tables |
 //! | `keys` | the access keys of the DynamoDB API |
 //! | `archive` | the archive's location and settings; deletions that wait for the archive |
 //! | `protocol` | the admin commands about the archive and restores |
@@ -57,6 +58,7 @@ mod members;
 mod nodes;
 mod placement;
 pub(crate) mod protocol;
+mod regions;
 mod replicas;
 mod restores;
 mod settings;
@@ -206,6 +208,7 @@ pub(crate) struct SystemState {
     /// Nodes in maintenance, and until when, in wall-clock milliseconds: the next leader has another clock.
     maintenance: BTreeMap<[u8; 16], u64>,
     access_keys: AccessKeys,
+    pairings: crate::replication::Pairings,
     archiving: Archiving,
     deriving: Deriving,
     unix_millis_at_zero: u64,
@@ -244,6 +247,7 @@ impl SystemState {
             drains: BTreeSet::new(),
             maintenance: BTreeMap::new(),
             access_keys: AccessKeys::default(),
+            pairings: crate::replication::Pairings::default(),
             archiving: Archiving::default(),
             deriving: Deriving::new(begin.random_seed),
             unix_millis_at_zero: begin.unix_millis_at_zero,

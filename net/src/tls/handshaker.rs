@@ -122,8 +122,8 @@ pub(crate) struct Adopted {
 /// The result of a TLS handshake.
 #[derive(Debug)]
 pub(crate) struct Secured {
-    /// The other side's role, according to its certificate.
-    pub(crate) role: Role,
+    /// The other side's role, according to its certificate; None for another region.
+    pub(crate) role: Option<Role>,
     /// The name in that certificate.
     pub(crate) name: String,
     pub(crate) records: Records,
@@ -383,7 +383,8 @@ impl Shared {
             PortKind::Peer => (crate::shard::PEER_LISTENER, Role::PEERS),
         };
         let secured = secured.map(|(records, early)| {
-            let (role, name) = records.peer_name(roles).expect("the verifier looked at it");
+            let (role, name) = records.peer_name(roles).unzip();
+            let name = name.or_else(|| records.peer_region()).expect("the verifier looked at it");
             Secured { role, name, records, early }
         });
         let descriptor = match to_blocking(stream) {

@@ -124,7 +124,8 @@ impl Https {
             return self.refusals.count(Refusal::BrokenOff, whom);
         };
         // Without a certificate, the client has the least role and no name.
-        let secured = Some(Secured { role: Role::Client, name: String::new(), records, early });
+        let secured =
+            Some(Secured { role: Some(Role::Client), name: String::new(), records, early });
         let adopted = Adopted { descriptor, listener: threads.listener, dialed: None, secured };
         let thread = threads.next.fetch_add(1, Ordering::Relaxed) % threads.mailboxes.len();
         if !Mailbox::send(&threads.mailboxes[thread], Arrival::Connection(Box::new(adopted))) {

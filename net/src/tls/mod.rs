@@ -48,7 +48,8 @@ mod tests;
 mod trust;
 
 pub use forebay_client::tls::{
-    ClientTls, Refusal, Role, TlsError, TlsFiles, TlsStream, describe, hosts,
+    ClientTls, REGION_PREFIX, Refusal, Role, TlsError, TlsFiles, TlsStream, describe, full_name,
+    hosts,
 };
 pub use https::HttpsFiles;
 pub use node::NodeTls;

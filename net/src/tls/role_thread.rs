@@ -123,6 +123,11 @@ impl RoleTls {
             match arrival {
                 Arrival::Connection(adopted) => {
                     let Adopted { descriptor, listener, dialed, secured } = *adopted;
+                    if let Some(Secured { role: None, name, .. }) = &secured {
+                        let words = || format!("the region {name} may connect only to nodes");
+                        self.refusals.count(Refusal::WrongRole, words);
+                        continue;
+                    }
                     self.next_token += 1;
                     self.adopting.insert(self.next_token, Adopting { listener, dialed, secured });
                     fx.adopt.push((self.next_token, descriptor));
@@ -191,7 +196,7 @@ impl<M: Machine> Machine for WithTls<M> {
         };
         role_tls.layer.opened(conn, records, early);
         self.machine.connected(conn, listener, dialed, now);
-        if role != Role::Node {
+        if role != Some(Role::Node) {
             self.machine.restrict(conn);
         }
     }

@@ -90,7 +90,8 @@ impl ShardTls {
             return shard.connected(conn, listener, dialed, now);
         };
         self.layer.opened(conn, records, early);
-        let shown = Shown { name: &name, operates: role.operates(), is_node: role == Role::Node };
+        let (operates, is_node) = (role.is_some_and(Role::operates), role == Some(Role::Node));
+        let shown = Shown { name: &name, operates, is_node, is_region: role.is_none() };
         shard.connected_as(conn, listener, dialed, Some(shown), now);
     }
 

@@ -50,7 +50,7 @@ impl Backup {
     /// Of its items, once it is complete.
     #[must_use]
     pub fn totals(&self) -> Option<Totals> {
-        self.contents.as_ref().map(|snapshot| snapshot.totals)
+        self.contents.as_ref().map(Snapshot::plain_totals)
     }
 
     /// Its size in the archive, once it is complete.

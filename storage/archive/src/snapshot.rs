@@ -28,10 +28,14 @@ impl Totals {
     /// Counts one more item, and returns its digest.
     pub fn add(&mut self, key: &[u8], item: &[u8]) -> Digest {
         let digest = Digest::of(key, item);
+        self.count(key, item, digest);
+        digest
+    }
+
+    pub(crate) fn count(&mut self, key: &[u8], item: &[u8], digest: Digest) {
         self.items += 1;
         self.bytes += (key.len() + item.len()) as u64;
         self.digest += digest;
-        digest
     }
 }
 
@@ -43,6 +47,9 @@ pub(crate) struct Snapshot {
     pub(crate) chunks: u64,
     pub(crate) stored_bytes: u64,
     pub(crate) totals: Totals,
+    /// The same without a global table's versions and tombstones, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) plain_totals: Option<Totals>,
     /// By run.
     pub(crate) anchors: Vec<Anchor>,
 }
@@ -75,6 +82,10 @@ pub(crate) struct LiveDigest {
 }
 
 impl Snapshot {
+    pub(crate) fn plain_totals(&self) -> Totals {
+        self.plain_totals.unwrap_or(self.totals)
+    }
+
     pub(crate) fn anchor(&self, run: RunId) -> Option<&Anchor> {
         self.anchors.binary_search_by_key(&run, |it| it.run).ok().map(|at| &self.anchors[at])
     }

@@ -188,7 +188,7 @@ impl Verifier<'_> {
         while items.next_batch().await?.is_some() {}
 
         let comparisons: Vec<_> = items.comparisons().collect();
-        (self.result.time_micros, self.result.totals) = (Some(time_micros), items.totals());
+        (self.result.time_micros, self.result.totals) = (Some(time_micros), items.plain_totals);
         self.result.partitions = comparisons.len() as u64;
         self.result.compared_partitions = comparisons.iter().flatten().count() as u64;
         for mismatch in comparisons.into_iter().flatten().filter_map(Result::err) {

@@ -21,6 +21,8 @@ use futures_util::stream::FuturesUnordered;
 use crate::cluster::{Cluster, Partition};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The link to another region may be slow, and has many batches queued.
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause after a partition has moved, split or throttled.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Rows in one request.
@@ -60,11 +62,17 @@ pub(crate) struct Client {
     pub(crate) cluster: Rc<dyn Cluster>,
     pub(crate) runtime: Rc<dyn Runtime>,
     routes: RefCell<Routes>,
+    timeout: Duration,
 }
 
 impl Client {
     pub(crate) fn new(cluster: Rc<dyn Cluster>, runtime: Rc<dyn Runtime>) -> Client {
-        Client { cluster, runtime, routes: RefCell::default() }
+        Client { cluster, runtime, routes: RefCell::default(), timeout: REQUEST_TIMEOUT }
+    }
+
+    /// A client of another region.
+    pub(crate) fn remote(&self, region: Rc<dyn Cluster>) -> Client {
+        Client { timeout: REMOTE_TIMEOUT, ..Client::new(region, Rc::clone(&self.runtime)) }
     }
 
     pub(crate) async fn call(
@@ -72,8 +80,7 @@ impl Client {
         shard: SocketAddr,
         request: ChangeRequest,
     ) -> Result<ChangeReply> {
-        let reply =
-            timeout(&*self.runtime, REQUEST_TIMEOUT, self.cluster.call(shard, request)).await;
+        let reply = timeout(&*self.runtime, self.timeout, self.cluster.call(shard, request)).await;
         reply
             .ok_or_else(|| ClusterError::Failed(format!("the shard at {shard} does not respond")))?
     }

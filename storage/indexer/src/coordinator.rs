@@ -15,7 +15,7 @@ use std::time::Duration;
 use forebay_archive::{ClusterError, Runtime, Throttle};
 use forebay_core::changes::{BaseConfig, Config, IndexTarget, Limits, QueueStatus};
 use forebay_core::derived::stream::STORED_MICROS;
-use forebay_core::global::ReplicaChange;
+use forebay_core::global::{PeerState, ReplicaChange};
 use forebay_core::item::ItemRef;
 use forebay_core::key::hash_hint;
 use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
@@ -69,6 +69,8 @@ impl Default for CoordinatorOptions {
 pub struct CoordinatorStats {
     /// By table id and name.
     pub indexes: Vec<IndexStats>,
+    /// For each peer of each global table: the table's name, the region, and what is known of it.
+    pub peers: Vec<(String, String, PeerState)>,
 }
 
 /// One index in [`CoordinatorStats`].
@@ -117,7 +119,15 @@ impl Coordinator {
                 .map(|(name, state)| IndexStats { table: record.name.clone(), name, state })
                 .collect()
         };
-        CoordinatorStats { indexes: self.catalog.borrow().bases().flat_map(of_table).collect() }
+        let (catalog, mut peers) = (self.catalog.borrow(), Vec::new());
+        for Table { record, settings } in catalog.bases() {
+            let Some(replicas) = &settings.feature_state.replicas else { continue };
+            peers.extend(replicas.regions.peers().map(|(region, _)| {
+                let state = replicas.peers.get(region).cloned().unwrap_or_default();
+                (record.name.clone(), region.to_owned(), state)
+            }));
+        }
+        CoordinatorStats { indexes: catalog.bases().flat_map(of_table).collect(), peers }
     }
 
     async fn run_rounds(&self) {

@@ -96,6 +96,12 @@ enum Job {
     Ship(Task),
 }
 
+impl Job {
+    fn is_remote(self) -> bool {
+        matches!(self, Job::Ship(_))
+    }
+}
+
 /// A partition's next slice to sweep.
 #[derive(Clone, Default, PartialEq)]
 struct Sweep {
@@ -182,7 +188,12 @@ impl Pump {
         }
         PumpStats {
             tables: tables.into_values().collect(),
-            last_error: state.errors.values().next().cloned(),
+            // Another region's outage is no fault of this node, and shows as that peer's lag.
+            last_error: state
+                .errors
+                .iter()
+                .find(|(job, _)| !job.is_remote())
+                .map(|(_, it)| it.clone()),
         }
     }
 
@@ -241,7 +252,7 @@ impl Pump {
             Err(ClusterError::Stale) => pause.max(RETRY_PAUSE * 3),
             Err(ClusterError::Failed(error)) => {
                 let errors = &mut self.state.borrow_mut().errors;
-                if errors.is_empty() {
+                if errors.keys().all(|other| other.is_remote() != job.is_remote()) {
                     tracing::warn!(?job, %error, "work on indexes, streams, TTL or other regions failed, and will be retried");
                 }
                 errors.insert(job, error);

@@ -130,7 +130,7 @@ impl World {
         if self.options.archive {
             self.look_at_archive();
         }
-        if self.options.indexes {
+        if self.indexing.is_some() {
             self.look_at_indexes();
         }
         if self.options.transactions {

@@ -27,7 +27,7 @@
 //! | `node`, `disk`, `clock` | a production shard on simulated hardware |
 //! | `roles` | routers, MemDS and GAC servers |
 //! | `archive` | pumps, an object store, and restores |
-//! | `indexes` | secondary indexes and a stream, their pumps, and their checks |
+//! | `indexes` | secondary indexes and a stream, their pumps, and their checks; global tables |
 //! | `transactions` | clients of transactions, recovery, and their checks |
 //! | `process` | runs the async code of those three |
 //! | `capacity` | checks a table's capacity limit |
@@ -85,6 +85,7 @@
 //! | a stream has each chosen change once, in order along its shards' lineage, with the right old image | the same | `indexes` |
 //! | transactions and plain requests have one serial order; each is whole or absent, and takes effect once | runs with `--transactions`, in the end | `transactions` |
 //! | a transactional read and a restore have the accounts' sum; no lock outlasts the last fault by 5 s | the same, each answer and five times a second | `transactions` |
+//! | the surviving regions end with each key's highest value; no deleted item returns; tombstones go; verification raises no alarm | runs with `--regions`, each entry that is applied, and in the end | `indexes::regions` |
 //! | a node starts again whatever happened to it; time goes on | always | `world` |
 //!
 //! `forebay simulate --seeds 1000` runs seeds on one thread, `--jobs 2` on two; a seed of a minute
@@ -151,6 +152,7 @@ use std::sync::Once;
 use forebay_storage::notice;
 use forebay_storage::sim_disk::SimRandom;
 
+pub use indexes::regions::Replicated;
 pub use minimise::{Minimised, minimise};
 pub use plan::{FAULTS_PER_MINUTE_MIN, Fault, NANOS_MIN, Plan, Planned};
 pub use scenarios::Plot;
@@ -260,6 +262,8 @@ pub struct Options {
     pub indexes: bool,
     /// Further clients run transactions, which are checked. It combines with every kind of run.
     pub transactions: bool,
+    /// Two more regions share a global table with the cluster. It combines with every kind of run.
+    pub regions: bool,
     /// For tests of the checkers.
     pub planted: Option<Planted>,
     /// Say what happened.
@@ -287,6 +291,7 @@ impl Options {
             archive: false,
             indexes: false,
             transactions: false,
+            regions: false,
             planted: None,
             trace: false,
         }
@@ -356,6 +361,8 @@ pub enum FailureKind {
     Index,
     /// Transactions that no serial order explains, or one that is not whole or takes effect twice.
     Transaction,
+    /// Replicas of a global table that differ, lose a write, or raise a false alarm.
+    Regions,
     /// Far more log entries than the load explains, as from a retry without a pause.
     Flood,
     /// Time does not go on.
@@ -456,6 +463,8 @@ pub struct Stats {
     pub forged_rows: u64,
     /// What the clients of transactions did.
     pub transactions: Transactions,
+    /// What the regions of a global table did.
+    pub regions: Replicated,
     /// Times that a member began to lead and serve.
     pub elections: u64,
     /// Leads without their lease, as seen five times a second.
@@ -515,16 +524,24 @@ pub fn run(options: &Options) -> Outcome {
     RUNNING.with(|running| *running.borrow_mut() = true);
     notice::overheard();
     plant(options.planted);
-    let mut world = World::new(options);
-    let caught = panic::catch_unwind(AssertUnwindSafe(|| world.run()));
+    let mut worlds =
+        if options.regions { indexes::regions::worlds(options) } else { vec![World::new(options)] };
+    let caught = panic::catch_unwind(AssertUnwindSafe(|| World::run_all(&mut worlds)));
     plant(None);
     notice::printed_again();
     RUNNING.with(|running| *running.borrow_mut() = false);
     if caught.is_err() {
         let message = PANIC.with(|last| last.borrow_mut().take()).unwrap_or_default();
-        world.fail(FailureKind::Panic, message);
+        worlds[0].fail(FailureKind::Panic, message);
     }
-    Outcome { stats: world.stats, failure: world.failure.take(), trace: world.trace.take() }
+    let mut outcome = Outcome { stats: worlds[0].stats, failure: None, trace: Vec::new() };
+    for (region, mut world) in worlds.into_iter().enumerate() {
+        let named = |text| if region > 0 { format!("region-{region}: {text}") } else { text };
+        let failure = world.failure.take().map(|it| Failure { message: named(it.message), ..it });
+        outcome.failure = outcome.failure.or(failure);
+        outcome.trace.extend(world.trace.take().into_iter().map(named));
+    }
+    outcome
 }
 
 /// A number from `least` to `most`.

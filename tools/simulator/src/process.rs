@@ -296,7 +296,7 @@ fn decode(frame: Frame<'_>) -> Reply {
             let reply = frame.message::<ArchivedGetReply<'_>>().expect(INTACT);
             Ok(Response::Item(reply.item.as_ref().map(|item| item.get().to_vec())))
         }
-        Some(Kind::WriteReply) => Ok(Response::Written),
+        Some(Kind::WriteReply | Kind::AdminReply) => Ok(Response::Written),
         Some(Kind::PageReply) => {
             let reply = frame.message::<ArchivedPageReply<'_>>().expect(INTACT);
             let (mut items, mut rest) = (Vec::new(), reply.items.get());
@@ -420,7 +420,7 @@ impl<S> Machine for Process<S> {
 impl World {
     /// Sets a node's wall clock to the true time, but for its skew. Only runs that need wall clocks have them.
     pub(super) fn set_wall_clock(&mut self, number: usize) {
-        if !self.options.archive && !self.options.indexes && !self.options.transactions {
+        if !self.options.archive && self.indexing.is_none() && !self.options.transactions {
             return;
         }
         let (seed, node) = (mixed(self.options.seed, 700), &mut self.nodes[number]);

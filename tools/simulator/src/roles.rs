@@ -153,7 +153,7 @@ impl Role {
         let servers = DUTIES.into_iter().filter(|_| options.routers);
         let pumps = (0..options.nodes).filter(|_| options.archive).map(Duty::Pump);
         let indexers = (0..options.nodes).map(Duty::Indexer).chain([Duty::Auditor]);
-        let indexers = indexers.filter(|_| options.indexes);
+        let indexers = indexers.filter(|_| options.indexes || options.regions);
         let clients = (0..transactions::PROCESSES).map(Duty::Clients);
         let transacting = clients.chain((0..options.nodes).map(Duty::Recovery));
         let transacting = transacting.filter(|_| options.transactions);

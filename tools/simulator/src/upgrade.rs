@@ -35,8 +35,9 @@ impl Upgrade {
         let mut random = SimRandom::new(mixed(options.seed, 300));
         let is_calm = options.gray || options.disks || options.restarts;
         let begins_old = random.chance(1, 4) && options.nodes > 1 && !is_calm;
-        // Transactions need the newest version.
-        let latest = if options.transactions { options.nanos / 3 } else { options.nanos };
+        // Transactions and global tables need a recent version.
+        let latest =
+            if options.transactions || options.regions { options.nanos / 3 } else { options.nanos };
         let from = between(&mut random, 3 * SECOND, latest);
         let ends_one = random.chance(1, 2);
         begins_old.then_some(Upgrade { random, from, ends_one })

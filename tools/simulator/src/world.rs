@@ -58,6 +58,8 @@ pub(super) const CLIENTS: usize = 10;
 const SPENDERS: usize = 3;
 /// A supervisor starts a failed process again.
 const SUPERVISOR_NANOS: (u64, u64) = (50 * MILLI, 500 * MILLI);
+/// No region is further ahead of another.
+const LOCKSTEP_NANOS: u64 = 5 * MILLI;
 /// Events in one simulated millisecond that mean that nothing ends any more.
 const EVENTS_PER_MILLI_MAX: u32 = 50_000;
 
@@ -175,7 +177,7 @@ impl World {
             nodes,
             roles,
             archiving,
-            indexing: options.indexes.then(|| Indexing::draw(options)),
+            indexing: (options.indexes || options.regions).then(|| Indexing::draw(options)),
             transacting: options.transactions.then(|| Transacting::draw(options)),
             memds_disturbed_until: 0,
             clients,
@@ -215,8 +217,21 @@ impl World {
         self.failure.get_or_insert(Failure { kind, at_nanos: self.now, message });
     }
 
-    /// Runs to the end, or to the first thing that must not be.
-    pub(super) fn run(&mut self) {
+    /// Runs worlds side by side to their ends, or to the first failure in any.
+    pub(super) fn run_all(worlds: &mut [World]) {
+        worlds.iter_mut().for_each(World::begin);
+        let mut until = 0;
+        while worlds.iter().all(|it| it.failure.is_none())
+            && worlds.iter().any(|it| it.work.stage != Stage::Over)
+        {
+            until += LOCKSTEP_NANOS;
+            worlds.iter_mut().for_each(|world| world.run_until(until));
+        }
+        let has_ended = |it: &&mut World| it.failure.is_some() || it.work.stage == Stage::Over;
+        worlds.iter_mut().filter(has_ended).for_each(World::finish);
+    }
+
+    fn begin(&mut self) {
         self.is_due_again();
         for node in 0..self.options.nodes {
             self.start(node);
@@ -233,17 +248,24 @@ impl World {
         self.queue.push(SETUP_NANOS_MAX, What::Stage);
         self.queue.push(self.healed_at + LIVENESS_NANOS, What::Stage);
         self.queue.push(self.options.nanos, What::Stage);
+    }
+
+    fn run_until(&mut self, until: u64) {
         while self.failure.is_none() && self.work.stage != Stage::Over {
+            let due = self.queue.next_at().expect("a stage is always ahead");
+            let turn = self.next_turn().filter(|(at, _)| *at < due);
+            if turn.map_or(due, |(at, _)| at) > until {
+                return;
+            }
             self.stats.events += 1;
-            let due = self.queue.next_at().unwrap_or(u64::MAX);
-            match self.next_turn().filter(|(at, _)| *at < due) {
+            match turn {
                 Some((at, node)) => {
                     debug_assert!(at >= self.now);
                     self.now = at;
                     self.turn_is_due(node);
                 }
                 None => {
-                    let event = self.queue.pop().expect("a stage is always ahead");
+                    let event = self.queue.pop().expect("it is due");
                     debug_assert!(event.at >= self.now);
                     self.now = event.at;
                     self.handle(event);
@@ -256,6 +278,9 @@ impl World {
             }
             self.watch_for_a_standstill();
         }
+    }
+
+    fn finish(&mut self) {
         self.stats.simulated_nanos = self.now;
         self.stats.operations = self.work.operations;
         self.stats.throttled = self.work.spending.throttled;
@@ -537,7 +562,9 @@ impl World {
                     groups.ordinal(entry.group).and_then(|it| groups.lineage(it)?.origin());
                 misdated = misdated.or(archiving.chosen.applied(&entry, origin).err());
             }
-            self.indexing.iter().for_each(|indexing| indexing.applied(&entry));
+            if self.indexing.as_ref().is_some_and(|indexing| indexing.applied(&entry)) {
+                self.trace.say(now, || crate::indexes::regions::describe(&entry));
+            }
             differs = differs.or(self.agreement.applied(number, &entry).err());
             if !self.transacting.as_ref().is_some_and(|it| it.applied(&entry, now)) {
                 repeats = repeats.or(self.once.applied(&entry).err());

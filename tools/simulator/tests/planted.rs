@@ -144,6 +144,17 @@ const OF_TRANSACTIONS: [&str; 15] = [
     "RestoreByRecordTime",
 ];
 
+/// Bugs of global tables. Few seeds catch them too.
+const OF_REGIONS: [&str; 7] = [
+    "KeepLastArrival",
+    "ReplicateBelowFloor",
+    "FloorOfOneRegion",
+    "NoCopyAfterLoss",
+    "VersionByOwnClock",
+    "SkipUnsentBatch",
+    "VerifyPastWatermark",
+];
+
 /// Seeds before these ones did not catch the bug when it was last looked for, and are left out to save time.
 const FIRST_SEEDS: [(&str, u64); 16] = [
     ("CheckWithoutLock", 4),
@@ -206,14 +217,14 @@ fn variable(name: &str) -> Option<String> {
 fn catch(
     planted: Planted,
     seeds: Option<u64>,
-    sound: &Mutex<BTreeSet<(u64, [bool; 7])>>,
+    sound: &Mutex<BTreeSet<(u64, [bool; 8])>>,
 ) -> Option<(u64, Failure)> {
     let name = planted.name();
     let is_in = |list: &[&str]| list.contains(&name.as_str());
     let (disks, splits, routers) = (is_in(&OF_DISKS), is_in(&OF_SPLITS), is_in(&OF_ROUTERS));
     let (moves, archive, indexes) = (is_in(&OF_MOVES), is_in(&OF_ARCHIVE), is_in(&OF_INDEXES));
-    let transactions = is_in(&OF_TRANSACTIONS);
-    let is_short = transactions || moves || splits || routers || archive || indexes;
+    let (transactions, regions) = (is_in(&OF_TRANSACTIONS), is_in(&OF_REGIONS));
+    let is_short = transactions || regions || moves || splits || routers || archive || indexes;
     let nanos = if is_short { 30_000_000_000 } else { 60_000_000_000 };
     let first = FIRST_SEEDS.iter().find(|(bug, _)| *bug == name && seeds.is_none());
     let first = first.map_or(0, |(_, seed)| *seed);
@@ -226,15 +237,15 @@ fn catch(
             archive,
             indexes,
             transactions,
+            regions,
             nanos,
-            ..Options::new(seed, 3 + usize::from(moves))
+            ..Options::new(seed, if regions { 1 } else { 3 + usize::from(moves) })
         };
         let failure = run(&Options { planted: Some(planted), ..options.clone() }).failure?;
-        if sound
-            .lock()
-            .expect("nobody panics")
-            .insert((seed, [disks, splits, routers, moves, archive, indexes, transactions]))
-        {
+        if sound.lock().expect("nobody panics").insert((
+            seed,
+            [disks, splits, routers, moves, archive, indexes, transactions, regions],
+        )) {
             let failure = run(&options).failure;
             assert_eq!(failure, None, "seed {seed} fails without a bug");
         }
@@ -263,7 +274,11 @@ fn planted_bugs_are_caught() {
         Some(only) => *only == planted.name(),
         None => {
             seeds.is_some()
-                || SOON.iter().chain(&OF_TRANSACTIONS).any(|name| *name == planted.name())
+                || SOON
+                    .iter()
+                    .chain(&OF_TRANSACTIONS)
+                    .chain(&OF_REGIONS)
+                    .any(|name| *name == planted.name())
         }
     };
     let bugs: Vec<Planted> = Planted::all().filter(is_wanted).collect();

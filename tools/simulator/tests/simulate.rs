@@ -345,3 +345,17 @@ fn a_disk_that_lies_about_durability_is_caught_and_the_trace_is_small() {
     }
     assert!(caught >= 1, "none of 10 seeds caught the lie");
 }
+
+#[test]
+fn regions_converge() {
+    let mut total = forebay_simulator::Replicated::default();
+    for seed in 0..12 {
+        let nodes = if seed % 4 == 0 { 3 } else { 1 };
+        let outcome =
+            run(&Options { regions: true, nanos: 30_000_000_000, ..Options::new(seed, nodes) });
+        assert_eq!(outcome.failure, None, "seed {seed} with {nodes} node(s)");
+        total.add(&outcome.stats.regions);
+    }
+    assert!(total.items > 1_000 && total.verifications > 100, "{total:?}");
+    assert!(total.resyncs > 0 && total.lost > 0, "{total:?}");
+}

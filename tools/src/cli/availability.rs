@@ -80,7 +80,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         true => serde_json::to_string_pretty(&all).expect("plain data serializes") + "\n",
         false => printable(&render(&all)),
     });
-    if all.service.is_empty() {
+    if all.service.is_empty() && all.global_tables.is_empty() {
         let of =
             args.table.as_ref().map_or_else(String::new, |table| format!(" for table {table}"));
         console::note(&format!(
@@ -97,11 +97,13 @@ fn render(all: &Availability) -> String {
         let _ = writeln!(text, "ALARM     {}, since {}", alarm.message, utc(alarm.since));
     }
     text += &timeline(all);
+    let global = format!("global tables, in any region, against {} %", all.global_goal_percent);
     let sections = [
         ("service", "", &all.service),
         ("by table", "table", &all.tables),
         ("by zone of the client or server", "zone", &all.zones),
         ("by endpoint", "endpoint", &all.endpoints),
+        (&global, "table", &all.global_tables),
     ];
     for (title, name, lines) in sections {
         let header = [&[name], &Line::COLUMNS[..]].concat();

@@ -7,7 +7,7 @@ use forebay_net::tls::{self, Role};
 
 use crate::common::certs::{
     AUTHORITY_DAYS, DAY, DAYS, Holder, ca, client_name, failed, holder, host, make_for,
-    operator_name,
+    operator_name, region_name,
 };
 use crate::common::console;
 use crate::common::exit::Failure;
@@ -21,6 +21,7 @@ const EXAMPLES: &str = "Examples:
   forebay certs certificates a --renew            renew a node's certificate; then send the node SIGHUP
   forebay certs certificates client --renew       renew the clients' certificate (or `operator`)
   forebay certs certificates --client shop        add a client certificate with its own name
+  forebay certs certificates --region us          add a certificate with which the region `us` replicates
   forebay certs certificates --list               list the certificates and their expiry
   forebay certs certificates --new-authority      start replacing the CA; prints the next steps
 
@@ -38,7 +39,7 @@ pub(crate) struct Args {
     /// A name for each node, of a-z, 0-9, '-' and '.'; `client` and `operator` name the shared
     /// client and operator certificates
     #[arg(value_name = "NODE", value_parser = holder,
-          required_unless_present_any = ["clients", "operators", "list", "new_authority", "end_old_authority"])]
+          required_unless_present_any = ["clients", "operators", "regions", "list", "new_authority", "end_old_authority"])]
     nodes: Vec<Holder>,
     /// Create a client certificate with this name; may be repeated
     #[arg(long = "client", value_name = "NAME", value_parser = client_name)]
@@ -46,6 +47,10 @@ pub(crate) struct Args {
     /// Create an operator certificate with this name; may be repeated
     #[arg(long = "operator", value_name = "NAME", value_parser = operator_name)]
     operators: Vec<Holder>,
+    /// Create a certificate that allows this other region to replicate global tables, and nothing else; may be
+    /// repeated
+    #[arg(long = "region", value_name = "NAME", value_parser = region_name)]
+    regions: Vec<Holder>,
     /// A host name or IP address at which DynamoDB clients reach the named nodes by HTTPS; may be repeated
     /// [default with --renew: those of the old certificate]
     #[arg(long = "host", value_name = "HOST", value_parser = host, requires = "nodes")]
@@ -58,14 +63,14 @@ pub(crate) struct Args {
     #[arg(long)]
     renew: bool,
     /// List the certificates and when they expire
-    #[arg(long, conflicts_with_all = ["nodes", "clients", "operators", "renew"])]
+    #[arg(long, conflicts_with_all = ["nodes", "clients", "operators", "regions", "renew"])]
     list: bool,
     /// Create a new CA, which signs from now on; authority.pem then holds both, so that both are
     /// trusted
-    #[arg(long, conflicts_with_all = ["nodes", "clients", "operators", "renew", "list"])]
+    #[arg(long, conflicts_with_all = ["nodes", "clients", "operators", "regions", "renew", "list"])]
     new_authority: bool,
     /// Remove the old CA from authority.pem, once the new CA has signed all certificates
-    #[arg(long, conflicts_with_all = ["nodes", "clients", "operators", "renew", "list", "new_authority"])]
+    #[arg(long, conflicts_with_all = ["nodes", "clients", "operators", "regions", "renew", "list", "new_authority"])]
     end_old_authority: bool,
 }
 
@@ -90,8 +95,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         );
         return Ok(());
     }
-    let mut named = [&args.nodes[..], &args.clients, &args.operators].concat();
-    for node in named.iter_mut().filter(|holder| holder.role == Role::Node) {
+    let mut named = [&args.nodes[..], &args.clients, &args.operators, &args.regions].concat();
+    for node in named.iter_mut().filter(|holder| holder.role == Some(Role::Node)) {
         node.hosts.clone_from(&args.hosts);
     }
     let made = make_for(&args.directory, &named, args.days, args.renew)?;
@@ -113,9 +118,9 @@ fn list(directory: &Path) -> Result<(), Failure> {
     let now = unix_seconds();
     let mut text = format!("{:<24} {:<32} {:<20} {}\n", "file", "for", "expires", "left");
     for path in paths {
-        let (holder, ends_at) = tls::describe(&path)?;
-        let holder = match holder {
-            Some((role, name)) => format!("{}{name}", role.prefix()),
+        let (_, ends_at) = tls::describe(&path)?;
+        let holder = match tls::full_name(&path)? {
+            Some(name) => name,
             None if ca::is_one_of_two(&path) => "the new CA and the old CA".to_owned(),
             None => "the CA".to_owned(),
         };

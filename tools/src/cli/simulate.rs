@@ -35,6 +35,7 @@ const EXAMPLES: &str = "Examples:
   forebay simulate --archive --seeds 100    with an archive, from which restores are checked
   forebay simulate --indexes --seeds 100    with secondary indexes, streams and a TTL, which are checked
   forebay simulate --transactions           with transactions, which must be serializable
+  forebay simulate --regions                with a global table in two more regions, which must converge
   forebay simulate --seeds 10000 --jobs 2   on two threads
 
 A seed determines the whole run. If a run fails, the command removes every fault that the failure does not need,
@@ -100,6 +101,10 @@ pub(crate) struct Args {
     /// serializable; combines with the other options
     #[arg(long)]
     transactions: bool,
+    /// Add two regions that share a global table with the cluster, cut their links, and check that
+    /// all converge; combines with the other options
+    #[arg(long)]
+    regions: bool,
     /// The number of threads, each of which runs one seed at a time
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
@@ -185,6 +190,7 @@ impl Totals {
         sum.strong_index_reads += stats.strong_index_reads;
         sum.forged_rows += stats.forged_rows;
         sum.transactions.add(&stats.transactions);
+        sum.regions.add(&stats.regions);
         sum.splits += stats.splits;
         sum.restarts += stats.restarts;
         sum.snapshots += stats.snapshots;
@@ -257,6 +263,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.archive, ", with an archive"),
         (args.indexes, ", with indexes"),
         (args.transactions, ", with transactions"),
+        (args.regions, ", with regions"),
         (args.routers, ", with routers"),
     ];
     let kind: String = kinds.iter().filter(|(given, _)| *given).map(|(_, words)| *words).collect();
@@ -355,6 +362,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         archive: args.archive,
         indexes: args.indexes,
         transactions: args.transactions,
+        regions: args.regions,
         routers: args.routers,
         trace: args.trace,
         #[cfg(feature = "planted-bugs")]
@@ -514,6 +522,13 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
             transactions.expired_receipts
         ));
     }
+    let simulate::Replicated { writes, items, verifications, resyncs, lost } = stats.regions;
+    if writes > 0 {
+        console::print(&format!(
+            "regions   {writes} writes, {items} items equal to the model, {verifications} verifications; \
+             {resyncs} resynchronizations, {lost} regions lost\n"
+        ));
+    }
     if stats.long_rebuilds > 0 {
         console::print(&format!("rebuilds  {} outlasted the WAL\n", stats.long_rebuilds));
     }
@@ -578,6 +593,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.archive, " --archive"),
         (args.indexes, " --indexes"),
         (args.transactions, " --transactions"),
+        (args.regions, " --regions"),
     ];
     let given = kinds.into_iter().chain(additions).filter(|(given, _)| *given);
     let kind: String = given.map(|(_, name)| name).collect();

@@ -3,9 +3,11 @@
 //! | module | job |
 //! |---|---|
 //! | `cluster` | runs several nodes, each in its own directory and zone |
+//! | `regions` | runs several clusters, and pairs them |
 //! | `routers` | adds routers, MemDS and GAC servers, and the DynamoDB API |
 
 mod cluster;
+mod regions;
 mod routers;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -28,7 +30,7 @@ use crate::server::config::archive::ArchiveConfig;
 use crate::server::config::dynamodb::DYNAMODB_PORT;
 use crate::server::config::roles::ROUTER_PORT;
 use crate::server::config::{HttpAt, apply_profile};
-use crate::server::lifecycle::{self, Running};
+use crate::server::lifecycle::{self, Running, Supervisor};
 use crate::server::standalone;
 use cluster::{Found, NODES_MAX};
 use forebay_core::size::ByteSize;
@@ -51,13 +53,14 @@ Examples:
   forebay dev --nodes 1 --data ./one                 run a standalone node
   forebay dev --nodes 3 --data ./one                 later, turn it into a cluster with its data
   forebay dev --nodes 4 --data ./four                add a spare node, which can replace a lost one
+  forebay dev --regions 2 --data ./global            run two paired clusters, for global tables
   forebay dev --data ./other --native 127.0.0.1:0    run a second cluster, on free ports";
 
 /// The lifetime of the certificates that `--tls` creates.
 const CERTIFICATE_DAYS: u64 = 3650;
 
 /// Run a development cluster in one process, without configuration
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// The data directory; created if it does not exist
@@ -67,6 +70,11 @@ pub(crate) struct Args {
     /// [default: as before, 3 for a new directory]
     #[arg(long, value_name = "N")]
     nodes: Option<u32>,
+    /// The number of clusters, named region-1 and so on, each with its own directory and ready line. Each further one
+    /// adds 100 to the ports [default: as before, 1 for a new directory]
+    #[arg(long, value_name = "N", conflicts_with_all = ["tls", "archive"])]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=regions::REGIONS_MAX))]
+    regions: Option<u16>,
     /// The number of routers, which come with two MemDS and two GAC servers. They listen on ports
     /// 4500 and up, or on free ports if --native names a port other than 4700 [default: 2]
     #[arg(long, value_name = "N")]
@@ -152,6 +160,13 @@ fn make_certificates(data: &Path, nodes: u32) -> Result<(), Failure> {
 /// Runs the command.
 pub(crate) fn run(args: Args) -> Result<(), Failure> {
     logging::begin(args.log_format)?;
+    match regions::count(&args)? {
+        1 => run_cluster(args, Supervisor::of_process()?),
+        count => regions::run(&args, count),
+    }
+}
+
+fn run_cluster(args: Args, supervisor: Supervisor) -> Result<(), Failure> {
     let has_usual_ports = args.native.is_none();
     let archive = ArchiveConfig { settings: args.archive.settings(), credentials: None };
     if let Some(settings) = &archive.settings {
@@ -162,15 +177,19 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
         ring::check_port(api.listen)?;
     }
     let ended = match plan {
-        Plan::One(config) => lifecycle::run_node(*config, archive, |config, directory| {
-            if config.tls.is_some() {
-                make_certificates(&config.data_dir, 1)?;
-            }
-            router_plan.add_to(standalone::start(config, directory)?)
-        }),
-        Plan::Several(data, configs) => lifecycle::run_nodes(configs, archive, |opened| {
-            router_plan.add_to(cluster::start(&data, opened)?)
-        }),
+        Plan::One(config) => {
+            lifecycle::run_node(*config, archive, supervisor, |config, directory| {
+                if config.tls.is_some() {
+                    make_certificates(&config.data_dir, 1)?;
+                }
+                router_plan.add_to(standalone::start(config, directory)?)
+            })
+        }
+        Plan::Several(data, configs) => {
+            lifecycle::run_nodes(configs, archive, supervisor, |opened| {
+                router_plan.add_to(cluster::start(&data, opened)?)
+            })
+        }
     };
     ended.map_err(|mut failure| {
         if failure.exit == Exit::PortTaken && has_usual_ports {

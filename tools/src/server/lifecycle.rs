@@ -95,14 +95,27 @@ pub(crate) trait Running {
     fn stop(self: Box<Self>) -> Result<(), Failure>;
 }
 
+/// Where a server's signals come from, and where its ready line goes.
+pub(crate) struct Supervisor {
+    pub(crate) signals: Receiver<&'static str>,
+    pub(crate) announce: Box<dyn Fn(String) + Send>,
+}
+
+impl Supervisor {
+    /// For the only server of a process.
+    pub(crate) fn of_process() -> Result<Supervisor, Failure> {
+        Ok(Supervisor { signals: listen_for_signals()?, announce: Box::new(announce) })
+    }
+}
+
 /// Runs a node until a signal or a failure. `start` gets the locked directory and returns at once; recovery shows in
 /// the metrics.
 pub(crate) fn run_node(
     config: NodeConfig,
     archive: ArchiveConfig,
+    Supervisor { signals, announce }: Supervisor,
     start: impl FnOnce(NodeConfig, DataDirectory) -> Result<Box<dyn Running>, Failure>,
 ) -> Result<(), Failure> {
-    let signals = listen_for_signals()?;
     preflight::check(std::slice::from_ref(&config))?;
     let (config, directory) = open_all(vec![config])?.remove(0);
     let (archivers, indexers) = (Archivers::new(archive, &config), Indexers::new(&config));
@@ -116,9 +129,9 @@ pub(crate) fn run_node(
 pub(crate) fn run_nodes(
     configs: Vec<NodeConfig>,
     archive: ArchiveConfig,
+    Supervisor { signals, announce }: Supervisor,
     start: impl FnOnce(Vec<(NodeConfig, DataDirectory)>) -> Result<Box<dyn Running>, Failure>,
 ) -> Result<(), Failure> {
-    let signals = listen_for_signals()?;
     preflight::check(&configs)?;
     let (archivers, indexers) = (Archivers::new(archive, &configs[0]), Indexers::new(&configs[0]));
     let tls = configs.first().and_then(|config| config.tls.clone());

@@ -39,7 +39,7 @@ use crate::common::logging::{self, Format};
 use config::NodeFile;
 use config::roles::{self, Role};
 use config::samples::{self, RoleName};
-use lifecycle::run_node;
+use lifecycle::{Supervisor, run_node};
 
 const EXAMPLES: &str = "Examples:
   forebay node --print-sample-config > forebay.toml    every key, with its default and meaning
@@ -115,7 +115,7 @@ impl Args {
 pub(crate) fn run(file: NodeFile) -> Result<(), Failure> {
     let start_node =
         if file.node.cluster.is_some() { cluster_node::start } else { standalone::start };
-    run_node(file.node, file.archive, |config, directory| {
+    run_node(file.node, file.archive, Supervisor::of_process()?, |config, directory| {
         Ok(colocated::add_roles(start_node(config.clone(), directory)?, config, file.colocated))
     })
 }

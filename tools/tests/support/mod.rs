@@ -15,6 +15,7 @@ pub mod ledger;
 pub mod minio;
 pub mod nodes;
 pub mod process;
+pub mod regions;
 pub mod steady;
 pub mod writers;
 

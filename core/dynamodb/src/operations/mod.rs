@@ -19,6 +19,7 @@ mod key;
 mod names;
 mod page;
 mod page_request;
+mod replicas;
 mod restore;
 mod statement;
 mod stream_describe;

@@ -93,7 +93,7 @@ impl Table {
         let item = native::item(bytes)?;
         let mut record = TableRecord::from_item(item).map_err(|_| unreadable())?;
         let settings = TableSettings::from_item(item).map_err(|_| unreadable())?;
-        if settings.is_restoring() && record.status == TableStatus::Active {
+        if settings.is_closed() && record.status == TableStatus::Active {
             record.status = TableStatus::Creating;
         }
         Ok(Table::new(record, settings))
@@ -191,6 +191,9 @@ impl Table {
             if !indexes.is_empty() {
                 description[member] = indexes.into();
             }
+        }
+        if let Some(replicas) = &feature_state.replicas {
+            super::replicas::describe(replicas, description);
         }
         if let Some(view) = features.stream_view {
             description["StreamSpecification"] =

@@ -140,6 +140,9 @@ struct Update {
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let name = table_name(params)?;
+    if params.peek("ReplicaUpdates").is_some() {
+        return super::replicas::parse(name, params);
+    }
     let attribute_types = read_named(params, "AttributeDefinitions")?.unwrap_or_default();
     let declared = Declared::read(params)?;
     let indexes = IndexUpdate::read_all(params)?;

@@ -28,6 +28,9 @@ pub const HISTORY_TABLE: &str = "forebay.availability";
 /// The table that canaries write and read.
 pub const CANARY_TABLE: &str = "forebay.canary";
 
+/// The [endpoint](Scope::endpoint) of operations that could go to any region of a global table.
+pub const ANY_REGION: &str = "any region";
+
 /// Whether ListTables leaves this table out.
 #[must_use]
 pub fn is_internal_table(name: &str) -> bool {

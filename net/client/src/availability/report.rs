@@ -53,7 +53,7 @@ pub struct Scope {
     pub view: View,
     /// Their table.
     pub table: String,
-    /// Where they went, such as `router 10.0.0.1:4500`. Applications name no endpoint.
+    /// Where they went, such as `router 10.0.0.1:4500`. Applications name none, or [`ANY_REGION`](super::ANY_REGION).
     pub endpoint: Option<String>,
 }
 

@@ -3,15 +3,16 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    History, Journal, Operation, Outcome, RequestCounts, Scope, TableCounts, View,
+    ANY_REGION, History, Journal, Operation, Outcome, RequestCounts, Scope, TableCounts, View,
     is_internal_table, traced, unix_seconds,
 };
 use crate::transport::lock;
-use crate::{BatchResult, Client, ClientError, Table};
+use crate::{BatchResult, Client, ClientError, Regions, Table};
 
 /// The precision of the times in reports.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,10 +42,16 @@ pub struct Reporter {
 }
 
 #[derive(Debug)]
+enum Source {
+    Cluster(Client),
+    Regions(Regions),
+}
+
+#[derive(Debug)]
 struct Shared {
-    client: Client,
-    journal: Mutex<Journal>,
-    history: History,
+    source: Source,
+    /// For each of the source's clusters.
+    sinks: Vec<(Mutex<Journal>, OnceCell<History>)>,
 }
 
 impl Client {
@@ -55,9 +62,25 @@ impl Client {
     /// Outside a tokio runtime.
     pub fn report_availability(&self, zone: Option<u16>) -> Reporter {
         self.inner.counts.get_or_init(Mutex::default);
-        let journal = Mutex::new(Journal::new(zone, Vec::new()));
-        let shared =
-            Arc::new(Shared { client: self.clone(), journal, history: History::new(self) });
+        Reporter::start(Source::Cluster(self.clone()), 1, zone)
+    }
+}
+
+impl Regions {
+    /// Starts to report to every region. An operation counts as served if any region has served it.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn report_availability(&self) -> Reporter {
+        self.counts.get_or_init(Mutex::default);
+        Reporter::start(Source::Regions(self.clone()), self.regions.len(), None)
+    }
+}
+
+impl Reporter {
+    fn start(source: Source, clusters: usize, zone: Option<u16>) -> Reporter {
+        let sink = |_| (Mutex::new(Journal::new(zone, Vec::new())), OnceCell::new());
+        let shared = Arc::new(Shared { source, sinks: (0..clusters).map(sink).collect() });
         let (mut tasks, collector, writer) = (JoinSet::new(), shared.clone(), shared.clone());
         tasks.spawn(async move {
             loop {
@@ -69,33 +92,51 @@ impl Client {
             loop {
                 sleep(STORE_INTERVAL).await;
                 // After an error the journal keeps the reports for the next time.
-                let _ = writer.history.store(&writer.journal).await;
+                let _ = writer.store().await;
             }
         });
         Reporter { shared, _tasks: tasks }
     }
-}
 
-impl Reporter {
     /// Stores all counts now.
     ///
     /// # Errors
-    /// The cluster is unavailable. The reporter keeps the counts, and tries again.
+    /// A cluster is unavailable. The reporter keeps the counts, and tries again.
     pub async fn flush(&self) -> Result<(), ClientError> {
         self.shared.collect();
-        self.shared.history.store(&self.shared.journal).await
+        self.shared.store().await
     }
 }
 
 impl Shared {
     fn collect(&self) {
-        let mut journal = lock(&self.journal);
-        let counts =
-            self.client.inner.counts.get().map(|counts| std::mem::take(&mut *lock(counts)));
+        let mut journals: Vec<_> = self.sinks.iter().map(|(journal, _)| lock(journal)).collect();
+        let (counts, endpoint) = match &self.source {
+            Source::Cluster(client) => (client.inner.counts.get(), None),
+            Source::Regions(regions) => (regions.counts.get(), Some(ANY_REGION.to_owned())),
+        };
+        let counts = counts.map(|counts| std::mem::take(&mut *lock(counts)));
         for (table, counts) in counts.iter().flat_map(TableCounts::iter) {
-            let scope = Scope { view: View::Applications, table: table.to_owned(), endpoint: None };
-            journal.add(unix_seconds(), scope, counts);
+            let (table, endpoint) = (table.to_owned(), endpoint.clone());
+            let scope = Scope { view: View::Applications, table, endpoint };
+            journals.iter_mut().for_each(|it| it.add(unix_seconds(), scope.clone(), counts));
         }
+    }
+
+    async fn store(&self) -> Result<(), ClientError> {
+        let mut result = Ok(());
+        for (at, (journal, history)) in self.sinks.iter().enumerate() {
+            let stored = async {
+                let client = match &self.source {
+                    Source::Cluster(client) => client,
+                    Source::Regions(regions) => regions.regions[at].client().await?,
+                };
+                history.get_or_init(|| async { History::new(client) }).await.store(journal).await
+            };
+            let stored = stored.await;
+            result = result.and(stored);
+        }
+        result
     }
 }
 

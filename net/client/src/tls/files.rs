@@ -21,7 +21,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::refusal::explain;
-use super::role::{DialerVerifier, NodeVerifier, Role};
+use super::role::{DialerVerifier, NodeVerifier, REGION_PREFIX, Role, name_after};
 use super::{Records, TlsError, validity};
 
 /// Where the certificates are.
@@ -75,13 +75,23 @@ pub fn describe(path: &Path) -> Result<(Option<Holder>, Option<u64>), TlsError> 
     Ok((Role::first_of(Role::DIALERS, &chain[0]), validity::ends_at(&chain[0])))
 }
 
+/// The name in a file's first certificate, with the prefix of its role or that of regions.
+///
+/// # Errors
+/// It holds no certificate.
+pub fn full_name(path: &Path) -> Result<Option<String>, TlsError> {
+    let chain = certificates(path)?;
+    let mut prefixes = Role::DIALERS.iter().map(|role| role.prefix()).chain([REGION_PREFIX]);
+    Ok(prefixes.find_map(|prefix| Some(prefix.to_owned() + &name_after(prefix, &chain[0])?)))
+}
+
 /// The host names and IP addresses for which the first certificate of a file is valid, without the name of its role.
 ///
 /// # Errors
 /// It holds no certificate.
 pub fn hosts(path: &Path) -> Result<Vec<String>, TlsError> {
     let names = validity::alternative_names(&certificates(path)?[0]).unwrap_or_default();
-    let role = describe(path)?.0.map(|(role, name)| format!("{}{name}", role.prefix()));
+    let role = full_name(path)?;
     Ok(names.into_iter().filter(|name| Some(name) != role.as_ref()).collect())
 }
 
@@ -263,6 +273,28 @@ impl ClientTls {
     /// A file is wrong; the error says which and how.
     pub fn operator_in_directory(directory: &Path) -> Result<ClientTls, TlsError> {
         ClientTls::read(&TlsFiles::in_directory(directory, "operator"))
+    }
+
+    /// The certificate that another region has issued for this one, in PEM. The error is a message for the user.
+    #[doc(hidden)]
+    pub fn of_region(authority: &str, certificate: &str, key: &str) -> Result<ClientTls, String> {
+        let parse = |pem: &str| {
+            CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect::<Vec<_>>()
+        };
+        let (chain, mut roots) = (parse(certificate), RootCertStore::empty());
+        if roots.add_parsable_certificates(parse(authority)).0 == 0 {
+            return Err("the CA file has no certificate".to_owned());
+        }
+        let name = chain.first().and_then(|own| name_after(REGION_PREFIX, own));
+        let name = name.ok_or("the certificate is not a region's; see `forebay certs --region`")?;
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+            .map_err(|_| "the key file has no private key")?;
+        let credentials = Credentials { provider: provider(), roots: Arc::new(roots), chain, key };
+        let files = TlsFiles::in_directory(Path::new(""), &name);
+        Ok(ClientTls {
+            config: credentials.client(&files).map_err(|error| error.to_string())?,
+            name,
+        })
     }
 
     /// The name in the certificate, without its role.

@@ -28,8 +28,8 @@ mod stream;
 mod validity;
 
 pub use error::TlsError;
-pub use files::{ClientTls, Credentials, TlsFiles, describe, hosts, https_server};
+pub use files::{ClientTls, Credentials, TlsFiles, describe, full_name, hosts, https_server};
 pub use records::{RecordError, Records, ShakeError, begins_tls, shake};
 pub use refusal::Refusal;
-pub use role::Role;
+pub use role::{REGION_PREFIX, Role};
 pub use stream::TlsStream;

@@ -180,6 +180,11 @@ impl Records {
         Role::first_of(roles, self.peer_chain()?.first()?)
     }
 
+    /// The region that the other side's certificate is for.
+    pub fn peer_region(&self) -> Option<String> {
+        super::role::name_after(super::REGION_PREFIX, self.peer_chain()?.first()?)
+    }
+
     /// The other side's certificates, its own first; None if it has shown none.
     pub fn peer_chain(&self) -> Option<&[CertificateDer<'static>]> {
         match &self.side {

@@ -4,6 +4,7 @@
 //!   subjectAltName, dNSName   node.NAME       a node: serves clients and peers, and dials peers
 //!                             client.NAME     a client: dials nodes
 //!                             operator.NAME   an operator: the same, and commands them
+//!                             region.NAME     another region: dials nodes, to replicate global tables
 //! ```
 //!
 //! | whose certificate | peers' port | requests | operators' commands (`forebay admin`) |
@@ -11,6 +12,7 @@
 //! | `node.NAME` | its own node's messages | yes | yes: nodes take lost ones in again |
 //! | `operator.NAME` | `wrong_role` | yes | yes |
 //! | `client.NAME` | `wrong_role` | yes | `AccessDenied` |
+//! | `region.NAME` | `wrong_role` | only those that replicate its global tables | `AccessDenied` |
 //! | anything else | refused | refused | refused |
 //!
 //! A certificate is accepted if the cluster's CA signed it, it is valid now and for that side of a
@@ -30,6 +32,15 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible,
     RootCertStore, SignatureScheme,
 };
+
+/// What the name in another region's certificate begins with. [`Role`] is released, and cannot get a variant for it.
+pub const REGION_PREFIX: &str = "region.";
+
+pub(super) fn name_after(prefix: &str, certificate: &CertificateDer<'_>) -> Option<String> {
+    let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
+    let mut names = parsed.valid_dns_names().filter_map(|name| name.strip_prefix(prefix));
+    names.next().filter(|name| !name.is_empty()).map(str::to_owned)
+}
 
 /// What a certificate is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,10 +77,7 @@ impl Role {
 
     /// The name of this role in a certificate, without its prefix.
     pub(crate) fn name_in(self, certificate: &CertificateDer<'_>) -> Option<String> {
-        let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
-        let mut names =
-            parsed.valid_dns_names().filter_map(|name| name.strip_prefix(self.prefix()));
-        names.next().filter(|name| !name.is_empty()).map(str::to_owned)
+        name_after(self.prefix(), certificate)
     }
 
     /// The first of these roles that the certificate is for, and its name in that.
@@ -83,6 +91,9 @@ impl Role {
     fn check(roles: &[Role], certificate: &CertificateDer<'_>) -> Result<(), Error> {
         match Role::first_of(roles, certificate) {
             Some(_) => Ok(()),
+            None if roles == Role::DIALERS && name_after(REGION_PREFIX, certificate).is_some() => {
+                Ok(())
+            }
             None => Err(CertificateError::ApplicationVerificationFailure.into()),
         }
     }

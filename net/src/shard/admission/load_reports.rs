@@ -95,6 +95,7 @@ impl Metering {
         tables.sort_by_key(|load| std::cmp::Reverse(load.read_half_units + 6 * load.write_units));
         tables.truncate(HEAT_MAX);
         ShardLoad {
+            peers: groups.peer_loads(),
             phase: metrics.phase().name().to_owned(),
             leads: metrics.groups_led.get(),
             connections: metrics.connections_open.get(),

@@ -92,7 +92,9 @@ impl Control {
         caller: Caller,
         request: &ArchivedAdminRequest<'_>,
     ) -> Result<Outcome, Refusal> {
-        if !requests.connections.takes_commands(caller.conn) {
+        // A region's commands were checked on arrival.
+        let connections = &requests.connections;
+        if !connections.takes_commands(caller.conn) && connections.region(caller.conn).is_none() {
             return Err(Refusal::constant(
                 ErrorCode::AccessDenied,
                 "admin commands require an operator's certificate; create one with `forebay certs`",
@@ -133,6 +135,9 @@ impl Control {
             }
             AdminCommand::Keys(command) => {
                 return self.key_command(groups, requests, caller, command);
+            }
+            AdminCommand::Regions(command) => {
+                return self.region_command(groups, requests, caller, *command);
             }
             AdminCommand::Archive(command) => {
                 return self.archive_command(groups, requests, caller, *command);

@@ -35,6 +35,7 @@ impl Control {
         request: CatalogRequest,
     ) -> Result<Outcome, Refusal> {
         let asked_micros = groups.unix_millis(caller) * 1000;
+        let certified = requests.connections.region(caller.conn).map(str::to_owned);
         let (lead, _) = self.leads_system(groups, requests)?;
         let mut greeting = None;
         match &request {
@@ -43,7 +44,7 @@ impl Control {
                 lead.change_replicas(TableId(*table), &change, asked_micros)?;
             }
             CatalogRequest::Greet { to, definition } => {
-                greeting = greet(lead, caps, to, definition, asked_micros)?;
+                greeting = greet(lead, caps, (certified.as_deref(), to), definition, asked_micros)?;
             }
             CatalogRequest::Read { .. } | CatalogRequest::Exists { .. } => {}
             CatalogRequest::Report { table, progress } => {
@@ -80,11 +81,12 @@ impl Control {
     }
 }
 
-/// Returns the greeting in response, unless the table is being created.
+/// Returns the greeting in response, unless the table is being created. `certified` is the region of the sender's
+/// certificate, and `region` the name by which it knows this one.
 fn greet(
     lead: &mut SystemState,
     caps: &Caps,
-    region: &str,
+    (certified, region): (Option<&str>, &str),
     definition: &[u8],
     now_micros: u64,
 ) -> Result<Option<Greeting>, Refusal> {
@@ -95,6 +97,17 @@ fn greet(
     let (source, settings) = (TableRecord::from_item(item)?, TableSettings::from_item(item)?);
     let greeting =
         settings.feature_state.replicas.as_ref().ok_or_else(Refusal::malformed)?.greeting();
+    let (from, name) = (&greeting.from, lead.name_for(&greeting.from)?);
+    if name != region || name == from {
+        let words = format!("the address that {from} has for {region} belongs to {name}");
+        return Err(Refusal::new(ErrorCode::InvalidRequest, words));
+    }
+    if certified.is_some_and(|certified| certified != from) {
+        return Err(Refusal::new(
+            ErrorCode::AccessDenied,
+            format!("the certificate is not for {from}"),
+        ));
+    }
     let (table, status) = match lead.named(&source.name) {
         Some(table) => (table.id, table.status),
         None if lead.is_creating(&source.name) => return Ok(None),

@@ -12,7 +12,7 @@
 //! | [`nodes`], [`certificates`] | the cluster's node list and version; the migration to TLS |
 //! | [`restores`] | tables that are being restored; relays the DynamoDB API's backup calls |
 //! | [`routes`] | publishes routes to MemDS servers |
-//! | [`admin`], [`access_keys`], [`archive`] | admin commands |
+//! | [`admin`], [`access_keys`], [`archive`], [`regions`] | admin commands |
 
 mod access_keys;
 mod admin;
@@ -21,6 +21,7 @@ mod catalog;
 mod certificates;
 mod moves;
 pub(super) mod nodes;
+mod regions;
 mod replacement;
 mod restores;
 mod routes;

@@ -11,6 +11,7 @@ use forebay_core::table::{SETTINGS_BYTES_MAX, TableSettings};
 use forebay_core::time::Nanos;
 
 use super::Control;
+use super::regions::replica_change;
 use super::system_group::{named, new_table};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -49,6 +50,16 @@ impl Control {
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
+        if let ArchivedConfigureTarget::Replica { action, region, table } = &request.table {
+            let (table, change) =
+                (TableId(table.to_native()), replica_change(lead, action, region)?);
+            lead.change_replicas(table, &change, created_unix_millis * 1000)?;
+            // The second run changes nothing.
+            return Ok(match self.leads_system(groups, requests)? {
+                (_, Some(behind)) => Outcome::Wait(Wait::Chosen(behind), None),
+                (lead, None) => reply(lead, requests, caller, table),
+            });
+        }
         if request.settings.len() > SETTINGS_BYTES_MAX {
             return Err(Refusal::constant(ErrorCode::InvalidRequest, "the settings are too large"));
         }
@@ -60,6 +71,7 @@ impl Control {
         }
         let table = match &request.table {
             ArchivedConfigureTarget::Existing(table) => TableId(table.to_native()),
+            ArchivedConfigureTarget::Replica { .. } => unreachable!("it was handled above"),
             ArchivedConfigureTarget::New(create) => {
                 let new = new_table(lead, create, created_unix_millis)?;
                 let partitions = partitions_for(enforced, caps, lead.partitions_max())?;

@@ -21,6 +21,7 @@ use serde::de::DeserializeOwned;
 
 use super::feeds::{Cause, Unread, read};
 use super::{Groups, Mark, Proposal};
+use crate::replication::PeerLoad;
 use crate::shard::items::read::damaged;
 use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::refusal::{RETRY_NANOS, Refusal};
@@ -332,6 +333,31 @@ impl Groups {
         proposed
     }
 
+    /// What the partitions that are led here have yet to send to other regions, one entry for each partition and peer.
+    pub(in crate::shard) fn peer_loads(&self) -> Vec<PeerLoad> {
+        let mut loads = Vec::new();
+        for group in self.feeds.led.keys().copied().filter(|group| self.leads(*group)) {
+            let Some((queue, table)) = self.queue(group).zip(self.tables.name_of(group)) else {
+                continue;
+            };
+            let Some(regions) = queue.config().base().and_then(|it| it.regions.as_ref()) else {
+                continue;
+            };
+            let status = queue.status(self.unix_micros());
+            for (peer, cursor) in &status.state.cursors {
+                let lag = status.peers.get(peer).copied().unwrap_or_default();
+                loads.extend(regions.region_of(*peer).map(|region| PeerLoad {
+                    table: table.to_owned(),
+                    region: region.to_owned(),
+                    lag_micros: lag.micros,
+                    backlog_bytes: lag.bytes,
+                    copies: cursor.watermark_micros().is_none().into(),
+                }));
+            }
+        }
+        loads
+    }
+
     /// Proposes the write that replaces the value `stored` as a change. None if it needs no record.
     fn replace(
         &mut self,
@@ -352,8 +378,9 @@ impl Groups {
         };
         // A write outranks what it replaces, however far ahead the clock of that value's region is.
         let stored = stored.map(Versioned::of);
+        let replaced = stored.filter(|_| !planted::has(Flaw::VersionByOwnClock));
         let time_micros =
-            queue.next_time(now_micros.max(stored.map_or(0, |it| it.written_micros() + 1)));
+            queue.next_time(now_micros.max(replaced.map_or(0, |it| it.written_micros() + 1)));
         let version =
             stored.filter(|_| is_expiry).map_or(Version { time_micros, origin }, |it| it.version);
         let content =

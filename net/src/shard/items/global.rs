@@ -5,6 +5,7 @@ use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
 use forebay_core::global::{Content, Versioned};
 use forebay_core::message::{ChangeReply, GlobalRequest};
+use forebay_core::planted::{self, Flaw};
 use forebay_storage::store::{Current, GroupOrdinal, Visit};
 
 use super::Items;
@@ -72,7 +73,7 @@ impl Items {
         let new = Versioned::validate(value).ok_or_else(Refusal::malformed)?;
         let table = check_key(groups, group, key)?;
         // **Rule F9.** The tombstone that would outrank such a value may be gone.
-        if new.written_micros() < floor_micros {
+        if new.written_micros() < floor_micros && !planted::has(Flaw::ReplicateBelowFloor) {
             return Ok(());
         }
         self.old.clear();
@@ -82,7 +83,9 @@ impl Items {
             Current::Item { .. } => Some(Versioned::of(&self.old)),
             Current::Absent { .. } => None,
         };
-        if old.is_some_and(|old| !new.outranks(&old)) {
+        if old.is_some_and(|old| {
+            if planted::has(Flaw::KeepLastArrival) { new == old } else { !new.outranks(&old) }
+        }) {
             return Ok(());
         }
         let (old_bytes, item) =

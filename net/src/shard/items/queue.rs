@@ -26,6 +26,7 @@ use crate::shard::groups::tables::Position;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::refusal::Refusal;
+use crate::shard::request::regions::is_shared;
 use crate::shard::request::waiting::{Request, Then, Wait};
 
 /// Bytes of records or rows in one response, about. More would make the turn long for clients.
@@ -51,7 +52,9 @@ impl Items {
         let mut reply = ChangeReply { now_micros: groups.unix_micros(), ..ChangeReply::default() };
         match request {
             ChangeRequest::Catalog(_) => unreachable!("the control plane handles it"),
-            ChangeRequest::List { tables } => reply.partitions = list(groups, &tables),
+            ChangeRequest::List { tables } => {
+                reply.partitions = list(groups, &tables, requests.connections.region(caller.conn))
+            }
             ChangeRequest::Watch => {
                 let stirred = std::mem::take(&mut groups.queues.stirred).into_iter();
                 let running =
@@ -260,7 +263,8 @@ fn prefetch<'a>(groups: &mut Groups, group: GroupOrdinal, keys: impl Iterator<It
 }
 
 /// One that is still being loaded is in the next list. Listing all queues also does their periodic work.
-fn list(groups: &mut Groups, tables: &[u64]) -> Vec<PartitionQueue> {
+/// Another `region` sees only the tables that it has a replica of.
+fn list(groups: &mut Groups, tables: &[u64], region: Option<&str>) -> Vec<PartitionQueue> {
     let is_listed = |id: u64| tables.is_empty() || tables.binary_search(&id).is_ok();
     let listed = groups.tables.iter().filter(|table| is_listed(table.description.id.0));
     let mut led: Vec<GroupOrdinal> = listed
@@ -270,6 +274,7 @@ fn list(groups: &mut Groups, tables: &[u64]) -> Vec<PartitionQueue> {
         .collect();
     led.sort_unstable_by_key(|group| groups.store.groups.id(*group));
     led.retain(|group| !groups.has_feed(*group) || groups.load_queue(*group).unwrap_or(false));
+    led.retain(|group| region.is_none_or(|region| is_shared(groups, *group, region)));
     if tables.is_empty() {
         led.retain(|group| groups.queue(*group).is_some());
         led.iter().for_each(|group| tidy(groups, *group, 1));

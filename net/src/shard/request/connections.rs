@@ -36,6 +36,8 @@ pub(in crate::shard) struct Connection {
     denies_commands: bool,
     /// The client's certificate is not a node's.
     denies_secrets: bool,
+    /// The client's certificate is this region's.
+    region: Option<Box<str>>,
     /// Writes that wait for space in the store.
     stalled: u32,
     /// Memory reserved for the large frame that the client is sending.
@@ -102,6 +104,13 @@ impl Connections {
     pub(in crate::shard) fn limit_to(&mut self, conn: ConnId, shown: crate::shard::Shown<'_>) {
         let connection = self.clients.kept_mut(conn).expect("it was just opened");
         (connection.denies_commands, connection.denies_secrets) = (!shown.operates, !shown.is_node);
+        connection.region = shown.is_region.then(|| shown.name.into());
+    }
+
+    /// The region that the connection's certificate is for.
+    #[inline]
+    pub(in crate::shard) fn region(&self, conn: ConnId) -> Option<&str> {
+        self.clients.kept(conn)?.region.as_deref()
     }
 
     /// In plain text, any connection may be a node's.

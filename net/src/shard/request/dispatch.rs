@@ -30,6 +30,7 @@ use rkyv::rancor::Failure;
 
 use super::caller::Trailer;
 use super::refusal::Refusal;
+use super::regions;
 use super::waiting::{CHOSEN_MAX, HELD_BYTES_MAX};
 use super::waiting::{Request, Wait};
 use crate::frame::Frame;
@@ -177,6 +178,11 @@ impl Shard {
             return self
                 .requests
                 .refuse(caller, &Refusal::new(ErrorCode::UnsupportedVersion, words));
+        }
+        if let Some(region) = self.requests.connections.region(conn)
+            && let Err(refusal) = regions::authorize(&self.groups, region, kind, frame.payload)
+        {
+            return self.requests.refuse(caller, &refusal);
         }
         if let Err(refusal) = self.admit(kind) {
             return self.requests.refuse(caller, &refusal);
@@ -429,7 +435,9 @@ impl Shard {
                 feed::handle(&mut self.groups, &mut self.requests, caller, request)
             }
             Kind::Change => {
-                feed::check_certificate(&self.requests, caller)?;
+                if self.requests.connections.region(caller.conn).is_none() {
+                    feed::check_certificate(&self.requests, caller)?;
+                }
                 let request =
                     rkyv::deserialize::<_, Failure>(message::<ArchivedChangeRequest>(payload)?);
                 let Shard { items, control, groups, requests, .. } = self;

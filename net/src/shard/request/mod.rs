@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`connections`] | client connections and backpressure |
 //! | [`dispatch`] | from a frame to its handler |
+//! | [`regions`] | what another region may ask |
 //! | [`waiting`] | the table of requests that cannot finish yet |
 //! | [`resume`] | suspending and resuming those requests |
 //! | [`caller`], [`refusal`] | a response's recipient; errors |
@@ -14,6 +15,7 @@ pub(super) mod caller;
 mod connections;
 pub(super) mod dispatch;
 pub(super) mod refusal;
+pub(super) mod regions;
 mod resume;
 pub(super) mod waiting;
 

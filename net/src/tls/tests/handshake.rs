@@ -157,7 +157,7 @@ async fn every_wrong_certificate_of_a_dialer_is_refused_by_name_and_counted() {
         assert_eq!(front.tls.refusals().handshakes(), 1);
         let Arrival::Connection(arrived) = front.arrival() else { panic!("it did not dial") };
         let found = arrived.secured.expect("it shook hands").role;
-        assert_eq!((found, found.operates()), (role, role != Role::Client));
+        assert_eq!((found, role.operates()), (Some(role), role != Role::Client));
     }
 }
 

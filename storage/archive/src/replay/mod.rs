@@ -13,6 +13,7 @@ mod scan;
 mod sort;
 
 use forebay_core::digest::Digest;
+use forebay_core::global::item_of;
 use forebay_core::routing::KeyRange;
 use scan::Piece;
 use sort::{Merger, Sorted};
@@ -37,7 +38,7 @@ impl Archive {
         let source = Source::scan(self, timeline, time_micros).await?;
         let mut items = source.items(&[]).await?;
         while items.next_batch().await?.is_some() {}
-        Ok(Replay { totals: items.totals, source })
+        Ok(Replay { totals: items.plain_totals, source })
     }
 }
 
@@ -53,7 +54,7 @@ impl Replay {
             anchors: Vec::new(),
             cost_bytes: 0,
         };
-        Replay { source, totals: snapshot.totals }
+        Replay { source, totals: snapshot.plain_totals() }
     }
 
     /// The time of the items.
@@ -68,9 +69,10 @@ impl Replay {
         self.totals
     }
 
-    /// The items in key order: all, or those after an encoded key.
+    /// The items in key order: all, or those after an encoded key. A global table's have no versions, and there are no
+    /// tombstones.
     pub async fn items(&self, after: Option<&[u8]>) -> Result<Items, Error> {
-        self.source.items(after.unwrap_or_default()).await
+        Ok(Items { is_plain: true, ..self.source.items(after.unwrap_or_default()).await? })
     }
 }
 
@@ -116,7 +118,9 @@ impl Source {
             pieces: self.pieces.iter().map(|piece| (piece.clone(), Digest::EMPTY)).collect(),
             piece: 0,
             batch_bytes: self.archive.limits.chunk_bytes.max(1),
+            is_plain: false,
             totals: Totals::default(),
+            plain_totals: Totals::default(),
         })
     }
 
@@ -142,7 +146,8 @@ impl Source {
             return Err(error);
         }
         let (totals, anchors) = (items.totals, self.anchors.clone());
-        Ok(Snapshot { name, chunks, stored_bytes, totals, anchors })
+        let plain_totals = Some(items.plain_totals).filter(|plain| *plain != totals);
+        Ok(Snapshot { name, chunks, stored_bytes, totals, plain_totals, anchors })
     }
 }
 
@@ -154,7 +159,11 @@ pub struct Items {
     pieces: Vec<(Piece, Digest)>,
     piece: usize,
     batch_bytes: usize,
+    /// It yields what clients read, instead of the stored values.
+    is_plain: bool,
+    /// Of the stored values.
     totals: Totals,
+    pub(crate) plain_totals: Totals,
 }
 
 impl Items {
@@ -167,8 +176,9 @@ impl Items {
             let Some(least) = next.into_iter().flatten().min() else { break };
             least.clone_into(&mut key);
             self.merge_key(&key, &mut item)?;
-            if !item.is_empty() {
-                batch.push(&key, &item);
+            let value = if self.is_plain { item_of(&item) } else { Some(&item[..]) };
+            if let Some(value) = value.filter(|value| !value.is_empty()) {
+                batch.push(&key, value);
             }
         }
         Ok(Some(batch).filter(|batch| !batch.bytes().is_empty()))
@@ -177,7 +187,7 @@ impl Items {
     /// Of the items that this stream has yielded.
     #[must_use]
     pub fn totals(&self) -> Totals {
-        self.totals
+        if self.is_plain { self.plain_totals } else { self.totals }
     }
 
     /// Consumes all versions of `key`, and leaves the last in `item`: empty if the key is absent.
@@ -206,6 +216,11 @@ impl Items {
         }
         let last = if item.is_empty() { Digest::EMPTY } else { self.totals.add(key, item) };
         *digest += at_live_slot.unwrap_or(last);
+        match item_of(item).filter(|plain| !plain.is_empty()) {
+            Some(plain) if plain.len() == item.len() => self.plain_totals.count(key, plain, last),
+            Some(plain) => _ = self.plain_totals.add(key, plain),
+            None => {}
+        }
         Ok(())
     }
 

@@ -34,10 +34,7 @@ impl Remotes {
         let cluster = local.cluster.region(region).ok_or_else(unpaired)?;
         let mut clients = self.0.borrow_mut();
         if clients.get(region).is_none_or(|it| !Rc::ptr_eq(&it.cluster, &cluster)) {
-            clients.insert(
-                region.to_owned(),
-                Rc::new(Client::new(cluster, Rc::clone(&local.runtime))),
-            );
+            clients.insert(region.to_owned(), Rc::new(local.remote(cluster)));
         }
         Ok(Rc::clone(&clients[region]))
     }

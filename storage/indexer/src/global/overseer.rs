@@ -13,6 +13,7 @@ use forebay_core::changes::Cursor;
 use forebay_core::global::{Greeting, PeerState, Regions, ReplicaChange, Replicas};
 use forebay_core::key::{KEY_HEADER_BYTES, hash_hint};
 use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
+use forebay_core::planted::{self, Flaw};
 use forebay_core::table::{from_json, to_json};
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
@@ -108,6 +109,9 @@ impl<'a> Overseer<'a> {
         let (id, remote) = (table.record.id.0, self.remotes.get(self.client, region));
         let greeted = async {
             let (remote, mut refusal) = (remote.clone()?, ClusterError::Stale);
+            if remote.cluster.all_shards().is_empty() {
+                return Err(ClusterError::Failed(format!("no node of {region} has responded yet")));
+            }
             let definition = table
                 .settings
                 .add_to(table.record.to_item())
@@ -156,10 +160,9 @@ impl<'a> Overseer<'a> {
     async fn look_at(&self, table: &Table, replicas: &Replicas) -> Result<()> {
         let (regions, state) = (&replicas.regions, &table.settings.feature_state);
         let (id, runtime) = (regions.table, &*self.client.runtime);
-        let is_filled = |table: Option<u64>| table.is_some_and(|it| replicas.filled.contains(&it));
         if replicas.is_filling()
             && !regions.is_detached()
-            && !regions.peers().any(|(_, it)| is_filled(it.table))
+            && !regions.peers().any(|(_, it)| replicas.is_filled(it))
         {
             tracing::warn!(
                 "{} lacks items: all its complete replicas were removed before this one was filled",
@@ -193,7 +196,8 @@ impl<'a> Overseer<'a> {
         }
         let has_copied = |it: &&Partition| {
             let cursor = it.status.as_ref().and_then(|it| it.state.cursors.get(&id));
-            is_filled(Some(it.table)) && cursor.is_some_and(|it| it.watermark_micros().is_some())
+            replicas.filled.contains(&it.table)
+                && cursor.is_some_and(|it| it.watermark_micros().is_some())
         };
         if replicas.is_filling()
             && state.applied >= regions.copy
@@ -216,8 +220,10 @@ impl<'a> Overseer<'a> {
         join_all(idle.map(|it| self.client.ask(it, PartitionRequest::Tick))).await;
 
         let are_created = regions.peers().all(|(_, it)| it.table.is_some());
+        let counted =
+            all().skip(if planted::has(Flaw::FloorOfOneRegion) { theirs.len() } else { 0 });
         let Some(watermark_micros) =
-            all().map(|it| watermark(it, regions)).min().flatten().filter(|_| are_created)
+            counted.map(|it| watermark(it, regions)).min().flatten().filter(|_| are_created)
         else {
             return Ok(());
         };

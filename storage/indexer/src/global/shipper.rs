@@ -13,6 +13,7 @@ use forebay_archive::{ClusterError, Throttle};
 use forebay_core::changes::Cursor;
 use forebay_core::global::{Regions, Versioned};
 use forebay_core::message::{GlobalRequest, PartitionRequest};
+use forebay_core::planted::{self, Flaw};
 use futures_util::future::join_all;
 
 use super::{Remotes, global};
@@ -82,6 +83,10 @@ impl Link {
 
     /// **Rule F5.** The cursor passes only batches before which none is missing.
     fn retire(&mut self) {
+        if planted::has(Flaw::SkipUnsentBatch) {
+            self.batches
+                .drain(..self.batches.iter().rposition(|it| it.rows.is_none()).unwrap_or(0));
+        }
         while self.batches.front().is_some_and(|it| it.rows.is_none()) {
             self.delivered = self.batches.pop_front().map(|it| it.last);
         }

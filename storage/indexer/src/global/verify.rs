@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use forebay_archive::{ClusterError, Throttle};
 use forebay_core::global::{Members, Versioned};
 use forebay_core::message::GlobalRequest;
+use forebay_core::planted::{self, Flaw};
 
 use super::global;
 use crate::client::{Client, Result, Walk};
@@ -75,7 +76,8 @@ impl<'a> Side<'a> {
 fn differ(values: [Option<&[u8]>; 2], watermark_micros: u64) -> bool {
     let [own, its] = values.map(|value| value.map(Versioned::of));
     let is_settled = own.iter().chain(&its).all(|it| it.written_micros() <= watermark_micros);
-    is_settled && own.filter(|it| it.item().is_some()) != its.filter(|it| it.item().is_some())
+    (is_settled || planted::has(Flaw::VerifyPastWatermark))
+        && own.filter(|it| it.item().is_some()) != its.filter(|it| it.item().is_some())
 }
 
 /// Reports each difference. The first side is this region's. `watermark` is the latest one for these members.

@@ -1,5 +1,6 @@
-//! Items and values. Input: an encoding, tried as an item and as a value.
+//! Items and values. Input: an encoding, tried as an item, as a value, and as what another region sends.
 
+use forebay_core::global::{Versioned, item_of};
 use forebay_core::item::{Item, ItemError, ItemRef, ItemWriter, Map, Number, Value, ValueRef};
 
 /// What is accepted is canonical: it comes back byte for byte from the owned form.
@@ -8,6 +9,8 @@ pub fn run(data: &[u8]) {
     let mut mended = data.to_vec();
     mend(&mut mended);
     check_item(&mended);
+    check_versioned(data);
+    check_versioned(&[&[255][..], &[1; 16], &mended].concat());
 
     if let Ok(value) = ValueRef::validate(data) {
         check_value(&value, data);
@@ -17,6 +20,16 @@ pub fn run(data: &[u8]) {
         let new = ValueRef::validate_new(data).map(|_| data);
         assert_eq!(value.to_value().to_bytes().as_deref(), new.as_ref().copied());
     }
+}
+
+/// A replica stores what it accepts, and its readers trust the item.
+fn check_versioned(data: &[u8]) {
+    let Some(value) = Versioned::validate(data) else { return };
+    assert_eq!(item_of(data), value.item());
+    assert!(value.item().is_none_or(|item| ItemRef::validate(item).is_ok()));
+    let mut again = Vec::new();
+    value.encode(&mut again);
+    assert_eq!(Versioned::of(&again), value);
 }
 
 /// Makes the header's two lengths right.

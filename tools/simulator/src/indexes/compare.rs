@@ -66,7 +66,7 @@ impl Writes {
     }
 }
 
-fn name(key: &[u8]) -> String {
+pub(super) fn name(key: &[u8]) -> String {
     String::from_utf8_lossy(KeyRef::trusted(key).partition_key()).into_owned()
 }
 

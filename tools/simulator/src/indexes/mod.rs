@@ -11,10 +11,12 @@
 //! closes shards many times. These faults come on top of the run's plan.
 //!
 //! A second table, of [`sessions`], has a TTL and a local index. Every fourth short run ends with a [`forgery`].
+//! The same indexers replicate a global table, in runs with [`regions`].
 
 mod auditor;
 mod compare;
 mod forgery;
+pub(super) mod regions;
 mod sessions;
 
 use std::cell::RefCell;
@@ -156,6 +158,10 @@ pub(super) struct Indexing {
     shard_bytes: u64,
     /// The auditor forges rows of an index in the end.
     forges: bool,
+    /// Of a partition's change queue.
+    backlog_bytes: u64,
+    has_indexes: bool,
+    site: Option<regions::Site>,
 }
 
 /// Whether the node has a member of this group, and the group belongs to a derived table, or to one that runs with
@@ -165,7 +171,10 @@ pub(super) fn is_auxiliary(node: &Node, group: GroupId) -> bool {
     groups.filter(|(_, known)| known.id == group).any(|(_, known)| {
         let table = ItemRef::validate(known.payload).ok().map(TableDescription::from_item);
         let name = table.and_then(Result::ok).map(|table| table.name);
-        let is_added = |name: &str| name == sessions::TABLE || transactions::TABLES.contains(&name);
+        let is_added = |name: &str| {
+            [sessions::TABLE, regions::TABLE].contains(&name)
+                || transactions::TABLES.contains(&name)
+        };
         name.is_some_and(|name| is_added(&name) || derived::kind_of(&name).is_some())
     })
 }
@@ -196,7 +205,21 @@ impl Indexing {
         let pumps_from = times.0 + [0, 3 * SECOND, 8 * SECOND][random.below(3)];
         // A larger table's slow rebuild would outlast the run.
         let forges = options.seed.is_multiple_of(4) && options.nanos <= 30 * SECOND;
-        Indexing { shared: Rc::default(), random, features, times, pumps_from, shard_bytes, forges }
+        // A cut link overflows the small budget, which an index would answer by rejecting writes.
+        let has_indexes = options.indexes;
+        let is_small = !has_indexes && random.chance(1, 3);
+        Indexing {
+            shared: Rc::default(),
+            random,
+            features,
+            times,
+            pumps_from: if has_indexes { pumps_from } else { 0 },
+            shard_bytes,
+            forges,
+            backlog_bytes: if is_small { 8 << 10 } else { Limits::default().backlog_bytes },
+            has_indexes,
+            site: None,
+        }
     }
 
     /// Starts a node's indexer, whose clock shows `local`.
@@ -216,17 +239,26 @@ impl Indexing {
             purge_pause: Duration::from_secs(1),
             ..PumpOptions::default()
         };
-        let pump = Pump::new(host.clone(), host.clone(), options);
-        let limits = Limits { shard_bytes: self.shard_bytes, ..Limits::default() };
+        let cluster: Rc<dyn Cluster> = match &self.site {
+            Some(site) => Rc::new(regions::Regional::new(&host, site)),
+            None => host.clone(),
+        };
+        let pump = Pump::new(Rc::clone(&cluster), host.clone(), options);
+        let limits = Limits {
+            shard_bytes: self.shard_bytes,
+            backlog_bytes: self.backlog_bytes,
+            ..Limits::default()
+        };
         let options = CoordinatorOptions {
             poll_interval: Duration::from_millis(100),
             check_interval: Duration::from_millis(500),
             purge_interval: Duration::from_secs(1),
             verify_interval: Duration::from_secs(3),
+            compare_pause: Duration::from_secs(1),
             limits,
             ..CoordinatorOptions::default()
         };
-        let coordinator = Coordinator::new(host.clone(), host.clone(), options);
+        let coordinator = Coordinator::new(cluster, host.clone(), options);
         let tasks: Vec<LocalBoxFuture<'static, ()>> = vec![
             Box::pin(async move { pump.run().await }),
             Box::pin(async move { coordinator.run().await }),
@@ -240,23 +272,31 @@ impl Indexing {
         let auditor = || Auditor(Rc::clone(&host));
         let [from, end, quiet] =
             [self.times.0, self.times.1 - QUIET_NANOS, self.times.1].map(unix_micros);
-        let tasks: Vec<LocalBoxFuture<'static, ()>> = vec![
-            Box::pin(auditor().run(self.features.clone(), (from, quiet), self.forges)),
-            Box::pin(auditor().repeat_requests()),
-            Box::pin(sessions::run(auditor(), from, end)),
-        ];
+        let mut tasks: Vec<LocalBoxFuture<'static, ()>> =
+            vec![Box::pin(auditor().repeat_requests())];
+        if self.has_indexes {
+            tasks.insert(
+                0,
+                Box::pin(auditor().run(self.features.clone(), (from, quiet), self.forges)),
+            );
+            tasks.push(Box::pin(sessions::run(auditor(), from, end)));
+        }
+        tasks.extend(self.site.iter().flat_map(|site| regions::tasks(&host, site)));
         Box::new(Process::new(host, tasks))
     }
 
-    /// A member has applied this entry.
-    pub(super) fn applied(&self, entry: &ChosenEntry) {
+    /// A member has applied this entry. True if it is a new write of the global table.
+    pub(super) fn applied(&self, entry: &ChosenEntry) -> bool {
         self.shared.borrow_mut().writes.applied(entry);
+        self.site.as_ref().is_some_and(|site| site.applied(entry))
     }
 
     /// Why the run is not over yet.
     pub(super) fn what_is_left(&self) -> Option<String> {
         let shared = self.shared.borrow();
-        shared.verdict.is_none().then(|| format!("the auditor waits for {}", shared.awaited))
+        let is_auditing = self.has_indexes && shared.verdict.is_none();
+        let audit = is_auditing.then(|| format!("the auditor waits for {}", shared.awaited));
+        audit.or_else(|| self.site.as_ref()?.what_is_left())
     }
 }
 
@@ -270,6 +310,7 @@ impl World {
         };
         let mut shared = indexing.shared.borrow_mut();
         shared.shards = self.shards_by_node();
+        indexing.site.iter().for_each(|site| site.set_shards(shared.shards.concat()));
         shared.system_leaders = (0..self.options.nodes).map(leader).collect();
         shared.table = self.work.table.as_ref().map(TableDescription::record);
         shared.has_faults = self.now < self.healed_at;
@@ -284,10 +325,15 @@ impl World {
         let mut random = SimRandom::new(indexing.random.bits());
         let verdict = indexing.shared.borrow().verdict.clone();
         self.stats.strong_index_reads = indexing.shared.borrow().strong_reads;
-        let has_faults = self.now < self.healed_at;
+        let (has_faults, is_over) = (self.now < self.healed_at, indexing.what_is_left().is_none());
+        match indexing.site.as_ref().map(regions::Site::result) {
+            Some(Ok(replicated)) => self.stats.regions = replicated,
+            Some(Err(message)) => return self.fail(FailureKind::Regions, message),
+            None => {}
+        }
         for indexer in self.indexers() {
             // Indexers never stop writing, and the replicas are to be compared at rest.
-            self.disturb_role(indexer, verdict.is_some(), &mut random);
+            self.disturb_role(indexer, is_over, &mut random);
         }
         if has_faults && !self.options.gray && random.chance(1, 20) {
             self.split_auxiliary(&mut random);

@@ -30,7 +30,7 @@ use super::auditor::{Auditor, RETRY, TIMEOUT};
 
 pub(super) const TABLE: &str = "sessions";
 const INDEX: &str = "by-expiry";
-const TTL: &str = "expires";
+pub(super) const TTL: &str = "expires";
 const USERS: [&str; 2] = ["ada", "grace"];
 /// Keys that a user writes at one time.
 const KEYS: usize = 4;

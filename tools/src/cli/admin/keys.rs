@@ -1,6 +1,5 @@
 //! `admin keys`: the access keys of the DynamoDB API.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use forebay_core::calendar;
@@ -9,7 +8,7 @@ use forebay_dynamodb::auth::{AccessKey, KeyInfo, Rights, check_key_name, check_p
 use forebay_net::replication::{AdminAnswer, AdminCommand, KeyCommand};
 use rand::Rng as _;
 
-use crate::common::admin_client::{Cluster, describe, resolve, unexpected};
+use crate::common::admin_client::{Cluster, resolve, unexpected};
 use crate::common::exit::{Exit, Failure};
 use crate::common::unix_seconds;
 use crate::common::{address, console};
@@ -17,6 +16,7 @@ use crate::common::{address, console};
 const EXAMPLES: &str = "Examples:
   forebay admin keys create shop --read 'shop-*' --write 'shop-*' --cluster 10.0.0.1:4700
   forebay admin keys create deploy --read '*' --write '*' --admin '*' > deploy.env
+  . deploy.env; forebay admin keys create deploy --import --read '*' --cluster 10.1.0.1:4700
   forebay admin keys list
   forebay admin keys revoke shop
 
@@ -56,6 +56,10 @@ enum Command {
         /// Tables that it may create, change, tag and delete; may be repeated
         #[arg(long, value_name = "PATTERN", group = "rights", value_delimiter = ',', value_parser = pattern)]
         admin: Vec<String>,
+        /// Store the key in $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY instead of a new one, so that one key works in
+        /// several regions
+        #[arg(long, conflicts_with = "json")]
+        import: bool,
         /// Print JSON, in the format of the AWS SDKs' credential_process
         #[arg(long)]
         json: bool,
@@ -82,16 +86,25 @@ fn pattern(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn run(args: &Args) -> Result<(), Failure> {
-    let cluster = connect(resolve(address::first_reachable(&args.cluster))?)?;
+    let node = resolve(address::first_reachable(&args.cluster))?;
+    let cluster = Cluster::requiring(node, "access keys", ClusterVersion::ACCESS_KEYS)?;
     match &args.command {
-        Command::Create { name, read, write, admin, json } => {
+        Command::Create { name, read, write, admin, import, json } => {
             let rights = Rights { read: read.clone(), write: write.clone(), admin: admin.clone() };
             let now = unix_seconds();
             let mut random = rand::rng();
-            let key = AccessKey::generate(name.clone(), rights, now, || random.random());
+            let mut key = AccessKey::generate(name.clone(), rights, now, || random.random());
+            if *import {
+                key.info.id = variable("AWS_ACCESS_KEY_ID")?;
+                key.secret = variable("AWS_SECRET_ACCESS_KEY")?.as_str().into();
+            }
             change(&cluster, KeyCommand::Create(Box::new(key.clone())))?;
-            console::print(&credentials(&key, *json));
-            console::note(&format!("created the key {name}; its secret cannot be shown again"));
+            if *import {
+                console::note(&format!("imported the key {name} ({})", key.info.id));
+            } else {
+                console::print(&credentials(&key, *json));
+                console::note(&format!("created the key {name}; its secret cannot be shown again"));
+            }
         }
         Command::List { json: true } => {
             let text = serde_json::to_string_pretty(&list(&cluster)?);
@@ -112,24 +125,8 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// An older leader would only report an unknown command.
-fn connect(node: SocketAddr) -> Result<Cluster, Failure> {
-    let known = describe(node)?;
-    let (active, advice) = match &known.topology {
-        Some(list) => (list.version, "run `forebay admin finish-upgrade`"),
-        None if known.clustered => {
-            let message = format!("{node} is not in a cluster yet; run `forebay admin init` first");
-            return Err(Failure::new(Exit::Usage, message));
-        }
-        None => (known.knows, "upgrade the node"),
-    };
-    let required = ClusterVersion::ACCESS_KEYS;
-    if active < required {
-        let message =
-            format!("access keys require cluster version {required} (active: {active}); {advice}");
-        return Err(Failure::new(Exit::Usage, message));
-    }
-    Ok(Cluster::around(node, known.topology.as_ref()))
+fn variable(name: &str) -> Result<String, Failure> {
+    std::env::var(name).map_err(|_| Failure::new(Exit::Usage, format!("--import needs ${name}")))
 }
 
 /// Returns when the change is durable, and routers have had time to learn of it.

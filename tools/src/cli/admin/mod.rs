@@ -9,6 +9,7 @@
 //! | `rebuild_index` | `rebuild-index` |
 //! | `drain`, `maintenance` | `drain`, `moves`; `maintenance` |
 //! | `keys` | the access keys of the DynamoDB API |
+//! | `regions` | the pairings with other regions |
 //! | `cluster_changes` | `finish-upgrade`, `end-plain-text`, `forget` |
 
 mod cluster_changes;
@@ -20,6 +21,7 @@ mod keys;
 mod maintenance;
 mod nodes;
 mod rebuild_index;
+mod regions;
 mod routes;
 mod split;
 mod table;
@@ -219,6 +221,7 @@ enum Command {
         cluster: Option<String>,
     },
     Keys(keys::Args),
+    Regions(regions::Args),
     /// Show replica moves in progress, drains and totals
     Moves {
         #[command(flatten)]
@@ -358,5 +361,6 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Command::Split { node, table, at } => split::split(&node.choose(), table, at),
         Command::MoveLeader { node, group, to } => groups::move_leader(&node.choose(), *group, to),
         Command::Keys(args) => keys::run(args),
+        Command::Regions(args) => regions::run(args),
     }
 }

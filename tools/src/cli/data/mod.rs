@@ -1,10 +1,11 @@
-//! The data commands: `get`, `put`, `delete`, `query`, `scan`, `tables`, and those in [`features`].
+//! The data commands: `get`, `put`, `delete`, `query`, `scan`, `tables`, `replicas`, and those in [`features`].
 //!
 //! Keys are command-line arguments, parsed according to the table's schema. Items are [`json`], one
 //! per line. The commands use the same client as applications, [`forebay_net::client`].
 
 mod features;
 pub(crate) mod json;
+pub(crate) mod replicas;
 pub(crate) mod retry;
 mod tables;
 

@@ -305,6 +305,24 @@ const ALERTS: &[Alert] = &[
         "found an index that differs from its table. Run `forebay admin rebuild-index`.",
     ),
     soon(
+        "ForebayRegionLag",
+        "2m",
+        "forebay_indexer_region_lag_milliseconds > 10000",
+        "has writes that have not reached another region, and would be lost with this one. See `forebay replicas list`.",
+    ),
+    soon(
+        "ForebayRegionUnreachable",
+        "5m",
+        "forebay_indexer_region_problems > 0",
+        "cannot replicate a table to another region. `forebay replicas list` shows why.",
+    ),
+    urgent(
+        "ForebayRegionDiffers",
+        "0m",
+        "forebay_indexer_region_differences > 0",
+        "found items that differ between two regions. Its log names the keys; write them again.",
+    ),
+    soon(
         "ForebayHttpsCertificateEnds",
         "1h",
         "forebay_router_https_certificate_ends_unix_seconds - time() < 14 * 86400",

@@ -235,6 +235,14 @@ const PANELS: &[Panel] = &[
         lines: &[("{{table}}", "max by (table) (forebay_indexer_lag_milliseconds@) > 0")],
     },
     Panel {
+        title: "Lag of other regions",
+        unit: "ms",
+        lines: &[(
+            "{{table}} to {{region}}",
+            "max by (table, region) (forebay_indexer_region_lag_milliseconds@)",
+        )],
+    },
+    Panel {
         title: "Archive lag",
         unit: "s",
         lines: &[("{{instance}}", "forebay_archive_lag_seconds@")],

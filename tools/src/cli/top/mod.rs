@@ -20,6 +20,7 @@ use crate::common::exit::Failure;
 use crate::common::signals::listen_for_signals;
 use alarms::AlarmReader;
 use forebay_core::admission::Capacity;
+use forebay_core::size::ByteSize;
 use forebay_net::replication::{AdminAnswer, AdminCommand, ShardLoad, SplitNote, TableLoad};
 use keyboard::Keyboard;
 
@@ -29,6 +30,8 @@ const KEY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ROWS_MAX: usize = 16;
 /// The most split decisions to show.
 const SPLITS_MAX: usize = 6;
+/// As in the alert `ForebayRegionLag`.
+const REGION_LAG_ALARM_MICROS: u64 = 10_000_000;
 const COLUMNS: usize = 80;
 
 /// ECMA-48 escape sequences, and xterm's alternate screen.
@@ -257,7 +260,34 @@ fn lines(before: &Sample, now: &Sample) -> Vec<(String, Style)> {
     let mut tables: Vec<TableLoad> = tables.into_values().collect();
     tables.sort_by_key(|table| std::cmp::Reverse(table.read_half_units + 6 * table.write_units));
     lines.extend(cut(tables.iter().map(table_lines).collect::<Vec<_>>()).into_iter().flatten());
+    lines.extend(region_lines(now));
     lines.extend(split_lines(now));
+    lines
+}
+
+/// What global tables have yet to send to other regions, the longest lag first.
+fn region_lines(now: &Sample) -> Vec<(String, Style)> {
+    let mut links = BTreeMap::<(&str, &str), (u64, u64, u64)>::new();
+    for peer in now.shards.iter().flat_map(|(_, load)| load).flat_map(|load| &load.peers) {
+        let (lag, bytes, copies) = links.entry((&peer.table, &peer.region)).or_default();
+        (*lag, *bytes, *copies) =
+            (peer.lag_micros.max(*lag), *bytes + peer.backlog_bytes, *copies + peer.copies);
+    }
+    let mut links = Vec::from_iter(links);
+    links.sort_by_key(|(_, load)| std::cmp::Reverse(*load));
+    let line = |table: &str, region: &str, lag: &str, backlog: &str, copies: &str| {
+        format!("{table:<20.20} {region:<20.20} {lag:>10} {backlog:>10} {copies:>14}")
+    };
+    let head = [
+        (String::new(), Style::Plain),
+        (line("global table", "to region", "lag", "backlog", "copies to make"), Style::Head),
+    ];
+    let mut lines = if links.is_empty() { Vec::new() } else { head.to_vec() };
+    lines.extend(cut(links).into_iter().map(|((table, region), (lag_micros, bytes, copies))| {
+        let (lag, backlog) = (format!("{} ms", lag_micros / 1000), ByteSize(bytes).to_string());
+        let style = if lag_micros > REGION_LAG_ALARM_MICROS { Style::Alarm } else { Style::Plain };
+        (line(table, region, &lag, &backlog, &copies.to_string()), style)
+    }));
     lines
 }
 

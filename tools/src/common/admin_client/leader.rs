@@ -4,9 +4,12 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use forebay_core::liveness::Peer;
-use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription, Topology};
+use forebay_core::version::ClusterVersion;
+use forebay_net::replication::{
+    AdminAnswer, AdminCommand, NodeDescription, Pairings, RegionCommand, Topology,
+};
 
-use super::{Rejection, describe, try_ask};
+use super::{Rejection, describe, try_ask, unexpected};
 use crate::common::exit::{Exit, Failure};
 
 /// How long to retry while no leader responds.
@@ -44,6 +47,40 @@ impl Cluster {
             list.iter().flat_map(|list| &list.nodes).filter_map(|it| it.native.first().copied());
         let nodes = std::iter::once(address).chain(others.filter(|other| *other != address));
         Cluster { nodes: nodes.collect() }
+    }
+
+    /// The cluster of `node`, if it has the version that `feature` needs. An older leader would only report an unknown
+    /// command.
+    pub(crate) fn requiring(
+        node: SocketAddr,
+        feature: &str,
+        required: ClusterVersion,
+    ) -> Result<Cluster, Failure> {
+        let known = describe(node)?;
+        let (active, advice) = match &known.topology {
+            Some(list) => (list.version, "run `forebay admin finish-upgrade`"),
+            None if known.clustered => {
+                let message =
+                    format!("{node} is not in a cluster yet; run `forebay admin init` first");
+                return Err(Failure::new(Exit::Usage, message));
+            }
+            None => (known.knows, "upgrade the node"),
+        };
+        if active < required {
+            let message = format!(
+                "{feature} require cluster version {required} (active: {active}); {advice}"
+            );
+            return Err(Failure::new(Exit::Usage, message));
+        }
+        Ok(Cluster::around(node, known.topology.as_ref()))
+    }
+
+    /// Returns the pairings after the command.
+    pub(crate) fn change_pairings(&self, command: RegionCommand) -> Result<Pairings, Failure> {
+        match self.ask(&AdminCommand::Regions(Box::new(command)))? {
+            (_, AdminAnswer::Regions(pairings)) => Ok(*pairings),
+            (leader, _) => Err(unexpected(leader)),
+        }
     }
 
     /// The leader's address, from the first node that knows it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use forebay_net::client::availability::{
-    Alarm, BUCKET_SECONDS, Counts, Outcome, Report, RequestCounts, View, bucket_of,
+    ANY_REGION, Alarm, BUCKET_SECONDS, Counts, Outcome, Report, RequestCounts, View, bucket_of,
     is_internal_table,
 };
 use serde::Serialize;
@@ -13,6 +13,8 @@ use super::incidents::{Incident, Incidents};
 
 /// The default goal, in percent.
 pub(crate) const GOAL_PERCENT: f64 = 99.99;
+/// The least goal of a client that may use any region of a global table.
+pub(crate) const GLOBAL_GOAL_PERCENT: f64 = 99.999;
 
 /// The availability of a period.
 #[derive(Debug, Serialize)]
@@ -26,6 +28,9 @@ pub(crate) struct Availability {
     pub(crate) tables: Vec<Line>,
     pub(crate) zones: Vec<Line>,
     pub(crate) endpoints: Vec<Line>,
+    /// Of clients that may use any region. Their requests are in no other section, and their budget is of their own goal.
+    pub(crate) global_tables: Vec<Line>,
+    pub(crate) global_goal_percent: f64,
     /// Every bucket, also those without data.
     pub(crate) buckets: Vec<Bucket>,
     pub(crate) incidents: Vec<Incident>,
@@ -94,6 +99,7 @@ pub(crate) struct Summary {
     alarms: Vec<Alarm>,
     /// Service, tables, zones and endpoints.
     sections: [Section; 4],
+    global_tables: Section,
     /// Clients and shards, by the bucket's start.
     buckets: BTreeMap<u64, [RequestCounts; 2]>,
     incidents: Incidents,
@@ -119,6 +125,13 @@ impl Summary {
         let is_wanted =
             |table: Option<&String>| self.table.is_none() || table == self.table.as_ref();
         for row in report.rows.iter().filter(|row| is_wanted(Some(&row.scope.table))) {
+            if row.scope.endpoint.as_deref() == Some(ANY_REGION) {
+                *self
+                    .global_tables
+                    .entry((row.scope.table.clone(), row.scope.view))
+                    .or_default() += row.counts;
+                continue;
+            }
             let names = [
                 Some("service".to_owned()),
                 Some(row.scope.table.clone()).filter(|table| !is_internal_table(table)),
@@ -143,7 +156,7 @@ impl Summary {
     }
 
     pub(crate) fn finish(self, goal_percent: f64) -> Availability {
-        let line = |((name, view), counts): ((String, View), RequestCounts)| {
+        let line = |((name, view), counts): ((String, View), RequestCounts), goal_percent| {
             let both = counts.both();
             let first_try = both.availability().filter(|_| view.is_client());
             let first_try =
@@ -151,8 +164,12 @@ impl Summary {
             let budget_left = budget_left(&both, goal_percent);
             Line { name, view, shares: counts.into(), first_try, budget_left }
         };
-        let [service, tables, zones, endpoints] =
-            self.sections.map(|section| section.into_iter().map(line).collect());
+        let [service, tables, zones, endpoints] = self
+            .sections
+            .map(|section| section.into_iter().map(|it| line(it, goal_percent)).collect());
+        let global_goal_percent = goal_percent.max(GLOBAL_GOAL_PERCENT);
+        let global_tables =
+            self.global_tables.into_iter().map(|it| line(it, global_goal_percent)).collect();
         let bucket = |(start, [clients, shards]): (u64, [RequestCounts; 2])| Bucket {
             start,
             clients: clients.into(),
@@ -167,6 +184,8 @@ impl Summary {
             tables,
             zones,
             endpoints,
+            global_tables,
+            global_goal_percent,
             buckets: self.buckets.into_iter().map(bucket).collect(),
             incidents: self.incidents.finish(),
         }
@@ -241,6 +260,21 @@ mod tests {
         let shop = summarize(&journal, 899, Some("shop"));
         assert_eq!((shop.service.len(), shop.endpoints.len()), (1, 0));
         assert_eq!(percent(Some(1.0 - 1e-15)), "99.999 %");
+    }
+
+    #[test]
+    fn a_client_of_any_region_has_a_tenth_of_the_budget() {
+        let (mut journal, mut counts) = (Journal::new(None, Vec::new()), RequestCounts::default());
+        (counts.writes[Outcome::Retried], counts.writes[Outcome::Timeout]) = (399_999, 1);
+        let endpoint = Some(ANY_REGION.to_owned());
+        journal.add(
+            10,
+            Scope { view: View::Applications, table: "shop".to_owned(), endpoint },
+            counts,
+        );
+        let all = summarize(&journal, 20, None);
+        assert!((all.global_tables[0].budget_left.unwrap() - 0.75).abs() < 1e-6);
+        assert!(all.service.is_empty() && all.endpoints.is_empty());
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! | `NAME.pem`, `NAME.key` | `node.NAME` | that node |
 //! | `client.pem`, `client.key` | `client.client` | clients |
 //! | `operator.pem`, `operator.key` | `operator.operator` | operators |
+//! | `region.NAME.pem`, `region.NAME.key` | `region.NAME` | the operator of that other region |
 //!
 //! Keys are ECDSA on P-256, readable only by their owner. Existing files are kept unless they are
 //! renewed. Certificates from another CA work too, if they have these names.
@@ -32,7 +33,8 @@ pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 /// Whom a certificate is for. Its files bear the name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Holder {
-    pub(crate) role: Role,
+    /// None for another region, whose name has the prefix already.
+    pub(crate) role: Option<Role>,
     name: String,
     /// Where HTTPS clients reach a node.
     pub(crate) hosts: Vec<String>,
@@ -40,7 +42,7 @@ pub(crate) struct Holder {
 
 impl Holder {
     fn new(role: Role, name: &str) -> Holder {
-        Holder { role, name: name.to_owned(), hosts: Vec::new() }
+        Holder { role: Some(role), name: name.to_owned(), hosts: Vec::new() }
     }
 }
 
@@ -58,6 +60,11 @@ pub(crate) fn client_name(text: &str) -> Result<Holder, String> {
 
 pub(crate) fn operator_name(text: &str) -> Result<Holder, String> {
     own_name(text).map(|name| Holder::new(Role::Operator, &name))
+}
+
+pub(crate) fn region_name(text: &str) -> Result<Holder, String> {
+    forebay_core::global::check_region_name(text)?;
+    Ok(Holder { role: None, name: format!("{}{text}", tls::REGION_PREFIX), hosts: Vec::new() })
 }
 
 fn own_name(text: &str) -> Result<String, String> {
@@ -138,7 +145,7 @@ pub(crate) fn make_for(
         if path.exists() && !renew {
             continue;
         }
-        let full = format!("{}{name}", role.prefix());
+        let full = format!("{}{name}", role.map_or("", Role::prefix));
         let hosts =
             if hosts.is_empty() { tls::hosts(&path).unwrap_or_default() } else { hosts.clone() };
         // The role's name comes first: peers take the first that begins with `node.`.
@@ -150,10 +157,10 @@ pub(crate) fn make_for(
         params.distinguished_name.push(DnType::CommonName, full);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match role {
-            Role::Node => {
+            Some(Role::Node) => {
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
             }
-            Role::Client | Role::Operator => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            _ => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         valid_for(&mut params, days);
         let key = generate(&path)?;

@@ -1,5 +1,5 @@
-//! Each node's *indexer*: the thread that runs the [pump and the coordinator](forebay_indexer) of indexes, streams and
-//! TTL, and the recovery of transactions, off the shards' cores and as a client of the cluster.
+//! Each node's *indexer*: the thread that runs the [pump and the coordinator](forebay_indexer) of indexes, streams, TTL
+//! and global tables, and the recovery of transactions, off the shards' cores and as a client of the cluster.
 //!
 //! The first two start when the node first holds a change queue, or leads a system group whose tables have features.
 //! Recovery starts when it first leads a partition that has served transactions. The thread keeps no state that a
@@ -8,8 +8,10 @@
 //! | module | job |
 //! |---|---|
 //! | `shards` | the library's client of the cluster |
+//! | `regions` | its clients of other regions |
 //! | `report` | health, status and metrics |
 
+mod regions;
 mod report;
 mod shards;
 

@@ -2,7 +2,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use forebay_indexer::{CoordinatorStats, IndexStats, PumpStats, RecoveryStats, TableStats};
+use forebay_core::global::PeerState;
+use forebay_indexer::{
+    CoordinatorStats, IndexStats, PeerStats, PumpStats, RecoveryStats, TableStats,
+};
 use forebay_net::control::status::Health;
 use forebay_net::control::{Family, Labelled, RoleSource};
 use forebay_net::tls::NodeTls;
@@ -16,7 +19,7 @@ pub(super) struct Report(Mutex<State>);
 struct State {
     pump: PumpStats,
     /// Empty unless this node leads the system group.
-    indexes: Vec<IndexStats>,
+    coordinator: CoordinatorStats,
     recovery: RecoveryStats,
     /// Why the thread has ended.
     failure: Option<String>,
@@ -34,7 +37,7 @@ impl Report {
         recovery: RecoveryStats,
     ) {
         let state = &mut *self.state();
-        (state.pump, state.indexes, state.recovery) = (pump, coordinator.indexes, recovery);
+        (state.pump, state.coordinator, state.recovery) = (pump, coordinator, recovery);
     }
 
     pub(super) fn set_failure(&self, failure: String) {
@@ -87,7 +90,27 @@ impl RoleSource for Report {
                 labels: vec![("table", it.table.clone()), ("index", it.name.clone())],
                 value: value(it),
             };
-            state.indexes.iter().map(labelled).collect()
+            state.coordinator.indexes.iter().map(labelled).collect()
+        };
+        let of_peer = |table: &String, region: &String, value| Labelled {
+            labels: vec![("table", table.clone()), ("region", region.clone())],
+            value,
+        };
+        let by_link = |value: fn(&PeerStats) -> u64| {
+            let links = state
+                .pump
+                .tables
+                .iter()
+                .flat_map(|table| table.peers.iter().map(move |peer| (table, peer)));
+            links.map(|(table, (region, it))| of_peer(&table.name, region, value(it))).collect()
+        };
+        let by_peer = |value: fn(&PeerState) -> u64| {
+            state
+                .coordinator
+                .peers
+                .iter()
+                .map(|(table, region, it)| of_peer(table, region, value(it)))
+                .collect()
         };
         let RecoveryStats { committed, aborted } = state.recovery;
         let recovered = [("committed", committed), ("aborted", aborted)]
@@ -117,6 +140,36 @@ impl RoleSource for Report {
                 "differences",
                 "Rows that an index's last verification found missing, wrong or left over",
                 by_index(|it| it.state.progress.differences),
+            ),
+            gauge(
+                "region_lag_milliseconds",
+                "How long the oldest write of a partition led here has waited for another region",
+                by_link(|it| it.lag_micros / 1000),
+            ),
+            gauge(
+                "region_backlog_bytes",
+                "The writes that wait for it",
+                by_link(|it| it.backlog_bytes),
+            ),
+            gauge(
+                "region_copies",
+                "Partitions led here that have to be copied to it",
+                by_link(|it| it.copies),
+            ),
+            gauge(
+                "region_problems",
+                "Whether another region is unreachable, or refuses its replica",
+                by_peer(|it| it.refusal.is_some().into()),
+            ),
+            gauge(
+                "region_differences",
+                "Keys whose items differed in the last verification against another region",
+                by_peer(|it| it.differences),
+            ),
+            gauge(
+                "region_verified_unix_seconds",
+                "When that verification ended",
+                by_peer(|it| it.verified_micros / 1_000_000),
             ),
             counter(
                 "recovered_transactions",

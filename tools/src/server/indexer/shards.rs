@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use forebay_net::frame::{self, SendBuf};
 use forebay_net::metrics::ShardMetrics;
 use rkyv::rancor;
 
+use super::regions::Regions;
 use crate::common::admin_client::{Pools, Rejection, describe};
 use crate::common::archive::all_shards;
 use crate::common::blocking;
@@ -28,11 +30,18 @@ pub(super) struct Shards {
     /// Those that the node reached at the last refresh.
     all: RefCell<Vec<SocketAddr>>,
     pools: Pools,
+    regions: Regions,
 }
 
 impl Shards {
     pub(super) fn new(own: Vec<SocketAddr>, first_shard: Arc<ShardMetrics>) -> Shards {
-        Shards { all: RefCell::new(own.clone()), own, first_shard, pools: Pools::default() }
+        Shards {
+            all: RefCell::new(own.clone()),
+            own,
+            first_shard,
+            pools: Pools::default(),
+            regions: Regions::default(),
+        }
     }
 
     /// Asks the node which shards it reaches. The list stays as it is if the node does not respond.
@@ -46,9 +55,15 @@ impl Shards {
     }
 
     pub(super) async fn keep_fresh(&self) {
-        loop {
-            tokio::time::sleep(REFRESH_INTERVAL).await;
-            self.refresh().await;
+        let shards = async {
+            loop {
+                tokio::time::sleep(REFRESH_INTERVAL).await;
+                self.refresh().await;
+            }
+        };
+        tokio::select! {
+            () = shards => {}
+            () = self.regions.keep_fresh(self.own[0]) => {}
         }
     }
 }
@@ -65,6 +80,10 @@ impl Cluster for Shards {
     /// Also None while no table has features, which leaves a coordinator nothing to do.
     fn system_leader(&self) -> Option<SocketAddr> {
         (self.first_shard.feature_tables.get() > 0).then_some(self.own[0])
+    }
+
+    fn region(&self, name: &str) -> Option<Rc<dyn Cluster>> {
+        Some(self.regions.get(name)?)
     }
 
     fn call(

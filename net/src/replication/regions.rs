@@ -1,0 +1,74 @@
+//! The admin commands about regions, and their responses.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Each can be repeated. The response has the [`Pairings`] afterwards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RegionCommand {
+    /// Give the cluster this name.
+    Name(String),
+    /// Pair the cluster with this region, or replace the pairing.
+    Add(String, Pairing),
+    /// End the pairing with this region.
+    Remove(String),
+    /// Change nothing.
+    List,
+    /// The same, and the only one whose response has the private keys. Only for a node's certificate.
+    Fetch,
+}
+
+/// A cluster's name, and the regions that it replicates with.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pairings {
+    /// None until an operator names it.
+    pub name: Option<String>,
+    /// By their names.
+    pub peers: BTreeMap<String, Pairing>,
+}
+
+/// How to reach another region.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pairing {
+    /// The client addresses of some of its nodes, as HOST:PORT. They name the others.
+    pub nodes: Vec<String>,
+    /// None for plain text.
+    pub tls: Option<RegionTls>,
+}
+
+/// What another region has issued for this one, in PEM.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegionTls {
+    /// That region's CA.
+    pub authority: String,
+    /// This region's certificate there.
+    pub certificate: String,
+    /// Its private key.
+    pub key: String,
+    /// When the certificate expires, in seconds since 1970.
+    pub ends_unix_seconds: Option<u64>,
+}
+
+impl fmt::Debug for RegionTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RegionTls").finish_non_exhaustive()
+    }
+}
+
+/// What a partition has yet to send to another region.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerLoad {
+    /// Its table's name.
+    pub table: String,
+    /// The recipient.
+    pub region: String,
+    /// How long the oldest write has waited.
+    pub lag_micros: u64,
+    /// Of the writes that wait.
+    pub backlog_bytes: u64,
+    /// 1 if all its items have to be copied.
+    pub copies: u64,
+}

@@ -1,0 +1,54 @@
+//! Handlers for pairings and for users' changes of replicas, on the shard that leads the system group.
+
+use forebay_core::global::ReplicaChange;
+use forebay_core::message::{ArchivedReplicaAction, ErrorCode};
+
+use super::Control;
+use crate::replication::{AdminAnswer, RegionCommand, SECRETS_DENIED};
+use crate::shard::Caller;
+use crate::shard::groups::Groups;
+use crate::shard::request::Requests;
+use crate::shard::request::dispatch::Outcome;
+use crate::shard::request::refusal::Refusal;
+use crate::shard::request::waiting::Wait;
+use crate::system::SystemState;
+
+impl Control {
+    /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
+    pub(super) fn region_command(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        command: RegionCommand,
+    ) -> Result<Outcome, Refusal> {
+        let wants_keys = command == RegionCommand::Fetch;
+        if wants_keys && !requests.connections.is_node(caller.conn) {
+            return Err(Refusal::constant(ErrorCode::AccessDenied, SECRETS_DENIED));
+        }
+        self.leads_system(groups, requests)?.0.change_pairings(command)?;
+        let mut pairings = match self.leads_system(groups, requests)? {
+            (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
+            (lead, None) => lead.pairings().clone(),
+        };
+        if !wants_keys {
+            pairings.peers.values_mut().flat_map(|it| &mut it.tls).for_each(|tls| tls.key.clear());
+        }
+        Ok(requests.answer_admin(caller, &AdminAnswer::Regions(Box::new(pairings))))
+    }
+}
+
+pub(super) fn replica_change(
+    lead: &SystemState,
+    action: &ArchivedReplicaAction,
+    region: &str,
+) -> Result<ReplicaChange, Refusal> {
+    let region = region.to_owned();
+    Ok(match action {
+        ArchivedReplicaAction::Add => {
+            ReplicaChange::Add { own: lead.name_for(&region)?.to_owned(), region }
+        }
+        ArchivedReplicaAction::Remove => ReplicaChange::Remove(region),
+        ArchivedReplicaAction::Verify => ReplicaChange::Verify(region),
+    })
+}

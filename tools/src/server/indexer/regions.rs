@@ -1,0 +1,75 @@
+//! The indexer's clients of other regions, which follow the cluster's pairings.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use forebay_net::replication::{AdminAnswer, AdminCommand, Pairings, RegionCommand};
+
+use crate::common::admin_client::{ask, describe, system_leader};
+use crate::common::blocking;
+use crate::common::region::Region;
+
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const START_INTERVAL: Duration = Duration::from_millis(100);
+
+/// See the module's docs.
+#[derive(Default)]
+pub(super) struct Regions {
+    /// A cluster without global tables never asks for its pairings.
+    is_needed: Cell<bool>,
+    /// They are kept while the system group has no leader.
+    by_name: RefCell<BTreeMap<String, Rc<Region>>>,
+}
+
+fn fetch(node: SocketAddr) -> Option<Box<Pairings>> {
+    let known = describe(node).ok()?;
+    let leader = system_leader(node, &known, !known.clustered).ok()?;
+    match ask(leader, &AdminCommand::Regions(Box::new(RegionCommand::Fetch))) {
+        Ok(AdminAnswer::Regions(pairings)) => Some(pairings),
+        _ => None,
+    }
+}
+
+impl Regions {
+    pub(super) fn get(&self, name: &str) -> Option<Rc<Region>> {
+        self.is_needed.set(true);
+        self.by_name.borrow().get(name).cloned()
+    }
+
+    /// Never returns. `node` is one of this cluster.
+    pub(super) async fn keep_fresh(&self, node: SocketAddr) {
+        while !self.is_needed.get() {
+            tokio::time::sleep(START_INTERVAL).await;
+        }
+        loop {
+            if let Some(pairings) = blocking(move || fetch(node)).await {
+                self.follow(*pairings);
+            }
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+        }
+    }
+
+    fn follow(&self, Pairings { peers, .. }: Pairings) {
+        let mut by_name = self.by_name.borrow_mut();
+        by_name.retain(|name, region| peers.get(name) == Some(&region.pairing));
+        for (name, pairing) in peers {
+            // The command that stored a pairing has checked its certificate.
+            if !by_name.contains_key(&name)
+                && let Ok(region) = Region::new(pairing).map(Rc::new)
+            {
+                let weak = Rc::downgrade(&region);
+                by_name.insert(name, region);
+                tokio::task::spawn_local(async move {
+                    while let Some(region) = weak.upgrade() {
+                        // Greetings report a region that does not respond.
+                        let _ = region.refresh().await;
+                        tokio::time::sleep(REFRESH_INTERVAL).await;
+                    }
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! `forebay dev --regions 2`.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use forebay_launcher::{OwnedChild, ReadyLine};
+use forebay_net::client::{Client, ClientConfig};
+
+use super::nodes::PATIENCE;
+
+/// Dropping it kills the process.
+pub struct DevRegions {
+    _child: OwnedChild,
+    ready: [ReadyLine; 2],
+}
+
+impl DevRegions {
+    /// Two standalone nodes on free ports.
+    pub fn start(mut program: Command, data: &Path) -> DevRegions {
+        let options = "dev --regions 2 --nodes 1 --memory 128MiB --log 64MiB --native 127.0.0.1:0 --http 127.0.0.1:0";
+        program.args(options.split(' ')).arg("--data").arg(data).stdout(Stdio::piped());
+        let mut child = OwnedChild(program.spawn().unwrap());
+        let ready = ["region-1", "region-2"].map(|region| {
+            let line = ReadyLine::read(child.0.stdout.as_mut().unwrap()).unwrap();
+            assert_eq!(line.value("region"), Some(region));
+            line
+        });
+        DevRegions { _child: child, ready }
+    }
+
+    /// An address in a region's ready line.
+    pub fn address(&self, region: usize, name: &str) -> SocketAddr {
+        self.ready[region].value(name).unwrap().trim_start_matches("http://").parse().unwrap()
+    }
+
+    pub async fn connect(&self, region: usize) -> Client {
+        let config = ClientConfig {
+            request_timeout: PATIENCE,
+            silence_max: PATIENCE,
+            ..ClientConfig::default()
+        };
+        Client::connect(self.address(region, "native"), config).await.unwrap()
+    }
+}
