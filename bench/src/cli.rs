@@ -14,6 +14,7 @@ use crate::gameday::GamedayArgs;
 use crate::heal::HealArgs;
 use crate::idle::IdleArgs;
 use crate::memds::MemdsArgs;
+use crate::replication::ReplicationArgs;
 use crate::run::workers::WorkerArgs;
 use crate::selftest::SelfTestArgs;
 use crate::transfers::TransfersArgs;
@@ -102,6 +103,7 @@ Examples:
   forebay-bench gameday --report reports/gameday                two minutes of all faults
   forebay-bench gameday --previous OLD/forebay                  with upgrades and rollbacks
   forebay-bench gameday --faults power-node,power-all --rounds 50
+  forebay-bench gameday --regions                               a global table in three regions
   forebay-bench gameday --faults power-all --skip-flushes       the control, which must fail";
 
 const TRANSFERS_EXAMPLES: &str = "\
@@ -179,6 +181,9 @@ pub(crate) enum Command {
     /// Transfer money between accounts in transactions, and verify the sums; exit code 1 if a check fails
     #[command(after_help = TRANSFERS_EXAMPLES)]
     Transfers(TransfersArgs),
+    /// Measure the lag and the throughput of a global table between two regions
+    #[command(after_help = "Examples:\n  forebay-bench replication --delay 50")]
+    Replication(ReplicationArgs),
     /// Measure the network and CPU cost of idle replication groups
     Idle(IdleArgs),
     /// Measure a MemDS server with a million synthetic partitions

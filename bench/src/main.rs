@@ -37,6 +37,7 @@ mod heal;
 mod idle;
 mod interrupt;
 mod memds;
+mod replication;
 mod report;
 mod run;
 mod selftest;
@@ -70,6 +71,7 @@ fn main() -> ExitCode {
         Command::Failover(args) => failover::failover(&args),
         Command::Gameday(args) => gameday::gameday(&args),
         Command::Transfers(args) => transfers::transfers(&args),
+        Command::Replication(args) => replication::replication(&args),
         Command::Heal(args) => heal::heal(&args),
         Command::Idle(args) => idle::idle(&args),
         Command::Memds(args) => memds::memds(&args),

@@ -106,6 +106,15 @@ pub(crate) fn unshare_network_and_mounts() -> io::Result<()> {
     }
 }
 
+/// Moves the calling thread into the network namespace of this file.
+pub(crate) fn enter_network(namespace: &std::fs::File) -> io::Result<()> {
+    // SAFETY: no memory is involved, and the descriptor is open.
+    match unsafe { libc::setns(std::os::fd::AsRawFd::as_raw_fd(namespace), libc::CLONE_NEWNET) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
 /// From now on each SIGINT and SIGTERM calls `act` on a thread of its own. To be called before any
 /// other thread starts, since threads inherit what is blocked.
 pub(crate) fn on_interrupt(mut act: impl FnMut() + Send + 'static) -> io::Result<()> {

@@ -16,6 +16,7 @@ mod load;
 mod memcached;
 mod move_figures;
 mod redis;
+mod replication;
 mod report;
 mod router_figures;
 mod scenarios;

@@ -21,6 +21,7 @@ pub(crate) mod process;
 pub(crate) mod site;
 mod spawn;
 mod third_party;
+pub(crate) mod wan;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -230,6 +231,12 @@ impl Member {
     /// An HTTP server with nothing behind it, which serves `page`.
     pub(crate) fn page_server(page: &[u8], place: &Place) -> Result<Member, BenchError> {
         forebay::start_page_server(page, place)
+    }
+
+    /// Where a standalone forebay that this tool started serves clients.
+    pub(crate) fn native(&self) -> SocketAddr {
+        let url = self.url.to_string();
+        url.trim_start_matches("forebay://").parse().expect("its URL is one address")
     }
 
     /// Its processes, if this tool started them.

@@ -9,6 +9,7 @@
 
 mod ledger;
 mod page;
+mod regions;
 mod results;
 mod schedule;
 mod traffic;
@@ -73,6 +74,9 @@ pub(crate) struct GamedayArgs {
     /// The control: leave out the disks' flushes, so that a power-off must fail the game day
     #[arg(long)]
     skip_flushes: bool,
+    /// Another scenario: a global table in three regions of three nodes, with cut links and a region that loses power
+    #[arg(long, conflicts_with_all = ["duration", "rounds", "faults", "previous", "nodes_per_zone", "rate", "skip_flushes", "report"])]
+    regions: bool,
     /// Parent of the temporary directory for disk images and logs
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
@@ -114,8 +118,16 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
         .enable_all()
         .build()
         .map_err(|source| BenchError::Io { what: "starting the client's threads", source })?;
+    if args.regions {
+        return regions::run(&runtime, &args.data_dir, seed);
+    }
     eprintln!("seed {seed}: starting {} nodes in {ZONES} zones", args.nodes());
-    let mut site = Site::start(&args.data_dir, args.nodes(), args.previous.as_deref())?;
+    let mut site = Site::start(
+        &args.data_dir,
+        args.nodes(),
+        args.previous.as_deref(),
+        site::Region::default(),
+    )?;
     let tables = open_tables(&runtime, &site)?;
     let is_supported = args.previous.is_none() || transfers::are_supported(&runtime, &tables[0])?;
     if !is_supported {

@@ -187,9 +187,7 @@ impl Results {
             lines.push(format!("{name:<13}{share} of {count} succeeded; p50 {p50}, p99 {p99}"));
         }
         lines.push(String::new());
-        for Check { name, passed, detail } in &self.checks {
-            lines.push(format!("{:<13}{name}: {detail}", if *passed { "ok" } else { "FAILED" }));
-        }
+        lines.extend(self.checks.iter().map(Check::line));
         lines.push(format!("\n{}", self.headline()));
         lines.join("\n")
     }

@@ -32,6 +32,10 @@ impl Check {
     pub(super) fn of(name: &'static str, outcome: Result<String, String>) -> Check {
         Check { name, passed: outcome.is_ok(), detail: outcome.unwrap_or_else(|detail| detail) }
     }
+
+    pub(super) fn line(&self) -> String {
+        format!("{:<13}{}: {}", if self.passed { "ok" } else { "FAILED" }, self.name, self.detail)
+    }
 }
 
 /// Repeats `attempt` until it succeeds. Its error says what is missing.

@@ -197,7 +197,7 @@ async fn measure(args: &TransfersArgs, tellers: Vec<Teller>) -> Result<f64, Benc
     }
 }
 
-fn percentiles(micros: &Histogram<u64>) -> String {
+pub(crate) fn percentiles(micros: &Histogram<u64>) -> String {
     let [p50, p99, max] =
         [0.5, 0.99, 1.0].map(|it| human_time(micros.value_at_quantile(it) as f64));
     format!("p50 {p50}, p99 {p99}, max {max}")

@@ -22,6 +22,7 @@ use super::cluster::{Node, output_of};
 use super::disk::{self, Mount};
 use super::metrics::Metrics;
 use super::process::{OwnedDir, OwnedProcess};
+use super::wan::Link;
 use crate::error::BenchError;
 use crate::sys;
 use drive::Drive;
@@ -75,11 +76,21 @@ pub(crate) struct Findings {
     pub(crate) differences: u64,
 }
 
+/// What distinguishes several sites of one process.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Region {
+    /// The nodes of the sites before it.
+    pub(crate) nodes_before: usize,
+    /// By how much its nodes' wall clocks are wrong.
+    pub(crate) clock_offset_millis: i64,
+}
+
 /// See the module's docs. Nodes are numbered from 0, and node `n` is in zone `n % ZONES`.
 #[derive(Debug)]
 pub(crate) struct Site {
     /// The binary for operators' commands.
     program: String,
+    region: Region,
     has_routers: bool,
     /// The archive's directory, which stands for an object store and never loses power.
     archive: Option<String>,
@@ -96,6 +107,7 @@ impl Site {
         data_dir: &Path,
         nodes: usize,
         first: Option<&Path>,
+        region: Region,
     ) -> Result<Site, BenchError> {
         let program = super::forebay::forebay("forebay", &Place::at(data_dir, None))?;
         let first = first.map_or_else(|| program.clone(), |path| path.display().to_string());
@@ -106,6 +118,7 @@ impl Site {
             .map_err(|source| BenchError::File { path: dir.path().to_owned(), source })?;
         let mut site = Site {
             program,
+            region,
             has_routers: sample.contains("\n[router]"),
             archive: sample.contains("\n# [archive]").then_some(archive),
             findings: Findings::default(),
@@ -129,7 +142,10 @@ impl Site {
         let failed = |source| BenchError::File { path: dir.clone(), source };
         fs::create_dir_all(dir.join("disk")).map_err(failed)?;
         let dir = fs::canonicalize(&dir).map_err(failed)?;
-        let (drive, port) = (Drive::create(&dir)?, Port::create(node as u8 + 1, &dir)?);
+        let (drive, port) = (
+            Drive::create(&dir)?,
+            Port::create((self.region.nodes_before + node + 1) as u8, &dir)?,
+        );
         let [native, http] = [NATIVE_PORT, HTTP_PORT].map(|at| (port.address(), at).into());
         let roles = if self.has_routers { "[router]\n[memds]\n[gac]\n" } else { "" };
         let section = |url| format!("[archive]\nurl = {url:?}\ninterval_seconds = 1\n");
@@ -161,7 +177,9 @@ impl Site {
             let [drive, disk, config] =
                 [server.drive.path(), &server.dir.join("disk"), &server.dir.join("forebay.toml")]
                     .map(|path| path.display().to_string());
-            let enter = ["nsenter", &server.port.nsenter_option(), "unshare", "--mount"];
+            let offset = format!("FOREBAY_CLOCK_OFFSET_MILLIS={}", self.region.clock_offset_millis);
+            let enter =
+                ["env", &offset, "nsenter", &server.port.nsenter_option(), "unshare", "--mount"];
             let mount = ["sh", "-c", BOOT_SCRIPT, "sh", &drive, &disk];
             let words = [&enter[..], &mount, &[&server.program, "node", "--config", &config]];
             server.node.words = words.concat().into_iter().map(str::to_owned).collect();
@@ -215,6 +233,25 @@ impl Site {
         Ok(())
     }
 
+    /// Sends this site's connections to another one over a link. Needs a tokio runtime.
+    pub(crate) fn route(&self, to: &Site, link: &Link) -> Result<(), BenchError> {
+        for (server, target) in self
+            .servers
+            .iter()
+            .flat_map(|it| to.natives().into_iter().map(move |target| (it, target)))
+        {
+            let relayed = link.relay(server.port.intercept(target)?, target);
+            relayed.map_err(|source| BenchError::Io { what: "starting a relay", source })?;
+        }
+        Ok(())
+    }
+
+    /// What `forebay` prints for these words, with the site's first node in place of `NODE`.
+    pub(crate) fn forebay(&self, words: &str) -> Result<String, BenchError> {
+        let words = words.replace("NODE", &self.servers[0].node.native.to_string());
+        output_of("forebay", &self.program, &Vec::from_iter(words.split(' ')))
+    }
+
     /// From here on, all drives acknowledge flushes without performing them.
     pub(crate) fn ignore_flushes(&self) -> Result<(), BenchError> {
         // At the same moment, so that the images are a state in which the cluster could have lost power.
@@ -236,8 +273,7 @@ impl Site {
 
     /// The replicas of all groups, as `forebay admin groups` lists them.
     pub(crate) fn replicas(&self) -> Result<Vec<GroupDescription>, BenchError> {
-        let node = self.servers[0].node.native.to_string();
-        let json = output_of("forebay", &self.program, &["admin", "groups", &node, "--json"])?;
+        let json = self.forebay("admin groups NODE --json")?;
         let replicas: Vec<(SocketAddr, GroupDescription)> = serde_json::from_str(&json)
             .map_err(|error| BenchError::Io { what: "reading the groups", source: error.into() })?;
         Ok(replicas.into_iter().map(|(_, replica)| replica).collect())

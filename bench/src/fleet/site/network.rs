@@ -7,7 +7,7 @@
 //!
 //! Faults drop packets silently, so that peers find out only by their timeouts.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
 use super::{Mount, system};
@@ -64,6 +64,21 @@ impl Port {
 
     fn ip(&self, command: &str) -> Result<(), BenchError> {
         system("nsenter", [&*self.nsenter_option(), "ip"].into_iter().chain(command.split(' ')))
+    }
+
+    /// Listens at another node's address inside this namespace, so that this node's connections to it come here.
+    pub(super) fn intercept(&self, address: SocketAddr) -> Result<TcpListener, BenchError> {
+        let listen = || {
+            crate::sys::enter_network(&std::fs::File::open(self.namespace.path())?)?;
+            // Otherwise this node would claim the address on the bridge too.
+            std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")?;
+            TcpListener::bind(address)
+        };
+        self.ip(&format!("address add {}/32 dev lo", address.ip()))?;
+        let listener =
+            std::thread::scope(|scope| scope.spawn(listen).join().expect("it does not panic"));
+        listener
+            .map_err(|source| BenchError::Io { what: "listening in a node's namespace", source })
     }
 
     /// Lets the bridge forward or drop all packets from and to this node.

@@ -1,0 +1,147 @@
+//! `gameday --regions`: a global table in three clusters, 50 ms apart, whose clocks differ by half a second.
+//!
+//! ```text
+//!   add replicas ─► cut a link ─► split ─► node off ─► cut a region off ─► region off ─► compare ─► forge
+//! ```
+//!
+//! Writers in every region use the same keys all along. One more client prefers the region that loses power.
+
+mod checks;
+mod writers;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::runtime::Runtime;
+
+use super::verify::{self, Check, until};
+use super::{TABLE, open_tables};
+use crate::error::BenchError;
+use crate::fleet::site::{Region, Site, ZONES};
+use crate::fleet::wan::Link;
+use writers::Writers;
+
+const NAMES: [&str; 3] = ["region-1", "region-2", "region-3"];
+const CLOCK_OFFSETS_MILLIS: [i64; 3] = [0, 500, -500];
+const DELAY: Duration = Duration::from_millis(50);
+/// How long a fault lasts. A connection between regions is given up after three seconds.
+const HOLD: Duration = Duration::from_secs(4);
+const FAILOVER_MAX: Duration = Duration::from_secs(2);
+
+struct World {
+    sites: Vec<Site>,
+    /// By the region that a link does not touch.
+    links: [Link; 3],
+    rng: SmallRng,
+    began: Instant,
+}
+
+pub(super) fn run(runtime: &Runtime, data_dir: &Path, seed: u64) -> Result<(), BenchError> {
+    eprintln!("seed {seed}: starting {} regions of {ZONES} nodes", NAMES.len());
+    let start = |(at, clock_offset_millis)| {
+        Site::start(data_dir, ZONES, None, Region { nodes_before: at * ZONES, clock_offset_millis })
+    };
+    let sites =
+        CLOCK_OFFSETS_MILLIS.into_iter().enumerate().map(start).collect::<Result<_, _>>()?;
+    let links = NAMES.map(|_| Link::new(DELAY));
+    let mut world =
+        World { sites, links, rng: SmallRng::seed_from_u64(seed), began: Instant::now() };
+    let checks = world
+        .play(runtime)
+        .unwrap_or_else(|error| vec![Check::of("The regions recovered", Err(error.to_string()))]);
+    checks.iter().for_each(|check| println!("{}", check.line()));
+    if checks.iter().all(|check| check.passed) {
+        println!("\nGame day passed");
+        return Ok(());
+    }
+    world
+        .sites
+        .iter()
+        .for_each(|site| eprintln!("disk images and logs are kept in {}", site.keep().display()));
+    Err(BenchError::GamedayFailed { seed })
+}
+
+impl World {
+    fn say(&self, step: &str) {
+        eprintln!("{:7.1} s  {step}", self.began.elapsed().as_secs_f64());
+    }
+
+    fn pair(&self, runtime: &Runtime) -> Result<(), BenchError> {
+        let _inside = runtime.enter();
+        for (at, site) in self.sites.iter().enumerate() {
+            site.forebay(&format!("admin regions name {} --cluster NODE", NAMES[at]))?;
+            for (to, other) in self.sites.iter().enumerate().filter(|(to, _)| *to != at) {
+                site.route(other, &self.links[3 - at - to])?;
+                let add = format!(
+                    "admin regions add {} {} --cluster NODE",
+                    NAMES[to],
+                    other.natives()[0]
+                );
+                until("pairing the regions", || site.forebay(&add).map_err(|it| it.to_string()))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn cut(&self, links: &[usize]) {
+        links.iter().for_each(|link| self.links[*link].set_delay(None));
+        std::thread::sleep(HOLD);
+        links.iter().for_each(|link| self.links[*link].set_delay(Some(DELAY)));
+    }
+
+    fn split(&self, region: usize) -> Result<(), BenchError> {
+        self.say(&format!("split in {}", NAMES[region]));
+        let split = || self.sites[region].forebay(&format!("admin split NODE --table {TABLE}"));
+        until("splitting", || split().map_err(|it| it.to_string())).map(drop)
+    }
+
+    fn power_cycle(&mut self, region: usize, nodes: &[usize]) -> Result<(), BenchError> {
+        self.sites[region].power_off(nodes, &mut self.rng)?;
+        std::thread::sleep(HOLD);
+        self.sites[region].boot(nodes)?;
+        until("waiting for leaders", || verify::leaders(&self.sites[region])).map(drop)
+    }
+
+    fn play(&mut self, runtime: &Runtime) -> Result<Vec<Check>, BenchError> {
+        self.pair(runtime)?;
+        open_tables(runtime, &self.sites[0])?;
+        let mut writers = Writers::new(runtime, self.sites.iter().map(Site::natives).collect());
+        writers.start(0, self.rng.random());
+        for region in [1, 2] {
+            self.say(&format!("add a replica in {}", NAMES[region]));
+            self.sites[region - 1]
+                .forebay(&format!("replicas add {TABLE} {} --node NODE", NAMES[region]))?;
+            writers.start(region, self.rng.random());
+        }
+        let [link, node, region, isolated, home] =
+            std::array::from_fn(|_| self.rng.random_range(0..3));
+        self.say(&format!("link {}–{} cut", NAMES[(link + 1) % 3], NAMES[(link + 2) % 3]));
+        self.cut(&[link]);
+        self.split(region)?;
+        self.say(&format!("node {} of {} off", node + 1, NAMES[region]));
+        self.power_cycle(region, &[node])?;
+        self.say(&format!("{} cut off", NAMES[isolated]));
+        self.cut(&[(isolated + 1) % 3, (isolated + 2) % 3]);
+        self.split(isolated)?;
+
+        let failover = writers.start_failover(home)?;
+        self.say(&format!("{} off", NAMES[home]));
+        self.power_cycle(home, &[0, 1, 2])?;
+        let failover = failover.end()?;
+        let detail = format!("the longest time without a write was {} ms", failover.as_millis());
+        let failover = if failover <= FAILOVER_MAX { Ok(detail) } else { Err(detail) };
+
+        self.say("verifying");
+        let (tables, ledger) = writers.stop()?;
+        let (converged, items) = checks::converged(runtime, &tables, &ledger);
+        let mut checks = vec![Check::of("A client fails over within 2 s", failover), converged];
+        if checks[1].passed {
+            checks
+                .extend([verify::archive(&self.sites[home], items), checks::verified(&self.sites)]);
+            checks.push(checks::forgery(runtime, &self.sites, &tables));
+        }
+        Ok(checks)
+    }
+}

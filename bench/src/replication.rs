@@ -1,0 +1,192 @@
+//! `replication`: measures how soon a write shows in another region, and what a long link carries.
+//!
+//! Each region is a standalone node on 127.0.0.1. It knows the other by the same port on 127.0.0.2, where a relay
+//! adds the delay.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use forebay_core::table::{KeySchema, KeyType, to_json};
+use forebay_net::client::{Client, ClientConfig, ClientError, Item, Table};
+use forebay_net::replication::{AdminCommand, Pairing, RegionCommand};
+use hdrhistogram::Histogram;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::amount::{count, seconds};
+use crate::error::BenchError;
+use crate::fleet::wan::Link;
+use crate::fleet::{Member, Place, Store, process};
+use crate::transfers::percentiles;
+
+const TABLE: &str = "replication";
+const NAMES: [&str; 2] = ["near", "far"];
+const PARTITIONS: u32 = 4;
+/// Puts in flight.
+const WRITERS: u32 = 64;
+const VALUE_BYTES: usize = 200;
+const POLL: Duration = Duration::from_millis(1);
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// `forebay-bench replication`.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct ReplicationArgs {
+    /// The link's delay in each direction
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 100, value_parser = count(1..=1000))]
+    delay: u64,
+    /// Of each step
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = seconds(1..=600))]
+    duration: u64,
+    /// Parent of the temporary directories
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    data_dir: PathBuf,
+}
+
+/// `forebay-bench replication`.
+pub(crate) fn replication(args: &ReplicationArgs) -> Result<(), BenchError> {
+    process::end_all_on_interrupt()?;
+    let io = |what| move |source| BenchError::Io { what, source };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(io("starting the client"))?;
+    let place = Place::at(&args.data_dir, None).with(["--no-pin"]);
+    let members = [
+        Member::start(&Store::Forebay, NAMES[0], &place)?,
+        Member::start(&Store::Forebay, NAMES[1], &place)?,
+    ];
+    let nodes = members.each_ref().map(Member::native);
+    let (link, _inside) = (Link::new(Duration::ZERO), runtime.enter());
+    for node in nodes {
+        TcpListener::bind(relayed(node))
+            .and_then(|it| link.relay(it, node))
+            .map_err(io("starting a relay"))?;
+    }
+    let measured =
+        runtime.block_on(async { Bench::prepare(nodes, link).await?.measure(args).await });
+    measured.map_err(|error| BenchError::NotInTime { what: "measuring", words: error.to_string() })
+}
+
+fn relayed(node: SocketAddr) -> SocketAddr {
+    (Ipv4Addr::new(127, 0, 0, 2), node.port()).into()
+}
+
+#[derive(Clone)]
+struct Bench {
+    near: Table,
+    far: Table,
+    link: Link,
+    last_key: Arc<AtomicU64>,
+}
+
+impl Bench {
+    async fn prepare(nodes: [SocketAddr; 2], link: Link) -> Result<Bench, ClientError> {
+        let mut clients = Vec::new();
+        for at in [0, 1] {
+            let client = Client::connect(nodes[at], ClientConfig::default()).await?;
+            let pairing = Pairing { nodes: vec![relayed(nodes[1 - at]).to_string()], tls: None };
+            for command in [
+                RegionCommand::Name(NAMES[at].to_owned()),
+                RegionCommand::Add(NAMES[1 - at].to_owned(), pairing),
+            ] {
+                client.admin(to_json(&AdminCommand::Regions(Box::new(command))).as_bytes()).await?;
+            }
+            clients.push(client);
+        }
+        let schema = KeySchema::partition_only("id", KeyType::N);
+        let near = clients[0].create_table(TABLE, schema).partitions(PARTITIONS).send().await?;
+        near.add_replica(NAMES[1]).await?;
+        while !near.replicas().await?.iter().all(|it| it.is_ready) {
+            sleep(PROBE_INTERVAL).await;
+        }
+        Ok(Bench { near, far: clients[1].table(TABLE).await?, link, last_key: Arc::default() })
+    }
+
+    /// Returns the new item's key.
+    async fn put(&self) -> Result<Item, ClientError> {
+        let key = Item::new().with("id", self.last_key.fetch_add(1, Relaxed));
+        self.near.put(&key.clone().with("value", vec![7; VALUE_BYTES])).send().await.map(|_| key)
+    }
+
+    /// Writes for this long, at most at this rate. Returns the number of writes.
+    async fn load(&self, duration: Duration, per_second: f64) -> Result<u64, ClientError> {
+        let (began, mut writers) = (Instant::now(), JoinSet::new());
+        for writer in 0..WRITERS {
+            let bench = self.clone();
+            writers.spawn(async move {
+                let mut count = 0_u32;
+                while began.elapsed() < duration {
+                    let due = began
+                        + Duration::from_secs_f64(f64::from(count * WRITERS + writer) / per_second);
+                    if due > Instant::now() {
+                        sleep_until(due).await;
+                    }
+                    bench.put().await?;
+                    count += 1;
+                }
+                Ok(u64::from(count))
+            });
+        }
+        writers.join_all().await.into_iter().sum()
+    }
+
+    /// The time from a write's acknowledgement until the other region returns the item.
+    async fn probe(self) -> Result<Duration, ClientError> {
+        let (key, written) = (self.put().await?, Instant::now());
+        // Reads that cannot succeed would only add load.
+        sleep(self.link.delay()).await;
+        while self.far.get(&key).send().await?.is_none() {
+            sleep(POLL).await;
+        }
+        Ok(written.elapsed())
+    }
+
+    /// Waits until enough new writes have arrived that every partition has sent one, after its earlier ones.
+    async fn drain(&self) -> Result<(), ClientError> {
+        let probes: JoinSet<_> = (0..16 * PARTITIONS).map(|_| self.clone().probe()).collect();
+        probes.join_all().await.into_iter().try_for_each(|it| it.map(drop))
+    }
+
+    async fn measure(&self, args: &ReplicationArgs) -> Result<(), ClientError> {
+        let (delay, duration) =
+            (Duration::from_millis(args.delay), Duration::from_secs(args.duration));
+        let mut rates = [0.0; 2];
+        for at in [0, 1, 1, 0] {
+            self.link.set_delay(Some(delay * at));
+            let began = Instant::now();
+            let count = self.load(duration, f64::INFINITY).await?;
+            self.drain().await?;
+            let rate = count as f64 / began.elapsed().as_secs_f64();
+            println!(
+                "{:>4} ms link: {rate:.0} writes/s reach the other region",
+                (delay * at).as_millis()
+            );
+            rates[at as usize] += rate / 2.0;
+        }
+        println!("the {} ms link carries {:.2} of the local one", args.delay, rates[1] / rates[0]);
+
+        self.link.set_delay(Some(delay));
+        let probe = async {
+            let (began, mut probes) = (Instant::now(), JoinSet::new());
+            while began.elapsed() < duration {
+                probes.spawn(self.clone().probe());
+                sleep(PROBE_INTERVAL).await;
+            }
+            probes.join_all().await
+        };
+        let (count, probes) = tokio::join!(self.load(duration, rates[1] / 2.0), probe);
+        let mut micros = Histogram::<u64>::new(3).expect("three digits are valid");
+        for lag in probes {
+            micros
+                .record(lag?.saturating_sub(delay).as_micros() as u64)
+                .expect("the histogram grows");
+        }
+        let rate = count? / args.duration;
+        println!(
+            "at {rate} writes/s, a write shows after the link's delay plus: {}",
+            percentiles(&micros)
+        );
+        Ok(())
+    }
+}
