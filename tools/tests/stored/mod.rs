@@ -12,6 +12,7 @@ mod archive;
 mod expected;
 mod features;
 mod placement;
+mod regions;
 mod transactions;
 mod write;
 

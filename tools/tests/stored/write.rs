@@ -84,7 +84,7 @@ fn nested(levels: usize) -> Value {
 }
 
 /// The binary that writes the directories.
-fn program() -> Command {
+pub(super) fn program() -> Command {
     Command::new(support::released("forebay"))
 }
 
@@ -275,17 +275,20 @@ async fn write(case: Case) {
     let tables = tables.map(|book| (book.table.name().to_owned(), (book.schema, book.items)));
     let expected = Expected(tables.collect());
     std::fs::write(format.join(case.name).with_extension("items"), expected.to_text()).unwrap();
-    let tarball = format.join(case.name).with_extension("tar.gz");
+    pack(dir.path(), &["data", "archive"], &format.join(case.name).with_extension("tar.gz"));
+}
+
+pub(super) fn pack(dir: &std::path::Path, folders: &[&str], tarball: &std::path::Path) {
     // The logs are written with zeros before they are used: those blocks are left out, and are holes in
     // what is unpacked.
-    let holes = dir.path().join("holes");
+    let holes = dir.join("holes");
     std::fs::create_dir(&holes).unwrap();
     let mut copy = Command::new("cp");
-    copy.current_dir(dir.path()).args(["-r", "--sparse=always", "data", "archive"]).arg(&holes);
+    copy.current_dir(dir).args(["-r", "--sparse=always"]).args(folders).arg(&holes);
     assert!(copy.status().expect("cp is there").success());
     let mut tar = Command::new("tar");
     tar.args(["--sparse", "--owner=0", "--group=0", "--numeric-owner"]);
-    tar.arg("-C").arg(holes).args(["-czf", text(&tarball), "data", "archive"]);
+    tar.arg("-C").arg(holes).args(["-czf", text(tarball)]).args(folders);
     assert!(tar.status().expect("tar is there").success());
 }
 

@@ -240,3 +240,21 @@ async fn a_read_reports_its_refusal_when_the_deadline_cuts_the_next_attempt_shor
     let error = written.put(&key(1)).send().await.unwrap_err();
     assert!(error.outcome_unknown(), "{error}");
 }
+
+#[tokio::test]
+async fn only_a_repeatable_write_goes_to_another_region_after_an_unknown_outcome() {
+    let put = |table: Table| async move { table.put(&key(1)).send().await };
+    for is_repeatable in [false, true] {
+        let ((own, _), (other, asked_times)) =
+            (node(|_, _| Act::Close).await, node(|asked, _| asked.written()).await);
+        let region =
+            |name, node: &FakeNode| crate::Region::new(name, node.addr(), one_connection());
+        let regions = crate::Regions::new([region("own", &own), region("other", &other)]);
+        match is_repeatable {
+            true => assert!(regions.write_repeatable("tab", put).await.is_ok()),
+            false => assert!(regions.write("tab", put).await.unwrap_err().outcome_unknown()),
+        }
+        assert_eq!(asked_times.load(Ordering::Relaxed), usize::from(is_repeatable));
+        assert!(regions.write("tab", put).await.is_ok() && regions.current() == "other");
+    }
+}

@@ -187,10 +187,9 @@ impl Shipper {
         peer: u64,
     ) -> Result<(Rc<Client>, u64)> {
         let regions: &Regions = partition.regions().ok_or(ClusterError::Stale)?;
-        Ok((
-            self.remotes.get(local, regions.region_of(peer).ok_or(ClusterError::Stale)?)?,
-            regions.table,
-        ))
+        // A node loads its pairings when it first needs one. The overseer reports one that is missing.
+        let remote = regions.region_of(peer).and_then(|it| self.remotes.get(local, it).ok());
+        Ok((remote.ok_or(ClusterError::Stale)?, regions.table))
     }
 
     async fn read(&self, local: &Client, partition: &Partition, id: LinkId) -> Result<Partition> {
