@@ -57,6 +57,13 @@ pub(crate) struct Walk {
     after: Vec<u8>,
 }
 
+impl Walk {
+    /// All keys before this one were read.
+    pub(crate) fn first_unread(&self) -> Vec<u8> {
+        if self.at == self.after { [&self.at[..], &[0]].concat() } else { self.at.clone() }
+    }
+}
+
 /// See the module's docs.
 pub(crate) struct Client {
     pub(crate) cluster: Rc<dyn Cluster>,

@@ -359,3 +359,12 @@ fn regions_converge() {
     assert!(total.items > 1_000 && total.verifications > 100, "{total:?}");
     assert!(total.resyncs > 0 && total.lost > 0, "{total:?}");
 }
+
+#[test]
+fn verification_raises_no_false_alarm_at_the_end_of_a_partition() {
+    for (seed, nodes, seconds) in [(62_010_001, 1, 20), (61_000_038, 3, 30), (61_000_049, 3, 30)] {
+        let options =
+            Options { regions: true, nanos: seconds * 1_000_000_000, ..Options::new(seed, nodes) };
+        assert_eq!(run(&options).failure, None, "seed {seed}");
+    }
+}

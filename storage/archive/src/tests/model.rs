@@ -204,7 +204,7 @@ impl Model {
     pub(super) fn write(&self, keys: u64) {
         let (world, mut partitions) = (&*self.world, self.partitions.borrow_mut());
         let key = key(world.below(keys));
-        let item = world.random().to_le_bytes().repeat(world.below(5) as usize);
+        let item = plain(world.random()).repeat(world.below(5) as usize);
         let partition = partitions.iter_mut().find(|it| it.range.contains(&key)).unwrap();
         if !partition.locks.contains_key(&key) {
             let time_micros = partition.write(world, &key, &item, None);
@@ -217,7 +217,7 @@ impl Model {
         let (world, mut partitions) = (&*self.world, self.partitions.borrow_mut());
         let transaction = world.random();
         for key in keys {
-            let item = transaction.to_le_bytes().repeat(1 + world.below(3) as usize);
+            let item = plain(transaction).repeat(1 + world.below(3) as usize);
             let prepared_micros = world.next_micros();
             let partition = partitions.iter_mut().find(|it| it.range.contains(&key)).unwrap();
             let lock = Lock { transaction, prepared_micros, item, commit_micros: None };
@@ -372,4 +372,9 @@ impl Cluster for Client {
             reply.await.ok_or(ClusterError::Failed("no reply".into()))
         })
     }
+}
+
+/// Bytes that do not begin like a global table's versioned value, as no item does.
+fn plain(random: u64) -> [u8; 8] {
+    (random & !0x80).to_le_bytes()
 }

@@ -27,7 +27,7 @@ pub(super) struct Side<'a> {
     client: &'a Client,
     table: u64,
     walk: Option<Walk>,
-    /// Of the last slice: its last key, the values that were not compared yet, and its partition's range and floor.
+    /// Of the last slice: the key before which it ended, the values that were not compared yet, and its partition's range and floor.
     reached: Vec<u8>,
     values: BTreeMap<Vec<u8>, Vec<u8>>,
     range: (Vec<u8>, Option<Vec<u8>>),
@@ -66,7 +66,8 @@ impl<'a> Side<'a> {
             partition.regions().filter(|it| it.members == *members).ok_or(ClusterError::Stale)?;
         (self.floor_micros, self.watermark_micros) = (regions.floor_micros, watermark_micros);
         self.range = (partition.first.clone(), partition.end.clone());
-        reply.rows.last().into_iter().for_each(|(key, _)| key.clone_into(&mut self.reached));
+        // Not its last row: the absence of the keys after that is known only as of this watermark.
+        self.reached = self.walk.as_ref().map(Walk::first_unread).unwrap_or_default();
         self.values.extend(reply.rows);
         Ok(())
     }
@@ -95,10 +96,9 @@ pub(super) async fn compare(
         throttle.pay(&*behind.client.runtime, SLICE_BYTES).await;
 
         let (is_end, reached) = sides[0].progress().min(sides[1].progress());
-        let after_reached = (!is_end).then(|| [reached, &[0]].concat());
+        let unread = (!is_end).then(|| reached.to_vec());
         let [own, its] = sides.each_mut().map(|side| {
-            let later =
-                after_reached.as_ref().map(|key| side.values.split_off(key)).unwrap_or_default();
+            let later = unread.as_ref().map(|key| side.values.split_off(key)).unwrap_or_default();
             std::mem::replace(&mut side.values, later)
         });
         let watermark_micros = sides[0].watermark_micros.min(sides[1].watermark_micros);

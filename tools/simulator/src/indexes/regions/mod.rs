@@ -125,6 +125,8 @@ impl Site {
         let globe = &mut *self.globe.borrow_mut();
         match from_json(change.as_bytes()) {
             Some(ReplicaChange::Verified(peer, found)) => match found.first_difference {
+                // The plan has forged a replica's state.
+                Some(key) if !key.contains(model::KEY_PREFIX) => {}
                 Some(key) => {
                     let own = NAMES[self.region];
                     globe
