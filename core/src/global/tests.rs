@@ -1,3 +1,5 @@
+//! The order of versioned values, and the merging of replicas.
+
 use super::*;
 use crate::changes::{BaseConfig, Change, Config, Limits, Place, Queue, State};
 use crate::entry::Write;

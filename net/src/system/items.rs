@@ -31,8 +31,8 @@ use serde::de::DeserializeOwned;
 use super::Topology;
 use super::catalog::Partitions;
 use super::keys::AccessKeys;
+use super::pairings::Pairings;
 use super::protocol::ClusterArchive;
-use crate::replication::Pairings;
 
 /// Key of the list of nodes.
 pub(crate) const NODES_KEY: &str = "/nodes";

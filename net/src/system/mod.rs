@@ -25,7 +25,7 @@
 //! | `balance` | where to move replicas and leaders |
 //! | `drains` | nodes that are being drained |
 //! | `maintenance` | nodes in announced maintenance |
-//! | `regions`, `replicas` | pairings with other regions, and the replicas of global tables |
+//! | `pairings`, `regions`, `replicas` | pairings with other regions, and the replicas of global tables |
 //! | `keys` | the access keys of the DynamoDB API |
 //! | `archive` | the archive's location and settings; deletions that wait for the archive |
 //! | `protocol` | the admin commands about the archive and restores |
@@ -56,6 +56,7 @@ mod loading;
 mod maintenance;
 mod members;
 mod nodes;
+pub(crate) mod pairings;
 mod placement;
 pub(crate) mod protocol;
 mod regions;
@@ -208,7 +209,7 @@ pub(crate) struct SystemState {
     /// Nodes in maintenance, and until when, in wall-clock milliseconds: the next leader has another clock.
     maintenance: BTreeMap<[u8; 16], u64>,
     access_keys: AccessKeys,
-    pairings: crate::replication::Pairings,
+    pairings: pairings::Pairings,
     archiving: Archiving,
     deriving: Deriving,
     unix_millis_at_zero: u64,
@@ -247,7 +248,7 @@ impl SystemState {
             drains: BTreeSet::new(),
             maintenance: BTreeMap::new(),
             access_keys: AccessKeys::default(),
-            pairings: crate::replication::Pairings::default(),
+            pairings: pairings::Pairings::default(),
             archiving: Archiving::default(),
             deriving: Deriving::new(begin.random_seed),
             unix_millis_at_zero: begin.unix_millis_at_zero,

@@ -6,8 +6,8 @@ use forebay_core::key::KeyBuf;
 use forebay_core::version::ClusterVersion;
 
 use super::items::{REGIONS_KEY, pairings_item};
+use super::pairings::{Pairings, RegionCommand};
 use super::{NotStored, SystemState, Write, system_key};
-use crate::replication::{Pairings, RegionCommand};
 
 const UNNAMED: &str = "this cluster has no region name; run `forebay admin regions name`";
 

@@ -28,7 +28,7 @@ use super::at_most_once::Once;
 use super::checks::{INSPECT_NANOS, LIVENESS_NANOS, SETUP_NANOS_MAX};
 use super::client::{Client, READER};
 use super::clock::Clock;
-use super::indexes::Indexing;
+use super::indexes::{Indexing, regions};
 use super::leases::{self, Leases};
 use super::membership::Unled;
 use super::moves::Moves;
@@ -563,7 +563,7 @@ impl World {
                 misdated = misdated.or(archiving.chosen.applied(&entry, origin).err());
             }
             if self.indexing.as_ref().is_some_and(|indexing| indexing.applied(&entry)) {
-                self.trace.say(now, || crate::indexes::regions::describe(&entry));
+                self.trace.say(now, || regions::describe(&entry));
             }
             differs = differs.or(self.agreement.applied(number, &entry).err());
             if !self.transacting.as_ref().is_some_and(|it| it.applied(&entry, now)) {
