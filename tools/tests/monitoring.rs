@@ -182,6 +182,7 @@ const CASES: &[(&str, &str, &str)] = &[
         "forebay_shard_transaction_oldest_lock_nanoseconds{instance=\"a\"}",
         "1200000000x30 60000000000x30",
     ),
+    ("ForebayIndexDiffers", "forebay_indexer_differences{instance=\"a\"}", "0x30 1x30"),
     (
         "ForebayRegionLag",
         "forebay_indexer_region_lag_milliseconds{instance=\"a\"}",
@@ -189,7 +190,6 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     ("ForebayRegionUnreachable", "forebay_indexer_region_problems{instance=\"a\"}", "0x30 1x30"),
     ("ForebayRegionDiffers", "forebay_indexer_region_differences{instance=\"a\"}", "0x30 1x30"),
-    ("ForebayIndexDiffers", "forebay_indexer_differences{instance=\"a\"}", "0x30 1x30"),
     (
         "ForebayHttpsCertificateEnds",
         "forebay_router_https_certificate_ends_unix_seconds{instance=\"a\"}",

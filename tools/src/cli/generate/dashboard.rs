@@ -239,7 +239,7 @@ const PANELS: &[Panel] = &[
         unit: "ms",
         lines: &[(
             "{{table}} to {{region}}",
-            "max by (table, region) (forebay_indexer_region_lag_milliseconds@)",
+            "max by (table, region) (forebay_indexer_region_lag_milliseconds@) > 0",
         )],
     },
     Panel {
