@@ -71,7 +71,7 @@ struct Link {
     is_stirred: bool,
     read: u64,
     batches: VecDeque<Batch>,
-    /// What the partition has yet to hear.
+    /// The acknowledgement that the next read carries to the partition.
     delivered: Option<(u64, u64)>,
 }
 
@@ -104,7 +104,7 @@ fn cursors(partition: &Partition) -> impl Iterator<Item = (u64, &Cursor)> {
     partition.status.iter().flat_map(|it| &it.state.cursors).map(|(peer, cursor)| (*peer, cursor))
 }
 
-/// The partition's figures, by the peers' regions.
+/// Adds the partition's statistics, by the peers' regions.
 pub(crate) fn add_stats(partition: &Partition, to: &mut BTreeMap<String, PeerStats>) {
     for (peer, cursor) in cursors(partition) {
         let Some(region) = partition.regions().and_then(|it| it.region_of(peer)) else { continue };
@@ -204,7 +204,7 @@ impl Shipper {
         self.with_link(id, |link| {
             let (reply, now) = asked.inspect_err(|_| link.is_stirred = true)?;
             link.delivered.take_if(|it| Some(*it) == delivered);
-            // The link may have been forgotten and begun anew meanwhile.
+            // `Shipper::retain` may have dropped the link during the request, and `stir` recreated it.
             if reply.count > 0 && link.read == read {
                 let bytes = reply.rows.iter().map(|(key, value)| key.len() + value.len()).sum();
                 let rows = Some(reply.rows).filter(|rows| !rows.is_empty()).map(Rc::new);
