@@ -137,7 +137,8 @@ impl Bench {
         // Reads that cannot succeed would only add load.
         sleep(self.link.delay()).await;
         while self.far.get(&key).send().await?.is_none() {
-            sleep(POLL).await;
+            // Late probes pile up. At a fixed interval their reads would slow the replication that they wait for.
+            sleep(POLL.max(written.elapsed().saturating_sub(self.link.delay()) / 10)).await;
         }
         Ok(written.elapsed())
     }

@@ -115,6 +115,12 @@ impl Config {
         if let Config::Base(base) = self { Some(base) } else { None }
     }
 
+    /// Those of a base table that is or was global.
+    #[must_use]
+    pub fn regions(&self) -> Option<&Regions> {
+        self.base()?.regions.as_ref()
+    }
+
     /// What a partition that has `self` logs when it is offered `offered`. None if that is no news: a coordinator that
     /// was paused must not undo a later one's work.
     #[must_use]

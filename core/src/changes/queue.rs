@@ -113,6 +113,17 @@ pub struct QueueStatus {
     pub peers: BTreeMap<u64, Lag>,
 }
 
+impl QueueStatus {
+    /// Each peer's region, its lag, and whether the partition has to be copied to it.
+    pub fn peer_regions(&self) -> impl Iterator<Item = (&str, Lag, bool)> {
+        self.state.cursors.iter().filter_map(|(peer, cursor)| {
+            let region = self.config.regions()?.region_of(*peer)?;
+            let lag = self.peers.get(peer).copied().unwrap_or_default();
+            Some((region, lag, cursor.watermark_micros().is_none()))
+        })
+    }
+}
+
 /// How far another region is behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lag {

@@ -36,8 +36,9 @@ pub mod transact;
 
 pub use budget::{BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET, PageBudget, PageContent};
 pub use change::{
-    ArchivedChangeReply, ArchivedChangeRequest, CatalogRequest, ChangeReply, ChangeRequest,
-    GlobalRequest, PartitionQueue, PartitionRequest,
+    ArchivedCatalogRequest, ArchivedChangeReply, ArchivedChangeRequest, ArchivedGlobalRequest,
+    ArchivedPartitionRequest, CatalogRequest, ChangeReply, ChangeRequest, GlobalRequest,
+    PartitionQueue, PartitionRequest,
 };
 pub use consumed::{
     INDEX_UNITS_VERSION, IndexUnits, asking_version, consumed_bytes, has_budget, layout_of,

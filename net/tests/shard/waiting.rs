@@ -1,10 +1,15 @@
 //! Requests that wait: for pages, for room, and for peers that do not take their replies.
 
+use forebay_core::changes::{BaseConfig, Config, Limits};
 use forebay_core::expression::SortKeyCondition;
+use forebay_core::global::{Content, Member, Replicas, Version, Versioned};
 use forebay_core::item::Item;
+use forebay_core::key::KeyBuf;
 use forebay_core::message::{
-    BatchGetRequest, BatchOperation, DeleteTableRequest, ErrorCode, PutRequest, ReturnValues,
+    BatchGetRequest, BatchOperation, ChangeRequest, DeleteTableRequest, ErrorCode, GlobalRequest,
+    PartitionRequest, PutRequest, ReturnValues,
 };
+use forebay_core::table::{TableDescription, to_json};
 use forebay_core::time::Nanos;
 use forebay_storage::block::ShardFile;
 use forebay_storage::sim_disk::{EIO, Fault};
@@ -29,10 +34,15 @@ fn row_key(n: usize) -> Vec<u8> {
 
 /// A node whose items are all in the tree, and mostly not in the cache.
 fn cold(seed: u64) -> (Sim, Client, u64) {
+    let (sim, client, description) = cold_described(seed);
+    (sim, client, description.id.0)
+}
+
+fn cold_described(seed: u64) -> (Sim, Client, TableDescription) {
     let config = SimConfig { cache_bytes: 600 << 10, ..SimConfig::SMALL };
     let mut sim = Sim::new(config, seed);
-    let table = sim.create_table("table", Some(b'S'), 1).id.0;
-    let client = sim.connect(0);
+    let description = sim.create_table("table", Some(b'S'), 1);
+    let (table, client) = (description.id.0, sim.connect(0));
     for chunk in (0..ITEMS).collect::<Vec<_>>().chunks(25) {
         let items: Vec<Vec<u8>> = chunk.iter().map(|n| bytes(&row(*n))).collect();
         let writes = items.iter().map(|bytes| BatchOperation { delete: false, bytes }).collect();
@@ -42,7 +52,7 @@ fn cold(seed: u64) -> (Sim, Client, u64) {
     sim.stop();
     let mut sim = sim.after_kill();
     let client = sim.connect(0);
-    (sim, client, table)
+    (sim, client, description)
 }
 
 fn read_all(sim: &mut Sim, client: Client, table: u64) {
@@ -110,6 +120,52 @@ fn parked_requests_answer_as_if_the_pages_had_been_there() {
         }
         for (id, old) in asked {
             assert_eq!(sim.wait(client, id), Reply::Written(Some(old)));
+        }
+    }
+}
+
+#[test]
+fn a_batch_from_another_region_waits_for_its_pages_unless_the_disk_is_slow() {
+    const PEER: u64 = 9;
+    for is_slow in [false, true] {
+        let (mut sim, client, table) = cold_described(64);
+        let to_partition = |request| ChangeRequest::Partition(table.partitions[0].group.0, request);
+        let mut regions = Replicas::first(1, "eu", table.id.0).regions;
+        let peer = Member { incarnation: 1, table: Some(PEER), ..Member::default() };
+        regions.members.insert("us".to_owned(), peer);
+        let config = Config::Base(Box::new(BaseConfig {
+            revision: 1,
+            schema: table.schema.clone(),
+            hash_seed: table.hash_seed,
+            indexes: Vec::new(),
+            ttl_attribute: None,
+            stream: None,
+            stream_table: None,
+            regions: Some(regions),
+            limits: Limits::default(),
+        }));
+        sim.call(client, &to_partition(PartitionRequest::Configure(to_json(&config))));
+
+        let changed = |n: usize| row(n).with("value", -1);
+        let rows = (0..ITEMS).step_by(30).map(|n| {
+            let (mut key, mut value) = (KeyBuf::new(), Vec::new());
+            let (partition_key, sort_key) = (format!("p{}", n / 100), format!("{n:06}"));
+            key.set(&table.hash_seed, partition_key.as_bytes(), sort_key.as_bytes()).unwrap();
+            let version = Version { time_micros: 1, origin: PEER };
+            Versioned { version, content: Content::Item(&bytes(&changed(n))) }.encode(&mut value);
+            (key.as_bytes().to_vec(), value)
+        });
+        let request = Box::new(GlobalRequest::Replicate { peer: PEER, rows: rows.collect() });
+        sim.hosts[0].hold_pages = true;
+        let asked = sim.ask(client, &to_partition(PartitionRequest::Global(request)));
+        sim.steps(if is_slow { 3_000 } else { 40 });
+        sim.hosts[0].hold_pages = false;
+        let Reply::Change(reply) = sim.wait(client, asked) else { panic!("it was refused") };
+        let count = reply.count as usize;
+        assert!(count > 0 && (count < ITEMS / 30) == is_slow, "{count} rows");
+        for n in (0..ITEMS).step_by(30) {
+            let expected = if n / 30 < count { changed(n) } else { row(n) };
+            assert_eq!(sim.call(client, &get(table.id.0, &row_key(n))).item(), Some(expected));
         }
     }
 }

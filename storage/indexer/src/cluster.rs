@@ -70,7 +70,7 @@ impl Partition {
 
     /// Its configuration for other regions, if its table is or was global.
     pub(crate) fn regions(&self) -> Option<&Regions> {
-        self.base()?.regions.as_ref()
+        self.status.as_ref()?.config.regions()
     }
 }
 

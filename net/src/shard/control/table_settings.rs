@@ -50,33 +50,26 @@ impl Control {
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
-        if let ArchivedConfigureTarget::Replica { action, region, table } = &request.table {
-            let (table, change) =
-                (TableId(table.to_native()), replica_change(lead, action, region)?);
-            lead.change_replicas(table, &change, created_unix_millis * 1000)?;
-            // The second run changes nothing.
-            return Ok(match self.leads_system(groups, requests)? {
-                (_, Some(behind)) => Outcome::Wait(Wait::Chosen(behind), None),
-                (lead, None) => reply(lead, requests, caller, table),
-            });
-        }
-        if request.settings.len() > SETTINGS_BYTES_MAX {
-            return Err(Refusal::constant(ErrorCode::InvalidRequest, "the settings are too large"));
-        }
-        let settings = TableSettings::from_item(ItemRef::validate_new(&request.settings)?)?;
-        let settings = TableSettings { restore: None, ..settings };
-        let enforced = settings.declared_capacity.filter(|_| request.enforce_capacity);
-        for index in settings.features.indexes.iter().filter(|_| enforced.is_some()) {
-            partitions_for(index.declared_capacity, caps, lead.partitions_max())?;
-        }
-        let table = match &request.table {
-            ArchivedConfigureTarget::Existing(table) => TableId(table.to_native()),
-            ArchivedConfigureTarget::Replica { .. } => unreachable!("it was handled above"),
+        let (table, (settings, enforced)) = match &request.table {
+            ArchivedConfigureTarget::Existing(table) => {
+                (TableId(table.to_native()), checked_settings(request, caps, lead)?)
+            }
             ArchivedConfigureTarget::New(create) => {
+                let (settings, enforced) = checked_settings(request, caps, lead)?;
                 let new = new_table(lead, create, created_unix_millis)?;
                 let partitions = partitions_for(enforced, caps, lead.partitions_max())?;
                 let table = lead.create_with_settings(new, settings, enforced, partitions)?;
                 return Ok(self.await_description(groups, requests, caller, table));
+            }
+            ArchivedConfigureTarget::Replica { action, region, table } => {
+                let (table, change) =
+                    (TableId(table.to_native()), replica_change(lead, action, region)?);
+                lead.change_replicas(table, &change, created_unix_millis * 1000)?;
+                // The second run changes nothing.
+                return Ok(match self.leads_system(groups, requests)? {
+                    (_, Some(behind)) => Outcome::Wait(Wait::Chosen(behind), None),
+                    (lead, None) => reply(lead, requests, caller, table),
+                });
             }
         };
         // Partitions that are too wide for the new capacity split when they are used.
@@ -88,6 +81,23 @@ impl Control {
         self.run_system(groups, requests, groups.now);
         self.configure_table(groups, requests, caps, caller, request)
     }
+}
+
+/// The request's settings, and the capacity to enforce.
+fn checked_settings(
+    request: &ArchivedConfigureTableRequest<'_>,
+    caps: &Caps,
+    lead: &SystemState,
+) -> Result<(TableSettings, Option<Capacity>), Refusal> {
+    if request.settings.len() > SETTINGS_BYTES_MAX {
+        return Err(Refusal::constant(ErrorCode::InvalidRequest, "the settings are too large"));
+    }
+    let settings = TableSettings::from_item(ItemRef::validate_new(&request.settings)?)?;
+    let enforced = settings.declared_capacity.filter(|_| request.enforce_capacity);
+    for index in settings.features.indexes.iter().filter(|_| enforced.is_some()) {
+        partitions_for(index.declared_capacity, caps, lead.partitions_max())?;
+    }
+    Ok((TableSettings { restore: None, ..settings }, enforced))
 }
 
 /// The partitions that a new table needs for its capacity, and to switch to on-demand later.

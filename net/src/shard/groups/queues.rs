@@ -340,20 +340,17 @@ impl Groups {
             let Some((queue, table)) = self.queue(group).zip(self.tables.name_of(group)) else {
                 continue;
             };
-            let Some(regions) = queue.config().base().and_then(|it| it.regions.as_ref()) else {
+            if queue.config().regions().is_none() {
                 continue;
-            };
-            let status = queue.status(self.unix_micros());
-            for (peer, cursor) in &status.state.cursors {
-                let lag = status.peers.get(peer).copied().unwrap_or_default();
-                loads.extend(regions.region_of(*peer).map(|region| PeerLoad {
-                    table: table.to_owned(),
-                    region: region.to_owned(),
-                    lag_micros: lag.micros,
-                    backlog_bytes: lag.bytes,
-                    copies: cursor.watermark_micros().is_none().into(),
-                }));
             }
+            let status = queue.status(self.unix_micros());
+            loads.extend(status.peer_regions().map(|(region, lag, needs_copy)| PeerLoad {
+                table: table.to_owned(),
+                region: region.to_owned(),
+                lag_micros: lag.micros,
+                backlog_bytes: lag.bytes,
+                copies: needs_copy.into(),
+            }));
         }
         loads
     }
@@ -393,13 +390,14 @@ impl Groups {
         Some(proposed)
     }
 
-    /// Proposes one entry with the change and, while the feed runs, the archive's record of it.
+    /// Proposes one entry with the change and, while the feed runs, the archive's record of it. A versioned value must
+    /// bear its record's timestamp, so the caller chooses the time.
     fn log_change(
         &mut self,
         group: GroupOrdinal,
         change: Change<'_>,
         cause: Cause,
-        now_micros: u64,
+        time_micros: u64,
     ) -> Result<Option<Mark>, Refusal> {
         let mut bytes = std::mem::take(&mut self.feeds.record);
         let feed = &self.feeds.led[&group].feed;
@@ -409,7 +407,7 @@ impl Groups {
             None
         };
         let proposed = self.log_queued(group, |queue, _, to| {
-            queue.change(Change { archived, ..change }, now_micros, to)
+            queue.change(Change { archived, ..change }, time_micros, to)
         });
         if let (Ok(Some(_)), Some(archived)) = (&proposed, archived) {
             self.led_mut(group).expect("it is loaded").feed.proposed(archived);

@@ -6,6 +6,7 @@ use forebay_core::entry::Write;
 use forebay_core::global::{Content, Versioned};
 use forebay_core::message::{ChangeReply, GlobalRequest};
 use forebay_core::planted::{self, Flaw};
+use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Visit};
 
 use super::Items;
@@ -17,6 +18,9 @@ use crate::shard::groups::Groups;
 use crate::shard::groups::feeds::{Cause, Unread, read};
 use crate::shard::request::refusal::Refusal;
 
+/// How long a batch waits for pages before it reports its first rows. Sending the rest again takes a round trip.
+const PAGE_WAIT_NANOS: u64 = 200 * Nanos::PER_MILLI;
+
 impl Items {
     /// The group's queue runs.
     pub(super) fn serve_global(
@@ -27,8 +31,8 @@ impl Items {
         request: GlobalRequest,
         reply: &mut ChangeReply,
     ) -> Result<(), NotLogged> {
-        let base = groups.queue(group).expect("it runs").config().base();
-        let regions = base.and_then(|base| base.regions.as_ref()).filter(|it| it.has_peers());
+        let config = groups.queue(group).expect("it runs").config();
+        let regions = config.regions().filter(|it| it.has_peers());
         let regions = regions.ok_or_else(|| unfit("the table has no replicas in other regions"))?;
         match request {
             GlobalRequest::Ship { peer, delivered, after } => {
@@ -44,7 +48,8 @@ impl Items {
                     .region_of(peer)
                     .ok_or_else(|| unfit("the sender is no replica of the table"))?;
                 let floor_micros = regions.floor_micros;
-                store_rows(groups, group, &rows, &mut reply.count, |groups, row| {
+                let awaits_pages = groups.now.since(caller.arrived_at) < PAGE_WAIT_NANOS;
+                store_rows(groups, group, &rows, awaits_pages, &mut reply.count, |groups, row| {
                     self.replicate(groups, caller, group, row, floor_micros)
                 })
             }

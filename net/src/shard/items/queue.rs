@@ -124,7 +124,7 @@ impl Items {
                 if kind != groups.tables.name_of(group).and_then(derived::kind_of) {
                     return Err(unfit("the configuration is for another kind of table"));
                 }
-                if config.base().is_some_and(|base| base.regions.is_some()) {
+                if config.regions().is_some() {
                     require_version(groups, ClusterVersion::GLOBAL_TABLES, "a global table")?;
                 }
                 groups.configure(group, &config)?
@@ -163,7 +163,7 @@ impl Items {
                     Config::Index { floor, .. } => *floor,
                     Config::Stream { .. } => 0,
                 };
-                return store_rows(groups, group, &rows, &mut reply.count, |groups, row| {
+                return store_rows(groups, group, &rows, false, &mut reply.count, |groups, row| {
                     self.apply_row(groups, caller, group, row, floor)
                 });
             }
@@ -215,11 +215,13 @@ impl Items {
     }
 }
 
-/// Counts the first rows that `store` has stored or found outdated. Fails only if there is none.
+/// Counts the first rows that `store` has stored or found outdated. Fails only if there is none, or if `awaits_pages`
+/// and a page is missing. The request then runs again from its first row, because a change of leaders may drop rows.
 pub(super) fn store_rows(
     groups: &mut Groups,
     group: GroupOrdinal,
     rows: &Rows,
+    awaits_pages: bool,
     count: &mut u64,
     mut store: impl FnMut(&mut Groups, (&[u8], &[u8])) -> Result<(), NotLogged>,
 ) -> Result<(), NotLogged> {
@@ -229,10 +231,11 @@ pub(super) fn store_rows(
             *count += 1;
             continue;
         };
-        if let NotLogged::Later(Outcome::Fetch(..)) = reason {
+        let lacks_page = matches!(reason, NotLogged::Later(Outcome::Fetch(..)));
+        if lacks_page {
             prefetch(groups, group, rows[at + 1..].iter().map(|(key, _)| &key[..]));
         }
-        return if at == 0 { Err(reason) } else { Ok(()) };
+        return if at == 0 || lacks_page && awaits_pages { Err(reason) } else { Ok(()) };
     }
     Ok(())
 }

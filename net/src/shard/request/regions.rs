@@ -3,11 +3,10 @@
 use forebay_core::global::Regions;
 use forebay_core::ids::GroupId;
 use forebay_core::message::{
-    ArchivedAdminRequest, ArchivedChangeRequest, CatalogRequest, ChangeRequest, ErrorCode,
-    GlobalRequest, Kind, PartitionRequest,
+    ArchivedAdminRequest, ArchivedCatalogRequest, ArchivedChangeRequest, ArchivedGlobalRequest,
+    ArchivedPartitionRequest, ErrorCode, Kind,
 };
 use forebay_storage::store::GroupOrdinal;
-use rkyv::rancor::Failure;
 
 use super::dispatch::message;
 use super::refusal::Refusal;
@@ -15,7 +14,7 @@ use crate::replication::AdminCommand;
 use crate::shard::groups::Groups;
 
 fn regions_of(groups: &Groups, group: GroupOrdinal) -> Option<&Regions> {
-    groups.queue(group)?.config().base()?.regions.as_ref()
+    groups.queue(group)?.config().regions()
 }
 
 /// Whether the partition's table has a replica in `region`.
@@ -36,28 +35,26 @@ pub(super) fn authorize(
             let command = &message::<ArchivedAdminRequest<'_>>(payload)?.command;
             matches!(serde_json::from_slice(command), Ok(AdminCommand::Describe))
         }
-        Kind::Change => {
-            let request =
-                rkyv::deserialize::<_, Failure>(message::<ArchivedChangeRequest>(payload)?);
-            match request.map_err(|_| Refusal::malformed())? {
-                ChangeRequest::Catalog(CatalogRequest::Greet { .. })
-                | ChangeRequest::List { .. } => true,
-                ChangeRequest::Partition(group, PartitionRequest::Global(request)) => {
-                    // The sender lists the partitions again, which loads a new leader's configuration.
-                    let group =
-                        groups.running(GroupId(group)).filter(|it| is_shared(groups, *it, region));
-                    let regions = regions_of(groups, group.ok_or_else(Refusal::not_here)?);
-                    match *request {
-                        GlobalRequest::Replicate { peer, .. } => {
-                            regions.and_then(|it| it.region_of(peer)) == Some(region)
-                        }
-                        GlobalRequest::Hashes { .. } => true,
-                        GlobalRequest::Ship { .. } | GlobalRequest::Copied { .. } => false,
+        Kind::Change => match message::<ArchivedChangeRequest>(payload)? {
+            ArchivedChangeRequest::Catalog(ArchivedCatalogRequest::Greet { .. })
+            | ArchivedChangeRequest::List { .. } => true,
+            ArchivedChangeRequest::Partition(group, ArchivedPartitionRequest::Global(request)) => {
+                // The sender lists the partitions again, which loads a new leader's configuration.
+                let group = groups.running(GroupId(group.to_native()));
+                let group = group.filter(|it| is_shared(groups, *it, region));
+                let regions = regions_of(groups, group.ok_or_else(Refusal::not_here)?);
+                match request.get() {
+                    ArchivedGlobalRequest::Replicate { peer, .. } => {
+                        regions.and_then(|it| it.region_of(peer.to_native())) == Some(region)
+                    }
+                    ArchivedGlobalRequest::Hashes { .. } => true,
+                    ArchivedGlobalRequest::Ship { .. } | ArchivedGlobalRequest::Copied { .. } => {
+                        false
                     }
                 }
-                _ => false,
             }
-        }
+            _ => false,
+        },
         _ => false,
     };
     let words = "a region's certificate allows only the replication of its global tables";

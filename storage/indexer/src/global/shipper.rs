@@ -8,9 +8,10 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::time::Duration;
 
 use forebay_archive::{ClusterError, Throttle};
-use forebay_core::changes::Cursor;
+use forebay_core::changes::{Cursor, QueueStatus};
 use forebay_core::global::{Regions, Versioned};
 use forebay_core::message::{GlobalRequest, PartitionRequest};
 use forebay_core::planted::{self, Flaw};
@@ -24,6 +25,8 @@ use crate::cluster::Partition;
 const WINDOW: usize = 64;
 /// Their bytes, about.
 const WINDOW_BYTES: usize = 4 << 20;
+/// A read waits this long for each batch on its way. Tiny batches would fill the window early in a round trip.
+const PACE: Duration = Duration::from_micros(250);
 /// Slices of a copy that travel at once.
 const COPY_SLICES: usize = 8;
 
@@ -106,17 +109,11 @@ fn cursors(partition: &Partition) -> impl Iterator<Item = (u64, &Cursor)> {
 
 /// Adds the partition's statistics, by the peers' regions.
 pub(crate) fn add_stats(partition: &Partition, to: &mut BTreeMap<String, PeerStats>) {
-    for (peer, cursor) in cursors(partition) {
-        let Some(region) = partition.regions().and_then(|it| it.region_of(peer)) else { continue };
-        let lag = partition
-            .status
-            .as_ref()
-            .and_then(|it| it.peers.get(&peer).copied())
-            .unwrap_or_default();
+    for (region, lag, needs_copy) in partition.status.iter().flat_map(QueueStatus::peer_regions) {
         let stats = to.entry(region.to_owned()).or_default();
         stats.lag_micros = stats.lag_micros.max(lag.micros);
         stats.backlog_bytes += lag.bytes;
-        stats.copies += u64::from(cursor.watermark_micros().is_none());
+        stats.copies += u64::from(needs_copy);
     }
 }
 
@@ -193,6 +190,10 @@ impl Shipper {
     }
 
     async fn read(&self, local: &Client, partition: &Partition, id: LinkId) -> Result<Partition> {
+        let in_flight = self.with_link(id, |link| link.batches.len())?;
+        if in_flight > 0 {
+            local.runtime.sleep(PACE * in_flight as u32).await;
+        }
         let (delivered, read, has_space) = self.with_link(id, |link| {
             link.is_stirred &= !link.has_space();
             (link.delivered, link.read, link.has_space())

@@ -222,11 +222,7 @@ impl Operator {
         let is_done = |status: QueueStatus| {
             let cursors =
                 status.state.cursors.values().filter(|it| it.watermark_micros().is_some());
-            status
-                .config
-                .base()
-                .and_then(|it| it.regions.as_ref())
-                .is_some_and(|it| it.copy == regions.copy)
+            status.config.regions().is_some_and(|it| it.copy == regions.copy)
                 && cursors.count() == survivors.len() - 1
                 && status.peers.values().all(|lag| lag.bytes == 0)
         };
