@@ -1,7 +1,9 @@
 //! Entries in flight: who sees them, what waits for them, and what a failed log makes of them.
 
 use forebay_core::expression::{Comparison, ConditionExpression, Operand};
-use forebay_core::message::{ErrorCode, PutRequest, ReturnValues};
+use forebay_core::message::{AdminRequest, ErrorCode, PutRequest, ReturnValues};
+use forebay_core::table::{from_json, to_json};
+use forebay_net::replication::{AdminAnswer, AdminCommand, RegionCommand};
 use forebay_storage::block::ShardFile;
 use forebay_storage::sim_disk::{EIO, Fault};
 
@@ -169,4 +171,30 @@ fn a_failed_checkpoint_write_ends_the_service_too() {
         sim.step();
     }
     panic!("the checkpoint never failed");
+}
+
+#[test]
+fn two_commands_that_undo_each_other_both_end() {
+    let mut sim = Sim::new(SimConfig::SMALL, 45);
+    sim.create_table("table", None, 1);
+    let clients = [sim.connect(0), sim.connect(0)];
+    sim.hosts[0].hold_log = true;
+    let asked = [0, 1].map(|at| {
+        let command = RegionCommand::Name(["eu", "us"][at].to_owned());
+        let command = to_json(&AdminCommand::Regions(Box::new(command)));
+        let asked = sim.ask(clients[at], &AdminRequest { command: command.as_bytes() });
+        sim.steps(20);
+        asked
+    });
+    sim.hosts[0].hold_log = false;
+    sim.steps(500);
+    for (at, name) in ["eu", "us"].into_iter().enumerate() {
+        let Some(Reply::Admin(answer)) = sim.reply(clients[at], asked[at]) else {
+            panic!("the command for {name} has not ended");
+        };
+        let Some(AdminAnswer::Regions(pairings)) = from_json(&answer) else {
+            panic!("no pairings")
+        };
+        assert_eq!(pairings.name.as_deref(), Some(name));
+    }
 }

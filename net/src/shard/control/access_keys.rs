@@ -25,7 +25,10 @@ impl Control {
         {
             return Err(Refusal::constant(ErrorCode::AccessDenied, SECRETS_DENIED));
         }
-        let (lead, _) = self.leads_system(groups, requests)?;
+        let (lead, behind) = self.leads_system(groups, requests)?;
+        if let Some(behind) = behind {
+            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+        }
         let stored = lead.access_keys();
         let answer = match command {
             KeyCommand::Create(key) => accepted(lead.create_key(*key, groups.now)),

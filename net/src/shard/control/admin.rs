@@ -115,7 +115,9 @@ impl Control {
                 return self.table_capacity(groups, requests, metering, caller, &name, capacity);
             }
             AdminCommand::Drain { node_id, cancel } => {
-                self.leads_system(groups, requests)?;
+                if let (_, Some(behind)) = self.leads_system(groups, requests)? {
+                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+                }
                 let begun = self.drain(groups, requests, &node_id, cancel);
                 // Respond only once the change is chosen.
                 if let (_, Some(behind)) = self.leads_system(groups, requests)? {
@@ -126,7 +128,10 @@ impl Control {
             AdminCommand::Maintenance { node_id, seconds } => {
                 // The request runs again when its item is chosen, and must come to the same end time.
                 let until = caller.arrived_at + u64::from(seconds) * Nanos::PER_SECOND;
-                let (lead, _) = self.leads_system(groups, requests)?;
+                let (lead, behind) = self.leads_system(groups, requests)?;
+                if let Some(behind) = behind {
+                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+                }
                 let begun = lead.announce_maintenance(&node_id, until, groups.now);
                 if let (_, Some(behind)) = self.leads_system(groups, requests)? {
                     return Ok(Outcome::Wait(Wait::Chosen(behind), None));

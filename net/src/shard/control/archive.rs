@@ -23,7 +23,10 @@ impl Control {
         command: ArchiveCommand,
     ) -> Result<Outcome, Refusal> {
         let (now, now_micros) = (groups.now, groups.unix_micros());
-        let (lead, _) = self.leads_system(groups, requests)?;
+        let (lead, behind) = self.leads_system(groups, requests)?;
+        if let Some(behind) = behind {
+            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+        }
         let mut begun = Ok(());
         match command {
             ArchiveCommand::Describe => {}

@@ -36,10 +36,14 @@ impl Control {
     ) -> Result<Outcome, Refusal> {
         let asked_micros = groups.unix_millis(caller) * 1000;
         let certified = requests.connections.region(caller.conn).map(str::to_owned);
-        let (lead, _) = self.leads_system(groups, requests)?;
+        let (lead, behind) = self.leads_system(groups, requests)?;
         let mut greeting = None;
         match &request {
             CatalogRequest::ChangeReplicas { table, change } => {
+                // Only these requests can undo each other.
+                if let Some(behind) = behind {
+                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+                }
                 let change = from_json(change.as_bytes()).ok_or_else(Refusal::malformed)?;
                 lead.change_replicas(TableId(*table), &change, asked_micros)?;
             }

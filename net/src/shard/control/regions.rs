@@ -26,7 +26,11 @@ impl Control {
         if wants_keys && !requests.connections.is_node(caller.conn) {
             return Err(Refusal::constant(ErrorCode::AccessDenied, SECRETS_DENIED));
         }
-        self.leads_system(groups, requests)?.0.change_pairings(command)?;
+        let (lead, behind) = self.leads_system(groups, requests)?;
+        if let Some(behind) = behind {
+            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+        }
+        lead.change_pairings(command)?;
         let mut pairings = match self.leads_system(groups, requests)? {
             (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
             (lead, None) => lead.pairings().clone(),
