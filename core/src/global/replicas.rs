@@ -1,7 +1,8 @@
 //! What a region's system group knows of a global table's replicas.
 //!
 //! No consensus spans the regions. Each changes its own [`Members`], and greets its peers with them; every field only
-//! grows, so all merges end equal. A replica listens only to those that it knows as peers.
+//! grows, so all merges end equal. A replica listens only to those that it knows as peers, so a new one stays closed
+//! until all the others know it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,8 @@ pub fn check_region_name(name: &str) -> Result<(), String> {
 /// One replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Counts how often its region was added. A replica that was removed never returns, because it lacks tombstones.
+    /// The revision that added it; 1 for the first. A replica that was removed, or whose addition was lost with the
+    /// region that made it, never passes for a later one, because it lacks tombstones.
     pub incarnation: u64,
     /// The id of its table; None until that exists.
     pub table: Option<u64>,
@@ -231,6 +233,13 @@ impl Replicas {
         member.table.is_some_and(|table| self.filled.contains(&table))
     }
 
+    /// Whether the greeting's sender has heard of this replica, or of its successor.
+    #[must_use]
+    pub fn is_known_to(&self, greeting: &Greeting) -> bool {
+        let incarnation = |of: &Members| of.get(&self.regions.region).map(|it| it.incarnation);
+        incarnation(&greeting.members) >= incarnation(&self.regions.members)
+    }
+
     /// Whether the greeting is a peer's.
     #[must_use]
     pub fn knows(&self, greeting: &Greeting) -> bool {
@@ -250,7 +259,7 @@ impl Replicas {
             ReplicaChange::Add { region, .. } => {
                 let known = self.regions.members.get(region);
                 if known.is_none_or(|it| it.is_removed) {
-                    let incarnation = known.map_or(0, |it| it.incarnation) + 1;
+                    let incarnation = revision.max(known.map_or(0, |it| it.incarnation) + 1);
                     self.regions
                         .members
                         .insert(region.clone(), Member { incarnation, ..Member::default() });

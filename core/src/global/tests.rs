@@ -77,6 +77,21 @@ fn a_removed_replica_learns_of_it_and_changes_nothing_any_more() {
 }
 
 #[test]
+fn a_replica_whose_addition_was_lost_does_not_pass_for_a_later_one() {
+    let (mut a, mut b) = pair();
+    let add = |own: &str| ReplicaChange::Add { own: own.to_owned(), region: "c".to_owned() };
+    b.change(&add("b"), 3_000_000);
+    let mut orphan = Replicas::joining(&b.greeting(), "c", 3, 3_000_000).unwrap();
+    assert!(orphan.is_known_to(&b.greeting()) && !orphan.is_known_to(&a.greeting()));
+
+    a.change(&ReplicaChange::Remove("b".to_owned()), 4_000_000);
+    a.change(&add("a"), 5_000_000);
+    assert!(!a.knows(&orphan.greeting()));
+    greet(&a, &mut orphan);
+    assert!(orphan.regions.is_detached());
+}
+
+#[test]
 fn a_floor_counts_only_for_the_members_with_which_it_was_computed() {
     let (mut a, _) = pair();
     let copy = a.regions.copy;

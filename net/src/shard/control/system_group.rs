@@ -157,6 +157,9 @@ fn key_type(letter: u8) -> Result<KeyType, Refusal> {
 impl Control {
     /// Returns the state machine if this shard can serve table requests. If the state has writes
     /// that are not chosen yet, also returns the mark that a response must wait for.
+    ///
+    /// A request that another can undo must also wait for that mark before it changes anything. Otherwise two such
+    /// requests would undo each other whenever they run again, and neither would end.
     pub(in crate::shard) fn leads_system(
         &mut self,
         groups: &mut Groups,
@@ -567,7 +570,8 @@ impl Control {
             ));
         }
         let replicas = lead.settings(table).and_then(|it| it.feature_state.replicas.as_ref());
-        if replicas.is_some_and(|it| it.regions.has_peers()) {
+        // No client has written to a replica that is filling.
+        if replicas.is_some_and(|it| it.regions.has_peers() && !it.is_filling()) {
             let words = "the table has replicas in other regions; remove this replica first";
             return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
         }

@@ -57,6 +57,21 @@ fn watermark(partitions: &[Partition], regions: &Regions) -> Option<u64> {
     partitions.iter().map(of_partition).min()?.filter(|_| cover_all(partitions))
 }
 
+/// Whether a complete replica has copied itself to this one, and all replicas know this one. A replica that did not
+/// would ignore its writes for good, once the others were lost. `theirs` has each peer's partitions.
+fn may_open(replicas: &Replicas, theirs: &[Vec<Partition>]) -> bool {
+    let regions = &replicas.regions;
+    let has_copied = |it: &&Partition| {
+        let cursor = it.status.as_ref().and_then(|it| it.state.cursors.get(&regions.table));
+        replicas.filled.contains(&it.table)
+            && cursor.is_some_and(|it| it.watermark_micros().is_some())
+    };
+    let knows_members =
+        |peer| theirs.iter().flatten().any(|it| it.table == peer && cursors(it, regions).is_some());
+    theirs.iter().any(|it| cover_all(it.iter().filter(has_copied)))
+        && regions.peers().filter_map(|(_, it)| it.table).all(knows_members)
+}
+
 impl<'a> Overseer<'a> {
     pub(crate) fn new(
         client: &'a Client,
@@ -138,10 +153,12 @@ impl<'a> Overseer<'a> {
             Err(refusal)
         };
         let greeted = greeted.await;
-        let refusal = if let Err(ClusterError::Failed(words)) = &greeted {
-            Some(words.clone())
-        } else {
-            None
+        let refusal = match &greeted {
+            Err(ClusterError::Failed(words)) => Some(words.clone()),
+            Ok(Some(greeting)) if !replicas.is_known_to(greeting) => Some(format!(
+                "{region} has not heard of this replica; if the region that added it is lost, delete this table and add the replica again"
+            )),
+            _ => None,
         };
         // The words may name another shard each time.
         if refusal.is_some() != replicas.peers.get(region).is_some_and(|it| it.refusal.is_some()) {
@@ -194,15 +211,7 @@ impl<'a> Overseer<'a> {
                     .await;
             }
         }
-        let has_copied = |it: &&Partition| {
-            let cursor = it.status.as_ref().and_then(|it| it.state.cursors.get(&id));
-            replicas.filled.contains(&it.table)
-                && cursor.is_some_and(|it| it.watermark_micros().is_some())
-        };
-        if replicas.is_filling()
-            && state.applied >= regions.copy
-            && theirs.iter().any(|it| cover_all(it.iter().filter(has_copied)))
-        {
+        if replicas.is_filling() && state.applied >= regions.copy && may_open(replicas, &theirs) {
             return self.change(id, ReplicaChange::Filled).await;
         }
 
@@ -297,4 +306,58 @@ impl<'a> Overseer<'a> {
 /// The bytes of the partition key and the sort key, escaped.
 fn describe_key(key: &[u8]) -> String {
     key.get(KEY_HEADER_BYTES..).unwrap_or(key).escape_ascii().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::changes::{BaseConfig, Config, Limits, Place, Queue, State};
+    use forebay_core::global::Member;
+    use forebay_core::table::{KeySchema, KeyType};
+
+    use super::*;
+
+    /// The replica with this table, of those with the tables `1..=count`. The first two are filled.
+    fn replica(table: u64, count: u64) -> Replicas {
+        let mut replicas = Replicas::first(1, &table.to_string(), table);
+        let member = |table| Member { incarnation: 1, table: Some(table), ..Member::default() };
+        replicas.regions.members = (1..=count).map(|it| (it.to_string(), member(it))).collect();
+        Replicas { filled: [1, 2].into(), ..replicas }
+    }
+
+    /// Its only partition, which has copied itself to all the peers that it knows.
+    fn partitions(Replicas { regions, .. }: Replicas) -> Vec<Partition> {
+        let done = Cursor { delivered: Some(Place::default()), copy: 0, copy_after: None };
+        let cursors = regions.peers().filter_map(|(_, it)| Some((it.table?, done.clone())));
+        let (table, state) =
+            (regions.table, State { cursors: cursors.collect(), ..State::default() });
+        let config = Config::Base(Box::new(BaseConfig {
+            revision: 1,
+            schema: KeySchema::partition_only("id", KeyType::S),
+            hash_seed: [0; 16],
+            indexes: Vec::new(),
+            ttl_attribute: None,
+            stream: None,
+            stream_table: None,
+            limits: Limits::default(),
+            regions: Some(regions),
+        }));
+        vec![Partition {
+            shard: ([127, 0, 0, 1], 1).into(),
+            table,
+            table_name: "users".to_owned(),
+            group: table,
+            first: Vec::new(),
+            end: None,
+            status: Some(Queue::new(table, Place::default(), state, config).status(0)),
+            is_heir: false,
+        }]
+    }
+
+    #[test]
+    fn a_new_replica_opens_only_when_every_other_knows_it() {
+        let opens = |second| may_open(&replica(3, 3), &[partitions(replica(1, 3)), second]);
+        assert!(opens(partitions(replica(2, 3))));
+        assert!(!opens(partitions(replica(2, 2))), "the second has not heard of it");
+        assert!(!opens(Vec::new()), "the second does not respond");
+    }
 }
