@@ -62,6 +62,22 @@ impl Walk {
     pub(crate) fn first_unread(&self) -> Vec<u8> {
         if self.at == self.after { [&self.at[..], &[0]].concat() } else { self.at.clone() }
     }
+
+    /// Moves past a slice, and cuts its rows down to the keys that it passes. While a split is proposed, a slice may
+    /// reach beyond its partition. If that split is then dropped, the next slice begins too early.
+    fn pass(self, partition: &Partition, slice: &mut ChangeReply) -> Option<Walk> {
+        let last = slice.next.take();
+        // The partition has split, and the slice is of the wrong half.
+        if !partition.contains(&self.at) {
+            slice.rows.clear();
+            return Some(self);
+        }
+        slice.rows.retain(|(key, _)| *key >= self.at && partition.contains(key));
+        match last.filter(|last| partition.contains(last)) {
+            Some(after) => Some(Walk { at: self.at.max(after.clone()), after }),
+            None => partition.end.clone().map(|at| Walk { at, after: self.after }),
+        }
+    }
 }
 
 /// See the module's docs.
@@ -207,15 +223,7 @@ impl Client {
     ) -> Result<(ChangeReply, Rc<Partition>, Option<Walk>)> {
         let (mut reply, partition) =
             self.send((table, &walk.at), |_| request(walk.after.clone())).await?;
-        let next = match reply.next.take() {
-            // The partition has split, and the slice is of the wrong half.
-            _ if !partition.contains(&walk.at) => {
-                reply.rows.clear();
-                Some(walk)
-            }
-            Some(after) => Some(Walk { at: after.clone(), after }),
-            None => partition.end.clone().map(|at| Walk { at, after: walk.after }),
-        };
+        let next = walk.pass(&partition, &mut reply);
         Ok((reply, partition, next))
     }
 
@@ -303,5 +311,38 @@ impl Client {
             fetched.extend(rows.into_iter().map(found));
         }
         Ok(fetched)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_walk_yields_each_key_once_when_a_proposed_split_is_dropped() {
+        for (rows_max, split_slices) in (1..=9).flat_map(|rows| (0..4).map(move |it| (rows, it))) {
+            let (mut next, mut found, mut slices) = (Some(Walk::default()), Vec::new(), 0);
+            while let Some(walk) = next {
+                let partition = Partition {
+                    shard: ([127, 0, 0, 1], 1).into(),
+                    table: 1,
+                    table_name: String::new(),
+                    group: 1,
+                    first: Vec::new(),
+                    end: (slices < split_slices).then(|| vec![5]),
+                    status: None,
+                    is_heir: false,
+                };
+                let later =
+                    (1..9).map(|key| (vec![key], Vec::new())).filter(|it| it.0 > walk.after);
+                let rows: Rows = later.take(rows_max).collect();
+                let last = rows.last().filter(|_| rows.len() == rows_max).map(|it| it.0.clone());
+                let mut slice = ChangeReply { rows, next: last, ..ChangeReply::default() };
+                next = walk.pass(&partition, &mut slice);
+                found.extend(slice.rows.iter().map(|(key, _)| key[0]));
+                slices += 1;
+            }
+            assert_eq!(found, Vec::from_iter(1..9), "{rows_max} rows, {split_slices} slices");
+        }
     }
 }
