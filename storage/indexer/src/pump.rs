@@ -322,7 +322,10 @@ impl Pump {
         let listed: Vec<_> = listed.into_iter().map(|partition| self.update(partition)).collect();
         let State { partitions, stirred, sweeps, counts, errors } = &mut *self.state.borrow_mut();
         let groups: BTreeSet<_> = listed.iter().map(|it| it.group).collect();
-        partitions.retain(|group, it| it.shard != shard || groups.contains(group));
+        let own = self.client.cluster.own_shards();
+        partitions.retain(|group, it| {
+            if it.shard == shard { groups.contains(group) } else { own.contains(&it.shard) }
+        });
         let has_backlog = |it: &&Rc<Partition>| {
             it.status.as_ref().is_some_and(|it| it.backlog_bytes > 0 || !it.is_settled)
         };
@@ -468,7 +471,13 @@ impl Pump {
     /// Sweeps one slice, so that large partitions take turns with small ones.
     async fn sweep(&self, group: u64) -> Result<()> {
         let (partition, runtime) = (self.partition(group)?, &*self.client.runtime);
-        let sweep = self.state.borrow().sweeps.get(&group).ok_or(ClusterError::Stale)?.clone();
+        let sweep = {
+            let sweeps = &mut self.state.borrow_mut().sweeps;
+            let sweep = sweeps.get_mut(&group).ok_or(ClusterError::Stale)?;
+            // If it fails, the others come first.
+            sweep.due = runtime.elapsed();
+            sweep.clone()
+        };
         let request = PartitionRequest::Sweep {
             after: sweep.after.clone(),
             now_micros: self.common_time().await?,
