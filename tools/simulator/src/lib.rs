@@ -75,7 +75,7 @@
 //! | a table uses its limit, 1 % more, a request a router, and what it had saved, at most | each answer | `capacity` |
 //! | a MemDS server is complete 5 s after its start | five times a second | `roles` |
 //! | every group then has three storage replicas with the same checkpoint, and nobody keeps members that no group lists, within 40 s of the last write | once | `membership` |
-//! | 15 s after the last fault, and after every later discovery of corruption, each group has three storage replicas, no state is damaged or lost, and all damaged pages are replaced | from then on; once more after a restart of the damaged node | `repair` |
+//! | 15 s (more with many groups) after the last fault, and after every later discovery of corruption, each group has three storage replicas, no state is damaged or lost, and all damaged pages are replaced | from then on; once more after a restart of the damaged node | `repair` |
 //! | a member whose log or data were lost never sends a message again | five times a second | `repair` |
 //! | every node ends with the newest cluster version active, also where the cluster began with the first | once, with the former | `upgrade` |
 //! | a restore equals the chosen history at its time; the reference replica finds no difference | runs with `--archive`, every 4 s | `archive` |

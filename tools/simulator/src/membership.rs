@@ -95,7 +95,7 @@ pub(super) fn leads_system(node: &Node) -> bool {
 }
 
 /// Every group that some node has a member of.
-fn groups(nodes: &[Node]) -> Vec<GroupId> {
+pub(super) fn groups(nodes: &[Node]) -> Vec<GroupId> {
     let shards = nodes.iter().filter_map(|node| node.shard.as_ref()?.replication());
     let mut groups: Vec<GroupId> =
         shards.flat_map(|shard| shard.statuses().map(|status| status.group)).collect();

@@ -36,6 +36,8 @@ const MILLI: u64 = 1_000_000;
 /// is away is missed after 5 s; the rest is for the copies of all of its groups, one after the other, and for
 /// dropping what they replace.
 pub(super) const REPAIR_NANOS: u64 = 15 * SECOND;
+/// The groups whose copies fit into that time. Each further one gets another second.
+const REPAIR_GROUPS: usize = 16;
 
 /// See the module's docs.
 #[derive(Debug, Default)]
@@ -140,10 +142,14 @@ impl World {
         if self.nodes.len() == 1 || self.now < self.repair.due {
             return;
         }
-        if let Some(left) = self.what_is_not_whole() {
+        let extra_groups = membership::groups(&self.nodes).len().saturating_sub(REPAIR_GROUPS);
+        let extra_nanos = extra_groups as u64 * SECOND;
+        if self.now >= self.repair.due + extra_nanos
+            && let Some(left) = self.what_is_not_whole()
+        {
             let message = format!(
                 "{} s after the last fault or find of damage, {left}",
-                REPAIR_NANOS / SECOND
+                (REPAIR_NANOS + extra_nanos) / SECOND
             );
             self.fail(FailureKind::Liveness, message);
         }
