@@ -1,0 +1,43 @@
+"""A table gets a replica through UpdateTable, and is written in both regions."""
+
+import boto3
+from support import PATIENT, Case, Dev, definition, eventually
+
+
+class GlobalTables(Case):
+    def setUp(self):
+        self.dev = Dev("--regions", "2")
+        self.addCleanup(self.dev.remove)
+        self.client = self.dev.client
+        second = dict(field.split("=") for field in self.dev.process.stdout.readline().split()[1:])
+        self.far = boto3.client("dynamodb", endpoint_url=second["dynamodb"], config=PATIENT)
+        self.addCleanup(self.far.close)
+
+    def update(self, action):
+        return self.client.update_table(TableName="users", ReplicaUpdates=[{action: {"RegionName": "region-2"}}])
+
+    def test_a_replica_gets_old_and_new_items_and_keeps_them_when_it_is_removed(self):
+        def names(client):
+            return {item["pk"]["S"] for item in client.scan(TableName="users")["Items"]}
+
+        def replicas():
+            return self.client.describe_table(TableName="users")["Table"].get("Replicas")
+
+        self.client.create_table(**definition("users"))
+        self.client.get_waiter("table_exists").wait(TableName="users", WaiterConfig={"Delay": 1, "MaxAttempts": 120})
+        self.client.put_item(TableName="users", Item={"pk": {"S": "ada"}})
+        self.assertEqual(self.update("Create")["TableDescription"]["GlobalTableVersion"], "2019.11.21")
+        self.fails("ValidationException", "already has a replica", self.update, action="Create")
+        eventually(lambda: replicas() == [{"RegionName": "region-2", "ReplicaStatus": "ACTIVE"}])
+        self.assertEqual(names(self.far), {"ada"})
+
+        largest = {"pk": {"S": "grace"}, "text": {"S": "x" * (400 * 1024 - len("pkgracetext"))}}
+        delete = {"Delete": {"TableName": "users", "Key": {"pk": {"S": "ada"}}}}
+        self.far.transact_write_items(TransactItems=[{"Put": {"TableName": "users", "Item": largest}}, delete])
+        eventually(lambda: names(self.client) == {"grace"})
+        self.assertEqual(self.client.get_item(TableName="users", Key={"pk": {"S": "grace"}})["Item"], largest)
+
+        self.update("Delete")
+        self.assertIsNone(replicas())
+        self.client.delete_table(TableName="users")
+        self.assertEqual(names(self.far), {"grace"})
