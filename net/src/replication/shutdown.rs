@@ -9,7 +9,8 @@
 //! Rolling restarts often do not wait for the previous node to catch up. If the next node stopped at once, its
 //! groups would lose their majority.
 //!
-//! **Several nodes** stop one at a time, the lowest number first.
+//! **Several nodes** stop one at a time, the lowest number first. The shards of one node stop together, so they
+//! never wait for each other.
 //!
 //! **If all nodes stop**, none waits: that is, if every reachable shard wants to stop too, or none is
 //! reachable. A node of a two-node cluster does not wait either, because its groups need both nodes.
@@ -25,7 +26,7 @@ use forebay_core::version::ClusterVersion;
 use super::member::Members;
 use super::risks::{Cause, Risk};
 use crate::link::Links;
-use crate::system::MEMBERS_WANTED;
+use crate::system::{MEMBERS_WANTED, node_of};
 
 /// The first cluster version with this protocol.
 const SPOKEN_SINCE: ClusterVersion = ClusterVersion(2);
@@ -182,7 +183,8 @@ impl Shutdown {
         if leavers.len() == reached.len() {
             return Leave::Free;
         }
-        if let Some(first) = leavers.iter().find(|other| other.goes || other.peer < me) {
+        let mut on_other_nodes = leavers.iter().filter(|other| node_of(other.peer) != node_of(me));
+        if let Some(first) = on_other_nodes.find(|other| other.goes || other.peer < me) {
             return Leave::After(first.peer);
         }
         let (groups, worst) = own();
@@ -278,9 +280,16 @@ impl super::Replication {
 
 #[cfg(test)]
 mod tests {
+    use forebay_core::liveness::SHARDS_PER_NODE;
+
     use super::*;
 
-    const ME: Peer = Peer(5);
+    const ME: Peer = node(5);
+
+    /// Shard 1 of this node.
+    const fn node(number: u32) -> Peer {
+        Peer(number * SHARDS_PER_NODE + 1)
+    }
 
     fn at(millis: u64) -> Nanos {
         Nanos(millis * Nanos::PER_MILLI)
@@ -288,7 +297,7 @@ mod tests {
 
     fn answer(groups: u32, leaves: Leaves) -> LeaveMessage {
         let why = Cause::Behind.number();
-        LeaveMessage::Answers(LeaveAnswer { groups, why, of: Peer(9), leaves })
+        LeaveMessage::Answers(LeaveAnswer { groups, why, of: node(9), leaves })
     }
 
     fn judge(leaving: &Shutdown, reached: &[Peer], now: u64) -> Leave {
@@ -298,17 +307,17 @@ mod tests {
     #[test]
     fn it_stays_while_groups_would_stop_and_goes_when_all_that_are_reached_have_said_that_none_would()
      {
-        let (mut leaving, reached) = (Shutdown::default(), [Peer(1), Peer(2)]);
+        let (mut leaving, reached) = (Shutdown::default(), [node(1), node(2)]);
         leaving.begin(at(0));
         assert_eq!(judge(&leaving, &reached, 0), Leave::Asks);
-        leaving.receive(Peer(1), answer(0, Leaves::No), at(1));
+        leaving.receive(node(1), answer(0, Leaves::No), at(1));
         assert_eq!(judge(&leaving, &reached, 2), Leave::Asks);
-        leaving.receive(Peer(2), answer(3, Leaves::No), at(2));
-        let kept = Leave::Kept(3, Cause::Behind, Some(Peer(9)));
+        leaving.receive(node(2), answer(3, Leaves::No), at(2));
+        let kept = Leave::Kept(3, Cause::Behind, Some(node(9)));
         assert_eq!(judge(&leaving, &reached, 2), kept);
         // It is busy, and says later that nothing has changed.
         assert_eq!(judge(&leaving, &reached, 3_000), kept);
-        leaving.receive(Peer(2), answer(0, Leaves::No), at(3_500));
+        leaving.receive(node(2), answer(0, Leaves::No), at(3_500));
         assert_eq!(judge(&leaving, &reached, 3_500), Leave::Free);
         // Who never answers hangs.
         assert_eq!(judge(&leaving, &reached, 50_000), Leave::Free);
@@ -316,25 +325,37 @@ mod tests {
 
     #[test]
     fn of_several_that_want_to_go_one_goes_at_a_time_unless_all_do() {
-        let (mut leaving, reached) = (Shutdown::default(), [Peer(1), Peer(2), Peer(6)]);
+        let (mut leaving, reached) = (Shutdown::default(), [node(1), node(2), node(6)]);
         leaving.begin(at(0));
         for peer in reached {
             leaving.receive(peer, answer(0, Leaves::No), at(1));
         }
-        leaving.receive(Peer(6), LeaveMessage::Asks, at(2));
+        leaving.receive(node(6), LeaveMessage::Asks, at(2));
         assert_eq!(judge(&leaving, &reached, 3), Leave::Free);
-        leaving.receive(Peer(2), LeaveMessage::Asks, at(4));
-        assert_eq!(judge(&leaving, &reached, 5), Leave::After(Peer(2)));
+        leaving.receive(node(2), LeaveMessage::Asks, at(4));
+        assert_eq!(judge(&leaving, &reached, 5), Leave::After(node(2)));
         // Who is free already goes first in any case.
-        leaving.receive(Peer(2), answer(0, Leaves::No), at(6));
-        leaving.receive(Peer(6), answer(0, Leaves::Goes), at(7));
-        leaving.receive(Peer(6), LeaveMessage::Asks, at(8));
-        assert_eq!(judge(&leaving, &reached, 9), Leave::After(Peer(6)));
+        leaving.receive(node(2), answer(0, Leaves::No), at(6));
+        leaving.receive(node(6), answer(0, Leaves::Goes), at(7));
+        leaving.receive(node(6), LeaveMessage::Asks, at(8));
+        assert_eq!(judge(&leaving, &reached, 9), Leave::After(node(6)));
         // Who says so no more has gone, or stays.
         assert_eq!(judge(&leaving, &reached, 2_000), Leave::Free);
         for peer in reached {
             leaving.receive(peer, LeaveMessage::Asks, at(2_000));
         }
         assert_eq!(judge(&leaving, &reached, 2_001), Leave::Free);
+    }
+
+    #[test]
+    fn a_shard_does_not_wait_for_the_other_shards_of_its_node() {
+        let (lower, higher) = (Peer(ME.0 - 1), Peer(ME.0 + 1));
+        let (mut leaving, reached) = (Shutdown::default(), [node(1), lower, higher]);
+        leaving.begin(at(0));
+        leaving.receive(lower, answer(0, Leaves::Wants), at(1));
+        leaving.receive(higher, answer(0, Leaves::Goes), at(1));
+        assert_eq!(judge(&leaving, &reached, 2), Leave::Asks);
+        leaving.receive(node(1), answer(0, Leaves::No), at(3));
+        assert_eq!(judge(&leaving, &reached, 4), Leave::Free);
     }
 }

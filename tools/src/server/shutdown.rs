@@ -30,7 +30,10 @@ impl GracefulShutdown {
             LeaveNote::Kept(why) => Some(why),
             LeaveNote::Unknown | LeaveNote::Free => None,
         });
-        let kept: Vec<String> = kept.collect();
+        // Most shards of a node have the same reason.
+        let mut kept: Vec<String> = kept.collect();
+        kept.sort();
+        kept.dedup();
         let (why, seconds) = (kept.join("; "), self.timeout.as_secs());
         if now >= self.until {
             let why = if kept.is_empty() { "their state is unknown" } else { &why };
