@@ -135,6 +135,7 @@ RocksDB needs a build with `--features rocksdb` (C++ compiler, libclang).";
 /// Load generators and latency reports for Forebay and for what it is compared with
 #[derive(Debug, Parser)]
 #[command(name = "forebay-bench", version, after_help = EXAMPLES)]
+#[command(long_version = env!("FOREBAY_LONG_VERSION"))]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,

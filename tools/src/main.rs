@@ -31,7 +31,7 @@ use server::{Configured, canary, huge_pages, lifecycle};
 
 /// A durable, distributed key-value and document store with DynamoDB's data model.
 #[derive(Debug, Parser)]
-#[command(name = "forebay", version)]
+#[command(name = "forebay", version, long_version = env!("FOREBAY_LONG_VERSION"))]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -89,6 +89,9 @@ fn program() -> clap::Command {
 }
 
 fn main() -> ExitCode {
+    if let Some(commit) = option_env!("FOREBAY_REVISION") {
+        forebay_net::control::set_commit(commit);
+    }
     let matches = program().get_matches();
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,

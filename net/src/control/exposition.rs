@@ -5,7 +5,7 @@
 //! per shard values carry the label `shard`.
 
 use std::fmt::Error;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use forebay_client::availability::TableCounts;
 use prometheus_client::collector::Collector;
@@ -232,10 +232,18 @@ fn encode_control(
             .encode_descriptor(name, help, None, MetricType::Counter)?
             .encode_counter::<NoLabelSet, u64, f64>(&value, None)?;
     }
-    let version = [("version", env!("CARGO_PKG_VERSION"))];
+    let commit = COMMIT.get().copied().unwrap_or("unknown");
+    let version = [("version", env!("CARGO_PKG_VERSION")), ("commit", commit)];
     encoder
         .encode_descriptor("build", "The program", None, MetricType::Info)?
         .encode_info(&assert_labels(version))
+}
+
+static COMMIT: OnceLock<&str> = OnceLock::new();
+
+/// Names the commit in `forebay_build_info`. The binary passes it in, so that a new commit recompiles no library.
+pub fn set_commit(commit: &'static str) {
+    COMMIT.get_or_init(|| commit);
 }
 
 /// Names the bound that `encode_info` needs.

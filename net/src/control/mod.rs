@@ -33,6 +33,7 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 
+pub use exposition::set_commit;
 pub use pages::{Family, Labelled, RoleSource};
 pub use server::{ControlConfig, ControlCounters, ControlError, ControlServer, Overview};
 pub use source::{NodeSource, boottime_nanos};
