@@ -122,8 +122,23 @@ pub enum AdminCommand {
 impl AdminCommand {
     /// Appends the frame of this command.
     pub fn append_to(&self, out: &mut SendBuf, correlation: u64) {
-        let command = serde_json::to_vec(self).expect("plain data serializes");
-        frame::append(out, correlation, &AdminRequest { command: &command });
+        frame::append(out, correlation, &AdminRequest { command: &self.to_json() });
+    }
+
+    /// The payload of a request. A crate that called serde itself would compile the large encoder again.
+    #[must_use]
+    pub fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("plain data serializes")
+    }
+}
+
+impl AdminAnswer {
+    /// Parses the payload of a response. A crate that called serde itself would compile the large decoder again.
+    ///
+    /// # Errors
+    /// The payload is malformed, or from a newer version.
+    pub fn from_json(json: &[u8]) -> serde_json::Result<AdminAnswer> {
+        serde_json::from_slice(json)
     }
 }
 
@@ -171,7 +186,7 @@ impl KeyList {
     pub(crate) fn in_frame(frame: &Frame<'_>) -> Option<KeyList> {
         let is_answer = frame.kind == Kind::AdminReply as u16;
         let reply = frame.message::<ArchivedAdminReply<'_>>().filter(|_| is_answer)?;
-        match serde_json::from_slice(&reply.answer) {
+        match AdminAnswer::from_json(&reply.answer) {
             Ok(AdminAnswer::Keys(list)) => Some(list),
             _ => None,
         }

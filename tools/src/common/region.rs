@@ -9,7 +9,6 @@ use std::time::Duration;
 use forebay_archive::{ClusterError, LocalBoxFuture};
 use forebay_core::message::transact::{self, TransactRequest};
 use forebay_core::message::{ChangeReply, ChangeRequest, ErrorCode, Kind};
-use forebay_core::table::to_json;
 use forebay_core::transaction::Response;
 use forebay_indexer::Cluster;
 use forebay_net::client::{ClientConfig, ShardLink};
@@ -82,7 +81,7 @@ impl Region {
     }
 
     async fn describe(&self, shard: SocketAddr) -> Result<(SocketAddr, NodeDescription), Failure> {
-        let response = self.link(shard).admin(to_json(&AdminCommand::Describe).as_bytes()).await;
+        let response = self.link(shard).admin(&AdminCommand::Describe.to_json()).await;
         let response =
             response.map_err(|error| Failure::new(Exit::Unreachable, error.to_string()))?;
         let (kind, payload) = response.parts();

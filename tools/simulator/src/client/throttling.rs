@@ -67,7 +67,7 @@ impl Spending {
         reply: &ArchivedAdminReply<'_>,
         now: u64,
     ) -> Result<(), String> {
-        let answer = serde_json::from_slice(&reply.answer).map_err(|error| error.to_string())?;
+        let answer = AdminAnswer::from_json(&reply.answer).map_err(|error| error.to_string())?;
         if let AdminAnswer::Table(known) = answer
             && known.capacity == LIMIT
         {
@@ -160,8 +160,7 @@ impl Client {
         work.spending.limit.get_or_insert_with(|| Limit::new(now));
         let capacity: Option<Capacity> = Some(LIMIT);
         let command = AdminCommand::Table { name: NAME.to_owned(), capacity };
-        let command = serde_json::to_vec(&command).expect("plain data serializes");
-        let order = AdminRequest { command: &command };
+        let order = AdminRequest { command: &command.to_json() };
         self.ask(GroupId::SYSTEM, Of::Leader, &order, Request::Limited, now, work);
     }
 }

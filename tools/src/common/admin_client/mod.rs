@@ -204,7 +204,7 @@ pub(crate) fn decode(
     }
     let reply = rkyv::access::<ArchivedAdminReply<'_>, rkyv::rancor::Failure>(payload)
         .map_err(|_| invalid("unreadable response"))?;
-    serde_json::from_slice(&reply.answer).map_err(|error| invalid(&error.to_string()))
+    AdminAnswer::from_json(&reply.answer).map_err(|error| invalid(&error.to_string()))
 }
 
 pub(crate) fn unexpected(address: SocketAddr) -> Failure {

@@ -47,10 +47,6 @@ pub(super) fn of_client(error: &ClientError) -> BackupError {
     BackupError::new(fault, error.to_string())
 }
 
-fn json(command: &AdminCommand) -> Vec<u8> {
-    serde_json::to_vec(command).expect("plain data serializes")
-}
-
 pub(super) fn unexpected() -> BackupError {
     BackupError::new(BackupFault::Unavailable, "a node sent an unexpected response")
 }
@@ -61,7 +57,7 @@ pub(crate) struct SystemClient(pub(crate) Client);
 
 impl SystemClient {
     pub(crate) async fn admin(&self, command: &AdminCommand) -> Result<AdminAnswer> {
-        let (command, mut backoff) = (json(command), Backoff::default());
+        let (command, mut backoff) = (command.to_json(), Backoff::default());
         let received = loop {
             match self.0.admin(&command).await {
                 Ok(received) => break received,
@@ -69,7 +65,7 @@ impl SystemClient {
             }
         };
         let reply = received.message::<ArchivedAdminReply<'_>>(Kind::AdminReply).ok();
-        reply.and_then(|reply| serde_json::from_slice(&reply.answer).ok()).ok_or_else(unexpected)
+        reply.and_then(|reply| AdminAnswer::from_json(&reply.answer).ok()).ok_or_else(unexpected)
     }
 
     pub(crate) async fn ask(&self, command: RestoreCommand) -> Result<RestoreState> {
@@ -92,7 +88,7 @@ impl SystemClient {
 
     /// For the commands whose reply is a table's description.
     pub(super) async fn describe(&self, command: RestoreCommand) -> Result<TableDescription> {
-        let command = json(&AdminCommand::Restore(Box::new(command)));
+        let command = AdminCommand::Restore(Box::new(command)).to_json();
         let mut backoff = Backoff::default();
         loop {
             match self.0.admin_describe(&command).await {

@@ -11,7 +11,7 @@ use forebay_core::message::{
     AdminRequest, ConfigureTableRequest, ConfigureTarget, CreateTableRequest, DeleteRequest,
     PutRequest, ReplicaAction, ReturnValues,
 };
-use forebay_core::table::{Features, TableSettings, from_json, to_json};
+use forebay_core::table::{Features, TableSettings, from_json};
 use forebay_indexer::Cluster;
 use forebay_net::replication::{AdminCommand, Pairing, RegionCommand};
 
@@ -83,8 +83,8 @@ impl Operator {
         let others = NAMES.into_iter().filter(|name| *name != own);
         let pairings = others.map(|name| RegionCommand::Add(name.to_owned(), Pairing::default()));
         for command in [RegionCommand::Name(own.to_owned())].into_iter().chain(pairings) {
-            let command = to_json(&AdminCommand::Regions(Box::new(command)));
-            let request = AdminRequest { command: command.as_bytes() };
+            let command = AdminCommand::Regions(Box::new(command)).to_json();
+            let request = AdminRequest { command: &command };
             let send = async || {
                 timeout(host, TIMEOUT, host.send(self.auditor.system_leader()?, &request))
                     .await?
