@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use forebay_core::table::{KeySchema, KeyType, to_json};
+use forebay_launcher::relay::{Relay, Way};
 use forebay_net::client::{Client, ClientConfig, ClientError, Item, Table};
 use forebay_net::replication::{AdminCommand, Pairing, RegionCommand};
 use hdrhistogram::Histogram;
@@ -18,7 +19,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::amount::{count, seconds};
 use crate::error::BenchError;
-use crate::fleet::wan::Link;
 use crate::fleet::{Member, Place, Store, process};
 use crate::transfers::percentiles;
 
@@ -57,14 +57,14 @@ pub(crate) fn replication(args: &ReplicationArgs) -> Result<(), BenchError> {
         Member::start(&Store::Forebay, NAMES[1], &place)?,
     ];
     let nodes = members.each_ref().map(Member::native);
-    let (link, _inside) = (Link::new(Duration::ZERO), runtime.enter());
-    for node in nodes {
+    let mut relay = Relay::new(nodes.len());
+    for (at, node) in nodes.into_iter().enumerate() {
         TcpListener::bind(relayed(node))
-            .and_then(|it| link.relay(it, node))
+            .and_then(|it| relay.forward(it, node, [1 - at, at]))
             .map_err(io("starting a relay"))?;
     }
     let measured =
-        runtime.block_on(async { Bench::prepare(nodes, link).await?.measure(args).await });
+        runtime.block_on(async { Bench::prepare(nodes).await?.measure(args, &relay).await });
     measured.map_err(|error| BenchError::NotInTime { what: "measuring", words: error.to_string() })
 }
 
@@ -76,12 +76,13 @@ fn relayed(node: SocketAddr) -> SocketAddr {
 struct Bench {
     near: Table,
     far: Table,
-    link: Link,
+    /// The link's current delay.
+    delay: Duration,
     last_key: Arc<AtomicU64>,
 }
 
 impl Bench {
-    async fn prepare(nodes: [SocketAddr; 2], link: Link) -> Result<Bench, ClientError> {
+    async fn prepare(nodes: [SocketAddr; 2]) -> Result<Bench, ClientError> {
         let mut clients = Vec::new();
         for at in [0, 1] {
             let client = Client::connect(nodes[at], ClientConfig::default()).await?;
@@ -100,7 +101,12 @@ impl Bench {
         while !near.replicas().await?.iter().all(|it| it.is_ready) {
             sleep(PROBE_INTERVAL).await;
         }
-        Ok(Bench { near, far: clients[1].table(TABLE).await?, link, last_key: Arc::default() })
+        Ok(Bench {
+            near,
+            far: clients[1].table(TABLE).await?,
+            delay: Duration::ZERO,
+            last_key: Arc::default(),
+        })
     }
 
     /// Returns the new item's key.
@@ -135,10 +141,10 @@ impl Bench {
     async fn probe(self) -> Result<Duration, ClientError> {
         let (key, written) = (self.put().await?, Instant::now());
         // Reads that cannot succeed would only add load.
-        sleep(self.link.delay()).await;
+        sleep(self.delay).await;
         while self.far.get(&key).send().await?.is_none() {
             // Late probes pile up. At a fixed interval their reads would slow the replication that they wait for.
-            sleep(POLL.max(written.elapsed().saturating_sub(self.link.delay()) / 10)).await;
+            sleep(POLL.max(written.elapsed().saturating_sub(self.delay) / 10)).await;
         }
         Ok(written.elapsed())
     }
@@ -149,12 +155,17 @@ impl Bench {
         probes.join_all().await.into_iter().try_for_each(|it| it.map(drop))
     }
 
-    async fn measure(&self, args: &ReplicationArgs) -> Result<(), ClientError> {
+    fn set_delay(&mut self, relay: &Relay, delay: Duration) {
+        self.delay = delay;
+        relay.set_all(Way::Late(delay));
+    }
+
+    async fn measure(&mut self, args: &ReplicationArgs, relay: &Relay) -> Result<(), ClientError> {
         let (delay, duration) =
             (Duration::from_millis(args.delay), Duration::from_secs(args.duration));
         let mut rates = [0.0; 2];
         for at in [0, 1, 1, 0] {
-            self.link.set_delay(Some(delay * at));
+            self.set_delay(relay, delay * at);
             let began = Instant::now();
             let count = self.load(duration, f64::INFINITY).await?;
             self.drain().await?;
@@ -167,7 +178,7 @@ impl Bench {
         }
         println!("the {} ms link carries {:.2} of the local one", args.delay, rates[1] / rates[0]);
 
-        self.link.set_delay(Some(delay));
+        self.set_delay(relay, delay);
         let probe = async {
             let (began, mut probes) = (Instant::now(), JoinSet::new());
             while began.elapsed() < duration {

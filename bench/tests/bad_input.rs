@@ -7,9 +7,9 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use forebay_net::ring::testing::require_io_uring;
+use forebay_launcher::require_io_uring;
 
-use crate::support::{Server, said, tool};
+use crate::support::{Server, said, tool, wait_until_generating};
 
 /// Every protocol, and what is expected there.
 const SCHEMES: [(&str, &str); 7] = [
@@ -66,7 +66,7 @@ fn a_target_that_is_not_there_is_named_with_what_to_start() {
     if !require_io_uring() {
         return;
     }
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let nobody = forebay_launcher::free_address().unwrap();
     for (scheme, store, output) in all(&["run", "load"], nobody) {
         let words = said(&output);
         if is_about_tls(scheme, &words) {
@@ -76,10 +76,11 @@ fn a_target_that_is_not_there_is_named_with_what_to_start() {
         assert!(words.contains(&format!("{store} at {nobody}")), "{scheme}: {words}");
         assert!(words.contains("start ") && words.contains("refused"), "{scheme}: {words}");
     }
-    let absent = tool("run --target redis://no.such.host.invalid:1", &std::env::temp_dir());
+    // The resolver rejects an empty label without asking a name server.
+    let absent = tool("run --target redis://no..host.invalid:1", &std::env::temp_dir());
     let output = { absent }.output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{}", said(&output));
-    assert!(said(&output).contains("cannot resolve no.such.host.invalid:1"), "{}", said(&output));
+    assert!(said(&output).contains("cannot resolve no..host.invalid:1"), "{}", said(&output));
 }
 
 /// Somebody at a port who is no store.
@@ -120,7 +121,7 @@ fn a_server_of_another_kind_is_told_from_a_store_whatever_it_does() {
             drop(s);
         }),
     ];
-    for (kind, meet) in kinds {
+    let check = |(kind, meet): (&str, Meet)| {
         for (scheme, _, output) in all(&["run"], stranger(meet)) {
             let words = said(&output);
             // Nothing is agreed with a floor server first: what it is shows in the run.
@@ -132,22 +133,21 @@ fn a_server_of_another_kind_is_told_from_a_store_whatever_it_does() {
             assert!(!words.contains("panicked"), "{scheme} at {kind}: {words}");
             assert!(!words.contains("os error 11"), "{scheme} at {kind}: {words}");
         }
-    }
+    };
+    // Side by side, because many cases wait for a timeout.
+    std::thread::scope(|scope| kinds.map(|kind| drop(scope.spawn(move || check(kind)))));
 }
 
 #[test]
 fn a_load_whose_target_dies_ends_and_says_how_much_is_missing() {
-    if !require_io_uring() {
-        return;
-    }
-    let mut floor = Server::floor();
+    let Some(mut floor) = Server::floor() else { return };
     let args = format!(
         "load --target floor://{} --records 1000000000 --connections 4 --timeout 500",
         floor.address
     );
     let mut tool = tool(&args, &std::env::temp_dir());
     let load = tool.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    std::thread::sleep(Duration::from_millis(1_000));
+    wait_until_generating(&load);
     floor.kill();
     let died = Instant::now();
     let output = load.wait_with_output().unwrap();

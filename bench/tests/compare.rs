@@ -3,7 +3,10 @@
 
 use std::process::{Command, Stdio};
 
-use crate::support::{bench, durable_dir, fails, forebay, succeeds, tool};
+use crate::support::{
+    bench, can_store, durable_dir, fails, forebay, signal, succeeds, tool, wait_for,
+    wait_until_generating,
+};
 
 #[test]
 fn a_short_comparison_gives_ratios_and_leaves_nothing_behind() {
@@ -34,20 +37,16 @@ fn a_short_comparison_gives_ratios_and_leaves_nothing_behind() {
 
 #[test]
 fn an_interrupted_comparison_ends_its_stores_and_removes_their_data() {
+    if !can_store() {
+        return;
+    }
     let dir = durable_dir();
     let args = "compare --targets floor-echo --workload gets --records 100 --duration 60";
     let child = tool(args, dir.path()).stdout(Stdio::piped()).spawn().unwrap();
     let entries = || std::fs::read_dir(dir.path()).unwrap().count();
-    for _ in 0..1000 {
-        std::thread::sleep(std::time::Duration::from_millis(10));
-        if entries() >= 2 {
-            break;
-        }
-    }
     // One for the store, one for the probe.
-    assert_eq!(entries(), 2);
-    let interrupted = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
-    assert!(interrupted.unwrap().success());
+    wait_for("two directories", || entries() == 2);
+    signal(&child, "INT");
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130));
     assert_eq!(entries(), 0);
@@ -55,23 +54,19 @@ fn an_interrupted_comparison_ends_its_stores_and_removes_their_data() {
 
 #[test]
 fn a_store_that_dies_in_the_middle_is_named_as_the_cause() {
+    if !can_store() {
+        return;
+    }
     let dir = durable_dir();
     let args = "compare --targets floor-echo --workload gets --records 100 --duration 2 --rounds 1 \
                 --connections 4";
     let mut compare = tool(args, dir.path());
     let child = compare.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let children = format!("/proc/{0}/task/{0}/children", child.id());
-    let began = std::time::Instant::now();
-    let victim = loop {
-        let text = std::fs::read_to_string(&children).unwrap_or_default();
-        if let Some(pid) = text.split_whitespace().next() {
-            break pid.to_owned();
-        }
-        assert!(began.elapsed().as_secs() < 20, "no store was started");
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    };
-    std::thread::sleep(std::time::Duration::from_millis(1500));
-    assert!(Command::new("kill").args(["-KILL", &victim]).status().unwrap().success());
+    wait_until_generating(&child);
+    let victim = std::fs::read_to_string(children).unwrap();
+    let kill = format!("kill -s KILL {}", victim.split_whitespace().next().unwrap());
+    assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
     let said = fails(&child.wait_with_output().unwrap(), 3);
     assert!(said.contains("floor-echo died (killed by signal 9)"), "{said}");
 }

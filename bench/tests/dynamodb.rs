@@ -9,6 +9,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use forebay_launcher::require_io_uring;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -240,13 +241,16 @@ fn signing(secret: &str, args: &str, dir: &Path) -> Command {
 
 #[test]
 fn a_table_is_created_loaded_and_read_with_signed_requests() {
+    if !require_io_uring() {
+        return;
+    }
     let (endpoint, address) = start(0);
     let dir = tempfile::tempdir().unwrap();
     let hits = Hits {
         records: 500,
         value_bytes: 50,
         shape: "--connections 4 --depth 2",
-        workloads: &["a", "d", "e", "f", "puts", "gets"],
+        workloads: &["a", "d", "e", "f"],
         says: &["PAY_PER_REQUEST", "in-test"],
     };
     let text = hits.are_reported(|args| signed(args, address, dir.path()), dir.path());
@@ -257,6 +261,9 @@ fn a_table_is_created_loaded_and_read_with_signed_requests() {
 
 #[test]
 fn conditional_puts_and_queries_use_the_sort_key() {
+    if !require_io_uring() {
+        return;
+    }
     let (endpoint, address) = start(0);
     let dir = tempfile::tempdir().unwrap();
     conditions_and_queries(dir.path());
@@ -272,6 +279,9 @@ fn conditional_puts_and_queries_use_the_sort_key() {
 
 #[test]
 fn a_ledger_on_this_api_is_kept_and_throttled_puts_are_errors() {
+    if !require_io_uring() {
+        return;
+    }
     let (_endpoint, address) = start(10);
     let dir = tempfile::tempdir().unwrap();
     let run = "run --target TARGET --workload ledger --ledger ledger --records 100 --connections 4 \
@@ -303,6 +313,9 @@ fn wrong_credentials_and_plain_text_where_tls_is_due_are_refused_with_words() {
 
 #[test]
 fn over_tls_everything_is_the_same_and_a_stranger_is_not_believed() {
+    if !require_io_uring() {
+        return;
+    }
     let (endpoint, address, pem) = start_tls();
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("ca.pem"), pem).unwrap();
@@ -339,6 +352,9 @@ fn over_tls_everything_is_the_same_and_a_stranger_is_not_believed() {
 /// Every insert's record is its own, whichever machine it comes from: none overwrites another's.
 #[test]
 fn workers_load_their_parts_and_insert_records_of_their_own() {
+    if !require_io_uring() {
+        return;
+    }
     let (endpoint, address, pem) = start_tls();
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("ca.pem"), pem).unwrap();

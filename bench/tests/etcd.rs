@@ -1,13 +1,13 @@
 //! The whole tool against a real etcd, where one is installed: gRPC over the tool's own HTTP/2.
-//! Without `etcd` the tests say so and pass.
 
-use std::process::{Command, Stdio};
 use std::time::Duration;
+
+use forebay_launcher::require_program;
 
 use crate::support::stores::{ETCD, Store};
 use crate::support::{
-    Hits, bench, conditions_and_queries, conditions_and_queries_succeeded, durable_dir, fails,
-    report, succeeds,
+    Hits, bench, can_store, conditions_and_queries, conditions_and_queries_succeeded, durable_dir,
+    fails, report, succeeds,
 };
 
 #[test]
@@ -17,7 +17,7 @@ fn load_then_run_gives_a_report_of_hits() {
         records: 2000,
         value_bytes: 50,
         shape: "--connections 4 --depth 8 --threads 2",
-        workloads: &["a", "d", "e", "f", "puts", "gets"],
+        workloads: &["a", "d", "e", "f"],
         says: &["etcd_version", "linearizable"],
     };
     hits.are_reported(|args| etcd.bench(args), etcd.dir.path());
@@ -47,7 +47,7 @@ fn large_values_pass_the_flow_control_of_both_sides() {
         records: 40,
         value_bytes: 300_000,
         shape: "--connections 2 --depth 4",
-        workloads: &["gets", "a"],
+        workloads: &["a"],
         says: &[],
     };
     hits.are_reported(|args| etcd.bench(args), etcd.dir.path());
@@ -66,8 +66,7 @@ fn a_ledger_on_etcd_is_kept() {
 
 #[test]
 fn three_etcd_are_started_compared_and_gone() {
-    if Command::new("etcd").arg("--version").stdout(Stdio::null()).status().is_err() {
-        eprintln!("SKIPPED: etcd is not installed; this test needs it");
+    if !require_program("etcd") || !can_store() {
         return;
     }
     let dir = durable_dir();

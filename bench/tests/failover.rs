@@ -1,7 +1,6 @@
-//! `failover` with three real nodes. Where `forebay` was not built (`cargo test -p forebay-bench`
-//! alone), the test says so and passes.
+//! `failover` with three real nodes.
 
-use crate::support::{bench, durable_dir, fails, forebay, succeeds};
+use crate::support::{bench, durable_dir, fails, forebay, skip, succeeds};
 
 #[test]
 fn a_leader_killed_stopped_and_moved_loses_nothing_and_leaves_nothing_behind() {
@@ -65,7 +64,7 @@ fn nodes_start_anew_and_disks_are_full_and_hang() {
     assert!(text.contains("| restart ") && text.contains("0 lost"), "{text}");
     let output = bench(&format!("{args} full,freeze"), dir.path());
     if output.status.code() == Some(4) {
-        return eprintln!("SKIPPED: {}", fails(&output, 4));
+        return skip(&fails(&output, 4));
     }
     let text = succeeds(&output);
     assert!(text.contains("| full ") && text.contains("| freeze "), "{text}");

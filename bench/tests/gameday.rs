@@ -3,12 +3,11 @@
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use crate::support::{
-    OwnedChild, bench, durable_dir, fails, forebay, said, signal, succeeds, tool,
+    OwnedChild, bench, durable_dir, fails, forebay, said, signal, skip, succeeds, tool, wait_for,
 };
 
 /// A directory for a game day, if this machine can host one.
@@ -19,9 +18,7 @@ fn site() -> Option<tempfile::TempDir> {
     if has_devices && probe.is_ok_and(|output| output.status.success()) {
         return Some(durable_dir());
     }
-    let words = "a game day needs root, /dev/fuse, loop devices and iproute2";
-    assert!(std::env::var_os("CI").is_none(), "required under CI: {words}");
-    eprintln!("SKIPPED: {words}");
+    skip("a game day needs root, /dev/fuse, loop devices and iproute2");
     None
 }
 
@@ -86,11 +83,7 @@ fn a_signal_ends_a_game_day_with_its_verdict_and_a_kill_leaves_no_node() {
             assert_eq!(report(dir.path()).0["passed"], true);
             assert_eq!(file_count(dir.path()), 1, "only the report remains");
         }
-        let began = Instant::now();
-        while processes_in(dir.path()) > 0 {
-            assert!(began.elapsed() < Duration::from_secs(60), "nodes outlive the game day");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait_for("the nodes to exit", || processes_in(dir.path()) == 0);
     }
 }
 

@@ -1,14 +1,10 @@
 //! The raw histograms, opened by a tool that is not ours: the `hdrhistogram` package for Python, a
-//! port of the Java original. Where it cannot be had (no Python, no network), the test says so on
-//! the terminal and passes.
+//! port of the Java original. Where it cannot be had (no Python, no network), the test is skipped.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use forebay_net::ring::testing::require_io_uring;
-
-use crate::support::{Server, bench, report, said, succeeds};
+use crate::support::{Server, bench, report, said, skip, succeeds};
 
 /// Reads a log and prints what it sums up to; then, for each line of the percentile file, what the
 /// tool finds at that percentile and how many samples at most as large it counts.
@@ -73,20 +69,12 @@ fn python() -> Result<PathBuf, String> {
 
 #[test]
 fn a_standard_tool_opens_the_raw_histograms_and_finds_the_reports_numbers() {
+    let Some(floor) = Server::floor() else { return };
     let python = match python() {
-        Ok(python) if require_io_uring() => python,
-        other => {
-            let why = other.err().unwrap_or_else(|| "no io_uring".to_owned());
-            // Not a macro that the test harness captures: a skip is to be seen.
-            let _ = writeln!(
-                std::io::stderr(),
-                "\nSKIPPED: .hlog and .hgrm were NOT checked with a standard tool: {why}\n"
-            );
-            return;
-        }
+        Ok(python) => python,
+        Err(why) => return skip(&format!("it needs Python's hdrhistogram: {why}")),
     };
     let dir = tempfile::tempdir().unwrap();
-    let floor = Server::floor();
     let args = format!(
         "run --target floor://{} --workload a --records 1000 --connections 4 --duration 3 --warmup 1 \
          --rate 3000 --report r",

@@ -1,12 +1,10 @@
 //! Tests bulk loads that verify their ledger afterwards.
 
-use forebay_net::ring::testing::require_io_uring;
-
 use crate::support::{Server, bench, durable_dir, fails, forebay, succeeds};
 
 #[test]
 fn a_load_keeps_a_ledger_reads_it_back_and_says_how_long_nothing_succeeded() {
-    let Some(forebay) = forebay().filter(|_| require_io_uring()) else { return };
+    let Some(forebay) = forebay() else { return };
     let dir = durable_dir();
     let args = "dev --nodes 1 --memory 64MiB --no-pin --data data --native 127.0.0.1:0 --http off";
     let args: Vec<&str> = args.split(' ').collect();

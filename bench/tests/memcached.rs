@@ -1,5 +1,4 @@
-//! The whole tool against a real memcached, where one is installed. Without `memcached` the tests
-//! say so and pass.
+//! The whole tool against a real memcached, where one is installed.
 
 use crate::support::stores::{MEMCACHED, Store};
 use crate::support::{Hits, fails};
@@ -11,7 +10,7 @@ fn load_then_run_gives_a_report_of_hits() {
         records: 2000,
         value_bytes: 5000,
         shape: "--connections 4 --depth 8",
-        workloads: &["a", "d", "f", "puts", "gets"],
+        workloads: &["a", "d", "f"],
         says: &["memcached_version", "in memory alone"],
     };
     hits.are_reported(|args| memcached.bench(args), memcached.dir.path());

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use forebay_launcher::cluster::{Plan, Shape};
 use serde_json::Value;
 
 use crate::support::{OwnedChild, Server, durable_dir, forebay, report, signal, succeeds, tool};
@@ -58,21 +59,20 @@ impl Cluster {
     fn start() -> Cluster {
         let (dir, mib_per_second) = (durable_dir(), setting("FOREBAY_MOVES_MIB_PER_SECOND", 64));
         let log_segments = setting("FOREBAY_MOVES_LOG_SEGMENTS", 16);
+        let lines = format!(
+            "snapshot_bytes_per_second = \"{mib_per_second}MiB\"\nlog_segments = {log_segments}\n"
+        );
+        let shape = Shape { shards: vec![1; 6], memory_mib: Some(512), lines, ..Shape::default() };
+        let mut plan = Plan::new(dir.path(), shape).unwrap();
+        plan.zones = vec![0, 1, 2, 0, 1, 2];
         let node = |place: usize| {
-            // A cluster whose ports the kernel chooses does not grow.
-            let [native, peer] = [(); 2].map(|()| forebay_launcher::free_address().unwrap());
-            let config = format!(
-                "data = \"{place}\"\nnative = \"{native}\"\nhttp = \"off\"\npin_cores = false\ninsecure = true\n\
-                 snapshot_bytes_per_second = \"{mib_per_second}MiB\"\nlog_segments = {log_segments}\n\
-                 [cluster]\npeer = \"{peer}\"\naz = {}\n",
-                place % 3
-            );
+            let config = plan.config(place, place.to_string().as_ref(), "", "");
             std::fs::write(dir.path().join("node.toml"), config).unwrap();
             Server::start(&forebay().unwrap(), &["node", "--config", "node.toml"], dir.path())
         };
         let records = setting("FOREBAY_MOVES_GIGABYTES", 10) * 1_000_000_000 / VALUE_BYTES;
         let cluster = Cluster { nodes: (0..6).map(node).collect(), dir, mib_per_second, records };
-        order(&format!("admin init {}", [0, 1, 2].map(|place| cluster.at(place)).join(" ")));
+        order(&plan.init_words(3).join(" "));
         order(&format!(
             "tables create usertable --key id:S --partitions 64 --node {}",
             cluster.at(0)

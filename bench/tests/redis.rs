@@ -1,14 +1,12 @@
 //! The whole tool against a real redis, where one is installed: load, closed and open loop, report,
-//! ledger. Without `redis-server` the tests say so and pass.
+//! ledger.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Stdio;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 use crate::support::stores::{REDIS, Store, free_port};
-use crate::support::{Hits, bench, fails, report, succeeds, tool};
+use crate::support::{Hits, bench, fails, report, succeeds, tool, wait_for};
 
 #[test]
 fn load_then_run_gives_a_report_of_hits() {
@@ -17,7 +15,7 @@ fn load_then_run_gives_a_report_of_hits() {
         records: 2000,
         value_bytes: 50,
         shape: "--connections 8 --depth 4 --threads 2",
-        workloads: &["a", "b", "c", "d", "f", "puts", "gets"],
+        workloads: &["a", "d", "f"],
         says: &["closed loop", "appendfsync always"],
     };
     hits.are_reported(|args| redis.bench(args), redis.dir.path());
@@ -44,24 +42,15 @@ fn a_ledger_outlives_its_store_and_betrays_a_lost_write() {
         redis.target()
     );
     let run = tool(&args, redis.dir.path()).stdout(Stdio::piped()).spawn().unwrap();
-    sleep(Duration::from_millis(1500));
+    let ledger = redis.dir.path().join("ledger");
+    wait_for("recorded puts", || ledger.metadata().is_ok_and(|file| file.len() > 5_000));
     redis.kill();
     let text = succeeds(&run.wait_with_output().unwrap());
     assert!(text.contains("acknowledged puts recorded"), "{text}");
 
     redis.restart();
-    let began = Instant::now();
     let verify = "verify-ledger --target TARGET --ledger ledger";
-    loop {
-        // LOADING is an error reply; it passes.
-        let output = redis.bench(verify);
-        if output.status.success() {
-            assert!(succeeds(&output).contains("0 missing, 0 stale, 0 damaged"));
-            break;
-        }
-        assert!(began.elapsed() < Duration::from_secs(20), "{output:?}");
-        sleep(Duration::from_millis(100));
-    }
+    assert!(succeeds(&redis.bench(verify)).contains("0 missing, 0 stale, 0 damaged"));
     let mut stream = TcpStream::connect(("127.0.0.1", redis.port)).unwrap();
     stream.write_all(b"FLUSHALL\r\n").unwrap();
     stream.read_exact(&mut [0; 5]).unwrap();

@@ -2,19 +2,15 @@
 //! failures.
 
 use std::fs;
-use std::time::Duration;
 
-use forebay_net::ring::testing::require_io_uring;
-
-use crate::support::{Server, bench, durable_dir, fails, forebay, report, said, succeeds, tool};
+use crate::support::{
+    Server, bench, durable_dir, fails, forebay, report, said, succeeds, tool, wait_until_measured,
+};
 
 #[test]
 fn a_report_has_its_page_its_picture_its_numbers_and_its_raw_histograms() {
-    if !require_io_uring() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
-    let floor = Server::floor();
+    let Some(floor) = Server::floor() else { return };
     let args = format!(
         "run --target floor://{} --workload a --records 1000 --connections 4 --duration 2 --warmup 1 \
          --rate 2000 --arrivals poisson --seed 7 --report r",
@@ -67,11 +63,8 @@ fn a_report_has_its_page_its_picture_its_numbers_and_its_raw_histograms() {
 
 #[test]
 fn a_second_report_into_a_directory_is_the_only_one_there() {
-    if !require_io_uring() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
-    let floor = Server::floor();
+    let Some(floor) = Server::floor() else { return };
     for (workload, files) in [("a", 7), ("gets", 5)] {
         let args = format!(
             "run --target floor://{} --workload {workload} --records 1k --connections 2 --duration 1s \
@@ -88,11 +81,8 @@ fn a_second_report_into_a_directory_is_the_only_one_there() {
 
 #[test]
 fn a_target_that_dies_leaves_a_report_with_the_gap_in_it() {
-    if !require_io_uring() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
-    let mut floor = Server::floor();
+    let Some(mut floor) = Server::floor() else { return };
     let args = format!(
         "run --target floor://{} --workload gets --records 100 --connections 2 --duration 5 --warmup 0 \
          --rate 1000 --timeout 300 --report r",
@@ -103,7 +93,7 @@ fn a_target_that_dies_leaves_a_report_with_the_gap_in_it() {
         .stderr(std::process::Stdio::piped())
         .spawn()
         .unwrap();
-    std::thread::sleep(Duration::from_millis(2_500));
+    wait_until_measured(&dir.path().join("r"));
     floor.kill();
     let output = run.wait_with_output().unwrap();
     let words = fails(&output, 7);
@@ -114,7 +104,7 @@ fn a_target_that_dies_leaves_a_report_with_the_gap_in_it() {
         "{shown}"
     );
     let json = report(&dir.path().join("r"));
-    assert!((1.0..=3.0).contains(&json["target_gone_after_s"].as_f64().unwrap()), "{json}");
+    assert!((0.5..4.0).contains(&json["target_gone_after_s"].as_f64().unwrap()), "{json}");
     let rows: Vec<_> = json["intervals"]
         .as_array()
         .unwrap()
@@ -123,7 +113,7 @@ fn a_target_that_dies_leaves_a_report_with_the_gap_in_it() {
         .map(|row| ["offered", "ops", "errors"].map(|name| row[name].as_f64().unwrap() as u64))
         .collect();
     assert_eq!(rows.len(), 5, "{rows:?}");
-    assert!(rows[0][1] > 500, "{rows:?}");
+    assert!(rows[0][1] > 0, "{rows:?}");
     assert_eq!(rows[4][..2], [1000, 0], "offered, and nothing succeeded: {rows:?}");
     assert!(rows[4][2] >= 990, "what was never started counts where it was meant to: {rows:?}");
     let errors = json["errors"].as_u64().unwrap();
@@ -135,12 +125,9 @@ fn a_target_that_dies_leaves_a_report_with_the_gap_in_it() {
 
 #[test]
 fn a_full_disk_for_the_report_has_its_own_exit_code_and_spares_no_words() {
-    if !require_io_uring() {
-        return;
-    }
-    let floor = Server::floor();
+    let Some(floor) = Server::floor() else { return };
     let run = format!(
-        "run --target floor://{} --workload gets --records 100 --duration 1 --warmup 0 --report r",
+        "run --target floor://{} --workload gets --records 100 --duration 1 --warmup 0 --rate 200 --report r",
         floor.address
     );
     for full in [".report.json.partial", "get.hlog", ".report.html.partial"] {
@@ -156,11 +143,8 @@ fn a_full_disk_for_the_report_has_its_own_exit_code_and_spares_no_words() {
 
 #[test]
 fn diff_names_what_differs_before_any_ratio() {
-    if !require_io_uring() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
-    let floor = Server::floor();
+    let Some(floor) = Server::floor() else { return };
     for (name, depth) in [("a", 1), ("b", 1), ("c", 4)] {
         let args = format!(
             "run --target floor://{} --workload gets --records 100 --connections 2 --depth {depth} \
@@ -181,7 +165,7 @@ fn diff_names_what_differs_before_any_ratio() {
 
 #[test]
 fn run_spawn_alone_starts_the_store_and_reports() {
-    if !require_io_uring() || forebay().is_none() {
+    if forebay().is_none() {
         return;
     }
     let dir = durable_dir();

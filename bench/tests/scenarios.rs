@@ -1,7 +1,11 @@
 //! Runs every example in `bench/scenarios` briefly, against the echo server and against `forebay`
 //! if it was built. Also tests `--find-rate` and invalid scenario files.
 
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use forebay_launcher::relay::{Relay, Way};
 
 use crate::support::{Server, bench, durable_dir, fails, forebay, report, succeeds};
 
@@ -29,9 +33,9 @@ fn examples() -> Vec<PathBuf> {
     paths
 }
 
-/// Runs every example against `target`, after loading its records if `is_store`.
+/// Runs all examples side by side against `target`, after loading their records if `is_store`.
 fn run_examples(target: &str, is_store: bool, dir: &Path) {
-    for path in examples() {
+    let run = |path: PathBuf| {
         let stem = path.file_stem().unwrap().to_string_lossy().into_owned();
         let short = shortened(&path, dir);
         let common = format!("--target {target} --table {stem} --workload {}", short.display());
@@ -58,13 +62,18 @@ fn run_examples(target: &str, is_store: bool, dir: &Path) {
         }
         let remarks = json["remarks"].to_string();
         assert!(remarks.contains(&format!("the scenario {stem}.toml")), "{remarks}");
-    }
+    };
+    std::thread::scope(|scope| {
+        for path in examples() {
+            scope.spawn(move || run(path));
+        }
+    });
 }
 
 #[test]
 fn every_example_runs_against_the_bare_echo() {
     let dir = tempfile::tempdir().unwrap();
-    let floor = Server::floor();
+    let Some(floor) = Server::floor() else { return };
     run_examples(&format!("floor://{}", floor.address), false, dir.path());
 }
 
@@ -90,13 +99,16 @@ fn every_example_runs_against_a_node_without_an_error() {
 #[test]
 fn a_search_finds_a_rate_confirms_it_and_says_every_step() {
     let dir = tempfile::tempdir().unwrap();
-    let floor = Server::floor();
-    // A limit that only a rate beyond this machine breaks, and a first rate that ends soon.
+    let Some(floor) = Server::floor() else { return };
+    // One connection carries at most three operations a second over this link, so the search is short.
+    let (mut relay, listener) = (Relay::new(2), TcpListener::bind("127.0.0.1:0").unwrap());
+    let slow = listener.local_addr().unwrap();
+    relay.forward(listener, floor.address.parse().unwrap(), [0, 1]).unwrap();
+    relay.set(0, 1, Way::Late(Duration::from_millis(300)));
     let output = bench(
         &format!(
-            "run --target floor://{} --workload gets --records 100 --connections 4 --warmup 0 \
-             --duration 1 --find-rate --p99-us 20000 --rate 20000 --report r",
-            floor.address
+            "run --target floor://{slow} --workload gets --records 100 --connections 1 --depth 1 \
+             --warmup 0 --duration 1 --find-rate --p99-us 400000 --rate 2 --report r"
         ),
         dir.path(),
     );
@@ -106,7 +118,8 @@ fn a_search_finds_a_rate_confirms_it_and_says_every_step() {
     if output.status.success() {
         assert!(text.contains("confirmation 1 ") && text.contains("highest rate"), "{text}");
         let json = report(&dir.path().join("r"));
-        assert!(json["overall"]["p99_us"].as_f64().unwrap() <= 20_000.0);
+        assert!(json["overall"]["p99_us"].as_f64().unwrap() <= 400_000.0);
+        assert!(json["offered_ops_s"].as_f64().unwrap() <= 3.0, "{text}");
         assert!(json["remarks"].to_string().contains("confirms a search"));
     } else {
         assert!(fails(&output, 1).contains("no rate kept p99"));

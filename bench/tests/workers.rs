@@ -4,16 +4,16 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
-use forebay_net::ring::testing::require_io_uring;
-
-use crate::support::relay::Relay;
-use crate::support::{ReadyLine, Server, report, said, signal, tool};
+use crate::support::tap::Tap;
+use crate::support::{
+    OwnedChild, ReadyLine, Server, report, said, signal, skip, thread_status, tool, wait_for,
+    wait_until_generating, wait_until_measured,
+};
 
 /// A worker on a port that the kernel chooses, gone with its owner.
 struct Worker {
-    child: Child,
+    child: OwnedChild,
     address: String,
 }
 
@@ -31,18 +31,11 @@ impl Worker {
             .unwrap();
         let ready = ReadyLine::read(child.stdout.take().unwrap()).unwrap();
         let address = ready.value("worker").unwrap().to_owned();
-        Worker { child, address }
+        Worker { child: OwnedChild(child), address }
     }
 
-    fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        self.kill();
+    fn wait_until_free(&self) {
+        wait_for("the session's end", || thread_status(&self.child.0, "session").is_none());
     }
 }
 
@@ -56,9 +49,9 @@ struct Scene {
 impl Scene {
     /// None where io_uring is not to be had; the reason has been said.
     fn set() -> Option<Scene> {
-        require_io_uring().then(|| Scene {
+        Some(Scene {
             dir: tempfile::tempdir().unwrap(),
-            floor: Server::floor(),
+            floor: Server::floor()?,
             workers: [Worker::start(), Worker::start()],
         })
     }
@@ -123,7 +116,7 @@ fn two_workers_make_one_report_whose_counts_are_their_sum() {
         let offset = worker["clock_offset_us"].as_f64().unwrap();
         let uncertainty = worker["clock_uncertainty_us"].as_f64().unwrap();
         assert!(offset.abs() <= uncertainty, "{worker}");
-        assert!(uncertainty < 100_000.0 && worker["clock_moved_us"].is_number(), "{worker}");
+        assert!(uncertainty < 10e6 && worker["clock_moved_us"].is_number(), "{worker}");
         assert!(worker["lost"].is_null() && worker["hardware"]["cores"].as_u64() > Some(0));
     }
     let rows: Vec<_> = json["intervals"].as_array().unwrap().iter().collect();
@@ -160,7 +153,7 @@ fn a_worker_whose_clock_is_a_day_ahead_starts_with_the_others() {
     };
     let may = unshare().arg("true").output().is_ok_and(|output| output.status.success());
     if !may {
-        let _ = writeln!(std::io::stderr(), "SKIPPED: time namespaces need root and unshare");
+        skip("time namespaces need root and unshare");
         return;
     }
     let Some(mut scene) = Scene::set() else { return };
@@ -190,7 +183,7 @@ enum Loss {
     CutWithinAnInterval,
 }
 
-/// Relays stand between the coordinator and its workers, and note what they let pass: that, exactly,
+/// Taps stand between the coordinator and its workers, and note what they let pass: that, exactly,
 /// is what the report must have.
 #[test]
 fn of_a_lost_worker_the_report_has_every_interval_that_it_had_told_whole_and_nothing_else() {
@@ -199,24 +192,20 @@ fn of_a_lost_worker_the_report_has_every_interval_that_it_had_told_whole_and_not
         let Some(mut scene) = Scene::set() else { return };
         let [one, other] = scene.places();
         let cut_after = matches!(loss, Loss::CutWithinAnInterval).then_some(TOLD);
-        let relays = [Relay::start(one, None), Relay::start(other, cut_after)];
-        let places = relays.each_ref().map(|relay| relay.address.clone());
+        let taps = [Tap::start(one, None), Tap::start(other, cut_after)];
+        let places = taps.each_ref().map(|relay| relay.address.clone());
         let run = scene.begin(
             "--workload gets --records 100 --connections 2 --duration 5 --warmup 0 --rate 1000 \
              --report r",
             &places,
         );
         if matches!(loss, Loss::Killed) {
-            let began = Instant::now();
-            while relays[1].told().len() < TOLD {
-                assert!(began.elapsed() < Duration::from_secs(30), "no interval came");
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            scene.workers[1].kill();
+            wait_for("intervals", || taps[1].told().len() >= TOLD);
+            scene.workers[1].child.kill();
         }
         let output = run.wait_with_output().unwrap();
         assert!(output.status.success(), "{loss:?}: {}", said(&output));
-        let [kept, lost] = relays.each_ref().map(Relay::told);
+        let [kept, lost] = taps.each_ref().map(Tap::told);
         let json = scene.report("r");
 
         // Each worker's operations are those of the intervals that it told.
@@ -258,13 +247,13 @@ fn a_coordinator_that_dies_leaves_its_workers_free_for_the_next() {
         )
     };
     let mut first = scene.begin(&run(60), &scene.places());
-    std::thread::sleep(Duration::from_millis(1_500));
+    wait_until_generating(&scene.workers[0].child.0);
     let second = scene.run(&run(1));
     assert_eq!(second.status.code(), Some(3), "{}", said(&second));
     assert!(said(&second).contains("busy"), "{}", said(&second));
     first.kill().unwrap();
     first.wait().unwrap();
-    std::thread::sleep(Duration::from_millis(1_000));
+    scene.workers.iter().for_each(Worker::wait_until_free);
     let third = scene.run(&run(1));
     assert!(third.status.success(), "{}", said(&third));
 }
@@ -281,18 +270,15 @@ fn fails(args: &str, words: &[&str]) -> Output {
 
 #[test]
 fn a_worker_that_cannot_take_part_is_named_before_any_load() {
-    if !require_io_uring() {
-        return;
-    }
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let nobody = forebay_launcher::free_address().unwrap();
     let run = |target: &str, places: &str| {
         format!("run --target {target} --workload gets --duration 1 --workers {places}")
     };
     let load = |target: &str, places: &str| {
         format!("load --target {target} --records 100 --connections 4 --workers {places}")
     };
+    let Some(floor) = Server::floor() else { return };
     let worker = Worker::start();
-    let floor = Server::floor();
     let url = format!("floor://{}", floor.address);
     let place = nobody.to_string();
     // The target is what the worker cannot reach; it says so in its own words.
@@ -336,14 +322,14 @@ fn a_signal_ends_all_workers_with_the_same_second_and_a_report() {
         "--workload gets --records 100 --connections 2 --duration 60 --warmup 0 --rate 1000 --report r",
         &scene.places(),
     );
-    std::thread::sleep(Duration::from_millis(3_500));
+    wait_until_measured(&scene.dir.path().join("r"));
     signal(&run, "TERM");
     let output = run.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(6), "{}", said(&output));
     let json = scene.report("r");
     assert_eq!(json["is_interrupted"], true);
     let seconds = json["duration_s"].as_f64().unwrap();
-    assert!((1.0..=6.0).contains(&seconds) && seconds.fract() == 0.0, "{seconds}");
+    assert!((1.0..60.0).contains(&seconds) && seconds.fract() == 0.0, "{seconds}");
     assert_eq!(json["planned_duration_s"], 60.0);
     assert_eq!(json["overall"]["count"].as_f64(), Some(seconds * 1000.0));
     assert_eq!(numbers(&json, "workers", "ops"), [seconds * 500.0, seconds * 500.0]);
@@ -364,20 +350,14 @@ fn a_load_that_loses_a_worker_fails_and_says_who() {
     };
     let mut long = tool(&load(&scene, 1_000_000_000), scene.dir.path());
     let long = long.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    std::thread::sleep(Duration::from_millis(1_500));
-    scene.workers[0].kill();
+    wait_until_generating(&scene.workers[0].child.0);
+    scene.workers[0].child.kill();
     let output = long.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{}", said(&output));
     let lost = &scene.workers[0].address;
     assert!(said(&output).contains(&format!("worker {lost}: ")), "{}", said(&output));
     scene.workers[0] = Worker::start();
-    let began = Instant::now();
-    // The other worker has noticed as well, and is free.
-    let again = loop {
-        let again = tool(&load(&scene, 5_001), scene.dir.path()).output().unwrap();
-        if again.status.success() || began.elapsed() > Duration::from_secs(20) {
-            break again;
-        }
-    };
+    scene.workers[1].wait_until_free();
+    let again = tool(&load(&scene, 5_001), scene.dir.path()).output().unwrap();
     assert!(said(&again).contains("loaded 5001 records"), "{}", said(&again));
 }

@@ -19,7 +19,6 @@ pub mod memds;
 pub mod metrics;
 pub mod node;
 mod refusals;
-pub mod relay;
 pub mod replication;
 pub mod ring;
 pub mod role;

@@ -1,12 +1,13 @@
 //! Canaries, applications' reports, alarms and the operator port's page, with real processes and a real browser.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use forebay_launcher::relay::{Relay, Way};
 use forebay_net::client::availability::{
     Alarm, History, Journal, Operation, Outcome, RETENTION_SECONDS, RequestCounts, Scope, View,
     unix_seconds,
@@ -15,8 +16,6 @@ use forebay_net::client::{
     BatchWrite, Client, ClientConfig, ClientError, ConditionExpression, Item, Table,
 };
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::support::nodes::{Layout, Nodes, PATIENCE, leads, wait_for};
@@ -57,26 +56,12 @@ fn router(nodes: &Nodes, place: usize) -> SocketAddr {
     nodes.node(place).value("router").parse().unwrap()
 }
 
-/// A link to `target` that silently carries nothing more once it is cut. It has the target's port, which a router tells
-/// its clients.
-async fn link(target: SocketAddr) -> (SocketAddr, watch::Sender<bool>) {
-    let listener = TcpListener::bind(("127.0.0.2", target.port())).await.unwrap();
-    let (at, (cut, is_cut)) = (listener.local_addr().unwrap(), watch::channel(false));
-    tokio::spawn(async move {
-        while let Ok((mut near, _)) = listener.accept().await {
-            let mut is_cut = is_cut.clone();
-            tokio::spawn(async move {
-                let Ok(mut far) = TcpStream::connect(target).await else { return };
-                tokio::select! {
-                    biased;
-                    _ = is_cut.wait_for(|is_cut| *is_cut) => {}
-                    _ = tokio::io::copy_bidirectional(&mut near, &mut far) => return,
-                }
-                let _ = tokio::io::copy(&mut near, &mut tokio::io::sink()).await;
-            });
-        }
-    });
-    (at, cut)
+/// A link to `target`. It has the target's port, which a router tells its clients.
+fn link(target: SocketAddr) -> (SocketAddr, Relay) {
+    let listener = TcpListener::bind(("127.0.0.2", target.port())).unwrap();
+    let (at, mut relay) = (listener.local_addr().unwrap(), Relay::new(2));
+    relay.forward(listener, target, [0, 1]).unwrap();
+    (at, relay)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -110,7 +95,7 @@ async fn a_rolling_restart_raises_no_alarm_and_a_router_that_one_zone_cannot_rea
         nodes.wait_until_whole(3);
     }
 
-    let (behind_link, cut) = link(router(&nodes, 0)).await;
+    let (behind_link, relay) = link(router(&nodes, 0));
     let (native, certificates) = (nodes.natives[1].to_string(), nodes.certificates());
     let access = ["--certificates", text(&certificates)];
     let mut canary = command();
@@ -119,7 +104,7 @@ async fn a_rolling_restart_raises_no_alarm_and_a_router_that_one_zone_cannot_rea
     piped(canary.arg("--spool").arg(dir.path().join("spool")));
     let (canary, endpoint) = (Node::spawn(canary), format!("router {behind_link}"));
     wait_for("probed", || probes(&canary, &endpoint).writes.served() > 0);
-    cut.send_replace(true);
+    relay.set_all(Way::Hold);
     let words = format!("of first tries from zone 7 to {endpoint} fail");
     assert_eq!(PATIENCE, Duration::from_secs(60), "the alarm is due within a minute");
     wait_for("raised", || canary.said().contains(&words));

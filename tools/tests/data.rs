@@ -227,6 +227,9 @@ fn q_quits_top_and_restores_the_terminal() {
     // script(1) provides a terminal. The time limit ends a `top` that ignores the key.
     let top = format!("{} top {}", env!("CARGO_BIN_EXE_forebay"), node.native());
     let line = format!("timeout --foreground 30 {top}; echo status $?; stty -a");
+    if !forebay_launcher::require_program("script") {
+        return;
+    }
     let mut script = Command::new("script");
     script.args(["--quiet", "--command", &line, "/dev/null"]).env("SHELL", "/bin/sh");
     let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

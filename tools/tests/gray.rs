@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use forebay_core::liveness::LivenessSettings;
+use forebay_launcher::relay::Way;
 use forebay_net::client::Table;
-use forebay_net::relay::Way;
 
 use crate::support;
 use crate::support::nodes::{Layout, Nodes, members_of};

@@ -57,7 +57,7 @@ fn a_node_with_a_real_time_policy_on_one_core_starts_and_sleeps() {
     let Some(dir) = scratch() else { return };
     let allowed = Command::new("chrt").args(["-f", "1", "true"]).status();
     if !allowed.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: this process may not have a real-time policy");
+        crate::support::skip("this process may not have a real-time policy");
         return;
     }
     let file = dir.path().join("node.toml");

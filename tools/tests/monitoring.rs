@@ -345,10 +345,8 @@ impl Prometheus {
         let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let answer = http::try_get(self.at, &format!("/api/v1/query?query={encoded}"));
         let answer = answer.ok_or("no answer")?;
-        // A body may come in pieces, each with its length.
-        let json = &answer.body[answer.body.find('{').unwrap_or(0)..];
-        let mut values = serde_json::Deserializer::from_str(json).into_iter::<serde_json::Value>();
-        let value = values.next().and_then(Result::ok).ok_or_else(|| answer.body.clone())?;
+        let value: serde_json::Value =
+            serde_json::from_str(&answer.body).map_err(|_| answer.body.clone())?;
         match value["data"]["result"].as_array() {
             Some(lines) if value["status"] == "success" => Ok(lines.len()),
             _ => Err(answer.body.clone()),

@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
+use forebay_launcher::relay::Relay;
 use forebay_net::client::{Client, ClientConfig, Item};
 
 use crate::support::process::{Node, command, log_path, piped, smallest_config, stderr};
@@ -143,19 +144,14 @@ async fn dev_starts_light_suggests_commands_and_is_quiet_about_tables() {
 async fn a_client_behind_a_mapped_port_is_sent_nowhere_else() {
     let Some(dir) = scratch() else { return };
     // At this address, nothing but the mapped port leads to the node.
-    let outside = tokio::net::TcpListener::bind("127.0.0.2:0").await.unwrap();
+    let outside = TcpListener::bind("127.0.0.2:0").unwrap();
     let (mapped, file) = (outside.local_addr().unwrap(), dir.path().join("node.toml"));
     smallest_config(&file, &dir.path().join("data"), 1);
     let rest = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, format!("advertise_port = {}\n{rest}", mapped.port())).unwrap();
     let node = Node::configured(&file);
-    let inside = node.native();
-    tokio::spawn(async move {
-        while let Ok((mut from, _)) = outside.accept().await {
-            let Ok(mut to) = tokio::net::TcpStream::connect(inside).await else { return };
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
-        }
-    });
+    let mut relay = Relay::new(2);
+    relay.forward(outside, node.native(), [0, 1]).unwrap();
     let client = Client::connect(&[mapped][..], ClientConfig::default()).await.unwrap();
     let (table, item) = (create(&client, "mapped", 1).await, Item::new().with("id", "one"));
     put_patiently(&table, &item).await;

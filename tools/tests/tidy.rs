@@ -27,10 +27,10 @@ const TOP_LEVEL: [&str; 11] = [
 /// Crates from the lowest to the highest, each by its folder; those of one rank do not know each other.
 const RANKS: [(&str, u8); 12] = [
     ("tools/features", 0),
-    ("tools/launcher", 0),
     ("core", 1),
     ("bench/peers", 1),
     ("core/dynamodb", 2),
+    ("tools/launcher", 2),
     ("storage", 2),
     ("storage/archive", 2),
     ("storage/indexer", 3),
@@ -485,7 +485,7 @@ fn every_dependency_says_what_it_is_for() {
 fn only_known_entries_stand_at_the_top_level() {
     let listed = Command::new("git").args(["ls-files", "-z"]).current_dir(root()).output();
     let Some(listed) = listed.ok().filter(|listed| listed.status.success()) else {
-        eprintln!("skipped: not a git checkout");
+        forebay_launcher::skip("not a git checkout");
         return;
     };
     let listed = String::from_utf8(listed.stdout).unwrap();

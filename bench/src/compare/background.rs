@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use forebay_launcher::http::Connection;
 use forebay_net::ring::pin_to_core;
 
 use crate::error::BenchError;
-use crate::fleet::http::HttpConnection;
 
 /// Threads that work until they are dropped.
 #[derive(Debug)]
@@ -106,9 +106,9 @@ impl Flood {
                     due += between;
                 }
                 if connection.is_none() {
-                    connection = HttpConnection::open(address, path).ok();
+                    connection = Connection::open(address).ok();
                 }
-                match connection.as_mut().map(HttpConnection::ask) {
+                match connection.as_mut().map(|connection| connection.get(path)) {
                     Some(Ok(_)) => {
                         answered.fetch_add(1, Relaxed);
                     }
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paced_flood_keeps_its_rate() {
+    fn a_paced_flood_never_runs_ahead_of_its_rate() {
         use std::io::{Read as _, Write as _};
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -181,12 +181,16 @@ mod tests {
             rate: Some(200.0),
             answered: Arc::default(),
         };
-        let crew = flood.start().unwrap();
-        std::thread::sleep(Duration::from_millis(500));
+        let (began, crew) = (Instant::now(), flood.start().unwrap());
+        while flood.answered.load(Relaxed) < 50 {
+            assert!(began.elapsed() < Duration::from_secs(60), "the flood has stopped");
+            std::thread::sleep(Duration::from_millis(5));
+        }
         drop(crew);
-        let answered = flood.answered.load(Relaxed);
-        // A busy machine may make it late; it never runs ahead.
-        assert!((20..=110).contains(&answered), "{answered}");
-        assert!(flood.peak(Duration::from_millis(100)).unwrap() > 200.0);
+        let (answered, due) = (flood.answered.load(Relaxed), began.elapsed().as_secs_f64() * 200.0);
+        assert!(answered as f64 <= due + 10.0, "{answered} of {due}");
+        // At this rate, a paced flood would send one request.
+        let slow = Flood { rate: Some(0.1), ..flood };
+        assert!(slow.peak(Duration::from_millis(500)).unwrap() > 20.0);
     }
 }

@@ -122,9 +122,8 @@ mod tests {
 
     #[test]
     fn the_size_is_that_of_the_items_and_little_more() {
-        let ldb = Path::new("/usr/bin/ldb");
-        if !ldb.is_file() {
-            let _ = writeln!(std::io::stderr(), "SKIPPED: no ldb; Debian: rocksdb-tools");
+        let ldb = Path::new("ldb");
+        if !forebay_launcher::require_program("ldb") {
             return;
         }
         let dir = tempfile::tempdir().unwrap();

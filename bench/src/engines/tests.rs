@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use clap::Parser as _;
-use forebay_net::ring::testing::{require_direct, require_io_uring};
+use forebay_launcher::{require_direct, require_io_uring};
 use forebay_peers::{Engine, Key, Pair, Setting, VALUE_BYTES};
 use proptest::prelude::*;
 

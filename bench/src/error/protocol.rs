@@ -1,5 +1,7 @@
 //! Errors in the bytes that a target sends.
 
+use forebay_launcher::http::Malformed;
+
 /// Bytes that are not the protocol. The connection is of no further use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolError {
@@ -38,4 +40,14 @@ pub(crate) enum ProtocolError {
         /// Which check.
         what: &'static str,
     },
+}
+
+impl From<Malformed> for ProtocolError {
+    fn from(malformed: Malformed) -> ProtocolError {
+        match malformed {
+            Malformed::NotHttp(found) => ProtocolError::ReplyKind { found },
+            Malformed::Head => ProtocolError::Damaged { what: "the head of an HTTP answer" },
+            Malformed::Length => ProtocolError::Length,
+        }
+    }
 }

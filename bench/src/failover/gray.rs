@@ -8,12 +8,12 @@
 //!   follower ✗ all nodes       the isolated follower cannot start an election, and rejoins without one
 //! ```
 //!
-//! Links run through a relay ([`forebay_net::relay`]). A broken link holds bytes back and delivers
+//! Links run through a relay ([`forebay_launcher::relay`]). A broken link holds bytes back and delivers
 //! them after the repair, as TCP does under packet loss.
 
 use std::time::Duration;
 
-use forebay_net::relay::{Relay, Way};
+use forebay_launcher::relay::{Relay, Way};
 
 /// How long links are broken: several leases, and longer than a silent link is kept.
 pub(super) const BROKEN: Duration = Duration::from_millis(2500);

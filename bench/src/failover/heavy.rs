@@ -16,13 +16,13 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use forebay_launcher::ledger::Verdict;
 use indicatif::ProgressBar;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::runtime::Runtime;
 
 use super::cost::{LoadCost, LoadTimeline, Mark};
-use super::load::Verdict;
 use super::report::{Results, Trial};
 use super::trial::{connect, name_in, refused};
 use super::{CATCH_UP_MAX, FailoverArgs, How, RECOVERY_MAX, gap, observe};

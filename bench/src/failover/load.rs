@@ -1,11 +1,5 @@
 //! An open loop of Puts, with an in-memory ledger of acknowledged writes.
 //!
-//! ```text
-//!   key      last acknowledged    open
-//!   k5       17                                     may hold 17
-//!   k9       4                    5                 retired: may hold 4 or 5, never written again
-//! ```
-//!
 //! *Invariants*: a key has at most one write in flight. A key's sequence numbers only increase.
 //! After a write with an unknown outcome, the key is never written again. A growing load writes
 //! each key once.
@@ -15,37 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use forebay_core::item::{Item, Value};
+use forebay_core::item::Item;
+use forebay_launcher::ledger::{self, Key, Verdict};
 use forebay_net::client::{ClientError, Table};
-use serde::Serialize;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Reads of a verification under way at a time.
-const READS_AT_ONCE: usize = 64;
-/// How long a verification waits for an answer.
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// Violations shown.
-const EXAMPLES_MAX: usize = 10;
 /// How often the schedule looks at the clock; what is due by then begins together, and counts from
 /// then.
 const TICK: Duration = Duration::from_micros(500);
-
-/// What is known of a key.
-#[derive(Clone, Debug)]
-pub(crate) struct Key {
-    pub(crate) id: String,
-    /// The last number acknowledged; 0 before the first.
-    pub(crate) acknowledged: u64,
-    /// The number whose outcome is not known.
-    pub(crate) open: Option<u64>,
-}
-
-impl Key {
-    /// Whether it may hold `number` (0: nothing).
-    pub(super) fn allows(&self, number: u64) -> bool {
-        number == self.acknowledged || self.open == Some(number)
-    }
-}
 
 /// What one trial's load came to.
 #[derive(Debug, Default)]
@@ -111,9 +82,9 @@ impl Shared {
         let answer = table.put(&item).send().await;
         let now = self.nanos_at(Instant::now());
         let mut state = self.state();
+        state.keys[key].record(number, &answer);
         match answer {
             Ok(_) => {
-                state.keys[key].acknowledged = number;
                 state.counts.successes.push(now);
                 self.last_success.fetch_max(now, Relaxed);
                 if state.grows {
@@ -122,7 +93,6 @@ impl Shared {
             }
             Err(ClientError::Unknown { .. }) => {
                 state.counts.unknown += 1;
-                state.keys[key].open = Some(number);
                 state.retire(key);
             }
             Err(error) => {
@@ -136,7 +106,7 @@ impl Shared {
 }
 
 fn fresh(number: u64) -> Key {
-    Key { id: format!("k{number}"), acknowledged: 0, open: None }
+    Key::holding(format!("k{number}"), 0)
 }
 
 /// See the module's docs.
@@ -236,27 +206,11 @@ impl Load {
 
     /// Reads every key, and says what is not as it must be. Nothing may be under way.
     pub(crate) async fn verify(&self, table: &Table) -> Verdict {
-        let (keys, written): (Vec<Key>, Vec<Key>) = {
+        let keys = {
             let state = self.shared.state();
-            (state.keys.clone(), state.retired.clone())
+            [&state.keys[..], &state.retired].concat()
         };
-        let all: Vec<Key> = keys.into_iter().chain(written).collect();
-        let (mut verdict, mut reads) = (Verdict::default(), JoinSet::new());
-        for key in all {
-            while reads.len() >= READS_AT_ONCE {
-                verdict.note(reads.join_next().await);
-            }
-            let table = table.clone();
-            reads.spawn(async move {
-                let item = Item::new().with("id", key.id.as_str());
-                let found = table.get(&item).consistent(true).timeout(READ_TIMEOUT).send().await;
-                (key, found)
-            });
-        }
-        while !reads.is_empty() {
-            verdict.note(reads.join_next().await);
-        }
-        verdict
+        ledger::verify(table, keys).await
     }
 }
 
@@ -283,93 +237,5 @@ impl Running {
             std::mem::take(&mut self.shared.state().counts);
         let began = self.shared.began;
         Log { began, ended_at, successes, asked, unknown, refused, not_asked, first_refusal }
-    }
-}
-
-/// What a verification found.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Verdict {
-    /// Keys with an acknowledged write that were read.
-    pub(crate) keys: u64,
-    /// Keys whose open write has taken effect.
-    pub(crate) open_done: u64,
-    /// An acknowledged write is gone.
-    pub(crate) lost: u64,
-    /// Something is there that was never written so.
-    pub(crate) wrong: u64,
-    /// Not readable.
-    pub(crate) not_served: u64,
-    pub(crate) examples: Vec<String>,
-}
-
-type Read = (Key, Result<Option<Item>, ClientError>);
-
-impl Verdict {
-    fn note(&mut self, read: Option<Result<Read, tokio::task::JoinError>>) {
-        let (key, found) = read.expect("one is under way").expect("a read does not panic");
-        self.judge(&key, found.map_err(|error| error.to_string()));
-    }
-
-    pub(super) fn judge(&mut self, key: &Key, found: Result<Option<Item>, String>) {
-        let number = match &found {
-            Err(words) => {
-                self.keys += u64::from(key.acknowledged > 0);
-                self.not_served += 1;
-                return self.example(format!("{}: not served: {words}", key.id));
-            }
-            Ok(None) => Some(0),
-            Ok(Some(item)) => match item.0.get("number") {
-                Some(Value::N(number)) => number.to_u64(),
-                _ => None,
-            },
-        };
-        self.judge_number(key, number);
-    }
-
-    /// Judges a key that holds the write with this number: 0 for no item, and None for an item that no write stored.
-    pub(crate) fn judge_number(&mut self, key: &Key, number: Option<u64>) {
-        self.keys += u64::from(key.acknowledged > 0);
-        let open = key.open.map_or_else(String::new, |open| format!(", {open} is open"));
-        let words = |what: &str| {
-            format!("{}: {what}, {} was acknowledged last{open}", key.id, key.acknowledged)
-        };
-        match number {
-            Some(number) if key.allows(number) => {
-                self.open_done += u64::from(key.open == Some(number));
-            }
-            Some(number) if number < key.acknowledged => {
-                self.lost += 1;
-                self.example(words(&format!("holds {number}")));
-            }
-            number => {
-                self.wrong += 1;
-                self.example(words(&format!("holds {number:?}")));
-            }
-        }
-    }
-
-    fn example(&mut self, words: String) {
-        if self.examples.len() < EXAMPLES_MAX {
-            self.examples.push(words);
-        }
-    }
-
-    /// Adds what another one found; counts of keys are of the last.
-    pub(crate) fn take(&mut self, other: &Verdict) {
-        (self.keys, self.open_done) = (other.keys, other.open_done);
-        self.lost += other.lost;
-        self.wrong += other.wrong;
-        self.not_served += other.not_served;
-        other.examples.iter().for_each(|words| self.example(words.clone()));
-    }
-
-    /// Keys that do not hold what they must.
-    pub(crate) fn violations(&self) -> u64 {
-        self.lost + self.wrong + self.not_served
-    }
-
-    /// In one line.
-    pub(crate) fn line(&self) -> String {
-        format!("{} keys verified, {} lost", self.keys, self.violations())
     }
 }

@@ -37,6 +37,7 @@ mod trial;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use forebay_launcher::ledger::Verdict;
 use tokio::runtime::Runtime;
 
 use crate::amount::{bytes32, count, count32, seconds};
@@ -46,7 +47,6 @@ use crate::fleet::process::end_all_on_interrupt;
 use crate::fleet::{self, Place, share_cores};
 use crate::report::json::{write_json, write_text};
 use crate::sys::{self, Hardware};
-use load::Verdict;
 use report::Results;
 use trial::Bench;
 

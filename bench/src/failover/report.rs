@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
+use forebay_launcher::ledger::Verdict;
 use serde::Serialize;
 
 use super::How;
 use super::cost::{self, LoadCost};
-use super::load::Verdict;
 use crate::compare::statistics::Spread;
 use crate::compare::table::{Table, whole};
 

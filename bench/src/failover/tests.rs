@@ -1,9 +1,6 @@
-//! Tests of gap tracking, ledger verdicts and the report.
-
-use forebay_core::item::Item;
+//! Tests of gap tracking and the report.
 
 use super::gap::Gaps;
-use super::load::{Key, Verdict};
 use super::report::{Results, Trial};
 use super::*;
 
@@ -16,29 +13,6 @@ fn a_gap_is_the_longest_time_between_neighbours_the_ends_included() {
     assert_eq!(gaps.longest(95, 300), 205, "no success until the end");
     assert_eq!(Gaps::of(&[]).longest(5, 5), 0);
     assert_eq!([9, 10, 94, 99].map(|at| gaps.last_before(at)), [0, 10, 30, 95]);
-}
-
-fn holding(number: u64) -> Result<Option<Item>, String> {
-    Ok(Some(Item::new().with("id", "k").with("number", number)))
-}
-
-#[test]
-fn a_key_may_hold_what_was_acknowledged_last_or_is_open_and_nothing_else() {
-    let key = |open| Key { id: "k".to_owned(), acknowledged: 5, open };
-    let judged = |key: &Key, found| {
-        let mut verdict = Verdict::default();
-        verdict.judge(key, found);
-        verdict
-    };
-    assert_eq!(judged(&key(None), holding(5)).violations(), 0);
-    assert_eq!(judged(&key(Some(6)), holding(6)).open_done, 1);
-    assert_eq!(judged(&key(Some(6)), holding(5)).violations(), 0);
-    assert_eq!(judged(&key(Some(6)), holding(4)).lost, 1);
-    assert_eq!(judged(&key(None), Ok(None)).lost, 1);
-    assert_eq!(judged(&key(None), holding(6)).wrong, 1);
-    assert_eq!(judged(&key(None), Err("no leader".to_owned())).not_served, 1);
-    let never = Key { id: "n".to_owned(), acknowledged: 0, open: None };
-    assert_eq!((judged(&never, Ok(None)).violations(), judged(&never, Ok(None)).keys), (0, 0));
 }
 
 #[test]

@@ -57,7 +57,7 @@ pub(super) fn control_flood(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let member = Member::start(&Store::Forebay, "forebay", &place.unpinned())?;
     let http = member.http.expect("a started forebay has an operator HTTP");
     let fill = bench.args.bench.fill(&member)?;
-    let page = crate::fleet::metrics::fetch(http, PAGE)
+    let page = forebay_launcher::http::get(http, PAGE)
         .map_err(|source| BenchError::Metrics { address: http, source })?;
     let other = Member::page_server(&page, &Place { core, ..place })?;
     let flood = Flood {

@@ -177,7 +177,7 @@ impl Machine for Prober {
 
 #[cfg(test)]
 mod tests {
-    use forebay_net::ring::testing::{require_direct, require_io_uring};
+    use forebay_launcher::{require_direct, require_io_uring};
 
     use super::*;
 

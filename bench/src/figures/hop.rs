@@ -11,15 +11,15 @@
 //! Much of a hop is the wake-up time of a sleeping thread, so the measurement is repeated with a
 //! busy-polling router on its own core.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use forebay_core::routing::Refusal;
+use forebay_launcher::relay;
 use forebay_net::ring::pin_to_core;
 use hdrhistogram::Histogram;
 
 use super::clusters::{create_first, runtime};
-use super::relay::relayed;
 use super::{Bench, contest};
 use crate::compare::BenchArgs;
 use crate::compare::statistics::{Spread, quotient};
@@ -102,6 +102,16 @@ impl AccessPath {
         }
         self.target.lead(key, from, named.unwrap_or((from + 1) % addresses.len()));
     }
+}
+
+/// A connection through a relay that forwards bytes without parsing them: the minimum cost of any proxy.
+fn relayed(server: SocketAddr, timeout: Duration) -> std::io::Result<TcpStream> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let client = dial(listener.local_addr()?, timeout)?;
+    let (near, far) = (listener.accept()?.0, TcpStream::connect_timeout(&server, timeout)?);
+    relay::pass(&near, &far)?;
+    relay::pass(&far, &near)?;
+    Ok(client)
 }
 
 /// Latency and CPU, beside those without a router.

@@ -232,7 +232,7 @@ fn prewrite(path: &Path, bytes: u64) -> Result<(), BenchError> {
 
 #[cfg(test)]
 mod tests {
-    use forebay_net::ring::testing::{require_direct, require_io_uring};
+    use forebay_launcher::{require_direct, require_io_uring};
 
     use super::*;
 

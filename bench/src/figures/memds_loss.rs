@@ -13,6 +13,7 @@
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
+use forebay_launcher::ledger::Verdict;
 use forebay_net::client::{Client, ClientConfig, Table};
 
 use super::Bench;
@@ -21,7 +22,7 @@ use crate::compare::statistics::Spread;
 use crate::compare::table::{Table as Rows, whole};
 use crate::error::BenchError;
 use crate::failover::gap::{Gaps, millis};
-use crate::failover::load::{Load, Log, Verdict};
+use crate::failover::load::{Load, Log};
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::front::{Front, RouterKind};
 

@@ -37,7 +37,6 @@ mod memds_loss;
 mod memory;
 mod open_loop;
 mod page_server;
-mod relay;
 mod requests;
 mod scale;
 mod splits;

@@ -73,8 +73,9 @@ fn converse(mut stream: TcpStream, answer: &[u8]) -> std::io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use forebay_launcher::http::Connection;
+
     use super::*;
-    use crate::fleet::http::HttpConnection;
 
     #[test]
     fn every_request_gets_the_page() {
@@ -82,9 +83,9 @@ mod tests {
         let address = listener.local_addr().unwrap();
         std::thread::spawn(move || serve(&listener, b"# a page\nx 1\n"));
         for _ in 0..2 {
-            let mut connection = HttpConnection::open(address, "/metrics").unwrap();
+            let mut connection = Connection::open(address).unwrap();
             for _ in 0..3 {
-                assert_eq!(connection.ask().unwrap(), b"# a page\nx 1\n");
+                assert_eq!(connection.get("/metrics").unwrap(), b"# a page\nx 1\n");
             }
         }
     }

@@ -4,16 +4,14 @@
 //!   DIR/n1/forebay.toml, DIR/n1/data     node 1: process, client's port, operator HTTP
 //!   DIR/n2 …, DIR/n3 …                   each may be killed, started again, stopped, continued
 //! ```
-//!
-//! The configuration uses only keys that the first release (commit 3cbff81) knows, because
-//! [`Place::program`] may be that release.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use forebay_net::relay::Relay;
+use forebay_launcher::cluster::{self, Plan};
+use forebay_launcher::relay::Relay;
 
 use super::disk::SmallDisk;
 use super::forebay::{Starting, begin, certificates_part, forebay};
@@ -142,6 +140,14 @@ impl Node {
     }
 }
 
+/// A plan whose nodes take turns in so many zones, which count from 1.
+pub(super) fn plan(dir: &Path, shape: cluster::Shape, zones: usize) -> Result<Plan, BenchError> {
+    let mut plan = Plan::new(dir, shape)
+        .map_err(|source| BenchError::Io { what: "looking for free ports", source })?;
+    plan.zones.iter_mut().for_each(|zone| *zone = *zone % zones as u16 + 1);
+    Ok(plan)
+}
+
 /// Two addresses that nobody uses.
 pub(super) fn free_addresses() -> Result<[SocketAddr; 2], BenchError> {
     let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -159,7 +165,7 @@ pub(crate) struct Cluster {
     certificates: Option<PathBuf>,
     // In this order: the processes end before their directory goes.
     nodes: Vec<Node>,
-    relay: Option<Relay>,
+    plan: Plan,
     dir: OwnedDir,
 }
 
@@ -185,11 +191,16 @@ impl Cluster {
             let program = forebay(name, place)?;
             let dir = OwnedDir::create(&place.data_dir, name)?;
             let (name, place) = (name.to_owned(), place.clone());
-            let certificates = shape.tls.then(|| dir.path().join("certificates"));
+            let Shape { tls, relayed, lines, .. } = shape.clone();
+            // Published measurements have one shard a node.
+            let (shards, memory_mib) = (vec![1; shape.nodes], Some(shape.memory_mib));
+            let of_nodes =
+                cluster::Shape { shards, memory_mib, tls, relayed, lines, ..Default::default() };
+            let plan = plan(dir.path(), of_nodes, shape.nodes)?;
+            let certificates = tls.then(|| plan.certificates());
             let (commands, nodes) = (Vec::new(), Vec::new());
-            let relay = None;
             let mut cluster =
-                Cluster { name, program, place, commands, certificates, nodes, relay, dir };
+                Cluster { name, program, place, commands, certificates, nodes, plan, dir };
             if let Some(directory) = &cluster.certificates {
                 let names = (1..=shape.nodes).map(|number| format!("n{number}"));
                 let words = ["certs".to_owned(), directory.display().to_string()];
@@ -197,47 +208,26 @@ impl Cluster {
                 cluster.forebay(&words)?;
                 cluster.commands.push(typed(&words));
             }
-            let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-            let peers = (0..shape.nodes).map(|_| free_port().map(loopback));
-            let peers = peers.collect::<Result<Vec<_>, _>>()?;
-            if shape.relayed {
-                let relay = Relay::start(&peers);
-                let what = "starting the relay between the nodes";
-                cluster.relay = Some(relay.map_err(|source| BenchError::Io { what, source })?);
-            }
-            for (place, peer) in peers.into_iter().enumerate() {
-                cluster.add(place + 1, peer, shape)?;
-            }
-            let natives = cluster.natives();
-            let natives = natives.iter().map(SocketAddr::to_string);
-            let words = std::iter::once("init".to_owned()).chain(natives);
-            let words = cluster.admin_words(words.collect());
+            (0..shape.nodes).try_for_each(|node| cluster.add(node, shape))?;
+            let words = cluster.plan.init_words(shape.nodes);
             cluster.forebay(&words)?;
             cluster.commands.push(typed(&words));
             Ok(cluster)
         })
     }
 
-    fn add(&mut self, number: usize, peer: SocketAddr, shape: &Shape) -> Result<(), BenchError> {
-        let own = self.dir.path().join(format!("n{number}"));
-        let [native, http] = free_addresses()?;
-        let advertise = self.relay.as_ref().map_or_else(String::new, |relay| {
-            format!("advertise = \"{}\"\n", relay.addresses()[number - 1])
-        });
+    fn add(&mut self, at: usize, shape: &Shape) -> Result<(), BenchError> {
+        let name = format!("n{}", at + 1);
+        let own = self.dir.path().join(&name);
         std::fs::create_dir(&own)
             .map_err(|source| BenchError::File { path: own.clone(), source })?;
         let disk = shape.disk_bytes.map(|bytes| SmallDisk::make(&own, bytes)).transpose()?;
         let data = disk.as_ref().map_or(&*own, SmallDisk::path).join("data");
-        let Shape { memory_mib, lines, .. } = shape;
-        let text = format!(
-            "data = {:?}\nnative = \"{native}\"\nhttp = \"{http}\"\nmemory = \"{memory_mib}MiB\"\n\
-             pin_cores = false\n{lines}{}[cluster]\npeer = \"{peer}\"\n{advertise}az = {number}\n",
-            data,
-            security(self.certificates.as_ref(), number)
-        );
+        let text = self.plan.config(at, &data, &name, "");
+        let (native, http) = (self.plan.natives[at], self.plan.https[at]);
         let node = Node::configured(&self.program, own, [native, http], &text)?;
         self.nodes.push(Node { disk, ..node });
-        let command = self.run(number - 1)?;
+        let command = self.run(at)?;
         self.commands.push(command);
         Ok(())
     }
@@ -274,12 +264,12 @@ impl Cluster {
 
     /// Where the nodes serve clients, in order.
     pub(crate) fn natives(&self) -> Vec<SocketAddr> {
-        self.nodes.iter().map(|node| node.native).collect()
+        self.plan.natives.clone()
     }
 
     /// The nodes' operator HTTP, in order.
     pub(crate) fn https(&self) -> Vec<SocketAddr> {
-        self.nodes.iter().map(|node| node.http).collect()
+        self.plan.https.clone()
     }
 
     /// Of its processes.
@@ -320,7 +310,7 @@ impl Cluster {
 
     /// What the links run through, if they do.
     pub(crate) fn relay(&self) -> Option<&Relay> {
-        self.relay.as_ref()
+        self.plan.shape.relayed.then(|| self.plan.relay())
     }
 
     /// Where the certificates are, if nodes and clients speak TLS.
@@ -328,19 +318,10 @@ impl Cluster {
         self.certificates.as_deref()
     }
 
-    fn admin_words(&self, words: Vec<String>) -> Vec<String> {
-        let mut all = vec!["admin".to_owned()];
-        if let Some(directory) = &self.certificates {
-            all.extend(["--certificates".to_owned(), directory.display().to_string()]);
-        }
-        all.extend(words);
-        all
-    }
-
     /// What `forebay admin` with these words prints, shown certificates where nodes want them; it must
     /// succeed.
     pub(crate) fn admin<const N: usize>(&self, words: [&str; N]) -> Result<String, BenchError> {
-        self.forebay(&self.admin_words(words.map(str::to_owned).into()))
+        self.forebay(&self.plan.admin_words(&words))
     }
 
     /// What `forebay` with these words prints; it must succeed.
@@ -403,15 +384,4 @@ pub(super) fn output_of(
 /// A command as one would type it.
 fn typed(words: &[String]) -> String {
     format!("forebay {}", shown(words, None))
-}
-
-/// The part of a node's configuration that is about certificates.
-fn security(certificates: Option<&PathBuf>, number: usize) -> String {
-    let Some(certificates) = certificates else { return "insecure = true\n".to_owned() };
-    format!(
-        "[tls]\ncertificate = {:?}\nkey = {:?}\nauthority = {:?}\n",
-        certificates.join(format!("n{number}.pem")),
-        certificates.join(format!("n{number}.key")),
-        certificates.join("authority.pem")
-    )
 }

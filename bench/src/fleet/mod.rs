@@ -14,14 +14,12 @@ pub(crate) mod cluster;
 pub(crate) mod disk;
 mod forebay;
 pub(crate) mod front;
-pub(crate) mod http;
 pub(crate) mod metrics;
 pub(crate) mod ports;
 pub(crate) mod process;
 pub(crate) mod site;
 mod spawn;
 mod third_party;
-pub(crate) mod wan;
 
 use std::fmt;
 use std::net::SocketAddr;

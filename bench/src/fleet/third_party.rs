@@ -3,19 +3,17 @@
 //! These stores print no ready line, so this module polls each over its own protocol. A response
 //! counts only while the store's process is alive, because another process may hold the port.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::metrics::fetch;
+use forebay_launcher::{http, responds};
+
 use super::ports::{attempts, free_port};
 use super::process::{OwnedDir, OwnedProcess};
 use super::spawn::{Output, Spawned, does_not_start, spawn};
 use super::{Member, Place, READY_TIMEOUT, url};
 use crate::error::BenchError;
 
-/// How long one question to a starting peer may take.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two questions.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
@@ -109,7 +107,7 @@ pub(super) fn start_etcd3(name: &str, place: &Place) -> Result<Member, BenchErro
 const ETCD_MEMBERS: usize = 3;
 
 fn is_healthy(address: SocketAddr) -> bool {
-    fetch(address, "/health")
+    http::get(address, "/health")
         .is_ok_and(|body| String::from_utf8_lossy(&body).contains("\"health\":\"true\""))
 }
 
@@ -130,7 +128,7 @@ pub(super) fn start_memcached(name: &str, place: &Place) -> Result<Member, Bench
         .map(str::to_owned);
         let Spawned { process, command } = spawn(name, &words, place, dir.path(), Output::Log)?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let versions = || answers(address, b"version\r\n", b"VERSION ");
+        let versions = || responds(address, b"version\r\n", b"VERSION ");
         serves(name, &command, &process, versions)?;
         Ok(Member {
             name: name.to_owned(),
@@ -164,25 +162,13 @@ fn serves(
     }
 }
 
-/// Sends `question` to `address`; whether the answer begins with `expected`.
-fn answers(address: SocketAddr, question: &[u8], expected: &[u8]) -> bool {
-    let ask = || -> std::io::Result<bool> {
-        let mut stream = TcpStream::connect_timeout(&address, ASK_TIMEOUT)?;
-        stream.set_read_timeout(Some(ASK_TIMEOUT))?;
-        stream.write_all(question)?;
-        let mut reply = vec![0; expected.len()];
-        stream.read_exact(&mut reply)?;
-        Ok(reply == expected)
-    };
-    ask().unwrap_or(false)
-}
-
 fn pongs(address: SocketAddr) -> bool {
-    answers(address, b"PING\r\n", b"+PONG")
+    responds(address, b"PING\r\n", b"+PONG")
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
     use std::net::TcpListener;
 
     use super::*;

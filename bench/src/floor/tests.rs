@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::mpsc;
 
-use forebay_net::ring::testing::{require_direct, require_io_uring};
+use forebay_launcher::{require_direct, require_io_uring};
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What each key may hold, given the outcomes that clients have seen.
+//! A game day's operations and items, and the pool of its keys in the [ledger](forebay_launcher::ledger).
 //!
 //! Reads, and the old items that writes return, are checked at once, so a later write cannot hide a lost one.
 //!
@@ -8,11 +8,10 @@
 use std::collections::HashMap;
 
 use forebay_core::item::{Item, Value};
+use forebay_launcher::ledger::{Key, Verdict, number_of};
 use forebay_net::client::ClientError;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng as _};
-
-use crate::failover::load::{Key, Verdict};
 
 /// Keys in use, unless more operations than this are in flight.
 const KEYS: usize = 2048;
@@ -55,9 +54,7 @@ pub(super) fn item(id: &str, number: u64) -> Item {
 
 /// The number of the write that stored the item: 0 without an item, and None if no write has stored these bytes.
 fn number_in(id: &str, found: Option<&Item>) -> Option<u64> {
-    let Some(found) = found else { return Some(0) };
-    let Some(Value::N(number)) = found.0.get("number") else { return None };
-    number.to_u64().filter(|number| *found == item(id, *number))
+    number_of(found).filter(|number| found.is_none_or(|found| *found == item(id, *number)))
 }
 
 /// See the module's docs.
@@ -80,7 +77,7 @@ impl Ledger {
             return self.idle.swap_remove(at);
         }
         self.named += 1;
-        Key { id: format!("k{}", self.named), acknowledged: 0, open: None }
+        Key::holding(format!("k{}", self.named), 0)
     }
 
     /// Takes the key back, with the item that the operation has read or replaced.
@@ -91,25 +88,19 @@ impl Ledger {
         outcome: &Result<Option<Item>, ClientError>,
     ) {
         let written = if operation == Operation::Delete { 0 } else { key.acknowledged + 1 };
-        match outcome {
-            Ok(found) => {
-                let number = number_in(&key.id, found.as_ref());
-                let is_stale = number.is_some_and(|number| number < key.acknowledged);
-                if !(is_stale && operation == Operation::EventualGet) {
-                    self.verdict.judge_number(&key, number);
-                }
-                if operation.is_write() {
-                    key.acknowledged = written;
-                    self.acknowledged_writes += 1;
-                }
+        if let Ok(found) = outcome {
+            let number = number_in(&key.id, found.as_ref());
+            let is_stale = number.is_some_and(|number| number < key.acknowledged);
+            if !(is_stale && operation == Operation::EventualGet) {
+                self.verdict.judge(&key, number);
             }
-            Err(ClientError::Unknown { .. }) => {
-                key.open = Some(written);
-                self.unknown_writes += 1;
-            }
-            Err(_) => {}
         }
-        match key.open.is_some() || matches!(operation, Operation::Insert | Operation::Delete) {
+        if operation.is_write() {
+            key.record(written, outcome);
+            self.acknowledged_writes += u64::from(outcome.is_ok());
+            self.unknown_writes += u64::from(key.is_open());
+        }
+        match key.is_open() || matches!(operation, Operation::Insert | Operation::Delete) {
             true => _ = self.retired.insert(key.id.clone(), key),
             false => self.idle.push(key),
         }
@@ -132,13 +123,13 @@ pub(super) struct Audit<'a> {
 impl Audit<'_> {
     pub(super) fn found(&mut self, item: &Item) {
         let id = if let Some(Value::S(id)) = item.0.get("id") { id.as_str() } else { "" };
-        let never_written = Key { id: id.to_owned(), acknowledged: 0, open: None };
+        let never_written = Key::holding(id, 0);
         let key = self.unseen.remove(id).unwrap_or(&never_written);
-        self.verdict.judge_number(key, number_in(id, Some(item)));
+        self.verdict.judge(key, number_in(id, Some(item)));
     }
 
     pub(super) fn end(mut self) -> Verdict {
-        self.unseen.values().for_each(|key| self.verdict.judge_number(key, Some(0)));
+        self.unseen.values().for_each(|key| self.verdict.judge(key, Some(0)));
         self.verdict
     }
 }
@@ -146,10 +137,6 @@ impl Audit<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn key(id: &str, acknowledged: u64) -> Key {
-        Key { id: id.to_owned(), acknowledged, open: None }
-    }
 
     #[test]
     fn responses_reveal_lost_and_corrupt_items_and_only_eventual_reads_may_be_stale() {
@@ -164,7 +151,7 @@ mod tests {
             (Operation::EventualGet, Some(corrupt), (0, 1)),
         ] {
             let mut ledger = Ledger::default();
-            ledger.end(operation, key("k", 2), &Ok(found));
+            ledger.end(operation, Key::holding("k", 2), &Ok(found));
             assert_eq!(
                 (ledger.verdict.lost, ledger.verdict.wrong),
                 lost_and_wrong,
@@ -176,8 +163,8 @@ mod tests {
     #[test]
     fn the_audit_finds_missing_resurrected_repeated_and_foreign_items() {
         let mut ledger = Ledger::default();
-        ledger.end(Operation::Insert, key("kept", 0), &Ok(None));
-        ledger.end(Operation::Delete, key("deleted", 1), &Ok(Some(item("deleted", 1))));
+        ledger.end(Operation::Insert, Key::holding("kept", 0), &Ok(None));
+        ledger.end(Operation::Delete, Key::holding("deleted", 1), &Ok(Some(item("deleted", 1))));
         let audit = |ids: &[&str]| {
             let mut audit = ledger.audit();
             ids.iter().for_each(|id| audit.found(&item(id, 1)));

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
+use forebay_launcher::ledger::Key;
 use forebay_net::client::{ClientError, Table};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -12,7 +13,6 @@ use tokio::runtime::Runtime;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::ledger::{self, Ledger, Operation};
-use crate::failover::load::Key;
 
 /// An operation fails if the client, with its retries, has no response after this long.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use forebay_launcher::ledger::Verdict;
 use forebay_net::client::{ClientError, Table};
 use forebay_net::replication::GroupDescription;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,6 @@ use tokio::runtime::Runtime;
 use super::TABLE;
 use super::ledger::Ledger;
 use crate::error::BenchError;
-use crate::failover::load::Verdict;
 use crate::fleet::process::none_has_died;
 use crate::fleet::site::{Site, ZONES};
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use forebay_launcher::ledger::Verdict;
 use serde::Serialize;
 
 use super::foreground::Window;
@@ -9,7 +10,6 @@ use super::rebuild::Rebuilt;
 use super::steps::Steps;
 use super::{Case, Victim};
 use crate::compare::table::{Table, whole};
-use crate::failover::load::Verdict;
 use crate::generator::{Cause, Interval};
 use crate::report::LatencySummary;
 use crate::workload::OpKind;

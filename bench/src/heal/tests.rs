@@ -1,9 +1,10 @@
 //! Tests of the replacement steps, the latency ratios and the report.
 
+use forebay_launcher::ledger::Verdict;
+
 use super::report::{Results, WindowResult};
 use super::steps::Steps;
 use super::*;
-use crate::failover::load::Verdict;
 use crate::failover::observe::Seen;
 use crate::generator::Interval;
 use crate::workload::OpKind;

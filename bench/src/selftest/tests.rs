@@ -1,7 +1,7 @@
 //! A short self-test with loose bounds, which hold on a busy two-core machine. The command itself
 //! checks the tight bounds.
 
-use forebay_net::ring::testing::require_io_uring;
+use forebay_launcher::require_io_uring;
 
 use super::*;
 

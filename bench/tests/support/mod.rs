@@ -1,28 +1,67 @@
 //! Helpers for all tests of the tool: running the binary, and servers that stop on drop. `stores`
-//! starts third-party stores, and `relay` observes the traffic between a coordinator and a worker.
+//! starts third-party stores, and `tap` observes the traffic between a coordinator and a worker.
 
-pub(crate) mod relay;
 pub(crate) mod stores;
+pub(crate) mod tap;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
-pub(crate) use forebay_launcher::{OwnedChild, ReadyLine, signal};
+pub(crate) use forebay_launcher::{OwnedChild, ReadyLine, signal, skip};
+use forebay_launcher::{require_direct, require_io_uring};
 
 /// The tool.
 pub(crate) fn program() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_forebay-bench"))
 }
 
-/// The store of this project, if it was built: `cargo test -p forebay-bench` alone does not. A test
-/// that goes without it says so here.
+/// The `forebay` binary. None, after a skip, if nodes cannot run here or it was not built.
 pub(crate) fn forebay() -> Option<PathBuf> {
     let forebay = program().with_file_name("forebay");
     if !forebay.is_file() {
-        eprintln!("SKIPPED: no `forebay` beside the tool; cargo build --workspace makes it");
+        skip("no `forebay` beside the tool; cargo build --workspace makes it");
         return None;
     }
-    Some(forebay)
+    can_store().then_some(forebay)
+}
+
+/// Whether the tool can run, and write to a disk directly; skips if not.
+pub(crate) fn can_store() -> bool {
+    require_io_uring() && require_direct(durable_dir().path())
+}
+
+/// Polls until the condition holds.
+#[track_caller]
+pub(crate) fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// Waits until a run with Gets, which reports into this directory, has measured its first second.
+#[track_caller]
+pub(crate) fn wait_until_measured(report: &Path) {
+    wait_for("the first interval", || report.join("get.hlog").exists());
+}
+
+/// Waits until a generator thread of the process has slept often, which it does only once its load has begun.
+#[track_caller]
+pub(crate) fn wait_until_generating(process: &Child) {
+    let is_busy = |status: &str| {
+        let sleeps = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
+        sleeps.is_some_and(|count| count.trim().parse::<u64>().unwrap() > 50)
+    };
+    wait_for("load", || thread_status(process, "generator-0").is_some_and(|it| is_busy(&it)));
+}
+
+/// The kernel's status of the process's thread with this name, if it has one.
+pub(crate) fn thread_status(process: &Child, name: &str) -> Option<String> {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", process.id())).ok()?.flatten();
+    let mut all = threads.flat_map(|it| std::fs::read_to_string(it.path().join("status")));
+    all.find(|status| status.starts_with(&format!("Name:\t{name}\n")))
 }
 
 /// A directory on the disk that the build is on: the temporary one may be in memory, where nothing is
@@ -90,10 +129,10 @@ impl Server {
         Server { process, address }
     }
 
-    /// A bare echo on a port that the kernel chooses.
-    pub(crate) fn floor() -> Server {
+    /// A bare echo on a port that the kernel chooses. None after a skip.
+    pub(crate) fn floor() -> Option<Server> {
         let args = ["floor", "--mode", "echo", "--listen", "127.0.0.1:0"];
-        Server::start(program(), &args, Path::new("."))
+        require_io_uring().then(|| Server::start(program(), &args, Path::new(".")))
     }
 
     /// Ends it at once.

@@ -1,15 +1,12 @@
-//! Starts third-party stores if they are installed. A test that lacks one says so and passes.
+//! Starts third-party stores. A test that lacks one is skipped.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
-use forebay_launcher::OwnedChild;
+use forebay_launcher::{OwnedChild, require_io_uring, require_program, responds};
 
-use super::bench;
+use super::{bench, wait_for};
 
 /// How one is started, and when it serves.
 pub(crate) struct Kind {
@@ -17,8 +14,8 @@ pub(crate) struct Kind {
     program: &'static str,
     /// Adds its arguments, for this port and this directory.
     arguments: fn(&mut Command, u16, &Path),
-    /// Whether it serves at this port.
-    serves: fn(u16) -> bool,
+    /// A request, and how its response starts once the store serves.
+    probe: (&'static [u8], &'static [u8]),
 }
 
 /// Durable.
@@ -31,7 +28,7 @@ pub(crate) const REDIS: Kind = Kind {
             .args(["--appendonly", "yes", "--appendfsync", "always", "--dir"])
             .arg(dir);
     },
-    serves: |port| answers(port, b"PING\r\n", b"+PONG"),
+    probe: (b"PING\r\n", b"+PONG"),
 };
 
 /// With more memory than any test loads.
@@ -43,7 +40,7 @@ pub(crate) const MEMCACHED: Kind = Kind {
             .args(["--listen=127.0.0.1", "--udp-port=0", "--user=nobody", "--memory-limit=1024"])
             .arg(format!("--port={port}"));
     },
-    serves: |port| answers(port, b"version\r\n", b"VERSION "),
+    probe: (b"version\r\n", b"VERSION "),
 };
 
 /// A cluster of one.
@@ -58,7 +55,7 @@ pub(crate) const ETCD: Kind = Kind {
             .arg("--data-dir")
             .arg(dir.join("data"));
     },
-    serves: |port| answers(port, b"GET /health HTTP/1.0\r\n\r\n", b"HTTP/1.0 200"),
+    probe: (b"GET /health HTTP/1.0\r\n\r\n", b"HTTP/1.0 200"),
 };
 
 /// A store that serves, with a directory of its own.
@@ -71,11 +68,12 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Starts one; None if it is not installed.
+    /// Starts one; None after a skip.
     pub(crate) fn start(kind: Kind) -> Option<Store> {
-        let dir = tempfile::tempdir().unwrap();
-        let (process, port) = serve(&kind, dir.path(), free_port)?;
-        Some(Store { process, port, dir, kind })
+        (require_program(kind.program) && require_io_uring()).then(|| {
+            let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+            Store { process: serve(&kind, dir.path(), port), port, dir, kind }
+        })
     }
 
     /// Ends it without a warning.
@@ -85,9 +83,7 @@ impl Store {
 
     /// Starts it again, with the data that it left, where it was.
     pub(crate) fn restart(&mut self) {
-        let port = self.port;
-        let (process, _) = serve(&self.kind, self.dir.path(), || port).expect("installed");
-        self.process = process;
+        self.process = serve(&self.kind, self.dir.path(), self.port);
     }
 
     /// Where it serves.
@@ -101,48 +97,19 @@ impl Store {
     }
 }
 
-/// Starts a `kind` with its data in `dir`, on the first of `ports` that it gets.
-fn serve(kind: &Kind, dir: &Path, ports: impl Fn() -> u16) -> Option<(OwnedChild, u16)> {
-    let log = dir.join("log-of-the-store");
-    for _ in 0..20 {
-        let port = ports();
-        let mut command = Command::new(kind.program);
-        (kind.arguments)(&mut command, port, dir);
-        let output = std::fs::File::create(&log).unwrap();
-        let errors = output.try_clone().unwrap();
-        let Ok(child) = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn() else {
-            eprintln!("SKIPPED: {} is not installed; this test needs it", kind.program);
-            return None;
-        };
-        let mut process = OwnedChild(child);
-        let began = Instant::now();
-        // One that ends did not get its port: another program was quicker. An answer counts only while
-        // this very process lives.
-        while process.0.try_wait().unwrap().is_none() {
-            if (kind.serves)(port) && process.0.try_wait().unwrap().is_none() {
-                return Some((process, port));
-            }
-            let said = || std::fs::read_to_string(&log).unwrap_or_default();
-            let waited = began.elapsed() < Duration::from_secs(30);
-            assert!(waited, "{} does not answer:\n{}", kind.program, said());
-            sleep(Duration::from_millis(20));
-        }
-    }
-    let said = std::fs::read_to_string(&log).unwrap_or_default();
-    panic!("{} found no port to serve on:\n{said}", kind.program);
-}
-
-/// Whether what listens at `port` answers `question` with something that begins so.
-fn answers(port: u16, question: &[u8], expected: &[u8]) -> bool {
-    let ask = || -> std::io::Result<bool> {
-        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-        stream.write_all(question)?;
-        let mut reply = vec![0; expected.len()];
-        stream.read_exact(&mut reply)?;
-        Ok(reply == expected)
-    };
-    ask().unwrap_or(false)
+/// Starts a `kind` with its data in `dir`, and waits until it serves.
+fn serve(kind: &Kind, dir: &Path, port: u16) -> OwnedChild {
+    let (log, mut command) = (dir.join("log-of-the-store"), Command::new(kind.program));
+    (kind.arguments)(&mut command, port, dir);
+    let output = std::fs::File::create(&log).unwrap();
+    command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
+    let mut process = OwnedChild(command.spawn().unwrap());
+    wait_for(kind.program, || {
+        let serves = responds((Ipv4Addr::LOCALHOST, port).into(), kind.probe.0, kind.probe.1);
+        assert_eq!(process.0.try_wait().unwrap(), None, "{:?}", std::fs::read_to_string(&log));
+        serves
+    });
+    process
 }
 
 /// A loopback port that is free now.

@@ -1,12 +1,25 @@
-//! Starts Forebay processes for tests and benchmarks: reserves their ports, reads their ready lines,
-//! and kills them when their owner is dropped.
+//! The harness that tests and benchmarks share to start Forebay, break it, and check what it has kept.
 //!
-//! Cluster configurations belong to the callers, because tests and benchmarks need different ones.
+//! | part | job |
+//! |---|---|
+//! | [`cluster`] | a cluster's addresses, configuration files and set-up commands |
+//! | [`relay`] | TCP links that hold, drop or delay bytes |
+//! | [`ledger`] | what each key may hold, given the responses to its writes |
+//! | [`http`] | a blocking HTTP client |
+//! | [`skip`] | tests that this machine cannot run |
+//!
+//! The `forebay` binary contains none of it.
 
 mod child;
+pub mod cluster;
+pub mod http;
+pub mod ledger;
 mod ports;
 mod ready;
+pub mod relay;
+mod requirements;
 
 pub use child::{OwnedChild, signal};
-pub use ports::free_address;
-pub use ready::ReadyLine;
+pub use ports::{free_address, free_run, port_run};
+pub use ready::{ReadyLine, responds};
+pub use requirements::{require_direct, require_io_uring, require_program, skip};

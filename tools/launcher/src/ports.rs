@@ -6,8 +6,9 @@
 //! Each process locks them in blocks, so that parallel tests and benchmarks never get the same port.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::ops::{Range, RangeInclusive};
+use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net as unix;
 use std::sync::{Mutex, PoisonError};
@@ -19,20 +20,42 @@ const BLOCK_PORTS: u16 = 50;
 /// The kernel's default for `ip_local_port_range`.
 const EPHEMERAL_DEFAULT: RangeInclusive<u16> = 32_768..=60_999;
 
-/// A loopback address that is free now, and that no earlier call has returned. Ports ascend, so
-/// successive calls usually return adjacent ports.
+/// A loopback address that is free now, and that no earlier call has returned.
 pub fn free_address() -> io::Result<SocketAddr> {
+    free_run(1)
+}
+
+/// `count` addresses with adjacent ports, as a node's shards have.
+pub fn port_run(first: SocketAddr, count: u16) -> impl Iterator<Item = SocketAddr> {
+    (0..count).map(move |at| SocketAddr::new(first.ip(), first.port() + at))
+}
+
+/// Like [`free_address`], the first of `count` adjacent ports.
+pub fn free_run(count: u16) -> io::Result<SocketAddr> {
     static BLOCK: Mutex<Range<u16>> = Mutex::new(0..0);
+    assert!((1..=BLOCK_PORTS).contains(&count), "{count} ports do not fit a block");
     let mut block = BLOCK.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
-        let mut addresses =
-            block.by_ref().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-        if let Some(address) = addresses.find(|address| TcpListener::bind(address).is_ok()) {
-            return Ok(address);
+        while block.len() >= count.into() {
+            let first = SocketAddr::from((Ipv4Addr::LOCALHOST, block.start));
+            block.start += count;
+            if port_run(first, count).all(is_free) {
+                return Ok(first);
+            }
         }
         *block =
             blocks(&ephemeral_ports()).into_iter().find(lock).ok_or(io::ErrorKind::AddrInUse)?;
     }
+}
+
+fn is_free(address: SocketAddr) -> bool {
+    TcpListener::bind(address).map(stop_listening).is_ok()
+}
+
+/// Frees the port at once and wakes threads in `accept`. Closing would not while the descriptor has a copy, as it
+/// has in a child that another thread is starting.
+pub(crate) fn stop_listening(listener: TcpListener) {
+    let _ = TcpStream::from(OwnedFd::from(listener)).shutdown(Shutdown::Read);
 }
 
 /// Tries to lock `block` until this process exits. The lock is the name of an abstract socket, which
@@ -71,7 +94,8 @@ mod tests {
 
     #[test]
     fn no_port_is_returned_twice_and_its_block_is_locked() {
-        let ports: BTreeSet<u16> = (0..120).map(|_| free_address().unwrap().port()).collect();
+        let runs = (1..=15).flat_map(|count| port_run(free_run(count).unwrap(), count));
+        let ports: BTreeSet<u16> = runs.map(|address| address.port()).collect();
         assert_eq!(ports.len(), 120);
         for port in ports {
             let first = port - port % BLOCK_PORTS;

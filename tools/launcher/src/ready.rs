@@ -1,6 +1,8 @@
-//! The line that a server prints on standard output when it starts to serve.
+//! Tells when a server is ready: Forebay's print a line, and others must be polled.
 
-use std::io::{BufRead as _, BufReader, Read};
+use std::io::{BufRead as _, BufReader, Read, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 /// A line such as `ready native=ADDR http=ADDR shards=N`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +30,17 @@ impl ReadyLine {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+}
+
+/// Whether the server's response to `request` comes within a second and starts with `expected`.
+pub fn responds(server: SocketAddr, request: &[u8], expected: &[u8]) -> bool {
+    let (timeout, mut response) = (Duration::from_secs(1), vec![0; expected.len()]);
+    let exchanged = TcpStream::connect_timeout(&server, timeout).and_then(|mut stream| {
+        stream.set_read_timeout(Some(timeout))?;
+        stream.write_all(request)?;
+        stream.read_exact(&mut response)
+    });
+    exchanged.is_ok() && response == expected
 }
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
-//! The least of an HTTP client: one request, one answer.
+//! Requests to the operator port and the DynamoDB API.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::SocketAddr;
 
+use forebay_launcher::http::Connection;
 use serde_json::Value;
 
 /// What came back.
@@ -19,30 +18,22 @@ pub fn get(at: SocketAddr, path: &str) -> Answer {
 
 /// Asks; None if the connection was closed or refused without an answer.
 pub fn try_get(at: SocketAddr, path: &str) -> Option<Answer> {
-    exchange(at, &format!("GET {path} HTTP/1.1\r\nhost: {at}\r\nconnection: close\r\n\r\n"))
+    exchange(at, "GET", path, "", "")
 }
 
 /// Calls an operation of the DynamoDB API; None unless it succeeds.
 pub fn dynamodb(at: SocketAddr, operation: &str, body: &Value) -> Option<Value> {
-    let body = body.to_string();
-    let request = format!(
-        "POST / HTTP/1.1\r\nhost: {at}\r\nconnection: close\r\ncontent-type: application/x-amz-json-1.0\r\n\
-         x-amz-target: DynamoDB_20120810.{operation}\r\ncontent-length: {}\r\n\r\n{body}",
-        body.len()
+    let headers = format!(
+        "content-type: application/x-amz-json-1.0\r\nx-amz-target: DynamoDB_20120810.{operation}\r\n"
     );
-    let answer = exchange(at, &request).filter(|answer| answer.code == 200)?;
+    let answer = exchange(at, "POST", "/", &headers, &body.to_string())
+        .filter(|answer| answer.code == 200)?;
     Some(serde_json::from_str(&answer.body).unwrap_or_default())
 }
 
-fn exchange(at: SocketAddr, request: &str) -> Option<Answer> {
-    let mut stream = TcpStream::connect(at).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    stream.write_all(request.as_bytes()).ok()?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).ok()?;
-    let (head, body) = text.split_once("\r\n\r\n")?;
-    let code = head.split_whitespace().nth(1)?.parse().ok()?;
-    Some(Answer { code, body: body.to_owned() })
+fn exchange(at: SocketAddr, method: &str, path: &str, headers: &str, body: &str) -> Option<Answer> {
+    let (code, body) = Connection::open(at).ok()?.request(method, path, headers, body).ok()?;
+    Some(Answer { code, body: String::from_utf8(body).ok()? })
 }
 
 /// What a node's `/health` says: its code, and why something is refused.

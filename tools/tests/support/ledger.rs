@@ -1,11 +1,4 @@
-//! A ledger of acknowledged writes: what a node may hold after it was killed.
-//!
-//! ```text
-//!   key      acknowledged      issued after it, no answer yet
-//!   w0-17    put 41            delete 55, put 60              → 41, nothing, or 60; all of it
-//!   w0-18    delete 12         —                              → nothing
-//!   c0-3     7                 7 → 8                          → 7 or 8, never less
-//! ```
+//! Pipelined puts, deletes and updates for a node that is killed, recorded in the ledger.
 //!
 //! A writer has keys of its own, so the order in which it issues writes is the order in which the
 //! node takes them. Counters are raised by conditional updates, one at a time each. What is found
@@ -20,10 +13,11 @@ use std::time::{Duration, Instant};
 use forebay_core::expression::{
     Comparison, Condition, ConditionExpression, Operand, Update, UpdateExpression,
 };
-use forebay_core::item::{Item, Value};
+use forebay_core::item::Item;
 use forebay_core::key::partition_hash;
 use forebay_core::message::{ErrorCode, ReturnValues, UpdateRequest};
 use forebay_core::table::TableDescription;
+use forebay_launcher::ledger::{Key, Write, number_of};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
@@ -36,35 +30,8 @@ const READ_DEPTH: usize = 64;
 /// Counters of one writer.
 const COUNTERS: usize = 16;
 
-/// A write to a key: a delete, unless it is a put.
-#[derive(Clone, Copy, Debug, PartialEq)]
-struct Op {
-    sequence: u64,
-    put: bool,
-}
-
-#[derive(Debug)]
-struct Key {
-    name: String,
-    seed: u64,
-    acknowledged: Op,
-    /// Issued after it, in order.
-    issued: Vec<Op>,
-}
-
-#[derive(Debug)]
-struct Counter {
-    name: String,
-    acknowledged: u64,
-    in_flight: bool,
-}
-
-/// What a request was about.
-#[derive(Clone, Copy)]
-enum Asked {
-    Key(usize, Op),
-    Counter(usize),
-}
+/// The index of a key, and its write.
+type Asked = (usize, Write);
 
 /// Figures of all writers.
 #[derive(Debug, Default)]
@@ -78,8 +45,8 @@ pub struct Tally {
 pub struct Writer {
     table: u64,
     shard: usize,
+    /// The first [`COUNTERS`] are counters.
     keys: Vec<Key>,
-    counters: Vec<Counter>,
     sequence: u64,
     random: SmallRng,
 }
@@ -93,18 +60,12 @@ impl Writer {
             usize::from(table.partition_of(hash).shard.0) == shard
         };
         let names = |prefix: char| (0..).map(move |index| format!("{prefix}{number}-{index}"));
-        let key = |(name, index): (String, u64)| Key {
-            name,
-            seed: (number as u64) << 32 | index,
-            acknowledged: Op { sequence: 0, put: false },
-            issued: Vec::new(),
-        };
-        let counter = |name| Counter { name, acknowledged: 0, in_flight: false };
+        let counters = names('c').filter(here).take(COUNTERS);
+        let names = counters.chain(names('w').filter(here).take(keys));
         Writer {
             table: table.id.0,
             shard,
-            keys: names('w').filter(here).zip(0..).map(key).take(keys).collect(),
-            counters: names('c').filter(here).map(counter).take(COUNTERS).collect(),
+            keys: names.map(|name| Key::holding(name, 0)).collect(),
             sequence: 0,
             random: SmallRng::seed_from_u64(number as u64),
         }
@@ -138,33 +99,27 @@ impl Writer {
             };
             std::thread::sleep(wait);
         }
-        for counter in &mut self.counters {
-            counter.in_flight = false;
-        }
     }
 
     fn issue(&mut self, client: &mut Client, window: &mut HashMap<u64, Asked>) {
         self.sequence += 1;
-        let index = self.random.random_range(0..self.counters.len());
-        let counter = &mut self.counters[index];
-        if self.random.random_ratio(1, 10) && !counter.in_flight {
-            counter.in_flight = true;
-            let key = client::key(&counter.name);
+        let index = self.random.random_range(0..COUNTERS);
+        let counter = &mut self.keys[index];
+        if self.random.random_ratio(1, 10) && !counter.is_open() {
+            let key = client::key(&counter.id);
             let request = raise(self.table, &key, counter.acknowledged);
-            window.insert(client.queue(&request), Asked::Counter(index));
+            window.insert(client.queue(&request), (index, counter.begin(counter.acknowledged + 1)));
             return;
         }
-        let index = self.random.random_range(0..self.keys.len());
-        let op = Op { sequence: self.sequence, put: !self.random.random_ratio(1, 6) };
+        let index = self.random.random_range(COUNTERS..self.keys.len());
         let key = &mut self.keys[index];
-        key.issued.push(op);
-        let correlation = if op.put {
-            let item = key.item(op.sequence).to_bytes().unwrap();
-            client.queue(&client::put(self.table, &item))
+        let (correlation, number) = if self.random.random_ratio(1, 6) {
+            (client.queue(&client::delete(self.table, &client::key(&key.id))), 0)
         } else {
-            client.queue(&client::delete(self.table, &client::key(&key.name)))
+            let item = item(&key.id, self.sequence).to_bytes().unwrap();
+            (client.queue(&client::put(self.table, &item)), self.sequence)
         };
-        window.insert(correlation, Asked::Key(index, op));
+        window.insert(correlation, (index, key.begin(number)));
     }
 
     /// Takes one answer, and those that came with it.
@@ -176,16 +131,20 @@ impl Writer {
         let mut sum = Answered::default();
         let mut next = Some(client.receive()?);
         while let Some((correlation, answer)) = next {
-            let asked = window.remove(&correlation).expect("an answer to a request in flight");
+            let (index, write) =
+                window.remove(&correlation).expect("an answer to a request in flight");
             match answer {
                 Answer::Written(item) => {
                     sum.acknowledged += 1;
-                    self.acknowledged(asked, item.as_ref());
+                    self.keys[index].acknowledge(write);
+                    if index < COUNTERS {
+                        self.keys[index].assert_allows(number_of(item.as_ref()));
+                    }
                 }
                 Answer::Refused { code: ErrorCode::Overloaded, retry_after, .. } => {
                     sum.refused += 1;
                     sum.wait = sum.wait.max(retry_after);
-                    self.had_no_effect(asked);
+                    self.keys[index].refuse(write);
                 }
                 other => panic!("a write came to {other:?}"),
             }
@@ -194,36 +153,10 @@ impl Writer {
         Ok(sum)
     }
 
-    fn acknowledged(&mut self, asked: Asked, item: Option<&Item>) {
-        match asked {
-            Asked::Key(index, op) => {
-                let key = &mut self.keys[index];
-                key.acknowledged = op;
-                key.issued.retain(|later| later.sequence > op.sequence);
-            }
-            Asked::Counter(index) => {
-                let counter = &mut self.counters[index];
-                counter.acknowledged += 1;
-                counter.in_flight = false;
-                let found = item.and_then(|item| number(item, "n"));
-                assert_eq!(found, Some(counter.acknowledged), "{}", counter.name);
-            }
-        }
-    }
-
-    fn had_no_effect(&mut self, asked: Asked) {
-        match asked {
-            Asked::Key(index, op) => self.keys[index].issued.retain(|other| *other != op),
-            Asked::Counter(index) => self.counters[index].in_flight = false,
-        }
-    }
-
     /// Reads everything back and compares; what is found counts as acknowledged from here on.
     pub fn verify(&mut self, at: SocketAddr, ports: &[u16], tally: &Tally) {
         let mut client = self.connect(at, ports).unwrap();
-        let names: Vec<String> = self.keys.iter().map(|key| key.name.clone()).collect();
-        let counters = self.counters.iter().map(|counter| counter.name.clone());
-        let names: Vec<String> = names.into_iter().chain(counters).collect();
+        let names: Vec<String> = self.keys.iter().map(|key| key.id.clone()).collect();
         let (mut asked, mut answered) = (0, 0);
         while answered < names.len() {
             while asked < names.len() && asked - answered < READ_DEPTH {
@@ -236,10 +169,12 @@ impl Writer {
             while let Some((correlation, answer)) = next {
                 answered += 1;
                 let index = correlation as usize - 1;
-                match index.checked_sub(self.keys.len()) {
-                    None => self.keys[index].verify(answer.got()),
-                    Some(index) => self.counters[index].verify(answer.got()),
-                }
+                let (id, found) = (&names[index], answer.got());
+                let number = number_of(found.as_ref()).unwrap_or_else(|| panic!("{id}: {found:?}"));
+                let is_intact = index < COUNTERS || found.is_none_or(|it| it == item(id, number));
+                assert!(is_intact, "{id}: put {number} is corrupt");
+                self.keys[index].assert_allows(Some(number));
+                self.keys[index] = Key::holding(id, number);
                 next = client.take().unwrap();
             }
         }
@@ -254,57 +189,19 @@ struct Answered {
     wait: Duration,
 }
 
-impl Key {
-    /// The item of a put: bytes that follow from key and sequence number, so that no part of
-    /// another item can pass for it. Most are small, some need overflow pages.
-    fn item(&self, sequence: u64) -> Item {
-        let mut random = SmallRng::seed_from_u64(self.seed ^ sequence.rotate_left(24));
-        let bytes = match random.random_range(0..100) {
-            0..60 => random.random_range(0..400),
-            60..90 => random.random_range(400..4_000),
-            90..99 => random.random_range(4_000..20_000),
-            _ => random.random_range(20_000..120_000),
-        };
-        let mut body = vec![0; bytes];
-        random.fill_bytes(&mut body);
-        Item::new().with("k", self.name.as_str()).with("s", sequence).with("body", body)
-    }
-
-    fn verify(&mut self, found: Option<Item>) {
-        let found = match found {
-            Some(item) => {
-                let sequence = number(&item, "s").unwrap_or_else(|| panic!("{item:?}"));
-                assert!(item == self.item(sequence), "{}: put {sequence} is not whole", self.name);
-                Op { sequence, put: true }
-            }
-            None => {
-                let mut allowed = self.issued.iter().rev().chain([&self.acknowledged]);
-                *allowed
-                    .find(|op| !op.put)
-                    .unwrap_or_else(|| panic!("an acknowledged put is gone: {self:?}"))
-            }
-        };
-        let allowed = found == self.acknowledged || self.issued.contains(&found);
-        assert!(allowed, "{found:?} is neither acknowledged nor later: {self:?}");
-        self.acknowledged = found;
-        self.issued.clear();
-    }
-}
-
-impl Counter {
-    fn verify(&mut self, found: Option<Item>) {
-        let found = found.map_or(0, |item| number(&item, "n").expect("a counter"));
-        let allowed = self.acknowledged..=self.acknowledged + 1;
-        assert!(allowed.contains(&found), "counter {} went to {found}: {self:?}", self.name);
-        self.acknowledged = found;
-    }
-}
-
-fn number(item: &Item, name: &str) -> Option<u64> {
-    match item.0.get(name) {
-        Some(Value::N(number)) => number.to_u64(),
-        _ => None,
-    }
+/// The item of a put: bytes that follow from key and sequence number, so that no part of
+/// another item can pass for it. Most are small, some need overflow pages.
+fn item(id: &str, sequence: u64) -> Item {
+    let mut random = SmallRng::seed_from_u64(xxhash_rust::xxh3::xxh3_64(id.as_bytes()) ^ sequence);
+    let bytes = match random.random_range(0..100) {
+        0..60 => random.random_range(0..400),
+        60..90 => random.random_range(400..4_000),
+        90..99 => random.random_range(4_000..20_000),
+        _ => random.random_range(20_000..120_000),
+    };
+    let mut body = vec![0; bytes];
+    random.fill_bytes(&mut body);
+    Item::new().with("k", id).with("number", sequence).with("body", body)
 }
 
 /// Raises the counter from `from` by one, if that is what it is.
@@ -323,14 +220,14 @@ fn raise(table: u64, key: &[u8], from: u64) -> UpdateRequest<'_> {
 
 fn raise_expressions(from: u64) -> (Update, Condition) {
     let condition = match from {
-        0 => ConditionExpression::not_exists("n"),
+        0 => ConditionExpression::not_exists("number"),
         _ => ConditionExpression::compare(
-            Operand::path("n"),
+            Operand::path("number"),
             Comparison::Equal,
             Operand::value(from),
         ),
     };
-    (UpdateExpression::new().add("n", 1).compile().unwrap(), condition.compile().unwrap())
+    (UpdateExpression::new().add("number", 1).compile().unwrap(), condition.compile().unwrap())
 }
 
 /// Lets every writer write for `time`, and on until `least` writes were acknowledged; then calls

@@ -1,9 +1,6 @@
 //! What the tests of the real binary share: scratch directories, processes that end with their
 //! test, clusters of them and their writers, a small disk, a blocking client of the native protocol, and of
 //! the operator's HTTP.
-//!
-//! A test that needs io_uring, O_DIRECT or root says loudly that it was skipped; where the variable
-//! `CI` is set it fails instead, so that a machine without them cannot pass by skipping.
 #![allow(unreachable_pub, reason = "it is a module of tests, never of a library")]
 
 pub mod client;
@@ -19,31 +16,16 @@ pub mod regions;
 pub mod steady;
 pub mod writers;
 
-use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use forebay_net::ring::testing::{require_direct, require_io_uring};
+pub use forebay_launcher::http::read_some;
+pub use forebay_launcher::skip;
+use forebay_launcher::{require_direct, require_io_uring};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 
 /// Held by a test that saturates the cores or the disk. Two of them side by side would cost leaders their leases.
 pub static SATURATING: Mutex<()> = Mutex::const_new(());
-
-/// One read. On a socket with a timeout any signal interrupts it, such as the exit of another test's child.
-pub fn read_some(stream: &mut impl Read, bytes: &mut [u8]) -> io::Result<usize> {
-    loop {
-        match stream.read(bytes) {
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            read => return read,
-        }
-    }
-}
-
-/// Says that a test did not run, or fails where it must.
-pub fn skip(why: &str) {
-    assert!(std::env::var_os("CI").is_none(), "required under CI: {why}");
-    eprintln!("SKIPPED: {why}");
-}
 
 /// A scratch directory on the disk of the build, where a node can serve; None with a word about
 /// what is missing.

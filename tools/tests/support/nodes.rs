@@ -13,18 +13,21 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use forebay_core::message::{ArchivedAdminReply, ArchivedErrorReply, Kind};
 use forebay_core::version::ClusterVersion;
+use forebay_launcher::cluster::{Plan, Shape, shards_per_node};
+pub use forebay_launcher::cluster::{Speaks, tls_section};
+use forebay_launcher::port_run;
 use forebay_net::client::{Client, ClientConfig};
 use forebay_net::frame::Inbox;
 use forebay_net::machine::SendBuf;
-use forebay_net::relay::Relay;
 use forebay_net::replication::{AdminAnswer, AdminCommand, Topology, TopologyNode};
-use forebay_net::tls::{ClientTls, TlsFiles};
+use forebay_net::tls::ClientTls;
 
 use super::process::{Node, code, command, forebay, free_addresses, piped, stderr, stdout};
 use super::text;
@@ -40,27 +43,11 @@ pub type Members = BTreeMap<u64, Vec<(usize, serde_json::Value)>>;
 /// How nodes are set up.
 #[derive(Clone, Debug, Default)]
 pub struct Layout {
-    count: usize,
-    /// Shards of each node.
-    shards: Vec<u16>,
-    secured: bool,
-    relayed: bool,
-    has_roles: bool,
+    shape: Shape,
     waits: bool,
     balances: bool,
-    lines: String,
-    sections: String,
     program: Program,
     errors: Option<fn(usize) -> Stdio>,
-}
-
-/// What a node speaks with clients and the others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Speaks {
-    PlainText,
-    /// TLS, and plain text as well.
-    Both,
-    Tls,
 }
 
 /// What a node runs, or an operator: another `forebay` than the one under test, where there is a path.
@@ -79,31 +66,31 @@ fn knows_key(program: &Program, key: &str) -> bool {
 }
 
 impl Layout {
-    /// So many nodes, each in an AZ of its own, that speak plain text.
+    /// So many nodes, each in an AZ of its own, that speak plain text. Each has two shards, or `FOREBAY_SHARDS`.
     pub fn of(count: usize) -> Layout {
-        Layout::with_shards(&vec![1; count])
+        Layout::with_shards(&vec![shards_per_node().unwrap(); count])
     }
 
     /// The same, of nodes with so many shards each.
     pub fn with_shards(shards: &[u16]) -> Layout {
-        Layout { count: shards.len(), shards: shards.to_vec(), ..Layout::default() }
+        Layout { shape: Shape { shards: shards.to_vec(), ..Shape::default() }, ..Layout::default() }
     }
 
     /// Nodes and clients speak TLS.
     pub fn secured(mut self) -> Layout {
-        self.secured = true;
+        self.shape.tls = true;
         self
     }
 
     /// Each node runs a router, a MemDS server and a GAC server, at the ports after its shards'.
     pub fn with_roles(mut self) -> Layout {
-        self.has_roles = true;
+        self.shape.has_roles = true;
         self
     }
 
     /// Links run through a relay, which can break them.
     pub fn relayed(mut self) -> Layout {
-        self.relayed = true;
+        self.shape.relayed = true;
         self
     }
 
@@ -123,13 +110,13 @@ impl Layout {
 
     /// Further lines of every node's configuration, above its sections.
     pub fn lines(mut self, lines: &str) -> Layout {
-        self.lines.push_str(lines);
+        self.shape.lines.push_str(lines);
         self
     }
 
     /// Further sections of every node's configuration.
     pub fn sections(mut self, sections: &str) -> Layout {
-        self.sections.push_str(sections);
+        self.shape.sections.push_str(sections);
         self
     }
 
@@ -147,35 +134,23 @@ impl Layout {
 
     /// Running, and in no cluster yet.
     pub fn start(self, dir: &Path) -> Nodes {
-        let firsts = |more: u16| {
-            self.shards.iter().map(|shards| free_run(shards + more)).collect::<Vec<_>>()
-        };
-        let (natives, peers) = (firsts(if self.has_roles { 3 } else { 0 }), firsts(0));
-        let names: Vec<String> = (0..self.count).map(certificate_name).collect();
-        if self.secured {
-            let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            make_certificates(&dir.join("certificates"), &names);
+        let plan = Plan::new(dir, self.shape.clone()).expect("free ports");
+        let names: Vec<String> = (0..plan.natives.len()).map(certificate_name).collect();
+        if self.shape.tls {
+            make_certificates(
+                &plan.certificates(),
+                &Vec::from_iter(names.iter().map(String::as_str)),
+            );
         }
-        let relay = self.relayed.then(|| Relay::start(&peers).expect("free ports"));
-        let (dir, running) = (dir.to_owned(), Vec::new());
-        let programs = vec![self.program.clone(); self.count];
-        let operator = self.program.clone();
-        let layout = self;
-        let speaks = if layout.secured { Speaks::Tls } else { Speaks::PlainText };
         let mut nodes = Nodes {
-            dir,
-            zones: (0..natives.len() as u16).collect(),
-            natives,
-            peers,
-            running,
-            relay,
-            programs,
-            speak: vec![speaks; layout.count],
-            shows_certificates: layout.secured,
-            own_sections: vec![String::new(); layout.count],
+            dir: dir.to_owned(),
+            running: Vec::new(),
+            plan,
+            programs: vec![self.program.clone(); names.len()],
+            own_sections: vec![String::new(); names.len()],
             arguments: Vec::new(),
-            operator,
-            layout,
+            operator: self.program.clone(),
+            layout: self,
         };
         for (place, name) in names.iter().enumerate() {
             nodes.running.push(None);
@@ -183,13 +158,6 @@ impl Layout {
         }
         nodes
     }
-}
-
-/// The first of so many free ports in a row.
-fn free_run(count: u16) -> SocketAddr {
-    let is_run =
-        |found: &Vec<SocketAddr>| found.windows(2).all(|two| two[0].port() + 1 == two[1].port());
-    std::iter::repeat_with(|| free_addresses(count.into())).find(is_run).expect("it has no end")[0]
 }
 
 /// The name in a node's certificate: `a` for the first.
@@ -205,41 +173,40 @@ pub fn make_certificates(directory: &Path, names: &[&str]) {
     assert_eq!(code(&output), 0, "{}", stderr(&output));
 }
 
-/// The `[tls]` section for the certificate of this name.
-pub fn tls_section(directory: &Path, name: &str) -> String {
-    let TlsFiles { certificate, key, authority } = TlsFiles::in_directory(directory, name);
-    format!("[tls]\ncertificate = {certificate:?}\nkey = {key:?}\nauthority = {authority:?}\n")
-}
-
 /// A client that shows the certificate in this directory.
 pub fn client_secured(certificates: &Path) -> ClientConfig {
     let tls = ClientTls::in_directory(certificates).expect("`forebay certs` made them");
     ClientConfig { tls: Some(tls), ..ClientConfig::default() }
 }
 
-/// Nodes, each in a process of its own. They end with their test.
+/// Nodes, each in a process of its own. They end with their test. Their addresses and settings are in the [`Plan`].
 pub struct Nodes {
     dir: PathBuf,
     layout: Layout,
-    /// Where each listens for clients.
-    pub natives: Vec<SocketAddr>,
-    /// The zone that each is started in.
-    pub zones: Vec<u16>,
-    peers: Vec<SocketAddr>,
     running: Vec<Option<Node>>,
-    relay: Option<Relay>,
+    plan: Plan,
     /// What each node is started with.
     pub programs: Vec<Program>,
-    /// What each speaks when it is started the next time.
-    pub speak: Vec<Speaks>,
-    /// Operators and clients show certificates.
-    pub shows_certificates: bool,
     /// Further sections of each node's configuration, for its next start.
     pub own_sections: Vec<String>,
     /// Further arguments for those that are started from here on.
     pub arguments: Vec<&'static str>,
     /// What gives the operator's commands.
     pub operator: Program,
+}
+
+impl Deref for Nodes {
+    type Target = Plan;
+
+    fn deref(&self) -> &Plan {
+        &self.plan
+    }
+}
+
+impl DerefMut for Nodes {
+    fn deref_mut(&mut self) -> &mut Plan {
+        &mut self.plan
+    }
 }
 
 impl Nodes {
@@ -253,19 +220,9 @@ impl Nodes {
         self.peers[place]
     }
 
-    /// What the links run through, where they do.
-    pub fn relay(&self) -> &Relay {
-        self.relay.as_ref().expect("the layout has one")
-    }
-
     /// The node's data directory.
     pub fn data_dir(&self, place: usize) -> PathBuf {
         self.dir.join(format!("data-{place}"))
-    }
-
-    /// Where the certificates are, if there are any.
-    pub fn certificates(&self) -> PathBuf {
-        self.dir.join("certificates")
     }
 
     /// Starts a node that does not run, with the certificate of this name.
@@ -281,48 +238,19 @@ impl Nodes {
         name: &str,
     ) -> Result<(), (std::process::ExitStatus, String)> {
         assert!(self.running[place].is_none(), "node {place} runs");
-        let mut config = format!(
-            "data = {:?}\nnative = \"{}\"\nhttp = \"127.0.0.1:0\"\nmemory = \"64MiB\"\n\
-             pin_cores = false\n{}",
-            self.data_dir(place),
-            self.natives[place],
-            self.layout.lines
-        );
-        if let shards @ 2.. = self.layout.shards[place] {
-            config.push_str(&format!("shards = {shards}\n"));
-        }
-        match self.speak[place] {
-            Speaks::PlainText => config.push_str("insecure = true\n"),
-            speaks => {
-                config.push_str(&tls_section(&self.certificates(), name));
-                if speaks == Speaks::Both {
-                    config.push_str("plain_text = true\n");
-                }
-            }
-        }
-        let (peer, az) = (self.peers[place], self.zones[place]);
-        config.push_str(&format!("[cluster]\npeer = \"{peer}\"\naz = {az}\n"));
+        let mut more = String::new();
         let lines = [
             (self.layout.waits, "stop_wait_seconds", "0"),
             (self.layout.balances, "balance", "false"),
         ];
         for (is_on, key, off) in lines {
             if !is_on && knows_key(&self.programs[place], key) {
-                config.push_str(&format!("{key} = {off}\n"));
+                more.push_str(&format!("{key} = {off}\n"));
             }
         }
-        if let Some(relay) = &self.relay {
-            config.push_str(&format!("advertise = \"{}\"\n", relay.addresses()[place]));
-        }
-        if self.layout.has_roles {
-            let first = self.natives[place].port() + self.layout.shards[place];
-            for (role, port) in ["router", "memds", "gac"].into_iter().zip(first..) {
-                config.push_str(&format!("[{role}]\nnative = \"127.0.0.1:{port}\"\n"));
-            }
-        }
-        config.push_str(&self.own_sections[place]);
+        more.push_str(&self.own_sections[place]);
         let file = self.dir.join(format!("node-{place}.toml"));
-        std::fs::write(&file, config + &self.layout.sections).unwrap();
+        std::fs::write(&file, self.config(place, &self.data_dir(place), name, &more)).unwrap();
         let mut command = Node::configured_command(run(&self.programs[place]), &file);
         command.args(&self.arguments);
         if let Some(errors) = self.layout.errors {
@@ -339,8 +267,8 @@ impl Nodes {
 
     /// Starts a node that does not run at other addresses than before.
     pub fn restart_elsewhere(&mut self, place: usize) {
-        let addresses = free_addresses(2);
-        (self.natives[place], self.peers[place]) = (addresses[0], addresses[1]);
+        let shards = self.shape.shards[place];
+        [self.natives[place], self.peers[place]] = [(); 2].map(|()| free_addresses(shards)[0]);
         self.restart(place);
     }
 
@@ -396,13 +324,7 @@ impl Nodes {
 
     /// `forebay admin` with these words, and certificates where they are needed.
     pub fn admin(&self, words: &[&str]) -> std::process::Output {
-        let certificates = self.dir.join("certificates");
-        let mut args = vec!["admin"];
-        if self.shows_certificates {
-            args.extend(["--certificates", text(&certificates)]);
-        }
-        args.extend(words);
-        run(&self.operator).args(&args).stdin(Stdio::null()).output().unwrap()
+        run(&self.operator).args(self.admin_words(words)).stdin(Stdio::null()).output().unwrap()
     }
 
     /// Makes a cluster of the first so many in which version 1 is in force, as `admin init` of commit
@@ -416,8 +338,8 @@ impl Nodes {
             node_id: described(at).node_id,
             az: place as u16,
             certified: None,
-            native: vec![*at],
-            peer: vec![self.peers[place]],
+            native: port_run(*at, self.shape.shards[place]).collect(),
+            peer: port_run(self.peers[place], self.shape.shards[place]).collect(),
             struck_out: None,
             first_az: None,
             moves: 0,
@@ -435,11 +357,7 @@ impl Nodes {
 
     /// Makes a cluster of the first so many.
     pub fn init(&self, count: usize) {
-        let names: Vec<String> =
-            self.natives.iter().take(count).map(SocketAddr::to_string).collect();
-        let mut words = vec!["init"];
-        words.extend(names.iter().map(String::as_str));
-        let output = self.admin(&words);
+        let output = run(&self.operator).args(self.init_words(count)).output().unwrap();
         assert_eq!(code(&output), 0, "{}", stderr(&output));
         assert!(stdout(&output).contains(&format!("of {count} nodes")), "{}", stdout(&output));
     }
@@ -494,7 +412,7 @@ impl Nodes {
                 (first.port()..first.port() + shards).contains(&at.port())
             };
             let place =
-                self.natives.iter().zip(&self.layout.shards).position(has).expect("it is ours");
+                self.natives.iter().zip(&self.shape.shards).position(has).expect("it is ours");
             groups.entry(member["group"].as_u64().unwrap()).or_default().push((place, member));
         }
         groups
@@ -561,8 +479,8 @@ impl Nodes {
 
     /// How often a member has become leader of any group, over all nodes that run.
     pub fn elections(&self) -> u64 {
-        let running = self.running.iter().flatten();
-        running.map(|node| node.metric("forebay_shard_leads_won_total{shard=\"0\"}")).sum()
+        let running = (0..self.running.len()).filter(|place| self.runs(*place));
+        running.map(|place| metric(self, place, "leads_won_total")).sum()
     }
 
     /// A node that leads some group of `table`, and serves.
@@ -613,9 +531,10 @@ pub fn leads(member: &serde_json::Value) -> bool {
     member["role"] == "leading" && member["lease"] == true
 }
 
-/// A metric of a node's shard 0.
+/// A metric of a node, summed over its shards.
 pub fn metric(nodes: &Nodes, place: usize, name: &str) -> u64 {
-    nodes.node(place).metric(&format!("forebay_shard_{name}{{shard=\"0\"}}"))
+    let series = |shard| format!("forebay_shard_{name}{{shard=\"{shard}\"}}");
+    (0..nodes.shape.shards[place]).map(|shard| nodes.node(place).metric(&series(shard))).sum()
 }
 
 /// Waits until it is so.

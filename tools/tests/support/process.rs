@@ -11,19 +11,16 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use forebay_launcher::{OwnedChild, ReadyLine};
+use forebay_launcher::{OwnedChild, ReadyLine, free_run, port_run};
 
 use super::http;
 
 /// How long a node may take to end after a signal.
 const END: Duration = Duration::from_secs(30);
 
-/// Free loopback addresses, for nodes that must know each other's before they start, and restart on them.
-pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    // Held for the whole list, so that parallel tests do not interleave and the ports are adjacent.
-    static ONE_CALLER: Mutex<()> = Mutex::new(());
-    let _guard = ONE_CALLER.lock().unwrap();
-    (0..count).map(|_| forebay_launcher::free_address().expect("a free port")).collect()
+/// Free adjacent loopback addresses, for nodes that must know each other's before they start, and restart on them.
+pub fn free_addresses(count: u16) -> Vec<SocketAddr> {
+    port_run(free_run(count).expect("free ports"), count).collect()
 }
 
 /// Made-up credentials, so that no process looks for real ones.

@@ -1,19 +1,15 @@
 //! Writers of a cluster's table, through the real client, each with keys of its own and a ledger of
 //! what was acknowledged.
-//!
-//! ```text
-//!   key     acknowledged last    then, with unknown outcome
-//!   w0-17   217                  317, 417                    may hold 217, 317 or 417
-//! ```
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use forebay_core::item::{Item, Value};
+use forebay_core::item::Item;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{KeySchema, KeyType};
+use forebay_launcher::ledger::{Key, number_of, verify};
 use forebay_net::client::{Client, ClientError, Table};
 
 use super::nodes::PATIENCE;
@@ -71,14 +67,10 @@ pub async fn put_patiently(table: &Table, item: &Item) {
     repeat(|| table.put(item).send()).await.expect("it is written");
 }
 
-/// What a writer knows of each of its keys: the last number acknowledged, and those after it whose
-/// outcome it was not told.
-type Ledger = HashMap<String, (u64, Vec<u64>)>;
-
 /// What became of a writer's writes.
 #[derive(Debug)]
 pub struct Written {
-    ledger: Ledger,
+    ledger: HashMap<String, Key>,
     /// When each acknowledgement came.
     pub times: Vec<Instant>,
     /// Writes whose outcome is not known.
@@ -96,26 +88,11 @@ impl Written {
     }
 }
 
-fn number_of(id: &str, found: Option<&Item>) -> u64 {
-    found.map_or(0, |item| match item.0.get("number") {
-        Some(Value::N(number)) => number.to_u64().expect("a small number"),
-        other => panic!("{id}: {other:?}"),
-    })
-}
-
-fn check_key(id: &str, found: Option<&Item>, (acknowledged, unknown): &(u64, Vec<u64>)) {
-    let number = number_of(id, found);
-    assert!(
-        number == *acknowledged || unknown.contains(&number),
-        "{id}: {number} is there, {acknowledged} was acknowledged last, then {unknown:?}"
-    );
-}
-
 /// Writes until told to stop; with `reads`, reads each key back at once, which must find what is
 /// there by the ledger.
 async fn write(table: Table, writer: usize, reads: bool, stop: Arc<AtomicBool>) -> Written {
     let mut written = Written {
-        ledger: Ledger::new(),
+        ledger: HashMap::new(),
         times: Vec::new(),
         unknown: 0,
         errors: Vec::new(),
@@ -126,18 +103,16 @@ async fn write(table: Table, writer: usize, reads: bool, stop: Arc<AtomicBool>) 
         number += 1;
         let id = format!("w{writer}-{}", number % KEYS);
         let item = Item::new().with("id", id.as_str()).with("number", number);
-        let entry = written.ledger.entry(id.clone()).or_default();
-        match table.put(&item).send().await {
+        let entry = written.ledger.entry(id.clone()).or_insert_with(|| Key::holding(&id, 0));
+        let outcome = table.put(&item).send().await;
+        entry.record(number, &outcome);
+        match outcome {
             Ok(_) => {
-                *entry = (number, Vec::new());
                 written.gap = written.gap.max(last.elapsed());
                 last = Instant::now();
                 written.times.push(last);
             }
-            Err(ClientError::Unknown { .. }) => {
-                written.unknown += 1;
-                entry.1.push(number);
-            }
+            Err(ClientError::Unknown { .. }) => written.unknown += 1,
             Err(error) => written.errors.push(error),
         }
         if !reads {
@@ -145,7 +120,7 @@ async fn write(table: Table, writer: usize, reads: bool, stop: Arc<AtomicBool>) 
         }
         match table.get(&Item::new().with("id", id.as_str())).consistent(true).send().await {
             Ok(found) => {
-                check_key(&id, found.as_ref(), entry);
+                entry.assert_allows(number_of(found.as_ref()));
                 written.gap = written.gap.max(last.elapsed());
                 last = Instant::now();
             }
@@ -158,11 +133,9 @@ async fn write(table: Table, writer: usize, reads: bool, stop: Arc<AtomicBool>) 
 
 /// Every key of these ledgers holds what it must.
 pub async fn check(table: &Table, all: &[Written]) {
-    for (id, entry) in all.iter().flat_map(|written| &written.ledger) {
-        let key = Item::new().with("id", id.as_str());
-        let found = table.get(&key).consistent(true).send().await.expect("a leader answers");
-        check_key(id, found.as_ref(), entry);
-    }
+    let keys = all.iter().flat_map(|written| written.ledger.values().cloned());
+    let verdict = verify(table, keys.collect()).await;
+    assert_eq!(verdict.violations(), 0, "{verdict:?}");
 }
 
 /// Writers that go on until they are asked what became of it.

@@ -14,15 +14,17 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use forebay_launcher::cluster::{Plan, Shape, shards_per_node};
+use forebay_launcher::port_run;
+use forebay_launcher::relay::Relay;
 use forebay_net::replication::GroupDescription;
 use rand::Rng;
 
 use super::Place;
-use super::cluster::{Node, output_of};
+use super::cluster::{Node, output_of, plan};
 use super::disk::{self, Mount};
 use super::metrics::Metrics;
 use super::process::{OwnedDir, OwnedProcess};
-use super::wan::Link;
 use crate::error::BenchError;
 use crate::sys;
 use drive::Drive;
@@ -30,14 +32,14 @@ use network::Port;
 
 pub(crate) const ZONES: usize = 3;
 const NATIVE_PORT: u16 = 4700;
+const PEER_PORT: u16 = 4800;
 const HTTP_PORT: u16 = 4690;
 const ROUTER_PORT: u16 = 4500;
 /// Flushes hang for this long before a power-off, so that it finds unflushed writes.
 const LAST_FLUSH: Duration = Duration::from_millis(30);
 
 /// Small and frequent, so that minutes of light traffic include checkpoints, splits, rebuilds and comparisons.
-const SETTINGS: &str = "insecure = true\npin_cores = false\nmemory = \"64MiB\"\n\
-    log_segments = 4\nsplit_bytes = \"4MiB\"\n\
+const SETTINGS: &str = "log_segments = 4\nsplit_bytes = \"4MiB\"\n\
     checkpoint_seconds = 2\ncompare_seconds = 1\n";
 /// Mounts `$1` on `$2`, and runs the remaining words.
 const BOOT_SCRIPT: &str = r#"mount -n -t ext4 -o loop "$1" "$2" && shift 2 && exec "$@""#;
@@ -90,8 +92,11 @@ pub(crate) struct Region {
 pub(crate) struct Site {
     /// The binary for operators' commands.
     program: String,
+    plan: Plan,
     region: Region,
     has_routers: bool,
+    /// An older release with several shards waits for itself at SIGTERM, for all of `stop_wait_seconds`.
+    limits_stop_wait: bool,
     /// The archive's directory, which stands for an object store and never loses power.
     archive: Option<String>,
     /// Of the processes that have ended.
@@ -110,15 +115,20 @@ impl Site {
         region: Region,
     ) -> Result<Site, BenchError> {
         let program = super::forebay::forebay("forebay", &Place::at(data_dir, None))?;
+        let is_older = first.is_some();
         let first = first.map_or_else(|| program.clone(), |path| path.display().to_string());
         let sample = output_of("forebay", &first, &["node", "--print-sample-config"])?;
         let dir = OwnedDir::create(data_dir, "gameday")?;
         let archive = std::path::absolute(dir.path().join("archive"))
             .and_then(|path| fs::create_dir(&path).map(|()| path.display().to_string()))
             .map_err(|source| BenchError::File { path: dir.path().to_owned(), source })?;
+        let shards = vec![shards_per_node().map_err(BenchError::Usage)?; nodes];
+        let shape = Shape { shards, lines: SETTINGS.to_owned(), ..Shape::default() };
         let mut site = Site {
+            plan: plan(dir.path(), shape, ZONES)?,
             program,
             region,
+            limits_stop_wait: is_older && sample.contains("# stop_wait_seconds = "),
             has_routers: sample.contains("\n[router]"),
             archive: sample.contains("\n# [archive]").then_some(archive),
             findings: Findings::default(),
@@ -130,14 +140,11 @@ impl Site {
             site.servers.push(server);
         }
         site.boot(&Vec::from_iter(0..nodes))?;
-        let natives = site.natives().into_iter().map(|native| native.to_string());
-        let init: Vec<_> =
-            ["admin", "init"].map(str::to_owned).into_iter().chain(natives).collect();
-        output_of("forebay", &first, &init)?;
+        output_of("forebay", &first, &site.plan.init_words(nodes))?;
         Ok(site)
     }
 
-    fn build_server(&self, node: usize, program: &str) -> Result<Server, BenchError> {
+    fn build_server(&mut self, node: usize, program: &str) -> Result<Server, BenchError> {
         let dir = self.dir.path().join(format!("n{}", node + 1));
         let failed = |source| BenchError::File { path: dir.clone(), source };
         fs::create_dir_all(dir.join("disk")).map_err(failed)?;
@@ -146,17 +153,16 @@ impl Site {
             Drive::create(&dir)?,
             Port::create((self.region.nodes_before + node + 1) as u8, &dir)?,
         );
-        let [native, http] = [NATIVE_PORT, HTTP_PORT].map(|at| (port.address(), at).into());
+        let [native, http, peer] =
+            [NATIVE_PORT, HTTP_PORT, PEER_PORT].map(|at| (port.address(), at).into());
+        let plan = &mut self.plan;
+        (plan.natives[node], plan.https[node], plan.peers[node]) = (native, http, peer);
+        let stop_wait = if self.limits_stop_wait { "stop_wait_seconds = 5\n" } else { "" };
         let roles = if self.has_routers { "[router]\n[memds]\n[gac]\n" } else { "" };
         let section = |url| format!("[archive]\nurl = {url:?}\ninterval_seconds = 1\n");
         let archive = self.archive.as_ref().map(section).unwrap_or_default();
-        let text = format!(
-            "data = {:?}\nnative = \"{native}\"\nhttp = \"{http}\"\n{SETTINGS}\
-             [cluster]\npeer = \"{}:4800\"\naz = {}\n{roles}{archive}",
-            dir.join("disk/data"),
-            port.address(),
-            node % ZONES + 1,
-        );
+        let text =
+            plan.config(node, &dir.join("disk/data"), "", &format!("{stop_wait}{roles}{archive}"));
         let node = Node::configured(program, dir.clone(), [native, http], &text)?;
         Ok(Server { node, drive, port, dir, program: program.to_owned(), boots: 0 })
     }
@@ -233,15 +239,19 @@ impl Site {
         Ok(())
     }
 
-    /// Sends this site's connections to another one over a link. Needs a tokio runtime.
-    pub(crate) fn route(&self, to: &Site, link: &Link) -> Result<(), BenchError> {
-        for (server, target) in self
-            .servers
-            .iter()
-            .flat_map(|it| to.natives().into_iter().map(move |target| (it, target)))
-        {
-            let relayed = link.relay(server.port.intercept(target)?, target);
-            relayed.map_err(|source| BenchError::Io { what: "starting a relay", source })?;
+    /// Sends this site's connections to another one through a relay, in which they are these parties.
+    pub(crate) fn route(
+        &self,
+        to: &Site,
+        relay: &mut Relay,
+        parties: [usize; 2],
+    ) -> Result<(), BenchError> {
+        let nodes = to.plan.natives.iter().zip(&to.plan.shape.shards);
+        for target in nodes.flat_map(|(first, shards)| port_run(*first, *shards)) {
+            for server in &self.servers {
+                let relayed = relay.forward(server.port.intercept(target)?, target, parties);
+                relayed.map_err(|source| BenchError::Io { what: "starting a relay", source })?;
+            }
         }
         Ok(())
     }
@@ -262,7 +272,7 @@ impl Site {
 
     /// Where the nodes serve clients.
     pub(crate) fn natives(&self) -> Vec<SocketAddr> {
-        self.servers.iter().map(|server| server.node.native).collect()
+        self.plan.natives.clone()
     }
 
     /// Where the nodes' routers serve clients. None if the first binary has no routers in its nodes.

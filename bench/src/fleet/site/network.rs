@@ -74,7 +74,7 @@ impl Port {
             std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")?;
             TcpListener::bind(address)
         };
-        self.ip(&format!("address add {}/32 dev lo", address.ip()))?;
+        self.ip(&format!("address replace {}/32 dev lo", address.ip()))?;
         let listener =
             std::thread::scope(|scope| scope.spawn(listen).join().expect("it does not panic"));
         listener

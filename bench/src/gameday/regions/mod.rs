@@ -12,6 +12,7 @@ mod writers;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use forebay_launcher::relay::{Relay, Way};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::runtime::Runtime;
@@ -20,7 +21,6 @@ use super::verify::{self, Check, until};
 use super::{TABLE, open_tables};
 use crate::error::BenchError;
 use crate::fleet::site::{Region, Site, ZONES};
-use crate::fleet::wan::Link;
 use writers::Writers;
 
 const NAMES: [&str; 3] = ["region-1", "region-2", "region-3"];
@@ -32,8 +32,8 @@ const FAILOVER_MAX: Duration = Duration::from_secs(2);
 
 struct World {
     sites: Vec<Site>,
-    /// By the region that a link does not touch.
-    links: [Link; 3],
+    /// Its parties are the regions.
+    relay: Relay,
     rng: SmallRng,
     began: Instant,
 }
@@ -45,9 +45,10 @@ pub(super) fn run(runtime: &Runtime, data_dir: &Path, seed: u64) -> Result<(), B
     };
     let sites =
         CLOCK_OFFSETS_MILLIS.into_iter().enumerate().map(start).collect::<Result<_, _>>()?;
-    let links = NAMES.map(|_| Link::new(DELAY));
+    let relay = Relay::new(NAMES.len());
+    relay.set_all(Way::Late(DELAY));
     let mut world =
-        World { sites, links, rng: SmallRng::seed_from_u64(seed), began: Instant::now() };
+        World { sites, relay, rng: SmallRng::seed_from_u64(seed), began: Instant::now() };
     let checks = world
         .play(runtime)
         .unwrap_or_else(|error| vec![Check::of("The regions recovered", Err(error.to_string()))]);
@@ -68,12 +69,11 @@ impl World {
         eprintln!("{:7.1} s  {step}", self.began.elapsed().as_secs_f64());
     }
 
-    fn pair(&self, runtime: &Runtime) -> Result<(), BenchError> {
-        let _inside = runtime.enter();
+    fn pair(&mut self) -> Result<(), BenchError> {
         for (at, site) in self.sites.iter().enumerate() {
             site.forebay(&format!("admin regions name {} --cluster NODE", NAMES[at]))?;
             for (to, other) in self.sites.iter().enumerate().filter(|(to, _)| *to != at) {
-                site.route(other, &self.links[3 - at - to])?;
+                site.route(other, &mut self.relay, [at, to])?;
                 let add = format!(
                     "admin regions add {} {} --cluster NODE",
                     NAMES[to],
@@ -85,10 +85,13 @@ impl World {
         Ok(())
     }
 
+    /// A link is known by the region that it does not touch.
     fn cut(&self, links: &[usize]) {
-        links.iter().for_each(|link| self.links[*link].set_delay(None));
+        links
+            .iter()
+            .for_each(|link| self.relay.set_both((link + 1) % 3, (link + 2) % 3, Way::Hold));
         std::thread::sleep(HOLD);
-        links.iter().for_each(|link| self.links[*link].set_delay(Some(DELAY)));
+        self.relay.set_all(Way::Late(DELAY));
     }
 
     fn split(&self, region: usize) -> Result<(), BenchError> {
@@ -105,7 +108,7 @@ impl World {
     }
 
     fn play(&mut self, runtime: &Runtime) -> Result<Vec<Check>, BenchError> {
-        self.pair(runtime)?;
+        self.pair()?;
         open_tables(runtime, &self.sites[0])?;
         let mut writers = Writers::new(runtime, self.sites.iter().map(Site::natives).collect());
         writers.start(0, self.rng.random());

@@ -18,7 +18,6 @@
 //! as every SDK reads them; without them a fixed pair signs, which local endpoints accept. Over TLS,
 //! [`tls`](super::tls) stands between this codec and the socket.
 
-mod http1;
 mod sigv4;
 #[cfg(test)]
 mod tests;
@@ -31,6 +30,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use forebay_launcher::http;
 use forebay_net::machine::SendBuf;
 use serde::Deserialize;
 
@@ -41,6 +41,8 @@ use super::{
 use crate::error::BenchError;
 use sigv4::{AmzDate, Credentials, Signed, Signer};
 
+/// A page of a Query has at most 1 MB of items, and a third more in base64.
+const BODY_BYTES_MAX: usize = 16 << 20;
 /// How long a new table may take to serve.
 const TABLE_READY: Duration = Duration::from_secs(120);
 /// Between two looks at it.
@@ -345,7 +347,9 @@ impl Codec for DynamoDbCodec {
     ) -> Result<(), ProtocolError> {
         let DynamoDbCodec { under_way, carry, joined, value, words, .. } = self;
         carry.feed(bytes, |bytes| {
-            let Some((answer, used)) = http1::split(bytes, joined)? else { return Ok(None) };
+            let Some((answer, used)) = http::split(bytes, joined, BODY_BYTES_MAX)? else {
+                return Ok(None);
+            };
             let (correlation, operation) = under_way.take().ok_or(ProtocolError::Unasked)?;
             reply(correlation, outcome_of(operation, &answer, value, words)?);
             Ok(Some(used))
@@ -401,7 +405,7 @@ impl ErrorAnswer<'_> {
 
 fn outcome_of<'a>(
     operation: Operation,
-    answer: &http1::Answer<'_>,
+    answer: &http::Response<'_>,
     value: &'a mut Vec<u8>,
     words: &'a mut String,
 ) -> Result<Outcome<'a>, ProtocolError> {
@@ -453,7 +457,8 @@ impl Caller {
         let (mut got, mut joined, mut piece) = (Vec::new(), Vec::new(), [0; 4096]);
         loop {
             if !got.is_empty()
-                && let Some((answer, _)) = http1::split(&got, &mut joined)?
+                && let Some((answer, _)) =
+                    http::split(&got, &mut joined, BODY_BYTES_MAX).map_err(ProtocolError::from)?
             {
                 self.server = answer.server.map(str::to_owned);
                 return Ok((answer.status, answer.body.to_vec()));

@@ -1,4 +1,4 @@
-//! A relay between a coordinator and a worker. It records the intervals that pass, and can cut the
+//! A tap on a worker's messages to its coordinator. It records the intervals that pass, and can cut the
 //! connection in the middle of one.
 //!
 //! It parses the control protocol's frames (a four-byte big-endian length, then JSON) itself, and
@@ -15,16 +15,16 @@ use hdrhistogram::serialization::Deserializer;
 use serde_json::Value;
 
 /// One that serves as long as the process lives.
-pub(crate) struct Relay {
+pub(crate) struct Tap {
     /// Where the coordinator finds it.
     pub(crate) address: String,
     told: Arc<Mutex<Vec<u64>>>,
 }
 
-impl Relay {
+impl Tap {
     /// In front of `worker`; with `cut_after`, the message after so many intervals passes in half, and
     /// then the connection ends.
-    pub(crate) fn start(worker: String, cut_after: Option<usize>) -> Relay {
+    pub(crate) fn start(worker: String, cut_after: Option<usize>) -> Tap {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let told = Arc::new(Mutex::new(Vec::new()));
@@ -32,25 +32,13 @@ impl Relay {
         std::thread::spawn(move || {
             let (coordinator, _) = listener.accept().unwrap();
             let worker = TcpStream::connect(worker).unwrap();
-            for stream in [&coordinator, &worker] {
-                stream.set_nodelay(true).unwrap();
-            }
-            let (mut from, mut to) =
-                (coordinator.try_clone().unwrap(), worker.try_clone().unwrap());
-            // Goes on when the worker is gone: bytes left unread would reset the connection, and what
-            // the coordinator had not read yet would be lost with it.
-            std::thread::spawn(move || {
-                let mut bytes = [0; 4096];
-                while let Ok(read @ 1..) = from.read(&mut bytes) {
-                    let _ = to.write_all(&bytes[..read]);
-                }
-                let _ = to.shutdown(Shutdown::Both);
-            });
+            coordinator.set_nodelay(true).unwrap();
+            forebay_launcher::relay::pass(&coordinator, &worker).unwrap();
             let _ = answers(&worker, &coordinator, &noted, cut_after);
             let _ = coordinator.shutdown(Shutdown::Write);
             let _ = worker.shutdown(Shutdown::Both);
         });
-        Relay { address, told }
+        Tap { address, told }
     }
 
     /// Operations in each interval that has passed, the first one first.
