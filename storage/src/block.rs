@@ -1,7 +1,7 @@
 //! Block I/O as data: aligned buffers, and the reads, writes and flushes that move them.
 //!
 //! A buffer belongs to its operation until the completion returns it: [`DiskOp`] and [`DiskDone`] own it. The
-//! shell, which is io_uring or the simulator, executes operations and makes no decisions.
+//! shell, such as io_uring or the simulator, executes operations and makes no decisions.
 //!
 //! ```text
 //!   state machine --DiskOp{buf}--> shell --io_uring--> device
@@ -35,7 +35,7 @@ pub fn page_bytes() -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct OpId(pub u64);
 
-/// The files of one shard. All are opened with O_DIRECT and are preallocated or grown by the shell.
+/// The files of one shard. All are preallocated or grown by the shell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ShardFile {
     /// The log: a fixed, prewritten ring of segments.
@@ -117,6 +117,18 @@ pub enum DiskOp {
 }
 
 impl DiskOp {
+    /// Its completion, which takes over the buffer.
+    #[must_use]
+    pub fn finish(self, result: Result<(), DiskError>) -> DiskDone {
+        let (op, buf) = match self {
+            DiskOp::Read { op, buf, .. } | DiskOp::Write { op, buf, .. } => (op, Some(buf)),
+            DiskOp::Flush { op, .. } | DiskOp::Grow { op, .. } | DiskOp::Punch { op, .. } => {
+                (op, None)
+            }
+        };
+        DiskDone { op, buf, result }
+    }
+
     /// Which file it is about.
     #[must_use]
     pub const fn file(&self) -> ShardFile {

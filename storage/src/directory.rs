@@ -44,8 +44,9 @@
 //! locked too. The kernel drops such a lock with the last reference to the file, and the ring holds a reference
 //! until its last operation ends. A start waits briefly for both kinds of lock.
 //!
-//! *Invariants*: a [`DataDirectory`] holds the lock as long as it lives; a file that it opens was
-//! opened with O_DIRECT and is locked; nothing here overwrites a file of a `ready` directory.
+//! *Invariants*: a [`DataDirectory`] holds the lock as long as it lives; a file that it opens is locked, and has
+//! O_DIRECT unless the process [uses the page cache](portable::use_page_cache);
+//! nothing here overwrites a file of a `ready` directory.
 //!
 //! Left out: moving a shard's files to another device (mount it at the shard's directory).
 
@@ -70,8 +71,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::{BLOCK_BYTES, BlockBuf};
 use crate::log::LogConfig;
+use crate::portable;
 pub use error::DirectoryError;
-pub use files::ShardFiles;
+pub use files::{ShardFiles, execute};
 pub use presence::Presence;
 use reassign::CLUSTER;
 pub use reassign::{Plan, Reassignment};
@@ -530,6 +532,9 @@ pub fn create_prewritten(
 
 /// Fails if `path`'s file system cannot do what an acknowledged write relies on.
 pub fn check_direct_io(path: &Path) -> Result<(), DirectoryError> {
+    if portable::uses_page_cache() {
+        return Ok(());
+    }
     if sys::is_memory_only(path).map_err(at(path))? {
         // Recent kernels accept O_DIRECT on tmpfs, so opening a file would not tell.
         return Err(DirectoryError::MemoryOnly { path: path.to_owned() });
@@ -544,6 +549,19 @@ pub fn check_direct_io(path: &Path) -> Result<(), DirectoryError> {
         }
         opened => opened.map(drop),
     }
+}
+
+/// Why a data directory at `path`, which need not exist yet, would have to use the page cache.
+#[must_use]
+pub fn direct_io_obstacle(path: &Path) -> Option<String> {
+    let absolute = std::path::absolute(path).ok()?;
+    let problem = match check_direct_io(absolute.ancestors().find(|above| above.is_dir())?) {
+        Err(DirectoryError::MemoryOnly { .. }) => "in memory, which a reboot erases",
+        Err(DirectoryError::NoDirectIo { .. }) => "without O_DIRECT",
+        // Opening the directory reports any other error.
+        _ => return None,
+    };
+    Some(format!("{} is on a file system {problem}", path.display()))
 }
 
 /// Refuses a log that the caller could not open.
@@ -658,17 +676,23 @@ fn refuse_foreign_files(path: &Path) -> Result<(), DirectoryError> {
 }
 
 fn direct(options: &mut OpenOptions, path: &Path) -> Result<File, DirectoryError> {
-    options.custom_flags(libc::O_DIRECT | libc::O_CLOEXEC).open(path).map_err(|source| match source
-        .raw_os_error()
-    {
-        Some(libc::EINVAL) => DirectoryError::NoDirectIo { path: path.to_owned() },
-        Some(libc::ENOSPC) => full_or_io(path, 0, source),
-        _ => DirectoryError::Io { path: path.to_owned(), source },
+    options.custom_flags(portable::open_flags()).open(path).map_err(|source| {
+        match source.raw_os_error() {
+            Some(libc::EINVAL) => DirectoryError::NoDirectIo { path: path.to_owned() },
+            Some(libc::ENOSPC) => full_or_io(path, 0, source),
+            _ => DirectoryError::Io { path: path.to_owned(), source },
+        }
     })
 }
 
 fn sync_directory(path: &Path) -> Result<(), DirectoryError> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(at(path))
+    match File::open(path).and_then(|directory| directory.sync_all()) {
+        // Some shared folders of virtual machines cannot flush a directory.
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) && portable::uses_page_cache() => {
+            Ok(())
+        }
+        synced => synced.map_err(at(path)),
+    }
 }
 
 fn random_id() -> io::Result<u128> {

@@ -76,7 +76,7 @@ pub struct NodeStatus {
     pub uptime_seconds: f64,
     /// Where the data is.
     pub data_dir: String,
-    /// `dsync` or `linked_fdatasync`.
+    /// `dsync` or `linked_fdatasync`; `portable` if `dev` runs without io_uring.
     pub durable_mode: String,
     /// Whether the shards' threads are pinned to cores.
     pub pinned: bool,

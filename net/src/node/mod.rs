@@ -315,7 +315,10 @@ impl Node {
         Arc::new(NodeSource {
             node_id: format!("{:032x}", self.directory.node_id()),
             data_dir: self.directory.path().display().to_string(),
-            durable_mode: config.durable_mode.name().to_owned(),
+            durable_mode: match forebay_storage::portable::is_used() {
+                true => "portable".to_owned(),
+                false => config.durable_mode.name().to_owned(),
+            },
             pinned: cores::plan(config, self.shards.len()).is_ok(),
             started: Instant::now(),
             tls: self.tls.clone(),

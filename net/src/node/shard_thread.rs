@@ -29,7 +29,7 @@ use crate::lane::{Receiver, Waker, Wakeup};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::metrics::{ShardMetrics, ShardPhase};
 use crate::replication::Joined;
-use crate::ring::{self, Ring, RingConfig};
+use crate::ring::{self, Driver, RingConfig};
 use crate::shard::{
     Clock, ClusterContext, Envelope, PEER_LISTENER, Shard, ShardContext, ShardMessage,
 };
@@ -162,7 +162,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
             );
         });
     }
-    let Some(shard) = open_shard(&mut plan, &ports, &mut ring)? else { return Ok(()) };
+    let Some(shard) = open_shard(&mut plan, &ports, &ring)? else { return Ok(()) };
     let mut machine = Hosted {
         shard,
         tls: plan.tls.take().map(|Secure { tls, arrivals, dials, .. }| {
@@ -196,7 +196,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         drop(plan.files);
         plan.files = ShardFiles::open(plan.log_path.parent().expect("a shard's own directory"))?;
         ring = make_ring(&plan, &machine.wakeup)?;
-        let Some(shard) = open_shard(&mut plan, &ports, &mut ring)? else { return Ok(()) };
+        let Some(shard) = open_shard(&mut plan, &ports, &ring)? else { return Ok(()) };
         machine.shard = shard;
         if let Some(topology) = topology {
             let told = ShardMessage::Topology { topology, bootstrap: false };
@@ -221,9 +221,9 @@ fn receive_buffers(memory_bytes: u64) -> u16 {
     if memory_bytes < 128 << 20 { usual / 8 } else { usual }
 }
 
-fn make_ring(plan: &ShardPlan, wakeup: &Wakeup) -> Result<Ring, NodeError> {
+fn make_ring(plan: &ShardPlan, wakeup: &Wakeup) -> Result<Driver, NodeError> {
     let config = &plan.config;
-    Ok(Ring::new(RingConfig {
+    Ok(Driver::new(RingConfig {
         core: plan.core,
         listen: plan.listen.clone(),
         connections_max: config.connections_max,
@@ -244,7 +244,7 @@ fn make_ring(plan: &ShardPlan, wakeup: &Wakeup) -> Result<Ring, NodeError> {
 fn open_shard(
     plan: &mut ShardPlan,
     ports: &Ports,
-    ring: &mut Ring,
+    ring: &Driver,
 ) -> Result<Option<Shard>, NodeError> {
     plan.metrics.set_phase(ShardPhase::Recovering);
     let store_config = plan.store_config();
@@ -253,7 +253,9 @@ fn open_shard(
         .map(|_| BlockBuf::zeroed(store_config.log.batch_bytes_max as usize / BLOCK_BYTES))
         .collect();
     let registered = memlock::buffers_wanted(config, &store_config.log);
-    memlock::register(ring, &mut buffers[..registered])?;
+    if let Driver::Ring(ring) = ring {
+        memlock::register(ring, &mut buffers[..registered])?;
+    }
     let started = Instant::now();
     let metrics = Arc::clone(&plan.metrics);
     let opened = store::open(

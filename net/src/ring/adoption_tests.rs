@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
-use super::testing::require_io_uring;
+use super::tests::{Kind, on_both_drivers};
 use super::*;
 use crate::machine::CloseReason;
 
@@ -43,18 +43,18 @@ impl Machine for Adopter {
     }
 }
 
-#[test]
-fn an_adopted_connection_echoes_what_had_arrived_before_and_ends_in_order() {
-    if !require_io_uring() {
-        return;
-    }
+on_both_drivers! {
+    an_adopted_connection_echoes_what_had_arrived_before_and_ends_in_order,
+}
+
+fn an_adopted_connection_echoes_what_had_arrived_before_and_ends_in_order(kind: Kind) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let mut client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connects");
     let (accepted, _) = listener.accept().expect("accepts");
     // In the socket's buffer before any ring knows of it.
     client.write_all(b"early").expect("writes");
     let ring = std::thread::spawn(move || {
-        let mut ring = Ring::new(RingConfig::default()).expect("a ring");
+        let mut ring = kind.make(RingConfig::default()).expect("a ring");
         let adopt = Some(accepted.into());
         let heard = SendBuf::new();
         let mut machine = Adopter { adopt, token: None, heard, conn: None, ended: None };

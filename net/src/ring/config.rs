@@ -1,6 +1,7 @@
 //! A ring's configuration.
 
 use std::fs::File;
+use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::RawFd;
 use std::time::Duration;
@@ -56,6 +57,22 @@ pub struct RingConfig {
     pub close_linger: Duration,
     /// How long a stopping ring waits for sends and disk operations in flight.
     pub stop_linger: Duration,
+}
+
+impl RingConfig {
+    pub(super) fn try_clone(&self) -> io::Result<RingConfig> {
+        let files = self.files.iter().map(|(name, file)| Ok((*name, file.try_clone()?)));
+        Ok(RingConfig {
+            listen: self.listen.clone(),
+            listeners: self
+                .listeners
+                .iter()
+                .map(TcpListener::try_clone)
+                .collect::<io::Result<_>>()?,
+            files: files.collect::<io::Result<_>>()?,
+            ..*self
+        })
+    }
 }
 
 impl Default for RingConfig {

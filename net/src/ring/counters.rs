@@ -21,7 +21,7 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Calls of io_uring_enter.
+    /// Calls of io_uring_enter, or of ppoll in the portable driver.
     enters,
     /// Operations handed to the kernel.
     submissions,

@@ -128,6 +128,28 @@ pub enum RingError {
 }
 
 impl RingError {
+    /// The cause in a few words, if it concerns only io_uring, so that the portable driver can do without.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<String> {
+        Some(match self {
+            RingError::KernelTooOld { release } => {
+                format!("the io_uring of Linux {release} is too old")
+            }
+            RingError::NotAvailable => "io_uring does not exist here (ENOSYS)".to_owned(),
+            RingError::Forbidden => "io_uring is forbidden here (EPERM)".to_owned(),
+            RingError::MemlockTooSmall { .. } => "`ulimit -l` is too low for io_uring".to_owned(),
+            RingError::TooFewFiles { .. } => "`ulimit -n` is too low for io_uring".to_owned(),
+            RingError::MemoryShort { .. } => "the kernel has no memory for io_uring".to_owned(),
+            RingError::System { call, source } => format!("{call} failed ({source})"),
+            RingError::PortTaken { .. }
+            | RingError::Listen { .. }
+            | RingError::DirectUnsupported { .. }
+            | RingError::Open { .. }
+            | RingError::CoreNotAllowed { .. }
+            | RingError::Config(_) => return None,
+        })
+    }
+
     pub(super) fn system(call: &'static str, source: io::Error) -> RingError {
         RingError::System { call, source }
     }

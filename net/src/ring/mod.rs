@@ -35,6 +35,8 @@
 //!
 //! Not used: SQPOLL, which takes a second core per shard, and pinning of io-wq's workers, which halved throughput
 //! when they shared the client's core.
+//!
+//! Where no ring can be made, `forebay dev` runs the same machines on the loop in `portable`.
 
 #[cfg(test)]
 mod adoption_tests;
@@ -42,9 +44,11 @@ mod buffers;
 mod clock;
 mod config;
 mod counters;
+mod driver;
 mod error;
 mod file;
 mod memory;
+mod portable;
 mod queues;
 mod slab;
 mod socket;
@@ -71,6 +75,7 @@ use crate::machine::{ConnId, Effects, Machine, SendBuf};
 pub use clock::now;
 pub use config::{DurableMode, RingConfig};
 pub use counters::RingCounters;
+pub(crate) use driver::Driver;
 pub use error::RingError;
 pub use file::open_direct;
 pub use memory::Memory;

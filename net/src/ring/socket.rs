@@ -44,7 +44,7 @@ use super::{Shell, buffers, system};
 /// Cancellations of one operation before the socket is shut down instead.
 const CANCELS_MAX: u8 = 8;
 /// The retry delay after an accept failed for lack of memory or files.
-const ACCEPT_PAUSE_NANOS: u64 = 10 * Nanos::PER_MILLI;
+pub(super) const ACCEPT_PAUSE_NANOS: u64 = 10 * Nanos::PER_MILLI;
 
 /// A listening socket.
 #[derive(Debug)]

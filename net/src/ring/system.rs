@@ -1,4 +1,4 @@
-//! The few raw system calls around a ring: limits, eventfd, kernel release, core pinning, listeners.
+//! The few raw system calls around a ring: limits, eventfd, ppoll, kernel release, core pinning, listeners.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -69,6 +69,38 @@ pub(super) fn make_blocking(fd: RawFd) -> Result<(), RingError> {
         return Err(RingError::system("fcntl on the wake-up eventfd", io::Error::last_os_error()));
     }
     Ok(())
+}
+
+/// A second descriptor for the same open file.
+pub(super) fn duplicate(fd: RawFd) -> Result<File, RingError> {
+    // SAFETY: fcntl with integer arguments; a bad descriptor is an error, not a hazard.
+    let fd = unsafe { libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, 0) };
+    if fd < 0 {
+        return Err(RingError::system("dup", io::Error::last_os_error()));
+    }
+    // SAFETY: a fresh descriptor that nothing else owns.
+    Ok(unsafe { File::from_raw_fd(fd) })
+}
+
+/// Waits for a ready descriptor, a signal or the timeout, and returns whether a descriptor is ready.
+pub(super) fn poll(set: &mut [libc::pollfd], wait_nanos: Option<u64>) -> Result<bool, RingError> {
+    let timeout = wait_nanos.map(Duration::from_nanos).map(|wait| libc::timespec {
+        tv_sec: wait.as_secs() as libc::time_t,
+        tv_nsec: wait.subsec_nanos().into(),
+    });
+    let timeout = timeout.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
+    // SAFETY: the set has this length, and the timeout is null or lives across the call.
+    let ready = unsafe {
+        libc::ppoll(set.as_mut_ptr(), set.len() as libc::nfds_t, timeout, std::ptr::null())
+    };
+    if ready >= 0 {
+        return Ok(ready > 0);
+    }
+    let error = io::Error::last_os_error();
+    match error.raw_os_error() {
+        Some(libc::EINTR | libc::ENOMEM) => Ok(false),
+        _ => Err(RingError::system("ppoll", error)),
+    }
 }
 
 /// `uname -r`.

@@ -1,11 +1,12 @@
-//! For tests that need the real thing: say loudly that they were skipped, or, under CI, fail.
+//! What tests require of the machine. Each check calls [`skip`] if it fails.
 
 use std::path::Path;
 
+pub use forebay_storage::testing::skip;
+
 use super::{Ring, RingConfig, RingError, open_direct};
 
-/// Whether a ring can be made here. Prints why not; panics instead when the variable `CI` is set,
-/// so that a machine without io_uring cannot pass by skipping.
+/// Whether a ring can be made here.
 pub fn require_io_uring() -> bool {
     let tiny = RingConfig {
         connections_max: 1,
@@ -16,8 +17,7 @@ pub fn require_io_uring() -> bool {
     require("io_uring", Ring::new(tiny).map(drop))
 }
 
-/// Whether files in `dir` can be opened for direct I/O. Prints or panics like
-/// [`require_io_uring`].
+/// Whether files in `dir` can be opened for direct I/O.
 pub fn require_direct(dir: &Path) -> bool {
     let path = dir.join("direct-io-probe");
     let opened = open_direct(&path, true).map(drop);
@@ -26,12 +26,7 @@ pub fn require_direct(dir: &Path) -> bool {
 }
 
 fn require(what: &str, made: Result<(), RingError>) -> bool {
-    match made {
-        Ok(()) => true,
-        Err(e) if std::env::var_os("CI").is_some() => panic!("{what} is required under CI: {e}"),
-        Err(e) => {
-            eprintln!("SKIPPED: this test needs {what}: {e}");
-            false
-        }
-    }
+    let Err(error) = made else { return true };
+    skip(error.obstacle().unwrap_or_else(|| format!("this test needs {what}: {error}")));
+    false
 }

@@ -1,4 +1,4 @@
-//! The loop with real sockets, files and threads.
+//! Both drivers with real sockets, files and threads.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -10,9 +10,64 @@ use std::time::{Duration, Instant};
 
 use forebay_storage::block::{BLOCK_BYTES, DiskDone, DiskOp, Durability, OpId, ShardFile};
 
-use super::testing::{require_direct, require_io_uring};
+use super::testing::{require_direct, require_io_uring, skip};
 use super::*;
 use crate::machine::CloseReason;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Ring,
+    Portable,
+}
+
+impl Kind {
+    pub(super) fn make(self, config: RingConfig) -> Result<Driver, RingError> {
+        match self {
+            Kind::Ring => Driver::ring(config),
+            Kind::Portable => Driver::portable(config),
+        }
+    }
+}
+
+/// Makes two tests of each function.
+macro_rules! on_both_drivers {
+    ($($test:ident,)*) => {$(
+        mod $test {
+            #[test]
+            fn ring() {
+                if crate::ring::testing::require_io_uring() {
+                    super::$test(super::Kind::Ring);
+                }
+            }
+
+            #[test]
+            fn portable() {
+                super::$test(super::Kind::Portable);
+            }
+        }
+    )*};
+}
+pub(super) use on_both_drivers;
+
+on_both_drivers! {
+    echoes_pipelined_messages_while_other_connections_are_reset,
+    a_thousand_connections_leave_no_slot_and_no_operation_behind,
+    a_burst_larger_than_the_receive_buffers_arrives_whole,
+    a_paused_connection_stops_reading_and_a_resumed_one_misses_nothing,
+    a_connection_closed_by_the_machine_delivers_its_last_reply_first,
+    a_peer_that_never_closes_is_waited_for_only_so_long,
+    connections_beyond_the_maximum_are_refused_and_the_rest_serve_on,
+    a_wake_up_from_another_thread_reaches_the_machine,
+    an_idle_ring_sleeps,
+    a_stopped_ring_frees_its_port_and_a_taken_port_is_named,
+    a_machine_can_connect_outward_and_hears_of_refusals,
+    a_timer_fires_when_due_and_not_before,
+    blocks_written_are_read_back_in_both_durable_modes_with_and_without_registered_buffers,
+    a_punched_block_reads_as_zeros,
+    a_read_past_the_end_fails_by_name_and_returns_its_buffer,
+    a_stopping_ring_waits_for_disk_writes_and_a_dropped_one_reaps_them,
+    a_half_closed_peer_ends_the_connection,
+}
 
 /// Echoes bytes, one send in flight per connection, and keeps a ledger for the tests.
 #[derive(Default)]
@@ -110,26 +165,33 @@ struct Server {
     addr: SocketAddr,
     stop: StopHandle,
     counters: Arc<RingCounters>,
-    thread: thread::JoinHandle<(Echo, usize)>,
+    thread: thread::JoinHandle<(Echo, Option<usize>)>,
 }
 
 impl Server {
-    fn start(config: RingConfig, machine: Echo) -> Server {
+    fn start(kind: Kind, config: RingConfig, machine: Echo) -> Server {
         let (ready, started) = mpsc::channel();
         let thread = thread::spawn(move || {
             let listen = vec!["127.0.0.1:0".parse().expect("an address")];
-            let mut ring = Ring::new(RingConfig { listen, ..config }).expect("a ring");
+            let mut ring = kind.make(RingConfig { listen, ..config }).expect("a ring");
             let addr = ring.local_addr(0).expect("bound");
-            ready.send((addr, ring.stop_handle(), ring.counters())).expect("the test waits");
+            let stop = match &ring {
+                Driver::Ring(ring) => ring.stop_handle(),
+                Driver::Portable(portable) => portable.stop.clone(),
+            };
+            ready.send((addr, stop, ring.counters())).expect("the test waits");
             let mut machine = machine;
             ring.run(&mut machine).expect("the ring runs");
-            (machine, ring.shell.ops.live())
+            (
+                machine,
+                if let Driver::Ring(ring) = &ring { Some(ring.shell.ops.live()) } else { None },
+            )
         });
         let (addr, stop, counters) = started.recv().expect("the ring starts");
         Server { addr, stop, counters, thread }
     }
 
-    fn stop(self) -> (Echo, usize) {
+    fn stop(self) -> (Echo, Option<usize>) {
         self.stop.stop();
         self.thread.join().expect("the server does not panic")
     }
@@ -200,12 +262,8 @@ fn reset(stream: TcpStream) {
     socket.set_linger(Some(Duration::ZERO)).expect("linger");
 }
 
-#[test]
-fn echoes_pipelined_messages_while_other_connections_are_reset() {
-    if !require_io_uring() {
-        return;
-    }
-    let server = Server::start(small(), Echo::default());
+fn echoes_pipelined_messages_while_other_connections_are_reset(kind: Kind) {
+    let server = Server::start(kind, small(), Echo::default());
     let addr = server.addr;
     let mut threads = Vec::new();
     for seed in 0..16 {
@@ -233,13 +291,9 @@ fn echoes_pipelined_messages_while_other_connections_are_reset() {
     assert!(machine.closed.iter().any(|reason| matches!(reason, CloseReason::Error(_))));
 }
 
-#[test]
-fn a_thousand_connections_leave_no_slot_and_no_operation_behind() {
-    if !require_io_uring() {
-        return;
-    }
+fn a_thousand_connections_leave_no_slot_and_no_operation_behind(kind: Kind) {
     // A file table that 1000 leaked descriptors would overflow.
-    let server = Server::start(small(), Echo::default());
+    let server = Server::start(kind, small(), Echo::default());
     for round in 0..1000 {
         let mut stream = TcpStream::connect(server.addr).expect("connects");
         if round % 2 == 0 {
@@ -256,23 +310,27 @@ fn a_thousand_connections_leave_no_slot_and_no_operation_behind() {
     let (machine, live) = server.stop();
     assert_eq!((machine.opened, machine.conns.len()), (1000, 0));
     assert!(machine.slot_max < 128, "slots stay dense: {}", machine.slot_max);
-    assert_eq!(live, 2, "accept and the stop event are all that is in flight");
+    assert_eq!(
+        live,
+        (kind == Kind::Ring).then_some(2),
+        "accept and the stop event are all that is in flight"
+    );
 }
 
-#[test]
-fn a_burst_larger_than_the_receive_buffers_arrives_whole() {
-    if !require_io_uring() {
-        return;
-    }
+fn a_burst_larger_than_the_receive_buffers_arrives_whole(kind: Kind) {
     let tiny = RingConfig { receive_buffers: 2, receive_buffer_bytes: 512, ..small() };
-    let server = Server::start(tiny, Echo::default());
+    let server = Server::start(kind, tiny, Echo::default());
     let addr = server.addr;
     let threads: Vec<_> =
         (0..4).map(|seed| thread::spawn(move || pipelined_echo(addr, seed, 20, 30_000))).collect();
     for thread in threads {
         thread.join().expect("no client panics");
     }
-    assert!(server.counter("receive_no_buffers") > 0, "the buffers did run out");
+    assert_eq!(
+        server.counter("receive_no_buffers") > 0,
+        kind == Kind::Ring,
+        "the buffers did run out"
+    );
     server.stop();
 }
 
@@ -282,7 +340,7 @@ fn a_full_submission_queue_loses_nothing() {
         return;
     }
     let narrow = RingConfig { submission_entries: 2, completion_entries: 4, ..small() };
-    let server = Server::start(narrow, Echo::default());
+    let server = Server::start(Kind::Ring, narrow, Echo::default());
     let addr = server.addr;
     let threads: Vec<_> =
         (0..24).map(|seed| thread::spawn(move || pipelined_echo(addr, seed, 30, 5_000))).collect();
@@ -292,17 +350,13 @@ fn a_full_submission_queue_loses_nothing() {
     server.stop();
 }
 
-#[test]
-fn a_paused_connection_stops_reading_and_a_resumed_one_misses_nothing() {
-    if !require_io_uring() {
-        return;
-    }
+fn a_paused_connection_stops_reading_and_a_resumed_one_misses_nothing(kind: Kind) {
     let wakeup = system::eventfd().expect("an eventfd");
     let received = Arc::new(AtomicUsize::new(0));
     let machine =
         Echo { pause_at: Some(64 * 1024), received: Arc::clone(&received), ..Echo::default() };
     let config = RingConfig { wakeup: Some(wakeup.as_raw_fd()), ..small() };
-    let server = Server::start(config, machine);
+    let server = Server::start(kind, config, machine);
     let addr = server.addr;
     let client = thread::spawn(move || pipelined_echo(addr, 9, 400, 200_000));
     let started = Instant::now();
@@ -322,12 +376,8 @@ fn a_paused_connection_stops_reading_and_a_resumed_one_misses_nothing() {
     server.stop();
 }
 
-#[test]
-fn a_connection_closed_by_the_machine_delivers_its_last_reply_first() {
-    if !require_io_uring() {
-        return;
-    }
-    let server = Server::start(small(), Echo { close_on: Some(b'!'), ..Echo::default() });
+fn a_connection_closed_by_the_machine_delivers_its_last_reply_first(kind: Kind) {
+    let server = Server::start(kind, small(), Echo { close_on: Some(b'!'), ..Echo::default() });
     for _ in 0..50 {
         let mut stream = TcpStream::connect(server.addr).expect("connects");
         stream.write_all(b"last words!").expect("writes");
@@ -343,13 +393,9 @@ fn a_connection_closed_by_the_machine_delivers_its_last_reply_first() {
     assert!(machine.closed.iter().all(|reason| *reason == CloseReason::Asked));
 }
 
-#[test]
-fn a_peer_that_never_closes_is_waited_for_only_so_long() {
-    if !require_io_uring() {
-        return;
-    }
+fn a_peer_that_never_closes_is_waited_for_only_so_long(kind: Kind) {
     let config = RingConfig { close_linger: Duration::from_millis(50), ..small() };
-    let server = Server::start(config, Echo { close_on: Some(b'!'), ..Echo::default() });
+    let server = Server::start(kind, config, Echo { close_on: Some(b'!'), ..Echo::default() });
     let mut stream = TcpStream::connect(server.addr).expect("connects");
     stream.write_all(b"!").expect("writes");
     server.wait_for("the connection ends", "closed", |n| n == 1);
@@ -364,13 +410,9 @@ fn a_peer_that_never_closes_is_waited_for_only_so_long() {
     server.stop();
 }
 
-#[test]
-fn connections_beyond_the_maximum_are_refused_and_the_rest_serve_on() {
-    if !require_io_uring() {
-        return;
-    }
+fn connections_beyond_the_maximum_are_refused_and_the_rest_serve_on(kind: Kind) {
     let config = RingConfig { connections_max: 3, farewell: b"full", ..small() };
-    let server = Server::start(config, Echo::default());
+    let server = Server::start(kind, config, Echo::default());
     let mut streams: Vec<_> =
         (0..10).map(|_| TcpStream::connect(server.addr).expect("connects")).collect();
     server.wait_for("seven are refused", "refused", |n| n == 7);
@@ -390,27 +432,19 @@ fn connections_beyond_the_maximum_are_refused_and_the_rest_serve_on() {
     server.stop();
 }
 
-#[test]
-fn a_wake_up_from_another_thread_reaches_the_machine() {
-    if !require_io_uring() {
-        return;
-    }
+fn a_wake_up_from_another_thread_reaches_the_machine(kind: Kind) {
     // Non-blocking on purpose: the ring must cope with how other lanes make their eventfd.
     let wakeup = system::eventfd().expect("an eventfd");
     let config = RingConfig { wakeup: Some(wakeup.as_raw_fd()), ..small() };
-    let server = Server::start(config, Echo { stop_when_woken: true, ..Echo::default() });
+    let server = Server::start(kind, config, Echo { stop_when_woken: true, ..Echo::default() });
     thread::sleep(Duration::from_millis(20));
     (&wakeup).write_all(&1u64.to_ne_bytes()).expect("wakes");
     let (machine, _) = server.thread.join().expect("it stops by itself");
     assert!(machine.woken >= 1);
 }
 
-#[test]
-fn an_idle_ring_sleeps() {
-    if !require_io_uring() {
-        return;
-    }
-    let server = Server::start(small(), Echo::default());
+fn an_idle_ring_sleeps(kind: Kind) {
+    let server = Server::start(kind, small(), Echo::default());
     thread::sleep(Duration::from_millis(50));
     let before = server.counter("enters");
     thread::sleep(Duration::from_millis(200));
@@ -418,21 +452,17 @@ fn an_idle_ring_sleeps() {
     server.stop();
 }
 
-#[test]
-fn a_stopped_ring_frees_its_port_and_a_taken_port_is_named() {
-    if !require_io_uring() {
-        return;
-    }
-    let server = Server::start(small(), Echo::default());
+fn a_stopped_ring_frees_its_port_and_a_taken_port_is_named(kind: Kind) {
+    let server = Server::start(kind, small(), Echo::default());
     let addr = server.addr;
     let _open = TcpStream::connect(addr).expect("connects");
     let config =
         || RingConfig { listen: vec![addr], bind_retry: Duration::from_millis(100), ..small() };
-    let taken = Ring::new(config()).map(drop).expect_err("the port is taken");
+    let taken = kind.make(config()).map(drop).expect_err("the port is taken");
     assert!(matches!(taken, RingError::PortTaken { .. }), "{taken}");
     server.stop();
     let again = RingConfig { bind_retry: Duration::from_secs(5), ..config() };
-    Ring::new(again).map(drop).expect("the port is free again");
+    kind.make(again).map(drop).expect("the port is free again");
 }
 
 /// Connects out, sends a message, checks the echo, then tries an address where nobody listens.
@@ -481,12 +511,8 @@ impl Machine for Caller {
     }
 }
 
-#[test]
-fn a_machine_can_connect_outward_and_hears_of_refusals() {
-    if !require_io_uring() {
-        return;
-    }
-    let server = Server::start(small(), Echo::default());
+fn a_machine_can_connect_outward_and_hears_of_refusals(kind: Kind) {
+    let server = Server::start(kind, small(), Echo::default());
     let nobody = {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("binds");
         listener.local_addr().expect("bound")
@@ -500,7 +526,7 @@ fn a_machine_can_connect_outward_and_hears_of_refusals() {
         started: false,
         closed: None,
     };
-    let mut ring = Ring::new(small()).expect("a ring");
+    let mut ring = kind.make(small()).expect("a ring");
     ring.run(&mut caller).expect("runs");
     assert_eq!(caller.echoed, GREETING);
     assert_eq!(caller.refused, Some(libc::ECONNREFUSED));
@@ -529,13 +555,9 @@ impl Machine for Timer {
     }
 }
 
-#[test]
-fn a_timer_fires_when_due_and_not_before() {
-    if !require_io_uring() {
-        return;
-    }
+fn a_timer_fires_when_due_and_not_before(kind: Kind) {
     for busy_poll in [Duration::ZERO, Duration::from_millis(1)] {
-        let mut ring = Ring::new(RingConfig { busy_poll, ..small() }).expect("a ring");
+        let mut ring = kind.make(RingConfig { busy_poll, ..small() }).expect("a ring");
         let due = now() + 30 * Nanos::PER_MILLI;
         let mut timer = Timer { due, fired: None, spins: 100 };
         ring.run(&mut timer).expect("runs");
@@ -572,30 +594,41 @@ impl Machine for Disk {
 
 const PAGES: ShardFile = ShardFile::Pages;
 
-fn run_disk(ring: &mut Ring, steps: Vec<Vec<DiskOp>>) -> Vec<DiskDone> {
+fn run_disk(ring: &mut Driver, steps: Vec<Vec<DiskOp>>) -> Vec<DiskDone> {
     let mut disk = Disk { steps, pending: 0, done: Vec::new() };
     ring.run(&mut disk).expect("runs");
     disk.done.sort_by_key(|done| done.op);
     disk.done
 }
 
-fn disk_ring(dir: &std::path::Path, durable: DurableMode) -> Ring {
-    let file = open_direct(&dir.join("pages"), true).expect("opens");
+fn disk_ring(kind: Kind, dir: &std::path::Path, durable: DurableMode) -> Driver {
+    let path = dir.join("pages");
+    let file = match kind {
+        Kind::Ring => open_direct(&path, true).expect("opens"),
+        Kind::Portable => File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)
+            .expect("opens"),
+    };
     let files = vec![(PAGES, file)];
-    Ring::new(RingConfig { files, durable, ..small() }).expect("a ring")
+    kind.make(RingConfig { files, durable, ..small() }).expect("a ring")
 }
 
-#[test]
-fn blocks_written_are_read_back_in_both_durable_modes_with_and_without_registered_buffers() {
+fn blocks_written_are_read_back_in_both_durable_modes_with_and_without_registered_buffers(
+    kind: Kind,
+) {
     let dir = tempfile::tempdir().expect("a directory");
-    if !require_io_uring() || !require_direct(dir.path()) {
+    if kind == Kind::Ring && !require_direct(dir.path()) {
         return;
     }
     for durable in [DurableMode::Dsync, DurableMode::LinkedFdatasync] {
-        for registered in [false, true] {
-            let mut ring = disk_ring(dir.path(), durable);
+        for registered in [false, kind == Kind::Ring] {
+            let mut ring = disk_ring(kind, dir.path(), durable);
             let mut pool: Vec<BlockBuf> = (0..16).map(|_| BlockBuf::zeroed(4)).collect();
-            if registered {
+            if registered && let Driver::Ring(ring) = &ring {
                 ring.register_buffers(&mut pool).expect("registers");
             }
             let mut reads = pool.split_off(8);
@@ -635,13 +668,28 @@ fn blocks_written_are_read_back_in_both_durable_modes_with_and_without_registere
     }
 }
 
-#[test]
-fn a_read_past_the_end_fails_by_name_and_returns_its_buffer() {
+fn a_punched_block_reads_as_zeros(kind: Kind) {
     let dir = tempfile::tempdir().expect("a directory");
-    if !require_io_uring() || !require_direct(dir.path()) {
+    if kind == Kind::Ring && !require_direct(dir.path()) {
         return;
     }
-    let mut ring = disk_ring(dir.path(), DurableMode::Dsync);
+    let path = dir.path().join("pages");
+    std::fs::write(&path, [1; 3 * BLOCK_BYTES]).expect("writes");
+    let bytes = BLOCK_BYTES as u32;
+    let punch = DiskOp::Punch { op: OpId(1), file: PAGES, offset_bytes: bytes.into(), bytes };
+    let done = run_disk(&mut disk_ring(kind, dir.path(), DurableMode::Dsync), vec![vec![punch]]);
+    if done[0].result.is_err_and(|error| error.errno == libc::EOPNOTSUPP) {
+        return skip("this file system has no holes");
+    }
+    assert!(std::fs::read(path).expect("reads") == [1, 0, 1].map(|it| [it; BLOCK_BYTES]).concat());
+}
+
+fn a_read_past_the_end_fails_by_name_and_returns_its_buffer(kind: Kind) {
+    let dir = tempfile::tempdir().expect("a directory");
+    if kind == Kind::Ring && !require_direct(dir.path()) {
+        return;
+    }
+    let mut ring = disk_ring(kind, dir.path(), DurableMode::Dsync);
     let end_bytes = 2 * BLOCK_BYTES as u64;
     let done = run_disk(
         &mut ring,
@@ -657,6 +705,7 @@ fn a_read_past_the_end_fails_by_name_and_returns_its_buffer() {
     );
     assert_eq!(done[1].result.expect_err("one block is missing").errno, libc::ENODATA);
     assert!(done[1].buf.is_some());
+    let Driver::Ring(ring) = ring else { return };
     assert!(ring.counters().disk_short.load(Ordering::Relaxed) > 0, "the first block was read");
 }
 
@@ -677,10 +726,9 @@ impl Machine for Hasty {
     }
 }
 
-#[test]
-fn a_stopping_ring_waits_for_disk_writes_and_a_dropped_one_reaps_them() {
+fn a_stopping_ring_waits_for_disk_writes_and_a_dropped_one_reaps_them(kind: Kind) {
     let dir = tempfile::tempdir().expect("a directory");
-    if !require_io_uring() || !require_direct(dir.path()) {
+    if kind == Kind::Ring && !require_direct(dir.path()) {
         return;
     }
     let write = |index: u64| DiskOp::Write {
@@ -691,13 +739,14 @@ fn a_stopping_ring_waits_for_disk_writes_and_a_dropped_one_reaps_them() {
         bytes: BLOCK_BYTES,
         durability: Durability::Durable,
     };
-    let mut ring = disk_ring(dir.path(), DurableMode::LinkedFdatasync);
+    let mut ring = disk_ring(kind, dir.path(), DurableMode::LinkedFdatasync);
     let mut hasty = Hasty { ops: (0..8).map(write).collect(), done: 0 };
     ring.run(&mut hasty).expect("runs");
     assert_eq!(hasty.done, 8);
     let length = std::fs::metadata(dir.path().join("pages")).expect("exists").len();
     assert_eq!(length, 8 * BLOCK_BYTES as u64);
 
+    let Driver::Ring(mut ring) = ring else { return };
     ring.stop_linger_nanos = 0;
     ring.run(&mut Hasty { ops: (0..8).map(write).collect(), done: 0 }).expect("runs");
     assert_eq!(ring.cancel_all(), 0, "no memory is left to an operation");
@@ -707,7 +756,7 @@ fn a_stopping_ring_waits_for_disk_writes_and_a_dropped_one_reaps_them() {
 fn a_file_in_memory_is_refused_for_direct_io() {
     let shm = std::path::Path::new("/dev/shm");
     if !shm.is_dir() || !system::is_memory_file_system(shm) {
-        eprintln!("SKIPPED: this test needs a tmpfs at /dev/shm");
+        skip("this test needs a tmpfs at /dev/shm");
         return;
     }
     let dir = tempfile::tempdir_in(shm).expect("a directory");
@@ -721,12 +770,8 @@ fn a_core_outside_the_mask_is_named() {
     assert!(matches!(error, RingError::CoreNotAllowed { core: 100_000, .. }), "{error}");
 }
 
-#[test]
-fn a_half_closed_peer_ends_the_connection() {
-    if !require_io_uring() {
-        return;
-    }
-    let server = Server::start(small(), Echo::default());
+fn a_half_closed_peer_ends_the_connection(kind: Kind) {
+    let server = Server::start(kind, small(), Echo::default());
     let stream = TcpStream::connect(server.addr).expect("connects");
     stream.shutdown(Shutdown::Write).expect("shuts down");
     server.wait_for("the connection ends", "closed", |n| n == 1);

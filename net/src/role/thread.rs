@@ -12,7 +12,7 @@ use super::RoleError;
 use crate::lane::Wakeup;
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::node::log_span;
-use crate::ring::{Ring, RingConfig};
+use crate::ring::{Driver, RingConfig};
 use crate::tls::{RoleTls, WithTls};
 
 /// A state machine that a server's thread can run.
@@ -55,7 +55,7 @@ impl<M: RoleMachine> ThreadPlan<M> {
     /// The thread's body.
     pub(super) fn run(self, startup: Startup) -> Result<(), RoleError> {
         let (tls_addr, role_tls) = startup.tls_port.unzip();
-        let mut ring = Ring::new(RingConfig {
+        let mut ring = Driver::new(RingConfig {
             listen: if tls_addr.is_some() { Vec::new() } else { vec![self.listen] },
             wakeup: Some(self.wakeup.as_raw_fd()),
             ..self.ring

@@ -1,6 +1,7 @@
 //! A shard's open files: opening, detection of copies, and blocking I/O.
 //!
-//! Recovery uses the blocking calls, on the shard's thread and before its ring starts.
+//! Recovery uses the blocking calls, on the shard's thread and before its ring starts. So do the portable
+//! driver's disk threads.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,14 +11,14 @@ use std::time::UNIX_EPOCH;
 
 use super::{
     DirectoryError, WRITES_ENDED, at, create_prewritten, direct, lock_within, preallocate,
-    sync_directory,
+    sync_directory, sys,
 };
 use crate::block::{DiskDone, DiskError, DiskOp, Durability, ShardFile};
 use crate::marks::{self, FileId, FileIds};
-use crate::notice;
 use crate::store::BlockingDisk;
+use crate::{notice, portable};
 
-/// One shard's files, opened with O_DIRECT and locked. Clones share the lock, which ends with the
+/// One shard's files, open and locked. Clones share the lock, which ends with the
 /// last of them and the last operation on them.
 #[derive(Debug)]
 pub struct ShardFiles {
@@ -39,11 +40,16 @@ impl ShardFiles {
         let open = |name| {
             let path = shard_path.join(name);
             let file = direct(OpenOptions::new().read(true).write(true), &path)?;
-            if lock_within(&file, WRITES_ENDED).map_err(at(&path))? {
-                Ok(file)
-            } else {
-                Err(DirectoryError::InUse { path: shard_path.to_owned(), holder: None })
+            if !lock_within(&file, WRITES_ENDED).map_err(at(&path))? {
+                return Err(DirectoryError::InUse { path: shard_path.to_owned(), holder: None });
             }
+            if portable::uses_page_cache() {
+                // Recovery must read what the device has. The cache may hold a killed process's unflushed writes,
+                // and pages whose writeback failed, which no flush writes again.
+                file.sync_data().map_err(at(&path))?;
+                sys::drop_cached_pages(&file);
+            }
+            Ok(file)
         };
         let (log, pages) = (open("log")?, open("pages")?);
         let marks = match make_marks(shard_path) {
@@ -77,26 +83,25 @@ impl ShardFiles {
     pub fn for_ring(&self) -> io::Result<Vec<(ShardFile, File)>> {
         self.all().map(|(name, file)| Ok((name, file.try_clone()?))).collect()
     }
+}
 
-    fn carry_out(&self, op: &mut DiskOp) -> io::Result<()> {
-        match op {
-            DiskOp::Read { file, offset_bytes, buf, .. } => {
-                self.file(*file)?.read_exact_at(buf, *offset_bytes)
+/// Executes an operation on its file with blocking calls. Short and interrupted transfers continue.
+pub fn execute(file: &File, op: &mut DiskOp) -> io::Result<()> {
+    match op {
+        DiskOp::Read { offset_bytes, buf, .. } => file.read_exact_at(buf, *offset_bytes),
+        DiskOp::Write { offset_bytes, buf, bytes, durability, .. } => {
+            file.write_all_at(&buf[..*bytes], *offset_bytes)?;
+            match durability {
+                Durability::Durable => file.sync_data(),
+                Durability::Volatile => Ok(()),
             }
-            DiskOp::Write { file, offset_bytes, buf, bytes, durability, .. } => {
-                let file = self.file(*file)?;
-                file.write_all_at(&buf[..*bytes], *offset_bytes)?;
-                match durability {
-                    Durability::Durable => file.sync_data(),
-                    Durability::Volatile => Ok(()),
-                }
-            }
-            DiskOp::Flush { file, .. } => self.file(*file)?.sync_data(),
-            // Only a shard that serves gives room back.
-            DiskOp::Punch { .. } => Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP)),
-            DiskOp::Grow { file, offset_bytes, end_bytes, .. } => {
-                preallocate(self.file(*file)?, *offset_bytes..*end_bytes)
-            }
+        }
+        DiskOp::Flush { .. } => file.sync_data(),
+        DiskOp::Punch { offset_bytes, bytes, .. } => {
+            sys::punch(file, *offset_bytes..*offset_bytes + u64::from(*bytes))
+        }
+        DiskOp::Grow { offset_bytes, end_bytes, .. } => {
+            preallocate(file, *offset_bytes..*end_bytes)
         }
     }
 }
@@ -113,17 +118,11 @@ fn make_marks(shard_path: &Path) -> Result<(), DirectoryError> {
 
 impl BlockingDisk for ShardFiles {
     fn carry_out(&mut self, mut op: DiskOp) -> DiskDone {
-        let result = ShardFiles::carry_out(self, &mut op);
+        let result = self.file(op.file()).and_then(|file| execute(file, &mut op));
         // A transfer that ends early carries no errno: the file is shorter than it must be.
         let failed =
             |error: io::Error| DiskError { errno: error.raw_os_error().unwrap_or(libc::EIO) };
-        let (op, buf) = match op {
-            DiskOp::Read { op, buf, .. } | DiskOp::Write { op, buf, .. } => (op, Some(buf)),
-            DiskOp::Flush { op, .. } | DiskOp::Grow { op, .. } | DiskOp::Punch { op, .. } => {
-                (op, None)
-            }
-        };
-        DiskDone { op, buf, result: result.map_err(failed) }
+        op.finish(result.map_err(failed))
     }
 
     fn file_ids(&self) -> FileIds {

@@ -12,22 +12,39 @@ use std::path::Path;
 
 /// Allocates a range of the file on the device, and extends the file to its end if it is shorter.
 pub(super) fn preallocate(file: &File, bytes: Range<u64>) -> io::Result<()> {
+    let Err(error) = fallocate(file, 0, &bytes) else { return Ok(()) };
+    match error.raw_os_error() {
+        Some(libc::ENOSPC) if is_allocated(file, bytes.clone()) => Ok(()),
+        // Some file systems and sandboxes cannot reserve space; the first write allocates it.
+        Some(libc::EOPNOTSUPP | libc::ENOSYS) => {
+            file.set_len(bytes.end.max(file.metadata()?.len()))
+        }
+        _ => Err(error),
+    }
+}
+
+/// Returns a range of the file to the file system.
+pub(super) fn punch(file: &File, bytes: Range<u64>) -> io::Result<()> {
+    fallocate(file, libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE, &bytes)
+}
+
+fn fallocate(file: &File, mode: i32, bytes: &Range<u64>) -> io::Result<()> {
     let end = libc::off_t::try_from(bytes.end).map_err(|_| io::ErrorKind::FileTooLarge)?;
     let offset = bytes.start as libc::off_t;
-    loop {
-        // SAFETY: the descriptor is open as long as `file` is borrowed; no memory is passed.
-        if unsafe { libc::fallocate(file.as_raw_fd(), 0, offset, end - offset) } == 0 {
-            return Ok(());
-        }
+    // SAFETY: the descriptor is open as long as `file` is borrowed; no memory is passed.
+    while unsafe { libc::fallocate(file.as_raw_fd(), mode, offset, end - offset) } != 0 {
         let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            Some(libc::EINTR) => {}
-            Some(libc::ENOSPC) if is_allocated(file, bytes.clone()) => return Ok(()),
-            // Some file systems cannot reserve; the prewriting that follows allocates all the same.
-            Some(libc::EOPNOTSUPP) => return file.set_len(bytes.end.max(file.metadata()?.len())),
-            _ => return Err(error),
+        if error.kind() != io::ErrorKind::Interrupted {
+            return Err(error);
         }
     }
+    Ok(())
+}
+
+/// Asks the kernel to drop the file's clean pages from its cache.
+pub(super) fn drop_cached_pages(file: &File) {
+    // SAFETY: the descriptor is open as long as `file` is borrowed; no memory is passed.
+    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
 }
 
 /// Whether the whole range is within the file and allocated; false if the file system cannot tell.

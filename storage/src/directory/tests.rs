@@ -6,6 +6,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::log::{LogConfigError, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENTS_MIN};
+use crate::testing::skip;
 
 const SMALL: Geometry = Geometry { shards: 2, log_segment_bytes: 64 * 1024, log_segments: 4 };
 /// A log of records so short that segments can be small.
@@ -37,7 +38,7 @@ fn scratch() -> Option<TempDir> {
     match check_direct_io(dir.path()) {
         Ok(()) => Some(dir),
         Err(error) => {
-            eprintln!("skipped: {error}");
+            skip(error);
             None
         }
     }
@@ -271,7 +272,7 @@ fn a_log_larger_than_the_disk_is_refused_and_the_directory_can_be_created_smalle
 fn memory_file_systems_are_refused_by_name() {
     let shm = Path::new("/dev/shm");
     if !shm.exists() || !sys::is_memory_only(shm).unwrap() {
-        eprintln!("skipped: no tmpfs at /dev/shm");
+        skip("no tmpfs at /dev/shm");
         return;
     }
     assert!(matches!(check_direct_io(shm), Err(DirectoryError::MemoryOnly { .. })));

@@ -12,6 +12,8 @@
 //! A mismatch that it reports counts as corruption only after the shard confirms that the bytes were still
 //! pinned.
 //!
+//! With the [portable driver](crate::portable), the thread uses blocking reads instead of an executor.
+//!
 //! [`verify`] checks sealed WAL segments.
 
 mod priority;

@@ -40,7 +40,7 @@ mod tests {
                 libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const parameter)
             };
             if raised != 0 {
-                eprintln!("skipped: this process may not have a real-time policy");
+                crate::testing::skip("this process may not have a real-time policy");
                 return;
             }
             let heir = std::thread::spawn(move || {

@@ -10,8 +10,8 @@
 //!
 //! The verifier and recovery use the same reader, so both accept the same bytes.
 
-use std::fs::OpenOptions;
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,8 +24,10 @@ use glommio::io::DmaFile;
 use glommio::{LocalExecutorBuilder, Placement};
 
 use super::priority;
+use crate::block::{BLOCK_BYTES, BlockBuf};
 use crate::log::reader::{ChainReader, ChainStep};
 use crate::log::{BadBatch, LogConfig, SealedSegment};
+use crate::portable;
 
 /// Bytes of one read, and the grain of the rate limit.
 const READ_BYTES: u64 = 256 << 10;
@@ -133,22 +135,53 @@ impl Verifier {
     /// Starts the lane. `wake` is called after each report: it rings the shard's eventfd.
     pub fn start(
         config: VerifierConfig,
-        wake: impl Fn() + Send + 'static,
+        wake: impl Fn() + Clone + Send + 'static,
+    ) -> Result<Verifier, VerifierError> {
+        if !portable::is_used() {
+            let reason = "background verification gets no ring, as under a low `ulimit -l`";
+            match Verifier::start_with(Reads::Glommio, config.clone(), Box::new(wake.clone())) {
+                Err(VerifierError::Executor(_)) if portable::fall_back(reason) => {}
+                started => return started,
+            }
+        }
+        Verifier::start_with(Reads::Blocking, config, Box::new(wake))
+    }
+
+    fn start_with(
+        reads: Reads,
+        config: VerifierConfig,
+        wake: Box<dyn Fn() + Send>,
     ) -> Result<Verifier, VerifierError> {
         config.log.validate().expect("a log's configuration is validated when it is read");
         assert!(config.bytes_per_second > 0 && config.queue_jobs > 0);
         // glommio quietly does without O_DIRECT where it is missing; we do not.
-        let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&config.path);
-        drop(direct.map_err(|source| VerifierError::Open { path: config.path.clone(), source })?);
+        let file =
+            OpenOptions::new().read(true).custom_flags(portable::open_flags()).open(&config.path);
+        let file =
+            file.map_err(|source| VerifierError::Open { path: config.path.clone(), source })?;
 
         let (jobs, job_queue) = sync_channel(config.queue_jobs);
         let (report_queue, reports) = sync_channel(config.queue_jobs);
         let (started, start) = sync_channel(1);
         let stop = Arc::new(AtomicBool::new(false));
-        let lane = Lane { config, jobs: job_queue, reports: report_queue, stop: stop.clone() };
+        let lane = Lane {
+            config,
+            jobs: job_queue,
+            reports: report_queue,
+            stop: stop.clone(),
+            started,
+            wake,
+        };
         let thread = std::thread::Builder::new()
             .name("forebay-verify".into())
-            .spawn(move || lane.run(&started, &wake))
+            .spawn(move || match reads {
+                Reads::Glommio => {
+                    if let Err(error) = lane.run_on_glommio() {
+                        let _ = lane.started.send(Err(error));
+                    }
+                }
+                Reads::Blocking => lane.run_blocking(&file),
+            })
             .map_err(VerifierError::Executor)?;
         let verifier = Verifier { jobs: Some(jobs), reports, stop, thread: Some(thread) };
         match start.recv() {
@@ -190,55 +223,75 @@ impl Drop for Verifier {
     }
 }
 
+/// How the lane reads.
+#[derive(Clone, Copy, Debug)]
+enum Reads {
+    Glommio,
+    Blocking,
+}
+
+/// Feeds the reader this many bytes from this offset, or fails with the errno of [`VerifyOutcome::Unreadable`].
+type Feed<'a> = dyn FnMut(&mut ChainReader, usize, u64) -> Result<(), i32> + 'a;
+
 struct Lane {
     config: VerifierConfig,
     jobs: Receiver<VerifyJob>,
     reports: SyncSender<VerifyReport>,
     stop: Arc<AtomicBool>,
+    started: SyncSender<Result<(), VerifierError>>,
+    wake: Box<dyn Fn() + Send>,
 }
 
 impl Lane {
-    fn run(self, started: &SyncSender<Result<(), VerifierError>>, wake: &dyn Fn()) {
-        if let Err(error) = priority::step_down() {
-            let _ = started.send(Err(VerifierError::Executor(error)));
-            return;
-        }
+    fn run_on_glommio(&self) -> Result<(), VerifierError> {
+        priority::step_down().map_err(VerifierError::Executor)?;
         let executor = LocalExecutorBuilder::new(Placement::Unbound)
             .name("forebay-verify")
             .io_memory(IO_MEMORY_BYTES)
-            .make();
-        let executor = match executor {
-            Ok(executor) => executor,
-            Err(error) => {
-                let _ = started.send(Err(VerifierError::Executor(error.into())));
-                return;
-            }
-        };
-        executor.run(async {
-            let file = match DmaFile::open(&self.config.path).await {
-                Ok(file) => file,
-                Err(error) => {
-                    let (path, source) = (self.config.path.clone(), error.into());
-                    let _ = started.send(Err(VerifierError::Open { path, source }));
-                    return;
+            .make()
+            .map_err(|error| VerifierError::Executor(error.into()))?;
+        let path = &self.config.path;
+        let file = executor.run(DmaFile::open(path));
+        let file =
+            file.map_err(|error| VerifierError::Open { path: path.clone(), source: error.into() })?;
+        self.serve(&mut |reader, bytes, offset_bytes| {
+            executor.run(async {
+                match file.read_at_aligned(offset_bytes, bytes).await {
+                    Ok(read) if read.len() == bytes => {
+                        reader.feed(&read);
+                        Ok(())
+                    }
+                    other => Err(other.err().and_then(|error| error.raw_os_error()).unwrap_or(0)),
                 }
-            };
-            let _ = started.send(Ok(()));
-            let mut pace = Pace::new(self.config.bytes_per_second);
-            // Blocking here is fine: this executor has no other task.
-            while let Ok(job) = self.jobs.recv() {
-                let report = self.verify(&file, job, &mut pace).await;
-                if self.reports.send(report).is_err() {
-                    break;
-                }
-                wake();
-            }
-            // Nothing was written: a failed close loses nothing.
-            let _ = file.close().await;
+            })
+        });
+        // Nothing was written: a failed close loses nothing.
+        let _ = executor.run(file.close());
+        Ok(())
+    }
+
+    fn run_blocking(&self, file: &File) {
+        let mut buf = BlockBuf::zeroed(READ_BYTES as usize / BLOCK_BYTES);
+        self.serve(&mut |reader, bytes, offset_bytes| {
+            let read = file.read_exact_at(&mut buf[..bytes], offset_bytes);
+            read.map_err(|error| error.raw_os_error().unwrap_or(0))?;
+            reader.feed(&buf[..bytes]);
+            Ok(())
         });
     }
 
-    async fn verify(&self, file: &DmaFile, job: VerifyJob, pace: &mut Pace) -> VerifyReport {
+    fn serve(&self, feed: &mut Feed<'_>) {
+        let _ = self.started.send(Ok(()));
+        let mut pace = Pace::new(self.config.bytes_per_second);
+        while let Ok(job) = self.jobs.recv() {
+            if self.reports.send(self.verify(feed, job, &mut pace)).is_err() {
+                break;
+            }
+            (self.wake)();
+        }
+    }
+
+    fn verify(&self, feed: &mut Feed<'_>, job: VerifyJob, pace: &mut Pace) -> VerifyReport {
         let VerifyJob { segment, expires } = job;
         let mut report =
             VerifyReport { segment, bytes: 0, batches: 0, outcome: VerifyOutcome::Expired };
@@ -246,23 +299,18 @@ impl Lane {
         let segment_bytes = segment.end.lsn.0 - segment.start.lsn.0;
         let mut reader = ChainReader::new(self.config.log, segment.start, segment.end.lsn);
         while report.bytes < segment_bytes {
-            pace.wait(&self.stop).await;
+            pace.wait(&self.stop);
             if self.stop.load(Ordering::Relaxed) || Instant::now() >= expires {
                 return report;
             }
             let bytes = READ_BYTES.min(segment_bytes - report.bytes);
             let offset_bytes = first + report.bytes;
             pace.spend(bytes);
-            let read = match file.read_at_aligned(offset_bytes, bytes as usize).await {
-                Ok(read) if read.len() as u64 == bytes => read,
-                other => {
-                    let errno = other.err().and_then(|error| error.raw_os_error()).unwrap_or(0);
-                    report.outcome = VerifyOutcome::Unreadable { offset_bytes, errno };
-                    return report;
-                }
-            };
+            if let Err(errno) = feed(&mut reader, bytes as usize, offset_bytes) {
+                report.outcome = VerifyOutcome::Unreadable { offset_bytes, errno };
+                return report;
+            }
             report.bytes += bytes;
-            reader.feed(&read);
             loop {
                 match reader.next() {
                     ChainStep::Batch(_) => report.batches += 1,
@@ -298,13 +346,13 @@ impl Pace {
         Pace { nanos_per_kib, next: Instant::now() }
     }
 
-    async fn wait(&self, stop: &AtomicBool) {
+    fn wait(&self, stop: &AtomicBool) {
         while !stop.load(Ordering::Relaxed) {
             let left = self.next.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return;
             }
-            glommio::timer::sleep(left.min(PAUSE_MAX)).await;
+            std::thread::sleep(left.min(PAUSE_MAX));
         }
     }
 

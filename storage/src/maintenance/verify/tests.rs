@@ -44,6 +44,7 @@ fn written() -> (LogConfig, Vec<SealedSegment>, Vec<u8>) {
 
 /// Starts a verifier over these bytes, or says loudly why it cannot.
 fn start(
+    reads: Reads,
     bytes: &[u8],
     log: LogConfig,
     bytes_per_second: u64,
@@ -59,11 +60,10 @@ fn start(
         }
     };
     let config = VerifierConfig { path, log, bytes_per_second, queue_jobs: 4 };
-    match Verifier::start(config, wake) {
+    match Verifier::start_with(reads, config, Box::new(wake)) {
         Ok(verifier) => Some((verifier, woken, directory)),
         Err(error) => {
-            let source = std::error::Error::source(&error).map(ToString::to_string);
-            println!("SKIPPED, this machine cannot run the maintenance lane: {error}: {source:?}");
+            crate::testing::skip(error);
             None
         }
     }
@@ -86,8 +86,12 @@ fn wait(verifier: &Verifier) -> VerifyReport {
 
 #[test]
 fn intact_segments_verify_and_the_shard_is_woken() {
+    [Reads::Glommio, Reads::Blocking].into_iter().for_each(verify_intact);
+}
+
+fn verify_intact(reads: Reads) {
     let (config, sealed, bytes) = written();
-    let Some((verifier, woken, _directory)) = start(&bytes, config, 1 << 30) else { return };
+    let Some((verifier, woken, _directory)) = start(reads, &bytes, config, 1 << 30) else { return };
     for segment in &sealed {
         verifier.submit(in_a_minute(*segment)).expect("room in the queue");
     }
@@ -103,9 +107,13 @@ fn intact_segments_verify_and_the_shard_is_woken() {
 
 #[test]
 fn a_flipped_bit_and_an_overwritten_segment_are_suspect() {
+    [Reads::Glommio, Reads::Blocking].into_iter().for_each(verify_corrupt);
+}
+
+fn verify_corrupt(reads: Reads) {
     let (config, sealed, mut bytes) = written();
     bytes[SEGMENT as usize + 50_001] ^= 0x10;
-    let Some((verifier, _, _directory)) = start(&bytes, config, 1 << 30) else { return };
+    let Some((verifier, _, _directory)) = start(reads, &bytes, config, 1 << 30) else { return };
     verifier.submit(in_a_minute(sealed[1])).expect("room");
     let report = wait(&verifier);
     let VerifyOutcome::Suspect { lsn, .. } = report.outcome else { panic!("{report:?}") };
@@ -128,7 +136,9 @@ fn a_flipped_bit_and_an_overwritten_segment_are_suspect() {
 #[test]
 fn the_rate_is_bounded_a_pin_expires_and_a_full_queue_gives_the_job_back() {
     let (config, sealed, bytes) = written();
-    let Some((verifier, _, _directory)) = start(&bytes, config, 4 << 20) else { return };
+    let Some((verifier, _, _directory)) = start(Reads::Blocking, &bytes, config, 4 << 20) else {
+        return;
+    };
     let began = Instant::now();
     verifier.submit(in_a_minute(sealed[0])).expect("room");
     assert_eq!(wait(&verifier).outcome, VerifyOutcome::Verified);
