@@ -202,7 +202,6 @@ fn memory_file_systems_are_refused() {
     }
     let dir = TempDir::new_in(shm).unwrap();
     let path = dir.path().to_str().unwrap();
-    refused(&["dev", "--data", path], 11, &["tmpfs", "ext4"]);
     refused(&["probe-disk", path], 11, &["tmpfs"]);
 }
 

@@ -32,6 +32,7 @@ mod moves;
 mod operator_messages;
 mod output;
 mod package;
+mod portable;
 mod recover;
 mod regions;
 mod repair;

@@ -301,8 +301,6 @@ fn no_reader_can_end_or_delay_a_node() {
         let folders =
             ["net/src/", "net/client/src/", "storage/src/", "tools/src/", "tools/simulator/src/"];
         folders.iter().any(|folder| source.path.starts_with(folder))
-            // For tests that are skipped.
-            && source.path != "net/src/ring/testing.rs"
     };
     let long_running: Vec<_> = sources.iter().filter(speaks).collect();
     let words = ["eprintln!", "println!", "eprint!", "print!", "dbg!"];

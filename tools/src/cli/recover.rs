@@ -61,6 +61,10 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let shown = args.directory.display();
+    // `dev` runs on such file systems.
+    if forebay_storage::directory::direct_io_obstacle(&args.directory).is_some() {
+        forebay_storage::portable::use_page_cache();
+    }
     let remaking = Reassignment::open(&args.directory)?;
     if args.undo {
         remaking.go_back()?;

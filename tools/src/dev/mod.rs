@@ -3,10 +3,14 @@
 //! | module | job |
 //! |---|---|
 //! | `cluster` | runs several nodes, each in its own directory and zone |
+//! | `driver` | chooses between io_uring and the portable driver |
+//! | `ephemeral` | creates and removes the directory of `--ephemeral` |
 //! | `regions` | runs several clusters, and pairs them |
 //! | `routers` | adds routers, MemDS and GAC servers, and the DynamoDB API |
 
 mod cluster;
+mod driver;
+mod ephemeral;
 mod regions;
 mod routers;
 
@@ -39,6 +43,9 @@ const EXAMPLES: &str = "When it is ready, `dev` prints one line on standard outp
 the routers, and 'dynamodb=URL' the endpoint for AWS SDKs, which accepts any credentials. Native clients can use
 the nodes or the routers. SIGINT (Ctrl-C) or SIGTERM stops the cluster; the data is kept for the next start.
 
+Where io_uring or O_DIRECT is missing, as in most containers, `dev` uses a slower, portable driver and logs why.
+FOREBAY_DRIVER=io_uring makes that an error; FOREBAY_DRIVER=portable always uses it.
+
 To simulate a failure, send SIGUSR1, which stops the third node (then the second); SIGUSR2 starts it again.
 With a spare node, `forebay admin groups` shows log replicas replacing the lost replicas after five seconds, and
 then being rebuilt as storage replicas.
@@ -46,6 +53,7 @@ then being rebuilt as storage replicas.
 Examples:
   forebay dev                                        three nodes on ports 4700 to 4702, two routers on
                                                      4500 and 4501, the DynamoDB API on 8000
+  forebay dev --ephemeral --native 127.0.0.1:0       for tests: take free ports, and keep no data
   forebay dev --throttle                             throttle tables at their declared capacity
   forebay dev --archive ./archive                    archive every table, for backups and restores;
                                                      later starts keep that archive
@@ -66,6 +74,9 @@ pub(crate) struct Args {
     /// The data directory; created if it does not exist
     #[arg(long, value_name = "DIR", default_value = "./forebay-data")]
     data: PathBuf,
+    /// Use a new data directory in $TMPDIR or /tmp, and remove it at exit
+    #[arg(long, conflicts_with = "data")]
+    ephemeral: bool,
     /// The number of nodes, each with its own directory and zone; 1 runs a standalone node
     /// [default: as before, 3 for a new directory]
     #[arg(long, value_name = "N")]
@@ -94,7 +105,7 @@ pub(crate) struct Args {
     #[arg(long)]
     throttle: bool,
     /// Where health, metrics and status are served, or 'off'; the next node takes the next port [default:
-    /// 127.0.0.1:4690, or with --native a free port if that is taken]
+    /// 127.0.0.1:4690, or with --native a free port if that is taken or --ephemeral is given]
     #[arg(long, value_name = "ADDR")]
     http: Option<HttpAt>,
     /// Memory for all nodes' recent writes and page caches, allocated at startup as in production;
@@ -158,8 +169,13 @@ fn make_certificates(data: &Path, nodes: u32) -> Result<(), Failure> {
 }
 
 /// Runs the command.
-pub(crate) fn run(args: Args) -> Result<(), Failure> {
+pub(crate) fn run(mut args: Args) -> Result<(), Failure> {
     logging::begin(args.log_format)?;
+    let ephemeral = args.ephemeral.then(ephemeral::Ephemeral::create).transpose()?;
+    if let Some(ephemeral) = &ephemeral {
+        args.data = ephemeral.data();
+    }
+    driver::choose(&args.data)?;
     match regions::count(&args)? {
         1 => run_cluster(args, Supervisor::of_process()?),
         count => regions::run(&args, count),
@@ -285,6 +301,8 @@ impl Args {
     fn http(&self, usual: SocketAddr) -> Option<SocketAddr> {
         match self.http {
             Some(HttpAt(given)) => given,
+            // Several that start at once would all find the usual port free.
+            None if self.native.is_some() && self.ephemeral => Some(local(0)),
             None if self.native.is_some() && TcpListener::bind(usual).is_err() => Some(local(0)),
             None => Some(usual),
         }

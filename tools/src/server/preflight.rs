@@ -8,7 +8,10 @@ use forebay_core::size::ByteSize;
 
 /// Everything that the nodes of this process need.
 pub(crate) fn check(configs: &[NodeConfig]) -> Result<(), Failure> {
-    ring::check()?;
+    // `dev` has checked already, and can do without.
+    if !forebay_storage::portable::is_allowed() {
+        ring::check()?;
+    }
     configs.iter().try_for_each(check_ports)?;
     if let Some(warning) = memory(configs)? {
         tracing::warn!("{warning}");

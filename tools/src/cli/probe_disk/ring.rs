@@ -145,17 +145,15 @@ impl Loop {
 
 #[cfg(test)]
 mod tests {
+    use forebay_net::ring::testing::{require_direct, require_io_uring};
+
     use super::*;
     use crate::cli::probe_disk::point::Plan;
 
     #[test]
     fn every_pattern_runs_on_a_real_file() {
         let dir = tempfile::tempdir().unwrap();
-        let possible = forebay_net::ring::check()
-            .map_err(crate::common::exit::Failure::from)
-            .and_then(|()| Ok(forebay_storage::directory::check_direct_io(dir.path())?));
-        if let Err(failure) = possible {
-            eprintln!("skipped: {}", failure.message);
+        if !require_io_uring() || !require_direct(dir.path()) {
             return;
         }
         let path = dir.path().join("file");
@@ -171,8 +169,7 @@ mod tests {
     #[test]
     fn a_failing_file_is_an_error_with_nothing_left_in_flight() {
         let dir = tempfile::tempdir().unwrap();
-        if forebay_net::ring::check().is_err() {
-            eprintln!("skipped: no io_uring");
+        if !require_io_uring() {
             return;
         }
         let path = dir.path().join("file");
