@@ -6,6 +6,7 @@ import itertools
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 import unittest
@@ -16,6 +17,13 @@ from botocore.exceptions import ClientError
 
 FOREBAY = os.environ["FOREBAY"]
 CLIENTS = os.environ["SDK_CLIENTS"]
+RESTRICTED = bool(os.environ.get("SDK_RESTRICTED"))
+USER = "nobody" if RESTRICTED and os.geteuid() == 0 else None
+# Runs `dev`, and the commands that write to its directory.
+DEV_FOREBAY = [FOREBAY]
+if RESTRICTED:
+    wrapper = os.path.join(os.path.dirname(__file__), "without_io_uring.py")
+    DEV_FOREBAY = [sys.executable, wrapper, *(["--user", USER] if USER else []), FOREBAY]
 
 for name in [name for name in os.environ if name.startswith("AWS_")]:
     del os.environ[name]
@@ -35,23 +43,34 @@ PATIENT = Config(retries={"mode": "standard", "total_max_attempts": 6})
 ONCE = Config(retries={"total_max_attempts": 1})
 
 
+def dev_directory():
+    """A new directory that `dev` may write to. Another user may have no access to the checkout."""
+    directory = tempfile.mkdtemp(prefix="forebay-sdk-", dir=None if USER else CLIENTS)
+    if USER:
+        shutil.chown(directory, USER)
+    return directory
+
+
 class Dev:
     """A `forebay dev` process with a data directory of its own."""
 
     def __init__(self, *options):
-        self.directory = tempfile.mkdtemp(dir=CLIENTS)
+        self.directory = dev_directory()
         self.options = options
         self.process = None
         atexit.register(self.remove)
         self.start()
 
     def start(self):
-        command = [FOREBAY, "dev", "--data", f"{self.directory}/data", "--native", "127.0.0.1:0", "--http", "off"]
+        command = [*DEV_FOREBAY, "dev", "--data", f"{self.directory}/data", "--native", "127.0.0.1:0", "--http", "off"]
         command += ["--memory", "256MiB", "--log", "64MiB", "--no-pin", *self.options]
         with open(f"{self.directory}/log", "a") as log:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
         line = self.process.stdout.readline()
         assert line.startswith("ready "), self.log()
+        if RESTRICTED:
+            eventually(lambda: "portable driver, because io_uring is forbidden" in self.log())
+            assert os.stat(f"{self.directory}/data").st_uid != 0
         self.ready = dict(field.split("=") for field in line.split()[1:])
         self.url = self.ready["dynamodb"]
         self.node = self.ready["native"].split(",")[0]
@@ -80,8 +99,8 @@ def shared():
     return Dev()
 
 
-def forebay(*arguments):
-    return subprocess.run([FOREBAY, *arguments], capture_output=True, text=True, timeout=120)
+def forebay(*arguments, program=(FOREBAY,)):
+    return subprocess.run([*program, *arguments], capture_output=True, text=True, timeout=120)
 
 
 def definition(name, sort=None, key="S", **more):

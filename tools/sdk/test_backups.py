@@ -2,10 +2,9 @@
 
 import functools
 import shutil
-import tempfile
 import time
 
-from support import CLIENTS, Case, Dev, definition
+from support import Case, Dev, definition, dev_directory
 
 MISSING_ARN = "arn:aws:dynamodb:eu-west-1:000000000000:table/absent/backup/01700000000000-0123abcd"
 THROUGHPUT = {"ReadCapacityUnits": 3, "WriteCapacityUnits": 4}
@@ -23,7 +22,7 @@ def wait_for(find):
 class WithArchive(Case):
     @classmethod
     def setUpClass(cls):
-        archive = tempfile.mkdtemp(dir=CLIENTS)
+        archive = dev_directory()
         cls.addClassCleanup(shutil.rmtree, archive, ignore_errors=True)
         cls.dev = Dev("--archive", archive)
         cls.addClassCleanup(cls.dev.remove)

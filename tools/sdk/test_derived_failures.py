@@ -10,7 +10,7 @@ import unittest
 
 import boto3
 from botocore.exceptions import BotoCoreError, ClientError
-from support import ONCE, PATIENT, Dev, definition, forebay
+from support import DEV_FOREBAY, ONCE, PATIENT, Dev, definition, forebay
 from test_production import Cluster, eventually
 
 INDEX = {
@@ -146,7 +146,7 @@ class DerivedFailures(unittest.TestCase):
         for item in items:
             dev.client.put_item(TableName="ledger", Item=item)
         dev.kill()
-        recovered = forebay("recover", "--yes", f"{dev.directory}/data")
+        recovered = forebay("recover", "--yes", f"{dev.directory}/data", program=DEV_FOREBAY)
         self.assertEqual(recovered.returncode, 0, recovered.stderr)
         dev.start()
         dev.client.delete_item(TableName="ledger", Key={"pk": items.pop()["pk"]})
