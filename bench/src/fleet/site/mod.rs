@@ -246,8 +246,7 @@ impl Site {
         relay: &mut Relay,
         parties: [usize; 2],
     ) -> Result<(), BenchError> {
-        let nodes = to.plan.natives.iter().zip(&to.plan.shape.shards);
-        for target in nodes.flat_map(|(first, shards)| port_run(*first, *shards)) {
+        for target in to.shards() {
             for server in &self.servers {
                 let relayed = relay.forward(server.port.intercept(target)?, target, parties);
                 relayed.map_err(|source| BenchError::Io { what: "starting a relay", source })?;
@@ -273,6 +272,12 @@ impl Site {
     /// Where the nodes serve clients.
     pub(crate) fn natives(&self) -> Vec<SocketAddr> {
         self.plan.natives.clone()
+    }
+
+    /// Where all shards serve clients.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = SocketAddr> {
+        let nodes = self.plan.natives.iter().zip(&self.plan.shape.shards);
+        nodes.flat_map(|(first, shards)| port_run(*first, *shards))
     }
 
     /// Where the nodes' routers serve clients. None if the first binary has no routers in its nodes.

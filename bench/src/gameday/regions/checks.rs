@@ -98,13 +98,13 @@ pub(super) fn forgery(runtime: &Runtime, sites: &[Site], tables: &[Table]) -> Ch
         request,
     );
     let forge = async || {
-        for node in sites[0].natives() {
-            let response = ShardLink::new(node, Arc::default()).change(&request).await;
+        for shard in sites[0].shards() {
+            let response = ShardLink::new(shard, Arc::default()).change(&request).await;
             if response.is_ok_and(|it| it.parts().0 == Kind::ChangeReply as u16) {
                 return Ok(());
             }
         }
-        Err("no node leads the partition".to_owned())
+        Err("no shard leads the partition".to_owned())
     };
     let notice = || {
         let _ = verify(&sites[2]);
