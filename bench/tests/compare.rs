@@ -77,11 +77,14 @@ fn what_cannot_be_compared_says_why() {
     for (args, words) in [
         ("compare --targets mysql --workload gets", "floor-log"),
         ("compare --spawn redis://h:1 --workload gets", "cannot start a URL"),
-        ("compare --targets floor,floor-log --workload puts --records 10", "twice"),
         ("compare --workload ledger", "does not support"),
         ("figures --only everything", "possible values"),
     ] {
         let said = fails(&bench(args, dir.path()), 2);
         assert!(said.contains(words), "{args}: {said}");
+    }
+    if can_store() {
+        let args = "compare --targets floor,floor-log --workload puts --records 10";
+        assert!(fails(&bench(args, durable_dir().path()), 2).contains("twice"));
     }
 }

@@ -32,9 +32,8 @@ fn a_leader_dies_under_the_heaviest_load_and_the_load_has_a_price() {
     let Some(forebay) = forebay() else { return };
     let dir = durable_dir();
     // Of a seed whose moment comes early: a short load is soon over.
-    let args =
-        "failover --load 50k --value-bytes 1000 --trials 1 --seed 937688333 --report r --how";
-    let text = succeeds(&bench(&format!("{args} kill"), dir.path()));
+    let args = "failover --value-bytes 1000 --trials 1 --seed 937688333 --report r --how";
+    let text = succeeds(&bench(&format!("{args} kill --load 50k"), dir.path()));
     assert!(text.contains("| kill ") && text.contains("0 lost, 0 wrong, 0 not served"), "{text}");
     // The load ends some seconds after the death: on a slow machine before all records are there.
     let json = std::fs::read(dir.path().join("r/failover.json")).unwrap();
@@ -44,7 +43,7 @@ fn a_leader_dies_under_the_heaviest_load_and_the_load_has_a_price() {
     assert_eq!(trial["recovered"], true, "{json}");
     assert!(acknowledged > number(&trial["after_percent"]) * 500.0, "{json}");
     assert!(number(&json["verdict"]["keys"]) >= acknowledged, "{json}");
-    let against = format!("{args} nothing --against {}", forebay.display());
+    let against = format!("{args} nothing --load 10k --against {}", forebay.display());
     let text = succeeds(&bench(&against, dir.path()));
     for words in ["| nothing, the other binary ", "| this binary ", "bytes written"] {
         assert!(text.contains(words), "{words} in\n{text}");

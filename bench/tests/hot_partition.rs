@@ -2,7 +2,7 @@
 //! and the recovery.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support;
@@ -42,7 +42,7 @@ fn top_shows_the_throttle_with_its_reason_the_division_and_the_throughput_that_f
     assert!(table.contains("1 partition(s): on demand"), "{table}");
 
     let run = format!("run {common} --warmup 0 --duration 600 --timeout 60000 --report hot");
-    let mut load = OwnedChild(tool(&run, dir.path()).spawn().unwrap());
+    let mut load = OwnedChild(tool(&run, dir.path()).stdout(Stdio::null()).spawn().unwrap());
     let began = Instant::now();
     let wait_for = |what: &str, is_there: &dyn Fn(&str) -> bool| loop {
         let top = ask(&["top", &node.address, "--once"]);

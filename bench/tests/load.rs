@@ -6,7 +6,7 @@ use crate::support::{Server, bench, durable_dir, fails, forebay, succeeds};
 fn a_load_keeps_a_ledger_reads_it_back_and_says_how_long_nothing_succeeded() {
     let Some(forebay) = forebay() else { return };
     let dir = durable_dir();
-    let args = "dev --nodes 1 --memory 64MiB --no-pin --data data --native 127.0.0.1:0 --http off";
+    let args = "dev --nodes 1 --memory 64MiB --log 64MiB --no-pin --data data --native 127.0.0.1:0 --http off";
     let args: Vec<&str> = args.split(' ').collect();
     let node = Server::start(&forebay, &args, dir.path());
     let load = format!("load --target forebay://{} --records 3k", node.address);

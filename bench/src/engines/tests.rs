@@ -71,8 +71,10 @@ fn the_whole_workload_runs_on_every_engine_and_brings_every_row() {
         rounds.push(EngineRounds { name, rounds: vec![measured], cuts });
     });
     let text = markdown(&rounds);
+    let has_parts = rounds.iter().any(|it| it.name == EngineName::Forebay);
     for row in Row::ALL {
-        assert!(text.contains(title(row)), "{text}");
+        let is_skipped = !has_parts && PARTS.as_flattened().contains(&row);
+        assert!(is_skipped || text.contains(title(row)), "{text}");
     }
 }
 

@@ -14,7 +14,7 @@ use forebay_launcher::cluster::{self, Plan};
 use forebay_launcher::relay::Relay;
 
 use super::disk::SmallDisk;
-use super::forebay::{Starting, begin, certificates_part, forebay};
+use super::forebay::{Starting, begin, certificates_part, forebay, has_small_wal};
 use super::ports::{attempts, free_port};
 use super::process::{OwnedDir, OwnedProcess};
 use super::spawn::shown;
@@ -191,7 +191,10 @@ impl Cluster {
             let program = forebay(name, place)?;
             let dir = OwnedDir::create(&place.data_dir, name)?;
             let (name, place) = (name.to_owned(), place.clone());
-            let Shape { tls, relayed, lines, .. } = shape.clone();
+            let Shape { tls, relayed, mut lines, .. } = shape.clone();
+            if has_small_wal() && !lines.contains("log_segments") {
+                lines += "log_segments = 4\n";
+            }
             // Published measurements have one shard a node.
             let (shards, memory_mib) = (vec![1; shape.nodes], Some(shape.memory_mib));
             let of_nodes =

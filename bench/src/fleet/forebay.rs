@@ -30,6 +30,12 @@ pub(super) fn forebay(name: &str, place: &Place) -> Result<String, BenchError> {
     })
 }
 
+/// Whether nodes get the smallest WAL unless a measurement chooses its size. A new node prewrites its WAL, which
+/// would take most of a short test's time.
+pub(super) fn has_small_wal() -> bool {
+    std::env::var_os("FOREBAY_BENCH_SMALL_WAL").is_some()
+}
+
 pub(super) fn start_forebay(name: &str, place: &Place) -> Result<Member, BenchError> {
     start_dev(name, place, false)
 }
@@ -64,6 +70,9 @@ fn start_dev(name: &str, place: &Place, tls: bool) -> Result<Member, BenchError>
     // As in production: without --memory, `dev` has a small log and takes its memory under load.
     if !place.forebay.iter().any(|word| word.starts_with("--memory")) {
         words.extend(["--memory", "512MiB"].map(str::to_owned));
+    }
+    if has_small_wal() && !place.forebay.iter().any(|word| word == "--log") {
+        words.extend(["--log", "64MiB"].map(str::to_owned));
     }
     // Nothing but the node. The first release, which may be the other program, has no such option.
     if place.program.is_none() {

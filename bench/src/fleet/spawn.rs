@@ -134,7 +134,8 @@ mod tests {
     fn a_program_that_is_not_there_says_how_to_get_it() {
         let dir = tempfile::tempdir().unwrap();
         let place = Place::at(dir.path(), None);
-        let words = ["no-such-program-anywhere".to_owned()];
+        // A path, because an unreadable directory in PATH would change the error.
+        let words = [dir.path().join("no-such-program").display().to_string()];
         let error = spawn("redis", &words, &place, dir.path(), Output::Log).unwrap_err();
         assert!(error.to_string().contains("apt-get install redis-server"), "{error}");
     }

@@ -73,7 +73,7 @@ pub(crate) fn durable_dir() -> tempfile::TempDir {
 /// The tool with the words of `args` in `dir`, to be started.
 pub(crate) fn tool(args: &str, dir: &Path) -> Command {
     let mut command = Command::new(program());
-    command.args(args.split_whitespace()).current_dir(dir);
+    command.args(args.split_whitespace()).current_dir(dir).env("FOREBAY_BENCH_SMALL_WAL", "1");
     command
 }
 
