@@ -171,8 +171,11 @@ fn run_spawn_alone_starts_the_store_and_reports() {
     let dir = durable_dir();
     let mut spawn =
         tool("run --spawn --records 500 --duration 1 --warmup 0 --rate 200", dir.path());
+    // The tool overrides it.
+    spawn.env("FOREBAY_DRIVER", "portable");
     // As started by hand: under cargo it would build the store, whose lock this test's cargo holds.
     let text = succeeds(&spawn.env_remove("CARGO").output().unwrap());
+    assert!(!text.contains("portable driver"), "{text}");
     assert!(text.contains("forebay-bench-report/report.html"), "{text}");
     let json = report(&dir.path().join("forebay-bench-report"));
     assert_eq!(json["stamps"]["store"]["name"], "forebay");
@@ -180,4 +183,16 @@ fn run_spawn_alone_starts_the_store_and_reports() {
     assert!(json["remarks"][0].as_str().unwrap().contains("forebay dev"));
     let left: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
     assert_eq!(left, ["forebay-bench-report"], "the store's directory is gone");
+}
+
+#[test]
+fn results_of_the_portable_driver_carry_a_warning() {
+    let dir = durable_dir();
+    let Some(node) = Server::dev("portable", dir.path()) else { return };
+    for command in ["run --workload puts --warmup 0 --rate 100 --report r", "transfers --latency"] {
+        let args = format!("{command} --duration 1 --target forebay://{}", node.address);
+        let text = succeeds(&bench(&args, dir.path()));
+        assert!(text.contains("uses the portable driver"), "{text}");
+    }
+    assert_eq!(report(&dir.path().join("r"))["stamps"]["store"]["is_portable"], true);
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use forebay_launcher::relay::{Relay, Way};
 
-use crate::support::{Server, bench, durable_dir, fails, forebay, report, succeeds};
+use crate::support::{Server, bench, durable_dir, fails, report, succeeds};
 
 /// The example at `path` with phases of a second, few records and a rate that any machine takes.
 fn shortened(path: &Path, dir: &Path) -> PathBuf {
@@ -79,20 +79,8 @@ fn every_example_runs_against_the_bare_echo() {
 
 #[test]
 fn every_example_runs_against_a_node_without_an_error() {
-    let Some(forebay) = forebay() else { return };
     let dir = durable_dir();
-    let args = [
-        "dev",
-        "--nodes",
-        "1",
-        "--data",
-        "data",
-        "--native",
-        "127.0.0.1:0",
-        "--http",
-        "127.0.0.1:0",
-    ];
-    let node = Server::start(&forebay, &args, dir.path());
+    let Some(node) = Server::dev("io_uring", dir.path()) else { return };
     run_examples(&format!("forebay://{}", node.address), true, dir.path());
 }
 

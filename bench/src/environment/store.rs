@@ -26,12 +26,23 @@ pub(crate) struct StoreProcess {
     /// Its command line, without directories of the machine and without secrets.
     #[serde(default)]
     pub(crate) command: String,
+    /// It is a `forebay dev` with the portable driver.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_portable: bool,
 }
 
 impl StoreProcess {
+    /// Why measurements of it must not be published.
+    pub(crate) fn warning(&self) -> Option<&'static str> {
+        self.is_portable.then_some(
+            "the store uses the portable driver, without io_uring and direct I/O, so these results \
+             do not describe Forebay in production; start it with FOREBAY_DRIVER=io_uring",
+        )
+    }
+
     /// In one line.
     pub(crate) fn line(&self) -> String {
-        let StoreProcess { name, cores, threads, command } = self;
+        let StoreProcess { name, cores, threads, command, .. } = self;
         let plural = if *threads == 1 { "" } else { "s" };
         let how = if command.is_empty() { name } else { command };
         format!("{how}; {threads} thread{plural}, may use cores {cores}")
@@ -65,6 +76,7 @@ pub(crate) fn find(address: SocketAddr) -> Option<Found> {
             name: field("Name"),
             cores: field("Cpus_allowed_list"),
             threads: field("Threads").parse().unwrap_or(0),
+            is_portable: has_thread(pid, "portable-disk"),
             command: shown(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()),
         },
         data: largest_written_file(pid),
@@ -120,6 +132,11 @@ fn listening_inode(port: u16) -> Option<u64> {
         let is_it = u16::from_str_radix(local, 16) == Ok(port) && words.get(3) == Some(&LISTENING);
         is_it.then(|| words.get(9)?.parse().ok()).flatten()
     })
+}
+
+fn has_thread(pid: u32, name: &str) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.flat_map(|it| fs::read_to_string(it.path().join("comm"))).any(|it| it.trim() == name)
 }
 
 fn pids() -> impl Iterator<Item = u32> {

@@ -204,6 +204,12 @@ pub(crate) struct Member {
 impl Member {
     /// Starts `store` and waits until it serves; `name` is for tables.
     pub(crate) fn start(store: &Store, name: &str, place: &Place) -> Result<Member, BenchError> {
+        if let Store::Running(url) = store
+            && let Some(found) = url.resolve().ok().and_then(crate::environment::store::find)
+            && let Some(warning) = found.process.warning()
+        {
+            println!("WARNING: {name}: {warning}");
+        }
         match store {
             Store::Redis => third_party::start_redis(name, place),
             Store::Etcd3 => third_party::start_etcd3(name, place),

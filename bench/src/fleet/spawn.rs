@@ -58,6 +58,8 @@ pub(super) fn spawn(
     let started = OwnedProcess::start(name, &log, || {
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).stdin(Stdio::null()).stdout(stdout).stderr(errors);
+        // `forebay dev` must fail instead of falling back to its portable driver.
+        command.env("FOREBAY_DRIVER", "io_uring");
         crate::sys::prepare_child(&mut command, place.core);
         command.spawn()
     });

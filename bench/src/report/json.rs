@@ -314,6 +314,9 @@ impl Report {
                 self.achieved_ops_s, self.offered_ops_s
             ));
         }
+        if let Some(warning) = self.stamps.store.as_ref().and_then(|store| store.warning()) {
+            warn(warning.to_owned());
+        }
         if !self.is_optimised_build {
             warn(
                 "this forebay-bench was compiled without optimisation: build it with --release"

@@ -102,6 +102,15 @@ pub(crate) fn said(output: &Output) -> String {
     format!("{out}\n{err}")
 }
 
+/// The number that follows each occurrence of `label`, and the word after it.
+pub(crate) fn numbers_after<'a>(text: &'a str, label: &str) -> Vec<(f64, &'a str)> {
+    let number = |rest: &'a str| {
+        let mut words = rest.split_whitespace();
+        Some((words.next()?.parse().ok()?, words.next()?))
+    };
+    text.split(label).skip(1).filter_map(number).collect()
+}
+
 /// The `report.json` in `dir`.
 pub(crate) fn report(dir: &Path) -> serde_json::Value {
     serde_json::from_slice(&std::fs::read(dir.join("report.json")).unwrap()).unwrap()
@@ -112,6 +121,7 @@ pub(crate) struct Server {
     process: OwnedChild,
     /// Where it serves.
     pub(crate) address: String,
+    pub(crate) ready: ReadyLine,
 }
 
 impl Server {
@@ -119,6 +129,7 @@ impl Server {
     pub(crate) fn start(program: &Path, args: &[&str], dir: &Path) -> Server {
         let child = Command::new(program)
             .args(args)
+            .env("FOREBAY_DRIVER", "io_uring")
             .current_dir(dir)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -126,7 +137,15 @@ impl Server {
         let mut process = OwnedChild(child.unwrap());
         let ready = ReadyLine::read(process.0.stdout.take().unwrap()).unwrap();
         let address = ready.value("native").unwrap().to_owned();
-        Server { process, address }
+        Server { process, address, ready }
+    }
+
+    /// A standalone `forebay dev` with this driver, in `dir`. None after a skip.
+    pub(crate) fn dev(driver: &str, dir: &Path) -> Option<Server> {
+        let (driver, program) = (format!("FOREBAY_DRIVER={driver}"), forebay()?);
+        let mut args = vec![&driver, program.to_str().unwrap(), "dev", "--nodes", "1"];
+        args.extend("--data data --native 127.0.0.1:0 --http 127.0.0.1:0".split(' '));
+        Some(Server::start(Path::new("env"), &args, dir))
     }
 
     /// A bare echo on a port that the kernel chooses. None after a skip.
