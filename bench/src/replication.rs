@@ -28,6 +28,8 @@ const PARTITIONS: u32 = 4;
 /// Puts in flight.
 const WRITERS: u32 = 64;
 const VALUE_BYTES: usize = 200;
+/// For the last writes to arrive.
+const ARRIVAL_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -63,9 +65,14 @@ pub(crate) fn replication(args: &ReplicationArgs) -> Result<(), BenchError> {
             .and_then(|it| relay.forward(it, node, [1 - at, at]))
             .map_err(io("starting a relay"))?;
     }
-    let measured =
-        runtime.block_on(async { Bench::prepare(nodes).await?.measure(args, &relay).await });
-    measured.map_err(|error| BenchError::NotInTime { what: "measuring", words: error.to_string() })
+    let verdict = runtime.block_on(async {
+        let mut bench = Bench::prepare(nodes).await?;
+        bench.measure(args, &relay).await?;
+        bench.verify().await
+    });
+    let verified = verdict.map_err(|error| error.to_string()).flatten();
+    println!("{}", verified.map_err(|words| BenchError::NotInTime { what: "measuring", words })?);
+    Ok(())
 }
 
 fn relayed(node: SocketAddr) -> SocketAddr {
@@ -153,6 +160,34 @@ impl Bench {
     async fn drain(&self) -> Result<(), ClientError> {
         let probes: JoinSet<_> = (0..16 * PARTITIONS).map(|_| self.clone().probe()).collect();
         probes.join_all().await.into_iter().try_for_each(|it| it.map(drop))
+    }
+
+    /// Checks that the link's delay is in the path of writes, and that all of them have arrived.
+    async fn verify(&self) -> Result<Result<String, String>, ClientError> {
+        // A probe would not do, because it sleeps for the delay.
+        let (sent, key) = (Instant::now(), self.put().await?);
+        while self.far.get(&key).send().await?.is_none() && sent.elapsed() < ARRIVAL_MAX {
+            sleep(POLL).await;
+        }
+        let (took, written) = (sent.elapsed(), self.last_key.load(Relaxed));
+        if took < self.delay {
+            return Ok(Err(format!("a write bypassed the link: it arrived after {took:?}")));
+        }
+        loop {
+            let (mut arrived, mut items) = (0, self.far.scan().items());
+            while items.next().await?.is_some() {
+                arrived += 1;
+            }
+            let words =
+                format!("{arrived} of {written} acknowledged writes are in the other region");
+            if arrived == written {
+                return Ok(Ok(format!("verified: {words}; the last took {} ms", took.as_millis())));
+            }
+            if sent.elapsed() > ARRIVAL_MAX {
+                return Ok(Err(words));
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
     }
 
     fn set_delay(&mut self, relay: &Relay, delay: Duration) {

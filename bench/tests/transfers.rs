@@ -1,14 +1,13 @@
 //! `transfers` against stores that it starts. The test under faults is `tools/tests/transactions.rs`.
 
-use std::process::Command;
+use forebay_launcher::{http, require_program};
 
-use crate::support::{bench, durable_dir, forebay, succeeds};
+use crate::support::{Server, bench, durable_dir, forebay, numbers_after, succeeds};
 
 #[test]
 fn transfers_are_verified_in_forebay_and_etcd_and_their_rates_are_compared() {
     let Some(_) = forebay() else { return };
-    if Command::new("etcd").arg("--version").output().is_err() {
-        eprintln!("SKIPPED: etcd is not installed; this test needs it");
+    if !require_program("etcd") {
         return;
     }
     let args = "transfers --target etcd3 --target forebay --banks 5 --clients 4 --duration 1";
@@ -19,11 +18,24 @@ fn transfers_are_verified_in_forebay_and_etcd_and_their_rates_are_compared() {
 
 #[test]
 fn the_latency_of_transactions_is_compared_with_a_puts() {
-    let Some(_) = forebay() else { return };
-    let args = "transfers --target forebay --latency --duration 1";
-    let text = succeeds(&bench(args, durable_dir().path()));
-    assert!(
-        text.contains("1.00 times a Put's median") && text.contains("two partitions"),
-        "{text}"
-    );
+    let dir = durable_dir();
+    let Some(node) = Server::dev("io_uring", dir.path()) else { return };
+    let args = format!("transfers --target forebay://{} --latency --duration 1", node.address);
+    let text = succeeds(&bench(&args, dir.path()));
+    let micros = |(value, unit): (f64, &str)| match unit {
+        "s," => value * 1e6,
+        "ms," => value * 1e3,
+        _ => value,
+    };
+    let medians: Vec<f64> = numbers_after(&text, "p50").into_iter().map(micros).collect();
+    let ratios = numbers_after(&text, ";");
+    assert_eq!((medians.len(), ratios.len()), (3, 3), "{text}");
+    for (median, (ratio, _)) in medians.iter().zip(ratios) {
+        // The printed medians have three digits.
+        assert!((median / medians[0] - ratio).abs() <= 0.01 + ratio * 0.011, "{text}");
+    }
+    let metrics = http::get(node.ready.value("http").unwrap().parse().unwrap(), "/metrics");
+    let metrics = String::from_utf8(metrics.unwrap()).unwrap();
+    let served = numbers_after(&metrics, "forebay_shard_transaction_partitions{shard=\"0\"}");
+    assert_eq!(served[0].0, 2.0, "partitions that have served transactions");
 }
