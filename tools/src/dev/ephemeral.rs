@@ -16,8 +16,6 @@ use std::process::{Child, Command, Stdio};
 use crate::common::exit::{Exit, Failure};
 
 const PREFIX: &str = "forebay-ephemeral-";
-/// It is created after the lock is taken, so an unlocked directory that has it is abandoned.
-const DATA: &str = "data";
 
 /// Removes the directory when dropped.
 pub(super) struct Ephemeral {
@@ -28,7 +26,9 @@ pub(super) struct Ephemeral {
 
 impl Ephemeral {
     pub(super) fn create() -> Result<Ephemeral, Failure> {
-        let parent = std::env::temp_dir();
+        // `temp_dir` would take an empty variable for the working directory.
+        let parent = std::env::var_os("TMPDIR").filter(|given| !given.is_empty());
+        let parent = PathBuf::from(parent.unwrap_or_else(|| "/tmp".into()));
         Ephemeral::create_in(&parent).map_err(|error| {
             let message = format!(
                 "--ephemeral: cannot create a directory in {}: {error}; set TMPDIR to another place",
@@ -47,12 +47,13 @@ impl Ephemeral {
         let remover = spawn_remover(directory.path()).ok();
         let ephemeral = Ephemeral { path: directory.keep(), lock, remover };
         remove_abandoned(parent, ephemeral.lock.metadata()?.uid());
+        File::create(marker(&ephemeral.path))?;
         fs::create_dir(ephemeral.data())?;
         Ok(ephemeral)
     }
 
     pub(super) fn data(&self) -> PathBuf {
-        self.path.join(DATA)
+        self.path.join("data")
     }
 }
 
@@ -65,6 +66,12 @@ impl Drop for Ephemeral {
             tracing::warn!("cannot remove {}: {error}", self.path.display());
         }
     }
+}
+
+/// `dev` creates this file after it has taken the lock, so an unlocked directory that has it is abandoned. The file
+/// has the directory's random name, which protects a copy that the user saved under a similar name.
+fn marker(directory: &Path) -> PathBuf {
+    directory.join(directory.file_name().unwrap_or_default())
 }
 
 fn spawn_remover(path: &Path) -> io::Result<Child> {
@@ -83,7 +90,7 @@ fn remove_abandoned(parent: &Path, user: u32) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(PREFIX)
             && entry.metadata().is_ok_and(|found| found.is_dir() && found.uid() == user)
-            && entry.path().join(DATA).exists()
+            && marker(&entry.path()).is_file()
             && File::open(entry.path()).is_ok_and(|directory| directory.try_lock().is_ok())
         {
             // Another process may be removing it too.
@@ -100,15 +107,24 @@ mod tests {
     fn only_abandoned_directories_are_removed() {
         let parent = tempfile::tempdir().unwrap();
         let running = Ephemeral::create_in(parent.path()).unwrap();
-        let [abandoned, starting, link] = ["abandoned", "starting", "link"]
-            .map(|name| parent.path().join(format!("{PREFIX}{name}")));
-        let other = parent.path().join("other");
-        for path in [&abandoned.join(DATA), &starting, &other.join(DATA)] {
-            fs::create_dir_all(path).unwrap();
-        }
-        std::os::unix::fs::symlink(&other, &link).unwrap();
+        let abandon = || {
+            let mut ephemeral = Ephemeral::create_in(parent.path()).unwrap();
+            ephemeral.remover.as_mut().unwrap().kill().unwrap();
+            ephemeral.lock.unlock().unwrap();
+            std::mem::take(&mut ephemeral.path)
+        };
+        let [saved, own, link] =
+            ["saved", "own", "link"].map(|name| parent.path().join(format!("{PREFIX}{name}")));
+        fs::rename(abandon(), &saved).unwrap();
+        fs::create_dir_all(own.join("data")).unwrap();
+        std::os::unix::fs::symlink(&own, &link).unwrap();
+        File::create(marker(&link)).unwrap();
+        let abandoned = abandon();
+        assert!(abandoned.exists());
         drop(Ephemeral::create_in(parent.path()).unwrap());
         assert!(!abandoned.exists());
-        assert!(running.data().exists() && starting.exists() && link.join(DATA).exists());
+        for kept in [&running.path, &saved, &own, &link] {
+            assert!(kept.join("data").exists(), "{}", kept.display());
+        }
     }
 }
