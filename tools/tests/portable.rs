@@ -11,6 +11,8 @@ use forebay_net::ring::testing::{require_direct, require_io_uring, skip};
 use forebay_storage::directory::{DirectoryError, check_direct_io};
 use tempfile::{NamedTempFile, TempDir};
 
+use crate::support::disk::SmallDisk;
+
 const FOREBAY: &str = env!("CARGO_BIN_EXE_forebay");
 const WITHOUT_IO_URING: [&str; 2] =
     ["python3", concat!(env!("CARGO_MANIFEST_DIR"), "/sdk/without_io_uring.py")];
@@ -179,9 +181,28 @@ fn on_tmpfs_dev_keeps_its_items_through_a_kill_and_node_refuses() {
 }
 
 #[test]
-fn dev_starts_without_lockable_memory_and_outlasts_more_connections_than_it_has_files() {
+fn dev_starts_with_little_or_no_lockable_memory() {
     let dir = scratch();
-    let wrapper = &["sh", "-c", r#"ulimit -l 0 && ulimit -n 128 && exec "$0" "$@""#];
+    if !require_io_uring() || !require_direct(dir.path()) {
+        return;
+    }
+    // Root is exempt from the limit, except in a user namespace.
+    if !Command::new("unshare").args(["-r", "true"]).output().is_ok_and(|it| it.status.success()) {
+        return skip("`unshare` cannot create a user namespace");
+    }
+    // The second limit fits the small ring that `dev` tries first, so `dev` switches later.
+    for (round, limit) in ["--memlock=0", "--memlock=65536"].into_iter().enumerate() {
+        let place = Place { wrapper: &["unshare", "-r", "prlimit", limit], dir: dir.path() };
+        let dev = place.dev("--nodes 1");
+        dev.assert_portable("`ulimit -l`");
+        place.round(round, &dev.at("native"));
+    }
+}
+
+#[test]
+fn dev_outlasts_more_connections_than_it_has_files() {
+    let dir = scratch();
+    let wrapper = &["sh", "-c", r#"ulimit -n 128 && exec "$0" "$@""#];
     let place = Place { wrapper, dir: dir.path() };
     let dev = place.dev("--nodes 1");
     dev.assert_portable("because");
@@ -221,4 +242,23 @@ fn ephemeral_servers_run_side_by_side_and_leave_nothing_however_they_end() {
     place.run(&format!("{DEV} --ephemeral --http {}", taken.local_addr().unwrap()), 13);
     assert!(place.run(&format!("{DEV} --ephemeral --data data"), 2).contains("--data"));
     assert_eq!(directories(), 0);
+}
+
+#[test]
+fn on_a_small_disk_dev_names_the_way_to_another() {
+    let dir = scratch();
+    let Some(disk) = SmallDisk::new(&dir.path().join("image"), 32 << 20) else { return };
+    let place = Place { wrapper: &PORTABLE, dir: disk.path() };
+    for (option, remedy) in [("--ephemeral", "with TMPDIR"), ("", "with --data")] {
+        let error = place.run(&format!("{DEV} --http off {option}"), 15);
+        assert!(error.contains("at least 64 MiB") && error.contains(remedy), "{error}");
+    }
+}
+
+#[test]
+fn an_empty_tmpdir_does_not_mean_the_working_directory() {
+    let dir = scratch();
+    let dev = Place { wrapper: &["TMPDIR="], dir: dir.path() }.dev("--ephemeral --nodes 1");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    dev.stop("TERM");
 }

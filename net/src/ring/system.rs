@@ -126,7 +126,14 @@ pub(super) fn no_memory(needed_bytes: u64) -> RingError {
 pub fn lockable_bytes() -> Option<u64> {
     let limit_bytes = limits(libc::RLIMIT_MEMLOCK).rlim_cur;
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    (limit_bytes != libc::RLIM_INFINITY && !may_lock(&status)).then_some(limit_bytes)
+    let is_exempt = may_lock(&status) && !is_in_user_namespace();
+    (limit_bytes != libc::RLIM_INFINITY && !is_exempt).then_some(limit_bytes)
+}
+
+/// In a user namespace, as in a rootless container, capabilities lift no resource limit.
+fn is_in_user_namespace() -> bool {
+    let map = std::fs::read_to_string("/proc/self/uid_map");
+    map.is_ok_and(|map| map.split_whitespace().ne(["0", "0", "4294967295"]))
 }
 
 fn judge_no_memory(needed_bytes: u64, limit_bytes: Option<u64>, available_bytes: u64) -> RingError {

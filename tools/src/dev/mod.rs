@@ -184,6 +184,7 @@ pub(crate) fn run(mut args: Args) -> Result<(), Failure> {
 
 fn run_cluster(args: Args, supervisor: Supervisor) -> Result<(), Failure> {
     let has_usual_ports = args.native.is_none();
+    let place_option = if args.ephemeral { "TMPDIR" } else { "--data" };
     let archive = ArchiveConfig { settings: args.archive.settings(), credentials: None };
     if let Some(settings) = &archive.settings {
         archive::bucket(settings, None, true)?;
@@ -210,6 +211,11 @@ fn run_cluster(args: Args, supervisor: Supervisor) -> Result<(), Failure> {
     ended.map_err(|mut failure| {
         if failure.exit == Exit::PortTaken && has_usual_ports {
             failure.message += "; `--native 127.0.0.1:0` takes free ports";
+        }
+        if failure.exit == Exit::DiskFull {
+            failure.message += "; each shard of each node needs a log of at least 64 MiB: use fewer nodes \
+                                or shards, or choose another file system with ";
+            failure.message += place_option;
         }
         failure
     })
