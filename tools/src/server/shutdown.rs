@@ -33,7 +33,11 @@ impl GracefulShutdown {
         // Most shards of a node have the same reason.
         let mut kept: Vec<String> = kept.collect();
         kept.sort();
-        kept.dedup();
+        let once = |equal: &[String]| match equal.len() {
+            1 => equal[0].clone(),
+            shards => format!("{} (on each of {shards} shards)", equal[0]),
+        };
+        let kept: Vec<String> = kept.chunk_by(String::eq).map(once).collect();
         let (why, seconds) = (kept.join("; "), self.timeout.as_secs());
         if now >= self.until {
             let why = if kept.is_empty() { "their state is unknown" } else { &why };
@@ -73,5 +77,8 @@ mod tests {
         assert!(leaving.is_over(&shards, begun + Duration::from_secs(60)));
         shards[1].publish_leave(LeaveNote::Free);
         assert!(leaving.is_over(&shards, begun));
+        shards.iter().for_each(|shard| shard.publish_leave(LeaveNote::Kept("1 group".into())));
+        assert!(!leaving.is_over(&shards, begun));
+        assert_eq!(leaving.logged, ["1 group (on each of 2 shards)"]);
     }
 }
