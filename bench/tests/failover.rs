@@ -63,7 +63,7 @@ fn nodes_start_anew_and_disks_are_full_and_hang() {
     assert!(text.contains("| restart ") && text.contains("0 lost"), "{text}");
     let output = bench(&format!("{args} full,freeze"), dir.path());
     if output.status.code() == Some(4) {
-        return skip(&fails(&output, 4));
+        return skip(fails(&output, 4));
     }
     let text = succeeds(&output);
     assert!(text.contains("| full ") && text.contains("| freeze "), "{text}");

@@ -72,7 +72,7 @@ fn a_standard_tool_opens_the_raw_histograms_and_finds_the_reports_numbers() {
     let Some(floor) = Server::floor() else { return };
     let python = match python() {
         Ok(python) => python,
-        Err(why) => return skip(&format!("it needs Python's hdrhistogram: {why}")),
+        Err(why) => return skip(format!("it needs Python's hdrhistogram: {why}")),
     };
     let dir = tempfile::tempdir().unwrap();
     let args = format!(

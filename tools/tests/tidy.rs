@@ -30,13 +30,13 @@ const RANKS: [(&str, u8); 12] = [
     ("core", 1),
     ("bench/peers", 1),
     ("core/dynamodb", 2),
-    ("tools/launcher", 2),
     ("storage", 2),
     ("storage/archive", 2),
     ("storage/indexer", 3),
     ("net", 3),
     ("tools/simulator", 4),
-    ("bench", 4),
+    ("tools/launcher", 4),
+    ("bench", 5),
     ("tools", 5),
 ];
 

@@ -177,7 +177,7 @@ mod tests {
         let dir = tempfile::tempdir_in(".").unwrap();
         let disk = match SmallDisk::make(dir.path(), 32 << 20) {
             Ok(disk) => disk,
-            Err(error) => return forebay_launcher::skip(&error.to_string()),
+            Err(error) => return forebay_launcher::skip(error),
         };
         let file = disk.path().join("file");
         let ill = disk.fill().unwrap();
