@@ -9,5 +9,5 @@ fn main() {
     revision::embed();
     println!("cargo::rerun-if-changed=build.rs");
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    println!("cargo::rustc-env=RUST_TEST_THREADS={}", cores + 1);
+    println!("cargo::rustc-env=RUST_TEST_THREADS={}", cores + 2);
 }

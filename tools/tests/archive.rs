@@ -22,7 +22,8 @@ use crate::support::{scratch, text};
 
 /// Writes that were acknowledged longer than this before a loss must be in the archive.
 const RECOVERY_POINT: Duration = Duration::from_secs(15);
-const RESTORES: usize = 20;
+/// The archive's own tests restore to many more times.
+const RESTORES: usize = 5;
 
 fn run(command: &[&str], options: &[&str]) -> Output {
     forebay(&[command, options].concat())

@@ -23,7 +23,8 @@ fn known_memds(nodes: &Nodes, place: usize) -> Vec<u16> {
 }
 
 fn memds_of(nodes: &Nodes, places: &[usize]) -> Vec<u16> {
-    let mut ports: Vec<u16> = places.iter().map(|place| nodes.natives[*place].port() + 2).collect();
+    let port = |place: &usize| nodes.natives[*place].port() + nodes.shape.shards[*place] + 1;
+    let mut ports: Vec<u16> = places.iter().map(port).collect();
     ports.sort_unstable();
     ports
 }
@@ -38,11 +39,12 @@ async fn roles_find_each_other_through_the_cluster_and_survive_a_server() {
     let mut nodes = Layout::of(4).secured().with_roles().start(dir.path());
     assert_eq!(http::get(nodes.node(0).http(), "/health").code, 503, "it is in no cluster");
     nodes.init(3);
+    let shards = 3 * u64::from(nodes.shape.shards[0]);
     for place in 0..3 {
         wait_for("healthy", || http::get(nodes.node(place).http(), "/health").code == 200);
         wait_for("discovered", || known_memds(&nodes, place) == memds_of(&nodes, &[0, 1, 2]));
         wait_for_two_memds(nodes.node(place));
-        wait_for("granting", || nodes.node(place).metric("forebay_gac_shards_whole{}") == 3);
+        wait_for("granting", || nodes.node(place).metric("forebay_gac_shards_whole{}") == shards);
     }
     let shown = stdout(&forebay(&["status", "--http", &nodes.node(0).http().to_string()]));
     assert!(

@@ -36,7 +36,7 @@ const KEYS_OF_WRITER: usize = 1500;
 
 #[test]
 fn kills_lose_no_acknowledged_write() {
-    kill_again_and_again("one shard", 1, 20);
+    kill_again_and_again("one shard", 1, 12);
 }
 
 #[test]

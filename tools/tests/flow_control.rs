@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
+use forebay_launcher::cluster::shards_per_node;
 use forebay_net::client::Table;
 use tokio::task::JoinHandle;
 
@@ -110,9 +111,10 @@ async fn the_heaviest_load_leaves_no_follower_behind_and_the_loss_of_a_leader_st
 
 /// Three nodes, each on a file system of its own; None where that cannot be had.
 fn on_small_disks(dir: &Path) -> Option<(Vec<SmallDisk>, Nodes)> {
+    let wal_bytes = u64::from(shards_per_node().unwrap()) * (64 << 20);
     let mut disks = Vec::new();
     for place in 0..3 {
-        let disk = SmallDisk::new(&dir.join(format!("image-{place}")), 160 << 20)?;
+        let disk = SmallDisk::new(&dir.join(format!("image-{place}")), (96 << 20) + wal_bytes)?;
         let data = disk.path().join("data");
         std::fs::create_dir(&data).unwrap();
         std::os::unix::fs::symlink(&data, dir.join(format!("data-{place}"))).unwrap();

@@ -125,7 +125,7 @@ async fn each_key_is_found_through_tables_that_come_and_go_and_leaders_that_die(
     for table in [&early, &late] {
         wait_for("found", || find(&server, table, 0..50).iter().all(is_led));
         let mut groups: Vec<_> = find(&server, table, 0..50).into_iter().collect();
-        assert!(groups.iter().all(|found| three.natives.contains(&found.leader.unwrap())));
+        assert!(groups.iter().all(|found| three.place_of(found.leader.unwrap()).is_some()));
         groups.dedup_by_key(|found| found.partition.as_ref().unwrap().group);
         assert!(groups.len() > 6, "keys are in several partitions");
     }
@@ -159,7 +159,7 @@ async fn each_key_is_found_through_tables_that_come_and_go_and_leaders_that_die(
     let killed = Instant::now();
     wait_for("led by others", || {
         let mut found = find(&server, &early, 0..50).into_iter();
-        found.all(|found| found.leader.is_some_and(|leader| leader != dead))
+        found.all(|found| found.leader.is_some_and(|leader| three.place_of(leader) != Some(victim)))
     });
     eprintln!("all keys have a new leader after {:?}", killed.elapsed());
 
@@ -172,7 +172,9 @@ async fn each_key_is_found_through_tables_that_come_and_go_and_leaders_that_die(
     assert_eq!(health.code, 200);
     assert!(health.body.contains(&format!("{dead} cannot be reached")), "{}", health.body);
     three.restart(victim);
-    wait_for("whole", || server.metrics().shards_whole.get() == 3);
+    wait_for("whole", || {
+        server.metrics().shards_whole.get() == 3 * u64::from(three.shape.shards[0])
+    });
     server.stop().unwrap();
     three.stop();
 }

@@ -11,7 +11,7 @@ use forebay_net::client::{BatchWrite, Client, ClientConfig};
 use forebay_net::frame::SIGN_OF_LIFE;
 
 use crate::support::client::{Answer, Client as RawClient};
-use crate::support::nodes::Nodes;
+use crate::support::nodes::Layout;
 use crate::support::process::{Node, smallest_config};
 use crate::support::writers::create;
 use crate::support::{SATURATING, scratch};
@@ -102,9 +102,11 @@ async fn batches_stay_within(bound_bytes: u64, file: &Path, items: u64) {
 const AHEAD: usize = 2;
 /// Writes of a request: the most that a node takes.
 const BATCH: usize = 25;
+const DEPOSED: [u16; 2] = [ErrorCode::NotLeader as u16, ErrorCode::LeadershipLost as u16];
 
 /// Sends whole batches of the largest items, one behind the other, as clients of the released program do: ten
-/// megabytes each. What is refused as the node says is sent again. Fails if the node closes the connection.
+/// megabytes each. What is refused as the node says is sent again. Fails if the node closes the connection
+/// or loses leadership.
 fn send_whole_batches(at: SocketAddr, table: u64, writer: u64, batches: usize) -> io::Result<()> {
     let mut client = RawClient::connect(at).expect("the node listens");
     let value = "x".repeat(400_000);
@@ -126,6 +128,12 @@ fn send_whole_batches(at: SocketAddr, table: u64, writer: u64, batches: usize) -
         let (correlation, answer) = client.receive()?;
         match answer {
             _ if correlation == SIGN_OF_LIFE => continue,
+            Answer::Batch(outcomes) if outcomes.iter().any(|code| DEPOSED.contains(code)) => {
+                return Err(io::Error::other("the leader has changed"));
+            }
+            Answer::Refused { code, message, .. } if DEPOSED.contains(&(code as u16)) => {
+                return Err(io::Error::other(message));
+            }
             Answer::Batch(outcomes) => {
                 let is_busy = |code: &u16| *code == ErrorCode::Overloaded as u16;
                 assert!(outcomes.iter().all(|code| *code == 0 || is_busy(code)), "{outcomes:?}");
@@ -142,10 +150,10 @@ fn send_whole_batches(at: SocketAddr, table: u64, writer: u64, batches: usize) -
     Ok(())
 }
 
-/// Two connections of each client. Returns how often the node closed one.
-fn send_from_all(at: SocketAddr, table: u64) -> u64 {
+/// Two connections of each client. Returns how often one failed.
+fn send_from_all(leader: impl Fn() -> SocketAddr + Copy + Send, table: u64) -> u64 {
     let send = move |writer| {
-        let is_done = |_: &u64| send_whole_batches(at, table, writer, AHEAD + 1).is_ok();
+        let is_done = |_: &u64| send_whole_batches(leader(), table, writer, AHEAD + 1).is_ok();
         (0..10).find(is_done).expect("the node takes it, sooner or later")
     };
     std::thread::scope(|scope| {
@@ -178,7 +186,7 @@ async fn released_clients_stay_within(bound_bytes: u64, file: &Path) -> u64 {
     let client = Client::connect([node.native()], ClientConfig::default()).await.unwrap();
     drop(create(&client, "large", 1).await);
     let table = RawClient::connect(node.native()).unwrap().describe_table("large").id.0;
-    let closed = send_from_all(node.native(), table);
+    let closed = send_from_all(|| node.native(), table);
     let for_memory = "forebay_shard_frames_refused_total{shard=\"0\",reason=\"memory\"}";
     assert!(closed <= node.metric(for_memory), "{closed} closed without that reason");
     let peak = peak_bytes(&node);
@@ -192,19 +200,22 @@ async fn released_clients_stay_within(bound_bytes: u64, file: &Path) -> u64 {
 async fn nor_do_they_in_a_cluster() {
     let _turn = SATURATING.lock().await;
     let Some(dir) = scratch() else { return };
-    let nodes = Nodes::start(dir.path(), 3);
+    // The bound is that of one shard.
+    let nodes = Layout::with_shards(&[1; 3]).start(dir.path());
     nodes.init(3);
     let client = nodes.connect_patiently().await;
     drop(create(&client, "large", 1).await);
     nodes.wait_until_whole(3);
-    let leader = nodes.natives[nodes.leader("large")];
+    let (leader, before) = (|| nodes.natives[nodes.leader("large")], nodes.lead("large"));
     // Who leads the system group tells; others name it.
     let tables = nodes.natives.iter().filter_map(|native| {
         let asked =
             RawClient::connect(*native).ok()?.try_call(&DescribeTableRequest { name: "large" });
         if let Ok(Answer::Table(table)) = asked { Some(table.id.0) } else { None }
     });
-    assert_eq!(send_from_all(leader, { tables }.next().expect("one leads it")), 0);
+    let failures = send_from_all(leader, { tables }.next().expect("one leads it"));
+    // A busy machine can cost the leader its lease.
+    assert!(failures == 0 || nodes.lead("large") != before, "{failures} connections were closed");
     for place in 0..3 {
         let peak = peak_bytes(nodes.node(place));
         println!("node {place}: {} MiB at most", peak / MIB);

@@ -24,7 +24,7 @@ fn generated(what: &[&str]) -> String {
 fn has(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output().is_ok();
     if !found {
-        skip(&format!("no {program}; Debian: prometheus"));
+        skip(format!("no {program}; Debian: prometheus"));
     }
     found
 }

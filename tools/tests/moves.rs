@@ -85,7 +85,7 @@ async fn a_node_that_changes_its_zone_is_found_there_also_by_one_that_was_away()
         let groups = nodes.members();
         let is_known = |(_, member): &(usize, serde_json::Value)| {
             let mut members = member["members"].as_array().unwrap().iter();
-            members.any(|member| member[0] == 256 && member[1] == 7)
+            members.any(|member| member[0].as_u64().unwrap() / 256 == 1 && member[1] == 7)
         };
         groups.len() == 3 && groups.values().flatten().all(is_known)
     };

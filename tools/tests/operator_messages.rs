@@ -73,11 +73,9 @@ fn a_cluster_says_who_is_in_it_and_what_it_refuses_and_why() {
     });
     wait_for_line(&nodes, "(no_quorum)");
     let http = nodes.node(0).http().to_string();
-    let status = stdout(&forebay(&["status", "--http", &http]));
-    assert!(
-        status.contains("REJECTS   writes and strongly consistent reads of 1 group(s), since 20"),
-        "{status}"
-    );
+    // A shard without groups may report the outage first.
+    let words = "REJECTS   writes and strongly consistent reads of 1 group(s), since 20";
+    wait_for(words, || stdout(&forebay(&["status", "--http", &http])).contains(words));
     let groups = admin(&nodes, &["groups", &names[0]], 0);
     for gone in &names[1..] {
         let is_shown = |line: &str| line.contains(gone) && line.contains("unreachable");

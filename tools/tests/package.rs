@@ -247,12 +247,23 @@ fn the_service_starts_as_an_ordinary_user_and_tells_systemd() {
     let socket = UnixDatagram::bind(&manager).unwrap();
     fs::set_permissions(&manager, fs::Permissions::from_mode(0o777)).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    let hears = |expected: &str| {
+    // Like systemd, the test reads all the time: the socket holds ten messages, and then blocks the node.
+    let (sender, messages) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
         let mut buffer = [0; 256];
         loop {
-            let bytes =
-                socket.recv(&mut buffer).unwrap_or_else(|error| panic!("{expected}: {error}"));
-            let said = String::from_utf8_lossy(&buffer[..bytes]);
+            match socket.recv(&mut buffer) {
+                Ok(bytes) => {
+                    drop(sender.send(String::from_utf8_lossy(&buffer[..bytes]).into_owned()))
+                }
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(_) => return,
+            }
+        }
+    });
+    let hears = |expected: &str| {
+        loop {
+            let said = messages.recv().unwrap_or_else(|_| panic!("no {expected}"));
             if said.trim() == expected {
                 return;
             }

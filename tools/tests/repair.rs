@@ -24,9 +24,9 @@ struct Tree {
     digest: String,
 }
 
-/// The trees of a stopped node's groups.
-fn trees(data: &Path) -> BTreeMap<String, Tree> {
-    let shown = stdout(&forebay(&["inspect", "tree", text(data)]));
+/// The trees of a stopped shard's groups.
+fn trees(data: &Path, shard: u16) -> BTreeMap<String, Tree> {
+    let shown = stdout(&forebay(&["inspect", "tree", text(data), "--shard", &shard.to_string()]));
     let (mut group, mut found) = (String::new(), BTreeMap::new());
     for line in shown.lines() {
         if let Some(rest) = line.strip_prefix("group ") {
@@ -85,10 +85,12 @@ async fn check_filler(table: &Table, items: u64) {
 fn stop_equal(nodes: Nodes) {
     nodes.wait_until_equal();
     let dirs: Vec<_> = (0..3).map(|place| nodes.data_dir(place)).collect();
+    let shards = nodes.shape.shards[0];
     nodes.stop();
     let all: Vec<BTreeMap<String, (u64, String)>> = dirs
         .iter()
-        .map(|dir| trees(dir).into_iter().map(|(id, t)| (id, (t.items, t.digest))).collect())
+        .map(|dir| (0..shards).flat_map(|shard| trees(dir, shard)))
+        .map(|trees| trees.map(|(id, t)| (id, (t.items, t.digest))).collect())
         .collect();
     assert!(all[0].len() >= 3, "{all:?}");
     assert!(all.iter().all(|trees| *trees == all[0]), "{all:#?}");
@@ -106,9 +108,9 @@ async fn damaged_pages_are_made_good_by_the_other_nodes_while_clients_write() {
     tokio::time::sleep(Duration::from_millis(2500)).await;
     let victim = nodes.leader("ledger");
     nodes.kill(victim);
-    // Every tree of the table's is hit at its root, so whatever is written next finds it.
+    // Each of the table's trees on shard 0 is hit at its root, so whatever is written next finds it.
     let data = nodes.data_dir(victim);
-    let hit: Vec<u64> = trees(&data).values().filter(|t| t.items > 20).map(|t| t.root).collect();
+    let hit: Vec<u64> = trees(&data, 0).values().filter(|t| t.items > 20).map(|t| t.root).collect();
     assert!(!hit.is_empty(), "a checkpoint has them");
     for root in &hit {
         flip(&data.join("shard-0/pages"), root * BLOCK_BYTES as u64 + 700);
@@ -177,9 +179,11 @@ async fn a_node_with_a_damaged_log_comes_back_with_new_members_that_keep_what_it
     assert_eq!(of_superblock(&data, "logs_lost"), 1);
 }
 
-/// Of the members on a node.
+/// Of the members on a node's shard 0.
 fn identities(nodes: &Nodes, place: usize) -> Vec<u64> {
     let groups = nodes.members();
     let members = groups.values().flatten().filter(|(at, _)| *at == place);
+    // On equal nodes, the members of a group share a shard number.
+    let members = members.filter(|(_, it)| it["members"][0][0].as_u64().unwrap() % 256 == 0);
     members.map(|(_, member)| member["member"].as_u64().unwrap()).collect()
 }

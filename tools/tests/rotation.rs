@@ -35,8 +35,8 @@ async fn a_replaced_ca_ends_open_connections_and_the_cluster_goes_on() {
     let Some(dir) = scratch() else { return };
     let mut nodes = Layout::of(3).secured().with_roles().start(dir.path());
     nodes.init(3);
-    let (direct, item) = (nodes.connect().await, Item::new().with("id", "k"));
-    let direct = create(&direct, "orders", 3).await;
+    let item = Item::new().with("id", "k");
+    create(&nodes.connect().await, "orders", 3).await;
     let router: SocketAddr = nodes.node(0).value("router").parse().unwrap();
     wait_for("routing", || {
         nodes.node(0).metric("forebay_router_memds_complete{thread=\"0\"}") >= 2
@@ -46,8 +46,10 @@ async fn a_replaced_ca_ends_open_connections_and_the_cluster_goes_on() {
         let client = Client::connect(router, client_secured(&certificates)).await.unwrap();
         client.table("orders").await.unwrap()
     };
-    let old = [direct, through_router().await];
+    let routed = through_router().await;
     step(&nodes, "--new-authority");
+    // A direct client connects to a shard when it needs it, so it must trust the new CA too.
+    let old = [nodes.connect().await.table("orders").await.unwrap(), routed];
     step(&nodes, "a b c client operator --renew");
     for table in &old {
         put_patiently(table, &item).await;

@@ -230,12 +230,12 @@ async fn children_are_led_where_fewest_groups_are() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lone_node_divides_dies_and_grows_into_a_cluster_with_both_halves() {
     let Some(dir) = scratch() else { return };
-    let mut nodes = Nodes::start(dir.path(), 3);
+    let mut nodes = Layout::with_shards(&[2; 3]).start(dir.path());
     nodes.kill(0);
     std::fs::remove_dir_all(nodes.data_dir(0)).unwrap();
     let mut all = Vec::new();
     for round in 0..3 {
-        let mut node = Node::dev(&nodes.data_dir(0), &[]);
+        let mut node = Node::dev(&nodes.data_dir(0), &["--shards", "2"]);
         let client = Client::connect(&[node.native()][..], ClientConfig::default()).await;
         let client = client.expect("it serves");
         let table = match round {

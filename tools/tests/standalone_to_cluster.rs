@@ -5,7 +5,7 @@ use std::path::Path;
 use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig, Table};
 
-use crate::support::nodes::{Nodes, wait_for};
+use crate::support::nodes::{Layout, wait_for};
 use crate::support::process::{Node, code, command, forebay, piped, refused, stderr, stdout};
 use crate::support::writers::{create, put_patiently};
 use crate::support::{scratch, text};
@@ -23,8 +23,8 @@ async fn connect(node: &Node) -> Client {
 }
 
 /// A node that stands alone writes, and ends.
-async fn write_alone(data: &Path, more: &[&str]) {
-    let node = Node::dev(data, more);
+async fn write_alone(data: &Path) {
+    let node = Node::dev(data, &["--shards", "2"]);
     let client = connect(&node).await;
     let table = create(&client, "ledger", 4).await;
     for number in 0..ITEMS {
@@ -46,10 +46,10 @@ async fn check(table: &Table) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lone_node_s_data_begin_a_cluster_and_outlive_the_node() {
     let Some(dir) = scratch() else { return };
-    let mut nodes = Nodes::start(dir.path(), 3);
+    let mut nodes = Layout::with_shards(&[2; 3]).start(dir.path());
     nodes.kill(1);
     std::fs::remove_dir_all(nodes.data_dir(1)).unwrap();
-    write_alone(&nodes.data_dir(1), &[]).await;
+    write_alone(&nodes.data_dir(1)).await;
     // In another zone than before, and not the first that is named.
     nodes.restart(1);
     let [first, began] = [0, 1].map(|place| nodes.natives[place].to_string());
@@ -85,10 +85,10 @@ async fn a_lone_node_s_data_begin_a_cluster_and_outlive_the_node() {
     );
     // Two nodes with data of their own make none, nor does one join another's.
     let other = dir.path().join("other");
-    let mut others = Nodes::start(&other_dir(&other), 1);
+    let mut others = Layout::with_shards(&[2]).start(&other_dir(&other));
     others.kill(0);
     std::fs::remove_dir_all(others.data_dir(0)).unwrap();
-    write_alone(&others.data_dir(0), &[]).await;
+    write_alone(&others.data_dir(0)).await;
     others.restart(0);
     let third = others.natives[0].to_string();
     let words = ["holds data from running standalone", "nothing was changed"];
@@ -108,7 +108,7 @@ fn other_dir(path: &Path) -> std::path::PathBuf {
 async fn dev_with_one_node_becomes_dev_with_three() {
     let Some(dir) = scratch() else { return };
     let data = dir.path().join("one");
-    write_alone(&data, &["--shards", "2"]).await;
+    write_alone(&data).await;
     let dev = |more: &[&str]| {
         let mut command = command();
         command.args(["dev", "--data"]).arg(&data).args(["--native", "127.0.0.1:0"]);

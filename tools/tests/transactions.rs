@@ -13,7 +13,7 @@ use forebay_net::client::{
 
 use crate::archive::{run_well, wait_until_archived};
 use crate::support::front::{Front, ROUTERS};
-use crate::support::nodes::{Layout, Nodes, PATIENCE, wait_for};
+use crate::support::nodes::{Layout, Nodes, PATIENCE, metric, wait_for};
 use crate::support::process::{bench, code, stderr, stdout};
 use crate::support::writers::{create, delete};
 use crate::support::{scratch, text};
@@ -180,7 +180,7 @@ fn transfers_keep_their_sum_through_kills_pauses_splits_moves_and_restores() {
     let mut doomed = Transfers::start(&target);
     doomed.wait_for_progress();
     drop(doomed);
-    let locks = |place| nodes.node(place).metric("forebay_shard_transaction_locks{shard=\"0\"}");
+    let locks = |place| metric(&nodes, place, "transaction_locks");
     wait_for("unlocked", || (0..4).all(|place| locks(place) == 0));
     let total = check(&target, "transfers");
 

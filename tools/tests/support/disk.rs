@@ -55,7 +55,7 @@ impl SmallDisk {
                 Some(disk)
             }
             Err(why) => {
-                skip(&format!("this test mounts a small file system: {}", why.trim()));
+                skip(format!("this test mounts a small file system: {}", why.trim()));
                 None
             }
         }
@@ -71,7 +71,7 @@ impl SmallDisk {
         match output {
             Ok(output) if output.status.success() => Some(Frozen { disk: self }),
             other => {
-                skip(&format!("this test freezes a small file system: {other:?}"));
+                skip(format!("this test freezes a small file system: {other:?}"));
                 None
             }
         }

@@ -133,7 +133,11 @@ impl Layout {
     }
 
     /// Running, and in no cluster yet.
-    pub fn start(self, dir: &Path) -> Nodes {
+    pub fn start(mut self, dir: &Path) -> Nodes {
+        // A shard writes its whole WAL at its first start, and reads it at every other.
+        if !self.shape.lines.contains("log_segments") {
+            self.shape.lines.push_str("log_segments = 4\n");
+        }
         let plan = Plan::new(dir, self.shape.clone()).expect("free ports");
         let names: Vec<String> = (0..plan.natives.len()).map(certificate_name).collect();
         if self.shape.tls {
@@ -218,6 +222,12 @@ impl Nodes {
     /// Where a node listens for the others.
     pub fn peer(&self, place: usize) -> SocketAddr {
         self.peers[place]
+    }
+
+    /// The node that has a shard at this client address.
+    pub fn place_of(&self, at: SocketAddr) -> Option<usize> {
+        let mut nodes = self.natives.iter().zip(&self.shape.shards);
+        nodes.position(|(first, shards)| (first.port()..first.port() + shards).contains(&at.port()))
     }
 
     /// The node's data directory.
@@ -408,11 +418,7 @@ impl Nodes {
             serde_json::from_str(&stdout(&output)).unwrap();
         let mut groups = Members::new();
         for (at, member) in found {
-            let has = |(first, shards): (&SocketAddr, &u16)| {
-                (first.port()..first.port() + shards).contains(&at.port())
-            };
-            let place =
-                self.natives.iter().zip(&self.shape.shards).position(has).expect("it is ours");
+            let place = self.place_of(at).expect("it is ours");
             groups.entry(member["group"].as_u64().unwrap()).or_default().push((place, member));
         }
         groups

@@ -267,6 +267,7 @@ impl Node {
     pub fn ended_well(self) -> String {
         let (status, rest, errors) = self.end();
         assert_eq!(status.code(), Some(0), "{errors}");
+        assert!(!errors.contains("although the other nodes are not ready"), "{errors}");
         assert_eq!(rest, "", "one line on standard output");
         errors
     }
