@@ -1,4 +1,4 @@
-//! Released binaries (3cbff81 and e6edb9c) decide by a message's wording whether to retry. These
+//! Released binaries (3cbff81, e6edb9c, 9d1ece1) decide by a message's wording whether to retry. These
 //! tests provoke real refusals, and judge them by the phrases that those binaries match.
 //!
 //! The lists of phrases describe released code, so they must never change.
