@@ -362,7 +362,9 @@ impl SimDisk {
     pub fn image(&self, file: ShardFile) -> Vec<u8> {
         let file = self.file(file);
         let blocks = file.bytes / BLOCK_BYTES as u64;
-        (0..blocks).flat_map(|block| file.visible.bytes(block)).collect()
+        let mut image = Vec::with_capacity(file.bytes as usize);
+        (0..blocks).for_each(|block| image.extend_from_slice(&file.visible.bytes(block)));
+        image
     }
 
     /// The file's length.
