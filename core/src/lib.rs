@@ -28,6 +28,8 @@ pub mod routing;
 pub mod size;
 pub mod split;
 pub mod table;
+#[cfg(any(test, feature = "planted-bugs"))]
+pub mod testing;
 pub mod text;
 pub mod time;
 pub mod transaction;

@@ -1,285 +1,208 @@
-//! Deliberate bugs in storage, shards and links, which verify that simulations of whole nodes catch
-//! real ones.
+//! Deliberate bugs in storage, shards and links, which verify that the tests catch real ones.
 //!
 //! [`crate::paxos`] has its own bugs for the protocol. These exist only in builds with the feature
 //! `planted-bugs`; in a release, [`has`] is constantly false. A bug is planted per thread, because
-//! a simulation runs on one thread and creates its nodes repeatedly. `cargo test -p
-//! forebay-simulator --test planted -- --nocapture` prints which seed catches which bug. Bugs that
-//! need rare timing have their own tests, which must fail with the bug (`is_caught`).
+//! a simulation runs on one thread and creates its nodes repeatedly. Every bug needs a row in a
+//! `catches!` table, which makes a test of it: `cargo test --workspace catches::` runs them all.
 
 #[cfg(any(test, feature = "planted-bugs"))]
 use std::cell::Cell;
 
-/// One way to be wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Flaw {
-    /// A write is answered when it is proposed.
-    ReplyUnchosen,
-    /// It does not look again between a read and its reply.
-    SkipSecondLook,
-    /// A write whose leader stepped down is answered as refused, without effect.
-    LostIsRefused,
-    /// Replies go on waiting for their slots when the lead is over.
-    KeepWaitingAfterLead,
-    /// What was derived from entries in flight is answered at once.
-    AnswerFromInFlight,
-    /// Conditions are evaluated on what is chosen, whatever is in flight.
-    IgnoreInFlight,
-    /// Reads miss what a checkpoint is merging.
-    MissFrozen,
-    /// Promises are not logged.
-    ForgetPromise,
-    /// Records of members are reported as durable when they are appended.
-    ReportUndurable,
-    /// Pages are not flushed before the superblock is written.
-    SkipPageFlush,
-    /// A superblock does not wait for the log to have what its trees contain.
-    SuperblockBeforeLog,
-    /// Freed pages are reused at once.
-    ReusePagesAtOnce,
-    /// Entries leave the log when this member's own checkpoint has them.
-    TrimByOwnCheckpoint,
-    /// A recovery does not ask the marks how far the log was durable.
-    IgnoreMarks,
-    /// The digest of a checkpoint is told for that of the slot that was asked for.
-    TellOtherSlot,
-    /// A state that others contradict stays.
-    KeepDifferentState,
-    /// A shard takes part whatever the others remember of it.
-    IgnoreWitnesses,
-    /// A leader whose log stands still goes on leading.
-    LeadOnDeadDisk,
-    /// A client sends a write again whose connection ended before the answer.
-    RepeatLostWrite,
-    /// A leader goes on answering strong reads of what it has proposed to give to another group.
-    ReadBehindFence,
-    /// A leader goes on serving the keys that its group had before it was divided.
-    KeepOldRange,
-    /// A parent's checkpoint lets go of the log, whether or not the child has one.
-    VouchForHalf,
-    /// The log's record of a child's birth says nothing about the parent.
-    BirthProvesNothing,
-    /// A checkpoint has the range of the moment, not that of its slot.
-    RangeOfNow,
-    /// Who passes a split with a snapshot makes no member of the child.
-    PassWithoutChild,
-    /// Partitions are divided whatever checkpoints the members have.
-    SplitAnyTime,
-    /// A state that was just divided may be dropped or replaced.
-    DropHalf,
-    /// A page that ends at a partition's end says that the range does.
-    EndAtBorder,
-    /// Partitions are divided while a node may not know what that is.
-    SplitTooEarly,
-    /// A group that was not written down yet is taken for one of a deleted table.
-    DropUnrecorded,
-    /// A shard that does not have its member of a child is told to found one.
-    FoundChild,
-    /// What waited for a split, and was never proposed, is answered as if it had been.
-    WaitedIsLost,
-    /// A router takes what a shard has received for what never left.
-    RepeatRouted,
-    /// A router asks MemDS only for what it does not know.
-    AskOnMiss,
-    /// A GAC server grants twice what there is.
-    GrantTwice,
-    /// A member that moves is removed before its successor has the state.
-    RemoveNeeded,
-    /// A learner is counted for a quorum.
-    LearnerVotes,
-    /// A candidate goes by the members that it knows, whatever promises reveal.
-    IgnoreRevealed,
-    /// The last storage replica may be removed.
-    LeaveOnlyLogs,
-    /// Room goes back to the file system before the superblocks say so.
-    PunchEarly,
-    /// A rebuild overwrites keys that the log has changed since the request.
-    OverwriteNewer,
-    /// A rebuild keeps items that the source does not have.
-    KeepDeleted,
-    /// A rebuild goes on after a gap in its log, as if it had seen every entry.
-    IgnoreGap,
-    /// A rebuilt replica counts as complete whatever its digest is.
-    SkipVerification,
-    /// A replica gives up its state although the group may still need it.
-    DropNeededState,
-    /// F1: a feed's reader gets records that are not chosen yet.
-    ExportInFlight,
-    /// F2: crash recovery applies a record's writes without its feed row.
-    ReplayWithoutRecord,
-    /// F3: a feed's state stays in the leader's memory.
-    ForgetFeedState,
-    /// F4: the copy sweep reads applied items, whatever is in flight.
-    CopyStale,
-    /// F5: the pump moves the cursor although the upload has failed.
-    AdvanceBeforeUpload,
-    /// F6: a record's timestamp is the wall clock's, even if the record before it is later.
-    TrustWallClock,
-    /// F8: a restore goes ahead although no partition's records cover some keys.
-    IgnoreUncovered,
-    /// F10: a full disk rejects the records that would free space.
-    RejectCursorWhenFull,
-    /// F11: a restore accepts a time before its base is complete, inside a gap, or past the watermark.
-    RestoreIncomplete,
-    /// F13: retention deletes objects that no verified snapshot replaces.
-    ExpireNeeded,
-    /// F14: a feed continues its run after `forebay recover`.
-    KeepFeedAfterRecover,
-    /// F15: the child of a split relies on its parent's base for ever.
-    ChildWithoutBase,
-    /// The merge loses some items, on all replicas alike.
-    MergeLosesItem,
-    /// F4: a change's old image is the applied item, whatever is in flight.
-    OldImageStale,
-    /// F1: a pump gets changes that are not chosen yet.
-    DeliverInFlight,
-    /// A derived table stores a row although it has a newer one.
-    IgnoreVersions,
-    /// F9: an index stores a row from below its floor.
-    IgnoreFloor,
-    /// The child of a split takes its parent's unfinished backfill for finished.
-    ChildSkipsBackfill,
-    /// A Prepare is answered before its locks are chosen.
-    PrepareUnchosen,
-    /// An item that a transaction only checks is not locked.
-    CheckWithoutLock,
-    /// A new leader does not load the locks.
-    ForgetLocks,
-    /// Plain writes ignore locks.
-    WriteThroughLock,
-    /// A coordinator releases its locks when its Decide gets no reply.
-    ReleaseAfterSilence,
-    /// A home commits an attempt that began at or before its floor.
-    IgnoreAbortFloor,
-    /// A Release removes another attempt's locks.
-    ReleaseAnyLock,
-    /// A coordinator cancels after a failed Prepare, without asking for a receipt.
-    CancelWithoutReceipt,
-    /// A split's child does not refer transactions to its parent's receipts.
-    IgnoreAncestors,
-    /// A coordinator answers before its Commits are chosen.
-    AnswerBeforeCommits,
-    /// The receipt of an unfinished commit expires.
-    ExpireUnfinished,
-    /// A partition splits while it has locks.
-    SplitWithLocks,
-    /// A transactional read has no second round.
-    SkipValidation,
-    /// The commit time ignores the participants' prepare times.
-    CommitTimeOfHome,
-    /// A restore selects a transaction's writes by the times of their records.
-    RestoreByRecordTime,
-    /// F4: a sweep deletes an expired item although a write in flight renews it.
-    ExpireStale,
-    /// A strongly consistent read of an index does not wait for its table's backlog.
-    SkipBarrier,
-    /// A replica of a global table stores whatever arrives last.
-    KeepLastArrival,
-    /// F9: it stores a value from below its floor.
-    ReplicateBelowFloor,
-    /// F9: its floor follows its own deliveries, whatever the other regions still owe.
-    FloorOfOneRegion,
-    /// The replicas do not copy to each other when one is removed.
-    NoCopyAfterLoss,
-    /// A write's version ignores the value that it replaces.
-    VersionByOwnClock,
-    /// F5: a region's cursor passes a batch that has not arrived.
-    SkipUnsentBatch,
-    /// The verification of two replicas compares values that may still be on their way.
-    VerifyPastWatermark,
-}
+/// Defines an enum of bugs together with its `ALL`, which therefore cannot miss one.
+macro_rules! bugs {
+    ($(#[$about:meta])* pub enum $name:ident { $($(#[$doc:meta])* $bug:ident,)+ }) => {
+        $(#[$about])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub enum $name {
+            $($(#[$doc])* $bug,)+
+        }
 
-impl Flaw {
-    /// All of them.
-    pub const ALL: [Flaw; 87] = [
-        Flaw::ReplyUnchosen,
-        Flaw::SkipSecondLook,
-        Flaw::LostIsRefused,
-        Flaw::KeepWaitingAfterLead,
-        Flaw::AnswerFromInFlight,
-        Flaw::IgnoreInFlight,
-        Flaw::MissFrozen,
-        Flaw::ForgetPromise,
-        Flaw::ReportUndurable,
-        Flaw::SkipPageFlush,
-        Flaw::SuperblockBeforeLog,
-        Flaw::ReusePagesAtOnce,
-        Flaw::TrimByOwnCheckpoint,
-        Flaw::IgnoreMarks,
-        Flaw::TellOtherSlot,
-        Flaw::KeepDifferentState,
-        Flaw::IgnoreWitnesses,
-        Flaw::LeadOnDeadDisk,
-        Flaw::RepeatLostWrite,
-        Flaw::ReadBehindFence,
-        Flaw::KeepOldRange,
-        Flaw::VouchForHalf,
-        Flaw::BirthProvesNothing,
-        Flaw::RangeOfNow,
-        Flaw::PassWithoutChild,
-        Flaw::SplitAnyTime,
-        Flaw::DropHalf,
-        Flaw::EndAtBorder,
-        Flaw::SplitTooEarly,
-        Flaw::DropUnrecorded,
-        Flaw::FoundChild,
-        Flaw::WaitedIsLost,
-        Flaw::RepeatRouted,
-        Flaw::AskOnMiss,
-        Flaw::GrantTwice,
-        Flaw::RemoveNeeded,
-        Flaw::LearnerVotes,
-        Flaw::IgnoreRevealed,
-        Flaw::LeaveOnlyLogs,
-        Flaw::PunchEarly,
-        Flaw::OverwriteNewer,
-        Flaw::KeepDeleted,
-        Flaw::IgnoreGap,
-        Flaw::SkipVerification,
-        Flaw::DropNeededState,
-        Flaw::ExportInFlight,
-        Flaw::ReplayWithoutRecord,
-        Flaw::ForgetFeedState,
-        Flaw::CopyStale,
-        Flaw::AdvanceBeforeUpload,
-        Flaw::TrustWallClock,
-        Flaw::IgnoreUncovered,
-        Flaw::RejectCursorWhenFull,
-        Flaw::RestoreIncomplete,
-        Flaw::ExpireNeeded,
-        Flaw::KeepFeedAfterRecover,
-        Flaw::ChildWithoutBase,
-        Flaw::MergeLosesItem,
-        Flaw::OldImageStale,
-        Flaw::DeliverInFlight,
-        Flaw::IgnoreVersions,
-        Flaw::IgnoreFloor,
-        Flaw::ChildSkipsBackfill,
-        Flaw::ExpireStale,
-        Flaw::SkipBarrier,
-        Flaw::PrepareUnchosen,
-        Flaw::CheckWithoutLock,
-        Flaw::ForgetLocks,
-        Flaw::WriteThroughLock,
-        Flaw::ReleaseAfterSilence,
-        Flaw::IgnoreAbortFloor,
-        Flaw::ReleaseAnyLock,
-        Flaw::CancelWithoutReceipt,
-        Flaw::IgnoreAncestors,
-        Flaw::AnswerBeforeCommits,
-        Flaw::ExpireUnfinished,
-        Flaw::SplitWithLocks,
-        Flaw::SkipValidation,
-        Flaw::CommitTimeOfHome,
-        Flaw::RestoreByRecordTime,
-        Flaw::KeepLastArrival,
-        Flaw::ReplicateBelowFloor,
-        Flaw::FloorOfOneRegion,
-        Flaw::NoCopyAfterLoss,
-        Flaw::VersionByOwnClock,
-        Flaw::SkipUnsentBatch,
-        Flaw::VerifyPastWatermark,
-    ];
+        impl $name {
+            /// All of them.
+            pub const ALL: &[$name] = &[$($name::$bug),+];
+        }
+    };
+}
+pub(crate) use bugs;
+
+bugs! {
+    /// One way to be wrong.
+    pub enum Flaw {
+        /// A write is answered when it is proposed.
+        ReplyUnchosen,
+        /// It does not look again between a read and its reply.
+        SkipSecondLook,
+        /// A write whose leader stepped down is answered as refused, without effect.
+        LostIsRefused,
+        /// Replies go on waiting for their slots when the lead is over.
+        KeepWaitingAfterLead,
+        /// What was derived from entries in flight is answered at once.
+        AnswerFromInFlight,
+        /// Conditions are evaluated on what is chosen, whatever is in flight.
+        IgnoreInFlight,
+        /// Reads miss what a checkpoint is merging.
+        MissFrozen,
+        /// Promises are not logged.
+        SkipPromiseRecord,
+        /// Records of members are reported as durable when they are appended.
+        ReportUndurable,
+        /// Pages are not flushed before the superblock is written.
+        SkipPageFlush,
+        /// A superblock does not wait for the log to have what its trees contain.
+        SuperblockBeforeLog,
+        /// Freed pages are reused at once.
+        ReusePagesAtOnce,
+        /// Entries leave the log when this member's own checkpoint has them.
+        TrimByOwnCheckpoint,
+        /// A recovery does not ask the marks how far the log was durable.
+        IgnoreMarks,
+        /// The digest of a checkpoint is told for that of the slot that was asked for.
+        TellOtherSlot,
+        /// A state that others contradict stays.
+        KeepDifferentState,
+        /// A shard takes part whatever the others remember of it.
+        IgnoreWitnesses,
+        /// A leader whose log stands still goes on leading.
+        LeadOnDeadDisk,
+        /// A client sends a write again whose connection ended before the answer.
+        RepeatLostWrite,
+        /// A leader goes on answering strong reads of what it has proposed to give to another group.
+        ReadBehindFence,
+        /// A leader goes on serving the keys that its group had before it was divided.
+        KeepOldRange,
+        /// A parent's checkpoint lets go of the log, whether or not the child has one.
+        VouchForHalf,
+        /// The log's record of a child's birth says nothing about the parent.
+        BirthProvesNothing,
+        /// A checkpoint has the range of the moment, not that of its slot.
+        RangeOfNow,
+        /// Who passes a split with a snapshot makes no member of the child.
+        PassWithoutChild,
+        /// Partitions are divided whatever checkpoints the members have.
+        SplitAnyTime,
+        /// A state that was just divided may be dropped or replaced.
+        DropHalf,
+        /// A page that ends at a partition's end says that the range does.
+        EndAtBorder,
+        /// Partitions are divided while a node may not know what that is.
+        SplitTooEarly,
+        /// A group that was not written down yet is taken for one of a deleted table.
+        DropUnrecorded,
+        /// A shard that does not have its member of a child is told to found one.
+        FoundChild,
+        /// What waited for a split, and was never proposed, is answered as if it had been.
+        WaitedIsLost,
+        /// A router takes what a shard has received for what never left.
+        RepeatRouted,
+        /// A router asks MemDS only for what it does not know.
+        AskOnMiss,
+        /// A GAC server grants twice what there is.
+        GrantTwice,
+        /// A member that moves is removed before its successor has the state.
+        RemoveNeeded,
+        /// A learner is counted for a quorum.
+        LearnerVotes,
+        /// A candidate goes by the members that it knows, whatever promises reveal.
+        IgnoreRevealed,
+        /// The last storage replica may be removed.
+        LeaveOnlyLogs,
+        /// Room goes back to the file system before the superblocks say so.
+        PunchEarly,
+        /// A rebuild overwrites keys that the log has changed since the request.
+        OverwriteNewer,
+        /// A rebuild keeps items that the source does not have.
+        KeepDeleted,
+        /// A rebuild goes on after a gap in its log, as if it had seen every entry.
+        IgnoreGap,
+        /// A rebuilt replica counts as complete whatever its digest is.
+        SkipVerification,
+        /// A replica gives up its state although the group may still need it.
+        DropNeededState,
+        /// F1: a feed's reader gets records that are not chosen yet.
+        ExportInFlight,
+        /// F2: crash recovery applies a record's writes without its feed row.
+        ReplayWithoutRecord,
+        /// F3: a feed's state stays in the leader's memory.
+        ForgetFeedState,
+        /// F4: the copy sweep reads applied items, whatever is in flight.
+        CopyStale,
+        /// F5: the pump moves the cursor although the upload has failed.
+        AdvanceBeforeUpload,
+        /// F6: a record's timestamp is the wall clock's, even if the record before it is later.
+        TrustWallClock,
+        /// F8: a restore goes ahead although no partition's records cover some keys.
+        IgnoreUncovered,
+        /// F10: a full disk rejects the records that would free space.
+        RejectCursorWhenFull,
+        /// F11: a restore accepts a time before its base is complete, inside a gap, or past the watermark.
+        RestoreIncomplete,
+        /// F13: retention deletes objects that no verified snapshot replaces.
+        ExpireNeeded,
+        /// F14: a feed continues its run after `forebay recover`.
+        KeepFeedAfterRecover,
+        /// F15: the child of a split relies on its parent's base for ever.
+        ChildWithoutBase,
+        /// The merge loses some items, on all replicas alike.
+        MergeLosesItem,
+        /// F4: a change's old image is the applied item, whatever is in flight.
+        OldImageStale,
+        /// F1: a pump gets changes that are not chosen yet.
+        DeliverInFlight,
+        /// A derived table stores a row although it has a newer one.
+        IgnoreVersions,
+        /// F9: an index stores a row from below its floor.
+        IgnoreFloor,
+        /// The child of a split takes its parent's unfinished backfill for finished.
+        ChildSkipsBackfill,
+        /// A Prepare is answered before its locks are chosen.
+        PrepareUnchosen,
+        /// An item that a transaction only checks is not locked.
+        CheckWithoutLock,
+        /// A new leader does not load the locks.
+        ForgetLocks,
+        /// Plain writes ignore locks.
+        WriteThroughLock,
+        /// A coordinator releases its locks when its Decide gets no reply.
+        ReleaseAfterSilence,
+        /// A home commits an attempt that began at or before its floor.
+        IgnoreAbortFloor,
+        /// A Release removes another attempt's locks.
+        ReleaseAnyLock,
+        /// A coordinator cancels after a failed Prepare, without asking for a receipt.
+        CancelWithoutReceipt,
+        /// A split's child does not refer transactions to its parent's receipts.
+        IgnoreAncestors,
+        /// A coordinator answers before its Commits are chosen.
+        AnswerBeforeCommits,
+        /// The receipt of an unfinished commit expires.
+        ExpireUnfinished,
+        /// A partition splits while it has locks.
+        SplitWithLocks,
+        /// A transactional read has no second round.
+        SkipValidation,
+        /// The commit time ignores the participants' prepare times.
+        CommitTimeOfHome,
+        /// A restore selects a transaction's writes by the times of their records.
+        RestoreByRecordTime,
+        /// F4: a sweep deletes an expired item although a write in flight renews it.
+        ExpireStale,
+        /// A strongly consistent read of an index does not wait for its table's backlog.
+        SkipBarrier,
+        /// A replica of a global table stores whatever arrives last.
+        KeepLastArrival,
+        /// F9: it stores a value from below its floor.
+        ReplicateBelowFloor,
+        /// F9: its floor follows its own deliveries, whatever the other regions still owe.
+        FloorOfOneRegion,
+        /// The replicas do not copy to each other when one is removed.
+        NoCopyAfterLoss,
+        /// A write's version ignores the value that it replaces.
+        VersionByOwnClock,
+        /// F5: a region's cursor passes a batch that has not arrived.
+        SkipUnsentBatch,
+        /// The verification of two replicas compares values that may still be on their way.
+        VerifyPastWatermark,
+    }
 }
 
 #[cfg(any(test, feature = "planted-bugs"))]
@@ -307,16 +230,6 @@ pub const fn has(_: Flaw) -> bool {
 #[cfg(any(test, feature = "planted-bugs"))]
 pub fn plant(flaw: Option<Flaw>) {
     FLAW.set(flaw);
-}
-
-/// Whether a test fails where this bug is.
-#[cfg(any(test, feature = "planted-bugs"))]
-#[must_use]
-pub fn is_caught(flaw: Flaw, test: fn()) -> bool {
-    plant(Some(flaw));
-    let caught = std::panic::catch_unwind(test).is_err();
-    plant(None);
-    caught
 }
 
 /// Replicas and leases that are made on this thread from now on have this bug, or none.

@@ -9,6 +9,7 @@ mod mutate;
 #[path = "../fuzz/src/targets/mod.rs"]
 mod targets;
 
+use forebay_core::testing::or_soak;
 use mutate::Mutator;
 
 /// Prints the input when the target panics: put it into a file and give it to the fuzz binary.
@@ -34,7 +35,7 @@ fn run(name: &str) {
     for seed in mutator.seeds() {
         try_one(seed);
     }
-    for _ in 0..target.test_rounds {
+    for _ in 0..target.test_rounds / or_soak(8, 1) {
         let input = mutator.next();
         try_one(&input);
     }

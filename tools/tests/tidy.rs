@@ -278,6 +278,8 @@ fn core_reads_no_clock_and_touches_nothing_outside() {
     let mut findings = find_words(&core, Source::production, &words);
     // serde_json and flate2 use the traits Read and Write on memory.
     findings.retain(|found| !(found.starts_with("core/dynamodb/") && found.ends_with("std::io")));
+    // Only test builds have this module.
+    findings.retain(|found| !found.starts_with("core/src/testing.rs:"));
     assert_none("core does no I/O, reads no clock, draws no randomness", findings);
 }
 

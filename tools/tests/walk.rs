@@ -176,8 +176,9 @@ fn every_rule_is_guarded_by_what_there_is() {
                     line.strip_prefix("fn ")?.split('(').next()
                 });
                 words.extend(names.map(str::to_owned));
-                let bugs =
-                    text.lines().filter_map(|line| line.strip_prefix("    ")?.strip_suffix(','));
+                let bugs = text
+                    .lines()
+                    .filter_map(|line| line.strip_prefix("        ")?.strip_suffix(','));
                 words.extend(bugs.map(str::to_owned));
             }
         }

@@ -651,3 +651,7 @@ fn a_table_pays_for_no_other() {
     let mut left = |table, group| (0..).take_while(|_| write(&mut shard, table, group, 0)).count();
     assert_eq!([left(1, 5), left(2, 2)], [19, 29]);
 }
+
+crate::catches! {
+    GrantTwice => a_table_gets_its_limit_and_no_more_wherever_its_traffic_is,
+}

@@ -205,3 +205,7 @@ fn a_run_begins_only_when_the_one_before_is_delivered_or_discarded() {
         assert_eq!((cursor, stop), (4, Stop::Running(Some(StopReason::Budget))));
     }
 }
+
+crate::catches! {
+    TrustWallClock => timestamps_rise_when_the_clock_falls_and_across_a_split,
+}

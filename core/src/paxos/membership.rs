@@ -528,18 +528,15 @@ mod tests {
     }
 
     #[test]
-    fn a_group_of_log_replicas_is_caught() {
-        assert!(planted::is_caught(
-            Flaw::LeaveOnlyLogs,
-            a_group_is_never_left_with_log_replicas_only
-        ));
-    }
-
-    #[test]
     fn the_quorum_value_is_what_a_majority_has_reached() {
         let reached = |id: MemberId| [0, 5, 9, 7][id.0 as usize];
         assert_eq!(three().quorum_value(|member| reached(member.id)), 7);
         let two = three().changed(Change::Remove { id: MemberId(2) }, 3).unwrap();
         assert_eq!(two.quorum_value(|member| reached(member.id)), 5);
+    }
+
+    crate::catches! {
+        LearnerVotes => a_learner_has_no_vote_until_it_is_promoted_or_takes_a_lost_ones_place,
+        LeaveOnlyLogs => a_group_is_never_left_with_log_replicas_only,
     }
 }

@@ -421,3 +421,7 @@ fn pauses_grow_to_their_longest_and_half_of_each_is_random() {
         assert_eq!(pause(u64::MAX), longest * MILLI - 1);
     }
 }
+
+crate::catches! {
+    RepeatLostWrite => a_write_that_may_have_reached_a_shard_is_never_sent_again_and_all_ends_by_the_deadline,
+}

@@ -750,3 +750,7 @@ fn a_leader_that_nobody_can_replace_serves_what_it_can_read() {
     }
     assert_eq!(world.nodes[leader].store.stats().repaired_pages, 1, "{:?}", world.status(leader));
 }
+
+forebay_core::catches! {
+    RemoveNeeded => a_member_that_lives_is_not_removed_while_fewer_than_three_others_have_the_state,
+}

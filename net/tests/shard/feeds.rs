@@ -7,7 +7,6 @@ use forebay_core::feed::{Base, Event, FeedStatus, Head, Records, Stop, StopReaso
 use forebay_core::ids::GroupId;
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest};
-use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;
 use forebay_core::table::TableDescription;
 use forebay_storage::block::ShardFile;
@@ -314,17 +313,11 @@ fn disaster_recovery_ends_the_run_and_its_rows_are_trimmed() {
     );
 }
 
-#[test]
-fn planted_bugs_of_feeds_are_caught() {
-    let bugs: [(Flaw, fn()); 6] = [
-        (Flaw::ExportInFlight, neither_a_copy_nor_a_reader_gets_ahead_of_a_write_in_flight),
-        (Flaw::CopyStale, neither_a_copy_nor_a_reader_gets_ahead_of_a_write_in_flight),
-        (Flaw::ReplayWithoutRecord, a_run_gives_the_items_through_power_cuts_and_trimming),
-        (Flaw::ForgetFeedState, a_run_gives_the_items_through_power_cuts_and_trimming),
-        (Flaw::RejectCursorWhenFull, a_backlog_gives_way_on_a_full_disk),
-        (Flaw::KeepFeedAfterRecover, disaster_recovery_ends_the_run_and_its_rows_are_trimmed),
-    ];
-    for (flaw, test) in bugs {
-        assert!(planted::is_caught(flaw, test), "{flaw:?}");
-    }
+forebay_core::catches! {
+    ExportInFlight => neither_a_copy_nor_a_reader_gets_ahead_of_a_write_in_flight,
+    CopyStale => neither_a_copy_nor_a_reader_gets_ahead_of_a_write_in_flight,
+    ReplayWithoutRecord => a_run_gives_the_items_through_power_cuts_and_trimming,
+    ForgetFeedState => a_run_gives_the_items_through_power_cuts_and_trimming,
+    RejectCursorWhenFull => a_backlog_gives_way_on_a_full_disk,
+    KeepFeedAfterRecover => disaster_recovery_ends_the_run_and_its_rows_are_trimmed,
 }

@@ -198,3 +198,8 @@ fn two_commands_that_undo_each_other_both_end() {
         assert_eq!(pairings.name.as_deref(), Some(name));
     }
 }
+
+forebay_core::catches! {
+    ReplyUnchosen => conditional_writes_of_one_turn_see_each_other_and_wait_for_each_other,
+    AnswerFromInFlight => errors_derived_from_entries_in_flight_wait_for_them,
+}

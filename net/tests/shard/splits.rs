@@ -12,9 +12,9 @@ use forebay_core::message::{
     PutRequest,
 };
 use forebay_core::paxos::{NotProposed, NotSplit};
-use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;
 use forebay_core::table::TableDescription;
+use forebay_core::testing::or_soak;
 use forebay_net::machine::SendBuf;
 use forebay_net::replication::{AdminAnswer, AdminCommand, NotDivided};
 use forebay_net::shard::Shard;
@@ -230,7 +230,7 @@ fn third() -> Condition {
 
 #[test]
 fn every_item_comes_once_and_in_order_wherever_partitions_divide_meanwhile() {
-    for seed in 0..12 {
+    for seed in 0..or_soak(4, 12) {
         let mut ledger = Ledger::new(seed);
         for _ in 0..25 {
             ledger.query();
@@ -574,14 +574,6 @@ fn a_clusters_table_grows_from_one_partition_to_several_and_all_of_them_stay() {
 }
 
 #[test]
-fn planted_bugs_of_the_fence_are_caught() {
-    let fence = keys_that_change_groups_wait_beside_all_others;
-    assert!(planted::is_caught(Flaw::ReadBehindFence, fence));
-    let waited = what_waited_for_a_split_and_was_never_proposed_had_no_effect_when_the_lead_ends;
-    assert!(planted::is_caught(Flaw::WaitedIsLost, waited));
-}
-
-#[test]
 fn a_divided_table_whose_pages_are_damaged_is_deleted_and_its_shard_goes_on() {
     let Ledger { mut sim, table, .. } = Ledger::new(95);
     sim.stop();
@@ -619,4 +611,11 @@ fn a_divided_table_whose_pages_are_damaged_is_deleted_and_its_shard_goes_on() {
         sim.steps(50);
     }
     assert!(number(&sim) > waits + 1, "{} after {waits}", number(&sim));
+}
+
+forebay_core::catches! {
+    ReadBehindFence => keys_that_change_groups_wait_beside_all_others,
+    WaitedIsLost => what_waited_for_a_split_and_was_never_proposed_had_no_effect_when_the_lead_ends,
+    KeepOldRange => who_does_not_serve_a_key_says_who_does_and_batches_are_answered_key_by_key,
+    EndAtBorder => every_item_comes_once_and_in_order_wherever_partitions_divide_meanwhile,
 }

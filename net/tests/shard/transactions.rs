@@ -15,7 +15,6 @@ use forebay_core::message::{
     BatchOperation, ChangeReply, ChangeRequest, ErrorCode, FeedCommand, FeedRequest,
     PartitionRequest, PutRequest,
 };
-use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;
 use forebay_core::table::{Stream, StreamView, TableDescription, to_json};
 use forebay_core::time::Nanos;
@@ -429,15 +428,21 @@ fn on_a_full_disk_locks_are_released_and_a_commit_waits_for_space() {
 }
 
 #[test]
-fn the_planted_bugs_of_shards_are_caught() {
-    let tests: [(Flaw, fn()); 5] = [
-        (Flaw::ForgetLocks, plain_writes_wait_for_a_lock_and_plain_reads_do_not),
-        (Flaw::WriteThroughLock, plain_writes_wait_for_a_lock_and_plain_reads_do_not),
-        (Flaw::IgnoreAbortFloor, recovery_ends_what_a_coordinator_has_left),
-        (Flaw::SplitWithLocks, a_split_waits_for_locks_and_its_child_finds_the_receipts),
-        (Flaw::IgnoreAncestors, a_split_waits_for_locks_and_its_child_finds_the_receipts),
-    ];
-    for (flaw, test) in tests {
-        assert!(planted::is_caught(flaw, test), "{flaw:?}");
-    }
+fn a_prepare_is_answered_only_when_its_locks_are_chosen() {
+    let mut bank = Bank::new(2);
+    let (_, Next::Round { requests, .. }) = bank.transfer("token") else { panic!("it prepares") };
+    assert!(matches!(requests[0].step, Step::Prepare(..)));
+    bank.sim.hosts[0].hold_log = true;
+    let prepare = bank.sim.ask(bank.client, &requests[0]);
+    bank.sim.steps(100);
+    assert_eq!(bank.sim.reply(bank.client, prepare), None);
+    bank.sim.hosts[0].hold_log = false;
+    assert!(matches!(bank.sim.wait(bank.client, prepare), Reply::Transact(_)));
+}
+
+// These bugs are in the shard's code, which the model in `core` only imitates.
+forebay_core::catches! {
+    PrepareUnchosen => a_prepare_is_answered_only_when_its_locks_are_chosen,
+    WriteThroughLock => plain_writes_wait_for_a_lock_and_plain_reads_do_not,
+    SplitWithLocks => a_split_waits_for_locks_and_its_child_finds_the_receipts,
 }

@@ -35,6 +35,19 @@ fn a_failed_shard_sends_clients_to_the_next_leader_but_for_what_it_had_begun() {
     assert_ne!(cluster.leader_of_last(), leader);
 }
 
+#[test]
+fn a_proposed_write_has_an_unknown_outcome_when_its_leader_steps_down() {
+    let mut cluster = Cluster::new(74, &[0, 1, 2], 3);
+    let table = cluster.create_table("ledger", 1).id.0;
+    cluster.ask_all(&put(table, &bytes(&item("row", 1))), Kind::WriteReply);
+    let leader = cluster.leader_of_last();
+    (0..3).filter(|place| *place != leader).for_each(|place| cluster.nodes[place].stopped = true);
+    let answer = cluster.ask(leader, &put(table, &bytes(&item("row", 2))));
+    let (kind, payload) = answer.expect("an answer when the leadership ends");
+    assert_eq!(kind, Kind::ErrorReply, "the next leader may still choose the write");
+    assert_eq!(code_of(&payload), ErrorCode::LeadershipLost);
+}
+
 /// Writes until another node than `before` leads; the longest time without a success.
 fn write_until_another_leads(
     cluster: &mut Cluster,
@@ -107,4 +120,9 @@ fn balance_gives_no_lead_back_to_a_log_that_stands_still() {
         cluster.millis(40);
     }
     assert_eq!(leads_on(&mut cluster, hung), 0);
+}
+
+forebay_core::catches! {
+    LostIsRefused => a_proposed_write_has_an_unknown_outcome_when_its_leader_steps_down,
+    KeepWaitingAfterLead => a_proposed_write_has_an_unknown_outcome_when_its_leader_steps_down,
 }

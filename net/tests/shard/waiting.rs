@@ -10,6 +10,7 @@ use forebay_core::message::{
     PartitionRequest, PutRequest, ReturnValues,
 };
 use forebay_core::table::{TableDescription, to_json};
+use forebay_core::testing::or_soak;
 use forebay_core::time::Nanos;
 use forebay_storage::block::ShardFile;
 use forebay_storage::sim_disk::{EIO, Fault};
@@ -281,7 +282,7 @@ fn damaged_and_unreadable_pages_are_named_and_never_served() {
 
 #[test]
 fn writes_slow_down_when_the_disk_does_and_none_is_lost() {
-    for seed in 70..74 {
+    for seed in 70..or_soak(71, 74) {
         let config = SimConfig { generation_bytes: 512 << 10, ..SimConfig::SMALL };
         let mut sim = Sim::new(config, seed);
         let table = sim.create_table("table", None, 1).id.0;

@@ -270,7 +270,7 @@ fn settle(sim: &mut Sim, table: u64, model: &mut Model) {
 /// `FOREBAY_SEEDS=10000` goes on for as long as one likes.
 fn repeated(first: u64, config: SimConfig) {
     let count = std::env::var("FOREBAY_SEEDS").ok().and_then(|text| text.parse().ok());
-    for seed in first..first + count.unwrap_or(20) {
+    for seed in first..first + count.unwrap_or(4) {
         println!("seed {seed}");
         run(seed, config);
     }

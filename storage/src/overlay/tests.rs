@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use forebay_core::ids::Slot;
+use forebay_core::testing::or_soak;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -301,7 +302,7 @@ impl Pair {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, max_shrink_iters: 2000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: or_soak(16, 64), max_shrink_iters: 2000, ..ProptestConfig::default() })]
 
     #[test]
     fn an_overlay_does_what_two_maps_do(ops in vec(ops(), 1..4000)) {

@@ -356,3 +356,7 @@ fn golden_bytes_of_a_bitmap_slot() {
     assert!(bytes[BITS_AT + 2..].iter().all(|&byte| byte == 0));
     assert_eq!(root.digest, 77743294939728627775288075040060371085);
 }
+
+forebay_core::catches! {
+    ReusePagesAtOnce => a_freed_block_is_not_reused_before_the_second_superblock_also_after_recovery,
+}

@@ -185,7 +185,7 @@ impl Store {
         state.changed = true;
         let member = state.member.as_deref_mut().expect(A_MEMBER);
         member.promised = member.promised.max(ballot);
-        if !planted::has(Flaw::ForgetPromise) {
+        if !planted::has(Flaw::SkipPromiseRecord) {
             self.append_or_queue(group, Append::Promise(ballot));
         }
         self.append_or_queue(group, Append::Id(id));

@@ -91,8 +91,7 @@
 //! `forebay simulate --seeds 1000` runs seeds on one thread, `--jobs 2` on two; a seed of a minute
 //! has at least five faults (twelve on average), a checkpoint of every node every ten seconds or sooner,
 //! and more than a hundred client operations a simulated second.
-//! `cargo test -p forebay-simulator --test planted -- --nocapture` plants bugs and says which seed finds
-//! each.
+//! `cargo test -p forebay-simulator catches:: -- --nocapture` plants bugs and prints what the checkers find.
 //!
 //! What limits its speed, measured (`perf record`; `valgrind --tool=cachegrind` with 32 KiB and 1 MiB of
 //! cache): code more than data. A turn of a shard runs through seven hundred cache lines of instructions
@@ -181,8 +180,8 @@ impl Planted {
     pub fn all() -> impl Iterator<Item = Planted> {
         use forebay_core::paxos::Bug;
         use forebay_core::planted::Flaw;
-        let around = Flaw::ALL.into_iter().map(Planted::Flaw);
-        let all = around.chain(Bug::ALL.into_iter().map(Planted::Protocol));
+        let around = Flaw::ALL.iter().copied().map(Planted::Flaw);
+        let all = around.chain(Bug::ALL.iter().copied().map(Planted::Protocol));
         std::iter::once(Planted::LyingDisk).chain(all)
     }
 
@@ -206,6 +205,20 @@ impl Planted {
             Planted::Flaw(flaw) => format!("{flaw:?}"),
             Planted::Protocol(bug) => format!("{bug:?}"),
         }
+    }
+}
+
+#[cfg(feature = "planted-bugs")]
+impl From<forebay_core::planted::Flaw> for Planted {
+    fn from(flaw: forebay_core::planted::Flaw) -> Planted {
+        Planted::Flaw(flaw)
+    }
+}
+
+#[cfg(feature = "planted-bugs")]
+impl From<forebay_core::paxos::Bug> for Planted {
+    fn from(bug: forebay_core::paxos::Bug) -> Planted {
+        Planted::Protocol(bug)
     }
 }
 

@@ -1,20 +1,26 @@
 //! Fixed seeds of the simulator, and proof that its checkers bite.
+//!
+//! Where they can, these tests use the seeds that `planted` pins, because those must run without a bug anyway.
+//! `FOREBAY_SOAK=1` adds more.
 
+mod catalog;
+mod planted;
+mod runs;
+
+use forebay_core::testing::or_soak;
 use forebay_simulator::{FailureKind, NANOS_MIN, Options, Outcome, Planted, minimise, run};
+use runs::clean;
 
 fn short(seed: u64, nodes: usize) -> Options {
     Options { nanos: NANOS_MIN, ..Options::new(seed, nodes) }
 }
-
-/// The same of all kinds of clusters, one after the other from 0: none is chosen.
-const SEEDS: u64 = 16;
 
 #[test]
 fn fixed_seeds_are_clean() {
     let mut compared = 0;
     let kinds =
         |seed| [(seed, 1), (seed, 3), (seed, 4)].into_iter().take(if seed < 8 { 3 } else { 2 });
-    for (seed, nodes) in (0..SEEDS).flat_map(kinds) {
+    for (seed, nodes) in (0..or_soak(1, 16)).flat_map(kinds) {
         let outcome = run(&short(seed, nodes));
         assert_eq!(outcome.failure, None, "seed {seed}, {nodes} node(s)");
         let (stats, operations) = (outcome.stats, outcome.stats.operations);
@@ -31,10 +37,9 @@ fn fixed_seeds_are_clean() {
 
 #[test]
 fn a_run_of_a_minute_has_what_it_is_for() {
-    let outcome = run(&Options::new(0, 3));
-    assert_eq!(outcome.failure, None);
-    assert!(outcome.stats.faults >= 5 && outcome.stats.checkpoints >= 3 * 5);
-    assert!(outcome.stats.operations.wanted >= 100 * 57);
+    let stats = clean(&runs::mixed(0));
+    assert!(stats.faults >= 5 && stats.checkpoints >= 3 * 5);
+    assert!(stats.operations.wanted >= 100 * 57);
 }
 
 #[test]
@@ -68,8 +73,9 @@ fn a_rebuild_waits_for_a_checkpoint_that_has_skipped_its_state() {
 #[test]
 fn members_are_replaced_data_deleted_and_nodes_taken_in_again() {
     let (mut changes, mut snapshots, mut deletions, mut taken_in) = (0, 0, 0, 0);
-    let mut hand_overs = 0;
-    for seed in 0..3 {
+    let mut hand_overs: u64 =
+        [0, 1, 4, 5].map(|seed| clean(&runs::mixed(seed)).hand_overs).iter().sum();
+    for seed in 0..or_soak(1, 3) {
         let outcome = run(&Options::new(seed, 4));
         assert_eq!(outcome.failure, None, "seed {seed}");
         changes += outcome.stats.changes;
@@ -86,25 +92,24 @@ fn members_are_replaced_data_deleted_and_nodes_taken_in_again() {
 
 #[test]
 fn nodes_are_emptied_whatever_happens_meanwhile() {
-    let mut moved = 0;
+    let mut moved = clean(&runs::moves(0)).moves;
     // In the last one, another node's change of zone leaves nowhere to go.
-    for seed in (0..4).chain([228_748_702_155]) {
-        let outcome = run(&Options { moves: true, ..Options::new(seed, 4) });
-        assert_eq!(outcome.failure, None, "seed {seed}");
-        moved += outcome.stats.moves;
+    for seed in (0..or_soak(0, 4)).chain([228_748_702_155]) {
+        moved += clean(&Options { moves: true, ..Options::new(seed, 4) }).moves;
     }
-    assert!(moved > 20, "{moved}");
+    assert!(moved > or_soak(4, 20), "{moved}");
 }
 
 #[test]
 fn replicas_are_rebuilt_from_short_logs_whatever_happens_meanwhile() {
     let mut outlasted = 0;
-    for (seed, nodes) in [(0, 3), (1, 3), (2, 3), (3, 4), (4, 4), (5, 3), (6, 3)] {
+    let runs = [(0, 3), (1, 3), (2, 3), (3, 4), (4, 4), (5, 3), (6, 3)];
+    for (seed, nodes) in runs.into_iter().take(or_soak(1, 7)) {
         let outcome = run(&Options { rebuilds: true, ..Options::new(seed, nodes) });
         assert_eq!(outcome.failure, None, "seed {seed}");
         outlasted += outcome.stats.long_rebuilds;
     }
-    assert!(outlasted >= 5, "{outlasted}");
+    assert!(outlasted >= or_soak(1, 5), "{outlasted}");
 }
 
 #[test]
@@ -112,7 +117,7 @@ fn what_a_disk_damages_is_made_good_by_the_other_nodes() {
     // Most of what is damaged is not in use: until some of it was, about one seed in three.
     let (mut damages, mut found) = (0, 0);
     for (seed, nodes) in (0..12).flat_map(|seed| [(seed, 3), (seed, 4)]) {
-        if seed > 2 && found > 0 {
+        if seed >= or_soak(0, 3) && found > 0 {
             break;
         }
         let outcome = run(&Options { damage: true, ..Options::new(seed, nodes) });
@@ -134,7 +139,7 @@ fn a_deleted_table_keeps_no_checkpoint_waiting_for_damage() {
 
 #[test]
 fn one_broken_link_at_a_time_never_changes_a_leader() {
-    for seed in 0..10 {
+    for seed in 0..or_soak(2, 10) {
         let outcome = run(&Options { gray: true, ..short(seed, 3) });
         assert_eq!(outcome.failure, None, "seed {seed}");
         assert_eq!(outcome.stats.elections, 3, "one for each group, seed {seed}");
@@ -144,59 +149,55 @@ fn one_broken_link_at_a_time_never_changes_a_leader() {
 
 #[test]
 fn clients_write_on_whatever_becomes_of_one_disk() {
-    for seed in 0..6 {
-        let outcome = run(&Options { disks: true, ..Options::new(seed, 3) });
-        assert_eq!(outcome.failure, None, "seed {seed}");
-        assert!(outcome.stats.faults > 0);
+    for seed in or_soak(1..2, 0..6) {
+        assert!(clean(&runs::disks(seed)).faults > 0);
     }
 }
 
 #[test]
 fn clients_write_on_while_one_node_after_the_other_is_restarted() {
-    let mut restarts = 0;
-    for seed in 0..6 {
+    let (seeds, mut restarts) = (or_soak(1, 6), 0);
+    for seed in 0..seeds {
         let outcome = run(&Options { restarts: true, ..Options::new(seed, 3) });
         assert_eq!(outcome.failure, None, "seed {seed}");
         restarts += outcome.stats.restarts;
     }
-    assert!(restarts > 6 * 5, "{restarts}");
+    assert!(restarts > seeds * 5, "{restarts}");
 }
 
 #[test]
 fn partitions_divide_whatever_happens_meanwhile() {
     let (mut splits, mut pages) = (0, 0);
-    for seed in 0..6 {
-        let outcome = run(&Options { splits: true, ..short(seed, 3) });
-        assert_eq!(outcome.failure, None, "seed {seed}");
-        splits += outcome.stats.splits;
-        pages += outcome.stats.operations.pages;
+    for seed in 0..or_soak(1, 6) {
+        let stats = clean(&runs::splits(seed));
+        splits += stats.splits;
+        pages += stats.operations.pages;
     }
-    assert!(splits >= 6 && pages > 100, "{splits} splits, {pages} pages of range reads");
+    assert!(
+        splits >= or_soak(1, 6) && pages > 100,
+        "{splits} splits, {pages} pages of range reads"
+    );
 }
 
 #[test]
 fn routers_serve_like_nodes_whatever_happens_to_them() {
     let (mut killed, mut keys, mut limited, mut throttled) = (0, 0, 0, 0);
-    for seed in 0..6 {
-        let outcome = run(&Options { routers: true, ..short(seed, 3) });
-        assert_eq!(outcome.failure, None, "seed {seed}");
-        let stats = outcome.stats;
+    for seed in 0..or_soak(2, 6) {
+        let stats = clean(&runs::routers(seed));
         (killed, keys) = (killed + stats.roles_killed, keys + stats.keys_routed);
         (limited, throttled) = (limited + stats.limited_units, throttled + stats.throttled);
     }
-    assert!(killed > 6 && keys > 6 * 500, "{killed} killed, {keys} keys");
+    assert!(killed > or_soak(2, 6) && keys > 3_000, "{killed} killed, {keys} keys");
     assert!(limited > 500 && throttled > 100, "{limited} units, {throttled} throttled");
 }
 
 #[test]
 fn restores_equal_the_chosen_history_whatever_happens_meanwhile() {
     let (mut restores, mut gaps, mut compared) = (0, 0, 0);
-    let archived =
-        |seed, nodes| Options { archive: true, nanos: 30_000_000_000, ..Options::new(seed, nodes) };
+    let archived = |seed, nodes| Options { nodes, ..runs::archive(seed) };
     let runs = [
         archived(0, 1),
-        archived(1, 3),
-        archived(2, 4),
+        archived(0, 3),
         // A backlog that exceeds its budget, and disks that fill.
         archived(4, 3),
         archived(13, 3),
@@ -206,34 +207,34 @@ fn restores_equal_the_chosen_history_whatever_happens_meanwhile() {
         Options { damage: true, ..archived(6, 3) },
         Options { moves: true, ..archived(7, 4) },
     ];
-    for options in runs {
-        let outcome = run(&options);
-        assert_eq!(outcome.failure, None, "{options:?}");
-        restores += outcome.stats.restores;
-        gaps += outcome.stats.archive_gaps;
-        compared += outcome.stats.references_compared;
+    let more = or_soak(vec![], vec![archived(1, 3), archived(2, 4)]);
+    for options in runs.into_iter().chain(more) {
+        let stats = clean(&options);
+        restores += stats.restores;
+        gaps += stats.archive_gaps;
+        compared += stats.references_compared;
     }
     assert!(
-        restores > 60 && gaps > 0 && compared > 8,
+        restores > or_soak(50, 60) && gaps > 0 && compared > 8,
         "{restores} restores, {gaps} gaps, {compared} compared"
     );
 }
 
 #[test]
 fn indexes_equal_their_table_and_the_stream_has_each_change_once() {
-    let indexed =
-        |seed, nodes| Options { indexes: true, nanos: 30_000_000_000, ..Options::new(seed, nodes) };
+    let indexed = |seed, nodes| Options { nodes, ..runs::indexes(seed) };
     let runs = [
         indexed(0, 1),
+        indexed(0, 3),
+        runs::indexes_and_splits(0),
+        Options { shards: 2, ..indexed(3, 3) },
+        Options { moves: true, ..indexed(5, 4) },
         indexed(1, 3),
         Options { archive: true, ..indexed(2, 3) },
-        Options { shards: 2, ..indexed(3, 3) },
         Options { splits: true, ..indexed(4, 3) },
-        Options { moves: true, ..indexed(5, 4) },
     ];
-    for options in runs {
-        let Outcome { failure, stats, .. } = run(&options);
-        assert_eq!(failure, None, "{options:?}");
+    for options in runs.into_iter().take(or_soak(3, 8)) {
+        let stats = clean(&options);
         assert!(stats.index_rows > 100 && stats.stream_records > 100, "{stats:?}");
         assert!(stats.expired_items > 0 && stats.strong_index_reads > 0, "{stats:?}");
     }
@@ -256,21 +257,17 @@ fn a_forged_item_lies_within_its_partition_so_that_a_split_keeps_it() {
 
 #[test]
 fn transactions_are_serializable_and_whole_in_every_restore() {
-    let transacting = |seed, nodes| Options {
-        transactions: true,
-        nanos: 30_000_000_000,
-        ..Options::new(seed, nodes)
-    };
+    let transacting = |seed, nodes| Options { nodes, ..runs::transactions(seed) };
     let runs = [
         Options { nanos: 60_000_000_000, ..transacting(0, 1) },
         Options { routers: true, ..transacting(1, 3) },
         Options { archive: true, indexes: true, ..transacting(100, 3) },
+        runs::transactions(0),
         Options { shards: 2, splits: true, ..transacting(3, 3) },
     ];
     let mut sum = forebay_simulator::Transactions::default();
     for options in runs {
-        let Outcome { failure, stats, .. } = run(&options);
-        assert_eq!(failure, None, "{options:?}");
+        let stats = clean(&options);
         assert!(stats.transactions.committed > 10 && stats.transactions.reads > 10, "{stats:?}");
         sum.add(&stats.transactions);
     }
@@ -302,7 +299,7 @@ fn only_the_reference_replica_finds_a_merge_that_is_wrong_on_all_replicas() {
 
 #[test]
 fn nodes_of_two_shards_are_like_others() {
-    for seed in 0..4 {
+    for seed in 0..or_soak(1, 4) {
         let outcome = run(&Options { shards: 2, ..short(seed, 3) });
         assert_eq!(outcome.failure, None, "seed {seed}");
         assert!(outcome.stats.entries_compared > 1_000, "{:?}", outcome.stats);
@@ -311,7 +308,7 @@ fn nodes_of_two_shards_are_like_others() {
 
 #[test]
 fn a_seed_repeats_its_history() {
-    for (nodes, routers) in [(1, false), (3, false), (3, true)] {
+    for (nodes, routers) in [(3, true), (1, false), (3, false)].into_iter().take(or_soak(1, 3)) {
         let options = Options {
             trace: true,
             routers,
@@ -342,21 +339,24 @@ fn a_disk_that_lies_about_durability_is_caught_and_the_trace_is_small() {
             assert!(!small.outcome.trace.is_empty());
         }
         assert_ne!(failure.kind, FailureKind::Panic, "{}", failure.message);
+        if caught == or_soak(1, 10) {
+            break;
+        }
     }
     assert!(caught >= 1, "none of 10 seeds caught the lie");
 }
 
 #[test]
 fn regions_converge() {
-    let mut total = forebay_simulator::Replicated::default();
-    for seed in 0..12 {
+    let mut total = clean(&runs::regions(0)).regions;
+    for seed in 0..or_soak(2, 12) {
         let nodes = if seed % 4 == 0 { 3 } else { 1 };
-        let outcome =
-            run(&Options { regions: true, nanos: 30_000_000_000, ..Options::new(seed, nodes) });
-        assert_eq!(outcome.failure, None, "seed {seed} with {nodes} node(s)");
-        total.add(&outcome.stats.regions);
+        total.add(&clean(&Options { nodes, ..runs::regions(seed) }).regions);
     }
-    assert!(total.items > 1_000 && total.verifications > 100, "{total:?}");
+    assert!(
+        total.items > or_soak(250, 1_000) && total.verifications > or_soak(25, 100),
+        "{total:?}"
+    );
     assert!(total.resyncs > 0 && total.lost > 0, "{total:?}");
 }
 

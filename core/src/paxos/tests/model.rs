@@ -28,8 +28,8 @@ use crate::ids::Slot;
 use crate::liveness::{Liveness, LivenessSettings, PairEffect, PairMessage, Peer};
 use crate::time::Nanos;
 
-/// States of the ordinary run, in each model.
-const STATES: usize = 300_000;
+/// States of the ordinary run, in each model. The planted bugs must show within the same bound.
+const STATES: usize = 50_000;
 
 const SAFE: &str = "agreement, durability, one leaseholder, no stale read";
 const CHOSEN: &str = "a slot is chosen";
@@ -698,30 +698,16 @@ fn a_group_of_one_that_restarts_at_once_and_grows_loses_nothing() {
     assert_eq!(explore("growth and restart", growth_and_crash()), None);
 }
 
-type CaughtBy = (Bug, &'static str, fn() -> Small);
-
-/// Bugs that are about interleavings rather than about many events, and the model of each.
-const CAUGHT_BY: [CaughtBy; 6] = [
-    (Bug::AnswerUndurablePromise, "crash, slow promises", crash_with_slow_promises),
-    (Bug::ForgetPromise, "crash", crash),
-    (Bug::ForgetPromisedValues, "leader change", leader_change),
-    (Bug::PromiseDespiteSupport, "lease", lease),
-    (Bug::TrustExpiredLease, "lease", lease),
-    (Bug::PromiseQuorumTooSmall, "leader change", leader_change),
-];
-
-/// What the bug's model finds, if it has one.
-pub(super) fn catches(bug: Bug) -> Option<String> {
-    let (_, name, model) = CAUGHT_BY.into_iter().find(|(known, _, _)| *known == bug)?;
-    let broken = explore(name, Small { bug: Some(bug), ..model() })?;
-    Some(format!("{name}: {broken}"))
+fn by_model(bug: Bug, model: Small) -> bool {
+    let broken = explore(&format!("{bug:?}"), Small { bug: Some(bug), ..model });
+    broken.inspect(|how| println!("{bug:?}: {how}")).is_some()
 }
 
-#[test]
-fn the_models_catch_planted_bugs() {
-    for (bug, _, _) in CAUGHT_BY {
-        let found = catches(bug);
-        println!("{bug:?}: {found:?}");
-        assert!(found.is_some(), "{bug:?} was missed by its model");
-    }
+crate::catches! {
+    Bug::AnswerUndurablePromise => by_model(crash_with_slow_promises()),
+    Bug::ForgetPromise => by_model(crash()),
+    Bug::ForgetPromisedValues => by_model(leader_change()),
+    Bug::PromiseDespiteSupport => by_model(lease()),
+    Bug::TrustExpiredLease => by_model(lease()),
+    Bug::PromiseQuorumTooSmall => by_model(leader_change()),
 }

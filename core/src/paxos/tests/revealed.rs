@@ -7,7 +7,6 @@ use super::super::{
 use super::scenarios::{alone, founders, last_persist, message, step};
 use crate::ids::{Ballot, Slot};
 use crate::liveness::Peer;
-use crate::planted::{Flaw, is_caught};
 use crate::time::Nanos;
 
 #[test]
@@ -36,10 +35,6 @@ fn a_candidate_needs_a_majority_of_the_members_that_a_promise_reveals() {
     assert_eq!(candidate.figures().role, RoleName::Learning);
 }
 
-#[test]
-fn a_candidate_that_ignores_new_members_is_caught() {
-    assert!(is_caught(
-        Flaw::IgnoreRevealed,
-        a_candidate_needs_a_majority_of_the_members_that_a_promise_reveals
-    ));
+crate::catches! {
+    IgnoreRevealed => a_candidate_needs_a_majority_of_the_members_that_a_promise_reveals,
 }

@@ -209,7 +209,7 @@ fn add(id: u64) -> Change {
 }
 
 /// A group of one that becomes one of two, and is asked for a third member before that is chosen.
-fn a_change_follows_another(bug: Option<Bug>) -> Option<&'static str> {
+pub(super) fn a_change_follows_another(bug: Option<Bug>) -> Option<&'static str> {
     let mut member = lone_leader(bug);
     let liveness = alone();
     let at = At { now: Nanos(0), liveness: &liveness, random: 0 };
@@ -539,13 +539,13 @@ pub(super) fn only_promised(promised: Ballot) -> Recovered {
     }
 }
 
-fn support_told_since_a_restart(bug: Option<Bug>) -> Option<&'static str> {
+pub(super) fn support_told_since_a_restart(bug: Option<Bug>) -> Option<&'static str> {
     let before = only_promised(Ballot::of(1, MemberNumber(1)));
     let (mut member, liveness, now) = supporter(Some(before), bug);
     promises_another(&mut member, &liveness, now)
 }
 
-fn a_candidate_gives_up(bug: Option<Bug>) -> Option<&'static str> {
+pub(super) fn a_candidate_gives_up(bug: Option<Bug>) -> Option<&'static str> {
     let (mut member, liveness, now) = supporter(None, bug);
     let ballot = Ballot::of(5, MemberNumber(2));
     let given_up = Message::Relinquish { ballot, successor: None };
@@ -587,7 +587,7 @@ pub(super) fn new_leader_with(
 }
 
 /// Member 2 acknowledges the leader's first entry under an older ballot.
-fn a_stale_acknowledgement(bug: Option<Bug>) -> Option<&'static str> {
+pub(super) fn a_stale_acknowledgement(bug: Option<Bug>) -> Option<&'static str> {
     let liveness = alone();
     let (mut leader, _) = new_leader(&liveness, bug);
     let last = leader.figures().last_slot;
@@ -608,7 +608,7 @@ fn a_stale_acknowledgement(bug: Option<Bug>) -> Option<&'static str> {
 }
 
 /// A candidate whose disk takes its time, and fails: what leaves it of a ballot that a restart forgets.
-fn a_ballot_is_forgotten(bug: Option<Bug>) -> Option<&'static str> {
+pub(super) fn a_ballot_is_forgotten(bug: Option<Bug>) -> Option<&'static str> {
     let liveness = alone();
     let stands = || {
         let founded = only_promised(Ballot(0));
@@ -703,20 +703,6 @@ fn what_is_told_late_to_a_leader_that_has_started_again_supports_nobody() {
     assert!(matches!(sent(&effects)[..], [Message::Accepted { epoch: None, .. }]), "{effects:?}");
     let effects = step(&mut member, &liveness, now + 1, message(2, &prepare(9, 2), &[]));
     assert!(effects.iter().any(|effect| matches!(effect, Effect::PersistPromise { .. })));
-}
-
-/// What the bug's scenario finds, if it has one.
-pub(super) fn catches(bug: Bug) -> Option<&'static str> {
-    match bug {
-        Bug::ForgetSupportToldSinceRestart => support_told_since_a_restart(Some(bug)),
-        Bug::PrepareUndurableBallot => a_ballot_is_forgotten(Some(bug)),
-        Bug::CountStaleAcknowledgement => a_stale_acknowledgement(Some(bug)),
-        Bug::TwoChangesAtOnce => a_change_follows_another(Some(bug)),
-        Bug::RelinquishedCoversLower => a_candidate_gives_up(Some(bug)),
-        Bug::SplitAnyMembers => super::splits::a_split_for_other_members(Some(bug)),
-        Bug::IgnoreContradiction => super::contradiction::a_leader_has_forgotten(Some(bug)),
-        _ => None,
-    }
 }
 
 #[test]

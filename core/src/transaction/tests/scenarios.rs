@@ -163,25 +163,23 @@ fn a_repeated_prepare_would_write_twice() {
     assert!(breaks(Scenario { faults, ..plain_writes() }, ATOMIC));
 }
 
-#[test]
-fn the_model_catches_every_planted_bug_of_transactions() {
-    let cases = [
-        (Flaw::PrepareUnchosen, transfer(), ATOMIC),
-        (Flaw::CheckWithoutLock, write_skew(), SERIALIZABLE),
-        (Flaw::ForgetLocks, transfer(), ATOMIC),
-        (Flaw::WriteThroughLock, plain_writes(), ATOMIC),
-        (Flaw::ReleaseAfterSilence, transfer(), ATOMIC),
-        (Flaw::IgnoreAbortFloor, transfer(), ATOMIC),
-        (Flaw::ReleaseAnyLock, transfer(), ATOMIC),
-        (Flaw::CancelWithoutReceipt, retry(), TRUE_ANSWERS),
-        (Flaw::IgnoreAncestors, retry_at_the_home(), AT_MOST_ONCE),
-        (Flaw::AnswerBeforeCommits, transfer(), TRUE_ANSWERS),
-        (Flaw::ExpireUnfinished, expiry(), ATOMIC),
-        (Flaw::SplitWithLocks, split(), ATOMIC),
-        (Flaw::SkipValidation, repeating_values(), CONSISTENT_READS),
-        (Flaw::CommitTimeOfHome, transfer(), COMMIT_TIMES),
-    ];
-    for (flaw, scenario, property) in cases {
-        assert!(breaks(Scenario { flaw: Some(flaw), ..scenario }, property), "{flaw:?} was missed");
-    }
+fn by_model(flaw: Flaw, scenario: Scenario, property: &'static str) -> bool {
+    breaks(Scenario { flaw: Some(flaw), ..scenario }, property)
+}
+
+crate::catches! {
+    Flaw::PrepareUnchosen => by_model(transfer(), ATOMIC),
+    Flaw::CheckWithoutLock => by_model(write_skew(), SERIALIZABLE),
+    Flaw::ForgetLocks => by_model(transfer(), ATOMIC),
+    Flaw::WriteThroughLock => by_model(plain_writes(), ATOMIC),
+    Flaw::ReleaseAfterSilence => by_model(transfer(), ATOMIC),
+    Flaw::IgnoreAbortFloor => by_model(transfer(), ATOMIC),
+    Flaw::ReleaseAnyLock => by_model(transfer(), ATOMIC),
+    Flaw::CancelWithoutReceipt => by_model(retry(), TRUE_ANSWERS),
+    Flaw::IgnoreAncestors => by_model(retry_at_the_home(), AT_MOST_ONCE),
+    Flaw::AnswerBeforeCommits => by_model(transfer(), TRUE_ANSWERS),
+    Flaw::ExpireUnfinished => by_model(expiry(), ATOMIC),
+    Flaw::SplitWithLocks => by_model(split(), ATOMIC),
+    Flaw::SkipValidation => by_model(repeating_values(), CONSISTENT_READS),
+    Flaw::CommitTimeOfHome => by_model(transfer(), COMMIT_TIMES),
 }

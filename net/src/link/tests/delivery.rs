@@ -3,6 +3,7 @@
 
 use forebay_core::ids::{Ballot, GroupId};
 use forebay_core::paxos::MemberId;
+use forebay_core::testing::or_soak;
 use proptest::prelude::*;
 
 use super::world::{MILLI, Rng, Shell, World};
@@ -162,7 +163,7 @@ fn check_one_connection(world: &World<Talker>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: or_soak(4, 24), ..ProptestConfig::default() })]
 
     #[test]
     fn messages_come_whole_in_order_and_once_and_one_connection_remains(seed: u64) {
@@ -220,6 +221,9 @@ fn simultaneous_dials_leave_the_lower_peers_connection() {
     // Both dial at once because both have just lost the connection; many seeds cross.
     let mut crossings = 0;
     for seed in 0..30 {
+        if crossings > 0 && seed >= or_soak(0, 30) {
+            break;
+        }
         let mut world = two(seed);
         world.run_for(200 * MILLI);
         for _ in 0..5 {

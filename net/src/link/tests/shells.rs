@@ -12,6 +12,7 @@ use forebay_core::paxos::{
     At, Az, Configuration, ConfigurationAt, Effect, Handle, Held, Input, MemberId, Offered,
     Payload, PersistId, Recovered, Replica, RoleName, Settings,
 };
+use forebay_core::testing::or_soak;
 
 use super::world::{MILLI, Shell, World};
 use super::*;
@@ -382,7 +383,7 @@ fn restart(world: &mut World<Member>, node: usize) {
 #[test]
 fn members_agree_whatever_the_network_does_and_serve_when_it_is_whole() {
     let (mut slots, mut leaders, mut reconnects) = (0, 0, 0);
-    for seed in 0..25 {
+    for seed in 0..or_soak(8, 25) {
         let (mut world, truth) = three(seed);
         for _ in 0..12 {
             disturb(&mut world);
@@ -410,7 +411,7 @@ fn members_agree_whatever_the_network_does_and_serve_when_it_is_whole() {
         leaders += truth.borrow().leaders;
     }
     println!("{slots} slots, {leaders} leaders, {reconnects} reconnects");
-    assert!(leaders > 40 && reconnects > 100, "the faults did something");
+    assert!(leaders > or_soak(12, 40) && reconnects > or_soak(24, 100), "the faults did something");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! A live follower stays within the range of both other WALs at any write rate.
 
+use forebay_core::testing::or_soak;
+
 use super::*;
 
 #[test]
@@ -7,7 +9,7 @@ fn a_follower_whose_disk_pauses_needs_no_snapshot_from_either_of_the_others() {
     // A log of some thirty windows, as nodes have by default.
     let mut config = store_config();
     config.log.segments = 32;
-    for seed in 0..4 {
+    for seed in 0..or_soak(1, 4) {
         let mut world = World::with_stores([MemberRole::Storage; NODES], seed, config);
         let leader = world.await_leader(true);
         let (slow, third) = ((leader + 1) % NODES, (leader + 2) % NODES);

@@ -1,6 +1,5 @@
 //! A replica is rebuilt in place while it follows the log.
 
-use forebay_core::planted::{Flaw, is_caught};
 use forebay_storage::store::InstallStage;
 
 use super::super::snapshot::Want;
@@ -183,7 +182,8 @@ fn a_rebuild_survives_a_power_cut_after_any_response_and_keeps_what_it_has_copie
     );
 }
 
-fn rebuild_with_a_gap() {
+#[test]
+fn a_gap_in_the_log_begins_a_new_pass_and_is_reported() {
     let (mut world, away) = World::with_returning_node(6);
     world.run_until(true, |world| world.received_bytes(away) > 2 * SLOW);
     let (leader, last) = (world.leader().expect("it leads"), world.status(away).figures.last_slot);
@@ -195,11 +195,7 @@ fn rebuild_with_a_gap() {
 }
 
 #[test]
-fn a_gap_in_the_log_begins_a_new_pass_and_is_reported() {
-    rebuild_with_a_gap();
-}
-
-fn rebuild_from_a_wrong_source() {
+fn a_replica_is_complete_only_with_its_sources_digest() {
     let (mut world, away) = World::with_returning_node(7);
     world.run_until(false, |world| world.received_bytes(away) > SLOW);
     // Behind the pass, which has begun at the leader.
@@ -209,11 +205,6 @@ fn rebuild_from_a_wrong_source() {
     world.run_until(false, |world| world.copy(away).is_none());
     assert_eq!(world.nodes[away].store.stats().rebuilds_different, 1);
     assert!(world.contents(away) == world.items, "the second attempt has used the other source");
-}
-
-#[test]
-fn a_replica_is_complete_only_with_its_sources_digest() {
-    rebuild_from_a_wrong_source();
 }
 
 #[test]
@@ -245,7 +236,8 @@ fn one_corrupt_page_costs_little_also_in_an_idle_group() {
     }
 }
 
-fn return_behind_an_unreadable_log() {
+#[test]
+fn a_state_that_the_group_may_need_stays_until_a_snapshot_replaces_it() {
     // No log is trimmed past the returning member: it is one of two storage replicas.
     let mut world = World::new([MemberRole::Storage, MemberRole::Storage, MemberRole::Log], 9);
     let away = 1 - world.await_leader(true);
@@ -254,11 +246,6 @@ fn return_behind_an_unreadable_log() {
         assert_eq!(world.status(away).role, MemberRole::Storage);
         world.nodes[away].store.stats().snapshots_installed == 1
     });
-}
-
-#[test]
-fn a_state_that_the_group_may_need_stays_until_a_snapshot_replaces_it() {
-    return_behind_an_unreadable_log();
 }
 
 #[test]
@@ -323,14 +310,8 @@ fn a_rebuild_ends_although_checkpoints_take_longer_than_the_timeout_for_a_digest
     assert!(last.interruption.is_some(), "{last}");
 }
 
-#[test]
-fn planted_bugs_of_rebuilds_are_caught() {
-    let tests: [(Flaw, fn()); 3] = [
-        (Flaw::IgnoreGap, rebuild_with_a_gap),
-        (Flaw::SkipVerification, rebuild_from_a_wrong_source),
-        (Flaw::DropNeededState, return_behind_an_unreadable_log),
-    ];
-    let missed: Vec<_> =
-        tests.into_iter().filter(|(flaw, test)| !is_caught(*flaw, *test)).collect();
-    assert!(missed.is_empty(), "{missed:?}");
+forebay_core::catches! {
+    IgnoreGap => a_gap_in_the_log_begins_a_new_pass_and_is_reported,
+    SkipVerification => a_replica_is_complete_only_with_its_sources_digest,
+    DropNeededState => a_state_that_the_group_may_need_stays_until_a_snapshot_replaces_it,
 }

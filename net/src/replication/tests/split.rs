@@ -1,7 +1,6 @@
 //! After a split, the child serves the upper half within moments, and writes continue in both halves.
 
 use forebay_core::paxos::{NotProposed as Unready, NotSplit};
-use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::{KeyRange, Separator};
 
 use super::*;
@@ -326,10 +325,7 @@ fn nobody_vouches_for_a_split_before_the_child_has_a_checkpoint() {
     assert!(passed > 0, "somebody has passed it");
 }
 
-#[test]
-fn planted_bugs_of_checkpoints_around_a_split_are_caught() {
-    let early = whoever_wants_a_group_divided_has_its_replicas_write_checkpoints_at_once;
-    assert!(planted::is_caught(Flaw::SplitAnyTime, early));
-    let half = nobody_vouches_for_a_split_before_the_child_has_a_checkpoint;
-    assert!(planted::is_caught(Flaw::VouchForHalf, half));
+forebay_core::catches! {
+    SplitAnyTime => whoever_wants_a_group_divided_has_its_replicas_write_checkpoints_at_once,
+    VouchForHalf => nobody_vouches_for_a_split_before_the_child_has_a_checkpoint,
 }

@@ -519,3 +519,7 @@ fn no_write_is_carried_out_twice_and_none_that_was_acknowledged_is_missing() {
     assert!(done > refused + unknown, "{done} {refused} {unknown}");
     assert!(refused > 100 && unknown > 100, "{done} {refused} {unknown}");
 }
+
+forebay_core::catches! {
+    RepeatRouted => a_write_whose_shard_dies_is_never_sent_again_and_a_read_is,
+}

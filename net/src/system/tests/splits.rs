@@ -1,7 +1,6 @@
 //! Partitions divide, and the system group hears of it late, twice, from some members only, in any order, and from
 //! one lead to the next.
 
-use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::Split;
 
@@ -252,10 +251,7 @@ fn a_shard_without_its_member_of_a_child_is_never_told_to_found_one() {
     assert!(!world.groups.contains(&(child, away)));
 }
 
-#[test]
-fn planted_bugs_of_the_record_are_caught() {
-    let unrecorded = members_of_a_child_are_left_alone_until_it_is_recorded;
-    assert!(planted::is_caught(Flaw::DropUnrecorded, unrecorded));
-    let founded = a_shard_without_its_member_of_a_child_is_never_told_to_found_one;
-    assert!(planted::is_caught(Flaw::FoundChild, founded));
+forebay_core::catches! {
+    DropUnrecorded => members_of_a_child_are_left_alone_until_it_is_recorded,
+    FoundChild => a_shard_without_its_member_of_a_child_is_never_told_to_found_one,
 }

@@ -1,7 +1,6 @@
 //! **Rule F12.** A transaction is whole or absent at every restorable time.
 
 use forebay_core::feed::StopReason;
-use forebay_core::planted::{Flaw, is_caught};
 use futures_util::future::join;
 
 use super::*;
@@ -16,7 +15,8 @@ async fn latest(setup: &Setup) -> u64 {
     setup.archive.timeline(TABLE).await.unwrap().latest_micros().unwrap()
 }
 
-fn restore_around_a_commit() {
+#[test]
+fn a_restore_takes_a_transaction_by_its_commit_time() {
     let setup = Setup::new(1);
     setup.run(async |_| {
         setup.settle().await;
@@ -37,12 +37,6 @@ fn restore_around_a_commit() {
         let backup = setup.archive.finish_backup(&backup.await.unwrap(), PATIENCE).await.unwrap();
         setup.compare(&setup.archive.replay_backup(&backup).unwrap()).await.unwrap();
     });
-}
-
-#[test]
-fn a_restore_takes_a_transaction_by_its_commit_time() {
-    restore_around_a_commit();
-    assert!(is_caught(Flaw::RestoreByRecordTime, restore_around_a_commit));
 }
 
 /// After a split, the snapshot may not know a digest's range yet.
@@ -124,4 +118,8 @@ fn a_flush_ticks_again_until_earlier_locks_are_gone() {
         join(flush(), commit).await;
         setup.restore(commit_micros).await.unwrap();
     });
+}
+
+forebay_core::catches! {
+    RestoreByRecordTime => a_restore_takes_a_transaction_by_its_commit_time,
 }

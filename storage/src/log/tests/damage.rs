@@ -1,5 +1,7 @@
 //! Corruption of the WAL is detected and reported, and never served or silently cut.
 
+use forebay_core::testing::or_soak;
+
 use super::super::format::MAGIC;
 use super::*;
 use crate::sim_disk::{EIO, Fault};
@@ -23,12 +25,18 @@ fn marked() -> (Vec<Lsn>, Rig) {
     (lsns, rig)
 }
 
+/// Every offset at the start of a block, where headers are, and a sample of the others. The soak takes all.
+fn offsets(range: std::ops::Range<u64>) -> impl Iterator<Item = u64> {
+    let step = or_soak(61, 1);
+    range.filter(move |offset| offset % 4096 < 160 || (offset % 4096).is_multiple_of(step))
+}
+
 #[test]
 fn a_bit_flip_at_any_offset_below_durable_lsn_is_reported_as_damage() {
     let (lsns, rig) = marked();
     let marker = *lsns.last().expect("a marker");
     let mut sealed_rest = 0;
-    for offset in 0..marker.0 {
+    for offset in offsets(0..marker.0) {
         let mut disk = rig.image();
         disk.flip_bit(ShardFile::Log, offset, (offset % 8) as u8);
         let (recovered, found) = recover(&rig.config, &mut disk, rig.start);
@@ -52,15 +60,16 @@ fn a_bit_flip_at_any_offset_below_durable_lsn_is_reported_as_damage() {
             Err(other) => panic!("offset {offset}: {other}"),
         }
     }
-    assert_eq!(sealed_rest % 4096, 0);
-    assert!(sealed_rest < 2 * 4096, "the history seals at most one segment: {sealed_rest}");
+    let per_block = offsets(0..4096).count();
+    assert_eq!(sealed_rest % per_block, 0);
+    assert!(sealed_rest < 2 * per_block, "the history seals at most one segment: {sealed_rest}");
 }
 
 #[test]
 fn a_flip_in_the_marker_itself_cuts_only_the_marker() {
     let (lsns, rig) = marked();
     let marker = *lsns.last().expect("a marker");
-    for offset in marker.0..marker.0 + 4096 {
+    for offset in offsets(marker.0..marker.0 + 4096) {
         let mut disk = rig.image();
         disk.flip_bit(ShardFile::Log, offset, 3);
         let (recovered, found) = recover(&rig.config, &mut disk, rig.start);

@@ -1,6 +1,7 @@
 //! The three stores of [`super::three`] through crashes, and with a node that is away for long.
 
 use forebay_core::paxos::MemberRole;
+use forebay_core::testing::or_soak;
 
 use super::three::{BUSY, NODES, Three};
 use super::*;
@@ -23,7 +24,7 @@ fn two_storage_replicas_and_a_log_replica_agree_whatever_crashes() {
 #[test]
 fn three_replicas_over_three_stores_agree_whatever_crashes() {
     let (mut slots, mut crashes, mut leaders, mut trims) = (0, 0, 0, 0);
-    for seed in 0..12 {
+    for seed in 0..or_soak(3, 12) {
         let mut three = Three::new(seed, [MemberRole::Storage; NODES]);
         three.run(3000, true);
         three.converge();

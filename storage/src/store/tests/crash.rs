@@ -5,6 +5,8 @@
 //! them where they are few, else a sample that always holds "everything lost" and "everything
 //! kept". In each, after [`open`], the contents are the acknowledged ones and a prefix of the rest.
 
+use forebay_core::testing::or_soak;
+
 use super::*;
 use crate::sim_disk::CrashOptions;
 
@@ -205,8 +207,8 @@ fn puts_overwrites_and_deletes_survive_every_crash_state_whole_or_not_at_all() {
 
 #[test]
 fn checkpoints_with_writes_in_flight_survive_every_crash_state() {
-    for seed in 2..5 {
-        let mut watch = Watch::new(seed, 70);
+    for seed in 2..or_soak(4, 5) {
+        let mut watch = Watch::new(seed, or_soak(24, 70));
         let group = watch.rig.create();
         for round in 0..3 {
             for number in 0..6 {
@@ -263,7 +265,7 @@ fn groups_created_and_dropped_survive_every_crash_state() {
 
 #[test]
 fn a_log_that_wraps_survives_every_crash_state() {
-    let mut watch = Watch::new(9, 16);
+    let mut watch = Watch::new(9, or_soak(6, 16));
     let group = watch.rig.create();
     let laps = 3 * watch.rig.config.log.capacity_bytes();
     let mut number = 0;
@@ -394,4 +396,8 @@ fn a_superblock_from_a_volatile_cache_stays_once_it_was_built_upon() {
         rig.after_crash(lost);
     }
     assert!((1..12).contains(&seen), "{seen}");
+}
+
+forebay_core::catches! {
+    SkipPageFlush => puts_overwrites_and_deletes_survive_every_crash_state_whole_or_not_at_all,
 }

@@ -3,6 +3,7 @@
 
 use forebay_core::digest::Digest;
 use forebay_core::paxos::{MemberRole, RoleName};
+use forebay_core::testing::or_soak;
 
 use super::three::{GROUP, KEYS, NODES, Three, contents_digest};
 use super::*;
@@ -47,7 +48,7 @@ impl Three {
 #[test]
 fn the_digest_at_any_slot_is_that_of_the_state_there_whatever_crashes() {
     let mut sum = Asked::default();
-    for seed in 400..408 {
+    for seed in 400..or_soak(402, 408) {
         let mut three = Three::new(seed, [MemberRole::Storage; NODES]).with_snapshots();
         three.asked = Some(Asked::default());
         three.run(4000, true);
@@ -94,4 +95,9 @@ fn a_state_that_others_contradict_is_replaced_by_theirs() {
     let whole = notice::overheard().iter().any(|line| line.contains("is repaired"));
     notice::printed_again();
     assert!(whole);
+}
+
+forebay_core::catches! {
+    TellOtherSlot => the_digest_at_any_slot_is_that_of_the_state_there_whatever_crashes,
+    KeepDifferentState => a_state_that_others_contradict_is_replaced_by_theirs,
 }

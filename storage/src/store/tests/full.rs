@@ -1,5 +1,7 @@
 //! A full disk, WAL or memory rejects or delays writes with a specific error, and never loses them or stalls.
 
+use forebay_core::testing::or_soak;
+
 use super::*;
 use crate::space::SpaceError;
 
@@ -124,7 +126,7 @@ fn delete_patiently(rig: &mut Rig, group: u64, key: &[u8]) {
 #[test]
 fn on_a_full_disk_in_pieces_checkpoints_end_and_deletes_make_room_for_large_values() {
     let (mut refused, mut crashes) = ([0; 2], 0);
-    for seed in 0..10 {
+    for seed in 0..or_soak(4, 10) {
         let mut rig = Rig::new(tiny(), seed);
         let group = rig.create();
         rig.settle();

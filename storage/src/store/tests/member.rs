@@ -359,6 +359,32 @@ fn a_log_replica_forgets_nothing_it_reported_in_any_crash_state() {
     promises_and_overwritten_entries(MemberRole::Log);
 }
 
+/// The other members choose entries, and a checkpoint merges them, before this member's WAL has them.
+#[test]
+fn a_checkpoint_that_overtakes_the_wal_loses_no_entry_in_any_crash_state() {
+    let mut watch = Watch::new(smallest(), MemberRole::Storage, 3, 8);
+    watch.promise(17);
+    watch.settle();
+    watch.accept(17, 1, &[100, 900, 50]);
+    watch.choose(3);
+    watch.rig.store.checkpointer.want();
+    let mut delayed = Vec::new();
+    for _ in 0..100 {
+        watch.rig.store.turn(watch.rig.now, &mut watch.rig.ops);
+        for op in watch.rig.ops.drain(..) {
+            match op {
+                DiskOp::Write { file: ShardFile::Log, .. } => delayed.push(op),
+                _ => watch.rig.disk.submit(op),
+            }
+        }
+        watch.complete();
+    }
+    assert!(watch.rig.store.checkpoint_phase().starts_with("Logging"), "it waits for the WAL");
+    delayed.into_iter().for_each(|op| watch.rig.disk.submit(op));
+    watch.settle();
+    assert_eq!(watch.rig.store.groups.stats(watch.group).checkpoint_slot, Slot(3));
+}
+
 /// Entries that may never be trimmed, while another group writes lap after lap.
 fn pinned(role: MemberRole, seed: u64, images_max: usize) {
     let mut config = smallest();
@@ -478,4 +504,10 @@ fn memory_comes_free_when_entries_are_let_go_of_though_nobody_stages_another() {
         }
         assert!(watch.rig.store.has_room(), "after {slot} undecided entries");
     }
+}
+
+forebay_core::catches! {
+    SkipPromiseRecord => a_storage_replica_forgets_nothing_it_reported_in_any_crash_state,
+    ReportUndurable => a_storage_replica_forgets_nothing_it_reported_in_any_crash_state,
+    SuperblockBeforeLog => a_checkpoint_that_overtakes_the_wal_loses_no_entry_in_any_crash_state,
 }

@@ -1,5 +1,7 @@
 //! Random lives against the model: writes, reads, groups, checkpoints, restarts of every kind.
 
+use forebay_core::testing::or_soak;
+
 use super::*;
 
 /// Keys of one group.
@@ -257,7 +259,7 @@ fn a_power_cut_loses_nothing_acknowledged() {
 
 #[test]
 fn kills_and_power_cuts_in_short_lives_lose_nothing_acknowledged() {
-    for seed in 30..34 {
+    for seed in 30..or_soak(32, 34) {
         live(seed, 60, 220, |mut rig| {
             let disk = match rig.random.below(3) {
                 0 => rig.disk.after_process_crash(&mut rig.random),
@@ -275,4 +277,9 @@ fn kills_and_power_cuts_in_short_lives_lose_nothing_acknowledged() {
             rig.after_crash(disk)
         });
     }
+}
+
+forebay_core::catches! {
+    IgnoreInFlight => a_store_does_what_a_map_does_and_is_the_same_after_a_clean_restart,
+    MissFrozen => a_store_does_what_a_map_does_and_is_the_same_after_a_clean_restart,
 }

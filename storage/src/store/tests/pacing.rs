@@ -6,6 +6,8 @@
 
 use std::collections::VecDeque;
 
+use forebay_core::testing::or_soak;
+
 use super::*;
 use crate::cache::{WRITE_BLOCKS, WRITES_MAX};
 
@@ -286,7 +288,7 @@ fn longest_wait(seed: u64, log_fill_percent: u8) -> f64 {
 
 #[test]
 fn at_any_speed_a_write_waits_at_most_for_what_the_device_has_in_flight() {
-    let waits = (0..14).map(|seed| longest_wait(seed, [25, 50][seed as usize % 2]));
+    let waits = (0..or_soak(2, 14)).map(|seed| longest_wait(seed, [25, 50][seed as usize % 2]));
     let longest = waits.fold(0.0, f64::max);
     println!("longest wait: {longest:.2} of what may be in flight");
     assert!(longest <= 1.0);

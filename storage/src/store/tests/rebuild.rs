@@ -4,7 +4,6 @@ use forebay_core::digest::Digest;
 use forebay_core::message::peer::Differences;
 use forebay_core::message::peer::snapshot::push_entry;
 use forebay_core::paxos::MemberRole;
-use forebay_core::planted::{Flaw, is_caught};
 
 use super::member::{GROUP, Watch};
 use super::*;
@@ -156,7 +155,8 @@ fn items_of(watch: &mut Watch) -> Items {
     contents(store, disk, *now).expect("no damage").remove(&GROUP.0).expect("it is there")
 }
 
-fn rebuild_any_difference() {
+#[test]
+fn a_rebuild_arrives_at_the_sources_items_whatever_differs() {
     for seed in 0..12 {
         let (count, one_in) = ([0, 9, 400][seed as usize % 3], [1, 3, 40, 1][seed as usize % 4]);
         let mut pair = Pair::new(tiny(), seed, count, one_in);
@@ -164,17 +164,6 @@ fn rebuild_any_difference() {
         let Rig { store, disk, .. } = &mut pair.receiver.rig;
         space::assert_no_leak(store, disk);
     }
-}
-
-#[test]
-fn a_rebuild_arrives_at_the_sources_items_whatever_differs() {
-    rebuild_any_difference();
-}
-
-#[test]
-fn planted_bugs_of_a_pass_are_caught() {
-    assert!(is_caught(Flaw::OverwriteNewer, rebuild_any_difference));
-    assert!(is_caught(Flaw::KeepDeleted, rebuild_any_difference));
 }
 
 #[test]
@@ -252,4 +241,9 @@ fn a_response_that_does_not_fit_the_request_changes_nothing() {
         assert_eq!(rig.store.receiver.receive_ranges(&found), Err(InstallError::Order), "{what}");
     }
     assert!(matches!(rig.store.rebuild_need(1), RebuildNeed::Ranges(..)));
+}
+
+forebay_core::catches! {
+    OverwriteNewer => a_rebuild_arrives_at_the_sources_items_whatever_differs,
+    KeepDeleted => a_rebuild_arrives_at_the_sources_items_whatever_differs,
 }

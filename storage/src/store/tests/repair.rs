@@ -10,6 +10,7 @@
 
 use forebay_core::ids::Ballot;
 use forebay_core::paxos::{At, Configuration, MemberId, MemberRole, RoleName};
+use forebay_core::testing::or_soak;
 
 use super::three::{GROUP, KEYS, NODES, Three, member};
 use super::*;
@@ -55,9 +56,8 @@ impl Three {
         let node = &mut self.nodes[index];
         let tree = node.store.groups.get(node.group).tree;
         let mut pages: Vec<PageRef> = Vec::new();
-        let disk = &mut node.disk;
+        let bytes = node.disk.image(ShardFile::Pages);
         let mut read = |page: &PageRef| {
-            let bytes = disk.image(ShardFile::Pages);
             let at = page.id as usize * BLOCK_BYTES;
             let mut buf = BlockBuf::zeroed(usize::from(page.blocks));
             let whole = at + buf.len() <= bytes.len();
@@ -124,7 +124,7 @@ fn a_damaged_page_is_made_good_by_another_member_whatever_crashes() {
     // Lines of the operator's: the stores' own counts end with a crash.
     drop(notice::overheard());
     let (mut damaged, mut repaired, mut crashes) = (0, 0, 0);
-    for seed in 300..302 {
+    for seed in 300..or_soak(301, 302) {
         let mut three = Three::new(seed, [MemberRole::Storage; NODES]).with_snapshots();
         three.damages = true;
         three.run(1200, false);
@@ -219,7 +219,7 @@ fn a_flipped_bit_in_the_log_of_members_costs_them_slots_or_their_identity_and_ne
     }
     let [harmless, unknown, lost] = sum;
     eprintln!("log: {harmless} harmless, {unknown} with unknown slots, {lost} with lost members");
-    assert!(harmless > 20 && unknown + lost > 20 && lost > 5);
+    assert!(harmless > 20 && unknown > 0 && unknown + lost > 20 && lost > 5);
 }
 
 /// Flips of one node's log: harmless ones, those that made slots unknown, and those that cost a member.

@@ -4,6 +4,7 @@
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, MemberId, MemberRole, Recovered};
 use forebay_core::routing::KeyRange;
+use forebay_core::testing::or_soak;
 
 use super::three::{BUSY, GROUP, Three};
 use super::*;
@@ -165,7 +166,7 @@ fn the_old_shard_is_back_when_its_superblocks_are() {
 fn what_lies_around_a_damaged_part_of_the_log_is_kept_and_the_rest_is_counted() {
     let config = tiny();
     let (mut damaged, mut partly) = (0, 0);
-    for seed in 0..40 {
+    for seed in 0..or_soak(8, 40) {
         let rig = alone(config, seed);
         let mut disk = copy(&rig.disk);
         let mut random = SimRandom::new(seed);
@@ -326,7 +327,7 @@ fn a_group_that_was_divided_gives_back_both_halves() {
 #[test]
 fn a_split_that_cannot_be_read_is_known_by_the_childs_birth() {
     let (mut damaged, mut known, mut missing) = (0, 0, 0);
-    for seed in 0..60 {
+    for seed in 0..or_soak(16, 60) {
         let mut three = Three::new(500 + seed, [MemberRole::Storage; 3]);
         three.run(500, false);
         three.splits_one_in = Some(5);

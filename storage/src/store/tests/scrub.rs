@@ -2,6 +2,7 @@
 //! while pages are written, dropped and reused.
 
 use forebay_core::paxos::MemberRole;
+use forebay_core::testing::or_soak;
 
 use super::three::{NODES, Three};
 use super::*;
@@ -161,7 +162,7 @@ fn a_store_that_is_idle_reads_at_the_pace_of_its_period_and_sleeps_in_between() 
 #[test]
 fn a_damaged_page_that_nobody_reads_is_made_good_by_another_member() {
     drop(notice::overheard());
-    for seed in 500..502 {
+    for seed in 500..or_soak(501, 502) {
         let mut three = Three::new(seed, [MemberRole::Storage; NODES]).with_snapshots();
         three.damages = true;
         three.run(1500, false);

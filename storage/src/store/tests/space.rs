@@ -180,8 +180,6 @@ fn after_a_crash_no_hole_counts_as_free() {
     assert!(crashes > 1);
 }
 
-#[test]
-fn a_hole_that_is_punched_early_is_caught() {
-    use forebay_core::planted::{Flaw, is_caught};
-    assert!(is_caught(Flaw::PunchEarly, after_a_crash_no_hole_counts_as_free));
+forebay_core::catches! {
+    PunchEarly => after_a_crash_no_hole_counts_as_free,
 }

@@ -4,6 +4,7 @@
 use forebay_core::paxos::{At, MemberRole, SplitEntry, SplitTerms};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::Split;
+use forebay_core::testing::or_soak;
 
 use super::three::{GROUP, KEYS, NODES, Node, Three, Wire};
 use super::*;
@@ -155,7 +156,7 @@ fn a_log_replica_makes_the_children_of_splits_that_have_left_the_logs() {
 #[test]
 fn who_was_away_gets_a_snapshot_and_makes_the_children_that_it_missed() {
     let (mut splits, mut without) = (0, 0);
-    for seed in 320..326 {
+    for seed in 320..or_soak(322, 326) {
         let mut three = Three::new(seed, [MemberRole::Storage; NODES]).with_snapshots();
         three.splits_one_in = Some(80);
         for _ in 0..4 {
@@ -266,4 +267,9 @@ fn what_was_never_chosen_of_the_parent_is_not_in_flight_in_the_child() {
     let child = node.store.groups.ordinal(child).expect("it was made at once");
     let found = current(node, child);
     assert!(!matches!(found, Current::Item { in_flight: true }), "{found:?}");
+}
+
+forebay_core::catches! {
+    PassWithoutChild => who_was_away_gets_a_snapshot_and_makes_the_children_that_it_missed,
+    DropHalf => a_divided_state_is_dropped_when_a_checkpoint_has_both_halves,
 }

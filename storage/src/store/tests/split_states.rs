@@ -5,6 +5,7 @@ use forebay_core::message::peer::Differences;
 use forebay_core::paxos::{ConfigurationAt, EntryKind, Handle, MemberId, MemberRole, PersistId};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::{Lineage, Split};
+use forebay_core::testing::or_soak;
 
 use super::member::{GROUP, Watch, founders};
 use super::*;
@@ -81,7 +82,7 @@ fn halves(items: &Items) -> (Items, Items) {
 #[test]
 fn every_crash_state_of_a_split_is_before_or_after_it() {
     let (mut images, mut after, mut written) = (0, 0, 0);
-    for seed in 0..4 {
+    for seed in 0..or_soak(2, 4) {
         let mut watch = Watch::new(smallest(), MemberRole::Storage, seed, 0);
         watch.promise(17);
         watch.accept(17, 1, &[100, 900, 0, 2500, 30, 400, 60, 300]);
@@ -106,7 +107,6 @@ fn every_crash_state_of_a_split_is_before_or_after_it() {
         let mut random = SimRandom::new(seed);
         for turn in 0..4_000 {
             watch.turn();
-            watch.complete();
             if watch.rig.store.groups.is_splitting(ordinal) && random.chance(1, 2)
                 || turn % 400 == 0
             {
@@ -142,6 +142,7 @@ fn every_crash_state_of_a_split_is_before_or_after_it() {
                     written += u64::from(is_written || own.1 == 1);
                 }
             }
+            watch.complete();
             if !watch.rig.store.groups.is_splitting(ordinal) && turn > 100 {
                 break;
             }
@@ -159,7 +160,7 @@ fn every_crash_state_of_a_split_is_before_or_after_it() {
         );
     }
     eprintln!("{images} images, {after} after the split, {written} with the child's own entry");
-    assert!(images > 200 && after > 50 && written > 5);
+    assert!(images > 200 && (51..images).contains(&after) && written > 5);
 }
 
 #[test]
@@ -330,6 +331,32 @@ fn a_checkpoint_from_before_a_split_keeps_an_upper_half_that_is_nobodys() {
 }
 
 #[test]
+fn a_split_during_a_checkpoint_is_replayed_after_a_crash() {
+    let mut watch = with_a_checkpoint(8);
+    // The merge will wait for its pages.
+    let root = watch.rig.store.groups.get(watch.group).tree.root.expect("it has items");
+    watch.rig.store.pages.cache_mut().forget(root.page.id);
+    watch.accept(17, 9, &[70; 8]);
+    let child = accept_split(&mut watch, 16).child(GROUP).expect("it has one").group;
+    watch.settle();
+    watch.choose(16);
+    watch.rig.store.checkpointer.want();
+    watch.turn();
+    watch.rig.store.choose(watch.group, Slot(17));
+    while !watch.rig.store.checkpointer.is_idle() {
+        watch.turn();
+        watch.complete();
+    }
+    while watch.complete() {}
+    assert_eq!(watch.rig.store.groups.stats(watch.group).checkpoint_slot, Slot(16));
+    watch.rig.cold_start();
+    let (lower, upper) = halves(&watch.items_at(Slot(16)));
+    let Rig { store, disk, now, .. } = &mut watch.rig;
+    let found = contents(store, disk, *now).expect("no damage");
+    assert!(found[&GROUP.0] == lower && found[&child.0] == upper);
+}
+
+#[test]
 fn a_member_that_is_dropped_during_a_checkpoint_is_whole_in_it() {
     let mut watch = with_a_checkpoint(9);
     watch.accept(17, 9, &[70; 8]);
@@ -378,4 +405,9 @@ fn a_rebuild_removes_items_below_the_partition() {
     });
     assert_eq!(failure, Some((group, InstallError::ForeignItems)));
     assert_eq!(watch.rig.store.groups.get(group).tree.totals().items, 0);
+}
+
+forebay_core::catches! {
+    BirthProvesNothing => every_crash_state_of_a_split_is_before_or_after_it,
+    RangeOfNow => a_split_during_a_checkpoint_is_replayed_after_a_crash,
 }

@@ -50,7 +50,7 @@ pub struct Target {
     pub run: fn(&[u8]),
     /// Inputs to begin with; always the same.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// Inputs in the ordinary test: a second or so.
+    /// Inputs in the soak of `tests/decoders.rs`: a second or so. The ordinary test takes an eighth.
     pub test_rounds: u32,
 }
 

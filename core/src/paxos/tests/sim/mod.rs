@@ -299,7 +299,6 @@ impl Sim {
     }
 
     fn happen(&mut self, what: What) -> Result<(), String> {
-        EVENTS.set(self.stats.events);
         match what {
             What::Pair { from, to, message } => {
                 let what = |message| What::Pair { from, to, message };
@@ -662,16 +661,6 @@ pub(super) fn offer(record: &Record) -> Offered<'_> {
     };
     let (handle, bytes, origin) = (Handle(record.value), record.bytes, record.origin);
     Offered { handle, bytes, payload, origin }
-}
-
-thread_local! {
-    /// Of the run that is under way on this thread, or was last; a broken one leaves nothing else.
-    static EVENTS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
-}
-
-/// How many events the last run on this thread had come to.
-pub(super) fn events_of_last_run() -> u64 {
-    EVENTS.get()
 }
 
 /// One seed, with the machine's own assertions reported like the checks.

@@ -1,0 +1,65 @@
+//! The kinds of runs that several tests use, and a cache that lets them share a run without a bug.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use forebay_simulator::{Options, Outcome, Stats, run};
+
+/// The statistics of a run that must not fail. Equal options run only once.
+#[track_caller]
+pub(crate) fn clean(options: &Options) -> Stats {
+    static RUNS: Mutex<BTreeMap<String, Arc<OnceLock<Outcome>>>> = Mutex::new(BTreeMap::new());
+    let shared = Arc::clone(RUNS.lock().unwrap().entry(format!("{options:?}")).or_default());
+    let outcome = shared.get_or_init(|| run(options));
+    assert_eq!(outcome.failure, None, "{options:?}");
+    outcome.stats
+}
+
+fn half_minute(seed: u64) -> Options {
+    Options { nanos: 30_000_000_000, ..mixed(seed) }
+}
+
+/// Three nodes and all kinds of faults, for a minute.
+pub(crate) fn mixed(seed: u64) -> Options {
+    Options::new(seed, 3)
+}
+
+pub(crate) fn disks(seed: u64) -> Options {
+    Options { disks: true, ..mixed(seed) }
+}
+
+pub(crate) fn splits(seed: u64) -> Options {
+    Options { splits: true, ..half_minute(seed) }
+}
+
+pub(crate) fn routers(seed: u64) -> Options {
+    Options { routers: true, ..half_minute(seed) }
+}
+
+pub(crate) fn moves(seed: u64) -> Options {
+    Options { moves: true, nodes: 4, ..half_minute(seed) }
+}
+
+pub(crate) fn archive(seed: u64) -> Options {
+    Options { archive: true, ..half_minute(seed) }
+}
+
+pub(crate) fn indexes(seed: u64) -> Options {
+    Options { indexes: true, ..half_minute(seed) }
+}
+
+pub(crate) fn transactions(seed: u64) -> Options {
+    Options { transactions: true, ..half_minute(seed) }
+}
+
+pub(crate) fn regions(seed: u64) -> Options {
+    Options { regions: true, nodes: 1, ..half_minute(seed) }
+}
+
+pub(crate) fn indexes_and_splits(seed: u64) -> Options {
+    Options { splits: true, ..indexes(seed) }
+}
+
+pub(crate) fn transactions_and_archive(seed: u64) -> Options {
+    Options { archive: true, ..transactions(seed) }
+}
