@@ -151,6 +151,12 @@ impl ArchivedCondition {
         }
     }
 
+    /// An upper bound of the comparisons in one evaluation.
+    #[must_use]
+    pub fn comparisons_max(&self) -> usize {
+        self.tests.len() + self.choices.len()
+    }
+
     fn holds(
         &self,
         predicate: &ArchivedPredicate,

@@ -35,6 +35,12 @@ impl Projection {
 }
 
 impl ArchivedProjection {
+    /// The number of paths that it selects.
+    #[must_use]
+    pub fn path_count(&self) -> usize {
+        self.paths.len()
+    }
+
     /// Checks count, form and order of the paths. Once, when the frame arrives.
     pub fn check(&self) -> Result<(), ExpressionError> {
         let found = self.paths.len();

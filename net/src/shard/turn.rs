@@ -140,6 +140,7 @@ impl Shard {
         self.control.resume_system(&mut self.groups, &mut self.requests, now);
         self.resume_stalled();
         self.resume_fair_queue();
+        self.resume_sliced_reads();
         fence_at
     }
 
@@ -199,6 +200,7 @@ impl Shard {
         self.collect_loaded_pages();
         let is_queued = self.requests.fair.end_turn(self.items.metering.admission.served_halves());
         fx.run_again |= is_queued || !self.arrived.is_empty();
+        fx.run_again |= self.requests.waiting.counts().turn > 0;
     }
 
     /// Ends a clean stop once all requests have responses and the store is closed. Clients get a

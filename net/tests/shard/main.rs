@@ -39,6 +39,7 @@ mod requests;
 mod restores;
 mod routes;
 mod shell;
+mod slices;
 mod splits;
 mod transactions;
 mod unable;

@@ -21,6 +21,7 @@ pub(super) mod query;
 pub(super) mod queue;
 pub(super) mod read;
 pub(super) mod restore;
+mod slices;
 pub(super) mod transact;
 pub(super) mod write;
 
@@ -30,6 +31,7 @@ use forebay_core::time::Nanos;
 use crate::shard::admission::metering::Metering;
 use coalesce::CoalescedGets;
 use query::PageBuilder;
+use slices::TurnBudget;
 
 /// The handlers' state. The buffers are reused, so a warm shard allocates none.
 #[derive(Debug)]
@@ -44,12 +46,13 @@ pub(super) struct Items {
     pub(super) scratch: Vec<u8>,
     /// Builders for the next Query or Scan.
     pub(super) pages: Vec<PageBuilder>,
+    pub(super) read_budget: TurnBudget,
 }
 
 impl Items {
     pub(super) fn new(now: Nanos) -> Items {
-        let (coalesced, old, scratch, pages) = Default::default();
+        let (coalesced, old, scratch, pages, read_budget) = Default::default();
         let (metering, key) = (Metering::new(now), KeyBuf::with_room_for_any_key());
-        Items { metering, coalesced, key, old, scratch, pages }
+        Items { metering, coalesced, key, old, scratch, pages, read_budget }
     }
 }

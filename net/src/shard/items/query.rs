@@ -2,7 +2,8 @@
 //!
 //! A result page ends at the client's limit, at 1 MB of items read (or the request's smaller
 //! budget), at the end of the range, or at the partition's boundary. On a cache miss, the items
-//! read so far wait with the request, which then continues after the last key that it read.
+//! read so far wait with the request, which then continues after the last key that it read. The same
+//! happens at the end of a [slice](super::slices).
 //!
 //! ```text
 //!   key order       ──── a b c │ d e f │ g h ────         a boundary lies between hashes, or right after a key
@@ -439,19 +440,25 @@ impl Items {
             }
         }
         let ends_with_row = caller.trailer == Trailer::BytesRead && totals.is_none();
+        let mut yields = false;
         let mut ended = match &totals {
             _ if is_barrier => RangeEnd::Exhausted,
             Some(totals) if totals.bytes >= page.budget.item_bytes_max.into() => RangeEnd::Stopped,
             _ => {
-                groups.store.range(group, from, to, walk.descending, &mut |key, item| match derived
-                {
-                    None => match item_of(item) {
-                        Some(item) => {
-                            page.take(key, item, walk.limit, walk.filter, walk.projection)
-                        }
-                        None => page.skip_tombstone(key),
-                    },
-                    Some(kind) => page.take_row(kind, (key, item), walk, ends_with_row),
+                let mut ends_slice = self.read_budget.slice(walk.filter, walk.projection);
+                groups.store.range(group, from, to, walk.descending, &mut |key, item| {
+                    let visit = match derived {
+                        None => match item_of(item) {
+                            Some(item) => {
+                                page.take(key, item, walk.limit, walk.filter, walk.projection)
+                            }
+                            None => page.skip_tombstone(key),
+                        },
+                        Some(kind) => page.take_row(kind, (key, item), walk, ends_with_row),
+                    };
+                    // Totals have a small budget of bytes, and a short page of them would be wrong.
+                    yields = ends_slice(item.len()) && visit == Visit::Continue && totals.is_none();
+                    if yields { Visit::Stop } else { visit }
                 })
             }
         };
@@ -471,6 +478,9 @@ impl Items {
                 return Ok(Outcome::Fetch(absent, Some(Box::new(Progress::Page(page)))));
             }
             (RangeEnd::Damaged, _) => return Err(damaged()),
+            (RangeEnd::Stopped, _) if yields => {
+                return Ok(Outcome::Wait(Wait::Turn, Some(Box::new(Progress::Page(page)))));
+            }
             (RangeEnd::Stopped, _) => Continuation::BehindLast,
             (RangeEnd::Exhausted, None) => Continuation::No,
             (RangeEnd::Exhausted, Some(border)) => beyond(&border, walk.descending)?,

@@ -302,6 +302,27 @@ impl Shard {
         self.requests.waiting.put_back(Wait::Space, queue);
     }
 
+    /// Continues long Queries and Scans until this turn's budget is spent.
+    pub(in crate::shard) fn resume_sliced_reads(&mut self) {
+        self.items.read_budget.renew();
+        while self.requests.waiting.counts().turn > 0 && !self.items.read_budget.is_spent() {
+            let Some(Request { caller, then: Then::Run(payload, progress) }) =
+                self.requests.waiting.pop(Wait::Turn)
+            else {
+                unreachable!("only requests yield, never responses")
+            };
+            let payload = Payload::Copied(payload);
+            // Full pages would pile up for a client that is not reading its responses.
+            if self.groups.stopping || !self.requests.connections.wants_requests(caller.conn) {
+                self.cut_short(caller, progress, &overloaded("the read cannot continue", 10));
+                self.requests.done_with(payload);
+            } else {
+                self.run(caller, payload, progress);
+            }
+        }
+        self.items.read_budget.renew();
+    }
+
     /// Runs requests from the fair queue until this turn's budget is spent.
     pub(in crate::shard) fn resume_fair_queue(&mut self) {
         let mut served = self.items.metering.admission.served_halves();

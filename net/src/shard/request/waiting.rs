@@ -68,6 +68,8 @@ pub(in crate::shard) enum Wait {
     Queues,
     /// The removal of a transaction's lock, or a time after its commit. The request also runs again after a while.
     Locks,
+    /// A later turn, for the next slice of a Query or Scan.
+    Turn,
 }
 
 /// A request that waits.
@@ -152,6 +154,7 @@ pub(in crate::shard) struct Counts {
     pub(in crate::shard) table: usize,
     pub(super) queues: usize,
     pub(super) locks: usize,
+    pub(in crate::shard) turn: usize,
     /// Bytes that count against [`HELD_BYTES_MAX`].
     pub(in crate::shard) held_bytes: usize,
     fence_bytes: usize,
@@ -172,6 +175,7 @@ impl Counts {
             Wait::Outbox(_) => (&mut self.outbox, &mut self.outbox_bytes),
             Wait::Table(_) => (&mut self.table, &mut self.held_bytes),
             Wait::Locks => (&mut self.locks, &mut self.held_bytes),
+            Wait::Turn => (&mut self.turn, &mut self.held_bytes),
             Wait::Queues => (&mut self.queues, &mut self.held_bytes),
         }
     }
@@ -286,6 +290,10 @@ impl Waiting {
             Wait::Share(_) => counts.share < SHARING_MAX && self.may_stall(),
             Wait::Page(_) | Wait::Space => self.may_stall(),
             Wait::Locks => counts.locks < STALLED_MAX,
+            // Partial pages leave memory for writes: they can end early, and writes can only fail.
+            Wait::Turn => {
+                counts.turn < STALLED_MAX && counts.held_bytes + bytes < HELD_BYTES_MAX / 2
+            }
             Wait::Queues => counts.queues < STALLED_MAX,
             Wait::Fence(_) => {
                 counts.fence < FENCED_MAX && counts.fence_bytes + bytes <= FENCED_BYTES_MAX
