@@ -53,6 +53,7 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
     let backed_up = stdout(&well(run("export orders -")));
 
     wait_for("archiving", || code(&run("backup list")) == 0);
+    well(run("ttl orders expires"));
     well(run("archive exclude orders"));
     let id = stdout(&well(run("backup create orders monday"))).trim().to_owned();
     refused_with(run("backup create orders monday"), 2, &["choose another name"]);
@@ -71,13 +72,18 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
     let chunk = only(&only(&archive).join("backup-chunks").join(&id)).join("00000002");
     let aside = dir.path().join("aside");
     fs::rename(&chunk, &aside).unwrap();
-    refused_with(run("restore orders --to orders --backup monday"), 17, &["00000002 is missing"]);
+    refused_with(
+        run("restore orders --to orders --backup monday"),
+        17,
+        &["00000002 is missing", "forebay ttl orders 'expires'"],
+    );
     refused_with(run("scan orders"), 1, &["closed until its restore is complete"]);
     refused_with(run("restore orders --to orders --time now"), 2, &["an unfinished restore"]);
     fs::rename(&aside, &chunk).unwrap();
     let said = stderr(&well(run("restore orders --to orders")));
     assert!(said.contains("resuming") && !said.contains("after 0 item"), "{said}");
     assert!(stdout(&well(run("export orders -"))) == backed_up);
+    assert_eq!(client.table("orders").await.unwrap().ttl().await.unwrap(), None);
 
     let without_a_cluster = ["backup", "list", "--archive", text(&archive)];
     assert!(stdout(&well(forebay(&without_a_cluster))).contains(&id));

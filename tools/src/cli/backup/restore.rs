@@ -76,7 +76,15 @@ async fn restore(Args { table, to, moment, connection }: &Args) -> Result<(), Fa
     let totals = reader.totals;
     if let Some(mut found) = found {
         found.estimated_bytes = totals.bytes;
+        let ttl = found.table.definition.settings.features.ttl_attribute.clone();
         create_closed(&cluster, found, to, false).await?;
+        if let Some(attribute) = ttl {
+            console::note(&format!(
+                "TTL is off in {to}, so that no restored item expires; after the restore, turn it on with \
+                 `forebay ttl {to} '{}'`",
+                attribute.replace('\'', r"'\''")
+            ));
+        }
     }
     let progress = RefCell::new((Step::Loading, Progress::new("loading", totals.items)));
     let show = |step, items| {

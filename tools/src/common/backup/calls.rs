@@ -65,9 +65,9 @@ impl Catalog {
                         format!("point-in-time recovery is not enabled for table {table}");
                     return Err(BackupError::new(BackupFault::NotArchived, message));
                 }
-                // As on DynamoDB, the new table has neither a stream nor a TTL.
+                // As on DynamoDB, the new table has no stream.
                 let features = &mut definition.settings.features;
-                (features.stream_view, features.ttl_attribute) = (None, None);
+                features.stream_view = None;
                 features.indexes.retain(|index| match index.is_local {
                     true => !without_local_indexes,
                     false => !without_global_indexes,

@@ -24,7 +24,8 @@ pub(crate) enum Step {
     Verifying,
 }
 
-/// Creates the closed table `name`, with the source's definition.
+/// Creates the closed table `name`, with the source's definition but without its TTL, which could delete what is
+/// restored.
 pub(crate) async fn create_closed(
     cluster: &SystemClient,
     found: Found,
@@ -32,7 +33,8 @@ pub(crate) async fn create_closed(
     is_for_nodes: bool,
 ) -> Result<()> {
     let Found { source, table, estimated_bytes: bytes } = found;
-    let Definition { record, settings } = table.definition;
+    let Definition { record, mut settings } = table.definition;
+    settings.features.ttl_attribute = None;
     let restore = Restore {
         source_table: source.name.clone(),
         backup: source.backup.clone(),
