@@ -4,6 +4,10 @@
 
 use std::process::Command;
 
+/// What the binaries are built from, relative to their packages.
+const INPUTS: &str = "src ../core ../storage ../net ../tools/simulator ../tools/launcher ../bench/peers \
+                      ../Cargo.toml ../Cargo.lock";
+
 /// Sets `FOREBAY_LONG_VERSION` for the compiler, and `FOREBAY_REVISION` if the commit is known.
 pub(crate) fn embed() {
     // For a build from a source archive.
@@ -24,7 +28,7 @@ fn of_checkout() -> Option<String> {
     // Sources that were unpacked inside another repository do not have its commit.
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
     let log = git(&["rev-parse", "--git-path", "logs/HEAD"])?;
-    for input in [&log, "src", "../net", "../storage", "../core"] {
+    for input in INPUTS.split(' ').chain([log.as_str()]) {
         // A missing file would count as changed in every build.
         if std::path::Path::new(input).exists() {
             println!("cargo::rerun-if-changed={input}");
@@ -37,7 +41,7 @@ fn of_checkout() -> Option<String> {
 
 /// Git's output; None without git or a repository.
 fn git(args: &[&str]) -> Option<String> {
-    let output = Command::new("git").args(args).output().ok()?;
+    let output = Command::new("git").arg("--no-optional-locks").args(args).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     output.status.success().then(|| text.trim().to_owned())
 }

@@ -70,8 +70,9 @@ pub(crate) fn replication(args: &ReplicationArgs) -> Result<(), BenchError> {
         bench.measure(args, &relay).await?;
         bench.verify().await
     });
-    let verified = verdict.map_err(|error| error.to_string()).flatten();
-    println!("{}", verified.map_err(|words| BenchError::NotInTime { what: "measuring", words })?);
+    let verdict = verdict
+        .map_err(|error| BenchError::NotInTime { what: "measuring", words: error.to_string() })?;
+    println!("{}", verdict.map_err(|words| BenchError::ReplicationFailed { words })?);
     Ok(())
 }
 

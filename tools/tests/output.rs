@@ -84,8 +84,7 @@ async fn a_node_serves_and_stops_whoever_reads_its_output() {
         let table = create(&client, "heard", 1).await;
         put_patiently(&table, &Item::new().with("id", "x")).await;
         assert_eq!(http::get(addresses[1], "/health").code, 200, "{name}");
-        let pid = dev.0.id().to_string();
-        assert!(std::process::Command::new("kill").arg(&pid).status().unwrap().success());
+        forebay_launcher::signal(&dev.0, "TERM");
         let mut ended = None;
         wait_for("stopped", || {
             ended = dev.0.try_wait().unwrap();

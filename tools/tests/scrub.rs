@@ -14,6 +14,8 @@ use crate::support::writers::{create, put_patiently};
 use crate::support::{scratch, text};
 
 const ITEMS: u64 = 400;
+/// Of the shard that has the table.
+const PASSES: &str = "forebay_shard_scrub_passes_total{shard=\"0\"}";
 
 /// The first block of a leaf of the table's, on a node that does not run: one that the tree's root has.
 fn a_leaf(data: &std::path::Path) -> u64 {
@@ -46,7 +48,7 @@ async fn a_damaged_page_that_nobody_reads_is_found_and_made_good() {
     }
     // Without reads and writes from here on, a page is looked at by the scrub only.
     for place in 0..3 {
-        wait_for("scrubbed", || metric(&nodes, place, "scrub_passes_total") >= 2);
+        wait_for("scrubbed", || nodes.node(place).metric(PASSES) >= 2);
         assert_eq!(metric(&nodes, place, "scrub_damaged_pages_total"), 0);
     }
     let victim = (nodes.leader("ledger") + 1) % 3;
@@ -75,8 +77,8 @@ async fn a_damaged_page_that_nobody_reads_is_found_and_made_good() {
         .flatten()
         .any(|(place, member)| *place == victim && member["table"] == "ledger" && leads(member));
     assert!(!led, "it follows, and nobody has asked it for anything");
-    let passes = metric(&nodes, victim, "scrub_passes_total");
-    wait_for("whole", || metric(&nodes, victim, "scrub_passes_total") >= passes + 2);
+    let passes = nodes.node(victim).metric(PASSES);
+    wait_for("whole", || nodes.node(victim).metric(PASSES) >= passes + 2);
     assert_eq!(metric(&nodes, victim, "scrub_damaged_pages_total"), 1);
     nodes.wait_until_equal();
     for number in 0..ITEMS {

@@ -322,6 +322,12 @@ pub(crate) enum BenchError {
         /// Of its schedule.
         seed: u64,
     },
+    /// A check of `replication` failed.
+    #[error("the replication FAILED: {words}")]
+    ReplicationFailed {
+        /// What was found.
+        words: String,
+    },
     /// A check of `transfers` failed, or an operation could not be completed.
     #[error("the transfers FAILED: {words}")]
     TransfersFailed {
@@ -402,6 +408,7 @@ impl BenchError {
             | BenchError::LoadIncomplete { .. }
             | BenchError::TargetFull { .. }
             | BenchError::NoRateHolds { .. }
+            | BenchError::ReplicationFailed { .. }
             | BenchError::TransfersFailed { .. }
             | BenchError::GamedayFailed { .. }
             | BenchError::LedgerViolated { .. } => 1,

@@ -33,7 +33,7 @@ pub(super) fn forebay(name: &str, place: &Place) -> Result<String, BenchError> {
 /// Whether nodes get the smallest WAL unless a measurement chooses its size. A new node prewrites its WAL, which
 /// would take most of a short test's time.
 pub(super) fn has_small_wal() -> bool {
-    std::env::var_os("FOREBAY_BENCH_SMALL_WAL").is_some()
+    std::env::var_os("FOREBAY_BENCH_SMALL_WAL").is_some_and(|value| value == "1")
 }
 
 pub(super) fn start_forebay(name: &str, place: &Place) -> Result<Member, BenchError> {
