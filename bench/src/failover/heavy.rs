@@ -150,13 +150,17 @@ impl Heavy<'_> {
             let (begun, mut marked) = (Instant::now(), None::<Instant>);
             let loading = scope.spawn(|| run::load_with_progress(&load, &under_way));
             let (mut group, mut loss) = (None, None::<Loss>);
-            while !loading.is_finished() {
+            let mut is_finished = false;
+            while !is_finished {
                 std::thread::sleep(LOOK);
+                is_finished = loading.is_finished();
                 let before = std::mem::replace(&mut there, under_way.bar.position());
                 if there > before && loss.as_ref().is_some_and(|loss| loss.at.elapsed() > AFTER) {
                     under_way.is_enough.store(true, Relaxed);
                 }
-                if how == How::Nothing && marked.is_none_or(|at| at.elapsed() >= MARK) {
+                // A short load ends before its second mark is due.
+                let is_due = is_finished || marked.is_none_or(|at| at.elapsed() >= MARK);
+                if how == How::Nothing && is_due {
                     marked = Some(Instant::now());
                     let mark = Mark {
                         records: there,
