@@ -22,7 +22,7 @@ pub(crate) fn embed() {
 }
 
 fn of_checkout() -> Option<String> {
-    if std::env::var("PROFILE").as_deref() != Ok("release") {
+    if cfg!(debug_assertions) {
         return None;
     }
     // Sources that were unpacked inside another repository do not have its commit.
