@@ -7,7 +7,7 @@ use forebay_core::expression::{ArchivedCondition, ArchivedProjection};
 
 /// The steps that a turn's new reads share. The reads that continue get as many again.
 const TURN_STEPS: usize = 16_384;
-/// Every read gets so many, so that a short Query never waits behind long Scans.
+/// Every read gets so many, so that a Query of a few items does not wait behind long Scans.
 const SLICE_STEPS_MIN: usize = 256;
 /// The cost of an item without expressions.
 const ITEM_STEPS: usize = 2;
