@@ -58,6 +58,7 @@ Examples:
   forebay-bench figures --only puts,gets --rounds 5 --duration 10 --discard-noisy
   forebay-bench figures --only scale --scale-max 100000 --report reports/scale
   forebay-bench figures --only constant-work,growth --report reports/routers     with charts
+  forebay-bench figures --only cores --report reports/cores        throughput against cores, as a chart
   forebay-bench figures --only splits --split-gigabytes 0.5 --splits 5";
 
 const FAILOVER_EXAMPLES: &str = "\

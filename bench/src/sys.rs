@@ -226,8 +226,14 @@ pub(crate) fn process_cpu_micros(pid: u32) -> Option<u64> {
 
 /// CPU time of all threads that these processes have now, in nanoseconds. What ended threads used is not in it.
 pub(crate) fn threads_cpu_nanos(pids: impl Iterator<Item = u32>) -> u64 {
+    named_threads_cpu_nanos(pids, "")
+}
+
+/// The same for the threads whose names begin with `prefix`.
+pub(crate) fn named_threads_cpu_nanos(pids: impl Iterator<Item = u32>, prefix: &str) -> u64 {
     let threads = |pid| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let nanos = |thread: fs::DirEntry| {
+        fs::read_to_string(thread.path().join("comm")).ok()?.strip_prefix(prefix)?;
         let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
         text.split_whitespace().next()?.parse::<u64>().ok()
     };

@@ -64,3 +64,20 @@ fn a_hop_is_measured_and_without_memds_servers_known_keys_are_served() {
     assert!(text.contains("no MemDS server can be reached"), "{text}");
     nothing_stays(dir.path());
 }
+
+#[test]
+fn sizing_counts_each_roles_work_and_the_cores_are_drawn() {
+    if forebay().is_none() {
+        return;
+    }
+    let dir = durable_dir();
+    let words = format!("figures --only cores,sizing --shards 2 {SHORT} --report r");
+    let text = succeeds(&bench(&words, dir.path()));
+    // All but the GAC server's share, which may round to nothing.
+    let cells = row(&text, "PutItem, 3 × 2");
+    assert!([&cells[1..5], &cells[6..]].concat().iter().all(|cell| *cell != "0.0"), "{text}");
+    assert_eq!(row(&text, "first ceiling").len(), 4);
+    let chart = std::fs::read_to_string(dir.path().join("r/cores.svg")).unwrap();
+    assert!(chart.contains("puts, if linear"), "{chart}");
+    nothing_stays(dir.path());
+}

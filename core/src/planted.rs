@@ -62,6 +62,14 @@ bugs! {
         KeepDifferentState,
         /// A shard takes part whatever the others remember of it.
         IgnoreWitnesses,
+        /// A restarted shard waits only for the peers that its own, possibly stale, groups name.
+        AskOnlyKnownPeers,
+        /// A shard that drops a peer forgets its support, epoch and incarnation.
+        ForgetDroppedPeer,
+        /// A shard without its drive reports the position of its WAL in memory to its peers.
+        ReportDrivelessWal,
+        /// An absent node's replicas are rebuilt without the delay.
+        RebuildAtOnce,
         /// A leader whose log stands still goes on leading.
         LeadOnDeadDisk,
         /// A client sends a write again whose connection ended before the answer.
@@ -100,6 +108,10 @@ bugs! {
         GrantTwice,
         /// A member that moves is removed before its successor has the state.
         RemoveNeeded,
+        /// A learner is promoted while another shard of its node still has a vote.
+        TwoVotesOnNode,
+        /// A move within a node removes the old voter, whether or not the others respond.
+        MoveWhileUnhealthy,
         /// A learner is counted for a quorum.
         LearnerVotes,
         /// A candidate goes by the members that it knows, whatever promises reveal.
@@ -134,6 +146,8 @@ bugs! {
         TrustOwnClock,
         /// Checked clock: expiry follows a jump of the time at once.
         AcceptJump,
+/// Checked clock: a sweep expires items by the time for timestamps, which follows a jump.
+ExpireByStampTime,
         /// Completeness: a backup's time is the wall clock's, not its partitions' greatest timestamp.
         BackupByWallClock,
         /// Completeness: a backup does not wait until its marks cover all keys.
@@ -146,6 +160,8 @@ bugs! {
         RejectCatalogWhenFull,
         /// A leader proposes puts although a majority of its group has no space for them.
         IgnoreFullFollowers,
+        /// A lock reserves no space for the records of its commit.
+        PrepareWithoutSpace,
         /// F11: a restore accepts a time before its base is complete, inside a gap, or past the watermark.
         RestoreIncomplete,
         /// F13: retention deletes objects that no verified snapshot replaces.
@@ -244,6 +260,18 @@ bugs! {
         LeaveUnfilledBehind,
         /// A region that was put back from a copy goes on as if it had everything.
         IgnoreRegionRollback,
+/// A region that was put back keeps the items whose tombstones its peers have purged.
+KeepPurgedDeletes,
+/// A region that was put back deletes an item that one peer lacks, although another has it.
+PruneByOnePeer,
+/// A repair restores the items that only some replicas have, although no operator has chosen that.
+RepairRevives,
+/// A copy of a region sends its writes to the original's peers.
+SendFromClone,
+/// A recovered partition takes writes before it has its configuration again, so they get no versions.
+WriteUnconfigured,
+/// A copy of a cluster's files keeps the original's folder in the archive if it uploads first.
+IgnoreCopiedFiles,
         /// A change of a global table's TTL stays in its region.
         KeepTtlRegional,
     }

@@ -21,9 +21,10 @@ pub enum Claim {
     Delivery = 1,
     /// A delete or an expiry whose old image enters a change queue.
     Deletion = 2,
-    /// The rest of something that was accepted: a committed transaction's write, an index's tombstone, a feed's tick.
+    /// The rest of something that was accepted: an index's tombstone, or a feed's tick.
     Completion = 3,
-    /// Any entry at a follower, because the deletes behind it in the log wait for it.
+    /// Any entry at a follower, because the deletes behind it in the log wait for it; and a transaction's commit. Only
+    /// from this claim on may an entry use the space that locks have reserved.
     Replication = 4,
     /// All of it: plain deletes, trims, dropped replicas, and changes of the catalog. It waits, and is never rejected.
     Release = 5,
@@ -31,8 +32,8 @@ pub enum Claim {
 
 impl Claim {
     /// The claims for which a leader rejects requests, ascending.
-    pub const REJECTABLE: [Claim; 4] =
-        [Claim::Growth, Claim::Delivery, Claim::Deletion, Claim::Completion];
+    pub const REJECTABLE: [Claim; 5] =
+        [Claim::Growth, Claim::Delivery, Claim::Deletion, Claim::Completion, Claim::Replication];
 
     /// Of a put or a delete without a record.
     #[inline]

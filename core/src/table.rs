@@ -18,7 +18,9 @@
 //! [`PartitionRecord`](crate::routing::PartitionRecord) per partition. A table may therefore have
 //! more partitions than fit in a description: see [`TableRecord::describe`].
 
+mod extended;
 mod features;
+mod index_schema;
 mod record;
 mod recovery;
 mod settings;
@@ -33,11 +35,13 @@ use crate::limits::{KEY_ATTRIBUTE_NAME_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_NA
 use crate::liveness::Peer;
 use crate::paxos::{Az, CONFIGURATION_AT_BYTES_MAX, ConfigurationAt, MemberId};
 
+pub use extended::{ExtendedSettings, THROUGHPUT_UNITS_MAX, Throughput};
 pub use features::{
     Derived, FeatureState, Features, GLOBAL_INDEXES_MAX, Index, IndexKey, IndexProgress,
     IndexState, LOCAL_INDEXES_MAX, PROJECTED_ATTRIBUTES_MAX, Progress, Projected, Stream,
     StreamView, from_json, to_json,
 };
+pub use index_schema::{IndexSchema, KEY_PART_ATTRIBUTES_MAX};
 pub use record::{RANGES_MAX, TableRecord, founded_by, partitions_a_range};
 pub use recovery::{LocalPartition, RecoveredTable, recover_tables};
 pub use settings::{Restore, SETTINGS_BYTES_MAX, SettingsHistory, TableSettings};

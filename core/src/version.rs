@@ -51,8 +51,18 @@ impl ClusterVersion {
     pub const TRANSACTIONS: ClusterVersion = ClusterVersion(11);
     /// From it on tables may be [global](crate::global).
     pub const GLOBAL_TABLES: ClusterVersion = ClusterVersion(12);
+    /// From it on index keys may have several attributes, and tables [extended settings](crate::table::ExtendedSettings).
+    pub const EXTENDED_SETTINGS: ClusterVersion = ClusterVersion(13);
     /// From it on logs prove that backups and regions are complete, and a fork of history starts a new incarnation.
     pub const COMPLETENESS: ClusterVersion = ClusterVersion(13);
+    /// From it on the nodes run exports and imports, and the archive has their records.
+    pub const TRANSFERS: ClusterVersion = ClusterVersion(13);
+    /// From it on shards link only to those that share a group, and shard 0 relays for its node.
+    pub const SPARSE_LINKS: ClusterVersion = ClusterVersion(13);
+    /// A shard reports that its drive has failed.
+    pub const DRIVES: ClusterVersion = ClusterVersion(13);
+    /// From it on groups move between shard numbers, and nodes change their shard counts.
+    pub const SHARD_MOVES: ClusterVersion = ClusterVersion(13);
     /// The newest that this program knows.
     pub const NEWEST: ClusterVersion = ClusterVersion::COMPLETENESS;
 

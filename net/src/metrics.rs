@@ -71,6 +71,11 @@ impl Counter {
         self.0.store(self.0.load(Relaxed).wrapping_add(n), Relaxed);
     }
 
+    /// Adds `n` to a counter that has several writers.
+    pub fn add_shared(&self, n: u64) {
+        self.0.fetch_add(n, Relaxed);
+    }
+
     /// Takes over a total that the shard's own parts keep.
     #[inline]
     pub fn set_total(&self, total: u64) {
@@ -94,6 +99,13 @@ impl Gauge {
     #[inline]
     pub fn set(&self, value: u64) {
         self.0.store(value, Relaxed);
+    }
+
+    /// Replaces one writer's part of a sum that has several writers.
+    pub fn set_part(&self, part: &mut u64, value: u64) {
+        if *part != value {
+            self.0.fetch_add(value.wrapping_sub(std::mem::replace(part, value)), Relaxed);
+        }
     }
 
     /// Raises the value to `value` if that is more.
@@ -312,6 +324,8 @@ shard_metrics! {
     Gauge groups_undecided;
     /// Whether this shard leads the system group of a cluster that has, or had, an archive.
     Gauge archive_configured;
+    /// Whether a call waits for `forebay dev` to start an archive.
+    Gauge archive_wanted;
     /// On the system group's leader: the tables that have or had indexes, a stream or TTL, and their derived tables.
     Gauge feature_tables;
     /// Partitions led here that have a change queue.
@@ -328,6 +342,8 @@ shard_metrics! {
     Gauge clock_error_nanoseconds;
     /// How far the time has jumped, until the jump is undone or has lasted an hour; otherwise 0.
     Gauge clock_jump_nanoseconds;
+    /// When the machine booted, since 1970, by the time before any such jump; 0 until the shard has checked its clock.
+    Gauge clock_boot_time_microseconds;
     /// How far the timestamps of a partition led here are in the future; 0 up to two seconds.
     Gauge timestamps_ahead_nanoseconds;
     /// Members that have stopped because their log contradicts their leader's.
@@ -352,7 +368,7 @@ shard_metrics! {
     Counter log_copied_records;
     /// Peers to which a link is up.
     Gauge links_up;
-    /// Peers that this shard exchanges heartbeats with.
+    /// Peers to which this shard needs a link.
     Gauge link_peers;
     /// Peer links that completed their handshake.
     Counter links_established;
@@ -456,8 +472,10 @@ shard_metrics! {
     Gauge pages_free_blocks;
     /// Bytes of the pages file that were released to the file system.
     Gauge pages_returned_bytes;
-    /// Free bytes on the data directory's file system, shared by all shards; 0 if unknown.
+    /// Free bytes on the shard's drive, which it shares with the other shards there; 0 if unknown.
     Gauge disk_available_bytes;
+    /// Since when the shard has run without its drive; 0 if it has one.
+    Gauge drive_failed_since_boottime_nanoseconds;
     /// WAL bytes replayed by recovery so far.
     Gauge recovery_replayed_bytes;
     /// WAL bytes that recovery has to replay.

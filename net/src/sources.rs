@@ -198,6 +198,13 @@ impl Sources {
         Ok(Some(shards))
     }
 
+    /// Forgets the list of shards, and then polls only the configured addresses, or with `is_suspended` nothing.
+    pub(crate) fn reset(&mut self, is_suspended: bool, now: Nanos) {
+        let given = if is_suspended { Vec::new() } else { self.given.clone() };
+        self.nodes = 0;
+        self.want(given.into_iter().map(|address| (None, address)), now);
+    }
+
     /// Replaces the set of shards to poll.
     fn want(&mut self, places: impl Iterator<Item = (Option<Peer>, SocketAddr)>, now: Nanos) {
         self.all.iter_mut().for_each(|source| source.is_wanted = false);

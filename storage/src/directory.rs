@@ -6,6 +6,7 @@
 //!     node.toml           identity, format version, shards, log geometry, state
 //!     disk.toml           written by `forebay probe-disk`; not needed
 //!     definitions         a cluster's table definitions, for `forebay recover`; recreated if missing
+//!     clock               the last time of day that the node trusted; recreated if missing
 //!     shard-0/log         preallocated and prewritten ring of segments; never changes its size
 //!     shard-0/pages       superblocks, trees, space map; grows in steps
 //!     shard-0/marks       how far the log was durable, recorded outside it; recreated if missing
@@ -20,7 +21,7 @@
 //! | `format` | integer | 1 to 6, a [`ClusterVersion`]; a larger one is newer than this program |
 //! | `node_id` | string | 32 hexadecimal digits, random; binds every log and page to this directory |
 //! | `state` | string | `creating` until all shards exist, then `ready` for ever |
-//! | `shards` | integer | fixed when created |
+//! | `shards` | integer | a node of a cluster can change it (module `resize`) |
 //! | `log_segment_bytes` | integer | fixed when created |
 //! | `log_segments` | integer | fixed when created |
 //! | `cluster` | string | from format 2 on: 32 hexadecimal digits, the cluster that the directory belongs to; absent if it belongs to none |
@@ -49,19 +50,23 @@
 //! O_DIRECT unless the process [uses the page cache](portable::use_page_cache);
 //! nothing here overwrites a file of a `ready` directory.
 //!
-//! Left out: moving a shard's files to another device (mount it at the shard's directory).
+//! A node may have one such directory on each of several drives, each with some of the shards (module `drives`).
 
+mod drives;
 mod error;
 mod files;
+mod layout;
 mod presence;
 mod reassign;
+mod resize;
+mod several;
 mod sys;
 #[cfg(test)]
 mod tests;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -73,13 +78,15 @@ use serde::{Deserialize, Serialize};
 use crate::block::{BLOCK_BYTES, BlockBuf};
 use crate::log::LogConfig;
 use crate::portable;
+pub use drives::{DEFINITIONS, mark_replacement};
 pub use error::DirectoryError;
 pub use files::{ShardFiles, execute};
+pub use layout::drive_of_shard;
 pub use presence::Presence;
-use reassign::CLUSTER;
+use reassign::{CLUSTER, read_if_there, remove_if_there};
 pub use reassign::{Plan, Reassignment};
-pub use sys::is_allocated;
 use sys::preallocate;
+pub use sys::{available_bytes, is_allocated};
 
 /// The newest format that this program reads and writes.
 pub const FORMAT: u32 = ClusterVersion::NEWEST.0;
@@ -100,7 +107,16 @@ const LOCK: &str = "forebay.lock";
 const NODE: &str = "node.toml";
 const NODE_NEW: &str = "node.toml.new";
 /// What may stand in a directory that is not yet a data directory.
-const HARMLESS: [&str; 5] = [LOCK, NODE_NEW, "disk.toml", "disk.toml.new", "lost+found"];
+const HARMLESS: [&str; 8] = [
+    layout::FILE,
+    layout::FILE_NEW,
+    drives::REPLACEMENT,
+    LOCK,
+    NODE_NEW,
+    "disk.toml",
+    "disk.toml.new",
+    "lost+found",
+];
 
 const _: () = assert!(PREWRITE_BYTES.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(PAGES_BYTES_INITIAL.is_multiple_of(BLOCK_BYTES as u64));
@@ -209,12 +225,19 @@ enum State {
     Ready,
 }
 
+/// The locks end with their descriptors.
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "a node has one")]
+enum Locked {
+    One(File),
+    Drives(drives::Drives),
+}
+
 /// A locked data directory whose shards exist.
 #[derive(Debug)]
 pub struct DataDirectory {
     path: PathBuf,
-    /// The lock ends with the descriptor.
-    lock: File,
+    lock: Locked,
     node_id: u128,
     geometry: Geometry,
     created: bool,
@@ -226,6 +249,15 @@ fn parse_id(digits: &str) -> Option<u128> {
     u128::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 32)
 }
 
+/// A number that changes when a data directory's files are copied, but not when it is renamed; 0 if it is unreadable.
+#[must_use]
+pub fn directory_id(path: &Path) -> u64 {
+    // No other file is certain to stay. Its inode number may change with a mount, so its time of birth comes first.
+    let Ok(lock) = fs::metadata(path.join(LOCK)) else { return 0 };
+    let born = lock.created().ok().and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
+    born.filter(|it| !it.is_zero()).map_or(lock.ino(), |it| it.as_nanos() as u64)
+}
+
 impl DataDirectory {
     /// Opens the directory, or creates it and its shards. `progress` is called during creation.
     pub fn open_or_create(
@@ -233,13 +265,21 @@ impl DataDirectory {
         request: &Request,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<DataDirectory, DirectoryError> {
+        Self::open_or_create_on(&[path.to_owned()], request, progress)
+    }
+
+    fn open_or_create_one(
+        path: &Path,
+        request: &Request,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<DataDirectory, DirectoryError> {
         fs::create_dir_all(path).map_err(at(path))?;
         let path = path.canonicalize().map_err(at(path))?;
-        let lock = lock(&path)?;
+        let lock = Locked::One(lock(&path)?);
         if let Some(node) = read_node(&path)?
             && node.state == State::Ready
         {
-            return Self::open_ready(path, lock, &node, request);
+            return Self::open_ready(path, lock, &node, request, progress);
         }
         Self::create(path, lock, request, progress)
     }
@@ -254,9 +294,10 @@ impl DataDirectory {
 
     fn open_ready(
         path: PathBuf,
-        lock: File,
+        lock: Locked,
         node: &NodeFile,
         request: &Request,
+        progress: &mut dyn FnMut(Progress),
     ) -> Result<DataDirectory, DirectoryError> {
         let file = path.join(NODE);
         let bad = |field| DirectoryError::NodeFileField { path: file.clone(), field };
@@ -280,17 +321,18 @@ impl DataDirectory {
         let mark = Mutex::new((version, cluster));
         let directory = DataDirectory { path, lock, node_id, geometry, created: false, mark };
         check_direct_io(&directory.path)?;
-        for shard in directory.shards() {
-            directory.check_shard(shard)?;
+        if !directory.survives_drive_failure() {
+            directory.shards().try_for_each(|shard| directory.check_shard(shard))?;
         }
         check_limits(&directory.path, &geometry, request)?;
-        reassign::check(&directory.path, node_id)?;
+        reassign::check(&directory)?;
+        directory.replace_drives(progress)?;
         Ok(directory)
     }
 
     fn create(
         path: PathBuf,
-        lock: File,
+        lock: Locked,
         request: &Request,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<DataDirectory, DirectoryError> {
@@ -304,7 +346,7 @@ impl DataDirectory {
         check_limits(&path, &geometry, request)?;
         assert!(plausible(&geometry), "the configuration was validated: {geometry:?}");
         if !path.join(NODE).exists() {
-            refuse_foreign_files(&path)?;
+            refuse_foreign_files(&path, false)?;
         }
         check_direct_io(&path)?;
         let node_id = random_id().map_err(at(Path::new("/dev/urandom")))?;
@@ -318,18 +360,19 @@ impl DataDirectory {
             cluster: None,
             checksum: 0,
         };
-        write_node(&path, &mut node)?;
         let mark = Mutex::new((ClusterVersion::RELEASED, None));
         let directory = DataDirectory { path, lock, node_id, geometry, created: true, mark };
+        directory.write_node(&mut node)?;
+        directory.drives().map_or(Ok(()), |drives| drives.assign(geometry.shards))?;
         directory.create_shards(progress).inspect_err(|_| {
             // Give the space back: a full disk is the likely reason, and nothing here ever served.
             for shard in directory.shards() {
                 let _ = fs::remove_dir_all(directory.shard_path(shard));
             }
         })?;
-        sync_directory(&directory.path)?;
+        directory.shards().try_for_each(|shard| sync_directory(&directory.drive_path(shard)))?;
         node.state = State::Ready;
-        write_node(&directory.path, &mut node)?;
+        directory.write_node(&mut node)?;
         Ok(directory)
     }
 
@@ -346,6 +389,7 @@ impl DataDirectory {
     }
 
     fn check_shard(&self, shard: ShardId) -> Result<(), DirectoryError> {
+        self.check_drive(shard)?;
         for name in ["log", "pages"] {
             let path = self.shard_path(shard).join(name);
             let found_bytes = match fs::metadata(&path) {
@@ -397,7 +441,10 @@ impl DataDirectory {
     /// Whether the node has written down that it is one of a cluster: also in version 1, which has no mark.
     #[must_use]
     pub fn is_listed(&self) -> bool {
-        self.cluster().is_some() || self.path.join(CLUSTER).exists()
+        self.cluster().is_some()
+            || self
+                .drives()
+                .map_or_else(|| self.path.join(CLUSTER).exists(), |it| it.has_file(CLUSTER))
     }
 
     /// Writes down that the directory may hold what this version knows, and which cluster it belongs to.
@@ -423,6 +470,16 @@ impl DataDirectory {
         if version.is_released() || (version, cluster) == (known, own) {
             return Ok(());
         }
+        self.write_ready(version, cluster)?;
+        *mark = (version, cluster);
+        Ok(())
+    }
+
+    fn write_ready(
+        &self,
+        version: ClusterVersion,
+        cluster: Option<u128>,
+    ) -> Result<(), DirectoryError> {
         let mut node = NodeFile {
             format: version.0,
             node_id: format!("{:032x}", self.node_id),
@@ -433,12 +490,14 @@ impl DataDirectory {
             cluster: cluster.map(|cluster| format!("{cluster:032x}")),
             checksum: 0,
         };
-        write_node(&self.path, &mut node)?;
-        *mark = (version, cluster);
-        Ok(())
+        self.write_node(&mut node)
     }
 
-    /// Its canonical path.
+    fn write_node(&self, node: &mut NodeFile) -> Result<(), DirectoryError> {
+        self.set_file(NODE, Some(node_text(node).as_bytes()))
+    }
+
+    /// Its canonical path. Of several drives, the one that had the node's current files at the start.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -476,12 +535,13 @@ impl DataDirectory {
     /// Where a shard's files are.
     #[must_use]
     pub fn shard_path(&self, shard: ShardId) -> PathBuf {
-        self.path.join(format!("shard-{shard}"))
+        self.drive_path(shard).join(format!("shard-{shard}"))
     }
 
     /// Opens and locks a shard's files for its ring.
     pub fn open_shard(&self, shard: ShardId) -> Result<ShardFiles, DirectoryError> {
         assert!(shard.0 < self.geometry.shards, "shard {shard} of {}", self.geometry.shards);
+        self.check_shard(shard)?;
         ShardFiles::open(&self.shard_path(shard))
     }
 }
@@ -638,11 +698,10 @@ fn read_node(path: &Path) -> Result<Option<NodeFile>, DirectoryError> {
     Ok(Some(node))
 }
 
-fn write_node(path: &Path, node: &mut NodeFile) -> Result<(), DirectoryError> {
+fn node_text(node: &mut NodeFile) -> String {
     node.checksum = node.expected_checksum();
     let text = toml::to_string(node).expect("plain fields serialize");
-    let text = format!("# Written by forebay. Do not edit.\n{text}");
-    replace_file(path, NODE_NEW, NODE, text.as_bytes())
+    format!("# Written by forebay. Do not edit.\n{text}")
 }
 
 /// Replaces `path/name` with `bytes` so that a crash leaves the old content or the new, whole.
@@ -662,12 +721,24 @@ pub fn replace_file(
     sync_directory(path)
 }
 
-fn refuse_foreign_files(path: &Path) -> Result<(), DirectoryError> {
-    if path.join("shard-0/log").exists() {
+/// A further drive of an existing node may come with folders of its shards.
+fn refuse_foreign_files(path: &Path, allows_shards: bool) -> Result<(), DirectoryError> {
+    if !allows_shards && path.join("shard-0/log").exists() {
         return Err(DirectoryError::NodeFileMissing { path: path.to_owned() });
     }
     for entry in fs::read_dir(path).map_err(at(path))? {
         let name = entry.map_err(at(path))?.file_name();
+        // An empty folder of a shard may be a mount point.
+        let is_blank = || {
+            fs::read_dir(path.join(&name)).is_ok_and(|mut all| {
+                all.all(|it| it.is_ok_and(|it| it.file_name() == "lost+found"))
+            })
+        };
+        let number =
+            name.to_str().and_then(|name| name.strip_prefix("shard-")?.parse::<u16>().ok());
+        if number.is_some() && (allows_shards || is_blank()) {
+            continue;
+        }
         if !HARMLESS.iter().any(|harmless| name == *harmless) {
             let example = name.to_string_lossy().into_owned();
             return Err(DirectoryError::NotADataDirectory { path: path.to_owned(), example });

@@ -42,8 +42,8 @@
 //! | 88 | 8 | reserved, zero |
 //! | 96 | 4000 | bits, lowest bit of the first byte first |
 //!
-//! Invariants: `live ⊆ busy`; `busy` without `live` is exactly the deferred list, what is set aside
-//! (`reserved`, `long_run`), what is borrowed for a tree that is being received, holes, metadata and blocks beyond the
+//! Invariants: `live ⊆ busy`; `busy` without `live` is exactly the deferred and reusable extents (`freeing`), what is set aside
+//! (`reserved`, `long_run`, `commits`), what is borrowed for a tree that is being received, holes, metadata and blocks beyond the
 //! file's end; an extent never crosses a region's end.
 //!
 //! Next fit keeps what is written together close together. Where random updates have left single
@@ -60,7 +60,6 @@
 use std::collections::BTreeMap;
 
 use forebay_core::ids::ShardId;
-use forebay_core::planted::{self, Flaw};
 
 use crate::block::{BLOCK_BYTES, DiskError, DiskOp, OpId, ShardFile};
 
@@ -81,16 +80,22 @@ const RUNS_SOUGHT: [u64; 3] = [32, 16, 8];
 /// Shorter ones are taken first where the file cannot grow.
 const LONG_RUN: u64 = 8;
 
+mod commits;
+mod freeing;
 mod holes;
 mod long_run;
 mod persist;
 mod region;
 mod reserved;
+mod run_index;
 
+use freeing::{Backlog, Extents};
 use long_run::LongRun;
+use persist::Sealing;
 use region::{Region, bit, for_masks};
 pub use reserved::Runs;
 use reserved::SetAside;
+use run_index::RunIndex;
 
 /// A run of free blocks was asked for that the file does not have now, or the map is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -143,6 +148,7 @@ pub struct SpaceMap {
     shard: ShardId,
     file_blocks: u64,
     regions: Vec<Region>,
+    runs: RunIndex,
     /// Where the next search begins.
     next_fit: u64,
     /// Free blocks from there on that are taken one after the other.
@@ -153,7 +159,14 @@ pub struct SpaceMap {
     allocated_blocks: u64,
     freed_blocks: u64,
     /// By the number of the checkpoint that no longer holds them.
-    deferred: BTreeMap<u64, Vec<(u64, u16)>>,
+    deferred: BTreeMap<u64, Extents>,
+    /// Counted as deferred, and still marked live.
+    replaced: Backlog,
+    /// Counted as free, and still marked busy.
+    reusable: Backlog,
+    /// [`SpaceMap::step`] has work.
+    is_reusing: bool,
+    sealing: Option<Sealing>,
     deferred_blocks: u64,
     /// Of pages that no checkpoint holds yet.
     borrowed_blocks: u64,
@@ -172,6 +185,7 @@ pub struct SpaceMap {
     short_runs_below: u64,
     aside: SetAside,
     long_run: LongRun,
+    commits: commits::CommitSpace,
     hole_blocks: u64,
 }
 
@@ -209,6 +223,11 @@ impl SpaceMap {
             shard,
             file_blocks: 0,
             regions: Vec::new(),
+            runs: RunIndex::default(),
+            replaced: Backlog::default(),
+            reusable: Backlog::default(),
+            is_reusing: false,
+            sealing: None,
             next_fit: 0,
             run_left: 0,
             free_blocks: 0,
@@ -227,6 +246,7 @@ impl SpaceMap {
             short_runs_below: LONG_RUN,
             aside: SetAside::default(),
             long_run: LongRun::default(),
+            commits: commits::CommitSpace::default(),
             hole_blocks: 0,
         }
     }
@@ -240,7 +260,7 @@ impl SpaceMap {
     /// Blocks that can be allocated now, in runs of any length.
     #[must_use]
     pub fn free_blocks(&self) -> u64 {
-        self.free_blocks + self.long_run_blocks()
+        self.free_blocks + self.reusable.blocks + self.long_run_blocks()
     }
 
     /// Blocks that the checkpoint being built holds.
@@ -307,6 +327,17 @@ impl SpaceMap {
 
     /// Makes a run of free blocks busy.
     fn take(&mut self, blocks: u16) -> Option<u64> {
+        loop {
+            let taken = self.take_cleared(blocks);
+            if taken.is_some() || self.reusable.blocks == 0 {
+                return taken;
+            }
+            self.clear_reusable_slice();
+            self.hold_long_run();
+        }
+    }
+
+    fn take_cleared(&mut self, blocks: u16) -> Option<u64> {
         let n = u64::from(blocks);
         assert!(n > 0 && n <= REGION_BLOCKS - region_head(0));
         if self.free_blocks < n {
@@ -350,23 +381,23 @@ impl SpaceMap {
 
     /// The next run of `n` free blocks, from where the last allocation ended.
     fn find_fit(&mut self, n: u64) -> Option<u64> {
-        let count = self.regions.len() as u64;
-        let first = self.next_fit / REGION_BLOCKS;
-        // The region of the last allocation is looked at twice: after it, and in the end before it.
-        for turn in 0..=count {
-            let index = (first + turn) % count;
-            let region = &mut self.regions[index as usize];
-            if u64::from(region.free) < n || u64::from(region.longest_run_bound) < n {
-                continue;
-            }
-            let from = if turn == 0 { self.next_fit % REGION_BLOCKS } else { 0 };
-            let Some(at) = region.find_run(from, n) else {
-                if from == 0 {
-                    region.longest_run_bound = (n - 1) as u32;
+        self.search(n, |region, from| region.find_run(from, n))
+    }
+
+    /// Calls `find` for the regions that may have a run of `n` blocks: from where the last allocation ended to the
+    /// file's end, and then from its start.
+    fn search(&mut self, n: u64, find: impl Fn(&Region, u64) -> Option<u64>) -> Option<u64> {
+        let last_region = (self.next_fit / REGION_BLOCKS) as usize;
+        for (start, end) in [(self.next_fit, usize::MAX), (0, last_region + 1)] {
+            let mut next = (start / REGION_BLOCKS) as usize;
+            while let Some(index) = self.runs.next(next, n).filter(|index| *index < end) {
+                let (region, base) = (&self.regions[index], index as u64 * REGION_BLOCKS);
+                if let Some(at) = find(region, start.saturating_sub(base)) {
+                    return Some(base + at);
                 }
-                continue;
-            };
-            return Some(index * REGION_BLOCKS + at);
+                self.runs.set(index, region.longest_run());
+                next = index + 1;
+            }
         }
         None
     }
@@ -376,19 +407,7 @@ impl SpaceMap {
         if n >= self.short_runs_below {
             return None;
         }
-        let count = self.regions.len() as u64;
-        let first = self.next_fit / REGION_BLOCKS;
-        let found = (0..=count).find_map(|turn| {
-            let index = (first + turn) % count;
-            let region = &self.regions[index as usize];
-            let from = if turn == 0 { self.next_fit % REGION_BLOCKS } else { 0 };
-            let at = if u64::from(region.free) < n {
-                None
-            } else {
-                region.find_short_run(from, n, LONG_RUN)
-            };
-            at.map(|at| index * REGION_BLOCKS + at)
-        });
+        let found = self.search(n, |region, from| region.find_short_run(from, n, LONG_RUN));
         if found.is_none() {
             self.short_runs_below = n;
         }
@@ -397,6 +416,7 @@ impl SpaceMap {
 
     /// The checkpoint being built holds these busy blocks.
     fn make_live(&mut self, id: u64, blocks: u16) {
+        assert!(self.sealing.is_none(), "the bitmaps of a closed checkpoint must not change");
         let region = &mut self.regions[(id / REGION_BLOCKS) as usize];
         for_masks(id % REGION_BLOCKS, u64::from(blocks), |word, mask| {
             assert_eq!((region.busy[word] & mask, region.live[word] & mask), (mask, 0));
@@ -416,6 +436,7 @@ impl SpaceMap {
     /// Undoes an allocation of this checkpoint.
     #[cfg(test)]
     pub(crate) fn unallocate(&mut self, id: u64, blocks: u16) {
+        self.live_blocks -= u64::from(blocks);
         self.clear_live(id, blocks);
         self.clear_busy(id, blocks);
     }
@@ -438,7 +459,7 @@ impl SpaceMap {
     /// that is over for sure.
     pub fn return_borrowed(&mut self, id: u64, blocks: u16) {
         self.borrowed_blocks -= u64::from(blocks);
-        self.deferred.entry(self.building).or_default().push((id, blocks));
+        self.deferred.entry(self.building).or_default().push(id, blocks);
         self.deferred_blocks += u64::from(blocks);
     }
 
@@ -448,18 +469,6 @@ impl SpaceMap {
         self.borrowed_blocks
     }
 
-    /// Frees an extent that the checkpoint being built no longer holds, though older ones may.
-    pub fn free(&mut self, id: u64, blocks: u16) {
-        self.clear_live(id, blocks);
-        if planted::has(Flaw::ReusePagesAtOnce) {
-            self.freed_blocks += u64::from(blocks);
-            return self.clear_busy(id, blocks);
-        }
-        self.deferred.entry(self.building).or_default().push((id, blocks));
-        self.deferred_blocks += u64::from(blocks);
-        self.freed_blocks += u64::from(blocks);
-    }
-
     fn clear_live(&mut self, id: u64, blocks: u16) {
         let region = &mut self.regions[(id / REGION_BLOCKS) as usize];
         for_masks(id % REGION_BLOCKS, u64::from(blocks), |word, mask| {
@@ -467,7 +476,6 @@ impl SpaceMap {
             region.live[word] &= !mask;
         });
         region.dirty = true;
-        self.live_blocks -= u64::from(blocks);
     }
 
     fn clear_busy(&mut self, id: u64, blocks: u16) {
@@ -478,7 +486,11 @@ impl SpaceMap {
             region.busy[word] &= !mask;
         });
         region.free += u32::from(blocks);
-        region.longest_run_bound = REGION_BLOCKS as u32;
+        let index = (id / REGION_BLOCKS) as usize;
+        let run = region.run_bound_at(id % REGION_BLOCKS);
+        if run > self.runs.get(index) {
+            self.runs.set(index, run);
+        }
         self.short_runs_below = LONG_RUN;
         self.free_blocks += u64::from(blocks);
     }
@@ -496,21 +508,6 @@ impl SpaceMap {
         if *holders == 0 {
             self.holds.remove(&number);
             self.reuse();
-        }
-    }
-
-    /// Makes deferred extents free where the lifetime rule allows.
-    fn reuse(&mut self) {
-        let oldest_hold = self.holds.keys().next().copied();
-        while let Some(entry) = self.deferred.first_entry() {
-            let freed_by = *entry.key();
-            if freed_by >= self.durable || oldest_hold.is_some_and(|held| held < freed_by) {
-                break;
-            }
-            for (id, blocks) in entry.remove() {
-                self.deferred_blocks -= u64::from(blocks);
-                self.clear_busy(id, blocks);
-            }
         }
     }
 
@@ -580,7 +577,7 @@ impl SpaceMap {
             let n = end.saturating_sub(start);
             for_masks(start, n, |word, mask| region.busy[word] &= !mask);
             region.free += n as u32;
-            region.longest_run_bound = REGION_BLOCKS as u32;
+            self.runs.set(index as usize, REGION_BLOCKS);
             region.dirty = true;
             self.free_blocks += n;
         }

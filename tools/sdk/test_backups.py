@@ -5,6 +5,7 @@ import shutil
 import time
 
 from support import Case, Dev, definition, dev_directory
+from test_index_keys import TYPED_ITEM, WITH_INDEX, is_indexed
 
 MISSING_ARN = "arn:aws:dynamodb:eu-west-1:000000000000:table/absent/backup/01700000000000-0123abcd"
 THROUGHPUT = {"ReadCapacityUnits": 3, "WriteCapacityUnits": 4}
@@ -53,6 +54,18 @@ class WithArchive(Case):
     def restart(self):
         self.dev.kill()
         self.dev.start()
+
+    def test_a_restore_keeps_an_index_of_several_attributes_and_takes_overrides(self):
+        self.client.create_table(**definition("dated", **WITH_INDEX))
+        self.client.put_item(TableName="dated", Item=TYPED_ITEM)
+        arn = self.client.create_backup(TableName="dated", BackupName="dated")["BackupDetails"]["BackupArn"]
+        self.addCleanup(self.client.delete_backup, BackupArn=arn)
+        wait_for(lambda: "AVAILABLE" in str(self.client.describe_backup(BackupArn=arn)))
+        maximum = {"MaxReadRequestUnits": 7}
+        overrides = {"OnDemandThroughputOverride": maximum, "SSESpecificationOverride": {"Enabled": True}}
+        table = self.client.restore_table_from_backup(BackupArn=arn, TargetTableName="redated", **overrides)["TableDescription"]
+        self.assertEqual((table["OnDemandThroughput"], table["SSEDescription"]["Status"]), (maximum, "ENABLED"))
+        wait_for(lambda: is_indexed(self.client, "redated"))
 
     def test_a_table_is_restored_to_a_time_between_two_writes(self):
         tags = [{"Key": "team", "Value": "shop"}]
@@ -135,16 +148,13 @@ class WithArchive(Case):
 
 
 class WithoutArchive(Case):
-    def test_every_operation_says_that_there_is_no_archive(self):
+    def test_operations_that_start_no_archive_say_that_there_is_none(self):
         client, name = self.client, self.create().name
         description = client.describe_continuous_backups(TableName=name)["ContinuousBackupsDescription"]
         self.assertEqual(description["PointInTimeRecoveryDescription"], {"PointInTimeRecoveryStatus": "DISABLED"})
         self.assertEqual(client.list_backups()["BackupSummaries"], [])
-        enabled = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
         latest = {"SourceTableName": name, "TargetTableName": "never", "UseLatestRestorableTime": True}
         for code, call, parameters in [
-            ("ContinuousBackupsUnavailableException", client.update_continuous_backups, {"TableName": name, **enabled}),
-            ("ContinuousBackupsUnavailableException", client.create_backup, {"TableName": name, "BackupName": "daily"}),
             ("PointInTimeRecoveryUnavailableException", client.restore_table_to_point_in_time, latest),
             ("BackupNotFoundException", client.describe_backup, {"BackupArn": MISSING_ARN}),
         ]:

@@ -5,6 +5,7 @@ import time
 from pathlib import Path
 
 from support import Case, forebay
+from test_index_keys import TYPED_ITEM, WITH_INDEX, is_indexed
 from test_indexes import attributes, index
 
 
@@ -54,6 +55,13 @@ class Export(Case):
         self.transfer("import", "bare", "folder", "--no-settings")
         self.assertIn("without the export's: index local, index global, TTL on ends", self.transfer("import", "bare"))
         self.assertIn("index global", self.transfer("export", table.name, "items.json"))
+
+    def test_an_index_keeps_its_key_of_several_attributes_and_its_maximum(self):
+        name = self.create(**WITH_INDEX).name
+        self.client.put_item(TableName=name, Item=TYPED_ITEM)
+        self.transfer("export", name)
+        self.transfer("import", "dated")
+        self.assertTrue(is_indexed(self.client, "dated"))
 
     def test_an_import_does_not_expire_its_items_silently(self):
         table = self.create()

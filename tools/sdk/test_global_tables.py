@@ -2,6 +2,7 @@
 
 import boto3
 from support import PATIENT, Case, Dev, definition, eventually
+from test_index_keys import TYPED_ITEM, WITH_INDEX, is_indexed
 
 
 class GlobalTables(Case):
@@ -23,14 +24,15 @@ class GlobalTables(Case):
         def replicas():
             return self.client.describe_table(TableName="users")["Table"].get("Replicas")
 
-        self.client.create_table(**definition("users"))
+        self.client.create_table(**definition("users", **WITH_INDEX))
         self.client.get_waiter("table_exists").wait(TableName="users", WaiterConfig={"Delay": 1, "MaxAttempts": 120})
-        self.client.put_item(TableName="users", Item={"pk": {"S": "ada"}})
+        self.client.put_item(TableName="users", Item=TYPED_ITEM | {"pk": {"S": "ada"}})
         self.assertEqual(self.update("Create")["TableDescription"]["GlobalTableVersion"], "2019.11.21")
         self.fails("ValidationException", "already has a replica", self.update, action="Create")
         arn = "arn:aws:dynamodb:region-2:000000000000:table/users"
         eventually(lambda: replicas() == [{"RegionName": "region-2", "ReplicaArn": arn, "ReplicaStatus": "ACTIVE"}])
         self.assertEqual(names(self.far), {"ada"})
+        eventually(lambda: is_indexed(self.far, "users"))
 
         largest = {"pk": {"S": "grace"}, "text": {"S": "x" * (400 * 1024 - len("pkgracetext"))}}
         delete = {"Delete": {"TableName": "users", "Key": {"pk": {"S": "ada"}}}}

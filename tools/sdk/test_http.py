@@ -33,13 +33,14 @@ class Http(Case):
         self.assertEqual(int(headers["x-amz-crc32"]), zlib.crc32(body))
         self.assertTrue(headers["x-amzn-RequestId"])
         self.assertLess(abs(parsedate_to_datetime(headers["Date"]).timestamp() - time.time()), 600)
+        self.assertLess(len(body), 4096, "a longer response is compressed")
         return status, gzip.decompress(body) if headers["Content-Encoding"] == "gzip" else body
 
     def test_pipelined_requests_of_a_half_closed_client_are_answered_in_order(self):
         name = self.create().name
         connection, stream = self.connect()
         for number in range(50):
-            item = {"TableName": name, "Item": {"pk": {"S": "a"}, "n": {"N": str(number)}, "v": {"S": "x" * 9000}}, "ReturnValues": "ALL_OLD"}
+            item = {"TableName": name, "Item": {"pk": {"S": "a"}, "n": {"N": str(number)}, "v": {"S": "x" * 4200}}, "ReturnValues": "ALL_OLD"}
             headers = "Accept-Encoding: gzip\r\n"
             connection.sendall(post("PutItem", json.dumps(item).encode(), headers))
         connection.sendall(b"GET / HTTP/1.1\r\n\r\n")
@@ -63,6 +64,11 @@ class Http(Case):
         connection.sendall(post("ListTables", zlib.compress(b'{"Novelty":1}'), "Content-Encoding: deflate\r\n"))
         self.assertIn(b"TableNames", self.response(stream)[1])
         eventually(lambda: "Novelty" in self.dev.log())
+
+    def test_any_path_is_served_so_that_proxies_and_health_checks_may_choose_one(self):
+        connection, stream = self.connect()
+        connection.sendall(post("ListTables", b"{}").replace(b"/", b"/prefix", 1) + b"GET /health HTTP/1.1\r\n\r\n")
+        self.assertEqual([self.response(stream)[0] for _ in range(2)], [200, 200])
 
     def test_browsers_may_call_only_from_a_named_origin(self):
         dev, page = Dev("--nodes", "1", "--allow-origin", "http://localhost:3000"), "http://localhost:3000"

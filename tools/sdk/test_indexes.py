@@ -36,6 +36,17 @@ class GlobalIndexes(Case):
         table.update_item(Key={"pk": "a", "sk": 3}, AttributeUpdates={"weight": {"Value": 0}})
         eventually(lambda: red() == [0, 3] and count(table, "by-color") == 3)
 
+    def test_a_transaction_costs_its_table_twice_and_an_index_once(self):
+        table = self.indexed(index("by-color", ["color", "weight"]))
+        item = lambda pk, color: {"pk": pk, "sk": 1, "color": color, "weight": 1}
+        for pk in ["a", "checked"]:
+            table.put_item(Item=item(pk, "red"))
+        check = {"TableName": table.name, "Key": {"pk": "checked", "sk": 1}, "ConditionExpression": "attribute_exists(pk)"}
+        actions = [{"Put": {"TableName": table.name, "Item": item(pk, "blue")}} for pk in "abcd"] + [{"ConditionCheck": check}]
+        [found] = table.meta.client.transact_write_items(TransactItems=actions, ReturnConsumedCapacity="INDEXES")["ConsumedCapacity"]
+        parts = [found, found["Table"], found["GlobalSecondaryIndexes"]["by-color"]]
+        self.assertEqual([it["WriteCapacityUnits"] for it in parts], [15, 10, 5])
+
     def test_pages_are_exact_among_equal_index_keys(self):
         table = self.indexed(index("by-color", ["color", "weight"]))
         with table.batch_writer() as batch:

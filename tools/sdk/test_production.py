@@ -16,6 +16,7 @@ import boto3
 from botocore import UNSIGNED
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
+from copying import Copy, contents, fill
 from support import CLIENTS, FOREBAY, ONCE, PATIENT, Case, definition, eventually, forebay
 
 
@@ -78,6 +79,7 @@ class Cluster:
     def make_certificate(self):
         command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-days", "1"]
         command += ["-addext", "subjectAltName=IP:127.0.0.1", "-out", self.bundle, "-keyout", f"{self.directory}/api.key"]
+        command += ["-addext", "basicConstraints=CA:FALSE"]
         subprocess.run(command, check=True, capture_output=True)
 
     def node(self, name, az):
@@ -136,6 +138,39 @@ class Access(Case):
                 (None, cluster.client(root, router)),
             ]:
                 self.assertEqual(error_of(client.list_tables), code)
+
+    def test_nothing_starts_an_archive_and_an_export_needs_two_rights(self):
+        arn = self.client.create_table(**definition("unarchived"))["TableDescription"]["TableArn"]
+        fails = functools.partial(self.fails, "ContinuousBackupsUnavailableException", "has no archive", TableName=arn)
+        fails(self.client.update_continuous_backups, PointInTimeRecoverySpecification={"PointInTimeRecoveryEnabled": True})
+        fails(self.client.create_backup, BackupName="daily")
+        export = lambda client: error_of(lambda: client.export_table_to_point_in_time(TableArn=arn, S3Bucket="bucket"))
+        self.assertEqual(export(self.client), "PointInTimeRecoveryUnavailableException")
+        for right in ["read", "admin"]:
+            key = self.cluster.create_key(f"only-{right}", f"--{right}", "*")
+            self.assertEqual(export(self.cluster.client(key)), "AccessDeniedException")
+
+    def test_an_import_needs_the_right_to_read_all_tables(self):
+        request = {"S3BucketSource": {"S3Bucket": "bucket"}, "InputFormat": "CSV", "TableCreationParameters": definition("own")}
+        for name, pattern, code, words in [("own", "own*", "AccessDenied", "table/*"), ("all", "*", "Validation", "no archive")]:
+            client = self.cluster.client(self.cluster.create_key(f"reads-{name}", "--read", pattern, "--admin", "own*"))
+            self.fails(f"{code}Exception", words, client.import_table, **request)
+
+    def test_a_copy_signs_with_each_ends_profile_and_checks_the_certificate(self):
+        cluster, profiles = self.cluster, f"{self.cluster.directory}/profiles"
+        with open(profiles, "w") as file:
+            for name in ["from", "into"]:
+                key = cluster.create_key(name, "--read", name, "--write", name, "--admin", name)
+                file.write(f"[{name}]\naws_access_key_id={key['AccessKeyId']}\naws_secret_access_key={key['SecretAccessKey']}\n")
+        self.client.create_table(**definition("from", "N"))
+        fill(self.client, "from", 30)
+        urls = [it.ready["dynamodb"] for it in [cluster.http, cluster.https]]
+        copy = Copy(self, "from", *urls, "--to-table", "into", "--from-profile", "from", AWS_SHARED_CREDENTIALS_FILE=profiles)
+        self.assertIn("AWS_CA_BUNDLE", copy.run(code=18))
+        copy.variables["TO_AWS_CA_BUNDLE"] = cluster.bundle
+        self.assertIn("UnrecognizedClientException", copy.run(code=1))
+        self.assertIn("safe to switch", copy.run("--to-profile", "into", "--follow", "--verify", "--finish"))
+        self.assertEqual(contents(self.client, "into"), contents(self.client, "from"))
 
     def test_a_key_has_its_rights_until_it_is_revoked_and_its_secret_is_shown_once(self):
         cluster, item = self.cluster, {"pk": {"S": "a"}, "large": {"S": "x" * 300_000}}

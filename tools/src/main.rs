@@ -22,8 +22,8 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use cli::{
-    admin, archive, availability, backup, certs, check, data, generate, inspect, probe_disk,
-    recover, simulate, status, top, transfer,
+    admin, archive, availability, backup, certs, check, copy, data, generate, inspect, probe_disk,
+    recover, replace_drive, simulate, status, top, transfer,
 };
 use common::exit::{self, Failure};
 use common::logging;
@@ -60,6 +60,7 @@ enum Command {
     Replicas(data::replicas::Args),
     Export(transfer::ExportArgs),
     Import(transfer::ImportArgs),
+    Copy(Box<copy::Args>),
     Archive(archive::Args),
     Backup(backup::Args),
     Restore(backup::restore::Args),
@@ -67,6 +68,7 @@ enum Command {
     Generate(generate::Args),
     Inspect(inspect::Args),
     Recover(recover::Args),
+    ReplaceDrive(replace_drive::Args),
     Simulate(simulate::Args),
 }
 
@@ -142,6 +144,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Replicas(args) => data::replicas::run(&args),
         Command::Export(args) => transfer::export(&args),
         Command::Import(args) => transfer::import(&args),
+        Command::Copy(args) => copy::run(&args),
         Command::Archive(args) => archive::run(&args),
         Command::Backup(args) => backup::run(&args),
         Command::Restore(args) => backup::restore::run(&args),
@@ -149,6 +152,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Generate(args) => generate::run(&args, program()),
         Command::Inspect(args) => inspect::run(&args),
         Command::Recover(args) => recover::run(&args),
+        Command::ReplaceDrive(args) => replace_drive::run(&args),
         Command::Simulate(args) => simulate::run(&args),
     }
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig};
 
-use crate::support::nodes::{Layout, Nodes, Speaks, client_secured, make_certificates, wait_for};
+use crate::support::nodes::{
+    Layout, Nodes, Speaks, client_secured, make_certificates, tls_section, wait_for,
+};
 use crate::support::process::{Node, code, forebay, smallest_config, stderr, stdout};
 use crate::support::writers::{create, put_patiently};
 use crate::support::{http, scratch, skip, text};
@@ -36,7 +38,8 @@ fn wait_for_two_memds(node: &Node) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn roles_find_each_other_through_the_cluster_and_survive_a_server() {
     let Some(dir) = scratch() else { return };
-    let mut nodes = Layout::of(4).secured().with_roles().start(dir.path());
+    let mut nodes =
+        Layout::of(4).secured().with_roles().sections("servers = 3\n").start(dir.path());
     assert_eq!(http::get(nodes.node(0).http(), "/health").code, 503, "it is in no cluster");
     nodes.init(3);
     let shards = 3 * u64::from(nodes.shape.shards[0]);
@@ -65,8 +68,12 @@ async fn roles_find_each_other_through_the_cluster_and_survive_a_server() {
         put_patiently(&table, &Item::new().with("id", format!("k{number}"))).await;
     }
     wait_for_two_memds(nodes.node(3));
+    let polled = || nodes.node(3).metric("forebay_gac_shards_whole{}");
+    wait_for("on standby", || nodes.node(3).metric("forebay_gac_standby{}") == 1 && polled() == 0);
+    wait_for("healthy", || http::get(nodes.node(3).http(), "/health").code == 200);
 
     wait_for("removed", || code(&nodes.admin(&["forget", &lost, "--cluster", &first])) == 0);
+    wait_for("granting in its place", || polled() == shards);
     wait_for("dropped", || known_memds(&nodes, 0) == memds_of(&nodes, &[0, 2, 3]));
     wait_for_two_memds(nodes.node(0));
     nodes.stop();
@@ -158,5 +165,62 @@ fn no_thread_of_a_role_may_run_on_a_shards_core() {
             threads.iter().find(|status| status.starts_with(&format!("Name:\t{name}\n"))).unwrap();
         assert!(status.contains(&format!("Cpus_allowed_list:\t{core}\n")), "{status}");
     }
+    node.stop();
+}
+
+#[test]
+fn threads_that_share_a_port_get_its_connections_in_turn() {
+    let Some(dir) = scratch() else { return };
+    let (file, certificates) = (dir.path().join("forebay.toml"), dir.path().join("certificates"));
+    make_certificates(&certificates, &["a"]);
+    let roles = "[router]\nthreads = 3\n[memds]\nthreads = 2\n[dynamodb]\nlisten = \"127.0.0.1:0\"\nplain_text = true\n";
+    for tls in [String::new(), tls_section(&certificates, "a")] {
+        smallest_config(&file, &dir.path().join("data"), 1);
+        fs::write(&file, fs::read_to_string(&file).unwrap() + roles + &tls).unwrap();
+        let node = Node::configured(&file);
+        let api: SocketAddr = node.value("dynamodb").trim_start_matches("http://").parse().unwrap();
+        for _ in 0..6 {
+            http::get(api, "/");
+        }
+        for thread in 0..3 {
+            let metric =
+                |name| node.metric(&format!("forebay_router_{name}{{thread=\"{thread}\"}}"));
+            wait_for("served", || {
+                metric("memds_complete") == 1 && metric("dynamodb_responses_total") == 2
+            });
+        }
+        wait_for("counted", || node.metric("forebay_memds_connections_open{}") == 3);
+        wait_for("healthy", || http::get(api, "/").code == 200);
+        node.stop();
+    }
+}
+
+#[test]
+fn auto_keeps_the_shards_of_an_existing_directory() {
+    let Some(dir) = scratch() else { return };
+    let file = dir.path().join("forebay.toml");
+    // Its memory would get a new node only one.
+    smallest_config(&file, &dir.path().join("data"), 2);
+    Node::configured(&file).stop();
+    let auto = fs::read_to_string(&file).unwrap().replace("shards = 2", "shards = \"auto\"");
+    fs::write(&file, auto).unwrap();
+    let shown = stdout(&forebay(&["check", "--config", text(&file)]));
+    assert!(shown.contains("plan           2 shard(s) with"), "{shown}");
+    let node = Node::configured(&file);
+    assert_eq!(node.value("shards"), "2");
+    assert!(node.stop().contains("planned for this machine: 2 shard(s)"));
+}
+
+#[test]
+fn the_canary_rejects_a_certificate_that_aws_clients_would() {
+    let Some(dir) = scratch() else { return };
+    let (file, certificates) = (dir.path().join("forebay.toml"), dir.path().join("certificates"));
+    assert_eq!(code(&forebay(&["certs", text(&certificates), "a"])), 0);
+    smallest_config(&file, &dir.path().join("data"), 1);
+    let roles = "[router]\n[memds]\n[canary]\n[dynamodb]\nlisten = \"127.0.0.1:0\"\n";
+    let tls = tls_section(&certificates, "a");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + roles + &tls).unwrap();
+    let node = Node::configured(&file);
+    wait_for("reported", || node.status().to_string().contains("names no host"));
     node.stop();
 }

@@ -131,8 +131,26 @@ fn indexes_ttl_and_tail_work_across_a_split() {
     };
     put_all(0);
 
-    for _ in 0..2 {
-        shell.says(&words("index create users by-city --key city:S --sort age:N"), "");
+    shell.says(&words("index create users by-city --key city:S --sort age:N"), "");
+    shell.refuses(
+        &words("index create users by-city --key city:S --sort age:N"),
+        1,
+        "has this name",
+    );
+    // Scripts create an index after an import, which may have added it. That succeeds once.
+    let exported = scratch().unwrap();
+    let folder = exported.path().join("users");
+    let folder = crate::support::text(&folder);
+    assert_eq!(code(&shell.run(&["export", "users", folder])), 0);
+    for (copy, sort) in [("same", "age:N"), ("other", "year:N")] {
+        assert_eq!(code(&shell.run(&["import", copy, folder])), 0);
+        let listed = |sort| format!("by-city\tglobal\tcity:S,{sort}\tall\tready\n");
+        shell.refuses(&["index", "create", copy, "by-city", "--key", "id:S"], 1, "another type");
+        shell.says(&["index", "list", copy], &listed("age:N"));
+        let create = ["index", "create", copy, "by-city", "--key", "city:S", "--sort", sort];
+        shell.says(&create, "");
+        shell.refuses(&create, 1, "has this name");
+        shell.says(&["index", "list", copy], &listed(sort));
     }
     shell.refuses(&words("index create users by-city --key city:S"), 1, "has this name");
     shell.says(&words("index list users"), "by-city\tglobal\tcity:S,age:N\tall\tready\n");

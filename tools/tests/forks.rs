@@ -76,14 +76,19 @@ fn a_directory_that_is_put_back_archives_to_a_new_folder() {
     on(&node, &["tables", "create", "orders", "--key", "id:S"]);
     put_and_archive(&node, "shared");
     node.stop();
-    assert!(
-        Command::new("cp")
-            .args(["-a", "original", "copy"])
-            .current_dir(dir.path())
-            .status()
-            .unwrap()
-            .success()
-    );
+    for name in ["copy", "early"] {
+        assert!(
+            Command::new("cp")
+                .args(["-a", "original", name])
+                .current_dir(dir.path())
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+    let early = Node::configured(&standalone(dir.path(), "early"));
+    wait_for("a fork, although it uploads first", || forks(&early).len() == 1);
+    early.stop();
     let node = Node::configured(&original);
     let abandoned = put_and_archive(&node, "original");
     on(&node, &["backup", "create", "orders", "before"]);
@@ -103,6 +108,12 @@ fn a_directory_that_is_put_back_archives_to_a_new_folder() {
         refusal(&["restore", "orders", "--to", "other", "--time", &abandoned]).contains(&folder)
     );
     assert_eq!(restored(&node, &["--cluster-id", &folder]), ["shared", "original"]);
+    assert!(refusal(&["archive", "adopt", &folder]).contains("--yes"));
+    patiently_on(&node, &["archive", "adopt", &folder, "--yes"]);
+    wait_for("deleted", || {
+        refusal(&["backup", "delete", "orders", "before", "--yes"]);
+        !patiently_on(&node, &["backup", "list"]).contains("before")
+    });
     node.stop();
     run_well(&["archive", "verify"], &["--archive", text(&dir.path().join("archive"))]);
 }

@@ -131,6 +131,11 @@ const CASES: &[(&str, &str, &str)] = &[
         "forebay_shard_puts_refused_since_boottime_nanoseconds{instance=\"a\"}",
         "0x30 9x30",
     ),
+    (
+        "ForebayDriveFailed",
+        "forebay_shard_drive_failed_since_boottime_nanoseconds{instance=\"a\"}",
+        "0x30 9x30",
+    ),
     ("ForebayAtRisk", "forebay_shard_groups_at_risk{instance=\"a\"}", "0x30 3x30"),
     (
         "ForebayConnectionsMax",

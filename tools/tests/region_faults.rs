@@ -77,6 +77,13 @@ fn raise_floor(node: &Node) {
     catalog(node, CatalogRequest::ChangeReplicas { table: regions.table, change });
 }
 
+/// The table needs a TTL.
+fn purge_a_tombstone(node: &Node) {
+    raise_floor(node);
+    let purged = "forebay_indexer_expired_items_total{table=\"things\"} 1";
+    wait_for("purged", || crate::support::http::get(node.http(), "/metrics").body.contains(purged));
+}
+
 fn drain_a_lagging_replica(dir: &Path, eu: &Node, us: &Node) {
     let limit = |units| {
         let line =
@@ -150,15 +157,18 @@ fn a_region_that_was_put_back_gets_all_writes_and_purged_deletes() {
     let expected = items(&eu);
     assert_eq!(expected.lines().count(), 2);
     us.stop();
-    raise_floor(&eu);
-    let purged = "forebay_indexer_expired_items_total{table=\"things\"} 1";
-    wait_for("purged", || crate::support::http::get(eu.http(), "/metrics").body.contains(purged));
+    purge_a_tombstone(&eu);
 
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&copy, &data).unwrap();
     let us = start(dir.path(), "us");
     // The other region does not know the new address yet, so the resynchronization cannot end.
     wait_for("noticed", || well(&us, "replicas list things").contains("us\tresynchronizing"));
+    // Until then it may be a copy beside its original.
+    well(&us, r#"put things {"id":3}"#);
+    wait_for("reported", || well(&us, "replicas list things").contains("eu has not contacted"));
+    assert_eq!(items(&eu), expected);
+    well(&us, "delete things 3");
     pair(&eu, &us);
     wait_for("ready", || well(&us, "replicas list things").contains("us\tready"));
     assert_eq!([items(&eu), items(&us)], [&expected[..]; 2]);
@@ -169,16 +179,30 @@ fn a_difference_is_repaired_and_the_removal_of_a_lost_table_names_the_loss() {
     let Some(dir) = scratch() else { return };
     let [eu, us] = ["eu", "us"].map(|name| start(dir.path(), name));
     make_global(&eu, &us);
+    well(&eu, "ttl things expires");
+    well(&eu, r#"put things {"id":2}"#);
+    wait_for("replicated", || items(&us).lines().count() == 2);
     us.stop();
-    well(&eu, r#"put things {"id":1}"#);
-    // A floor that is too high makes the replica ignore that write. It has the floor when it has the index.
+    for line in [r#"put things {"id":0,"new":1}"#, r#"put things {"id":1}"#, "delete things 2"] {
+        well(&eu, line);
+    }
+    // A floor that is too high makes the replica ignore those writes. It has the floor when it has the index.
     let us = start(dir.path(), "us");
     raise_floor(&us);
     well(&us, "index create things by-city --key city:S");
     pair(&eu, &us);
     wait_for("different", || code(&run(&eu, "replicas verify things")) == 17);
-    assert!(well(&eu, "replicas repair things").contains("us\tready\tequal at"));
-    assert_eq!(items(&us).lines().count(), 2);
+    purge_a_tombstone(&eu);
+    let expected = items(&eu);
+    refused_with(run(&eu, "replicas repair things --trust mars"), 1, &["no complete replica"]);
+    let undecided = run(&eu, "replicas repair things");
+    assert!(
+        code(&undecided) == 17 && stdout(&undecided).contains("2 difference(s)"),
+        "{undecided:?}"
+    );
+    assert!(items(&eu) == expected && items(&us).contains("new"));
+    assert!(well(&eu, "replicas repair things --trust eu").contains("us\tready\tequal at"));
+    assert_eq!([items(&eu), items(&us)], [&expected[..]; 2]);
     wait_for("the index", || code(&run(&eu, "query things London --index by-city")) == 0);
 
     us.stop();

@@ -69,6 +69,7 @@ async fn a_lost_cluster_returns_with_all_its_tables_at_one_time() {
     well(run(&lost, "ttl debits expires"));
     let backup = stdout(&well(run(&lost, "backup create deleted monday")));
     delete(&client, "deleted").await;
+    let credits_id = credits.description().id.0;
     let writer = tokio::spawn(async move {
         for n in 0_u64.. {
             let item = Item::new().with("id", n.to_string());
@@ -86,20 +87,34 @@ async fn a_lost_cluster_returns_with_all_its_tables_at_one_time() {
     }
     lost.kill();
     writer.abort();
+    let folder = only(&dir.path().join("archive")).join(format!("tables/{credits_id:016x}"));
 
     // The new cluster shares the archive.
     let (node, client) = start(dir.path(), "new").await;
     let all = format!("restore --all --archive {}", text(&dir.path().join("archive")));
+    refused_with(run(&node, &format!("{all} --skip credit")), 2, &["--skip credit names no table"]);
     create(&client, "credits", 1).await;
     refused_with(run(&node, &all), 2, &["table credits exists", "--skip credits"]);
     delete(&client, "credits").await;
     let restored = well(run(&node, &all));
     let said = stderr(&restored);
-    for words in ["3 table(s)", "forebay ttl debits 'expires'", "access keys are not archived"] {
+    for words in [
+        "3 table(s)",
+        "forebay ttl debits 'expires'",
+        "access keys are not archived",
+        "no table is missing",
+    ] {
         assert!(said.contains(words), "{said}");
     }
     assert!(stdout(&restored).contains(backup.trim()));
     delete(&client, "credits").await;
+    // As if nothing of this table had reached the archive.
+    let aside = dir.path().join("aside");
+    fs::rename(&folder, &aside).unwrap();
+    refused_with(run(&node, &all), 2, &["not all tables are restorable", "--skip credits"]);
+    let said = stderr(&well(run(&node, &format!("{all} --skip credits"))));
+    assert!(said.contains("may be incomplete: table credits is skipped"), "{said}");
+    fs::rename(&aside, &folder).unwrap();
     let said = stderr(&well(run(&node, &format!("{all} --time now"))));
     assert!(said.contains("resuming") && said.contains("debits: restored before"), "{said}");
 
@@ -202,5 +217,26 @@ async fn a_backup_outlives_its_table_and_a_failed_restore_stays_closed_until_it_
     assert!(stdout(&well(forebay(&without_a_cluster))).contains(&id));
     well(run("backup delete orders monday --yes"));
     assert!(!stdout(&well(run("backup list"))).contains(&id) && !chunk.exists());
+    node.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_that_jumps_across_a_restart_is_reported_and_expires_nothing_early() {
+    let Some(dir) = scratch() else { return };
+    let (node, client) = start(dir.path(), "data").await;
+    let (table, now) =
+        (create(&client, "sessions", 1).await, std::time::UNIX_EPOCH.elapsed().unwrap().as_secs());
+    well(run(&node, "ttl sessions expires"));
+    put_patiently(&table, &Item::new().with("id", "later").with("expires", now + 3_600)).await;
+    wait_for("saved", || dir.path().join("data/clock").exists());
+    node.stop();
+
+    let (node, client) = start_ahead(dir.path(), "data", 86_400_000).await;
+    wait_for("reported", || node.said().contains("the clock has jumped"));
+    let table = client.table("sessions").await.unwrap();
+    put_patiently(&table, &Item::new().with("id", "due").with("expires", now)).await;
+    wait_for("swept", || !stdout(&run(&node, "scan sessions")).contains("due"));
+    assert!(stdout(&well(run(&node, "scan sessions"))).contains("later"));
+    wait_for("no lag of 0", || stdout(&run(&node, "archive status")).contains("unknown"));
     node.stop();
 }

@@ -20,7 +20,7 @@ use crate::support::{scratch, steady};
 /// An operator divides a partition of the table; both halves are shown. None: no keys are on one side of the cut. Each
 /// table has its own order of partition keys, so a key may be the first of its partition by chance.
 #[track_caller]
-fn try_split(nodes: &Nodes, table: &str, at: &[&str]) -> Option<String> {
+pub(crate) fn try_split(nodes: &Nodes, table: &str, at: &[&str]) -> Option<String> {
     let node = nodes.natives[1].to_string();
     let mut words = vec!["split", &node, "--table", table];
     words.extend(if at.is_empty() { &[][..] } else { &["--at"] });
@@ -63,7 +63,7 @@ fn routes(nodes: &Nodes, table: &str) -> Vec<serde_json::Value> {
 }
 
 /// The released client uses a table of its own all the time.
-fn released(at: &[std::net::SocketAddr], table: &str) -> Child {
+pub(crate) fn released(at: &[std::net::SocketAddr], table: &str) -> Child {
     let names: Vec<String> = at.iter().map(ToString::to_string).collect();
     let mut command = Command::new(crate::support::released("steady"));
     command.args([&names.join(","), table]).stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -18,6 +18,8 @@
 //! | memds-loss | errors and recovery time when all MemDS servers die | the time before |
 //! | growth | throughput while a table splits by size | a table that does not split |
 //! | splits | the longest gap while a large partition splits | the time before |
+//! | cores | throughput against cores, as a chart | linear growth |
+//! | sizing | CPU, messages and bytes per request and per idle shard; ceilings of large clusters | one shard a node |
 //!
 //! Every item prints its commands, so that a reader can repeat them, and starts fresh stores, so
 //! that it inherits no state.
@@ -26,6 +28,7 @@ mod clusters;
 mod constant_work;
 mod control_flood;
 pub(crate) mod control_router;
+mod cores;
 mod device;
 mod fixed_rate;
 mod generator;
@@ -39,6 +42,7 @@ mod open_loop;
 mod page_server;
 mod requests;
 mod scale;
+mod sizing;
 mod splits;
 mod syscalls;
 mod table_size;
@@ -93,10 +97,14 @@ pub(crate) enum Item {
     Growth,
     /// Splits of a large partition under load
     Splits,
+    /// Throughput against the number of cores
+    Cores,
+    /// Cost per request and per idle shard, and the ceilings of large clusters
+    Sizing,
 }
 
 impl Item {
-    const ALL: [Item; 16] = [
+    const ALL: [Item; 18] = [
         Item::Generator,
         Item::Puts,
         Item::Gets,
@@ -113,6 +121,8 @@ impl Item {
         Item::MemdsLoss,
         Item::Growth,
         Item::Splits,
+        Item::Cores,
+        Item::Sizing,
     ];
 }
 
@@ -165,6 +175,9 @@ pub(crate) struct FiguresArgs {
     /// Number of splits that `splits` performs
     #[arg(long, default_value_t = 20, value_parser = count32(1..=1000))]
     pub(crate) splits: u32,
+    /// The most shards of a node in `cores` and `sizing` [default: two thirds of the cores; 8]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(2..=256))]
+    pub(crate) shards: Option<u16>,
     #[command(flatten)]
     pub(crate) bench: BenchArgs,
 }
@@ -206,6 +219,8 @@ pub(crate) fn figures(args: &FiguresArgs) -> Result<(), BenchError> {
             Item::MemdsLoss => memds_loss::memds_loss(&mut bench),
             Item::Growth => growth::growth(&mut bench),
             Item::Splits => splits::splits(&mut bench),
+            Item::Cores => cores::cores(&mut bench),
+            Item::Sizing => sizing::sizing(&mut bench),
         };
         // What one item met is told in its place; the others are still worth having.
         if let Err(error) = measured {

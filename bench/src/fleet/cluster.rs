@@ -36,6 +36,10 @@ const END_LOOK: Duration = Duration::from_millis(2);
 pub(crate) struct Shape {
     /// So many nodes.
     pub(crate) nodes: usize,
+    /// Of each node.
+    pub(crate) shards: u16,
+    /// Each node runs a router, a MemDS server and a GAC server, and the first serves the DynamoDB API here.
+    pub(crate) api: Option<SocketAddr>,
     /// Links and clients speak TLS, with certificates made for the occasion.
     pub(crate) tls: bool,
     /// Of each node.
@@ -52,6 +56,8 @@ impl Default for Shape {
     fn default() -> Shape {
         Shape {
             nodes: NODES,
+            shards: 1,
+            api: None,
             tls: false,
             memory_mib: MEMORY_MIB,
             lines: String::new(),
@@ -195,10 +201,17 @@ impl Cluster {
             if has_small_wal() && !lines.contains("log_segments") {
                 lines += "log_segments = 4\n";
             }
-            // Published measurements have one shard a node.
-            let (shards, memory_mib) = (vec![1; shape.nodes], Some(shape.memory_mib));
-            let of_nodes =
-                cluster::Shape { shards, memory_mib, tls, relayed, lines, ..Default::default() };
+            let has_roles = shape.api.is_some();
+            let (shards, memory_mib) = (vec![shape.shards; shape.nodes], Some(shape.memory_mib));
+            let of_nodes = cluster::Shape {
+                shards,
+                memory_mib,
+                tls,
+                relayed,
+                has_roles,
+                lines,
+                ..Default::default()
+            };
             let plan = plan(dir.path(), of_nodes, shape.nodes)?;
             let certificates = tls.then(|| plan.certificates());
             let (commands, nodes) = (Vec::new(), Vec::new());
@@ -226,7 +239,9 @@ impl Cluster {
             .map_err(|source| BenchError::File { path: own.clone(), source })?;
         let disk = shape.disk_bytes.map(|bytes| SmallDisk::make(&own, bytes)).transpose()?;
         let data = disk.as_ref().map_or(&*own, SmallDisk::path).join("data");
-        let text = self.plan.config(at, &data, &name, "");
+        let api =
+            shape.api.filter(|_| at == 0).map(|api| format!("[dynamodb]\nlisten = \"{api}\"\n"));
+        let text = self.plan.config(at, &data, &name, &api.unwrap_or_default());
         let (native, http) = (self.plan.natives[at], self.plan.https[at]);
         let node = Node::configured(&self.program, own, [native, http], &text)?;
         self.nodes.push(Node { disk, ..node });

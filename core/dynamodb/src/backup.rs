@@ -4,10 +4,12 @@
 use forebay_core::admission::Capacity;
 use serde::{Deserialize, Serialize};
 
+use crate::transfer::{Direction, Transfer, TransferAction};
+
 /// What a router asks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupCall {
-    /// The table that the call is about. Only [`BackupAction::List`] may leave it empty, for all tables.
+    /// The table that the call is about. Only a listing may leave it empty, for all tables.
     pub table: String,
     /// What to do.
     pub action: BackupAction,
@@ -19,6 +21,10 @@ pub struct BackupCall {
 pub enum BackupAction {
     /// Finds the times to which the table can be restored.
     Window,
+    /// The same before recovery is enabled. Only `dev`'s routers send it.
+    Enable,
+    /// About exports or imports. Since cluster version 13.
+    Transfer(Direction, TransferAction),
     /// Starts a backup of this name.
     Create(String),
     /// Describes the backup with this id or name.
@@ -27,6 +33,9 @@ pub enum BackupAction {
     Delete(String),
     /// Lists backups in the order of their ids, which is that of their creation.
     List {
+        /// Only those of tables whose names begin with this.
+        #[serde(default)]
+        prefix: String,
         /// The id of the previous page's last backup, or empty.
         after: String,
         /// The creation times to list, in Unix milliseconds.
@@ -50,7 +59,24 @@ pub enum BackupAction {
         /// The same for local indexes.
         #[serde(default)]
         without_local_indexes: bool,
+        /// Replaces the source's on-demand maxima of read and write units; 0 is none.
+        #[serde(default)]
+        on_demand_max: [Option<u64>; 2],
+        /// Replaces the KMS key that `dev` describes; an empty one is none.
+        #[serde(default)]
+        kms_key: Option<String>,
     },
+}
+
+impl BackupAction {
+    /// Whether `dev` starts an archive for it.
+    #[must_use]
+    pub fn wants_archive(&self) -> bool {
+        matches!(
+            self,
+            Self::Enable | Self::Create(_) | Self::Transfer(_, TransferAction::Begin { .. })
+        )
+    }
 }
 
 /// The state of a table that is restored.
@@ -77,6 +103,9 @@ pub struct BackupReply {
     pub retention_days: u32,
     /// The backups that were named or listed.
     pub backups: Vec<BackupInfo>,
+    /// The same for exports and imports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transfers: Vec<Transfer>,
 }
 
 /// A backup.
@@ -92,6 +121,9 @@ pub struct BackupInfo {
     pub totals: Option<(u64, u64)>,
     /// Why the last attempt to complete it failed.
     pub error: Option<String>,
+    /// Its partitions have logged marks, which prove that it has all earlier writes. Commit 9d1ece1 logs none.
+    #[serde(default)]
+    pub is_marked: bool,
     /// An item with the source table's record and settings.
     pub table: Vec<u8>,
 }
@@ -120,7 +152,7 @@ pub enum BackupFault {
     NoArchive,
     /// There is no such table.
     NoTable,
-    /// There is no such backup.
+    /// There is no such backup or transfer.
     NoBackup,
     /// The table is not archived, or not yet.
     NotArchived,
@@ -130,8 +162,10 @@ pub enum BackupFault {
     TableExists,
     /// The table is being restored or deleted.
     TableInUse,
-    /// The backup is not complete.
+    /// The backup is not complete, or a transfer's token was used for another request.
     BackupInUse,
+    /// Too many transfers are unfinished.
+    TooMany,
     /// The request cannot succeed as it is.
     Invalid,
     /// An object of the archive is missing or corrupt.

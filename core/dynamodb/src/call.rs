@@ -20,15 +20,22 @@ use forebay_core::time::Nanos;
 use crate::auth::KeyInfo;
 use crate::error::{Error, Exception, Result};
 use crate::http::{Request, Response};
+use crate::namespace::Namespace;
 use crate::native::{NativeReply, NativeRequest};
 use crate::operations::{self, Context, IndexTable, Next, Operation};
 
 /// How a router serves the API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
+    /// `SSESpecification` is accepted and described, although nothing is encrypted. Only `dev` sets it.
+    pub pretend_encryption: bool,
+    /// Enabling recovery starts an archive, if the cluster has never had one. Only `dev` sets it.
+    pub starts_archive: bool,
+    /// As in DynamoDB Local, each access key and region has its own tables, and `GET /` gets status 400.
+    pub is_like_local: bool,
     /// The capacity that CreateTable and UpdateTable declare is enforced.
     pub enforce_capacity: bool,
-    /// Every read of an index sees all earlier writes, as tests written for DynamoDB Local expect.
+    /// Every read of an index or stream sees all earlier writes, as tests written for DynamoDB Local expect.
     pub consistent_indexes: bool,
 }
 
@@ -103,7 +110,10 @@ pub struct Call {
 impl Call {
     /// Validates a request that may do anything. The error is the response to an invalid one.
     pub fn new(request: Request, options: Options) -> std::result::Result<Call, Response> {
-        Call::parse(request, options, None).map_err(|error| error.response())
+        let namespace =
+            if options.is_like_local { Namespace::of(&request) } else { Namespace::default() };
+        Call::parse(request, options, namespace, None)
+            .map_err(|error| namespace.hide(error.response()))
     }
 
     /// The same for a request that this key has signed: it must have the right for every table.
@@ -112,14 +122,23 @@ impl Call {
         options: Options,
         key: &KeyInfo,
     ) -> std::result::Result<Call, Response> {
-        Call::parse(request, options, Some(key)).map_err(|error| error.response())
+        Call::parse(request, options, Namespace::default(), Some(key))
+            .map_err(|error| error.response())
     }
 
-    fn parse(request: Request, options: Options, key: Option<&KeyInfo>) -> Result<Call> {
+    fn parse(
+        request: Request,
+        options: Options,
+        namespace: Namespace,
+        key: Option<&KeyInfo>,
+    ) -> Result<Call> {
         let mut ignored = Vec::new();
-        let (operation, right) = operations::parse(&request.target, &request.body, &mut ignored)?;
+        let (operation, right) =
+            operations::parse(&request.target, &request.body, namespace, &mut ignored)?;
+        let operation = operations::await_stream(operation, &request, options);
         let context = Context {
             options,
+            namespace,
             region: request.region,
             host: request.host,
             now_micros: request.unix_seconds * 1_000_000,
@@ -223,7 +242,7 @@ impl Call {
             let tables = &mut self.context.tables;
             let found = table.map(|table| tables.push(table));
             if let Err(error) = found.or_else(|it| self.operation.lookup_failed(tables.len(), it)) {
-                return Step::Respond(error.response());
+                return Step::Respond(self.context.namespace.hide(error.response()));
             }
         }
         self.start()
@@ -247,14 +266,16 @@ impl Call {
             Ok(Next::Locate(addresses)) => Step::Submit(vec![Task::Locate(addresses)]),
             Ok(Next::Wait) => Step::Wait,
             Ok(Next::StartAfter { nanos }) => Step::Submit(vec![Task::Sleep(nanos)]),
-            Ok(Next::Done(body)) => Step::Respond(Response::json(200, body)),
+            Ok(Next::Done(body)) => {
+                Step::Respond(self.context.namespace.hide(Response::json(200, body)))
+            }
             Err(_)
                 if may_be_stale && !self.is_fresh && !self.operation.table_names().is_empty() =>
             {
                 self.is_fresh = true;
                 self.begin()
             }
-            Err(error) => Step::Respond(error.response()),
+            Err(error) => Step::Respond(self.context.namespace.hide(error.response())),
         }
     }
 }

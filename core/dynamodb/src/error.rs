@@ -29,6 +29,7 @@ pub(crate) enum Exception {
     IdempotentParameterMismatch,
     LimitExceeded,
     ProvisionedThroughputExceeded,
+    Throttling,
     ResourceInUse,
     ResourceNotFound,
     TableNotFound,
@@ -39,6 +40,11 @@ pub(crate) enum Exception {
     ContinuousBackupsUnavailable,
     PointInTimeRecoveryUnavailable,
     InvalidRestoreTime,
+    InvalidExportTime,
+    ExportNotFound,
+    ExportConflict,
+    ImportNotFound,
+    ImportConflict,
     ExpiredIterator,
     TrimmedDataAccess,
     /// A write's outcome is unknown, or the fault is the server's.
@@ -58,6 +64,7 @@ impl Exception {
             | Self::UnrecognizedClient
             | Self::InvalidSignature
             | Self::AccessDenied => ("com.amazon.coral.service", "Exception"),
+            Self::Throttling => ("com.amazon.coral.availability", "Exception"),
             Self::Validation => ("com.amazon.coral.validate", "Exception"),
             Self::InternalServerError | Self::ServiceUnavailable => (service, ""),
             _ => (service, "Exception"),
@@ -116,7 +123,7 @@ impl Error {
         match self.exception {
             Exception::Validation | Exception::Serialization => "ValidationError".to_owned(),
             // Of DynamoDB's codes, this one means that the member had no effect and may be repeated.
-            Exception::ServiceUnavailable => "ThrottlingError".to_owned(),
+            Exception::Throttling | Exception::ServiceUnavailable => "ThrottlingError".to_owned(),
             other => format!("{other:?}"),
         }
     }

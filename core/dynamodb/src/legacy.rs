@@ -45,7 +45,7 @@ fn by_attribute<'a, T>(
             "{parameter} has more than {EXPRESSION_NODES_MAX} entries"
         )));
     }
-    check_name_bytes(entries.iter().map(|(name, _)| name.len()).sum())?;
+    check_names(entries.iter().map(|(name, _)| name.len()))?;
     let entry = |(name, raw): (Cow<'a, str>, Raw<'a>)| {
         if raw.get() == "null" {
             return Err(Error::invalid_parameter(format_args!(
@@ -61,9 +61,12 @@ fn by_attribute<'a, T>(
     entries.into_iter().map(entry).collect::<Result<_>>().map(Some)
 }
 
-/// The bound that substituted names have in expressions. It keeps a native request within a frame.
-fn check_name_bytes(total_bytes: usize) -> Result<()> {
-    match total_bytes > EXPRESSION_VALUE_BYTES_MAX {
+/// Checks the names' lengths. Their sum has the bound of substituted names, which keeps a native request within a frame.
+fn check_names(lengths: impl Iterator<Item = usize> + Clone) -> Result<()> {
+    if lengths.clone().any(|bytes| bytes == 0) {
+        return Err(Error::invalid_parameter("Empty attribute name"));
+    }
+    match lengths.sum::<usize>() > EXPRESSION_VALUE_BYTES_MAX {
         true => Err(Error::invalid_parameter("The attribute names exceed 2 MB")),
         false => Ok(()),
     }
@@ -303,7 +306,7 @@ pub(crate) fn update(actions: Vec<Action<'_>>) -> Result<CompiledUpdate> {
 /// Compiles `AttributesToGet`.
 pub(crate) fn projection(names: Vec<Raw<'_>>, attributes: &mut Vec<String>) -> Result<Projection> {
     let mut names = names.into_iter().map(parse).collect::<Result<Vec<String>>>()?;
-    check_name_bytes(names.iter().map(String::len).sum())?;
+    check_names(names.iter().map(String::len))?;
     names.sort_unstable();
     if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
         return Err(Error::invalid_parameter(format_args!(

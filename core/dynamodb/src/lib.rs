@@ -13,6 +13,8 @@
 //! | [`auth`] | signatures, access keys and their rights |
 //! | [`backup`] | the calls that a node serves from the archive |
 //! | [`restore`] | the commands with which it fetches those calls, and restores tables |
+//! | [`transfer`] | the calls about exports and imports |
+//! | `namespace` | separate tables for each access key, in `dev` |
 //! | `json` | request parameters, and attribute values to and from the item encoding |
 //! | `expression` | the five expression grammars |
 //! | `legacy` | the parameters that expressions replaced |
@@ -35,13 +37,15 @@ mod expression;
 pub mod http;
 mod json;
 mod legacy;
+mod namespace;
 mod native;
 mod operations;
 mod partiql;
 pub mod restore;
 #[cfg(test)]
 mod tests;
+pub mod transfer;
 
 pub use call::{Call, Completion, Options, Placement, Step, Task};
-pub use json::{value_from_json, value_to_json};
+pub use json::{item_from_json, item_to_json, value_from_json, value_to_json};
 pub use native::{NativeReply, NativeRequest};

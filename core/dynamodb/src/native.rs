@@ -5,7 +5,7 @@ use forebay_core::item::ItemRef;
 use forebay_core::message::transact::{self, TransactReply};
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedPageReply, BUDGET_VERSION_OFFSET, ErrorCode, IndexUnits, Kind,
-    Message, PageBudget, asking_version, split_consumed,
+    Message, PageBudget, asking_version, split_consumed, versions_of,
 };
 use forebay_core::transaction::{CONFLICT, Response};
 use rkyv::api::high::{HighSerializer, HighValidator};
@@ -131,10 +131,11 @@ impl NativeReply {
 
     /// The response to a step of a transaction.
     pub(crate) fn read_step(&self) -> Response {
-        let is_step =
-            self.kind == TransactReply::KIND as u16 && self.version == TransactReply::VERSION;
-        let reply = is_step.then(|| rkyv::from_bytes::<TransactReply, Failure>(&self.payload).ok());
-        reply.flatten().ok_or_else(|| self.failure())
+        let is_step = self.kind == TransactReply::KIND as u16
+            && versions_of(TransactReply::KIND).contains(&self.version);
+        let archive = split_consumed(self.version, &self.payload).filter(|_| is_step);
+        let reply = archive.and_then(|(it, _)| rkyv::from_bytes::<TransactReply, Failure>(it).ok());
+        reply.ok_or_else(|| self.failure())
     }
 
     /// The error in a reply that is not the expected one.
@@ -166,7 +167,7 @@ pub(crate) fn exception(
         }
         ErrorCode::Overloaded if message == CONFLICT => return conflict(),
         ErrorCode::Overloaded if let Some(reason) = Cause::named_in(message) => {
-            return throttled(reason, &table_arn());
+            return throttled(reason, message, &table_arn());
         }
         ErrorCode::InvalidRequest
         | ErrorCode::InvalidKey
@@ -220,10 +221,20 @@ pub(crate) fn condition_failed(current: Option<&[u8]>) -> Error {
     error
 }
 
-fn throttled(reason: &str, table_arn: &str) -> Error {
-    let message = "The level of configured provisioned throughput for the table was exceeded. Consider \
-                   increasing your provisioning level with the UpdateTable API.";
-    let reasons = json!([{ "reason": reason, "resource": table_arn }]).to_string();
-    let member = Some(("ThrottlingReasons", reasons.into_bytes()));
-    Error { member, ..Error::new(Exception::ProvisionedThroughputExceeded, message) }
+fn throttled(reason: &str, native_message: &str, arn: &str) -> Error {
+    let mut reason =
+        reason.replace("Table", if arn.contains("/index/") { "Index" } else { "Table" });
+    let limit = native_message.split(';').next().unwrap_or_default();
+    let (exception, member, message) = if limit.ends_with(Cause::ON_DEMAND_MAX) {
+        reason = reason.replace("Provisioned", "MaxOnDemand");
+        let message =
+            "Throughput exceeds the maximum OnDemandThroughput configured on table or index";
+        (Exception::Throttling, "throttlingReasons", message)
+    } else {
+        let message = "The level of configured provisioned throughput for the table was exceeded. Consider \
+                       increasing your provisioning level with the UpdateTable API.";
+        (Exception::ProvisionedThroughputExceeded, "ThrottlingReasons", message)
+    };
+    let reasons = json!([{ "reason": reason, "resource": arn }]).to_string();
+    Error { member: Some((member, reasons.into_bytes())), ..Error::new(exception, message) }
 }

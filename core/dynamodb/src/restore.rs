@@ -9,6 +9,8 @@ use crate::backup::{BackupCall, BackupResult};
 
 /// More writes in one load request would hold up the shard's turn.
 pub const LOAD_ITEMS_MAX: usize = 256;
+/// Only a closed table takes a load whose deadline is further ahead.
+pub const LEASE_AHEAD_MILLIS_MAX: u64 = 30_000;
 
 /// Only for the shard that leads the system group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,7 +16,7 @@
 //! loads every replica's shard, so all of them must have some. GAC servers tell each shard which
 //! others are saturated ([`Admission::set_saturated`]).
 
-use super::bucket::{Bucket, Partition, UNIT_A_SECOND, amount};
+use super::bucket::{Bucket, Partition, UNIT, UNIT_A_SECOND, amount};
 use super::reservations::{BucketState, Reservations, WAIT_NANOS_MAX};
 use super::share::{GRANT_NANOS, Share, WHOLE};
 use super::{BURST_SECONDS, Capacity, Caps, Grant, Operation, Report, Units, Used};
@@ -27,6 +27,9 @@ use crate::time::Nanos;
 /// The weight of a write unit in a shard's total, in read units, as in DynamoDB's partition
 /// limits.
 const READS_A_WRITE: u64 = 3;
+/// The debt at which even the rest of a page is throttled: the cost of two full pages. Without a bound, pages that
+/// begin on another shard could exceed this one's share for ever.
+const PAGE_DEBT_MAX: i64 = 512 * UNIT;
 /// After this many consecutive writes whose old item did not raise the cost, the partition stops
 /// looking up old items until the second ends, because each lookup costs a Put as much as a read.
 /// The value exceeds a partition's default write limit. A shard without limits keeps one count for
@@ -48,6 +51,10 @@ impl Cause {
         ["TableReadKeyRangeThroughputExceeded", "TableWriteKeyRangeThroughputExceeded"],
         ["TableReadProvisionedThroughputExceeded", "TableWriteProvisionedThroughputExceeded"],
     ];
+
+    /// Follows the limit in the message of [`Cause::Provisioned`] for an on-demand table. Released clients would not
+    /// take DynamoDB's name of that cause for a throttle.
+    pub const ON_DEMAND_MAX: &str = " by its on-demand maximum";
 
     /// The cause that an error message starts with, if it is a throttling error. Released clients
     /// rely on this prefix.
@@ -175,8 +182,10 @@ struct Limits {
 struct Metered {
     table: TableId,
     capacity: Capacity,
-    /// By operation. `None` for an on-demand table.
-    shares: Option<[Share; 2]>,
+    /// The table's limits by operation, in units a second.
+    limits: [Option<u64>; 2],
+    /// One for each limit.
+    shares: [Option<Share>; 2],
 }
 
 /// See the module's docs.
@@ -233,34 +242,46 @@ impl Admission {
         parts: [(u64, u64); 2],
         now: Nanos,
     ) {
+        self.set_limits(table, capacity, [0; 2], parts, now);
+    }
+
+    /// The same with an on-demand table's maxima of read and write units; 0 is none.
+    pub fn set_limits(
+        &mut self,
+        table: TableId,
+        capacity: Capacity,
+        on_demand_max: [u64; 2],
+        parts: [(u64, u64); 2],
+        now: Nanos,
+    ) {
         let limits = match capacity {
             Capacity::Unmetered => return self.lift_limit(table),
-            Capacity::OnDemand => None,
+            Capacity::OnDemand => on_demand_max.map(|units| (units > 0).then_some(units)),
             Capacity::Provisioned { read_units, write_units } => {
-                Some([read_units, write_units].map(thousandths))
+                [read_units, write_units].map(Some)
             }
         };
         let parts = parts.map(|(led, all)| {
             (u128::from(WHOLE) * u128::from(led.min(all)) / u128::from(all.max(1))) as u64
         });
         let index = *self.indexes.entry(table).or_insert_with(|| {
-            self.metered.push(Metered { table, capacity, shares: None });
+            self.metered.push(Metered { table, capacity, limits, shares: [None, None] });
             self.metered.len() - 1
         });
         let metered = &mut self.metered[index];
-        metered.capacity = capacity;
-        match (limits, &mut metered.shares) {
-            (None, shares) => *shares = None,
-            (Some(limits), Some(shares)) => {
-                for ((share, limit), part) in shares.iter_mut().zip(limits).zip(parts) {
-                    share.configure(limit, part, now);
-                }
-            }
-            (Some([read, write]), shares) => {
-                let share = |limit, part| Share::new(table.0, limit, part, now);
-                *shares = Some([share(read, parts[0]), share(write, parts[1])]);
+        (metered.capacity, metered.limits) = (capacity, limits);
+        for ((share, limit), part) in metered.shares.iter_mut().zip(limits).zip(parts) {
+            match (limit.map(thousandths), share) {
+                (Some(limit), Some(share)) => share.configure(limit, part, now),
+                (limit, share) => *share = limit.map(|limit| Share::new(table.0, limit, part, now)),
             }
         }
+    }
+
+    /// Lets this shard spend one second of the table's capacity beyond its share.
+    pub fn add_allowance(&mut self, table: TableId) {
+        let Some(&index) = self.indexes.get(&table) else { return };
+        self.metered[index].shares.iter_mut().flatten().for_each(Share::add_allowance);
     }
 
     /// Removes a table's buckets, so that usage without a limit is not a debt when it gets a limit
@@ -297,6 +318,20 @@ impl Admission {
     /// # Errors
     /// The partition's bucket or the table's share is empty. Nothing was charged.
     pub fn admit(&mut self, arrival: &Arrival, now: Nanos) -> Result<(), Throttle> {
+        self.admit_part(arrival, false, now)
+    }
+
+    /// The same, but a request that `continues_page` may run into debt. The page's first part may have emptied the
+    /// buckets, and would do so in every retry.
+    ///
+    /// # Errors
+    /// As for [`Admission::admit`].
+    pub fn admit_part(
+        &mut self,
+        arrival: &Arrival,
+        continues_page: bool,
+        now: Nanos,
+    ) -> Result<(), Throttle> {
         let Arrival { table, group, operation, minimum, replicas_allow_burst, request_hash } =
             *arrival;
         if let Some(group) = self.groups.get_mut(group as usize) {
@@ -325,16 +360,25 @@ impl Admission {
         self.shard.refill(now);
         partition.refill(now);
         let level = partition.level(self.shard.level() > 0 && replicas_allow_burst);
+        if continues_page
+            && level > -PAGE_DEBT_MAX
+            && metered.shares[at].as_mut().is_none_or(|it| it.level_at(now) > -PAGE_DEBT_MAX)
+        {
+            if let Some(share) = &mut metered.shares[at] {
+                share.settle(cost);
+            }
+            partition.take(cost);
+            return Ok(());
+        }
         let state = BucketState { level, rate: partition.rate() };
         let mut verdict = reservations
             .check(request_hash, cost, state, now)
             .map_err(|nanos| (Cause::KeyRange, nanos));
-        if let Some(shares) = metered.shares.as_mut().filter(|_| verdict.is_ok()) {
-            verdict = shares[at]
-                .check(request_hash, cost, now)
-                .map_err(|nanos| (Cause::Provisioned, nanos));
+        if let Some(share) = metered.shares[at].as_mut().filter(|_| verdict.is_ok()) {
+            verdict =
+                share.check(request_hash, cost, now).map_err(|nanos| (Cause::Provisioned, nanos));
             if verdict.is_ok() {
-                shares[at].take(request_hash, cost);
+                share.take(request_hash, cost);
             }
         }
         let Err((cause, retry_after_nanos)) = verdict else {
@@ -343,12 +387,8 @@ impl Admission {
             *refilled_at = now;
             return Ok(());
         };
-        let limit = match (cause, metered.capacity) {
-            (Cause::Provisioned, Capacity::Provisioned { read_units, write_units }) => {
-                [read_units, write_units][at]
-            }
-            _ => limits[at],
-        };
+        let limit =
+            metered.limits[at].filter(|_| cause == Cause::Provisioned).unwrap_or(limits[at]);
         for consumed in [consumed, &mut self.all] {
             consumed.throttled[at] += 1;
             consumed.throttled_by_partition[at] += u64::from(cause == Cause::KeyRange);
@@ -374,8 +414,8 @@ impl Admission {
         if *refilled_at != now || !reservations.is_free(cost, partition.level(false)) {
             return false;
         }
-        let shares = self.metered[limits.index].shares.as_mut();
-        if shares.is_some_and(|shares| !shares[at].take_if_free(cost)) {
+        let share = self.metered[limits.index].shares[at].as_mut();
+        if share.is_some_and(|share| !share.take_if_free(cost)) {
             return false;
         }
         partition.take_allocated(cost);
@@ -410,7 +450,7 @@ impl Admission {
         self.shard.take(cost * weight(operation));
         let Some(limits) = limits else { return };
         let Limited { partition, reservations, .. } = &mut limits.by_operation[at];
-        let share = self.metered[limits.index].shares.as_mut().map(|shares| &mut shares[at]);
+        let share = self.metered[limits.index].shares[at].as_mut();
         if let Some(total) = total {
             reservations.record_cost(amount(total));
         }
@@ -564,22 +604,35 @@ impl Admission {
 
     /// The demand for each provisioned table, for GAC servers.
     pub fn reports(&mut self, now: Nanos) -> Vec<Report> {
+        self.report_page(0..usize::MAX, now).0
+    }
+
+    /// Those of the tables at these positions, and whether more follow. A table that moves to an earlier position
+    /// between two pages misses one round.
+    pub fn report_page(
+        &mut self,
+        tables: std::ops::Range<usize>,
+        now: Nanos,
+    ) -> (Vec<Report>, bool) {
         let mut reports = Vec::new();
-        for Metered { table, shares, .. } in &mut self.metered {
-            let shares = shares.iter_mut().flatten();
-            for (share, operation) in shares.zip([Operation::Read, Operation::Write]) {
+        for Metered { table, shares, .. } in
+            self.metered.iter_mut().take(tables.end).skip(tables.start)
+        {
+            for (share, operation) in shares.iter_mut().zip([Operation::Read, Operation::Write]) {
+                let Some(share) = share else { continue };
                 let (wanted, saved) = share.report(now);
                 reports.push(Report { table: table.0, operation, wanted, saved });
             }
         }
-        reports
+        (reports, tables.end < self.metered.len())
     }
 
     /// Applies a GAC server's grant.
     pub fn apply_grant(&mut self, server: u64, grant: &Grant, now: Nanos) {
         let index = self.indexes.get(&TableId(grant.table));
-        if let Some(shares) = index.and_then(|index| self.metered[*index].shares.as_mut()) {
-            shares[grant.operation as usize].apply_grant(server, grant, now);
+        let at = grant.operation as usize;
+        if let Some(share) = index.and_then(|index| self.metered[*index].shares[at].as_mut()) {
+            share.apply_grant(server, grant, now);
         }
     }
 }

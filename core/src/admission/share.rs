@@ -54,6 +54,8 @@ pub(super) struct Share {
     limit: i64,
     bucket: Bucket,
     reservations: Reservations,
+    /// Tokens outside the bucket, which no grant moves or caps.
+    allowance: i64,
     part: u64,
     /// The part without grants.
     fixed_part: u64,
@@ -78,6 +80,7 @@ impl Share {
             limit,
             bucket: Bucket::new(0, 1, now),
             reservations: Reservations::default(),
+            allowance: 0,
             part,
             fixed_part: part,
             granted_until: now,
@@ -91,6 +94,11 @@ impl Share {
         share.bucket.take(-during(share.rate_of(part), 1));
         share.apply(now);
         share
+    }
+
+    /// Adds one second of the whole table's capacity, once.
+    pub(super) fn add_allowance(&mut self) {
+        self.allowance = during(self.limit, 1);
     }
 
     fn rate_of(&self, part: u64) -> i64 {
@@ -204,6 +212,9 @@ impl Share {
     #[inline]
     pub(super) fn check(&mut self, request_hash: u32, cost: i64, now: Nanos) -> Result<(), u64> {
         self.refill(now);
+        let drawn = cost.saturating_sub(self.bucket.level()).clamp(0, self.allowance);
+        self.allowance -= drawn;
+        self.bucket.take(-drawn);
         let state = BucketState { level: self.bucket.level(), rate: self.bucket.rate() };
         self.reservations.check(request_hash, cost, state, now).map_err(|nanos| {
             match self.rate_of(self.part) {
@@ -215,6 +226,12 @@ impl Share {
                 _ => nanos,
             }
         })
+    }
+
+    /// The tokens in the bucket; negative for a debt.
+    pub(super) fn level_at(&mut self, now: Nanos) -> i64 {
+        self.refill(now);
+        self.bucket.level()
     }
 
     pub(super) fn take(&mut self, request_hash: u32, cost: i64) {

@@ -3,6 +3,7 @@
 //! The system group numbers the claims, and each of its leaders adds a random token. A copy of the cluster's data
 //! knows the claims from before the copy, and none that another history has made since (**Rule (fork)**).
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,9 @@ pub struct Claims {
     pub checked: Claim,
     /// The first number and the token of each recent term, oldest first.
     terms: Vec<(u64, u64)>,
+    /// The [directory ids](super::ArchiverReport::directory_id) of some nodes, by the low halves of the nodes' ids.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub directories: BTreeMap<u64, u64>,
 }
 
 impl Claims {
@@ -76,7 +80,7 @@ impl Claims {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.terms.is_empty()
+        self.terms.is_empty() && self.directories.is_empty()
     }
 }
 
@@ -112,11 +116,12 @@ mod tests {
     fn golden_name_and_json() {
         let mut claims = Claims::default();
         claims.draw(7, 100, Claim::default());
+        claims.directories.insert(3, 4);
         assert_eq!(claims.last.to_string(), "0000000000000001-7-100");
         assert_eq!(Claim::parse("0000000000000001-7-100"), Some(claims.last));
         assert_eq!(
             serde_json::to_string(&claims).unwrap(),
-            r#"{"last":{"number":1,"token":7,"micros":100},"checked":{"number":0,"token":0,"micros":0},"terms":[[1,7]]}"#
+            r#"{"last":{"number":1,"token":7,"micros":100},"checked":{"number":0,"token":0,"micros":0},"terms":[[1,7]],"directories":{"3":4}}"#
         );
     }
 }

@@ -73,13 +73,19 @@ pub struct Ancestor {
     pub shared_micros: u64,
     /// When the cluster left it.
     pub forked_micros: u64,
+    /// An operator has confirmed that no other cluster needs it, so this one lets it expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_adopted: bool,
 }
 
 impl ClusterArchive {
     /// Continues in a new folder (**Rule (fork)**).
     pub fn fork(&mut self, new_id: [u8; 16], shared_micros: u64, forked_micros: u64) {
         let cluster_id = std::mem::replace(&mut self.cluster_id, new_id);
-        self.ancestors.insert(0, Ancestor { cluster_id, shared_micros, forked_micros });
+        // The original may still restore from them.
+        self.ancestors.iter_mut().for_each(|it| it.is_adopted = false);
+        self.ancestors
+            .insert(0, Ancestor { cluster_id, shared_micros, forked_micros, is_adopted: false });
         self.ancestors.truncate(ANCESTORS_MAX);
         self.claims = Claims::default();
     }
@@ -101,6 +107,12 @@ pub struct ArchiverReport {
     /// The retention in the node's configuration; 0 if that does not name this archive. None if it is not known.
     #[serde(default)]
     pub retention_days: Option<u32>,
+    /// Changes when the node's files are copied, but not when they are renamed.
+    #[serde(default)]
+    pub directory_id: u64,
+    /// The node runs with `--accept-copy`.
+    #[serde(default)]
+    pub accepts_copy: bool,
 }
 
 /// Only for the shard that leads the system group. Each command can be repeated.
@@ -141,6 +153,11 @@ pub enum ArchiveCommand {
     },
     /// Leaves this folder, which another history has claimed.
     Fork {
+        /// The folder.
+        cluster_id: [u8; 16],
+    },
+    /// Sets [`Ancestor::is_adopted`]. Since cluster version 13.
+    Adopt {
         /// The folder.
         cluster_id: [u8; 16],
     },

@@ -14,10 +14,14 @@
 //! a correction then. For an hour the shard also keeps the *steady* time, which has not jumped, and uses whichever of the
 //! two deletes nothing early.
 //!
+//! A shard that starts takes the steady time from a peer, or else from its node's [last run](LastRun).
+//!
 //! Every time is kept as its *zero*: the milliseconds since 1970 at which the shard's monotonic clock was zero.
 
 #[cfg(test)]
 mod tests;
+
+use serde::{Deserialize, Serialize};
 
 use crate::message::peer::ClockStep;
 use crate::planted::{self, Flaw};
@@ -40,6 +44,20 @@ const READING_NANOS: u64 = 7 * PROBE_NANOS / 2;
 /// A reading's error is up to half its round trip.
 const ROUND_TRIP_NANOS_MAX: u64 = Nanos::PER_SECOND;
 
+/// After a reboot, nothing tells a jump from the time that the machine was off. A longer absence counts as a jump.
+const ABSENCE_MILLIS_MAX: u64 = 3_600_000;
+
+/// The steady time as a node has last saved it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastRun {
+    /// The kernel's id of the boot, within which the monotonic clock goes on; empty if it is unknown.
+    pub boot: String,
+    /// The steady time's zero.
+    pub zero_millis: u64,
+    /// The monotonic clock then.
+    pub uptime_millis: u64,
+}
+
 /// Another node's clocks, as zeros.
 #[derive(Clone, Copy, Debug)]
 struct Reading {
@@ -56,6 +74,8 @@ pub struct WallClock {
     agreed: i64,
     /// None until a majority or a peer has confirmed a time.
     steady: Option<i64>,
+    /// Until the time is confirmed: the zero by the last run, and how much later the agreed one may be.
+    recalled: Option<(i64, u64)>,
     /// When the agreed time last jumped.
     jumped_at: Nanos,
     /// The nodes that vote, with this one.
@@ -77,12 +97,34 @@ impl WallClock {
     pub fn new(system_millis: u64) -> WallClock {
         let (system, agreed) = (system_millis as i64, system_millis as i64);
         let (steady, jumped_at, readings, compared_at, votes) = Default::default();
-        WallClock { system, agreed, steady, jumped_at, nodes: 1, readings, compared_at, votes }
+        WallClock {
+            system,
+            agreed,
+            steady,
+            recalled: None,
+            jumped_at,
+            nodes: 1,
+            readings,
+            compared_at,
+            votes,
+        }
     }
 
     /// Takes the system clock's zero. It counts from the next [`WallClock::update`] on.
     pub fn set_system(&mut self, zero_millis: u64) {
         self.system = zero_millis as i64;
+    }
+
+    /// Has the time confirmed again, and compared with that of the last run.
+    pub fn recall(&mut self, last: &LastRun, boot: &str, now: Nanos) {
+        let zero = last.zero_millis.min(1 << 50) as i64;
+        self.steady = None;
+        self.recalled = Some(match !boot.is_empty() && last.boot == boot {
+            true => (zero, JUMP_MILLIS),
+            false => {
+                (zero + last.uptime_millis.min(1 << 50) as i64 - millis(now), ABSENCE_MILLIS_MAX)
+            }
+        });
     }
 
     /// Takes a message from another node, and returns the response to it.
@@ -111,7 +153,12 @@ impl WallClock {
             self.steady = None;
         }
         self.readings.retain(|it| now.since(it.at) < READING_NANOS);
-        self.steady = self.steady.or_else(|| self.readings.iter().filter_map(|it| it.steady).min());
+        if self.steady.is_none() {
+            self.steady = self.readings.iter().filter_map(|it| it.steady).min();
+            self.recalled.take_if(|_| self.steady.is_some());
+            // A jump from before the start gets its hour too.
+            self.jumped_at = now;
+        }
         self.votes.clear();
         self.votes.extend(self.readings.iter().map(|it| it.system).chain([self.system]));
         self.votes.sort_unstable();
@@ -140,7 +187,9 @@ impl WallClock {
             }
         };
         if is_accepted || planted::has(Flaw::AcceptJump) {
-            self.steady = Some(agreed);
+            // A clock that has fallen expires nothing early, and timestamps never fall anyway.
+            let jumped = self.recalled.take().filter(|(zero, limit)| agreed - zero > *limit as i64);
+            self.steady = Some(jumped.map_or(agreed, |(zero, _)| zero));
         }
     }
 
@@ -154,6 +203,12 @@ impl WallClock {
     #[must_use]
     pub fn stamp_zero_millis(&self) -> u64 {
         self.agreed.max(self.steady.unwrap_or(0)).max(0) as u64
+    }
+
+    /// The zero of the steady time; 0 until that is confirmed.
+    #[must_use]
+    pub fn steady_zero_millis(&self) -> u64 {
+        self.steady.unwrap_or(0).max(0) as u64
     }
 
     /// How far the agreed time has jumped ahead, until the jump is undone or accepted. Expiry lags behind timestamps

@@ -10,11 +10,13 @@ struct Nodes {
     /// None while a node is down.
     clocks: Vec<Option<WallClock>>,
     now: Nanos,
+    /// Of the nodes that start, in the boot "this".
+    last_run: Option<LastRun>,
 }
 
 impl Nodes {
     fn new(count: usize) -> Nodes {
-        Nodes { clocks: vec![None; count], now: Nanos(0) }
+        Nodes { clocks: vec![None; count], now: Nanos(0), last_run: None }
     }
 
     /// Runs the first nodes with these errors. Returns the errors of their times for expiry and for timestamps.
@@ -24,7 +26,11 @@ impl Nodes {
         let mut up = Vec::new();
         for (clock, error) in self.clocks.iter_mut().zip(errors) {
             let zero_millis = (TRUE_MILLIS + error) as u64;
-            let clock = clock.get_or_insert(WallClock::new(zero_millis));
+            let clock = clock.get_or_insert_with(|| {
+                let mut clock = WallClock::new(zero_millis);
+                self.last_run.iter().for_each(|it| clock.recall(it, "this", self.now));
+                clock
+            });
             clock.set_system(zero_millis);
             clock.update(count, self.now);
             up.push(clock);
@@ -90,6 +96,40 @@ fn a_jump_of_all_clocks_expires_nothing_early_for_an_hour() {
         ] {
             assert_eq!(nodes.run(&vec![error; count], seconds), vec![expected; count]);
         }
+    }
+}
+
+fn last_run(boot: &str, error: i64) -> Option<LastRun> {
+    Some(LastRun {
+        boot: boot.to_owned(),
+        zero_millis: (TRUE_MILLIS + error) as u64,
+        uptime_millis: 0,
+    })
+}
+
+#[test]
+fn a_jump_across_a_restart_of_all_nodes_expires_nothing_early_for_an_hour() {
+    for (boot, jump, expiry) in
+        [("this", 9_000, 0), ("this", -DAY, -DAY), ("other", 9_000, 9_000), ("other", DAY, 0)]
+    {
+        for count in [1, 3] {
+            let mut nodes = Nodes { last_run: last_run(boot, 0), ..Nodes::new(count) };
+            assert_eq!(nodes.run(&vec![jump; count], 3_590), vec![(expiry, jump); count]);
+            assert_eq!(nodes.run(&vec![jump; count], 20), vec![(jump, jump); count]);
+        }
+    }
+    let json = r#"{"boot":"this","zero_millis":1700000000000,"uptime_millis":0}"#;
+    assert_eq!(serde_json::from_str(json).ok(), last_run("this", 0));
+}
+
+#[test]
+fn a_node_that_restarts_alone_takes_the_steady_time_of_its_peers() {
+    for jump in [0, DAY] {
+        let mut nodes = Nodes::new(3);
+        nodes.run(&[0; 3], 5_000);
+        nodes.run(&[jump; 2], 5);
+        nodes.last_run = last_run("other", -9 * DAY);
+        assert_eq!(nodes.run(&[jump; 3], 5), [(0, jump); 3]);
     }
 }
 

@@ -5,6 +5,9 @@
 //! | partition key | the index's partition key; a long one is cut, and ends with its hash |
 //! | sort key | the index's sort key with each 00 as 00 FF, then 00 00, then a 128-bit keyed hash of the item's key |
 //!
+//! A sort key of several attributes has each value escaped and ended in that way, and so has such a partition key before
+//! it is cut. The values of one part share that part's size limit.
+//!
 //! The escaping keeps the sort keys' order, and the last hash keeps items with equal index keys apart. Such a sort key
 //! can exceed the limit of users' sort keys, but the entire key never exceeds the limit of encoded keys.
 
@@ -17,7 +20,7 @@ use crate::expression::SortKeyCondition;
 use crate::item::{ItemRef, ItemWriter};
 use crate::key::{KeyBuf, KeyError, KeyPart};
 use crate::limits::{ENCODED_KEY_BYTES_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
-use crate::table::{Index, KeySchema, Projected};
+use crate::table::{Index, IndexSchema, KeyAttribute, KeySchema, Projected};
 
 /// A longer partition key is cut here.
 const PARTITION_BYTES_MAX: usize = 896;
@@ -40,6 +43,11 @@ fn escaped(sort_key: &[u8], end: &[u8]) -> Vec<u8> {
     }
     bytes.extend_from_slice(end);
     bytes
+}
+
+/// Several values as one, in their order.
+fn joined(values: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    values.iter().flat_map(|value| escaped(value.as_ref(), &END)).collect()
 }
 
 /// The partition key to query the derived table with, for a value of the index's partition key in key form.
@@ -68,21 +76,76 @@ pub fn sort_key_condition(condition: &SortKeyCondition) -> SortKeyCondition {
     }
 }
 
-/// The item's values of the index's key attributes, in key form. Without a sort key, the second is empty.
-fn key_values<'a>(schema: &KeySchema, item: ItemRef<'a>) -> [Result<&'a [u8], KeyError>; 2] {
-    let parts = [
-        (Some(&schema.partition), KeyPart::Partition, PARTITION_KEY_BYTES_MAX),
-        (schema.sort.as_ref(), KeyPart::Sort, SORT_KEY_BYTES_MAX),
-    ];
-    parts.map(|(attribute, part, limit)| {
-        let value = attribute.map_or(Ok(&[][..]), |it| it.key_bytes(part, item))?;
-        let bytes = value.len();
-        if bytes > limit { Err(KeyError::TooLong { part, bytes, limit }) } else { Ok(value) }
+/// The range of the rows whose first sort attributes are `equal`, and whose next one meets `condition`.
+fn sort_range(equal: &[Vec<u8>], condition: Option<&SortKeyCondition>) -> Option<SortKeyCondition> {
+    use SortKeyCondition::{BeginsWith, Between, GreaterOrEqual, Less};
+    let (prefix, condition) = (joined(equal), condition.map(sort_key_condition));
+    let Some(values) = prefix.strip_suffix(&END) else { return condition };
+    let within = |bound: &[u8]| [&prefix, bound].concat();
+    // No row's key equals a bound, so it does not matter that BETWEEN includes them.
+    Some(match condition {
+        None => BeginsWith(prefix),
+        Some(BeginsWith(start)) => BeginsWith(within(&start)),
+        Some(Less(high)) => Between(within(&[]), within(&high)),
+        Some(GreaterOrEqual(low)) => Between(within(&low), [values, &PAST_END].concat()),
+        Some(Between(low, high)) => Between(within(&low), within(&high)),
+        Some(_) => unreachable!("`sort_key_condition` returns no other"),
+    })
+}
+
+fn check_size(part: KeyPart, bytes: usize) -> Result<(), KeyError> {
+    let limit = if part == KeyPart::Sort { SORT_KEY_BYTES_MAX } else { PARTITION_KEY_BYTES_MAX };
+    if bytes > limit { Err(KeyError::TooLong { part, bytes, limit }) } else { Ok(()) }
+}
+
+fn row_partition_key(seed: &[u8; 16], values: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    match values {
+        [value] => partition_key(seed, value.as_ref()).into_owned(),
+        _ => partition_key(seed, &joined(values)).into_owned(),
+    }
+}
+
+/// The partition key and the range to query the derived table with. `equal` has the values of the index's first key
+/// attributes in key form, and `condition` tests the next one. The caller checks each operand by itself.
+pub fn query(
+    schema: &IndexSchema,
+    seed: &[u8; 16],
+    equal: &[Vec<u8>],
+    condition: Option<&SortKeyCondition>,
+) -> Result<(Vec<u8>, Option<SortKeyCondition>), KeyError> {
+    use SortKeyCondition::{
+        BeginsWith, Between, Equal, Greater, GreaterOrEqual, Less, LessOrEqual,
+    };
+    let missing = KeyError::Missing { part: KeyPart::Partition };
+    let (partition, sort) = equal.split_at_checked(schema.partition.len()).ok_or(missing)?;
+    let operand_bytes = condition.map_or(0, |condition| match condition {
+        Between(low, high) => low.len().max(high.len()),
+        Equal(key) | Less(key) | LessOrEqual(key) | Greater(key) | GreaterOrEqual(key)
+        | BeginsWith(key) => key.len(),
+    });
+    check_size(KeyPart::Partition, partition.iter().map(Vec::len).sum())?;
+    check_size(KeyPart::Sort, sort.iter().map(Vec::len).sum::<usize>() + operand_bytes)?;
+    Ok((row_partition_key(seed, partition), sort_range(sort, condition)))
+}
+
+/// The item's value of each of the index's key attributes, in key form.
+fn key_values<'a>(
+    schema: &IndexSchema,
+    item: ItemRef<'a>,
+) -> impl Iterator<Item = Result<&'a [u8], KeyError>> {
+    let parts = [(&schema.partition, KeyPart::Partition), (&schema.sort, KeyPart::Sort)];
+    parts.into_iter().flat_map(move |(attributes, part)| {
+        let mut bytes = 0;
+        attributes.iter().map(move |attribute: &KeyAttribute| {
+            let value = attribute.key_bytes(part, item)?;
+            bytes += value.len();
+            check_size(part, bytes).map(|()| value)
+        })
     })
 }
 
 /// Checks an item that is about to be written against an index's name and schema. The error is DynamoDB's message.
-pub fn check_item(index: &str, schema: &KeySchema, item: ItemRef<'_>) -> Result<(), String> {
+pub fn check_item(index: &str, schema: &IndexSchema, item: ItemRef<'_>) -> Result<(), String> {
     const INVALID: &str = "One or more parameter values were invalid";
     for (attribute, value) in schema.keys().zip(key_values(schema, item)) {
         let key = &attribute.name;
@@ -115,10 +178,12 @@ impl Index {
         item_key: &[u8],
         item: ItemRef<'_>,
     ) -> Result<Vec<u8>, KeyError> {
-        let [partition, sort] = key_values(&self.schema, item);
+        let values: Vec<_> = key_values(&self.schema, item).collect::<Result<_, _>>()?;
+        let (partition, sort) = values.split_at(self.schema.partition.len());
         let mut prefix = KeyBuf::new();
-        prefix.set_partition(seed, &partition_key(seed, partition?))?;
-        Ok([prefix.as_bytes(), &escaped(sort?, &END), &hash(seed, item_key)].concat())
+        prefix.set_partition(seed, &row_partition_key(seed, partition))?;
+        let sort = if sort.is_empty() { END.to_vec() } else { joined(sort) };
+        Ok([prefix.as_bytes(), &sort, &hash(seed, item_key)].concat())
     }
 
     /// Whether the index returns this attribute. `table` is the base table's schema.
@@ -148,8 +213,8 @@ impl Index {
         new: Option<ItemRef<'_>>,
     ) -> Units {
         let [old, new] = [old, new].map(|item| {
-            let [partition, sort] = key_values(&self.schema, item?);
-            Some(((partition.ok()?, sort.ok()?), self.project(table, item?)))
+            let values: Result<Vec<_>, _> = key_values(&self.schema, item?).collect();
+            Some((values.ok()?, self.project(table, item?)))
         });
         let size = |projection: &[u8]| ItemRef::trusted(projection).size_bytes();
         match (&old, &new) {

@@ -6,15 +6,15 @@ use super::stream::{Entry, Event, Record};
 use super::*;
 use crate::expression::{ArchivedSortKeyCondition, SortKeyCondition};
 use crate::item::{Item, ItemRef};
-use crate::key::KeyRef;
-use crate::table::{Index, Projected, validate_table_name};
+use crate::key::{KeyError, KeyRef};
+use crate::table::{Index, IndexSchema, KeyAttribute, Projected, validate_table_name};
 
 const SEED: [u8; 16] = [7; 16];
 
 fn by_bytes() -> Index {
     let schema = KeySchema::partition_only("p", KeyType::B).with_sort("s", KeyType::B);
     let (name, projected) = ("index".to_owned(), Projected::Include(vec!["kept".to_owned()]));
-    Index { name, schema, projected, is_local: false, declared_capacity: None }
+    Index { name, schema: schema.into(), projected, is_local: false, declared_capacity: None }
 }
 
 fn row_key(partition: &[u8], sort: &[u8], item_key: &[u8]) -> Vec<u8> {
@@ -119,6 +119,67 @@ fn the_layouts_of_rows_are_fixed() {
     assert_eq!(Entry::parse(golden), Some(Entry::Record(record)));
     assert_eq!(Entry::parse(&Entry::End.to_bytes()), Some(Entry::End));
     assert_eq!(Row { version: 5, payload: b"p" }.to_bytes(), b"p\x05\0\0\0\0\0\0\0");
+}
+
+/// Two partition attributes, and four sort attributes.
+fn by_six() -> Index {
+    let attributes =
+        |names: &str| names.chars().map(|it| KeyAttribute::new(it, KeyType::B)).collect();
+    Index {
+        schema: IndexSchema { partition: attributes("ab"), sort: attributes("cdef") },
+        ..by_bytes()
+    }
+}
+
+fn row_of_six(values: &[Vec<u8>]) -> Result<Vec<u8>, KeyError> {
+    let item =
+        ('a'..).zip(values).fold(Item::new(), |item, (name, it)| item.with(name, it.clone()));
+    by_six().row_key(&SEED, b"item", ItemRef::trusted(&item.to_bytes().unwrap()))
+}
+
+#[test]
+fn a_key_of_several_attributes_has_a_fixed_layout_and_shared_limits() {
+    let values = [1, 0, 3, 0, 5, 6].map(|byte| vec![byte]);
+    let row = row_of_six(&values).unwrap();
+    assert_eq!(KeyRef::trusted(&row).partition_key(), [1, 0, 0, 0, 255, 0, 0]);
+    assert_eq!(KeyRef::trusted(&row).sort_key()[..13], [3, 0, 0, 0, 255, 0, 0, 5, 0, 0, 6, 0, 0]);
+    assert!(matches!(row_of_six(&values[..5]), Err(KeyError::Missing { .. })));
+    let longest = [1024, 1024, 256, 256, 256, 256].map(|bytes| vec![0; bytes]);
+    KeyRef::validate(&row_of_six(&longest).unwrap()).unwrap();
+    for at in 0..6 {
+        let mut values = longest.clone();
+        values[at].push(0);
+        assert!(matches!(row_of_six(&values), Err(KeyError::TooLong { .. })));
+        assert!(index::query(&by_six().schema, &SEED, &values, None).is_err());
+    }
+}
+
+#[test]
+fn a_condition_on_a_later_sort_attribute_stays_within_the_earlier_ones_value() {
+    use SortKeyCondition::{
+        BeginsWith, Between, Equal, Greater, GreaterOrEqual, Less, LessOrEqual,
+    };
+    let values = [vec![0], vec![0, 0], vec![0, 1], vec![0, 255], vec![1], vec![255]];
+    let pairs = || values.iter().flat_map(|first| values.iter().map(move |second| (first, second)));
+    let rows = pairs()
+        .map(|(c, d)| row_of_six(&[&values[0], &values[0], c, d, d, c].map(Vec::clone)).unwrap());
+    let rows = Vec::from_iter(rows);
+    assert!(rows.is_sorted());
+    for (equal, operand) in pairs() {
+        let tests = [Equal, Less, LessOrEqual, Greater, GreaterOrEqual, BeginsWith]
+            .map(|it| Some(it(operand.clone())));
+        for test in tests.into_iter().chain([Some(Between(operand.clone(), vec![1])), None]) {
+            let given = [vec![0], vec![0], equal.clone()];
+            let (_, range) = index::query(&by_six().schema, &SEED, &given, test.as_ref()).unwrap();
+            for (row, (c, d)) in rows.iter().zip(pairs()) {
+                let expected = c == equal && test.as_ref().is_none_or(|test| matches(test, d));
+                assert_eq!(
+                    matches(range.as_ref().unwrap(), KeyRef::trusted(row).sort_key()),
+                    expected
+                );
+            }
+        }
+    }
 }
 
 proptest! {

@@ -31,7 +31,7 @@ pub use replicas::{
     Coverage, Greeting, Member, Members, Observed, PeerState, Regions, ReplicaChange, Replicas,
     check_region_name,
 };
-pub use safeguards::{Counters, Resync, Safeguards};
+pub use safeguards::{Counters, Missing, Resync, Safeguards};
 pub use value::{Content, Version, Versioned, item_of};
 
 /// In the refusal of a greeting by a region that has no table of the name. All releases use these words.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Safeguards, Sharing};
+use super::{Missing, Resync, Safeguards, Sharing};
 use crate::planted::{self, Flaw};
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -77,6 +77,9 @@ pub struct Regions {
     /// It has a [`Sharing`], so another region can disable its TTL. Since cluster version 13.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shares_definition: bool,
+    /// See [`Safeguards::resync`]. Since cluster version 13.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub resync: Option<Resync>,
 }
 
 impl Regions {
@@ -99,6 +102,12 @@ impl Regions {
     #[must_use]
     pub fn region_of(&self, table: u64) -> Option<&str> {
         self.peers().find(|(_, it)| it.table == Some(table)).map(|(region, _)| region)
+    }
+
+    /// Whether a value from before the floor replaces an older one that is stored. No purged delete lies between them.
+    #[must_use]
+    pub fn takes_old_updates(&self) -> bool {
+        self.resync.is_some_and(|it| !it.prunes)
     }
 
     /// Whether writes need versions.
@@ -214,6 +223,9 @@ pub enum ReplicaChange {
         /// If it was not drained: see [`Safeguards::losses`].
         lost_after_micros: Option<u64>,
     },
+    /// Ends the removal of all replicas, which have each other's writes, unless the members have changed since this
+    /// [copy](Regions::copy).
+    DetachAll(u64),
     /// Ends a stage of the resynchronization, unless the members have changed since this [copy](Regions::copy).
     AdvanceResync(u64),
     /// Raises this replica's [counter](super::Counters) for a peer.
@@ -224,7 +236,7 @@ pub enum ReplicaChange {
         from: u64,
     },
     /// Gives every replica the highest value that any has, however old.
-    Repair,
+    Repair(Missing),
     /// Makes this region's definition that of all, and has later changes travel.
     ShareDefinition,
     /// The peer in this region has responded.
@@ -374,6 +386,9 @@ impl Replicas {
                 }
                 self.regions.members.entry(region.clone()).and_modify(|it| it.is_removed = true);
             }
+            &ReplicaChange::DetachAll(copy) if copy == self.regions.copy => {
+                self.regions.members.values_mut().for_each(|it| it.is_removed = true);
+            }
             ReplicaChange::Merge(greeting) if self.knows(greeting) => {
                 for (region, member) in &greeting.members {
                     self.regions.members.entry(region.clone()).or_default().merge(*member);
@@ -384,7 +399,7 @@ impl Replicas {
             }
             &ReplicaChange::Resync { after, has_lost_values } if after == self.regions.copy => {
                 match has_lost_values {
-                    true => self.begin_resync(true, revision),
+                    true => self.begin_refill(true, revision),
                     false => self.request_copies(0),
                 }
             }
@@ -397,7 +412,7 @@ impl Replicas {
                     counters.own += 1;
                 }
             }
-            ReplicaChange::Repair => self.begin_repair(revision),
+            ReplicaChange::Repair(missing) => self.begin_repair(missing, revision),
             ReplicaChange::ShareDefinition => {
                 self.sharing.get_or_insert_default().opt_in(self.regions.table, revision);
             }
@@ -432,6 +447,7 @@ impl Replicas {
             }
             ReplicaChange::Merge(_)
             | ReplicaChange::Detach { .. }
+            | ReplicaChange::DetachAll(_)
             | ReplicaChange::AdvanceResync(_)
             | ReplicaChange::Resync { .. }
             | ReplicaChange::RaiseFloor { .. } => {}

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   leave:   requested ─► the replica rejects writes ─► those that stay have its writes ─► detached
-//!   resync:  a loss ─► the floor falls to 0 ─► all replicas copy to each other ─► deleted items are pruned ─► ready
+//!   resync:  a loss ─► the floor falls to 0 ─► all replicas copy to each other ─► the floor rises ─► pruning ─► ready
 //! ```
 //!
 //! A region that was put back from a copy looks intact to itself. So each replica keeps a counter for each peer, and
@@ -31,8 +31,23 @@ pub struct Safeguards {
     pub resync: Option<Resync>,
     /// The revision of the last repair that an operator has requested. Peers merge it.
     pub repair: u64,
+    /// That operator's choice.
+    pub missing: Missing,
     /// By peer.
     pub counters: BTreeMap<u64, Counters>,
+}
+
+/// What a repair does with an old item that only some replicas have. The others have either lost it, or purged the
+/// tombstone of its delete, and nothing that they store tells which.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Missing {
+    /// It stays a difference.
+    #[default]
+    Report,
+    /// All replicas get it.
+    Restore,
+    /// All replicas get it if this region has it, and otherwise delete it.
+    Trust(String),
 }
 
 /// A resynchronization under way.
@@ -129,9 +144,14 @@ impl Replicas {
         }
     }
 
-    pub(super) fn begin_resync(&mut self, prunes: bool, revision: u64) {
-        self.request_copies(revision);
+    /// Begins a resynchronization in which this replica takes values of any age.
+    pub(super) fn begin_refill(&mut self, prunes: bool, revision: u64) {
         self.regions.floor_micros = 0;
+        self.begin_resync(prunes, revision);
+    }
+
+    fn begin_resync(&mut self, prunes: bool, revision: u64) {
+        self.request_copies(revision);
         self.peers.values_mut().for_each(|it| it.verified_micros = 0);
         if let Some(Safeguards { resync, .. }) = &mut self.safeguards {
             let prunes = prunes || resync.is_some_and(|it| it.prunes);
@@ -148,12 +168,25 @@ impl Replicas {
     }
 
     /// Does nothing during a resynchronization, which needs the peers' floors to tell deleted items from lost ones.
-    pub(super) fn begin_repair(&mut self, revision: u64) {
+    pub(super) fn begin_repair(&mut self, missing: &Missing, revision: u64) {
         let is_busy = self.regions.members.keys().any(|it| self.is_resyncing(it));
         let is_due = self.regions.has_peers() && !is_busy;
-        if let Some(safeguards) = self.safeguards.as_mut().filter(|_| is_due) {
-            safeguards.repair = revision.max(safeguards.repair + 1);
-            self.begin_resync(false, revision);
+        if let Some(safeguards) = self.safeguards.as_ref().filter(|_| is_due) {
+            self.join_repair(revision.max(safeguards.repair + 1), missing, revision);
+        }
+    }
+
+    /// Begins this replica's part of a repair, unless it has done so.
+    fn join_repair(&mut self, repair: u64, missing: &Missing, revision: u64) {
+        let Some(own) = self.safeguards.as_mut().filter(|it| it.repair < repair) else { return };
+        (own.repair, own.missing) = (repair, missing.clone());
+        match missing {
+            Missing::Trust(region) if self.regions.peers().any(|(it, _)| it == region) => {
+                self.begin_refill(true, revision)
+            }
+            Missing::Restore => self.begin_refill(false, revision),
+            _ if planted::has(Flaw::RepairRevives) => self.begin_refill(false, revision),
+            Missing::Report | Missing::Trust(_) => self.begin_resync(false, revision),
         }
     }
 
@@ -169,10 +202,10 @@ impl Replicas {
         let is_rolled_back = sent.seen > counters.own && !planted::has(Flaw::IgnoreRegionRollback);
         *counters =
             Counters { own: counters.own.max(sent.seen), seen: counters.seen.max(sent.own) };
-        if is_rolled_back || its.repair > own.repair {
-            own.repair = own.repair.max(its.repair);
-            self.begin_resync(is_rolled_back, revision);
+        if is_rolled_back {
+            self.begin_refill(true, revision);
         }
+        self.join_repair(its.repair, &its.missing, revision);
     }
 
     /// Derives what follows from a change, and forgets the replicas that are gone.
@@ -181,6 +214,10 @@ impl Replicas {
         let Some(safeguards) = &mut self.safeguards else { return };
         // It has no writes of its own, or nowhere to send them.
         if safeguards.leaving.contains(&regions.table) && (is_filling || !regions.has_peers()) {
+            // Its last peer has gone before it learned of this removal.
+            if regions.is_leaving && !is_filling && !regions.is_detached() {
+                safeguards.losses.insert(regions.region.clone(), regions.floor_micros);
+            }
             regions.members.entry(regions.region.clone()).and_modify(|it| it.is_removed = true);
         }
         let takes_part = |table: &u64| {
@@ -191,6 +228,7 @@ impl Replicas {
         safeguards.counters.retain(|table, _| takes_part(table));
         safeguards.losses.retain(|it, _| regions.members.get(it).is_some_and(|it| it.is_removed));
         safeguards.resync.take_if(|_| !regions.has_peers());
+        regions.resync = safeguards.resync;
         // The only complete replica keeps serving until another one can.
         self.regions.is_leaving = safeguards.leaving.contains(&regions.table)
             && self.drain_targets(&self.regions.region).is_some();

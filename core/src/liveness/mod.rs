@@ -28,12 +28,15 @@
 //!
 //! Gray failures (DynamoDB, USENIX ATC'22, section 6.2): one broken link makes S believe that P is
 //! dead, while all other shards hear it. So when its support for P expires, S asks the other
-//! shards. [`Liveness::suspects`] is true for a group only if a quorum of its members does not hear
+//! members of the groups that P leads. [`Liveness::suspects`] is true for a group only if a quorum of its members does not hear
 //! P, and no member hears P claim a live quorum of the group.
 //!
 //! A closed or refused connection ends no support. A firewall or a proxy can cause both while P
 //! still serves reads, and nothing bounds the time until P notices. Only an expiry, a relinquished
 //! ballot or P's next incarnation proves that P has stopped, so the lease bounds every failover.
+//!
+//! **Rule (dropped peers).** Heartbeats with a peer end when no group needs them, and may start
+//! again. Its support still lasts until it expires, and its epoch and incarnation are kept.
 //!
 //! Invariants, asserted where the state changes:
 //! * an epoch that was sent to a peer never decreases;
@@ -45,8 +48,11 @@ mod suspicion;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use crate::ids::ShardId;
 use crate::paxos::planted::{Bug, Planted};
+use crate::planted::{self, Flaw};
 use crate::time::Nanos;
 
 /// The cluster-wide id of one shard of one node, assigned by the system group. Liveness is tracked
@@ -59,6 +65,12 @@ impl Peer {
     #[must_use]
     pub fn shard(self) -> ShardId {
         ShardId((self.0 % SHARDS_PER_NODE) as u16)
+    }
+
+    /// Shard 0 of the same node.
+    #[must_use]
+    pub fn first_shard(self) -> Peer {
+        Peer(self.0 - self.0 % SHARDS_PER_NODE)
     }
 
     /// Whether this is shard 0, which represents its node.
@@ -190,7 +202,7 @@ pub enum PairEffect {
     },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Link {
     peer: Peer,
     // The support that this shard gives to the peer.
@@ -208,7 +220,7 @@ struct Link {
     answers: Vec<suspicion::Answered>,
 }
 
-/// One shard's view of all others. See the module's docs.
+/// One shard's view of its peers. See the module's docs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Liveness {
     me: Peer,
@@ -216,7 +228,11 @@ pub struct Liveness {
     settings: LivenessSettings,
     promises_from: Nanos,
     links: Vec<Link>,
+    /// Peers without heartbeats.
+    dropped: BTreeMap<Peer, Link>,
     heartbeat_at: Nanos,
+    /// Before this time, no peer is lost or asked about.
+    judge_at: Nanos,
     planted: Planted,
 }
 
@@ -239,7 +255,9 @@ impl Liveness {
             settings,
             promises_from,
             links: Vec::new(),
+            dropped: BTreeMap::new(),
             heartbeat_at: now,
+            judge_at: Nanos(u64::MAX),
             planted: Planted::of_thread(),
         }
     }
@@ -277,25 +295,21 @@ impl Liveness {
             return;
         }
         if let Err(place) = self.links.binary_search_by_key(&peer, |link| link.peer) {
-            let link = Link {
-                peer,
-                heard_incarnation: 0,
-                count: 0,
-                supported_until: None,
-                missed_from: now + self.settings.lease_nanos,
-                claims: Vec::new(),
-                granted: None,
-                lost_at: None,
-                ask_at: Nanos(0),
-                answers: Vec::new(),
-            };
-            self.links.insert(place, link);
+            let missed_from = now + self.settings.lease_nanos;
+            let known = self.dropped.remove(&peer).unwrap_or_default();
+            self.links.insert(place, Link { peer, missed_from, ..known });
+            self.judge_at = self.judge_at.min(missed_from);
         }
     }
 
-    /// Stops exchanging heartbeats with `peer`, which no longer belongs to the cluster.
+    /// Stops exchanging heartbeats with `peer`. This is safe at any time (**Rule (dropped peers)**).
     pub fn remove_peer(&mut self, peer: Peer) {
-        self.links.retain(|link| link.peer != peer);
+        let Ok(place) = self.links.binary_search_by_key(&peer, |link| link.peer) else { return };
+        let (claims, answers, lost_at) = Default::default();
+        let link = Link { claims, answers, lost_at, ..self.links.remove(place) };
+        if !planted::has(Flaw::ForgetDroppedPeer) {
+            self.dropped.insert(peer, link);
+        }
     }
 
     /// How long `peer` has been missing, counted from the expiry of its last heartbeat. For a peer
@@ -322,6 +336,10 @@ impl Liveness {
         Some(&self.links[place])
     }
 
+    fn link_or_dropped(&self, peer: Peer) -> Option<&Link> {
+        self.link(peer).or_else(|| self.dropped.get(&peer))
+    }
+
     fn link_mut(&mut self, peer: Peer) -> Option<&mut Link> {
         let place = self.links.binary_search_by_key(&peer, |link| link.peer).ok()?;
         Some(&mut self.links[place])
@@ -330,7 +348,7 @@ impl Liveness {
     /// The epoch under which this shard supports `peer`, if it does.
     #[must_use]
     pub fn supports(&self, peer: Peer, now: Nanos) -> Option<Epoch> {
-        let link = self.link(peer)?;
+        let link = self.link_or_dropped(peer)?;
         (now < link.supported_until?)
             .then_some(Epoch { incarnation: self.incarnation, count: link.count })
     }
@@ -338,14 +356,14 @@ impl Liveness {
     /// The newest incarnation of `peer` that this shard has heard from.
     #[must_use]
     pub fn heard_incarnation(&self, peer: Peer) -> u64 {
-        self.link(peer).map_or(0, |link| link.heard_incarnation)
+        self.link_or_dropped(peer).map_or(0, |link| link.heard_incarnation)
     }
 
     /// The support that this shard holds from `peer`: its epoch, and its expiry on this shard's
     /// clock.
     #[must_use]
     pub fn granted(&self, peer: Peer) -> Option<(Epoch, Nanos)> {
-        self.link(peer)?.granted
+        self.link_or_dropped(peer)?.granted
     }
 
     /// For the newest heartbeat that `peer` has acknowledged: the peer's incarnation, and the send
@@ -387,9 +405,11 @@ impl Liveness {
     /// Handles another shard's handshake. Everything from that shard now belongs to this
     /// incarnation, even before its first heartbeat. Support for earlier incarnations ends.
     pub fn greeted(&mut self, from: Peer, incarnation: u64, effects: &mut Vec<PairEffect>) {
-        if let Some(link) = self.link_mut(from)
-            && incarnation > link.heard_incarnation
-        {
+        let link = match self.links.binary_search_by_key(&from, |link| link.peer) {
+            Ok(place) => &mut self.links[place],
+            Err(_) => self.dropped.entry(from).or_default(),
+        };
+        if incarnation > link.heard_incarnation {
             link.heard_incarnation = incarnation;
             link.count += 1;
             effects.push(PairEffect::Changed { peer: from });
@@ -498,10 +518,24 @@ impl Liveness {
         }
     }
 
-    /// Sends the heartbeats that are due, and asks about silent peers. After a pause, drain the
-    /// sockets before calling this, or all peers will appear silent.
+    /// [`Liveness::tick_asking`] for a shard that shares a group with all its peers at once.
     pub fn tick(&mut self, now: Nanos, effects: &mut Vec<PairEffect>) {
-        self.notice_lost(now, effects);
+        let peers: Vec<Peer> = self.peers().collect();
+        self.tick_asking(now, |_| peers.clone(), effects);
+    }
+
+    /// Sends the heartbeats that are due, and asks about each silent peer the shards that
+    /// `followers_of` returns for it. After a pause, drain the sockets before calling this, or all
+    /// peers will appear silent.
+    pub fn tick_asking(
+        &mut self,
+        now: Nanos,
+        followers_of: impl Fn(Peer) -> Vec<Peer>,
+        effects: &mut Vec<PairEffect>,
+    ) {
+        if now >= self.next_due() {
+            self.notice_lost(now, followers_of, effects);
+        }
         self.beat(now, effects);
     }
 
@@ -513,16 +547,16 @@ impl Liveness {
             return;
         }
         self.heartbeat_at = now + self.settings.heartbeat_nanos;
+        let heartbeat = self.heartbeat_message(now);
+        effects.extend(self.peers().map(|to| PairEffect::Send { to, message: heartbeat.clone() }));
+    }
+
+    /// A heartbeat that is sent now. An extra one spares a new peer the wait for the next round.
+    #[must_use]
+    pub fn heartbeat_message(&self, now: Nanos) -> PairMessage {
         let live = self.links.iter().filter(|link| link.granted.is_some_and(|(_, t)| now < t));
-        let claims: Vec<Peer> = live.map(|link| link.peer).collect();
-        for link in &self.links {
-            let message = PairMessage::Heartbeat {
-                incarnation: self.incarnation,
-                sent_at: now,
-                claims: claims.clone(),
-            };
-            effects.push(PairEffect::Send { to: link.peer, message });
-        }
+        let claims = live.map(|link| link.peer).collect();
+        PairMessage::Heartbeat { incarnation: self.incarnation, sent_at: now, claims }
     }
 
     /// When [`Liveness::tick`] is next due; never, if there are no peers.
@@ -531,10 +565,6 @@ impl Liveness {
         if self.links.is_empty() {
             return Nanos(u64::MAX);
         }
-        let lapses = self.links.iter().filter(|link| link.lost_at.is_none());
-        let lapses = lapses.map(|link| link.missed_from);
-        let asks = self.links.iter().filter(|link| link.lost_at.is_some());
-        let asks = asks.map(|link| link.ask_at);
-        lapses.chain(asks).fold(self.heartbeat_at, Nanos::min)
+        self.heartbeat_at.min(self.judge_at)
     }
 }

@@ -8,7 +8,7 @@
 //! A claim is judged per group, because the same supporters may be a quorum of one group and not of
 //! another. A response counts while it is at most [`FRESH_HEARTBEATS`] heartbeats old.
 
-use super::{Liveness, Nanos, PairEffect, PairMessage, Peer};
+use super::{Link, Liveness, Nanos, PairEffect, PairMessage, Peer};
 
 /// A response that is older than this many heartbeats is ignored.
 pub(super) const FRESH_HEARTBEATS: u64 = 2;
@@ -22,8 +22,13 @@ pub(super) struct Answered {
 }
 
 impl Liveness {
-    /// Detects the peers whose support has expired, and asks the other shards about them.
-    pub(super) fn notice_lost(&mut self, now: Nanos, effects: &mut Vec<PairEffect>) {
+    /// Detects the peers whose support has expired, and asks their followers about them.
+    pub(super) fn notice_lost(
+        &mut self,
+        now: Nanos,
+        followers_of: impl Fn(Peer) -> Vec<Peer>,
+        effects: &mut Vec<PairEffect>,
+    ) {
         for index in 0..self.links.len() {
             let link = &mut self.links[index];
             if now < link.missed_from {
@@ -38,15 +43,20 @@ impl Liveness {
             }
             if now >= self.links[index].ask_at {
                 self.links[index].ask_at = now + self.settings.heartbeat_nanos;
-                let others = self.links.iter().filter(|other| other.peer != peer);
-                effects.extend(others.map(|other| PairEffect::Send {
-                    to: other.peer,
-                    message: PairMessage::Ask { about: peer },
-                }));
+                let others =
+                    followers_of(peer).into_iter().filter(|to| *to != peer && self.knows(*to));
+                effects.extend(
+                    others.map(|to| PairEffect::Send {
+                        to,
+                        message: PairMessage::Ask { about: peer },
+                    }),
+                );
                 // Tick even without a response, because a group may have no other member to ask.
                 effects.push(PairEffect::Doubted { peer });
             }
         }
+        let due = |link: &Link| link.lost_at.map_or(link.missed_from, |_| link.ask_at);
+        self.judge_at = self.links.iter().map(due).min().unwrap_or(Nanos(u64::MAX));
     }
 
     pub(super) fn answer(

@@ -45,6 +45,22 @@ fn all(_: usize, _: usize) -> bool {
 }
 
 #[test]
+fn a_dropped_peer_keeps_its_support_and_no_epoch_or_incarnation_returns() {
+    let mut shards = vec![shard(0, 7, 0), shard(1, 1, 0)];
+    beat(&mut shards, 0, 0, &all);
+    let first = shards[1].supports(Peer(0), Nanos(0)).unwrap();
+    shards[1].remove_peer(Peer(0));
+    beat(&mut shards, 0, BEAT, &all);
+    assert_eq!(shards[1].supports(Peer(0), Nanos(LEASE - 1)), Some(first));
+    assert_eq!(shards[1].supports(Peer(0), Nanos(LEASE)), None, "it is not renewed");
+
+    shards[1].add_peer(Peer(0), Nanos(LEASE));
+    assert_eq!(shards[1].heard_incarnation(Peer(0)), 7);
+    beat(&mut shards, 0, LEASE, &all);
+    assert!(shards[1].supports(Peer(0), Nanos(LEASE)) > Some(first));
+}
+
+#[test]
 fn a_heartbeat_gives_support_that_ends_earlier_for_the_supported() {
     let mut shards = vec![shard(0, 1, 0), shard(1, 1, 0)];
     beat(&mut shards, 0, 1000, &all);

@@ -40,7 +40,8 @@ pub enum PageContent {
 /// How much one page may read, and whether it returns the items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageBudget {
-    /// The page ends with the item that reaches this many bytes.
+    /// The page ends with the item that reaches this many bytes. Less than the default marks the rest of a longer page,
+    /// which [may run into debt](crate::admission::Admission::admit_part).
     pub item_bytes_max: u32,
     /// What the reply carries.
     pub content: PageContent,

@@ -54,6 +54,7 @@ pub enum CatalogRequest {
         index: Option<String>,
     },
     /// Sets [`ChangeReply::count`] to 1 until the table's deletion is complete. Needs cluster version 11.
+    /// For table 0, [`ChangeReply::records`] names the paired regions that have not greeted this leader.
     Exists {
         /// Its id.
         table: u64,

@@ -11,7 +11,9 @@
 //! archive. Error replies report no consumed capacity.
 //!
 //! A Put, Delete or Update of version 7 also asks for its [`IndexUnits`]. If there are none, the reply has version 3.
+//! So does a step of a transaction. Its reply has the JSON of [`StepIndexUnits`] and no half units, or else version 1.
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET, EVENTUAL_VERSION, Kind};
@@ -22,7 +24,8 @@ use crate::table::{from_json, to_json};
 
 /// What is added to a layout's version where the answer says what was consumed.
 const SAYS_CONSUMED: u16 = 2;
-/// See the module's docs. Every node of a cluster that has an index supports it.
+/// See the module's docs. Every node of a cluster that has an index supports it, but for transactions only one that
+/// knows cluster version 13.
 pub const INDEX_UNITS_VERSION: u16 = 7;
 
 /// What a write cost one index.
@@ -35,6 +38,9 @@ pub struct IndexUnits {
     /// Half units.
     pub halves: u64,
 }
+
+/// The [`IndexUnits`] of a transaction's actions, each with its position.
+pub type StepIndexUnits = Vec<(u8, Vec<IndexUnits>)>;
 
 impl IndexUnits {
     /// One for each index that replacing the item `old` by `new` changes.
@@ -51,14 +57,14 @@ impl IndexUnits {
 
     /// What follows the archive in a reply of [`INDEX_UNITS_VERSION`].
     #[must_use]
-    pub fn trailer(indexes: &[IndexUnits], table: Units) -> Vec<u8> {
+    pub fn trailer(indexes: &[impl Serialize], table: Units) -> Vec<u8> {
         let json = to_json(&indexes);
         [json.as_bytes(), &(json.len() as u32).to_le_bytes(), &consumed_bytes(table)].concat()
     }
 
     /// Those in a reply of any version; None if it is malformed.
     #[must_use]
-    pub fn in_reply(version: u16, payload: &[u8]) -> Option<Vec<IndexUnits>> {
+    pub fn in_reply<T: DeserializeOwned>(version: u16, payload: &[u8]) -> Option<Vec<T>> {
         match version {
             INDEX_UNITS_VERSION => from_json(split_json(payload.split_last_chunk::<8>()?.0)?.1),
             _ => Some(Vec::new()),
@@ -82,6 +88,7 @@ pub fn versions_of(kind: Kind) -> &'static [u16] {
         }
         Kind::Put | Kind::Delete | Kind::Update | Kind::WriteReply => &[1, 3, INDEX_UNITS_VERSION],
         Kind::BatchWrite | Kind::BatchWriteReply => &[1, 3],
+        Kind::Transact | Kind::TransactReply => &[1, INDEX_UNITS_VERSION],
         _ => &[1],
     }
 }
@@ -142,7 +149,8 @@ mod tests {
                 assert_eq!(says.then_some(*version), asking_version(kind, layout).filter(|_| says));
                 assert!(versions.contains(&layout), "{kind:?} {version}");
             }
-            let is_about_data = versions.len() > 1;
+            let is_about_data =
+                versions.len() > 1 && !matches!(kind, Kind::Transact | Kind::TransactReply);
             assert_eq!(asking_version(kind, 1).is_some(), is_about_data, "{kind:?}");
         }
         assert_eq!(asking_version(Kind::Put, EVENTUAL_VERSION), None);
@@ -166,10 +174,10 @@ mod tests {
         assert_eq!(reply, [b"ar", &json[..], &[41, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0]].concat());
         assert_eq!(split_consumed(7, &reply), Some((&b"ar"[..], Some(Units { halves: 2 }))));
         assert_eq!(IndexUnits::in_reply(7, &reply), Some(indexes));
-        assert_eq!(IndexUnits::in_reply(3, &reply), Some(Vec::new()));
+        assert_eq!(IndexUnits::in_reply::<IndexUnits>(3, &reply), Some(Vec::new()));
         for start in 3..=reply.len() {
             assert_eq!(split_consumed(7, &reply[start..]), None);
-            assert_eq!(IndexUnits::in_reply(7, &reply[start..]), None);
+            assert_eq!(IndexUnits::in_reply::<IndexUnits>(7, &reply[start..]), None);
         }
     }
 }

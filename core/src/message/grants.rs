@@ -5,6 +5,9 @@
 //!   GAC server ── GrantsRequest: the capacity granted to the shard ──► shard
 //!              ◄─ GrantsReply: the shard's demand ───────────────────       immediately
 //! ```
+//!
+//! Both lists come in pages. A last entry for table 0 marks that: in a request it has the page's number, and in a
+//! reply it says that another page follows. Earlier releases ignore it like any unknown table, and send whole lists.
 
 use rkyv::{Archive, Serialize};
 
@@ -67,6 +70,36 @@ impl From<&Grant> for GrantEntry {
     fn from(grant: &Grant) -> GrantEntry {
         let Grant { table, operation, part, moved } = *grant;
         GrantEntry { table, part, moved, writes: operation == Operation::Write }
+    }
+}
+
+impl GrantsRequest {
+    /// Tables in a page. Each has up to two entries.
+    pub const PAGE_TABLES: usize = 512;
+}
+
+impl GrantEntry {
+    /// Asks for the page with this number, from 0.
+    #[must_use]
+    pub fn page(number: u16) -> GrantEntry {
+        GrantEntry { table: 0, part: number.into(), moved: 0, writes: false }
+    }
+}
+
+impl ReportEntry {
+    /// Says that another page follows.
+    pub const MORE: ReportEntry = ReportEntry { table: 0, wanted: 0, saved: 0, writes: false };
+}
+
+impl ArchivedGrantsRequest {
+    /// The positions of the shard's tables whose reports are wanted.
+    #[must_use]
+    pub fn tables(&self) -> std::ops::Range<usize> {
+        let Some(mark) = self.grants.last().filter(|it| it.table == 0) else {
+            return 0..usize::MAX;
+        };
+        let first = usize::from(mark.part.to_native() as u16) * GrantsRequest::PAGE_TABLES;
+        first..first + GrantsRequest::PAGE_TABLES
     }
 }
 

@@ -42,8 +42,8 @@ pub use change::{
     PartitionQueue, PartitionRequest,
 };
 pub use consumed::{
-    INDEX_UNITS_VERSION, IndexUnits, asking_version, consumed_bytes, has_budget, layout_of,
-    split_consumed, versions_of,
+    INDEX_UNITS_VERSION, IndexUnits, StepIndexUnits, asking_version, consumed_bytes, has_budget,
+    layout_of, split_consumed, versions_of,
 };
 pub use error::{
     ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCode, ErrorReply, NotLeaderReply,

@@ -31,6 +31,7 @@
 //! | GroupBatch | [`BATCH_MESSAGES_MAX`] messages; each entry [`ENTRY_BYTES_MAX`]; slots below 2^62, rounds below 2^43 |
 //! | DigestStep, LeaveStep, ClockStep | fixed size |
 //! | TableStep, MemberStep | a body of [`DESCRIPTION_BYTES_MAX`] |
+//! | Relay | one TableStep, MemberStep, ClockStep or MeshStep |
 //! | SnapshotPart | [`snapshot::PART_BYTES_MAX`] of entries |
 //! | RangeRequest, RangeResponse | [`ranges::RANGES_MAX`] ranges; [`ranges::RESPONSE_BYTES`] and one item |
 //! | Promise in it | [`RUNS_MAX`] runs, [`CONFIGURATIONS_MAX`] configurations |
@@ -45,6 +46,7 @@ mod hello;
 mod leave;
 mod load;
 mod member;
+mod mesh;
 mod pair;
 pub mod ranges;
 pub mod snapshot;
@@ -69,6 +71,7 @@ pub use hello::{
 pub use leave::{ArchivedLeaveStep, LeaveAnswer, LeaveMessage, LeaveStep, Leaves};
 pub use load::{GroupLoad, LOADS_MAX};
 pub use member::{ArchivedMemberFrame, GroupReport, Marks, MemberFrame, MemberStep};
+pub use mesh::{Absence, MeshStep, Relay, ShardReport};
 pub use pair::{
     Ack, Answer, ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedHeartbeat, ArchivedKeepAlive,
     Ask, CLAIMS_MAX, Heartbeat, KeepAlive,
@@ -137,11 +140,15 @@ pub enum PeerKind {
     LeaveStep = 0x4071,
     /// [`ClockStep`]
     ClockStep = 0x4081,
+    /// [`MeshStep`]
+    MeshStep = 0x4091,
+    /// [`Relay`]
+    Relay = 0x4092,
 }
 
 impl PeerKind {
     /// Every kind.
-    pub const ALL: [PeerKind; 21] = [
+    pub const ALL: [PeerKind; 23] = [
         PeerKind::Hello,
         PeerKind::Welcome,
         PeerKind::HelloRefused,
@@ -163,6 +170,8 @@ impl PeerKind {
         PeerKind::Remembered,
         PeerKind::LeaveStep,
         PeerKind::ClockStep,
+        PeerKind::MeshStep,
+        PeerKind::Relay,
     ];
 
     /// The kind with this number, if there is one.
@@ -195,7 +204,7 @@ macro_rules! peer_messages {
 
 peer_messages! { Hello, Welcome, HelloRefused, KeepAlive, Heartbeat<'a>, Ack, Ask, Answer<'a>,
 TableStep<'a>, SnapshotAsk<'a>, SnapshotPart<'a>, SnapshotNote, DigestStep, Standing, Remembered,
-LeaveStep, ClockStep, RangeRequest<'a>, RangeResponse<'a>, }
+LeaveStep, ClockStep, MeshStep, RangeRequest<'a>, RangeResponse<'a>, }
 
 impl PeerMessage for MemberFrame<'_> {
     const KIND: PeerKind = PeerKind::MemberStep;

@@ -4,6 +4,7 @@ use rkyv::with::InlineAsBox;
 use rkyv::{Archive, Serialize};
 
 use super::CreateTableRequest;
+use crate::item::{ItemRef, ValueRef};
 
 /// Read a table's record and settings. The reply is a [`SettingsReply`].
 #[derive(Debug, Archive, Serialize)]
@@ -55,7 +56,8 @@ pub enum ReplicaAction {
     Remove,
     /// Has its next verification begin now.
     Verify,
-    /// Resynchronizes all replicas; the region is ignored. Needs cluster version 13.
+    /// Resynchronizes all replicas. The region is the one to [trust](crate::global::Missing), empty, or
+    /// [`ReplicaAction::ANY_REGION`]. Needs cluster version 13.
     Repair,
     /// Makes the definition here that of all replicas; the region is ignored. Needs cluster version 13.
     ShareDefinition,
@@ -65,6 +67,8 @@ impl ReplicaAction {
     /// The settings of a removal that waits for an unreachable region. A node from before cluster version 13 ignores
     /// them, whereas it would reject another action.
     pub const NEVER_GIVE_UP: &[u8] = b"wait";
+    /// The region of a repair that restores every item that any replica has.
+    pub const ANY_REGION: &str = "*";
 }
 
 /// A table's record and settings.
@@ -74,4 +78,16 @@ pub struct SettingsReply<'a> {
     /// [`TableSettings`](crate::table::TableSettings) each read their attributes.
     #[rkyv(with = InlineAsBox)]
     pub table: &'a [u8],
+}
+
+impl SettingsReply<'_> {
+    /// One more attribute of the item: the time by which the cluster expires data, in microseconds since 1970.
+    pub const NOW: &'static str = "now_micros";
+
+    /// Reads it. Commit 9d1ece1 does not send it.
+    #[must_use]
+    pub fn now_micros(table: ItemRef<'_>) -> Option<u64> {
+        let ValueRef::N(number) = table.get(Self::NOW)? else { return None };
+        number.to_number().to_u64()
+    }
 }

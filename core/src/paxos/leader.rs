@@ -308,6 +308,26 @@ impl Replica {
         Ok(slot)
     }
 
+    /// Proposes an empty entry, to learn which members can accept entries at this moment.
+    ///
+    /// # Errors
+    /// Nothing was proposed; see [`NotBegun`].
+    pub fn probe(&mut self, at: At<'_>, effects: &mut Vec<Effect>) -> Result<Slot, NotBegun> {
+        self.may_begin()?;
+        let slot = self.propose_own(EntryKind::NoOp, None);
+        self.step(super::Input::Tick, at, effects);
+        Ok(slot)
+    }
+
+    /// Whether this leader knows that the member, which may be itself, has the slot on its disk.
+    #[must_use]
+    pub fn is_durable_at(&self, id: MemberId, slot: Slot) -> bool {
+        match id == self.id {
+            true => self.acceptor.stream_durable() >= slot,
+            false => self.progress_of(id).is_some_and(|progress| progress.durable >= slot),
+        }
+    }
+
     fn propose_own(&mut self, kind: EntryKind, configuration: Option<&Configuration>) -> Slot {
         let ballot = self.acceptor.stream();
         let (origin, handle) = (ballot, Handle::NONE);

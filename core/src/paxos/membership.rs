@@ -25,6 +25,13 @@
 //!   2 of 3 votes               2 of 3                    3 of 4                   2 of 3
 //! ```
 //!
+//! Between two shards of one node, the old voter leaves first. With two votes of four, that node
+//! alone could stop the group:
+//!
+//! ```text
+//!   {A B C}   add learner c'   {A B C} c'   remove C   {A B} c'   promote c'   {A B C'}
+//! ```
+//!
 //! A member whose node is in announced maintenance is *demoted* to a learner instead of removed. It
 //! loses its vote exactly as a removed one does, but keeps its identity and state, so it only has
 //! to catch up:
@@ -41,7 +48,7 @@
 use thiserror::Error;
 
 use super::ballot::MemberNumber;
-use crate::liveness::Peer;
+use crate::liveness::{Peer, SHARDS_PER_NODE};
 use crate::planted::{self, Flaw};
 
 /// The most members that a group can have: five, plus room for an operator's change.
@@ -292,6 +299,20 @@ impl Configuration {
     pub fn voters(&self) -> impl Iterator<Item = &Member> + Clone {
         let members = self.members().iter().enumerate();
         members.filter(move |(place, _)| !self.learns(*place)).map(|(_, member)| member)
+    }
+
+    /// The voter on another shard of the same node as `peer`.
+    #[must_use]
+    pub fn voter_beside(&self, peer: Peer) -> Option<&Member> {
+        let node = |peer: Peer| peer.0 / SHARDS_PER_NODE;
+        let found = self.voters().find(|it| it.peer != peer && node(it.peer) == node(peer));
+        found.filter(|_| !planted::has(Flaw::TwoVotesOnNode))
+    }
+
+    /// The voter that must leave before this member is promoted (**Rule (one vote a node)**).
+    #[must_use]
+    pub fn displaced_by(&self, id: MemberId) -> Option<&Member> {
+        self.voter_beside(self.find(id)?.peer)
     }
 
     /// How many have a vote.

@@ -300,6 +300,12 @@ impl Replica {
         members.map(|member| member.peer).chain(self.leaving().iter().map(|leaving| leaving.peer))
     }
 
+    /// The shard of the leader that this member follows. Its configurations may not list it yet.
+    #[must_use]
+    pub fn leader_peer(&self) -> Option<Peer> {
+        self.leader.map(|leader| leader.peer)
+    }
+
     /// The shard of a member of the active or a pending configuration, or of a removed member that
     /// this leader still notifies.
     #[must_use]

@@ -455,6 +455,10 @@ impl Replica {
     /// unreadable slots, because it keeps its own log until it has a snapshot. A log replica would
     /// restart its log immediately, and must not drop more than the others (**Rule (trimming)**).
     fn unavailable_for(&self, progress: &Progress) -> Slot {
+        if progress.introduce && self.is_stand_in(progress.id) {
+            // It is unlikely to ever need the data, so it skips what two checkpoints have.
+            return self.may_trim.max(self.trimmed);
+        }
         let gone = self.gone();
         if gone == self.trimmed {
             return gone;
@@ -462,6 +466,16 @@ impl Replica {
         let member = self.find_member(progress.id);
         let keeps_state = member.is_some_and(|member| member.role == MemberRole::Storage);
         if keeps_state { gone } else { gone.min(self.may_trim.max(self.trimmed)) }
+    }
+
+    /// Whether the member is a log replica that votes in place of an absent member, which is listed as a learner.
+    fn is_stand_in(&self, id: MemberId) -> bool {
+        self.configurations.relevant().last().is_some_and(|newest| {
+            let configuration = &newest.configuration;
+            let is_it = |voter: &Member| voter.id == id && voter.role == MemberRole::Log;
+            configuration.members().len() > configuration.votes()
+                && configuration.voters().any(is_it)
+        })
     }
 
     /// Sends the next range, if the windows allow one.

@@ -280,12 +280,12 @@ impl PartitionRecord {
         order(self) > order(other)
     }
 
-    /// The shard number that clients use for this partition. At most one member is on another shard
-    /// number.
+    /// The shard number that most voters have, or the lowest of several such numbers.
     #[must_use]
     pub fn shard(&self) -> ShardId {
-        let members = self.members.configuration.members().iter();
-        members.map(|member| member.peer.shard()).min().unwrap_or(ShardId(0))
+        let numbers = self.members.configuration.voters().map(|member| member.peer.shard());
+        let others = |number: ShardId| numbers.clone().filter(|other| *other != number).count();
+        numbers.clone().min_by_key(|number| (others(*number), *number)).unwrap_or(ShardId(0))
     }
 
     /// Updates the members from the leader's report. Returns whether the report was newer.

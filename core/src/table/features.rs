@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{KeySchema, TableError, validate_table_name};
+use super::{IndexSchema, KeySchema, TableError, validate_table_name};
 use crate::admission::Capacity;
 use crate::derived::{index_table_name, stream, stream_table_name};
-use crate::global::{ReplicaChange, Replicas, Sharing};
+use crate::global::{Missing, ReplicaChange, Replicas, Sharing};
 use crate::item::{Item, ItemRef, MapRef, ValueRef};
 use crate::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
 use crate::version::ClusterVersion;
@@ -25,6 +25,8 @@ pub const GLOBAL_INDEXES_MAX: usize = 20;
 pub const LOCAL_INDEXES_MAX: usize = 5;
 /// Names in all [`Projected::Include`] lists of one table.
 pub const PROJECTED_ATTRIBUTES_MAX: usize = 100;
+/// The JSON of one table's multi-attribute keys. Only names full of escaped characters reach it.
+const MULTI_ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) const DERIVED: &str = "derived";
 const INDEX_KEYS: &str = "index_keys";
@@ -46,7 +48,7 @@ pub struct Index {
     /// Unique in its table.
     pub name: String,
     /// Items that lack one of these attributes are not in the index.
-    pub schema: KeySchema,
+    pub schema: IndexSchema,
     /// What it returns besides its own and the table's key attributes.
     pub projected: Projected,
     /// It has the table's partition key, stores whole items, and allows strongly consistent reads.
@@ -61,7 +63,7 @@ pub struct IndexKey {
     /// See [`Index::name`].
     pub name: String,
     /// See [`Index::schema`].
-    pub schema: KeySchema,
+    pub schema: IndexSchema,
     /// See [`Index::is_local`].
     pub is_local: bool,
 }
@@ -160,8 +162,9 @@ impl Features {
                     return Err(invalid(&format!("{} has another type in another key", key.name)));
                 }
             }
-            let has_sort_keys = index.schema.sort.is_some() && table.sort.is_some();
-            if index.is_local && !(has_sort_keys && index.schema.partition == table.partition) {
+            let has_sort_keys = index.schema.sort.len() == 1 && table.sort.is_some();
+            let has_table_key = index.schema.partition.iter().eq([&table.partition]);
+            if index.is_local && !(has_sort_keys && has_table_key) {
                 return Err(invalid(
                     &"a local index needs the table's partition key, and both need a sort key",
                 ));
@@ -174,10 +177,17 @@ impl Features {
             }
         }
         let local = self.indexes.iter().filter(|index| index.is_local).count();
+        let schemas = self.indexes.iter().map(|index| &index.schema);
+        let key_bytes = schemas.filter(|it| it.is_multi_attribute()).map(|it| to_json(it).len());
         let limits = [
             (local, LOCAL_INDEXES_MAX, "local indexes"),
             (self.indexes.len() - local, GLOBAL_INDEXES_MAX, "global indexes"),
             (projected, PROJECTED_ATTRIBUTES_MAX, "projected attributes"),
+            (
+                key_bytes.sum(),
+                MULTI_ATTRIBUTE_BYTES_MAX,
+                "bytes of multi-attribute key definitions",
+            ),
         ];
         if let Some((found, max, what)) = limits.into_iter().find(|(found, max, _)| found > max) {
             return Err(format!("a table has at most {max} {what}, not {found}"));
@@ -343,6 +353,13 @@ impl FeatureState {
                 if !members.contains_key(region) =>
             {
                 return Err(format!("the table has no replica in {region}"));
+            }
+            ReplicaChange::Repair(Missing::Trust(region))
+                if members
+                    .get(region)
+                    .is_none_or(|it| it.is_removed || !replicas.is_filled(it)) =>
+            {
+                return Err(format!("the table has no complete replica in {region}"));
             }
             ReplicaChange::Add { own, region } => {
                 let is_leaving =

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A joined range has epoch 0, which no shard checks. It has no single leader, so the shard that
-//! gets a request redirects it to the leader of the key's own partition. Joined partitions start on
-//! the same shards ([`partitions_a_range`]), so such a shard exists.
+//! gets a request redirects it to the leader of the key's own partition. If that partition is on
+//! another shard of the node, the redirect names that shard.
 
 use std::collections::BTreeSet;
 

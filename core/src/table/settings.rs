@@ -3,12 +3,14 @@
 //! The system group stores them as the attribute `settings` of the table's item, from cluster version 7 on. They are
 //! not part of the [`TableRecord`](super::TableRecord), which every MemDS response carries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::features::{DERIVED, read_json};
-use super::{Derived, FeatureState, Features, TableError, read_text, read_u64, to_json};
+use super::{
+    Derived, ExtendedSettings, FeatureState, Features, TableError, read_text, read_u64, to_json,
+};
 use crate::admission::Capacity;
 use crate::item::{Item, ItemRef, Map, MapRef, Value, ValueRef};
 
@@ -21,6 +23,7 @@ const DECLARED: &str = "declared_capacity";
 const PROTECTED: &str = "deletion_protection";
 const INFREQUENT: &str = "infrequent_access";
 const UNARCHIVED: &str = "archive_disabled";
+const IMPORTED: &str = "imported_indexes";
 const TAGS: &str = "tags";
 const RESTORE: &str = "restore";
 const SOURCE: &str = "source_table";
@@ -28,6 +31,7 @@ const BACKUP: &str = "backup";
 const TIME: &str = "unix_millis";
 const JOB: &str = "job";
 const HISTORY: &str = "history";
+const EXTENDED: &str = "extended";
 const FEATURES: &str = "features";
 const FEATURE_STATE: &str = "feature_state";
 
@@ -48,8 +52,13 @@ pub struct TableSettings {
     pub tags: BTreeMap<String, String>,
     /// Where a restored table came from. Since cluster version 9; applications cannot change it.
     pub restore: Option<Restore>,
+    /// Since cluster version 13. In a request, None keeps the stored ones.
+    pub extended: Option<ExtendedSettings>,
     /// Indexes, stream and TTL. Since cluster version 10.
     pub features: Features,
+    /// The indexes that an import has added unasked. Programs from before imports did so create them afterwards, which
+    /// succeeds once. Earlier releases drop it when they rewrite the settings.
+    pub imported_indexes: BTreeSet<String>,
     /// How far they are. Applications cannot change it.
     pub feature_state: FeatureState,
     /// What a derived table holds. Applications cannot change it.
@@ -72,6 +81,9 @@ pub struct SettingsHistory {
     pub decrease_seconds: u64,
     /// The decreases on that day, in UTC.
     pub decreases: u64,
+    /// When the deletion of an archived table began, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deleted_unix_millis: Option<u64>,
 }
 
 /// The origin of a restored table.
@@ -88,6 +100,12 @@ pub struct Restore {
 }
 
 impl Restore {
+    /// Whether the items come from the DynamoDB API's ImportTable. `backup` then is the import's id.
+    #[must_use]
+    pub fn is_import(&self) -> bool {
+        self.source_table.is_empty()
+    }
+
     fn to_map(&self) -> Map {
         let mut item =
             Item::new().with(SOURCE, self.source_table.as_str()).with(TIME, self.unix_millis);
@@ -152,8 +170,14 @@ impl TableSettings {
         if let Some(restore) = &self.restore {
             settings = settings.with(RESTORE, restore.to_map());
         }
+        if let Some(extended) = &self.extended {
+            settings = settings.with(EXTENDED, to_json(extended).as_str());
+        }
         if self.features != Features::default() {
             settings = settings.with(FEATURES, to_json(&self.features).as_str());
+        }
+        if !self.imported_indexes.is_empty() {
+            settings = settings.with(IMPORTED, to_json(&self.imported_indexes).as_str());
         }
         if self.feature_state != FeatureState::default() {
             settings = settings.with(FEATURE_STATE, to_json(&self.feature_state).as_str());
@@ -198,7 +222,9 @@ impl TableSettings {
             archive_disabled: settings.get(UNARCHIVED) == Some(ValueRef::Bool(true)),
             tags: tags.collect::<Result<_, _>>()?,
             restore,
+            extended: read_json(settings, EXTENDED)?,
             features: read_json(settings, FEATURES)?,
+            imported_indexes: read_json(settings, IMPORTED)?,
             feature_state: read_json(settings, FEATURE_STATE)?,
             derived: read_json(settings, DERIVED)?,
             history: read_json(settings, HISTORY)?,
@@ -225,7 +251,9 @@ mod tests {
                 unix_millis: 1_700_000_000_000,
                 job: Some("{}".to_owned()),
             }),
+            extended: Some(ExtendedSettings::default()),
             features: Features { ttl_attribute: Some("ends".to_owned()), ..Features::default() },
+            imported_indexes: ["by-city".to_owned()].into(),
             feature_state: FeatureState { revision: 9, ..FeatureState::default() },
             derived: Some(Derived { table: 4, created: 0, index: None, is_ready: true }),
             history: SettingsHistory { decreases: 2, ..SettingsHistory::default() },

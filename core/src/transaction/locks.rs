@@ -25,6 +25,8 @@ pub(super) struct Held {
     /// The locked keys, by their actions' positions.
     pub(super) keys: BTreeMap<u8, Vec<u8>>,
     pub(super) is_unfinished: bool,
+    /// The position whose item this leader has proposed, but not yet its lock's deletion.
+    pub(super) written: Option<u8>,
 }
 
 /// See the module's docs.
@@ -78,6 +80,7 @@ impl Locks {
             known_micros: now_micros,
             keys: BTreeMap::new(),
             is_unfinished: false,
+            written: None,
         });
         held.prepared_micros = held.prepared_micros.min(row.prepared_micros);
         self.clock_micros = self.clock_micros.max(row.prepared_micros);
@@ -91,8 +94,15 @@ impl Locks {
         }
     }
 
+    pub(super) fn set_written(&mut self, attempt: Attempt, position: u8) {
+        if let Some(held) = self.attempts.get_mut(&rows::number(attempt)) {
+            held.written = Some(position);
+        }
+    }
+
     pub(super) fn remove(&mut self, attempt: Attempt, position: u8) {
         let Some(held) = self.attempts.get_mut(&rows::number(attempt)) else { return };
+        held.written = None;
         match held.keys.remove(&position) {
             Some(key) => _ = self.by_key.remove(&key),
             None => held.is_unfinished = false,

@@ -92,6 +92,9 @@ pub trait Leader {
     /// Checks that nothing will reject the write when it is committed.
     fn check_write(&self, old: Option<&[u8]>, new: Option<&[u8]>) -> Result<(), Failure>;
 
+    /// Learns what the action at this position would write, to report its indexes' units.
+    fn note_write(&mut self, _position: u8, _old: Option<&[u8]>, _new: Option<&[u8]>) {}
+
     /// Charges the step, or rejects it, or pauses it.
     fn admit(&mut self, demand: Demand<'_>) -> Result<Result<(), Failure>, Self::Pause>;
 
@@ -211,15 +214,39 @@ impl<L: Leader> Participant<'_, L> {
         if is_stale { Err(Stop::Reply(TransactReply::Stale(now_micros))) } else { Ok(()) }
     }
 
+    /// Pauses before work on so many bytes, if this run has had its slice.
+    fn pace(&mut self, bytes: usize) -> Stepped<(), L> {
+        let Some((slices, next_turn)) = self.0.slices() else { return Ok(()) };
+        if slices.take_bytes(bytes) { Ok(()) } else { Err(Stop::Pause(next_turn)) }
+    }
+
+    /// Validates the action with this index, unless an earlier run has.
+    fn action_key(
+        &mut self,
+        (index, position): (usize, u8),
+        action: &ArchivedAction,
+    ) -> Stepped<KeyBuf, L> {
+        if let Some((_, key)) = self.0.slices().and_then(|(slices, _)| slices.keys.get(index)) {
+            return Ok(key.clone());
+        }
+        self.pace(action.item.len())?;
+        let key = evaluate::action_key(action, self.0.keys())?;
+        if let Some((slices, _)) = self.0.slices() {
+            slices.keys.push((position, key.clone()));
+        }
+        Ok(key)
+    }
+
     /// The encoded keys, if they are valid, different, and all the partition's.
     fn locate<T>(
         &mut self,
         operations: &Numbered<T>,
-        key_of: impl Fn(&T, evaluate::Keys<'_>) -> Result<KeyBuf, Failure>,
+        key_of: impl Fn(&mut Self, (usize, u8), &T) -> Stepped<KeyBuf, L>,
     ) -> Stepped<Vec<KeyBuf>, L> {
         let (mut keys, mut all, mut held) = (Vec::<KeyBuf>::new(), 0u128, 0u128);
         for operation in operations {
-            let (position, key) = (operation.0, key_of(&operation.1, self.0.keys())?);
+            let (position, key) =
+                (operation.0, key_of(self, (keys.len(), operation.0), &operation.1)?);
             if usize::from(position) >= ACTIONS_MAX
                 || all >> position & 1 == 1
                 || keys.iter().any(|other| other.as_bytes() == key.as_bytes())
@@ -278,7 +305,7 @@ impl<L: Leader> Participant<'_, L> {
         if bytes > BYTES_MAX {
             return Err(too_large().into());
         }
-        let keys = self.locate(actions, evaluate::action_key)?;
+        let keys = self.locate(actions, Self::action_key)?;
         let first = keys.first().map(|key| key.as_bytes().to_vec());
         let (mut ready, mut costs, mut reasons) = (Vec::new(), Vec::new(), Vec::new());
         let (mut bytes, mut returned_bytes) = (bytes, 0);
@@ -308,6 +335,9 @@ impl<L: Leader> Participant<'_, L> {
                 return Err(too_large().into());
             }
             costs.push(cost);
+            if let Ok(Effect::Write(new)) = evaluated.as_ref().map(Evaluated::effect) {
+                self.0.note_write(position, old, new);
+            }
             match evaluated {
                 Ok(evaluated) => ready.push(Ready { key, position, evaluated }),
                 Err(Reason::ConditionFailed(Some(item))) => {
@@ -362,9 +392,17 @@ impl<L: Leader> Participant<'_, L> {
             let is_skipped =
                 evaluated.effect() == Effect::None && planted::has(Flaw::CheckWithoutLock);
             if !self.0.locks().is_locked(key.as_bytes()) && !is_skipped {
+                // A step is charged until it has a lock, so it does not pause before its first.
+                let paced = self.pace(evaluated.item().map_or(0, <[u8]>::len));
+                if *position != ready[0].position {
+                    paced?;
+                }
                 let (identity, body) =
                     (identity.clone(), Body::Lock(key.as_bytes(), evaluated.effect()));
                 self.log_attempt_row(*position, &AttemptRow { identity, prepared_micros, body })?;
+                if let Some((slices, _)) = self.0.slices() {
+                    slices.is_locking = true;
+                }
             }
         }
         Ok(prepared_micros)
@@ -497,12 +535,19 @@ impl<L: Leader> Participant<'_, L> {
         let locks = self.0.locks();
         locks.clock_micros = locks.clock_micros.max(commit_micros);
         for position in self.positions(attempt) {
+            // A repeated large write would use up the space that the lock's deletion has waited for, again and again.
+            if self.0.locks().held(attempt).is_some_and(|it| it.written == Some(position)) {
+                self.delete_attempt_row(attempt, position)?;
+                continue;
+            }
             let bytes = self.row(attempt_row(attempt, position))?.unwrap_or_default();
             match AttemptRow::parse(position, &bytes).map(|row| row.body) {
                 Some(Body::Lock(_, Effect::None)) => {}
-                // The key stays locked meanwhile, so repeating this write is harmless.
+                // The key stays locked meanwhile, so the next leader may repeat this write.
                 Some(Body::Lock(key, Effect::Write(item))) => {
+                    self.pace(bytes.len())?;
                     self.0.log_item(key, item, commit_micros).map_err(Stop::Pause)?;
+                    self.0.locks().set_written(attempt, position);
                 }
                 _ => return Err(self.damaged()),
             }
@@ -535,7 +580,7 @@ impl<L: Leader> Participant<'_, L> {
     }
 
     fn read(&mut self, gets: &Numbered<ArchivedGet>, watches: bool) -> Stepped<TransactReply, L> {
-        let keys = self.locate(gets, evaluate::get_key)?;
+        let keys = self.locate(gets, |it, _, get| Ok(evaluate::get_key(get, it.0.keys())?))?;
         let mut reasons = Vec::new();
         for (get, key) in gets.iter().zip(&keys) {
             if self.0.locks().is_locked(key.as_bytes()) {

@@ -1,6 +1,6 @@
-//! Evaluates a step's expensive actions over several turns (**Rule (bounded turns)**).
+//! Validates, evaluates and logs a large step over several turns (**Rule (bounded turns)**).
 //!
-//! The step pauses before it has logged anything, and runs again from its start. A result from an earlier turn counts
+//! The step pauses, and runs again from its start. A result from an earlier turn counts
 //! only while its item is unchanged. Otherwise the action is a conflict.
 
 use std::collections::BTreeMap;
@@ -10,13 +10,23 @@ use super::parts::too_large;
 use super::{ACTIONS_MAX, BYTES_MAX};
 use crate::expression::work::{Evaluation, SLICE_STEPS, pass_steps};
 use crate::item::ItemRef;
+use crate::key::KeyBuf;
 use crate::message::transact::{ArchivedAction, ArchivedVerb, Failure, Reason};
+
+/// One run of a step validates and logs about so many bytes.
+const SLICE_BYTES: usize = 1 << 20;
 
 /// What a paused step has evaluated.
 #[derive(Debug, Default)]
 pub struct Slices {
     /// The work that the step has done. The leader takes it after each run.
     pub steps: usize,
+    /// What this run has validated and logged. The leader takes it too.
+    pub bytes: usize,
+    /// The positions and keys of the first actions, which are valid.
+    pub(super) keys: Vec<(u8, KeyBuf)>,
+    /// Every action can commit, and the step has taken its first lock.
+    pub is_locking: bool,
     /// By position. A failed condition lacks its old item.
     actions: BTreeMap<u8, (Evaluation, Option<Result<Evaluated, Reason>>)>,
     held_bytes: usize,
@@ -35,6 +45,24 @@ impl Slices {
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
+    }
+
+    /// The keys whose items must stay unchanged for the earlier results to count. After the first lock those are all,
+    /// because a coordinator does not release a step that is cancelled.
+    #[must_use]
+    pub fn evaluated_keys(&self) -> Vec<Vec<u8>> {
+        let evaluated = self
+            .keys
+            .iter()
+            .filter(|(position, _)| self.is_locking || self.actions.contains_key(position));
+        evaluated.map(|(_, key)| key.as_bytes().to_vec()).collect()
+    }
+
+    /// Counts bytes that are about to be validated or logged. False if they have to wait for the next run.
+    pub(super) fn take_bytes(&mut self, bytes: usize) -> bool {
+        let has_time = self.bytes < SLICE_BYTES;
+        self.bytes += if has_time { bytes } else { 0 };
+        has_time
     }
 
     /// Evaluates the next slice of the actions, each with its position and its current item. Returns whether the rest

@@ -137,6 +137,9 @@ impl<'a> Attempts<'a> {
         match received.answer(to.addr().ip(), self.call.request.writes) {
             Ok(Answer::Reply) => Ok(received),
             Ok(Answer::Refused(refusal)) => {
+                if let Some(named) = refusal.leader {
+                    self.cluster.note_redirect(self.place.group, to.addr(), named);
+                }
                 let event = Event::Refused(routing::Refusal {
                     code: refusal.code,
                     retry_after_nanos: refusal.retry_after.map(|wish| wish.as_nanos() as u64),
@@ -212,7 +215,7 @@ impl Candidates for Known<'_> {
     }
 
     fn nth(&mut self, number: usize) -> Option<Arc<Endpoint>> {
-        self.cluster.shard(number, self.place.shard)
+        self.cluster.shard(number, self.place)
     }
 
     fn state(&mut self, at: &Arc<Endpoint>) -> routing::State {

@@ -28,6 +28,8 @@ use super::connection::Hello;
 use super::deadline::Deadline;
 use super::endpoint::{Endpoint, State};
 
+/// A discovery waits this part of its time for an address that has failed before.
+const RETRY_PART: u32 = 25;
 /// Addresses that are remembered; those in use beyond that work, but share nothing.
 const ENDPOINTS_MAX: usize = 16 * 1024;
 /// Leaders that are remembered.
@@ -51,6 +53,8 @@ struct Node {
     id: [u8; 16],
     /// By shard number.
     shards: Vec<Option<Arc<Endpoint>>>,
+    /// The shard numbers of the groups for which one of its shards has redirected to another.
+    moved: HashMap<GroupId, usize>,
 }
 
 /// See the module's docs.
@@ -148,7 +152,7 @@ impl Cluster {
         nodes.retain(|node| node.id == id || !node.shards.iter().flatten().any(is_elsewhere));
         match nodes.iter_mut().find(|node| node.id == id) {
             Some(known) => known.shards = shards,
-            None => nodes.push(Node { id, shards }),
+            None => nodes.push(Node { id, shards, moved: HashMap::new() }),
         }
     }
 
@@ -160,10 +164,31 @@ impl Cluster {
         }
     }
 
-    /// The shard of this number on the `nth` node, if there is such a node and it has one.
-    pub(super) fn shard(&self, nth: usize, shard: ShardId) -> Option<Arc<Endpoint>> {
+    /// The shard of the `nth` node that is asked for this group, if there is one.
+    pub(super) fn shard(&self, nth: usize, place: Place) -> Option<Arc<Endpoint>> {
         let nodes = self.nodes.read().unwrap_or_else(PoisonError::into_inner);
-        nodes.get(nth)?.shards.get(usize::from(shard.0))?.clone()
+        let node = nodes.get(nth)?;
+        let moved = node.moved.get(&place.group).and_then(|number| node.shards.get(*number));
+        moved.or_else(|| node.shards.get(usize::from(place.shard.0)))?.clone()
+    }
+
+    /// Remembers a redirect between two shards of one node. Otherwise every eventually consistent
+    /// read of a group that has moved would take that detour.
+    pub(super) fn note_redirect(&self, group: GroupId, from: SocketAddr, to: SocketAddr) {
+        if from.ip() != to.ip() {
+            return;
+        }
+        for node in self.nodes.write().unwrap_or_else(PoisonError::into_inner).iter_mut() {
+            let number = |addr| {
+                node.shards.iter().position(|it| it.as_ref().is_some_and(|it| it.addr() == addr))
+            };
+            if let Some(number) = number(from).and_then(|_| number(to)) {
+                if node.moved.len() >= LEADERS_MAX {
+                    node.moved.clear();
+                }
+                node.moved.insert(group, number);
+            }
+        }
     }
 
     /// Tries nodes that did not answer yet, and addresses of nodes that may serve elsewhere by now.
@@ -183,7 +208,10 @@ impl Cluster {
         for node in self.nodes.read().unwrap_or_else(PoisonError::into_inner).iter() {
             unknown.retain(|endpoint| !node.shards.iter().flatten().any(|it| it == endpoint));
         }
-        join_all(unknown.iter().map(|endpoint| endpoint.connection(deadline))).await;
+        // An address that has failed before may never answer, and every stale route would wait for it.
+        let brief = Deadline::after(deadline.remaining() / RETRY_PART);
+        let deadline_of = |it: &Endpoint| if it.state() == State::New { deadline } else { brief };
+        join_all(unknown.iter().map(|endpoint| endpoint.connection(deadline_of(endpoint)))).await;
     }
 
     /// The group's leader, as far as it is known.

@@ -10,7 +10,7 @@ use forebay_core::expression::{
 use forebay_core::item::Value;
 use forebay_core::key::{KeyError, KeyPart};
 use forebay_core::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
-use forebay_core::table::{KeyAttribute, KeySchema, KeyType};
+use forebay_core::table::{KeyAttribute, KeyType};
 
 use super::error::ClientError;
 
@@ -129,9 +129,12 @@ impl SortKey {
         SortKey::BeginsWith(prefix.into())
     }
 
-    /// In key form, for a table of this schema.
-    pub(super) fn compile(&self, schema: &KeySchema) -> Result<SortKeyCondition, ClientError> {
-        let sort = schema.sort.as_ref().ok_or(KeyError::Missing { part: KeyPart::Sort })?;
+    /// In key form, for this sort attribute.
+    pub(super) fn compile(
+        &self,
+        sort: Option<&KeyAttribute>,
+    ) -> Result<SortKeyCondition, ClientError> {
+        let sort = sort.ok_or(KeyError::Missing { part: KeyPart::Sort })?;
         let bytes = |value| key_bytes(sort, KeyPart::Sort, value);
         Ok(match self {
             SortKey::Equal(value) => SortKeyCondition::Equal(bytes(value)?),

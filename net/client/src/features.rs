@@ -5,9 +5,11 @@ use std::time::Duration;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::{
     ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest,
-    ErrorCode, Kind,
+    ErrorCode, Kind, SettingsReply,
 };
-use forebay_core::table::{self, KeySchema, Projected, StreamView, TableRecord, TableSettings};
+use forebay_core::table::{
+    self, IndexSchema, KeySchema, Projected, StreamView, TableRecord, TableSettings,
+};
 
 use super::error::{ClientError, ProtocolError, UnknownCause};
 use super::table::Table;
@@ -21,8 +23,10 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub struct IndexDescription {
     /// Unique in its table.
     pub name: String,
-    /// Items that lack one of these attributes are not in the index.
+    /// The same as `key`, unless that [has several attributes](IndexSchema::is_multi_attribute) in one part.
     pub schema: KeySchema,
+    /// Items that lack one of these attributes are not in the index.
+    pub key: IndexSchema,
     /// What it holds besides its own and the table's key attributes.
     pub projected: Projected,
     /// It was created with its table, and has the table's partition key.
@@ -39,20 +43,54 @@ pub(super) fn invalid(message: String) -> ClientError {
 
 impl Table {
     /// Adds a global index with the table's capacity, and starts its backfill. See [`Table::wait_for_index`].
+    ///
+    /// The name must be free, except that it takes the place of a global index that an import has added.
     pub async fn add_index(
         &self,
         name: &str,
         schema: KeySchema,
         projected: Projected,
     ) -> Result<(), ClientError> {
+        self.add_index_with_key(name, schema.into(), projected).await
+    }
+
+    /// The same for a key of up to four partition and four sort attributes, which needs cluster version 13.
+    pub async fn add_index_with_key(
+        &self,
+        name: &str,
+        schema: IndexSchema,
+        projected: Projected,
+    ) -> Result<(), ClientError> {
+        let wanted = table::Index {
+            name: name.to_owned(),
+            schema,
+            projected,
+            is_local: false,
+            declared_capacity: None,
+        };
+        // None without an imported index of this name.
+        let is_identical = |settings: &TableSettings| {
+            let index = settings.features.index(name).filter(|it| !it.is_local);
+            let index = index.filter(|_| settings.imported_indexes.contains(name))?;
+            Some(index.schema == wanted.schema && index.projected == wanted.projected)
+        };
+        let (record, mut planned) = self.settings().await?;
+        if is_identical(&planned) == Some(false) {
+            // An invalid replacement must not cost the imported index.
+            planned.features.indexes.retain(|index| index.name != name);
+            planned.features.indexes.push(wanted.clone());
+            planned.features.validate(&record.schema).map_err(invalid)?;
+            self.drop_index(name).await?;
+        }
         self.configure(|record, settings| {
-            settings.features.indexes.push(table::Index {
-                name: name.to_owned(),
-                schema: schema.clone(),
-                projected: projected.clone(),
-                is_local: false,
-                declared_capacity: settings.declared_capacity.or(record.capacity),
-            });
+            if is_identical(settings) != Some(true) {
+                let declared_capacity = settings.declared_capacity.or(record.capacity);
+                settings
+                    .features
+                    .indexes
+                    .push(table::Index { declared_capacity, ..wanted.clone() });
+            }
+            settings.imported_indexes.remove(name);
             Ok(())
         })
         .await
@@ -61,11 +99,12 @@ impl Table {
     /// Lists the global and local indexes.
     pub async fn indexes(&self) -> Result<Vec<IndexDescription>, ClientError> {
         let (_, TableSettings { features, feature_state, .. }) = self.settings().await?;
-        let describe = |table::Index { name, schema, projected, is_local, .. }| {
+        let describe = |table::Index { name, schema: key, projected, is_local, .. }| {
             let state = feature_state.indexes.get(&name).cloned().unwrap_or_default();
             let is_ready = state.is_ready();
             let backfill_percent = if is_ready { 100 } else { state.progress.percent };
-            IndexDescription { name, schema, projected, is_local, is_ready, backfill_percent }
+            let schema = key.clone().into();
+            IndexDescription { name, schema, key, projected, is_local, is_ready, backfill_percent }
         };
         Ok(features.indexes.into_iter().map(describe).collect())
     }
@@ -152,6 +191,13 @@ impl Table {
 
     #[doc(hidden)]
     pub async fn settings(&self) -> Result<(TableRecord, TableSettings), ClientError> {
+        Ok(self.settings_and_time().await?.0)
+    }
+
+    /// With [the cluster's time](SettingsReply::NOW).
+    pub(super) async fn settings_and_time(
+        &self,
+    ) -> Result<((TableRecord, TableSettings), Option<u64>), ClientError> {
         let request = DescribeSettingsRequest { name: self.name() };
         let received = self.client().call_system(&request, self.deadline()).await?;
         let reply = received.message::<ArchivedSettingsReply<'_>>(Kind::SettingsReply);
@@ -159,7 +205,10 @@ impl Table {
         let read =
             |item| TableRecord::from_item(item).ok().zip(TableSettings::from_item(item).ok());
         let malformed = ProtocolError::Malformed { kind: Kind::SettingsReply as u16 };
-        item.and_then(read).ok_or(ClientError::Protocol(malformed))
+        Ok((
+            item.and_then(read).ok_or(ClientError::Protocol(malformed))?,
+            item.and_then(SettingsReply::now_micros),
+        ))
     }
 
     /// Reads the settings and stores their next revision; starts again if another change came first.

@@ -54,7 +54,8 @@ impl Index {
         &self.description
     }
 
-    /// Reads the items with one value of the index's partition key, in the order of its sort key.
+    /// Reads the items with one value of the index's partition key, in the order of its sort key. For a key of
+    /// several attributes, pass the first value here and the others to [`Query::and_key`].
     pub fn query(&self, partition_key: impl Into<Value>) -> Query<'_> {
         self.table.query(partition_key).of_index(self)
     }

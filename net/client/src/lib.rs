@@ -106,7 +106,7 @@ pub use forebay_core::expression::{
 pub use forebay_core::item::{Item, Number, Value};
 pub use forebay_core::message::ErrorCode;
 pub use forebay_core::table::{
-    KeyAttribute, KeySchema, KeyType, Projected, StreamView, TableDescription,
+    IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, StreamView, TableDescription,
 };
 
 pub use addresses::IntoAddresses;

@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
-use forebay_core::derived::index::{partition_key, sort_key_condition};
-use forebay_core::expression::{Condition, ExpressionError, Projection};
+use forebay_core::derived;
+use forebay_core::expression::{Condition, ExpressionError, Projection, SortKeyCondition};
 use forebay_core::item::{Item, Value};
-use forebay_core::key::{KEY_HASH_BYTES, KeyBuf, KeyPart, KeyRef};
+use forebay_core::key::{KEY_HASH_BYTES, KeyBuf, KeyError, KeyPart, KeyRef};
 use forebay_core::message::{
     ArchivedLagging, ArchivedPageReply, Eventual, Kind, PageReply, QueryRequest, ScanRequest,
 };
+use forebay_core::table::TableDescription;
 
 use super::availability::Operation;
 use super::cluster;
@@ -260,6 +261,8 @@ pub struct Query<'a> {
     table: &'a Table,
     index: Option<&'a Index>,
     partition_key: Value,
+    /// See [`Query::and_key`].
+    more_keys: Vec<Value>,
     sort_key: Option<SortKey>,
     descending: bool,
     options: Options,
@@ -271,6 +274,7 @@ impl<'a> Query<'a> {
             table,
             index: None,
             partition_key,
+            more_keys: Vec::new(),
             sort_key: None,
             descending: false,
             options: Options::new(),
@@ -278,6 +282,13 @@ impl<'a> Query<'a> {
     }
 
     option_methods!();
+
+    /// Gives the value of the index's next key attribute. A query needs all partition attributes. It may go on with sort
+    /// attributes, and [`Query::sort_key`] then tests the one that follows.
+    pub fn and_key(mut self, value: impl Into<Value>) -> Self {
+        self.more_keys.push(value.into());
+        self
+    }
 
     /// Reads only items with such sort keys.
     pub fn sort_key(mut self, condition: SortKey) -> Self {
@@ -317,7 +328,9 @@ impl<'a> Query<'a> {
         let read = async {
             if let Some(index) = self.index.filter(|_| self.options.consistent) {
                 if index.description().is_local {
-                    Query { sort_key: None, ..self.clone() }.await_delivery().await?;
+                    Query { more_keys: Vec::new(), sort_key: None, ..self.clone() }
+                        .await_delivery()
+                        .await?;
                 } else {
                     Scan { options: self.options.barrier(), ..self.table.scan() }
                         .await_delivery()
@@ -327,6 +340,32 @@ impl<'a> Query<'a> {
             self.run(resume).await
         };
         self.table.counted(Operation::Read, read).await
+    }
+
+    /// The partition key and the range in the table that has the rows.
+    fn bind(
+        &self,
+        source: &TableDescription,
+    ) -> Result<(Vec<u8>, Option<SortKeyCondition>), ClientError> {
+        let (table, index) = (&source.schema, self.index.map(|it| &it.description().key));
+        let (found, expected) = (1 + self.more_keys.len(), index.map_or(1, |it| it.keys().count()));
+        if found > expected {
+            return Err(KeyError::ExtraAttributes { found, expected }.into());
+        }
+        let range = |attribute| self.sort_key.as_ref().map(|it| it.compile(attribute)).transpose();
+        let Some(index) = index else {
+            let value = key_bytes(&table.partition, KeyPart::Partition, &self.partition_key)?;
+            return Ok((value, range(table.sort.as_ref())?));
+        };
+        let mut equal = Vec::new();
+        for (value, key) in
+            [&self.partition_key].into_iter().chain(&self.more_keys).zip(index.keys())
+        {
+            let part = if index.sort.contains(key) { KeyPart::Sort } else { KeyPart::Partition };
+            equal.push(key_bytes(key, part, value)?);
+        }
+        let range = range(index.sort.get(found.saturating_sub(index.partition.len())))?;
+        Ok(derived::index::query(index, &source.hash_seed, &equal, range.as_ref())?)
     }
 
     async fn run(&self, resume: Option<&Resume>) -> Result<Page, ClientError> {
@@ -340,14 +379,9 @@ impl<'a> Query<'a> {
         let mut prefix = KeyBuf::new();
         loop {
             let seed = &route.description.hash_seed;
-            let schema =
-                self.index.map_or(&route.description.schema, |it| &it.description().schema);
-            let mut value = key_bytes(&schema.partition, KeyPart::Partition, &self.partition_key)?;
-            let mut sort_key = self.sort_key.as_ref().map(|it| it.compile(schema)).transpose()?;
+            let (value, sort_key) = self.bind(&route.description)?;
             if let Some(index) = self.index {
                 index.check(&route)?;
-                value = partition_key(seed, &value).into_owned();
-                sort_key = sort_key.as_ref().map(sort_key_condition);
             }
             prefix.set_partition(seed, &value)?;
             if resume.is_some_and(|key| !key.starts_with(prefix.as_bytes())) {

@@ -86,9 +86,12 @@ impl Table {
         Ok(replicas.safeguards.map_or(undrained, |it| it.losses.get(region).copied()).map(time))
     }
 
-    /// Begins to give every replica the newest version of each item that any has, unless one is resynchronizing.
-    pub async fn repair_replicas(&self) -> Result<(), ClientError> {
-        self.change_replica(ReplicaAction::Repair, "").await
+    /// Begins to give every replica the newest version of each of its items, unless one is resynchronizing.
+    ///
+    /// An old item that only some replicas have was either deleted or lost in the others. It stays a difference, unless
+    /// you name a `trusted` region, whose items all replicas get, or `*`, which restores every such item.
+    pub async fn repair_replicas(&self, trusted: Option<&str>) -> Result<(), ClientError> {
+        self.change_replica(ReplicaAction::Repair, trusted.unwrap_or_default()).await
     }
 
     /// Replaces the other replicas' TTL, indexes, stream and capacity mode with the local ones, and has later changes

@@ -54,7 +54,8 @@ pub struct StreamRecord {
 /// Reads all shards of a stream, parents before their children, so each item's changes arrive in order.
 ///
 /// A follower that falls more than 24 hours behind may have missed records. [`Follower::next`] then always fails with
-/// [`ErrorCode::TooStale`], and a new follower continues at [`StreamStart::Oldest`].
+/// [`ErrorCode::TooStale`], and a new follower continues at [`StreamStart::Oldest`]. It fails in the same way if
+/// the table was put back to before a record that it has returned.
 #[derive(Debug)]
 pub struct Follower {
     table: Table,
@@ -63,6 +64,10 @@ pub struct Follower {
     stream: u64,
     /// The timestamp of each shard's last record that was read, or [`ENDED`].
     positions: BTreeMap<ShardId, u64>,
+    /// The shards that had not ended at the last poll.
+    open: BTreeSet<ShardId>,
+    /// How far the cluster's time, by which records expire, is ahead of this machine's.
+    offset_micros: i64,
     /// Records up to this time had expired when the follower started.
     start_micros: u64,
     /// Every record up to this time was read, or is before the start.
@@ -75,15 +80,19 @@ pub struct Follower {
 impl Table {
     /// Follows the stream that is enabled. See [`Table::set_stream_view`].
     pub async fn follow(&self, start: StreamStart) -> Result<Follower, ClientError> {
-        let stream = self.settings().await?.1.feature_state.stream();
+        let ((_, settings), now_micros) = self.settings_and_time().await?;
+        let stream = settings.feature_state.stream();
         let no_stream = || format!("table {} has no stream; call set_stream_view", self.name());
-        let now_micros = unix_micros();
+        let now_micros = now_micros.unwrap_or_else(unix_micros);
+        let offset_micros = now_micros.wrapping_sub(unix_micros()) as i64;
         let start_micros = now_micros.saturating_sub(RETENTION_MICROS);
         let mut follower = Follower {
             table: self.clone(),
             stream: stream.ok_or_else(|| invalid(no_stream()))?.created,
             rows: self.derived(&stream_table_name(self.name())).await?,
             positions: BTreeMap::new(),
+            open: BTreeSet::new(),
+            offset_micros,
             start_micros,
             read_micros: if start == StreamStart::Latest { now_micros } else { start_micros },
             records: VecDeque::new(),
@@ -127,10 +136,15 @@ impl Follower {
 
     /// Reads one page of each shard whose parent has ended. Returns whether any shard has not ended.
     async fn poll(&mut self) -> Result<bool, ClientError> {
-        let mut read_micros = unix_micros();
+        let mut read_micros = self.now_micros();
+        let horizon_micros = self.start_micros.max(read_micros.saturating_sub(RETENTION_MICROS));
         let (shards, mut open) = (self.shards().await?, BTreeSet::new());
         self.check_not_trimmed()?;
-        self.positions.retain(|id, _| shards.binary_search_by_key(id, |shard| shard.id).is_ok());
+        let is_listed = |id: &ShardId| shards.binary_search_by_key(id, |shard| shard.id).is_ok();
+        if !self.open.iter().all(is_listed) {
+            return Err(self.rolled_back());
+        }
+        self.positions.retain(|id, _| is_listed(id));
         for Shard { id, parent, closed_micros, .. } in shards {
             let mut after =
                 self.positions.get(&id).map_or(self.start_micros, |it| self.start_micros.max(*it));
@@ -139,16 +153,22 @@ impl Follower {
                 continue;
             }
             if parent.is_none_or(|parent| !open.contains(&parent)) {
-                let later = SortKey::greater(after.to_be_bytes().to_vec());
+                // **Rule (fork).** The last record is read again, unless it may have expired.
+                let is_at_record = after > horizon_micros;
+                let later =
+                    SortKey::greater((after - u64::from(is_at_record)).to_be_bytes().to_vec());
                 let mut pages = self.entries(id).sort_key(later).pages();
                 let mut rows = Vec::new();
                 // A page that ends at a partition's border can be empty.
-                while rows.is_empty()
+                while rows.len() <= usize::from(is_at_record)
                     && let Some(page) = pages.next().await?
                 {
-                    rows = page.items;
+                    rows.extend(page.items);
                 }
                 self.check_not_trimmed()?;
+                if is_at_record && (rows.is_empty() || position(entry(&rows.remove(0))?) != after) {
+                    return Err(self.rolled_back());
+                }
                 for row in &rows {
                     let entry = entry(row)?;
                     if let Entry::Record(record) = entry {
@@ -167,13 +187,25 @@ impl Follower {
                 open.insert(id);
             }
         }
-        self.read_micros = read_micros;
-        Ok(!open.is_empty())
+        (self.read_micros, self.open) = (read_micros, open);
+        Ok(!self.open.is_empty())
+    }
+
+    fn now_micros(&self) -> u64 {
+        unix_micros().saturating_add_signed(self.offset_micros)
+    }
+
+    fn rolled_back(&self) -> ClientError {
+        let message = format!(
+            "table {} was put back to before records that were read from its stream; read the table again",
+            self.table.name()
+        );
+        ClientError::refused(ErrorCode::TooStale, message)
     }
 
     /// Fails if the stream may have deleted a record that was not read.
     fn check_not_trimmed(&self) -> Result<(), ClientError> {
-        if unix_micros().saturating_sub(self.read_micros)
+        if self.now_micros().saturating_sub(self.read_micros)
             <= RETENTION_MICROS + ITERATOR_LIFETIME_MICROS
         {
             return Ok(());
@@ -214,7 +246,7 @@ impl Follower {
     }
 }
 
-pub(super) fn unix_micros() -> u64 {
+fn unix_micros() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
 }
 

@@ -7,7 +7,7 @@
 //!
 //! One entry covers all of the node's shards that have the same cause.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use forebay_core::calendar::utc;
@@ -33,6 +33,8 @@ pub(super) const NO_CLUSTER_ADVICE: &str = "this node is in no cluster yet; when
 pub enum Cause {
     /// The disk has no free space for new data.
     DiskFull,
+    /// A drive has failed or is missing, and its shards hold no replicas.
+    DriveFailed,
     /// A majority of a group's members is down or unreachable.
     NoQuorum,
     /// The other nodes reject this node's handshake.
@@ -51,6 +53,7 @@ impl Cause {
     pub fn name(self) -> &'static str {
         match self {
             Cause::DiskFull => "disk_full",
+            Cause::DriveFailed => "drive_failed",
             Cause::NoQuorum => "no_quorum",
             Cause::RefusedByPeers => "refused_by_peers",
             Cause::NoCluster => "no_cluster",
@@ -77,12 +80,13 @@ pub struct Outage {
     pub advice: String,
 }
 
-/// The current outages of a node with these shards and this data directory. `now_boottime_nanos` is the time `now`
+/// The current outages of a node with these shards and their data directories.
+/// `now_boottime_nanos` is the time `now`
 /// on the shards' clock, CLOCK_BOOTTIME.
 #[must_use]
 pub fn of(
     shards: &[&ShardMetrics],
-    data_dir: &str,
+    data_dirs: &[String],
     now_boottime_nanos: u64,
     now: SystemTime,
 ) -> Vec<Outage> {
@@ -90,6 +94,7 @@ pub fn of(
         let nanos = now_boottime_nanos.saturating_sub(since);
         let settles = match cause {
             Cause::NoQuorum | Cause::RefusedByPeers => ELECTION_NANOS,
+            Cause::DriveFailed => 0,
             Cause::DiskFull | Cause::NoCluster | Cause::ConnectionsMax | Cause::NoGac => {
                 SETTLES_NANOS
             }
@@ -102,7 +107,11 @@ pub fn of(
             shards.iter().filter_map(|shard| Some((*shard, lasts(cause, gauge(shard).get())?)));
         let (hit, nanos): (Vec<&ShardMetrics>, Vec<u64>) = hit.unzip();
         let Some(longest) = nanos.into_iter().max() else { return };
-        let (what, advice) = words(cause, &hit, data_dir);
+        let dirs = hit
+            .iter()
+            .filter_map(|it| data_dirs.get(usize::from(it.shard().0)).map(String::as_str));
+        let (what, advice) =
+            words(cause, &hit, &Vec::from_iter(BTreeSet::from_iter(dirs)).join(" and "));
         let began = now.checked_sub(Duration::from_nanos(longest)).unwrap_or(UNIX_EPOCH);
         all.push(Outage {
             what,
@@ -120,6 +129,7 @@ pub fn of(
         refused_at > 0 && now_boottime_nanos.saturating_sub(refused_at) < REFUSED_AGAIN_NANOS;
     let cause = if is_refused { Cause::RefusedByPeers } else { Cause::NoQuorum };
     look(cause, &|shard| &shard.leaderless_since_boottime_nanoseconds);
+    look(Cause::DriveFailed, &|shard| &shard.drive_failed_since_boottime_nanoseconds);
     look(Cause::DiskFull, &|shard| &shard.puts_refused_since_boottime_nanoseconds);
     look(Cause::ConnectionsMax, &|shard| &shard.connections_refused_since_boottime_nanoseconds);
     look(Cause::NoGac, &|shard| &shard.gac_lost_since_boottime_nanoseconds);
@@ -158,6 +168,10 @@ fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str) -> (String, Str
         Cause::DiskFull => (
             "new data (Put and Update); reads and deletes are served".to_owned(),
             format!("the disk is full; free up space on the file system of {data_dir}, or delete items"),
+        ),
+        Cause::DriveFailed => (
+            format!("replicas on {} shard(s); other shards serve their partitions", shards.len()),
+            format!("the drive of {data_dir} has failed or is not mounted; see `forebay replace-drive --help`"),
         ),
         Cause::ConnectionsMax => {
             let open = sum(|shard| shard.connections_open.get());
@@ -238,7 +252,7 @@ mod tests {
     fn what_all_shards_refuse_is_said_once_and_since_the_first() {
         let shards = [shard(0), shard(1)];
         let (now, wall) = (100 * SECOND, UNIX_EPOCH + Duration::from_secs(951_782_400));
-        let look = || of(&[&shards[0], &shards[1]], "/data", now, wall);
+        let look = || of(&[&shards[0], &shards[1]], &["/data".into()], now, wall);
         assert_eq!(look(), []);
         shards[0].puts_refused_since_boottime_nanoseconds.set(99 * SECOND);
         assert_eq!(look(), [], "it may be over at once");
@@ -253,10 +267,10 @@ mod tests {
     #[test]
     fn a_node_without_a_leader_says_whether_its_peers_refuse_it() {
         let lost = shard(0);
-        let look = |now| of(&[&lost], "/data", now * SECOND, UNIX_EPOCH).remove(0);
+        let look = |now| of(&[&lost], &["/data".into()], now * SECOND, UNIX_EPOCH).remove(0);
         lost.leaderless_since_boottime_nanoseconds.set(SECOND);
         lost.groups_leaderless.set(3);
-        assert_eq!(of(&[&lost], "/data", 5 * SECOND, UNIX_EPOCH), [], "an election");
+        assert_eq!(of(&[&lost], &["/data".into()], 5 * SECOND, UNIX_EPOCH), [], "an election");
         assert_eq!(look(10).why, "no_quorum");
         assert!(look(10).what.contains("3 group(s)"));
         let wrong = forebay_core::message::peer::HelloRefusal::WrongCertificate;
@@ -272,7 +286,8 @@ mod tests {
     fn the_log_says_when_it_begins_now_and_then_and_when_it_is_over() {
         let metrics = shard(0);
         metrics.clusterless_since_boottime_nanoseconds.set(SECOND);
-        let refused = |seconds: u64| of(&[&metrics], "/data", seconds * SECOND, UNIX_EPOCH);
+        let refused =
+            |seconds: u64| of(&[&metrics], &["/data".into()], seconds * SECOND, UNIX_EPOCH);
         let (mut log, start) = (Log::default(), UNIX_EPOCH + Duration::from_secs(10));
         let Line::Refuses(words) = log.due(&refused(5), start).remove(0) else { panic!() };
         assert!(words.contains("no_cluster") && words.contains("admin init"), "{words}");

@@ -19,6 +19,8 @@ pub struct NodeSource {
     pub node_id: String,
     /// Where the data is.
     pub data_dir: String,
+    /// The data directory of each shard.
+    pub shard_dirs: Vec<String>,
     /// `dsync` or `linked_fdatasync`.
     pub durable_mode: String,
     /// Whether the shards' threads are pinned.
@@ -66,7 +68,7 @@ impl ControlSource for NodeSource {
     fn outages(&self) -> Vec<Outage> {
         let shards: Vec<&ShardMetrics> =
             self.shards.iter().map(|(_, metrics)| &**metrics).collect();
-        outages::of(&shards, &self.data_dir, boottime_nanos(), SystemTime::now())
+        outages::of(&shards, &self.shard_dirs, boottime_nanos(), SystemTime::now())
     }
 
     fn status(&self) -> NodeStatus {

@@ -12,7 +12,8 @@ role_metrics! {
         Counter answers_refused: "Responses from shards that were invalid, or came from another cluster",
         Counter requests_refused: "Incoming connections, all of which are rejected",
         Counter connections_lost: "Connections to shards that closed or failed to open",
-        Gauge complete: "Whether the server has every shard's demand",
+        Gauge complete: "Whether the server has every shard's demand, or is on standby",
+        Gauge standby: "Whether the server polls no shard, because enough other nodes run one",
         Gauge tables: "Tables that have a limit",
         Gauge shards: "Shards of the cluster",
         Gauge shards_whole: "Shards that have reported",
@@ -28,6 +29,10 @@ impl RoleMetrics for GacMetrics {
 
     fn is_ready(&self) -> bool {
         self.complete.get() > 0
+    }
+
+    fn is_standby(&self) -> bool {
+        self.standby.get() > 0
     }
 
     fn lacks(&self) -> &'static str {

@@ -11,13 +11,15 @@
 //! configuration, because they accept grants from any server that polls them. With several servers,
 //! each polls every shard, and a shard uses the grants of two.
 //!
-//! If no table has a limit, a server polls only once a second.
+//! If no table has a limit, a server polls only once a second. A server on standby does not poll at all.
 //!
 //! Servers also tell all shards which shards are saturated, because a burst of writes loads every
 //! replica of a group.
 
 mod metrics;
+mod pages;
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -33,7 +35,7 @@ use crate::clients::Clients;
 use crate::frame::{self, Frame};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::ring;
-use crate::role::{Poller, RoleConfig, RoleError, RoleMachine, RoleServer};
+use crate::role::{Poller, RoleConfig, RoleError, RoleMachine, RoleMetrics as _, RoleServer};
 use crate::sources::{At, ShardReport, Source, Sources, Trouble};
 pub use metrics::GacMetrics;
 
@@ -64,7 +66,12 @@ impl GacServer {
         let seed = RandomState::new().hash_one(config.listen);
         let gac = Gac::new(config.nodes.clone(), Arc::clone(&metrics), seed, ring::now());
         let report = Arc::clone(&gac.report);
-        RoleServer::run(config, gac, metrics, report)
+        RoleServer::run(config, vec![gac], metrics, report)
+    }
+
+    /// Stops or resumes polling, within a second.
+    pub fn set_standby(&self, is_standby: bool) {
+        self.metrics().standby.set(is_standby.into());
     }
 }
 
@@ -76,8 +83,12 @@ pub struct Gac {
     clients: Clients,
     sources: Sources,
     grants: GrantServer,
+    exchanges: BTreeMap<Peer, pages::Exchange>,
+    /// A shard has just sent a page that is not its last.
+    has_more: bool,
     metrics: Arc<GacMetrics>,
     report: Arc<Mutex<Vec<ShardReport>>>,
+    is_standby: bool,
     is_whole: bool,
     tables: usize,
     now: Nanos,
@@ -94,8 +105,11 @@ impl Gac {
             clients: Clients::default(),
             sources: Sources::new(given, seed, now),
             grants: GrantServer::default(),
+            exchanges: BTreeMap::new(),
+            has_more: false,
             metrics,
             report: Arc::default(),
+            is_standby: false,
             is_whole: false,
             tables: 0,
             now,
@@ -143,7 +157,10 @@ impl Gac {
         }
         self.metrics.reports.add(reply.reports.len() as u64);
         let reports = reply.reports.iter().map(|report| report.to_report());
-        self.grants.report(by, reply.has_room, reports, now);
+        match self.exchanges.entry(by).or_default().reply(reports.collect()) {
+            Some(reports) => self.grants.report(by, reply.has_room, reports.into_iter(), now),
+            None => self.has_more = true,
+        }
         if self.tables == 0 && !reply.reports.is_empty() {
             // A table has a limit now, so there is capacity to distribute.
             self.poll_at = self.poll_at.min(now + POLL_NANOS);
@@ -154,19 +171,32 @@ impl Gac {
 
     /// Computes the grants, and sends every shard its own.
     fn poll(&mut self, fx: &mut Effects) {
-        self.is_whole = self.grants.distribute(self.now);
+        if self.is_standby != self.metrics.is_standby() {
+            self.is_standby = !self.is_standby;
+            self.sources.reset(self.is_standby, self.now);
+            self.grants = GrantServer::default();
+        }
+        self.is_whole = self.is_standby || self.grants.distribute(self.now);
         self.tables = self.grants.tables();
         self.metrics.looks.add(1);
+        self.send(true, fx);
+        self.observe();
+    }
+
+    /// Sends each shard its next page, and if `begins` also its first.
+    fn send(&mut self, begins: bool, fx: &mut Effects) {
+        let first = pages::Exchange::default();
         let (id, nodes, grants, metrics) =
             (self.id, self.sources.nodes(), &self.grants, &self.metrics);
         let crowded: Vec<u32> = grants.saturated().map(|peer| peer.0).collect();
         self.sources.step(self.now, fx, |source, number, out| {
-            if number != GRANTS {
+            let exchange = source.peer.and_then(|peer| self.exchanges.get(&peer)).unwrap_or(&first);
+            if number != GRANTS || !(begins || exchange.is_under_way()) {
                 return false;
             }
             let granted = source.peer.map_or(&[][..], |peer| grants.grants(peer));
-            metrics.grants.add(granted.len() as u64);
-            let grants = granted.iter().map(Into::into).collect();
+            let grants = exchange.request(granted);
+            metrics.grants.add(grants.len() as u64 - 1);
             let crowded = crowded.clone();
             frame::append(
                 out,
@@ -175,7 +205,6 @@ impl Gac {
             );
             true
         });
-        self.observe();
     }
 
     fn observe(&self) {
@@ -263,6 +292,9 @@ impl Machine for Gac {
             };
             // Keep a fixed cadence, because a grant is valid for just over three intervals.
             self.poll_at = if now.since(self.poll_at) < pause { self.poll_at } else { now } + pause;
+        }
+        if std::mem::take(&mut self.has_more) {
+            self.send(false, fx);
         }
         if let Some(by) = self.stop_by {
             self.clients.end_all();

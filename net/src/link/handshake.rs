@@ -5,7 +5,7 @@ use forebay_core::message::peer::{Hello, HelloRefusal, HelloRefused, Welcome};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use super::{Conn, Dialing, Link, LinkEvent, Links, Outbox, Phase};
+use super::{Conn, Dialing, LinkEvent, Links, Outbox, Phase};
 use crate::frame::Inbox;
 use crate::machine::ConnId;
 
@@ -76,10 +76,9 @@ impl Links {
 
     /// A dial has connected: sends the Hello.
     fn dialed(&mut self, conn: ConnId, token: u64, now: Nanos) {
-        let dialing = |link: &&mut Link| matches!(link.dialing, Dialing::Connecting { token: of, .. } if of == token);
         let found = self.conn(conn).expect("it was just made");
         found.phase = Phase::Greeting;
-        let Some(link) = self.links.iter_mut().find(dialing) else {
+        let Some(link) = self.dialed_with(token) else {
             // The dial was abandoned in the meantime.
             return self.end(conn, now);
         };
@@ -95,8 +94,7 @@ impl Links {
 
     /// A dial did not open a connection.
     pub fn connect_failed(&mut self, token: u64, now: Nanos) {
-        let dialing = |link: &&mut Link| matches!(link.dialing, Dialing::Connecting { token: of, .. } if of == token);
-        if let Some(link) = self.links.iter_mut().find(dialing) {
+        if let Some(link) = self.dialed_with(token) {
             link.dialing = Dialing::Failed { refused: false };
             self.counters.dials_failed += 1;
             self.due = self.due.min(now);

@@ -1,4 +1,4 @@
-//! Peer links: one TCP connection between this shard and each peer shard, used in both directions.
+//! Peer links: one TCP connection between this shard and each peer shard that it needs, used in both directions.
 //!
 //! ```text
 //!   core::liveness ─ send_pair ──────────┐                             ┌─► Sink::pair
@@ -32,6 +32,9 @@
 //!    shard with the higher number abandons its own.
 //! 3. A connection is established once the Welcome is sent or received. Later failures show as a closed connection
 //!    or a timeout.
+//!
+//! A shard accepts every listed peer, but dials only those that it wants ([`Links::set_wanted`]). Control messages
+//! reach the others through shard 0 (`relay`).
 //!
 //! # Guarantees
 //! On one connection, messages arrive complete, validated, in order and at most once. When a connection is lost, so
@@ -71,6 +74,7 @@ pub(crate) mod handshake;
 mod outbox;
 mod pause;
 mod receive;
+mod relay;
 mod send;
 mod settings;
 #[cfg(test)]
@@ -78,7 +82,7 @@ mod tests;
 mod timers;
 
 use core::net::SocketAddr;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{Expected, Identity, Standing};
@@ -96,6 +100,7 @@ pub use certificates::NOBODY;
 pub use counters::{FRAME_ERROR_NAMES, LinkCounters, hello_refusal_names, link_refusal_names};
 pub use pause::PauseGuard;
 pub use receive::Sink;
+pub(crate) use relay::is_backbone;
 pub use settings::LinkSettings;
 
 /// This bit marks the tokens of the links' dials, so that they differ from the shell's other tokens.
@@ -205,6 +210,10 @@ struct Link {
     dials: u64,
     failures: u32,
     times_established: u64,
+    /// It is not sent this shard's WAL position yet, which would overwrite the one that it remembers.
+    is_hushed: bool,
+    /// The `(incarnation, sequence)` of its last message with a relay header.
+    relayed: (u64, u64),
 }
 
 /// All links of a shard. See the module's docs.
@@ -214,6 +223,8 @@ pub struct Links {
     settings: LinkSettings,
     /// Sorted by peer.
     links: Vec<Link>,
+    /// The peers that this shard dials.
+    wanted: BTreeSet<Peer>,
     /// By the connection's slot; the shell's other connections leave holes.
     conns: Vec<Option<Box<Conn>>>,
     /// Connections to flush at the end of the turn.
@@ -226,8 +237,8 @@ pub struct Links {
     claims: Vec<u32>,
     /// This shard's durable WAL position, if peers are sent it.
     standing: Option<Standing>,
-    /// Peers that are not sent `standing` yet, because it would overwrite the position that they remember.
-    hushed: Vec<Peer>,
+    /// Of the last message that this shard sent with a relay header.
+    sequence: u64,
     /// The number of group messages delivered in this turn.
     turn_messages: usize,
     /// Connections with a backlog of batches.
@@ -257,7 +268,8 @@ impl Links {
             due: Nanos(u64::MAX),
             claims: Vec::new(),
             standing: None,
-            hushed: Vec::new(),
+            wanted: BTreeSet::new(),
+            sequence: 0,
             turn_messages: 0,
             behind: VecDeque::new(),
             counters: LinkCounters::default(),
@@ -301,21 +313,49 @@ impl Links {
         self.standing = Some(standing);
     }
 
-    /// Withholds this shard's WAL position from these peers, until [`Links::speak_again`].
-    pub fn hush(&mut self, peers: Vec<Peer>) {
-        self.hushed = peers;
+    /// Withholds this shard's WAL position from all peers, until [`Links::speak_again`].
+    pub fn hush(&mut self) {
+        self.links.iter_mut().for_each(|link| link.is_hushed = true);
     }
 
-    /// Sends the WAL position again to the peers for which `may_hear` is true.
-    pub fn speak_again(&mut self, may_hear: impl Fn(Peer) -> bool) {
-        self.hushed.retain(|peer| !may_hear(*peer));
+    /// Sends the WAL position to the peer again.
+    pub fn speak_again(&mut self, peer: Peer) {
+        if let Some(link) = self.link(peer) {
+            link.is_hushed = false;
+        }
     }
 
     fn standing_for(&self, peer: Option<Peer>) -> Option<Standing> {
-        self.standing.filter(|_| peer.is_none_or(|peer| !self.hushed.contains(&peer)))
+        let place = peer.and_then(|peer| self.place(peer).ok());
+        self.standing.filter(|_| place.is_none_or(|place| !self.links[place].is_hushed))
     }
 
-    /// Adds a link to a peer shard, or updates the peer's address and identity.
+    /// Starts or stops dialing a peer. An open connection stays.
+    pub fn set_wanted(&mut self, peer: Peer, is_wanted: bool, now: Nanos) {
+        if !is_wanted {
+            self.wanted.remove(&peer);
+        } else if self.place(peer).is_ok() && self.wanted.insert(peer) {
+            self.due = self.due.min(now);
+        }
+    }
+
+    /// Closes the link to a peer, and stops dialing it.
+    pub fn disconnect(&mut self, peer: Peer, now: Nanos) {
+        let Ok(place) = self.place(peer) else { return };
+        self.wanted.remove(&peer);
+        self.cut(place, now);
+        let link = &mut self.links[place];
+        (link.dialing, link.failures) = (Dialing::Waiting { until: None }, 0);
+    }
+
+    /// Rejects the peer's handshakes from before this incarnation.
+    pub fn expect_incarnation(&mut self, peer: Peer, incarnation: u64) {
+        if let Some(link) = self.link(peer) {
+            link.seen = link.seen.max((incarnation, 0));
+        }
+    }
+
+    /// Adds a wanted link to a peer shard, or updates the peer's address and identity.
     pub fn set_peer(&mut self, info: PeerInfo, now: Nanos) {
         let peer = Peer(info.expected.peer);
         if peer == Peer(self.me.peer) {
@@ -344,8 +384,11 @@ impl Links {
                     dials: 0,
                     failures: 0,
                     times_established: 0,
+                    is_hushed: false,
+                    relayed: (0, 0),
                 };
                 self.links.insert(place, link);
+                self.wanted.insert(peer);
                 self.due = self.due.min(at);
             }
         }
@@ -354,7 +397,7 @@ impl Links {
     /// Removes the link to a peer that has left the cluster.
     pub fn remove_peer(&mut self, peer: Peer, now: Nanos) {
         if let Ok(place) = self.place(peer) {
-            self.cut(place, now);
+            self.disconnect(peer, now);
             self.links.remove(place);
         }
     }
@@ -411,11 +454,11 @@ impl Links {
         })
     }
 
-    /// The number of established links, and the number of peers.
+    /// How many wanted links are established, and how many there are.
     #[must_use]
     pub fn peers_up(&self) -> (u64, u64) {
-        let up = self.links.iter().filter(|link| link.established.is_some());
-        (up.count() as u64, self.links.len() as u64)
+        let up = self.wanted.iter().filter(|peer| self.is_up(**peer));
+        (up.count() as u64, self.wanted.len() as u64)
     }
 
     /// The links' counters.

@@ -156,11 +156,12 @@ impl Outbox {
         taken
     }
 
-    /// Adds a message that may be large and is rare, in a frame of its own.
-    pub(super) fn push_large<M>(&mut self, message: &M, settings: &LinkSettings) -> bool
-    where
-        M: PeerMessage + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
-    {
+    /// Adds a message that may be large and is rare, in the frame that `append` writes.
+    pub(super) fn push_large(
+        &mut self,
+        append: impl FnOnce(&mut SendBuf),
+        settings: &LinkSettings,
+    ) -> bool {
         if self.bytes() > settings.queue_bytes_max {
             return false;
         }
@@ -169,7 +170,7 @@ impl Outbox {
             self.queue.push_back(outgoing);
         }
         let mut buffer = self.spares.pop().unwrap_or_default();
-        frame::append_peer(&mut buffer, message);
+        append(&mut buffer);
         self.closed_bytes += buffer.len();
         self.queue.push_back(Outgoing { buffer, messages: 1 });
         true

@@ -4,8 +4,8 @@ use forebay_core::ids::{Slot, TableId};
 use forebay_core::liveness::{PairMessage, Peer};
 use forebay_core::message::peer::{
     ClockStep, DigestMessage, GroupMessage, HANDSHAKE_FRAME_BYTES_MAX, Hello, LeaveMessage,
-    MemberStep, PeerError, PeerFrame, Remembered, Route, SnapshotMessage, Standing, StepKind,
-    decode,
+    MemberStep, MeshStep, PeerError, PeerFrame, Remembered, Route, SnapshotMessage, Standing,
+    StepKind, decode,
 };
 use forebay_core::time::Nanos;
 
@@ -39,6 +39,8 @@ pub trait Sink {
     fn leave(&mut self, _from: Peer, _message: LeaveMessage) {}
     /// A probe of this node's clock, or the response to one.
     fn clock(&mut self, _from: Peer, _step: ClockStep) {}
+    /// A message about links, or the state of other shards.
+    fn mesh(&mut self, _from: Peer, _step: MeshStep) {}
 }
 
 impl Links {
@@ -113,7 +115,21 @@ impl Links {
         now: Nanos,
         sink: &mut impl Sink,
     ) {
-        let decoded = match decode(frame.kind, frame.message_version, frame.payload) {
+        let Some(found) = self.conn(conn) else { return };
+        let (phase, mut from) = (found.phase, found.peer);
+        let mut decoded = decode(frame.kind, frame.message_version, frame.payload);
+        if let Ok(PeerFrame::Relay(relay, payload)) = decoded
+            && phase == Phase::Established
+            && from.is_some_and(|via| self.is_on_route(via, relay))
+        {
+            if !self.take_relayed(relay, payload) {
+                self.counters.messages_received += 1;
+                return;
+            }
+            from = Some(relay.from);
+            decoded = decode(relay.kind as u16, relay.kind.version(), payload);
+        }
+        let decoded = match decoded {
             Ok(decoded) => decoded,
             Err(error) => {
                 self.counters.peer_error(&error);
@@ -121,8 +137,7 @@ impl Links {
                 return self.misbehaved(conn, now);
             }
         };
-        let Some(found) = self.conn(conn) else { return };
-        match (found.phase, found.peer, &decoded) {
+        match (phase, from, &decoded) {
             (Phase::Established, Some(_), PeerFrame::KeepAlive) => {}
             (Phase::Established, Some(peer), PeerFrame::Pair(message)) => {
                 self.counters.messages_received += 1;
@@ -160,6 +175,10 @@ impl Links {
                 sink.leave(peer, *message);
             }
             (Phase::Established, Some(peer), PeerFrame::Clock(step)) => sink.clock(peer, *step),
+            (Phase::Established, Some(peer), PeerFrame::Mesh(step)) => {
+                self.counters.messages_received += 1;
+                sink.mesh(peer, step.clone());
+            }
             (Phase::Stranger, _, PeerFrame::Hello(hello)) => {
                 self.greeted(conn, hello, now);
                 self.introduce(conn, hello, sink);

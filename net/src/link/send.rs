@@ -8,7 +8,7 @@ use forebay_core::time::Nanos;
 
 use super::outbox::Outbox;
 use super::{Links, Phase};
-use crate::frame::FrameSerializer;
+use crate::frame::{self, FrameSerializer};
 use crate::machine::{ConnId, Effects, SendBuf};
 
 impl Links {
@@ -107,12 +107,16 @@ impl Links {
     where
         M: PeerMessage + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
     {
+        self.send_frame(to, |out| frame::append_peer(out, message))
+    }
+
+    pub(super) fn send_frame(&mut self, to: Peer, append: impl FnOnce(&mut SendBuf)) -> bool {
         let settings = self.settings;
         let Some(outbox) = self.outbox_of(to) else {
             self.counters.dropped_unconnected += 1;
             return false;
         };
-        let queued = outbox.push_large(message, &settings);
+        let queued = outbox.push_large(append, &settings);
         self.counters.dropped_full += u64::from(!queued);
         queued
     }

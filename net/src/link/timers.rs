@@ -1,5 +1,6 @@
 //! The links' timers: dials with backoff, keep-alives and timeouts.
 
+use forebay_core::liveness::Peer;
 use forebay_core::message::peer::KeepAlive;
 use forebay_core::random;
 use forebay_core::time::Nanos;
@@ -44,13 +45,23 @@ impl Links {
         for slot in 0..self.conns.len() {
             self.tick_conn(slot, now);
         }
-        for place in 0..self.links.len() {
-            self.tick_link(place, now, random, fx);
-        }
         let conns = self.conns.iter().flatten();
         let conns = conns.filter_map(|conn| conn_due(conn, &self.settings));
-        let links = self.links.iter().filter_map(|link| link_due(link, &self.settings));
-        self.due = conns.chain(links).min().unwrap_or(Nanos(u64::MAX));
+        self.due = conns.min().unwrap_or(Nanos(u64::MAX));
+        let wanted = std::mem::take(&mut self.wanted);
+        for peer in &wanted {
+            let place = self.place(*peer).expect("wanted peers are listed");
+            self.tick_link(place, now, random, fx);
+            let due = link_due(&self.links[place], &self.settings);
+            self.due = due.map_or(self.due, |due| due.min(self.due));
+        }
+        self.wanted = wanted;
+    }
+
+    /// The link whose current dial has this token.
+    pub(super) fn dialed_with(&mut self, token: u64) -> Option<&mut Link> {
+        let link = self.link(Peer((token >> 24) as u32))?;
+        matches!(link.dialing, Dialing::Connecting { token: of, .. } if of == token).then_some(link)
     }
 
     fn tick_conn(&mut self, slot: usize, now: Nanos) {

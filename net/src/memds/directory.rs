@@ -61,8 +61,6 @@ pub(super) struct Directory {
     knows_tables: bool,
     /// Records that are none, or not what they are said to be.
     pub(super) refused: u64,
-    /// Memory for answers.
-    located: Vec<u8>,
 }
 
 impl Directory {
@@ -213,14 +211,14 @@ impl Directory {
     /// Answers questions in order, each with what is known of it. What is not is said to be unknown only by a server
     /// that `is_complete`.
     pub(super) fn answer(
-        &mut self,
+        &self,
         request: &ArchivedLookupRequest<'_>,
         is_complete: bool,
         send: impl FnOnce(&LookupReply<'_>),
     ) {
         let absent = if is_complete { AnswerState::Unknown } else { AnswerState::NotYet };
-        let Directory { map, tables, names, addresses, located, .. } = self;
-        located.clear();
+        let Directory { map, tables, names, addresses, .. } = self;
+        let located = &mut Vec::new();
         let mut found = Vec::with_capacity(request.questions.len());
         let mut table_bytes = 0;
         for question in request.questions.iter() {

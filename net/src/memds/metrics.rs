@@ -1,4 +1,4 @@
-//! A MemDS server's metrics. Its thread writes them, and any thread may read them.
+//! A MemDS server's metrics. Its threads write them, and any thread may read them.
 
 use crate::metrics::{Counter, Gauge, Sample};
 use crate::role::{RoleMetrics, role_metrics};

@@ -31,7 +31,11 @@
 //!
 //! # Limits
 //! Memory grows only with the number of partitions and tables. Clients that do not read their responses are paused,
-//! and a frame has at most [`QUESTIONS_MAX`] lookups. The server has one thread.
+//! and a frame has at most [`QUESTIONS_MAX`] lookups.
+//!
+//! # Threads
+//! All threads share the port and one directory, which they lock once for each frame of lookups. Only the first polls
+//! the shards, so further threads cost the cluster nothing.
 
 mod directory;
 mod list;
@@ -41,7 +45,7 @@ mod tests;
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
@@ -75,6 +79,8 @@ pub const QUESTIONS_MAX: usize = 4096;
 /// How often the shard connections are checked: while the server is incomplete, and once it is complete.
 const LOOK_NANOS: u64 = 20 * Nanos::PER_MILLI;
 const LOOK_NANOS_CALM: u64 = 250 * Nanos::PER_MILLI;
+/// A check visits every shard, so the next one waits a millisecond for each so many shards.
+const SHARDS_PER_PAUSE_MILLI: usize = 256;
 /// How often the metrics and the status report are updated.
 const REPORT_NANOS: u64 = Nanos::PER_SECOND / 4;
 /// The minimum and maximum retry delay after a shard rejected a poll.
@@ -97,11 +103,23 @@ impl MemdsServer {
     /// # Errors
     /// The configuration is invalid, or a resource is missing or in use. Nothing is left running.
     pub fn start(config: MemdsConfig) -> Result<MemdsServer, RoleError> {
+        MemdsServer::start_threads(config, 1)
+    }
+
+    /// Like [`MemdsServer::start`], with so many threads.
+    pub fn start_threads(config: MemdsConfig, threads: u16) -> Result<MemdsServer, RoleError> {
         let metrics = Arc::new(MemdsMetrics::default());
         let seed = RandomState::new().hash_one(config.listen);
         let memds = Memds::new(config.nodes.clone(), Arc::clone(&metrics), seed, ring::now());
         let report = memds.report();
-        RoleServer::run(config, memds, metrics, report)
+        let further = |_| Memds {
+            shared: memds.shared.clone(),
+            polls: false,
+            ..Memds::new(Vec::new(), Arc::clone(&metrics), seed, memds.now)
+        };
+        let mut machines: Vec<Memds> = (1..threads).map(further).collect();
+        machines.insert(0, memds);
+        RoleServer::run(config, machines, metrics, report)
     }
 }
 
@@ -120,20 +138,45 @@ struct Client {
 
 impl Kept for Client {}
 
-/// A MemDS server's state machine; see the module's docs.
-#[derive(Debug)]
-pub struct Memds {
-    clients: Clients<Client>,
-    sources: Sources,
+/// What all threads of a server respond from.
+#[derive(Debug, Default)]
+struct Known {
     directory: Directory,
     /// None until a router asks for them.
     keys: Option<KeyCache>,
+    is_complete: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Shared(Arc<RwLock<Known>>);
+
+impl Shared {
+    fn read(&self) -> RwLockReadGuard<'_, Known> {
+        self.0.read().expect("no thread has panicked during an update")
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Known> {
+        self.0.write().expect("no thread has panicked during an update")
+    }
+}
+
+/// The state machine of a MemDS server's thread; see the module's docs.
+#[derive(Debug)]
+pub struct Memds {
+    clients: Clients<Client>,
+    /// Its parts of the gauges of open and paused connections.
+    counted: [u64; 2],
+    /// It is the first thread.
+    polls: bool,
+    sources: Sources,
+    shared: Shared,
     metrics: Arc<MemdsMetrics>,
     report: Arc<Mutex<Vec<ShardReport>>>,
-    is_complete: bool,
     has_been_complete: bool,
     now: Nanos,
     look_at: Nanos,
+    /// No check begins before this.
+    paused_until: Nanos,
     report_at: Nanos,
     stop_by: Option<Nanos>,
 }
@@ -145,11 +188,12 @@ impl Memds {
         Memds {
             clients: Clients::default(),
             sources: Sources::new(given, seed, now),
-            directory: Directory::default(),
-            keys: None,
+            counted: [0; 2],
+            polls: true,
+            shared: Shared::default(),
+            paused_until: Nanos(0),
             metrics,
             report: Arc::default(),
-            is_complete: false,
             has_been_complete: false,
             now,
             look_at: now,
@@ -173,7 +217,7 @@ impl Memds {
     fn receive_from_client(&mut self, conn: ConnId, bytes: &[u8]) {
         let handle = |memds: &mut Memds, frame: &Frame<'_>| memds.answer(conn, frame);
         if clients::receive(self, |memds| &mut memds.clients, conn, bytes, handle).is_some() {
-            self.metrics.requests_refused.add(1);
+            self.metrics.requests_refused.add_shared(1);
         }
     }
 
@@ -196,7 +240,7 @@ impl Memds {
             _ => Err((ErrorCode::UnknownKind, WHAT_IT_IS)),
         };
         if let Err((code, words)) = answered {
-            self.metrics.requests_refused.add(1);
+            self.metrics.requests_refused.add_shared(1);
             let refusal =
                 ErrorReply { code: code as u16, retry_after_micros: 0, message: words, item: None };
             self.clients.reply(conn, frame.correlation, &refusal);
@@ -212,11 +256,12 @@ impl Memds {
         if request.questions.len() > QUESTIONS_MAX {
             return Err((ErrorCode::InvalidRequest, "a frame may have at most 4096 lookups"));
         }
-        self.metrics.lookup_frames.add(1);
-        self.metrics.lookups.add(request.questions.len() as u64);
-        let Memds { clients, directory, is_complete, .. } = self;
-        directory
-            .answer(request, *is_complete, |reply| clients.reply(conn, frame.correlation, reply));
+        self.metrics.lookup_frames.add_shared(1);
+        self.metrics.lookups.add_shared(request.questions.len() as u64);
+        let Known { directory, is_complete, .. } = &*self.shared.read();
+        directory.answer(request, *is_complete, |reply| {
+            self.clients.reply(conn, frame.correlation, reply)
+        });
         Ok(())
     }
 
@@ -229,14 +274,16 @@ impl Memds {
         let request = frame.message::<ArchivedAdminRequest<'_>>().ok_or(MALFORMED)?;
         let answer = match serde_json::from_slice(&request.command) {
             Ok(AdminCommand::Routes { table, behind }) => {
-                let page = self.directory.describe(table.as_deref(), behind.as_deref());
-                AdminAnswer::Routes(RoutesPage { complete: Some(self.is_complete), ..page })
+                let known = self.shared.read();
+                let page = known.directory.describe(table.as_deref(), behind.as_deref());
+                AdminAnswer::Routes(RoutesPage { complete: Some(known.is_complete), ..page })
             }
             Ok(AdminCommand::Keys(KeyCommand::Fetch { revision })) => {
                 if self.clients.kept(conn).is_none_or(|client| client.denies_secrets) {
                     return Err((ErrorCode::AccessDenied, SECRETS_DENIED));
                 }
-                let list = self.keys.get_or_insert_default().list(revision, self.now);
+                let list =
+                    self.shared.write().keys.get_or_insert_default().list(revision, self.now);
                 let not_yet = || AdminAnswer::Refused("no access keys have arrived yet".to_owned());
                 list.map_or_else(not_yet, AdminAnswer::Keys)
             }
@@ -295,7 +342,8 @@ impl Memds {
         let source = self.sources.get(at);
         let asked_at = source.asked_at(KEYS).ok_or(Trouble::Nonsense)?;
         source.answered(KEYS, self.now, KEYS_PAUSE_NANOS);
-        if let Some((list, keys)) = KeyList::in_frame(frame).zip(self.keys.as_mut()) {
+        if let Some((list, keys)) = KeyList::in_frame(frame).zip(self.shared.write().keys.as_mut())
+        {
             keys.update(list, asked_at, self.now);
         }
         Ok(())
@@ -310,17 +358,18 @@ impl Memds {
     ) -> Result<(), Trouble> {
         let (now, by) = (self.now, Peer(reply.peer.to_native()));
         let nodes = reply.nodes.to_native();
+        let Known { directory, is_complete, .. } = &mut *self.shared.write();
         if self.sources.cluster().is_some_and(|known| known != reply.cluster) {
             // This fails unless the other cluster has replaced the known one, whose directory is then void.
             self.sources.learn(at, reply.cluster, 0, &[], now)?;
-            self.directory = Directory::default();
+            (*directory, *is_complete) = (Directory::default(), false);
         }
         if let Some(shards) = self.sources.learn(at, reply.cluster, nodes, &reply.shards, now)? {
-            self.directory.set_addresses(shards.into_iter());
+            directory.set_addresses(shards.into_iter());
         }
         let taken = match list {
-            PARTITIONS => self.directory.update_partitions(by, reply),
-            _ => self.directory.update_tables(by, reply),
+            PARTITIONS => directory.update_partitions(by, reply),
+            _ => directory.update_tables(by, reply),
         };
         self.metrics.lists_taken.add(1);
         self.metrics.lists_again.add(u64::from(taken.is_err()));
@@ -330,11 +379,12 @@ impl Memds {
 
     /// Polls the shards that are due, and updates completeness.
     fn look(&mut self, fx: &mut Effects) {
-        let (now, directory, nodes) = (self.now, &self.directory, self.sources.nodes());
+        let known = self.shared.read();
+        let (now, directory, nodes) = (self.now, &known.directory, self.sources.nodes());
         let system_leader = directory.system_leader();
         self.sources.step(now, fx, |source, list, out| {
             let leads_system = source.peer.is_some() && source.peer == system_leader;
-            match (list, &self.keys) {
+            match (list, &known.keys) {
                 // Without trouble, the connection has shown that it leads to this cluster.
                 (KEYS, Some(keys)) if leads_system && source.trouble.is_none() => {
                     let fetch = KeyCommand::Fetch { revision: keys.revision() };
@@ -355,9 +405,13 @@ impl Memds {
             && directory.knows_tables()
             && self.sources.wanted().all(is_heard)
             && self.sources.wanted().any(|source| !source.is_missing(now));
-        if is_complete != self.is_complete {
-            self.is_complete = is_complete;
-            let partitions = directory.partitions();
+        let (was_complete, partitions) = (known.is_complete, directory.partitions());
+        drop(known);
+        let pause_millis = (self.sources.wanted().count() / SHARDS_PER_PAUSE_MILLI) as u64;
+        self.paused_until = now + pause_millis * Nanos::PER_MILLI;
+        self.look_at = now + if is_complete { LOOK_NANOS_CALM } else { LOOK_NANOS };
+        if is_complete != was_complete {
+            self.shared.write().is_complete = is_complete;
             match is_complete {
                 // The ready line reports the first time.
                 true if !std::mem::replace(&mut self.has_been_complete, true) => {}
@@ -376,7 +430,8 @@ impl Memds {
     }
 
     fn observe(&mut self) {
-        let (metrics, directory) = (&self.metrics, &self.directory);
+        let known = self.shared.read();
+        let (metrics, directory) = (&self.metrics, &known.directory);
         let shard = |source: &Source| ShardReport {
             native: source.address.to_string(),
             partitions: source.peer.map_or(0, |peer| directory.led_by(peer) as u64),
@@ -384,14 +439,12 @@ impl Memds {
             trouble: source.trouble.as_ref().map(ToString::to_string),
         };
         let shards: Vec<ShardReport> = self.sources.wanted().map(shard).collect();
-        metrics.complete.set(u64::from(self.is_complete));
+        metrics.complete.set(u64::from(known.is_complete));
         metrics.partitions.set(directory.partitions() as u64);
         metrics.tables.set(directory.tables() as u64);
         metrics.shards.set(shards.len() as u64);
         metrics.shards_whole.set(shards.iter().filter(|shard| shard.is_whole).count() as u64);
         metrics.records_refused.set_total(directory.refused);
-        metrics.connections_open.set(self.clients.open_count() as u64);
-        metrics.connections_paused.set(self.clients.paused_count() as u64);
         // If a reader holds the lock, skip this update.
         if let Ok(mut report) = self.report.try_lock() {
             *report = shards;
@@ -453,10 +506,15 @@ impl Machine for Memds {
         while let Some(conn) = self.clients.next_resumed() {
             self.receive_from_client(conn, &[]);
         }
-        if now >= self.look_at {
+        self.look_at = self.look_at.max(self.paused_until);
+        if !self.polls {
+            self.look_at = now + STOP_NANOS_MAX;
+        } else if now >= self.look_at {
             self.look(fx);
-            self.look_at = now + if self.is_complete { LOOK_NANOS_CALM } else { LOOK_NANOS };
         }
+        let [open, paused] = &mut self.counted;
+        self.metrics.connections_open.set_part(open, self.clients.open_count() as u64);
+        self.metrics.connections_paused.set_part(paused, self.clients.paused_count() as u64);
         if let Some(by) = self.stop_by {
             self.clients.end_all();
             fx.stop |= !self.clients.has_unsent() || now >= by;

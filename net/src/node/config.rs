@@ -128,6 +128,10 @@ const CAP_MAX: u64 = 10_000_000;
 /// Less than what supervisors give a process before they kill it, 90 s for most.
 const STOP_WAIT_SECONDS: u32 = 60;
 
+/// Longer than a large server takes to reboot.
+const REBUILD_AFTER_SECONDS: u32 = 600;
+/// Less than half of a 10 Gbit/s link.
+const REBUILD_BYTES_PER_SECOND: u64 = 512 << 20;
 /// Slower, a large partition would lack a replica for days.
 const SNAPSHOT_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 
@@ -162,6 +166,8 @@ impl ClusterPlace {
 pub struct NodeConfig {
     /// Where its data is.
     pub data_dir: PathBuf,
+    /// The data directories on its other drives.
+    pub more_data_dirs: Vec<PathBuf>,
     /// Event loops. None: what the data directory has, or one for a new directory.
     pub shards: Option<u16>,
     /// Where shard 0 listens; shard n takes this port plus n. Port 0 takes any free one for each.
@@ -175,6 +181,10 @@ pub struct NodeConfig {
     pub memory_bytes: u64,
     /// Memory is taken as it is needed, not at the start, and a new log is as small as a log can be by default.
     pub starts_light: bool,
+    /// For `dev --throttle`: see [`Shard::set_start_allowance`](crate::shard::Shard::set_start_allowance).
+    pub has_start_allowance: bool,
+    /// For `dev`: the process starts an archive when a call first needs one.
+    pub archives_on_demand: bool,
     /// Of it, for each shard's overlay (both generations). None: a quarter of the shard's share, 4 GiB at
     /// most.
     pub overlay_bytes: Option<u64>,
@@ -183,6 +193,8 @@ pub struct NodeConfig {
     /// Segments of each shard's log. None: what the directory has, or, for a new one, as many as twice
     /// the overlay's bytes need.
     pub log_segments: Option<u32>,
+    /// The largest WAL that a new shard gets without `log_segments`.
+    pub new_log_bytes_max: u64,
     /// Log batches in flight on each shard.
     pub batches_in_flight: u32,
     /// How log batches are made durable.
@@ -198,6 +210,8 @@ pub struct NodeConfig {
     /// What each shard serves, and what it fetches, of snapshots for members of replicated groups, in
     /// bytes a second. None: the rate follows the need.
     pub snapshot_bytes_per_second: Option<u64>,
+    /// What all shards together send and receive for rebuilds and moves, in bytes a second. None: no limit.
+    pub rebuild_bytes_per_second: Option<u64>,
     /// Every page is read from the disk, and checked, once in this time; 0: only those that are asked for.
     pub scrub_seconds: u32,
     /// The replicas of each group that is led here are compared once in this time, at most; 0: never.
@@ -210,6 +224,8 @@ pub struct NodeConfig {
     pub caps: Caps,
     /// A node of the cluster that is silent for so long is replaced, where this one decides that.
     pub replace_after_seconds: u32,
+    /// An absent node's data is copied after this long. None: as soon as it is replaced.
+    pub rebuild_after_seconds: Option<u32>,
     /// Members and leads are spread over the nodes without being asked, where this one decides that.
     pub balance: bool,
     /// A node that is told to stop waits so long at most until its groups can go on without it.
@@ -229,6 +245,8 @@ pub struct NodeConfig {
     /// The data directory is a copy, and the newest state of the node: it need not wait until all other shards
     /// of the cluster have said so.
     pub accept_copy: bool,
+    /// A start compares the clock with that of the last run. `dev` does not, because it is often off for days.
+    pub recalls_clock: bool,
 }
 
 /// A value that cannot be; correct it and start again.
@@ -252,14 +270,18 @@ impl NodeConfig {
         let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
         NodeConfig {
             data_dir,
+            more_data_dirs: Vec::new(),
             shards: None,
             native: SocketAddr::new(loopback, NATIVE_PORT),
             http: Some(SocketAddr::new(loopback, HTTP_PORT)),
             memory_bytes: 512 << 20,
             starts_light: false,
+            has_start_allowance: false,
+            archives_on_demand: false,
             overlay_bytes: None,
             log_segment_bytes: None,
             log_segments: None,
+            new_log_bytes_max: NEW_LOG_BYTES_MAX,
             batches_in_flight: 8,
             durable_mode: DurableMode::default(),
             pin_cores: true,
@@ -268,12 +290,14 @@ impl NodeConfig {
             busy_poll_microseconds: 0,
             checkpoint: CheckpointPacing::default(),
             snapshot_bytes_per_second: SnapshotSettings::DEFAULT.bytes_per_second,
+            rebuild_bytes_per_second: Some(REBUILD_BYTES_PER_SECOND),
             scrub_seconds: SCRUB_SECONDS,
             compare_seconds: COMPARE_SECONDS,
             split_bytes: SPLIT_BYTES,
             split_by_load: false,
             caps: Caps::default(),
             replace_after_seconds: (DEAD_AFTER_NANOS / Nanos::PER_SECOND) as u32,
+            rebuild_after_seconds: Some(REBUILD_AFTER_SECONDS),
             balance: true,
             stop_wait_seconds: STOP_WAIT_SECONDS,
             cluster: None,
@@ -282,7 +306,14 @@ impl NodeConfig {
             connections_max: 4096,
             registered_bytes: 2 << 20,
             accept_copy: false,
+            recalls_clock: false,
         }
+    }
+
+    /// All data directories, one for each drive.
+    #[must_use]
+    pub fn data_dirs(&self) -> Vec<PathBuf> {
+        std::iter::once(&self.data_dir).chain(&self.more_data_dirs).cloned().collect()
     }
 
     /// Checks every value by itself and against the others. Call [`NodeConfig::budget`] as well
@@ -295,7 +326,7 @@ impl NodeConfig {
             }
             refuse(field, format!("{value} is not within {min} to {max}"))
         };
-        if self.data_dir.as_os_str().is_empty() {
+        if self.data_dirs().iter().any(|path| path.as_os_str().is_empty()) {
             return refuse("data", "is empty; set it to a directory".into());
         }
         let shards = self.shards.unwrap_or(Self::NEW_DIRECTORY.shards);
@@ -362,6 +393,9 @@ impl NodeConfig {
         if let Some(rate) = self.snapshot_bytes_per_second {
             within("snapshot_bytes_per_second", rate, SNAPSHOT_BYTES_PER_SECOND_MIN, 1 << 40)?;
         }
+        if let Some(rate) = self.rebuild_bytes_per_second {
+            within("rebuild_bytes_per_second", rate, SNAPSHOT_BYTES_PER_SECOND_MIN, 1 << 40)?;
+        }
         within("scrub_seconds", self.scrub_seconds.into(), 0, SCRUB_SECONDS_MAX.into())?;
         within("compare_seconds", self.compare_seconds.into(), 0, SCRUB_SECONDS_MAX.into())?;
         if self.split_bytes > 0 {
@@ -373,6 +407,12 @@ impl NodeConfig {
         // Less than a restart takes would copy for nothing; a month is for ever.
         let seconds = self.replace_after_seconds.into();
         within("replace_after_seconds", seconds, 2, 30 * 86_400)?;
+        within(
+            "rebuild_after_seconds",
+            self.rebuild_after_seconds.unwrap_or(0).into(),
+            0,
+            30 * 86_400,
+        )?;
         within("stop_wait_seconds", self.stop_wait_seconds.into(), 0, 86_400)?;
         let pacing = &self.checkpoint;
         within("checkpoint_seconds", pacing.interval_seconds.into(), 1, 86_400)?;
@@ -424,7 +464,7 @@ impl NodeConfig {
         let segment_bytes = self.log_segment_bytes.unwrap_or(log_segment_bytes);
         let overlay_bytes =
             self.budget(self.shards.unwrap_or(shards)).map_or(0, |b| b.overlay_bytes);
-        let wanted = (2 * overlay_bytes).min(NEW_LOG_BYTES_MAX) / segment_bytes;
+        let wanted = (2 * overlay_bytes).min(self.new_log_bytes_max) / segment_bytes;
         u32::try_from(wanted).unwrap_or(u32::MAX).max(log_segments)
     }
 

@@ -7,13 +7,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use forebay_storage::directory::{DirectoryError, replace_file};
+use forebay_storage::directory::{DEFINITIONS, DataDirectory, DirectoryError};
 use serde::{Deserialize, Serialize};
 
 use crate::replication::ClusterArchive;
-
-const FILE: &str = "definitions";
-const FILE_NEW: &str = "definitions.new";
 
 /// See the module's docs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +25,7 @@ impl Definitions {
     /// Empty if the file is missing or unreadable.
     #[must_use]
     pub fn read(directory: &Path) -> Definitions {
-        let bytes = std::fs::read(directory.join(FILE)).unwrap_or_default();
+        let bytes = std::fs::read(directory.join(DEFINITIONS)).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
@@ -36,8 +33,8 @@ impl Definitions {
     ///
     /// # Errors
     /// The old file stays.
-    pub fn write(&self, directory: &Path) -> Result<(), DirectoryError> {
+    pub fn write(&self, directory: &DataDirectory) -> Result<(), DirectoryError> {
         let bytes = serde_json::to_vec(self).expect("plain data serializes");
-        replace_file(directory, FILE_NEW, FILE, &bytes)
+        directory.set_file(DEFINITIONS, Some(&bytes))
     }
 }

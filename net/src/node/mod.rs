@@ -12,12 +12,16 @@
 //! A panic on a shard aborts the process, because its state can no longer be trusted, and the WAL has every
 //! acknowledged write.
 
+mod clock_file;
 pub mod config;
 pub mod cores;
 pub mod definitions;
 mod directory_watch;
+mod driveless;
+pub mod hardware;
 mod maintenance;
 pub mod memlock;
+pub mod plan;
 pub mod recover;
 mod shard_thread;
 mod standalone;
@@ -41,6 +45,7 @@ use crate::control::{
 };
 use crate::lane::{Receiver, Sender, Waker, Wakeup, channel as lane};
 use crate::metrics::ShardMetrics;
+use crate::replication::snapshot::CopyBudget;
 use crate::replication::{Joined, Topology, TopologyNode};
 use crate::ring::{RingConfig, RingError, listen};
 use crate::shard::{METRIC_NAMES, ShardMessage, Unreadable};
@@ -195,6 +200,8 @@ impl Node {
             joins,
         };
         let unopened = Arc::new(standalone::Unopened::new(count));
+        let copy_budget = CopyBudget::new(config.rebuild_bytes_per_second);
+        let siblings = crate::shard::Siblings::default();
         let mut go = Vec::new();
         for (index, wakeup) in wakeups.into_iter().enumerate() {
             let (told, hears) = lane(MESSAGES_QUEUE);
@@ -203,12 +210,15 @@ impl Node {
             let metrics = Arc::new(ShardMetrics::new(shard, METRIC_NAMES));
             let (ports, ports_known) = channel();
             go.push(ports);
+            let (files, is_driveless) = driveless::open_files(&node.directory, shard, &metrics)?;
             let plan = ShardPlan {
                 shard,
                 config: config.clone(),
                 shards: count,
                 log_path: node.directory.shard_path(shard).join("log"),
-                files: node.directory.open_shard(shard)?,
+                files,
+                is_driveless,
+                copy_budget: copy_budget.clone(),
                 node_id: node.directory.node_id(),
                 log_id: node.directory.log_id(),
                 // Release 3cbff81 does not write these marks, and may have opened any existing directory of version
@@ -218,6 +228,7 @@ impl Node {
                 geometry: node.directory.geometry(),
                 directory: Arc::clone(&node.directory),
                 unopened: Arc::clone(&unopened),
+                siblings: siblings.clone(),
                 core: cores.as_ref().map(|cores| cores[index]),
                 listen: match &secured {
                     Some(_) => Vec::new(),
@@ -248,7 +259,7 @@ impl Node {
             });
         }
         drop(hello);
-        directory_watch::watch(&node.directory, node.metrics(), misses)?;
+        directory_watch::watch(&node.directory, &node.metrics(), &misses)?;
         let deadline = Instant::now() + START_MAX;
         for _ in 0..count {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -291,7 +302,8 @@ impl Node {
                 |(arrivals, waker): (_, &Waker)| Mailbox { arrivals, waker: waker.clone() };
             let mailboxes = mailboxes.map(mailbox).collect();
             let _span = log_span(node.shards[0].native).entered();
-            match Handshaker::start(HandshakerPlan { tls, core, listeners, mailboxes, dials }) {
+            let cores = cores::spare(config, count);
+            match Handshaker::start(HandshakerPlan { tls, cores, listeners, mailboxes, dials }) {
                 Ok(handshaker) => node.handshaker = Some(handshaker),
                 Err(error) => {
                     let _ = node.stop();
@@ -316,6 +328,7 @@ impl Node {
         Arc::new(NodeSource {
             node_id: format!("{:032x}", self.directory.node_id()),
             data_dir: self.directory.path().display().to_string(),
+            shard_dirs: self.shard_dirs(),
             durable_mode: match forebay_storage::portable::is_used() {
                 true => "portable".to_owned(),
                 false => config.durable_mode.name().to_owned(),
@@ -357,6 +370,7 @@ impl Node {
             peer: self.shards.iter().map(|shard| shard.peer).collect::<Option<_>>()?,
             struck_out: None,
             first_az: None,
+            resize: Default::default(),
             moves: 0,
         })
     }
@@ -420,14 +434,20 @@ impl Node {
     #[must_use]
     pub fn outages(&self) -> Vec<Outage> {
         let shards: Vec<&ShardMetrics> = self.shards.iter().map(|shard| &*shard.metrics).collect();
-        let data_dir = self.directory.path().display().to_string();
-        outages::of(&shards, &data_dir, boottime_nanos(), SystemTime::now())
+        outages::of(&shards, &self.shard_dirs(), boottime_nanos(), SystemTime::now())
     }
 
-    /// Where its data directory is.
+    fn shard_dirs(&self) -> Vec<String> {
+        self.directory
+            .shards()
+            .map(|shard| self.directory.drive_path(shard).display().to_string())
+            .collect()
+    }
+
+    /// Its data directory.
     #[must_use]
-    pub fn data_dir(&self) -> &std::path::Path {
-        self.directory.path()
+    pub fn directory(&self) -> &Arc<DataDirectory> {
+        &self.directory
     }
 
     /// Whether its data directory was created at this start.
@@ -577,7 +597,7 @@ fn open_tls_ports(
             let RingConfig { backlog, bind_retry, .. } = RingConfig::default();
             let listener = listen(at, backlog, bind_retry)?;
             addresses.push(listener.local_addr().map_err(NodeError::Thread)?);
-            listeners.push(Port { listener, shard, which });
+            listeners.push(Port { listener, shard: Some(shard), which });
         }
         let (mailbox, arrivals) = lane(ARRIVALS_QUEUE);
         mailboxes.push(mailbox);

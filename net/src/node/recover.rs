@@ -28,8 +28,9 @@ use forebay_core::table::{
 };
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
+use forebay_storage::block::{BLOCK_BYTES, BlockBuf};
 use forebay_storage::directory::{DataDirectory, Plan, Reassignment, ShardFiles};
-use forebay_storage::store::{NewIdentity, OpenError, Salvage, SalvagedGroup};
+use forebay_storage::store::{self, NewIdentity, OpenError, Salvage, SalvagedGroup};
 
 use super::NodeError;
 use super::config::NodeConfig;
@@ -55,6 +56,8 @@ pub struct ShardFound {
     pub strays: u64,
     /// An earlier run has already converted it.
     pub is_done: bool,
+    /// Its drive is lost, so it starts empty.
+    pub is_lost: bool,
 }
 
 /// The result of inspecting a data directory.
@@ -74,6 +77,14 @@ pub struct Found {
     pub archive: Option<ClusterArchive>,
     /// The node's availability zone.
     pub az: u16,
+}
+
+impl Found {
+    /// Whether partitions, or the list of tables, may have been on other nodes or on lost drives.
+    #[must_use]
+    pub fn lacks_partitions(&self) -> bool {
+        self.clustered || self.shards.iter().any(|shard| shard.is_lost)
+    }
 }
 
 /// A long-running step, for progress reports.
@@ -130,6 +141,17 @@ pub fn look(remaking: &Reassignment, progress: &mut Progress<'_>) -> Result<Foun
     let Definitions { mut archive, tables: copied } = Definitions::read(directory.path());
     let mut definitions = Vec::from_iter(copied.values().filter_map(|item| read_definition(item)));
     for shard in directory.shards() {
+        if remaking.is_lost(shard) {
+            shards.push(ShardFound {
+                shard,
+                groups: Vec::new(),
+                log_damage: None,
+                strays: 0,
+                is_done: false,
+                is_lost: true,
+            });
+            continue;
+        }
         let mut disk = directory.open_shard(shard)?;
         let (mut remains, is_done) = read(directory, remaking.plan(), shard, &mut disk, progress)?;
         remains.check_pages(&|_| true, &mut disk, &mut |at| {
@@ -152,7 +174,14 @@ pub fn look(remaking: &Reassignment, progress: &mut Progress<'_>) -> Result<Foun
         }
         let log_damage = remains.log_damage().map(ToString::to_string);
         let strays = remains.strays();
-        shards.push(ShardFound { shard, groups, log_damage, strays, is_done });
+        shards.push(ShardFound {
+            shard,
+            groups,
+            log_damage,
+            strays,
+            is_done,
+            is_lost: remaking.is_replaced(shard),
+        });
     }
     keep_newest(&mut shards);
     let all = || shards.iter().flat_map(|shard| &shard.groups);
@@ -163,7 +192,8 @@ pub fn look(remaking: &Reassignment, progress: &mut Progress<'_>) -> Result<Foun
     // The system group's member here may lag behind the file. Of equal revisions, its item comes last.
     definitions.sort_by_key(|(_, settings)| (settings.revision, settings.feature_state.revision));
     let definitions = BTreeMap::from_iter(definitions.into_iter().map(|it| (it.0.id, it)));
-    if clustered {
+    let lacks_partitions = clustered || shards.iter().any(|shard| shard.is_lost);
+    if lacks_partitions {
         let here = HashSet::<TableId>::from_iter(
             all().filter_map(|it| Some(description(&it.payload)?.id)),
         );
@@ -172,7 +202,7 @@ pub fn look(remaking: &Reassignment, progress: &mut Progress<'_>) -> Result<Foun
             .filter(|record| here.contains(&record.id))
             .for_each(|record| list(record, &mut listed));
     }
-    let tables = match clustered {
+    let tables = match lacks_partitions {
         true => tables_of(&shards, listed, remaking.plan(), az),
         false => listed.into_iter().map(RecoveredTable::unchanged).collect(),
     };
@@ -213,10 +243,13 @@ fn description(item: &[u8]) -> Option<TableDescription> {
 
 fn tables_of(
     shards: &[ShardFound],
-    listed: Vec<TableDescription>,
+    mut listed: Vec<TableDescription>,
     plan: Option<Plan>,
     az: Az,
 ) -> Vec<RecoveredTable> {
+    // A partition that this node lacks may have been on larger nodes.
+    let partitions = listed.iter_mut().flat_map(|table| &mut table.partitions);
+    partitions.for_each(|partition| partition.shard.0 %= shards.len().max(1) as u16);
     // Without a plan, the generated ids are never used.
     let plan = plan.unwrap_or(Plan { node_id: 0, cluster_id: 0 });
     let here = shards.iter().flat_map(|found| {
@@ -248,6 +281,7 @@ pub fn make(
     progress: &mut Progress<'_>,
 ) -> Result<Plan, NodeError> {
     let plan = remaking.begin()?;
+    remaking.replace_lost(|shard, files| format(remaking.directory(), shard, files))?;
     let az = Az(found.az);
     let tables = tables_of(
         &found.shards,
@@ -273,7 +307,7 @@ pub fn make(
             progress(Stage::Pages(shard), at.done_items, at.total_items);
         });
         let failed = |source| NodeError::Open { shard, source };
-        if found.clustered && shard == ShardId(0) {
+        if found.lacks_partitions() && shard == ShardId(0) {
             write_tables(&mut remains, &tables, found, &mut disk).map_err(failed)?;
         }
         if let Some(archive) = found.archive.clone().filter(|_| shard == ShardId(0)) {
@@ -295,6 +329,21 @@ pub fn make(
     let cluster = found.clustered.then(|| list_of_nodes(&plan, found, old_id, before.as_deref()));
     remaking.finish(cluster.as_deref())?;
     Ok(plan)
+}
+
+/// Writes the first checkpoint of a shard that replaces a lost one.
+fn format(
+    directory: &DataDirectory,
+    shard: ShardId,
+    mut files: ShardFiles,
+) -> Result<(), NodeError> {
+    let config = NodeConfig::new(directory.path().to_owned());
+    let config = store_config(&config, &directory.geometry(), shard, 1, directory.log_id());
+    let buffer = |_| BlockBuf::zeroed(config.log.batch_bytes_max as usize / BLOCK_BYTES);
+    let (buffers, now) =
+        ((0..config.log.buffers_wanted()).map(buffer).collect(), Nanos(boottime_nanos()));
+    let opened = store::open(config, directory.node_id(), buffers, &mut files, now, 1, &mut |_| {});
+    opened.map(drop).map_err(|source| NodeError::Open { shard, source })
 }
 
 fn fork_archive(
@@ -359,6 +408,7 @@ fn list_of_nodes(plan: &Plan, found: &Found, old_id: [u8; 16], before: Option<&[
             peer: Vec::new(),
             struck_out: None,
             first_az: None,
+            resize: Default::default(),
             moves: 0,
         },
     };
@@ -392,7 +442,14 @@ mod tests {
             holds: None,
         };
         let groups = groups.iter().map(group).collect();
-        ShardFound { shard: ShardId(number), groups, log_damage: None, strays: 0, is_done: false }
+        ShardFound {
+            shard: ShardId(number),
+            groups,
+            log_damage: None,
+            strays: 0,
+            is_done: false,
+            is_lost: false,
+        }
     }
 
     #[test]

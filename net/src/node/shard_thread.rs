@@ -20,15 +20,16 @@ use forebay_storage::store::{self, INCARNATION_STEP_MAX, StoreConfig, StoreFailu
 
 use super::config::{DurableMode, NodeConfig};
 use super::maintenance::{Maintenance, VERIFY_BYTES_PER_SECOND, VERIFY_JOBS};
-use super::memlock;
 use super::standalone::{self, Unopened};
 use super::{Incoming, NodeError, Outgoing, log_span};
+use super::{driveless, memlock};
 use crate::control::boottime_nanos;
 use crate::frame;
 use crate::lane::{Receiver, Waker, Wakeup};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::metrics::{ShardMetrics, ShardPhase};
 use crate::replication::Joined;
+use crate::replication::snapshot::CopyBudget;
 use crate::ring::{self, Driver, RingConfig};
 use crate::shard::{
     Clock, ClusterContext, Envelope, PEER_LISTENER, Shard, ShardContext, ShardMessage,
@@ -45,6 +46,9 @@ pub(super) struct ShardPlan {
     pub(super) shards: usize,
     pub(super) log_path: PathBuf,
     pub(super) files: ShardFiles,
+    /// The files are in memory.
+    pub(super) is_driveless: bool,
+    pub(super) copy_budget: CopyBudget,
     pub(super) node_id: u128,
     pub(super) log_id: u64,
     /// See [`StoreConfig::log_has_reach`].
@@ -52,6 +56,7 @@ pub(super) struct ShardPlan {
     pub(super) geometry: Geometry,
     pub(super) directory: Arc<DataDirectory>,
     pub(super) unopened: Arc<Unopened>,
+    pub(super) siblings: crate::shard::Siblings,
     pub(super) core: Option<usize>,
     pub(super) listen: Vec<SocketAddr>,
     pub(super) outgoing: Outgoing,
@@ -72,7 +77,16 @@ impl ShardPlan {
     fn store_config(&self) -> StoreConfig {
         let config =
             store_config(&self.config, &self.geometry, self.shard, self.shards, self.log_id);
-        StoreConfig { log_has_reach: self.log_has_reach, ..config }
+        let config = StoreConfig { log_has_reach: self.log_has_reach, ..config };
+        if self.is_driveless { driveless::store_config(config) } else { config }
+    }
+
+    /// Closes the files, which ends their locks, and opens them or their substitutes.
+    fn reopen_files(mut self) -> Result<ShardPlan, NodeError> {
+        drop(self.files);
+        (self.files, self.is_driveless) =
+            driveless::open_files(&self.directory, self.shard, &self.metrics)?;
+        Ok(self)
     }
 }
 
@@ -118,21 +132,21 @@ static FAREWELL: LazyLock<SendBuf> = LazyLock::new(|| {
 });
 
 /// Runs a shard until it is stopped or fails. If the shard turns out to have lost data (`StoreFailure::Forgotten`),
-/// this thread reopens it under a new identity, because there may be no supervisor to restart the node.
+/// this thread reopens it under a new identity, because there may be no supervisor to restart the node. It also
+/// reopens a shard whose drive has failed ([`driveless`]).
 pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> {
     let _abort = AbortOnPanic;
     // Start the verifier before the ring pins this thread, so that its thread does not inherit the affinity.
     let waker = plan.wakers[usize::from(plan.shard.0)].clone();
-    let verifier = Verifier::start(
-        VerifierConfig {
-            path: plan.log_path.clone(),
-            log: plan.store_config().log,
-            bytes_per_second: VERIFY_BYTES_PER_SECOND,
-            queue_jobs: VERIFY_JOBS,
-        },
-        move || waker.wake(),
-    )?;
-    let mut ring = make_ring(&plan, &wakeup)?;
+    let config = VerifierConfig {
+        path: plan.log_path.clone(),
+        log: plan.store_config().log,
+        bytes_per_second: VERIFY_BYTES_PER_SECOND,
+        queue_jobs: VERIFY_JOBS,
+    };
+    let verifier =
+        (!plan.is_driveless).then(|| Verifier::start(config, move || waker.wake())).transpose()?;
+    let ring = make_ring(&plan, &wakeup)?;
     let (native, peer) = match &plan.tls {
         Some(secure) => (secure.native, secure.peer),
         None => {
@@ -162,8 +176,10 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
             );
         });
     }
-    let Some(shard) = open_shard(&mut plan, &ports, &ring)? else { return Ok(()) };
+    let (mut plan, mut ring, shard) = open_or_do_without(plan, ring, &ports, &wakeup)?;
+    let Some(shard) = shard else { return Ok(()) };
     let mut machine = Hosted {
+        directory: Arc::clone(&plan.directory),
         shard,
         tls: plan.tls.take().map(|Secure { tls, arrivals, dials, .. }| {
             Box::new(ShardTls::new(tls, usize::from(plan.shard.0), arrivals, dials))
@@ -176,15 +192,19 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         stop: Arc::clone(&plan.stop),
         counters: ring.counters(),
         metrics: Arc::clone(&plan.metrics),
-        maintenance: Maintenance::new(verifier),
+        maintenance: verifier.map(Maintenance::new),
         joined: plan.joined.clone(),
     };
     loop {
+        // The verifier's open file would keep a failed drive from being unmounted.
+        machine.maintenance.take_if(|_| plan.is_driveless);
         ring.run(&mut machine)?;
-        let failure = machine.shard.store().failure();
-        if !matches!(failure, Some(StoreFailure::Forgotten { .. })) {
+        let store = machine.shard.store();
+        let is_rolled_back = matches!(store.failure(), Some(StoreFailure::Forgotten { .. }));
+        if !is_rolled_back && !driveless::is_due(store, &plan.metrics, &plan.directory) {
             break;
         }
+        driveless::pass_incarnation(&plan, store)?;
         if plan.stop.load(Ordering::Acquire) {
             return Ok(());
         }
@@ -193,10 +213,11 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         // writes.
         drop(machine.shard);
         drop(ring);
-        drop(plan.files);
-        plan.files = ShardFiles::open(plan.log_path.parent().expect("a shard's own directory"))?;
+        plan = plan.reopen_files()?;
         ring = make_ring(&plan, &machine.wakeup)?;
-        let Some(shard) = open_shard(&mut plan, &ports, &ring)? else { return Ok(()) };
+        let shard;
+        (plan, ring, shard) = open_or_do_without(plan, ring, &ports, &machine.wakeup)?;
+        let Some(shard) = shard else { return Ok(()) };
         machine.shard = shard;
         if let Some(topology) = topology {
             let told = ShardMessage::Topology { topology, bootstrap: false };
@@ -240,6 +261,27 @@ fn make_ring(plan: &ShardPlan, wakeup: &Wakeup) -> Result<Driver, NodeError> {
     })?)
 }
 
+/// Opens the shard, without its drive if that is unreadable and the node has others.
+fn open_or_do_without(
+    mut plan: ShardPlan,
+    mut ring: Driver,
+    ports: &Ports,
+    wakeup: &Wakeup,
+) -> Result<(ShardPlan, Driver, Option<Shard>), NodeError> {
+    let mut opened = open_shard(&mut plan, ports, &ring);
+    if let Err(NodeError::Open { source, .. }) = &opened
+        && source.blames_drive()
+        && plan.directory.survives_drive_failure()
+    {
+        driveless::give_up(&plan.metrics, source);
+        drop(ring);
+        plan = plan.reopen_files()?;
+        ring = make_ring(&plan, wakeup)?;
+        opened = open_shard(&mut plan, ports, &ring);
+    }
+    Ok((plan, ring, opened?))
+}
+
 /// Recovers the shard's store, and builds the shard on it. None if the node is stopped first.
 fn open_shard(
     plan: &mut ShardPlan,
@@ -253,14 +295,17 @@ fn open_shard(
         .map(|_| BlockBuf::zeroed(store_config.log.batch_bytes_max as usize / BLOCK_BYTES))
         .collect();
     let registered = memlock::buffers_wanted(config, &store_config.log);
-    if let Driver::Ring(ring) = ring {
+    if let Driver::Ring(ring) = ring
+        && !plan.is_driveless
+    {
         memlock::register(ring, &mut buffers[..registered])?;
     }
     let started = Instant::now();
     let metrics = Arc::clone(&plan.metrics);
-    let opened = store::open(
+    let incarnation = plan.directory.last_incarnation(plan.shard);
+    let opened = store::open_after(
         store_config,
-        plan.node_id,
+        (plan.node_id, store::Past { incarnation, is_driveless: plan.is_driveless }),
         buffers,
         &mut plan.files,
         Nanos(boottime_nanos()),
@@ -273,6 +318,7 @@ fn open_shard(
     )
     .map_err(|source| NodeError::Open { shard: plan.shard, source })?;
     let mut store = opened.store;
+    plan.directory.note_incarnation(plan.shard, store.wal.incarnation())?;
     if !standalone::settle(plan, &mut store)? {
         return Ok(None);
     }
@@ -311,10 +357,26 @@ fn open_shard(
     shard.set_compare_period(compare.map(|seconds| seconds * Nanos::PER_SECOND));
     shard.set_split_bytes(Some(config.split_bytes).filter(|bytes| *bytes > 0));
     shard.set_split_by_load(config.split_by_load);
+    shard.set_archives_on_demand(config.archives_on_demand);
+    shard.set_start_allowance(config.has_start_allowance);
     shard.set_caps(config.caps);
     shard.set_replace_after(u64::from(config.replace_after_seconds) * Nanos::PER_SECOND);
+    shard.set_rebuild_after(
+        config.rebuild_after_seconds.map(|it| u64::from(it) * Nanos::PER_SECOND),
+    );
+    shard.set_copy_budget(plan.copy_budget.clone());
     shard.give_back_after(forebay_storage::store::UNUSED_NANOS);
     shard.set_balance(config.balance);
+    if config.recalls_clock
+        && let Some(last) = plan.log_path.ancestors().nth(2).and_then(super::clock_file::read)
+    {
+        shard.recall_clock(last, super::clock_file::boot_id());
+        shard.set_wall_clock(unix_millis_at_zero());
+    }
+    shard.set_siblings(plan.siblings.clone());
+    let drive = plan.directory.drive_path(plan.shard);
+    let first = plan.directory.shards().find(|it| plan.directory.drive_path(*it) == drive);
+    shard.set_drive(first.unwrap_or(plan.shard).0);
     if let Some(name) = &plan.certified {
         shard.certify(name.clone());
         if config.accept_plain_text {
@@ -388,7 +450,8 @@ struct Hosted {
     stop: Arc<AtomicBool>,
     counters: Arc<ring::RingCounters>,
     metrics: Arc<ShardMetrics>,
-    maintenance: Maintenance,
+    maintenance: Option<Maintenance>,
+    directory: Arc<DataDirectory>,
     joined: mpsc::Sender<Joined>,
 }
 
@@ -485,6 +548,7 @@ impl Machine for Hosted {
             tls.after_turn(&mut self.shard, now, fx);
         }
         self.send_messages(fx);
+        fx.stop |= driveless::is_due(self.shard.store(), &self.metrics, &self.directory);
         if let Some(joined) = self.shard.take_joined() {
             // The receiver is gone only while the node stops.
             let _ = self.joined.send(joined);
@@ -495,7 +559,9 @@ impl Machine for Hosted {
             if let Some(tls) = &mut self.tls {
                 tls.observe(&self.shard);
             }
-            self.maintenance.step(&mut self.shard, &self.metrics);
+            if let Some(maintenance) = &mut self.maintenance {
+                maintenance.step(&mut self.shard, &self.metrics);
+            }
         }
     }
 }

@@ -68,6 +68,14 @@ pub enum AdminCommand {
         /// It is to be so no longer.
         cancel: bool,
     },
+    /// Drain some of a node's shards. Only for the shard that leads the system group; it is recorded when a
+    /// description says so.
+    DrainShards {
+        /// Which node.
+        node_id: [u8; 16],
+        /// How many shards stay. None cancels the drain.
+        keeps: Option<u16>,
+    },
     /// This node may be absent for maintenance. Only for the shard that leads the system group.
     Maintenance {
         /// Which.
@@ -360,6 +368,9 @@ pub struct DrainStatus {
     pub place: usize,
     /// Where it listens.
     pub node: String,
+    /// Only the shards from this number on are drained.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keeps_shards: Option<u16>,
     /// Members that it still has.
     pub members: u64,
     /// Bytes of their states.

@@ -3,7 +3,7 @@
 use forebay_core::ids::{Lsn, Slot, TableId};
 use forebay_core::liveness::{PairMessage, Peer};
 use forebay_core::message::peer::{
-    ClockStep, DigestMessage, GroupMessage, LeaveMessage, MemberStep, Remembered, Route,
+    ClockStep, DigestMessage, GroupMessage, LeaveMessage, MemberStep, MeshStep, Remembered, Route,
     SnapshotMessage, Standing, StepKind,
 };
 use forebay_core::time::Nanos;
@@ -12,6 +12,7 @@ use forebay_storage::store::Store;
 
 use super::compare::Comparisons;
 use super::member::Members;
+use super::mesh::Mesh;
 use super::shutdown::Shutdown;
 use super::snapshot::Snapshots;
 use super::{Event, Replication};
@@ -32,8 +33,8 @@ impl Replication {
     }
 
     fn arrival<'a>(&'a mut self, store: &'a mut Store, now: Nanos) -> (&'a mut Links, Arrival<'a>) {
-        let Replication { links, members, snapshots, comparisons, leaving, .. } = self;
-        (links, Arrival { members, snapshots, comparisons, leaving, store, now })
+        let Replication { links, members, snapshots, comparisons, leaving, mesh, .. } = self;
+        (links, Arrival { members, snapshots, comparisons, leaving, mesh, store, now })
     }
 }
 
@@ -43,6 +44,7 @@ struct Arrival<'a> {
     snapshots: &'a mut Snapshots,
     comparisons: &'a mut Comparisons,
     leaving: &'a mut Shutdown,
+    mesh: &'a mut Mesh,
     store: &'a mut Store,
     now: Nanos,
 }
@@ -98,6 +100,10 @@ impl Sink for Arrival<'_> {
 
     fn clock(&mut self, from: Peer, step: ClockStep) {
         self.members.events.push(Event::Clock(from, step));
+    }
+
+    fn mesh(&mut self, from: Peer, step: MeshStep) {
+        self.mesh.inbox.push((from, step));
     }
 
     fn greeted(&mut self, from: Peer, incarnation: u64) {

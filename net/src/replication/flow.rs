@@ -116,6 +116,8 @@ impl Flow {
 
     /// Begins a new measurement of all WALs' lag.
     pub(super) fn begin_look(&mut self) {
+        // A measurement costs only the peers with writes in flight.
+        self.logs.retain(|log| log.reached || log.behind_bytes > 0 || log.trouble.is_some());
         for log in &mut self.logs {
             (log.behind_bytes, log.moved_bytes, log.reached) = (0, 0, false);
         }

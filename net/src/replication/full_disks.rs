@@ -3,7 +3,7 @@
 //! **Rule (free space).** A log is accepted in order, so one put for which no majority has space would block every
 //! later delete. A shard therefore notifies its peers while it rejects a [`Claim`], and a leader rejects that claim
 //! unless a majority without such shards is available. The reserve of [`Claim::Replication`] takes the entries that
-//! were in flight.
+//! were in flight. Likewise, a shard whose free space is fragmented names the largest put that it takes.
 
 use std::collections::BTreeMap;
 
@@ -15,50 +15,90 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Store};
 
-use super::Replication;
+use super::{Proposal, Replication};
 
 /// How often a shard with a full disk repeats its notice.
 const REPEAT_NANOS: u64 = 200 * Nanos::PER_MILLI;
 /// How long a notice counts. No message ends it, so a disk at the threshold causes no flood.
 const VALID_NANOS: u64 = 3 * REPEAT_NANOS;
 
+/// What a shard with a full disk rejects; see [`MemberStep::DiskFull`].
+#[derive(Clone, Copy, Debug)]
+struct Notice {
+    rejected: Option<Claim>,
+    run_blocks_max: Option<u16>,
+    at: Nanos,
+}
+
 /// See the module's docs.
 #[derive(Debug, Default)]
 pub(super) struct FullDisks {
-    /// The highest claim that each peer with a full disk rejects, and when its notice arrived.
-    peers: BTreeMap<Peer, (Option<Claim>, Nanos)>,
-    /// This shard's last notice.
-    sent: Option<(Option<Claim>, Nanos)>,
+    peers: BTreeMap<Peer, Notice>,
+    /// This shard's last one.
+    sent: Option<Notice>,
+    run_blocks_max: Option<u16>,
+    /// When that was measured, and the blocks of the store's long run then.
+    measured: (Nanos, u64),
 }
 
 impl FullDisks {
     pub(super) fn rejects(&self, peer: Peer, claim: Claim) -> bool {
-        self.peers.get(&peer).is_some_and(|(rejected, _)| Some(claim) <= *rejected)
+        self.peers.get(&peer).is_some_and(|notice| Some(claim) <= notice.rejected)
+    }
+
+    fn lacks_run(&self, peer: Peer, blocks: u64) -> bool {
+        let blocks_max = self.peers.get(&peer).and_then(|notice| notice.run_blocks_max);
+        blocks_max.is_some_and(|blocks_max| blocks > u64::from(blocks_max))
+    }
+
+    /// The limit for this shard's notice.
+    fn measure_runs(&mut self, store: &mut Store, now: Nanos) -> Option<u16> {
+        let ((at, before), blocks) = (self.measured, store.pages.long_run_blocks());
+        if blocks < before && self.run_blocks_max.is_none() || now.since(at) >= REPEAT_NANOS {
+            (self.run_blocks_max, self.measured) = (store.pages.measure_runs(), (now, blocks));
+        }
+        self.run_blocks_max.filter(|_| store.pages.is_disk_full())
     }
 }
 
 impl Replication {
     /// Notifies the peers if this shard's disk is full, and expires their notices. Call it in every turn.
-    pub fn exchange_full_disks(&mut self, store: &Store, now: Nanos) {
-        let is_known = self.version() >= ClusterVersion::COMPLETENESS;
-        let FullDisks { peers, sent } = &mut self.members.full_disks;
-        peers.retain(|_, (_, at)| now.since(*at) < VALID_NANOS);
+    pub fn exchange_full_disks(&mut self, store: &mut Store, now: Nanos) {
+        let is_known = self.version() >= ClusterVersion::COMPLETENESS && self.topology().is_some();
+        let run_blocks_max =
+            is_known.then(|| self.members.full_disks.measure_runs(store, now)).flatten();
+        let FullDisks { peers, sent, .. } = &mut self.members.full_disks;
+        peers.retain(|_, notice| now.since(notice.at) < VALID_NANOS);
         let rejected = store.rejected_claim();
         if !is_known || rejected.is_none() && !store.pages.is_short_of_space(now) {
             return;
         }
-        if sent.is_none_or(|(claim, at)| claim < rejected || now.since(at) >= REPEAT_NANOS) {
-            *sent = Some((rejected, now));
+        let is_outdated = |sent: Notice| {
+            sent.rejected < rejected
+                || sent.run_blocks_max != run_blocks_max
+                || now.since(sent.at) >= REPEAT_NANOS
+        };
+        if sent.is_none_or(is_outdated) {
+            *sent = Some(Notice { rejected, run_blocks_max, at: now });
             for peer in Vec::from_iter(self.linked()) {
-                self.send_member(peer, &MemberStep::DiskFull { rejected });
+                self.send_member(peer, &MemberStep::DiskFull { rejected, run_blocks_max });
             }
         }
     }
 
     /// Takes in a peer's notice.
-    pub fn note_full_disk(&mut self, peer: Peer, rejected: Option<Claim>, now: Nanos) {
+    pub fn note_full_disk(
+        &mut self,
+        peer: Peer,
+        rejected: Option<Claim>,
+        run_blocks_max: Option<u16>,
+        now: Nanos,
+    ) {
         if !planted::has(Flaw::IgnoreFullFollowers) {
-            self.members.full_disks.peers.insert(peer, (rejected, now));
+            self.members
+                .full_disks
+                .peers
+                .insert(peer, Notice { rejected, run_blocks_max, at: now });
         }
     }
 
@@ -69,20 +109,26 @@ impl Replication {
         !full.is_empty() && self.members_of(group).any(|member| full.contains_key(&member.peer))
     }
 
-    /// Whether the group is led here, and its majority needs a follower that rejects the claim.
+    /// Whether the group is led here, and its majority needs a follower that has no space for the entry.
     #[inline]
     pub fn followers_reject(
         &self,
+        store: &Store,
         group: GroupOrdinal,
-        claim: impl FnOnce() -> Claim,
+        proposal: Proposal<'_>,
         now: Nanos,
     ) -> bool {
         let full_disks = &self.members.full_disks;
         if full_disks.peers.is_empty() {
             return false;
         }
-        let claim = claim();
-        self.majority_needs(group, |peer| full_disks.rejects(peer, claim), now)
+        let claim = proposal.claim(store);
+        let blocks = if claim == Claim::Growth { proposal.run_blocks() } else { 0 };
+        self.majority_needs(
+            group,
+            |peer| full_disks.rejects(peer, claim) || full_disks.lacks_run(peer, blocks),
+            now,
+        )
     }
 
     /// Whether the group is led here, and its majority needs a member whose disk is full.

@@ -30,7 +30,8 @@ use super::halves::settle_origin;
 use super::ignored::IgnoredMessages;
 use super::membership::Watched;
 use super::outbox::Outbox;
-use super::risks::Risk;
+use super::partners::Partners;
+use super::risks::{ChosenEarlier, Risk};
 use super::snapshot::{Progress, Want};
 use super::staleness::Staleness;
 use super::trim::Trimming;
@@ -79,6 +80,9 @@ pub(super) struct Member {
     lease: (Nanos, Nanos),
     /// Senders that no configuration known here lists.
     pub(super) strangers: Vec<(MemberId, Peer)>,
+    /// The shards under which [`Partners`] lists it.
+    pub(super) partners: Vec<Peer>,
+    pub(super) chosen_earlier: ChosenEarlier,
     fresh: Staleness,
     pub(super) compared: Compared,
     pub(super) ahead: Ahead,
@@ -99,6 +103,7 @@ struct Reported {
 #[derive(Debug)]
 pub(super) struct Members {
     pub(super) liveness: Liveness,
+    pub(super) partners: Partners,
     pub(super) pair_effects: Vec<PairEffect>,
     pub(super) events: Vec<Event>,
     /// By ordinal.
@@ -166,6 +171,7 @@ impl Members {
     ) -> Members {
         Members {
             liveness,
+            partners: Partners::default(),
             pair_effects: Vec::new(),
             events: Vec::new(),
             list: Vec::new(),
@@ -217,7 +223,10 @@ impl Members {
         if self.list.len() <= index {
             self.list.resize_with(index + 1, || None);
         }
-        self.list[index] = Some(Box::new(Member {
+        if let Some(replaced) = &self.list[index] {
+            self.partners.remove(ordinal, &replaced.partners);
+        }
+        let member = self.list[index].insert(Box::new(Member {
             group,
             id: replica.id(),
             role,
@@ -235,11 +244,14 @@ impl Members {
             due: None,
             lease: (Nanos(0), Nanos(0)),
             strangers: Vec::new(),
+            partners: Vec::new(),
+            chosen_earlier: ChosenEarlier::default(),
             fresh: Staleness::default(),
             compared: Compared::default(),
             ahead: Ahead::default(),
             late: VecDeque::new(),
         }));
+        self.partners.update(ordinal, member);
         self.by_group.insert(group, ordinal);
         self.touch(ordinal);
     }
@@ -250,6 +262,7 @@ impl Members {
         let Some(member) = self.list.get_mut(ordinal.0 as usize).and_then(Option::take) else {
             return;
         };
+        self.partners.remove(ordinal, &member.partners);
         self.by_group.remove(&member.group);
         self.damaged.retain(|damaged| *damaged != ordinal);
         self.ahead.retain(|ahead| *ahead != ordinal);
@@ -317,27 +330,25 @@ impl Members {
 
     /// The link to `peer` is new, so leaders resend what the old one may have lost.
     pub(super) fn reconnected(&mut self, peer: Peer) {
-        for member in self.list.iter_mut().filter_map(Option::as_deref_mut) {
-            member.replica.reconnected(peer);
+        for ordinal in self.partners.groups_with(peer) {
+            self.list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER).replica.reconnected(peer);
         }
     }
 
     pub(super) fn wake_all_on(&mut self, peer: Peer) {
-        for index in 0..self.list.len() {
-            let Some(member) = self.list[index].as_deref() else { continue };
-            if member.replica.peers().any(|other| other == peer) {
-                self.wake(GroupOrdinal(index as u32));
-            }
-        }
+        self.wake_shared_with(peer, |_| true);
     }
 
     /// Wakes the members whose leader is on `peer` or unknown, so that they can start an election.
     pub(super) fn wake_led_by(&mut self, peer: Peer) {
-        for index in 0..self.list.len() {
-            let Some(member) = self.list[index].as_deref() else { continue };
-            let leader = member.replica.leader().and_then(|id| member.replica.peer_of(id));
-            if leader.is_none_or(|leader| leader == peer) {
-                self.wake(GroupOrdinal(index as u32));
+        self.wake_shared_with(peer, |it| it.leader().is_none() || it.leader_peer() == Some(peer));
+    }
+
+    fn wake_shared_with(&mut self, peer: Peer, is_affected: impl Fn(&Replica) -> bool) {
+        for ordinal in self.partners.groups_with(peer) {
+            let member = self.list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER);
+            if is_affected(&member.replica) && !std::mem::replace(&mut member.woken, true) {
+                self.woken.push_back(ordinal);
             }
         }
     }
@@ -563,7 +574,8 @@ impl Members {
             self.carry_out_one(store, ordinal, effect);
         }
         self.effects = effects;
-        let member = self.find(ordinal).expect(A_MEMBER);
+        let member = self.list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER);
+        self.partners.update(ordinal, member);
         member.lease = (Nanos(0), Nanos(0));
         let (before, due) = (member.due, member.replica.next_due());
         member.due = due;

@@ -43,14 +43,16 @@ const FORGOTTEN_NANOS: u64 = 3 * Nanos::PER_SECOND;
 const FOLLOWERS_AT_ONCE: usize = 8;
 /// A lead that another member did not take is offered again after this.
 const YIELD_AGAIN_NANOS: u64 = 2 * Nanos::PER_SECOND;
+/// A shard that returns has reconnected to all its peers so long after the first.
+const RECONNECT_NANOS: u64 = 2 * Nanos::PER_SECOND;
 /// Messages to members that are not here, remembered for an answer at most.
-const ABSENT_MAX: usize = 64;
+const ABSENT_MAX: usize = 512;
 
 /// The system group's leader, as far as this shard knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Watcher {
     pub(super) peer: Peer,
-    ballot: Ballot,
+    pub(super) ballot: Ballot,
 }
 
 /// A member's membership bookkeeping.
@@ -184,7 +186,8 @@ impl Member {
             other.role == MemberRole::Storage && (other.id == self.id || reached)
         };
         let others = known.members().iter().filter(|other| other.id != id);
-        let is_spared = others.filter(has_state).count() >= MEMBERS_WANTED;
+        let is_spared = others.filter(has_state).count() >= MEMBERS_WANTED
+            || self.may_displace(known, id, liveness, now);
         if is_spared || planted::has(Flaw::RemoveNeeded) || self.watched.is_lost(id, now) {
             return Ok(());
         }
@@ -359,6 +362,15 @@ impl Replication {
         if let Change::Remove { id } | Change::Demote { id } = change {
             member.check_removal(&known.configuration, id, at.liveness, now)?;
         }
+        // **Rule (one vote a node).**
+        let other_voter = match change {
+            Change::AddLogReplica { peer, .. } => known.configuration.voter_beside(peer),
+            Change::Promote { id } => known.configuration.displaced_by(id),
+            _ => None,
+        };
+        if let Some(other) = other_voter {
+            return Err(format!("member {} on the same node has a vote", other.id.0));
+        }
         if !member.replica.holds_lease(at) {
             return Err("this member does not lead with a lease".to_owned());
         }
@@ -456,20 +468,16 @@ impl Replication {
 
     /// Sends a step; it may be lost.
     pub fn send_member(&mut self, to: Peer, step: &MemberStep) {
-        self.links.send_large(to, &step.frame(&mut self.scratch));
+        let frame = step.frame(&mut self.scratch);
+        match self.mesh.is_sparse {
+            true => self.links.send_routed(to, &frame),
+            false => _ = self.links.send_large(to, &frame),
+        }
     }
 
-    /// Shards that messages go through to at the moment.
+    /// The connected shards with heartbeats: the partners, and on shard 0, shard 0 of every node.
     pub fn linked(&self) -> impl Iterator<Item = Peer> + '_ {
-        let topology = self.topology.iter().flat_map(|topology| topology.peers());
-        let peers = topology.map(|(info, _)| Peer(info.expected.peer));
-        peers.filter(|peer| self.links.is_up(*peer))
-    }
-
-    /// How long a shard has been missed; 0 while it is heard. This one always is.
-    #[must_use]
-    pub fn missed_nanos(&self, peer: Peer, now: Nanos) -> u64 {
-        if peer == self.me.peer { 0 } else { self.members.liveness.missed_nanos(peer, now) }
+        self.members.liveness.peers().filter(|peer| self.links.is_up(*peer))
     }
 
     /// What this shard knows of another one, or of itself, for [`crate::system`]. `reached` are the
@@ -480,7 +488,9 @@ impl Replication {
             true => reached,
             false => self.members.liveness.reached_by(peer, now),
         };
-        Seen { missed_nanos: self.missed_nanos(peer, now), reaches }
+        let missed_nanos = self.missed_nanos(peer, now);
+        let unreached = if missed_nanos == 0 { self.roster.unreached_by(peer) } else { &[] };
+        Seen { missed_nanos, reaches, unreached: self.mesh.is_sparse.then_some(unreached) }
     }
 
     /// Whether that shard's log takes what is led here.
@@ -508,9 +518,15 @@ impl Replication {
         }
         let reaches = |from: Peer, to: Peer| liveness.reached_by(from, now).contains(&to);
         let elsewhere = |peer: Peer| liveness.peers().any(|other| reaches(other, peer));
-        let apart = self.unreached.iter().filter(|(_, since)| now.since(*since) >= APART_NANOS);
-        let apart: Vec<Peer> =
-            apart.map(|(peer, _)| *peer).filter(|peer| elsewhere(*peer)).collect();
+        let before = std::mem::take(&mut self.reached_elsewhere);
+        let mut apart = Vec::new();
+        for (peer, since) in self.unreached.iter().filter(|(peer, _)| elsewhere(*peer)) {
+            let seen_at = before.iter().find(|it| it.0 == *peer).map_or(now, |it| it.1);
+            self.reached_elsewhere.push((*peer, seen_at));
+            if now.since(*since) >= APART_NANOS && now.since(seen_at) >= RECONNECT_NANOS {
+                apart.push(*peer);
+            }
+        }
         if apart.is_empty() {
             return;
         }

@@ -14,8 +14,10 @@
 //! | topic | modules |
 //! |---|---|
 //! | a Put, an election | `member` steps the replicas, `outbox` sends, `dispatch` and `arrivals` receive |
+//! | which shards have links | `partners`, `mesh`, `roster` |
 //! | slow followers | `flow`, `followers`, `full_disks` |
 //! | a lost or corrupt replica | `membership`, `repair`, [`snapshot`], `compare`, `quorum_loss` |
+//! | a move between a node's shards | `within_node` |
 //! | restarts | `witness`, `shutdown` |
 //! | splits | `splitting`, `halves` |
 //!
@@ -66,12 +68,15 @@ mod identity;
 mod ignored;
 mod member;
 mod membership;
+mod mesh;
 mod names;
 mod outbox;
+mod partners;
 mod proposal;
 mod quorum_loss;
 mod repair;
 mod risks;
+mod roster;
 mod shutdown;
 pub mod snapshot;
 mod splitting;
@@ -80,6 +85,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod trim;
+mod within_node;
 mod witness;
 
 use std::sync::Arc;
@@ -129,7 +135,8 @@ pub use status::MemberStatus;
 
 // Who is in the cluster: what operators and nodes say to each other is made of it.
 pub use crate::system::{
-    DEAD_AFTER_NANOS, Joined, MEMBERS_WANTED, Topology, TopologyError, TopologyNode, peer_of,
+    DEAD_AFTER_NANOS, Joined, MEMBERS_WANTED, Resize, Topology, TopologyError, TopologyNode,
+    peer_of,
 };
 
 /// The limit per turn of ticks of idle groups, and of store reports. At a few microseconds each, a turn stays
@@ -174,12 +181,16 @@ pub struct Replication {
     me: ReplicationIdentity,
     topology: Option<Arc<Topology>>,
     links: Links,
+    mesh: mesh::Mesh,
+    roster: roster::Roster,
     members: Members,
     watcher: Option<membership::Watcher>,
     /// The conditions under which the last reports were made.
     reporting: membership::Reporting,
     /// Shards that this one does not reach, and since when.
     unreached: Vec<(Peer, Nanos)>,
+    /// Those among them that another shard reaches, and since when.
+    reached_elsewhere: Vec<(Peer, Nanos)>,
     quorum_loss: quorum_loss::QuorumLoss,
     /// Peers whose links came up.
     greeted: Vec<Peer>,
@@ -191,6 +202,7 @@ pub struct Replication {
     /// Groups whose replicas were asked for checkpoints lately, and when.
     hastened: Vec<(GroupOrdinal, Nanos)>,
     leaving: Shutdown,
+    handoffs: Vec<within_node::Handoff>,
     /// The earliest end of a lease that a read of this turn rests on.
     reads_stand_until: Option<Nanos>,
 }
@@ -222,9 +234,12 @@ impl Replication {
                 (Flow::new(me.peer, window_bytes, now), Arrivals::new(2 * window_bytes)),
                 seed,
             ),
+            mesh: mesh::Mesh::default(),
+            roster: roster::Roster::default(),
             watcher: None,
             reporting: membership::Reporting::default(),
             unreached: Vec::new(),
+            reached_elsewhere: Vec::new(),
             quorum_loss: quorum_loss::QuorumLoss::default(),
             greeted: Vec::new(),
             untold: Vec::new(),
@@ -233,6 +248,7 @@ impl Replication {
             comparisons: Comparisons::new(CompareSettings::DEFAULT),
             hastened: Vec::new(),
             leaving: Shutdown::default(),
+            handoffs: Vec::new(),
             reads_stand_until: None,
         };
         for (group, id, role) in store.groups.members() {
@@ -248,25 +264,16 @@ impl Replication {
     /// Sets the cluster's list of nodes.
     pub fn set_topology(&mut self, topology: Arc<Topology>, now: Nanos) {
         let told = self.tells_witnesses();
-        for (info, _) in self.topology.iter().flat_map(|known| known.peers()) {
-            let peer = Peer(info.expected.peer);
-            if topology.native(peer).is_none() {
-                self.links.remove_peer(peer, now);
-                self.members.liveness.remove_peer(peer);
-            }
-        }
+        self.drop_unlisted(&topology, now);
         self.links.set_version(topology.version, now);
         self.links.set_former(topology.former().map(|node| node.node_id).collect());
         self.learn_names(&topology, now);
-        for (info, _) in topology.peers() {
-            self.links.set_peer(info, now);
-            self.members.liveness.add_peer(Peer(info.expected.peer), now);
-        }
+        self.link_listed(&topology, now);
         self.snapshots.version = topology.version;
         self.topology = Some(topology);
+        self.list_witnesses();
         if !told && self.tells_witnesses() {
-            let links = &self.links;
-            self.untold = self.members.liveness.peers().filter(|peer| links.is_up(*peer)).collect();
+            self.untold = self.all_peers().filter(|peer| self.links.is_up(*peer)).collect();
         }
     }
 
@@ -282,14 +289,19 @@ impl Replication {
         self.topology.as_ref().map_or(ClusterVersion::RELEASED, |topology| topology.version)
     }
 
-    /// The newest version that all shards of the node at `place` announced in their last handshakes. None if
-    /// one has not connected since this shard started.
+    /// The newest version that the node at `place` announced in its last handshakes. None if it
+    /// has not connected since this shard started.
     #[must_use]
     pub fn shown(&self, place: usize) -> Option<ClusterVersion> {
         if place == node_of(self.me.peer) {
             return Some(ClusterVersion::NEWEST);
         }
-        let shards = self.topology.as_ref()?.peers_of(place);
+        let mut shards = self.topology.as_ref()?.peers_of(place);
+        if self.mesh.is_sparse {
+            // Only shard 0 has a link to every node, but every node supports the active version.
+            let least = (!self.me.peer.is_first_shard()).then(|| self.version());
+            return self.links.shown(shards.next()?).max(least);
+        }
         shards.map(|peer| self.links.shown(peer)).min().flatten()
     }
 
@@ -539,14 +551,17 @@ impl Replication {
         if peer == self.me().peer {
             liveness.incarnation()
         } else {
-            liveness.heard_incarnation(peer)
+            liveness.heard_incarnation(peer).max(self.roster.incarnation_of(peer))
         }
     }
 
     /// Sends a step of a table's creation or deletion; it may be lost.
     pub fn send_table(&mut self, to: Peer, step: StepKind, table: TableId, description: &[u8]) {
         let step = TableStep { step: step as u8, table: table.0, description };
-        self.links.send_large(to, &step);
+        match self.mesh.is_sparse {
+            true => self.links.send_routed(to, &step),
+            false => _ = self.links.send_large(to, &step),
+        }
     }
 
     /// Sends a probe of a node's clock, or the response to one; it may be lost.
@@ -603,14 +618,15 @@ impl Replication {
     pub fn begin_turn(&mut self, store: &mut Store, now: Nanos, fx: &mut Effects) {
         self.members.begin_turn();
         if self.links.may_judge(now) {
-            self.members.liveness.tick(now, &mut self.members.pair_effects);
+            let Members { liveness, partners, list, pair_effects, .. } = &mut self.members;
+            liveness.tick_asking(now, |peer| partners.followers_of(peer, list), pair_effects);
             let random = self.members.draw();
             self.links.tick(now, random, fx);
         } else {
             self.members.liveness.beat(now, &mut self.members.pair_effects);
             fx.run_again = true;
         }
-        for event in self.links.take_events() {
+        for event in Vec::from_iter(self.links.take_events()) {
             let peer = match event {
                 LinkEvent::Up(peer) => {
                     self.greeted.push(peer);
@@ -625,8 +641,10 @@ impl Replication {
                     continue;
                 }
             };
+            self.link_changed(peer, now);
             self.members.pair_effects.push(PairEffect::Changed { peer });
         }
+        self.run_mesh(now);
         for effect in std::mem::take(&mut self.members.pair_effects) {
             match effect {
                 PairEffect::Send { to, message } => self.links.send_pair(to, &message),
@@ -653,6 +671,7 @@ impl Replication {
         }
         // Apply in this turn what a single member's write or the last acknowledgement has chosen.
         self.members.take_done(store, now);
+        self.continue_handoffs(store, now);
         self.members.look_at_logs(now);
         self.members.yield_if_slow(store, now);
         self.look_at_leaving(now);
@@ -685,6 +704,7 @@ impl Replication {
 
     /// Hands out the outgoing buffers, and sets the next wake-up time.
     pub fn end_turn(&mut self, now: Nanos, fx: &mut Effects) {
+        self.link_new_partners(now);
         self.members.outbox.send(&mut self.links);
         self.links.flush(now, fx);
         let due = [self.links.next_due(), self.members.liveness.next_due()];

@@ -9,15 +9,15 @@
 //! Entries are encoded when the replica emits the message, because the slots may hold other entries by the time
 //! the link has space. Later messages queue behind entries that are being read, or the follower would see a gap
 //! and request everything again. Each queue (a *line*) has one read in flight, and starts it only when the link
-//! has space.
+//! has space. The store serves all lines' reads in one pass over the WAL.
 
-use std::collections::VecDeque;
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{Range, RangeInclusive};
 
 use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::Route;
-use forebay_core::paxos::{EntryKind, Held, Message, Replica};
+use forebay_core::paxos::{EntryKind, Held, MemberId, Message, Replica};
 use forebay_core::split::Lineage;
 use forebay_storage::store::{GroupOrdinal, PastEntries, Store};
 
@@ -57,6 +57,10 @@ impl Part {
     }
 }
 
+fn lines_of(group: GroupOrdinal) -> RangeInclusive<LineId> {
+    (group, MemberId(0))..=(group, MemberId(u64::MAX))
+}
+
 fn lineage_bytes(lineage: &Lineage) -> Box<[u8]> {
     let mut bytes = Vec::new();
     lineage.encode(&mut bytes);
@@ -76,17 +80,25 @@ fn begin_at(message: &mut Message, slot: Slot) {
     }
 }
 
+/// The group and the recipient.
+type LineId = (GroupOrdinal, MemberId);
+
+/// The lines to one shard that have no read in flight.
+#[derive(Debug, Default)]
+struct Idle {
+    lines: BTreeSet<LineId>,
+    /// The link lacks space for what a read brings.
+    is_link_full: bool,
+}
+
 /// The messages to one member that wait behind a WAL read.
 #[derive(Debug)]
 struct Line {
-    ordinal: GroupOrdinal,
     to: Peer,
     route: Route,
     /// Of the read under way.
     token: Option<u64>,
     parts: VecDeque<Part>,
-    /// The link has room for what a read brings.
-    has_room: bool,
 }
 
 impl Line {
@@ -120,7 +132,9 @@ pub(super) struct Outbox {
     messages: Vec<Outgoing>,
     entries: Vec<Encoded>,
     bytes: Vec<u8>,
-    lines: Vec<Line>,
+    lines: BTreeMap<LineId, Line>,
+    /// An entry for each shard, while there are any lines.
+    idle: BTreeMap<Peer, Idle>,
     reads: u64,
     /// A link has room for what a line waits to read.
     room_came: bool,
@@ -136,36 +150,36 @@ impl Outbox {
         mut message: Message,
         last: Slot,
     ) {
-        let line = self.lines.iter().position(|line| line.route == route);
+        let id = (ordinal, route.to);
         let Some(first) = first_of(&message) else {
             if let Message::Trimmed { lineage, .. } = &mut message {
                 *lineage = store.groups.lineage(ordinal).map_or_else(Box::default, lineage_bytes);
             }
-            if let (Message::Chosen { last, .. }, Some(line)) = (&mut message, line) {
+            if let (Message::Chosen { last, .. }, Some(line)) = (&mut message, self.lines.get(&id))
+            {
                 // Name only the entries already sent, so that the queued ones do not look like a gap.
-                let next = self.lines[line].parts.front().map_or(last.next(), Part::first);
+                let next = line.parts.front().map_or(last.next(), Part::first);
                 *last = (*last).min(Slot(next.0 - 1));
             }
             return self.push(to, route, message, last, self.entries.len());
         };
-        if let Some(line) = line.map(|line| &mut self.lines[line])
-            && line.go_back(first)
-        {
-            line.parts[0] = Part::Past(message, last);
-            return;
+        if let Some(line) = self.lines.get_mut(&id) {
+            if line.go_back(first) {
+                line.parts[0] = Part::Past(message, last);
+                return;
+            }
+            if line.parts.is_empty() {
+                self.lines.remove(&id);
+            }
         }
         // The replica may still list entries whose bytes the store has released.
         let is_here = |held: &Held| {
             !held.kind.is_staged() || store.memtable.staged_entry(held.kind, held.handle).is_some()
         };
         if last >= first && !replica.held(first).is_some_and(is_here) {
-            let at = line.unwrap_or_else(|| {
-                let (parts, has_room) = (VecDeque::new(), true);
-                self.lines.push(Line { ordinal, to, route, token: None, parts, has_room });
-                self.lines.len() - 1
-            });
-            self.lines[at].parts.push_back(Part::Past(message, last));
-            return self.read_on(store);
+            let line = Line { to, route, token: None, parts: VecDeque::new() };
+            self.lines.entry(id).or_insert(line).parts.push_back(Part::Past(message, last));
+            return self.advance(store, id);
         }
         let (begin, begin_bytes) = (self.entries.len(), self.bytes.len());
         for slot in (first.0..=last.0).map(Slot) {
@@ -187,8 +201,7 @@ impl Outbox {
             }
             self.entries.push((held.kind, held.origin, at..self.bytes.len()));
         }
-        let Some(line) = line.map(|at| &mut self.lines[at]).filter(|line| !line.parts.is_empty())
-        else {
+        let Some(line) = self.lines.get_mut(&id) else {
             return self.push(to, route, message, last, begin);
         };
         let bytes = self.bytes.split_off(begin_bytes);
@@ -209,50 +222,49 @@ impl Outbox {
 
     /// The member has left this shard, or lost leadership.
     pub(super) fn forget(&mut self, ordinal: GroupOrdinal) {
-        self.lines.retain(|line| line.ordinal != ordinal);
+        self.lines.extract_if(lines_of(ordinal), |_, _| true).for_each(drop);
     }
 
     /// Starts the reads that lines wait for, and releases the messages behind finished reads.
     pub(super) fn read_on(&mut self, store: &mut Store) {
-        let mut lines = std::mem::take(&mut self.lines);
-        lines.retain_mut(|line| {
-            while line.token.is_none()
-                && let Some(part) = line.parts.pop_front()
-            {
-                match part {
-                    Part::Ready(message, last, entries, bytes) => {
-                        let (begin, at) = (self.entries.len(), self.bytes.len());
-                        self.bytes.extend_from_slice(&bytes);
-                        self.entries.extend(entries.into_iter().map(|(kind, origin, place)| {
-                            (kind, origin, place.start + at..place.end + at)
-                        }));
-                        self.push(line.to, line.route, message, last, begin);
-                    }
-                    Part::Past(message, last) => {
-                        let first = first_of(&message).expect("it has entries");
-                        if !store.groups.has_entry(line.ordinal, first) {
-                            // Trimmed, or damaged: the member is told so, or asks again.
-                            return false;
-                        }
-                        line.parts.push_front(Part::Past(message, last));
-                        let token = self.reads + 1;
-                        if !line.has_room || !store.read_entries(line.ordinal, first, last, token) {
-                            return true;
-                        }
-                        (self.reads, line.token) = (token, Some(token));
-                    }
+        let with_space = self.idle.values_mut().filter(|idle| !idle.is_link_full);
+        for id in Vec::from_iter(with_space.flat_map(|idle| std::mem::take(&mut idle.lines))) {
+            self.advance(store, id);
+        }
+    }
+
+    fn advance(&mut self, store: &mut Store, id: LineId) {
+        while let Some(line) = self.lines.get_mut(&id).filter(|line| line.token.is_none()) {
+            let (to, route) = (line.to, line.route);
+            match line.parts.pop_front() {
+                Some(Part::Ready(message, last, entries, bytes)) => {
+                    let (begin, at) = (self.entries.len(), self.bytes.len());
+                    self.bytes.extend_from_slice(&bytes);
+                    self.entries.extend(entries.into_iter().map(|(kind, origin, place)| {
+                        (kind, origin, place.start + at..place.end + at)
+                    }));
+                    self.push(to, route, message, last, begin);
                 }
+                Some(part @ Part::Past(_, last)) if store.groups.has_entry(id.0, part.first()) => {
+                    let (idle, token) = (self.idle.entry(to).or_default(), self.reads + 1);
+                    if !idle.is_link_full && store.read_entries(id.0, part.first(), last, token) {
+                        (self.reads, line.token) = (token, Some(token));
+                    } else {
+                        idle.lines.insert(id);
+                    }
+                    return line.parts.push_front(part);
+                }
+                // If entries are trimmed or corrupt, the member is told so, or asks again.
+                Some(Part::Past(..)) | None => _ = self.lines.remove(&id),
             }
-            !line.parts.is_empty()
-        });
-        self.lines = lines;
+        }
     }
 
     /// Queues the entries of a finished read. [`Outbox::read_on`] starts the next one.
     pub(super) fn read(&mut self, past: &PastEntries) {
-        let is_its = |line: &Line| line.token == Some(past.token);
-        let Some(at) = self.lines.iter().position(is_its) else { return };
-        let line = &mut self.lines[at];
+        let mut lines = self.lines.range_mut(lines_of(past.group));
+        let Some((&id, line)) = lines.find(|(_, it)| it.token == Some(past.token)) else { return };
+        self.idle.entry(line.to).or_default().lines.insert(id);
         line.token = None;
         let Some(Part::Past(mut message, wanted)) = line.parts.pop_front() else { return };
         let first = first_of(&message).expect("it has entries");
@@ -270,7 +282,7 @@ impl Outbox {
         }
         if slot == first {
             // Nothing can be read there now. The member asks again.
-            self.lines.remove(at);
+            self.lines.remove(&id);
             return;
         }
         let (to, route, rest) = (line.to, line.route, message.clone());
@@ -297,10 +309,13 @@ impl Outbox {
         }
         entries.clear();
         bytes.clear();
-        for line in &mut self.lines {
-            let has_room = links.room_bytes(line.to) >= READ_BYTES;
-            self.room_came |= has_room && !line.has_room;
-            line.has_room = has_room;
+        if self.lines.is_empty() {
+            self.idle.clear();
+        }
+        for (to, idle) in &mut self.idle {
+            let is_link_full = links.room_bytes(*to) < READ_BYTES;
+            self.room_came |= idle.is_link_full && !is_link_full;
+            idle.is_link_full = is_link_full;
         }
     }
 

@@ -6,6 +6,7 @@ use forebay_core::feed::Record;
 use forebay_core::feed::rows::Compound;
 use forebay_core::paxos::Handle;
 use forebay_core::space::Claim;
+use forebay_storage::space::Runs;
 use forebay_storage::store::{GroupOrdinal, Refused, Store};
 
 /// See the module's docs.
@@ -39,6 +40,16 @@ impl Proposal<'_> {
             Proposal::Record(record) => Claim::of_record(Compound::Feed(record)),
             Proposal::Queued(record) => Claim::of_record(Compound::Queue(record)),
         })
+    }
+
+    /// The contiguous blocks that its largest row needs.
+    pub(super) fn run_blocks(self) -> u64 {
+        let runs = match self {
+            Proposal::Write(Write { key, item }) => Runs::of(key, item),
+            Proposal::Record(record) => Runs::of(&[], Some(record.bytes())),
+            Proposal::Queued(record) => Runs::of(&[], Some(record.bytes())),
+        };
+        runs.longest()
     }
 
     /// Its size, for flow control.

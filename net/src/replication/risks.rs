@@ -1,7 +1,7 @@
 //! Finds the groups led here that would not survive the loss of another member, for operators.
 //!
 //! A group survives any single loss while a quorum plus one of its members are healthy (reachable, with a WAL
-//! that advances and is near the leader's), and two of those have the state. Risks are grouped by cause and
+//! that advances and has what was chosen a second ago), and two of those have the state. Risks are grouped by cause and
 //! shard, because one dead node affects thousands of groups. A risk is reported after [`NEWS_NANOS`], which
 //! hides elections and short device stalls.
 
@@ -17,6 +17,24 @@ use super::member::{Member, Members};
 const NEWS_NANOS: u64 = 2 * Nanos::PER_SECOND;
 /// Groups named for each cause.
 const NAMED_MAX: usize = 8;
+
+/// A member that lacks an entry so long after it was chosen is catching up.
+const LAG_NANOS: u64 = Nanos::PER_SECOND;
+
+/// A group's chosen slot of at least [`LAG_NANOS`] ago.
+#[derive(Debug, Default)]
+pub(super) struct ChosenEarlier {
+    slot: Slot,
+    next: (Slot, Nanos),
+}
+
+impl ChosenEarlier {
+    fn note(&mut self, chosen: Slot, now: Nanos) {
+        if now.since(self.next.1) >= LAG_NANOS {
+            self.slot = std::mem::replace(&mut self.next, (chosen, now)).0;
+        }
+    }
+}
 
 /// What is wrong with a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,6 +103,9 @@ pub struct Risk {
 impl Members {
     /// Looks at all groups that are led here. To be called now and then.
     pub(super) fn look_for_risks(&mut self, now: Nanos) {
+        for member in self.list.iter_mut().flatten() {
+            member.chosen_earlier.note(member.replica.figures().chosen_slot, now);
+        }
         let mut found: Vec<Risk> = Vec::new();
         for member in self.list.iter().filter_map(|member| member.as_deref()) {
             let known = member.replica.configuration().filter(|_| member.serves);
@@ -94,7 +115,8 @@ impl Members {
             }
         }
         for risk in &mut found {
-            let same = |known: &&Risk| (known.cause, known.peer) == (risk.cause, risk.peer);
+            // A member that returns and catches up has been a risk all along.
+            let same = |known: &&Risk| known.peer == risk.peer;
             if let Some(known) = self.risks.iter().find(same) {
                 risk.since = known.since;
             }
@@ -169,6 +191,7 @@ impl Members {
             _ if progress.durable < trimmed => Some(Cause::Copying),
             Some((Trouble::Stuck, _)) => Some(Cause::Stuck),
             Some((Trouble::Slow, _)) => Some(Cause::Slow),
+            None if progress.durable < leader.chosen_earlier.slot => Some(Cause::Behind),
             None => self.flow.is_far_behind(other.peer).then_some(Cause::Behind),
         }
     }

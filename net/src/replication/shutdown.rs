@@ -75,6 +75,10 @@ pub(super) struct Shutdown {
     answers: Vec<(Peer, Nanos, LeaveAnswer)>,
     /// Who is to be answered.
     asked: Vec<Peer>,
+    /// This shard and all that it reaches want to go.
+    pub(super) all_leave: bool,
+    /// A node stays, though this shard may have no link to it.
+    others_stay: bool,
 }
 
 impl Shutdown {
@@ -84,6 +88,11 @@ impl Shutdown {
             (self.since, self.look_at, self.state) = (Some(now), now, Leave::Asks);
             self.answers.clear();
         }
+    }
+
+    /// Whether this shard or one of its peers wants to stop.
+    pub(super) fn is_announced(&self, now: Nanos) -> bool {
+        self.since.is_some() || self.others.iter().any(|it| now.since(it.heard_at) < FRESH_NANOS)
     }
 
     pub(super) fn state(&self) -> &Leave {
@@ -157,6 +166,7 @@ impl Shutdown {
         let Some(since) = self.since.filter(|_| now >= self.look_at) else { return };
         let reached = members.liveness.peers().filter(|peer| members.liveness.reaches(*peer, now));
         let reached: Vec<Peer> = reached.collect();
+        self.all_leave = reached.iter().all(|peer| self.leaver(*peer, now).is_some());
         self.state = if version < SPOKEN_SINCE || nodes < MEMBERS_WANTED {
             Leave::Free
         } else {
@@ -180,7 +190,7 @@ impl Shutdown {
     ) -> Leave {
         let leavers = reached.iter().filter_map(|peer| self.leaver(*peer, now));
         let leavers: Vec<&Leaver> = leavers.collect();
-        if leavers.len() == reached.len() {
+        if leavers.len() == reached.len() && !self.others_stay {
             return Leave::Free;
         }
         let mut on_other_nodes = leavers.iter().filter(|other| node_of(other.peer) != node_of(me));
@@ -270,6 +280,10 @@ impl super::Replication {
 
     /// Looks whether this node, or another one that has asked, can go.
     pub(super) fn look_at_leaving(&mut self, now: Nanos) {
+        if self.leaving.since.is_none() && self.leaving.asked.is_empty() {
+            return;
+        }
+        self.leaving.others_stay = self.other_nodes_stay();
         let nodes = self
             .topology()
             .map_or(0, |topology| topology.nodes.iter().filter(|node| !node.is_gone()).count());
@@ -345,6 +359,9 @@ mod tests {
             leaving.receive(peer, LeaveMessage::Asks, at(2_000));
         }
         assert_eq!(judge(&leaving, &reached, 2_001), Leave::Free);
+        // Its partners are not all nodes.
+        leaving.others_stay = true;
+        assert_eq!(judge(&leaving, &reached, 2_001), Leave::After(node(1)));
     }
 
     #[test]

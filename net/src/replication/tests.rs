@@ -1,6 +1,8 @@
 //! Replication of three shards over simulated disks and lossless links: catch-up after a long absence, and the
 //! promotion of a log replica.
 
+mod catch_up;
+mod mesh;
 mod moves;
 mod pacing;
 mod reach;
@@ -88,6 +90,7 @@ fn topology() -> Topology {
         peer: vec![SocketAddr::from(([127, 0, 0, 1], 2000 + n as u16))],
         struck_out: None,
         first_az: None,
+        resize: Default::default(),
         moves: 0,
     };
     let version = ClusterVersion::NEWEST;
@@ -133,6 +136,23 @@ struct Node {
 }
 
 impl Node {
+    fn new(replication: Replication, store: Store, disk: SimDisk, group: GroupOrdinal) -> Node {
+        let (fx, conns, next_slot, inbox, sent, away) = Default::default();
+        Node {
+            replication,
+            store,
+            disk,
+            group,
+            fx,
+            conns,
+            next_slot,
+            inbox,
+            sent,
+            away,
+            disk_ops: 8,
+        }
+    }
+
     fn hear(&mut self, from: Peer, step: MemberStep, now: Nanos) {
         let Node { replication, store, .. } = self;
         match step {
@@ -185,19 +205,7 @@ impl World {
                 })
                 .expect("there is room");
             let replication = start(number, &store, seed, now);
-            Node {
-                replication,
-                store,
-                disk,
-                group,
-                fx: Effects::default(),
-                conns: BTreeMap::new(),
-                next_slot: 0,
-                inbox: VecDeque::new(),
-                sent: Vec::new(),
-                away: false,
-                disk_ops: 8,
-            }
+            Node::new(replication, store, disk, group)
         };
         World {
             nodes: (0..NODES).map(node).collect(),

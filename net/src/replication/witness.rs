@@ -17,7 +17,10 @@
 //! [`PATIENCE_NANOS`] for the remaining peers, because one may be gone and two of three must be able to
 //! continue. A late report still counts.
 //!
-//! A directory that is detectably a copy waits for all peers, or until an operator accepts it.
+//! Only [partners](super::partners) rely on a WAL, but a stale directory may not know all of its partners. So the shard
+//! also asks shard 0 of every node which shards there have it as a partner, and waits for those too.
+//!
+//! A directory that is detectably a copy waits for all of them, or until an operator accepts it.
 //!
 //! A peer also reveals a rollback if it rejects the handshake because it has seen a later incarnation of this
 //! shard.
@@ -25,10 +28,11 @@
 //! Not detected: the loss of entries for which a leader counted its own WAL just before it stopped, if it sent
 //! nothing afterwards.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use forebay_core::liveness::Peer;
-use forebay_core::message::peer::{Remembered, Standing};
+use forebay_core::message::peer::{MeshStep, Remembered, Standing};
+use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::marks::Seen;
@@ -48,6 +52,12 @@ pub(super) struct Witnesses {
     asks_since: Option<Nanos>,
     /// The peers that have reported.
     heard: HashSet<Peer>,
+    /// Those among them that are not sent this shard's position yet.
+    just_heard: Vec<Peer>,
+    /// The peers whose reports the members wait for.
+    missing: BTreeSet<Peer>,
+    /// Shard 0 of each node that has yet to name this shard's partners there.
+    missing_nodes: BTreeSet<Peer>,
     /// The members may not act yet.
     waits: bool,
     /// The wait was logged.
@@ -74,12 +84,13 @@ impl Witnesses {
     pub(super) fn has_heard(&mut self, peer: Peer) {
         if self.asks_since.is_some() {
             self.heard.insert(peer);
+            self.missing.remove(&peer);
+            self.just_heard.push(peer);
         }
     }
 
-    /// Who has not answered yet.
-    fn missing(&self, peers: impl Iterator<Item = Peer>) -> Vec<Peer> {
-        peers.filter(|peer| !self.heard.contains(peer)).collect()
+    pub(super) fn missing(&self) -> impl Iterator<Item = Peer> + '_ {
+        self.missing.iter().copied()
     }
 }
 
@@ -89,7 +100,46 @@ impl Replication {
         if self.tells_witnesses() {
             let (asks_since, waits) = (Some(now), true);
             self.members.witnesses = Witnesses { asks_since, waits, ..Witnesses::default() };
-            self.links.hush(self.members.liveness.peers().collect());
+            self.links.hush();
+            self.list_witnesses();
+        }
+    }
+
+    /// Lists the shards and nodes of the current topology that the members wait for.
+    pub(super) fn list_witnesses(&mut self) {
+        let witnesses = &self.members.witnesses;
+        if !witnesses.waits {
+            return;
+        }
+        let missing =
+            self.all_peers().filter(|it| self.watches(*it) && !witnesses.knows(*it)).collect();
+        let asks_nodes = self.mesh.is_sparse && !planted::has(Flaw::AskOnlyKnownPeers);
+        let shards = self.all_peers().chain([self.me.peer]);
+        let nodes = shards.filter(|peer| asks_nodes && peer.is_first_shard()).collect();
+        (self.members.witnesses.missing, self.members.witnesses.missing_nodes) = (missing, nodes);
+    }
+
+    /// Asks the nodes that have not named this shard's partners yet.
+    pub(super) fn ask_for_partners(&mut self, now: Nanos) {
+        for node in self.members.witnesses.missing_nodes.clone() {
+            if node != self.me.peer {
+                self.links.send_routed(node, &MeshStep::AskPartners);
+            } else if let Some(partners) = self.local_partners_of(node, now) {
+                self.add_witnesses(node, &partners, now);
+            }
+        }
+    }
+
+    /// Waits also for the partners that a node's shard 0 has named.
+    pub(super) fn add_witnesses(&mut self, node: Peer, partners: &[u32], now: Nanos) {
+        if !self.members.witnesses.missing_nodes.remove(&node) {
+            return;
+        }
+        for peer in partners.iter().copied().map(Peer) {
+            if self.is_peer(peer) && !self.members.witnesses.knows(peer) {
+                self.members.witnesses.missing.insert(peer);
+                self.need(peer, now);
+            }
         }
     }
 
@@ -117,9 +167,12 @@ impl Replication {
         if !self.tells_witnesses() {
             return self.untold.clear();
         }
-        self.links.speak_again(|peer| self.members.witnesses.knows(peer));
+        self.members.witnesses.just_heard.drain(..).for_each(|peer| self.links.speak_again(peer));
         let Seen { incarnation, durable_lsn } = store.wal.position();
-        self.links.set_standing(Standing { incarnation, durable_lsn: durable_lsn.0 });
+        // **Rule (failed drive).** The peers must keep the position of the WAL on the drive, which may return.
+        if !store.is_driveless || planted::has(Flaw::ReportDrivelessWal) {
+            self.links.set_standing(Standing { incarnation, durable_lsn: durable_lsn.0 });
+        }
         for peer in std::mem::take(&mut self.untold) {
             let Seen { incarnation, durable_lsn } = store.marks.remembered(peer);
             let remembered = Remembered { incarnation, durable_lsn: durable_lsn.0 };
@@ -134,20 +187,20 @@ impl Replication {
         else {
             return;
         };
-        let me = self.me.peer;
-        let topology = self.topology.iter().flat_map(|topology| topology.peers());
-        let peers = topology.map(|(info, _)| Peer(info.expected.peer)).filter(|peer| *peer != me);
-        let missing = self.members.witnesses.missing(peers);
         let is_late = now.since(since) >= PATIENCE_NANOS;
         let witnesses = &mut self.members.witnesses;
-        if missing.is_empty() || (is_late && !store.marks.is_copy()) {
+        let is_complete = witnesses.missing.is_empty() && witnesses.missing_nodes.is_empty();
+        if is_complete || (is_late && !store.marks.is_copy()) {
             if witnesses.said {
                 tracing::info!("shard {}: its members have rejoined their groups", self.me.shard);
             }
             witnesses.waits = false;
+            witnesses.missing.clear();
+            witnesses.missing_nodes.clear();
             store.marks.accept_files();
         } else if is_late && !witnesses.said {
             witnesses.said = true;
+            let missing = &witnesses.missing | &witnesses.missing_nodes;
             let named: Vec<String> =
                 missing.iter().take(NAMED_MAX).map(|peer| self.name_of(*peer)).collect();
             tracing::warn!(

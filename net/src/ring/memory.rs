@@ -21,9 +21,19 @@ impl Memory {
     /// As the kernel says; None if it does not.
     #[must_use]
     pub fn look() -> Option<Memory> {
+        Memory::below("memory.max")
+    }
+
+    /// The most that the process can use without being killed or throttled (systemd's `MemoryHigh=`).
+    #[must_use]
+    pub fn unthrottled_bytes() -> Option<u64> {
+        Some(Memory::look()?.total_bytes.min(Memory::below("memory.high")?.total_bytes))
+    }
+
+    fn below(limit: &str) -> Option<Memory> {
         let machine = machine(&fs::read_to_string("/proc/meminfo").ok()?)?;
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        Some(bounded(machine, &groups, Path::new(GROUPS)))
+        Some(bounded(machine, &groups, Path::new(GROUPS), limit))
     }
 }
 
@@ -37,13 +47,11 @@ fn machine(meminfo: &str) -> Option<Memory> {
 }
 
 /// Every group from this process's up to the root has a bound of its own.
-fn bounded(mut memory: Memory, groups: &str, root: &Path) -> Memory {
+fn bounded(mut memory: Memory, groups: &str, root: &Path, limit: &str) -> Memory {
     for line in groups.lines() {
         // The unified hierarchy, or version 1's of memory.
         let (path, max, used) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", path] => {
-                (root.join(path.trim_start_matches('/')), "memory.max", "memory.current")
-            }
+            [_, "", path] => (root.join(path.trim_start_matches('/')), limit, "memory.current"),
             [_, "memory", path] => (
                 root.join("memory").join(path.trim_start_matches('/')),
                 "memory.limit_in_bytes",
@@ -78,11 +86,11 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let service = root.path().join("system/forebay");
         fs::create_dir_all(&service).unwrap();
-        assert_eq!(bounded(machine, "0::/system/forebay\n", root.path()), machine);
+        assert_eq!(bounded(machine, "0::/system/forebay\n", root.path(), "memory.max"), machine);
         fs::write(service.join("memory.max"), "max\n").unwrap();
         fs::write(root.path().join("system/memory.max"), "4194304\n").unwrap();
         fs::write(root.path().join("system/memory.current"), "1048576\n").unwrap();
-        let found = bounded(machine, "1:cpu:/x\n0::/system/forebay\n", root.path());
+        let found = bounded(machine, "1:cpu:/x\n0::/system/forebay\n", root.path(), "memory.max");
         let expected = Memory { total_bytes: 4 << 20, available_bytes: 3 << 20, is_grouped: true };
         assert_eq!(found, expected);
     }

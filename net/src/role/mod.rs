@@ -7,7 +7,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `thread` | one thread: its ring, and the state machine that the ring drives |
-//! | `poller` | what MemDS and GAC servers share: both have one thread, which polls every shard |
+//! | `poller` | what MemDS and GAC servers share: one of their threads polls every shard |
 
 mod poller;
 mod thread;
@@ -22,15 +22,13 @@ use std::time::Instant;
 
 use crate::control::{ControlConfig, ControlError, ControlServer, RoleSource};
 use crate::lane::Waker;
-use crate::ring::RingError;
+pub use crate::node::plan::THREADS_MAX;
+use crate::ring::{RingConfig, RingError, listen};
 use crate::tls::{Handshaker, NodeTls, RoleTls, TlsError, TlsFiles, TlsPortError};
 pub(crate) use poller::role_metrics;
 pub use poller::{Poller, RoleConfig, RoleMetrics};
 use thread::Startup;
 pub(crate) use thread::{RoleMachine, ThreadPlan};
-
-/// The most threads that one router may have.
-pub const THREADS_MAX: u16 = 64;
 
 /// Why a router, MemDS or GAC server failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -110,6 +108,8 @@ pub trait Role: RoleSource {
 /// What the shell needs to start a server.
 pub(crate) struct ServerPlan<M> {
     pub(crate) threads: Vec<ThreadPlan<M>>,
+    /// The threads get the connections of the first one's port in turn.
+    pub(crate) shares_port: bool,
     /// None: plaintext.
     pub(crate) tls: Option<TlsFiles>,
     /// The operator port, if there is one.
@@ -146,7 +146,7 @@ impl<R: Role> RoleServer<R> {
         let tls = plan.tls.as_ref().map(NodeTls::read).transpose()?.map(Arc::new);
         let mut threads = Threads::default();
         threads.handshakers.extend(plan.handshaker);
-        let addrs = match threads.start(plan.threads, tls.as_ref()) {
+        let addrs = match threads.start(plan.threads, plan.shares_port, tls.as_ref()) {
             Ok(addrs) => addrs,
             // The result of a thread that exited during startup has the cause.
             Err(error) => return Err(threads.stop().err().unwrap_or(error)),
@@ -240,14 +240,23 @@ impl Threads {
     fn start<M: RoleMachine + 'static>(
         &mut self,
         plans: Vec<ThreadPlan<M>>,
+        shares_port: bool,
         tls: Option<&Arc<NodeTls>>,
     ) -> Result<Vec<SocketAddr>, RoleError> {
         let mut tls_ports = Vec::new().into_iter();
         if let Some(tls) = tls {
             let ports = plans.iter().map(|plan| (plan.listen, plan.wakeup.waker()));
-            let (handshaker, opened) = RoleTls::open(tls, ports.collect())?;
+            let (handshaker, opened) = RoleTls::open(tls, ports.collect(), shares_port)?;
             self.handshakers.push(handshaker);
             tls_ports = opened.into_iter();
+        } else if shares_port {
+            let RingConfig { backlog, bind_retry, .. } = RingConfig::default();
+            let socket = listen(plans[0].listen, backlog, bind_retry)?;
+            let addr = socket.local_addr().map_err(RoleError::Thread)?;
+            let wakers = plans.iter().map(|plan| plan.wakeup.waker()).collect();
+            let (handshaker, shares) = RoleTls::share_plain(socket, 0, wakers)?;
+            self.handshakers.push(handshaker);
+            tls_ports = std::iter::repeat(addr).zip(shares).collect::<Vec<_>>().into_iter();
         }
         let (mut own_addrs, mut all_addrs) = (Vec::new(), Vec::new());
         for plan in plans {

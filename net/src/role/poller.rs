@@ -41,6 +41,11 @@ pub trait RoleMetrics: std::fmt::Debug + Send + Sync + 'static {
     /// Whether the server has the reports that it needs.
     fn is_ready(&self) -> bool;
 
+    /// Whether the server leaves the work to others.
+    fn is_standby(&self) -> bool {
+        false
+    }
+
     /// The health reason of a server that is not ready, when no particular shard is the cause.
     fn lacks(&self) -> &'static str;
 }
@@ -53,6 +58,9 @@ pub struct Poller<M> {
     report: Arc<Mutex<Vec<ShardReport>>>,
 }
 
+/// Of each thread. The first has one to every shard of the cluster.
+const CONNECTIONS_MAX: u32 = 16_384;
+
 static FAREWELL: LazyLock<SendBuf> = LazyLock::new(|| {
     frame::farewell(
         "this server takes no more connections: raise the limit of open files, or start another server",
@@ -60,10 +68,10 @@ static FAREWELL: LazyLock<SendBuf> = LazyLock::new(|| {
 });
 
 impl<M: RoleMetrics> RoleServer<Poller<M>> {
-    /// Runs `machine`, which writes `metrics` and `report`.
+    /// Runs a thread for each of the `machines`, which write `metrics` and `report`.
     pub(crate) fn run(
         config: RoleConfig,
-        machine: impl RoleMachine + Send + 'static,
+        machines: Vec<impl RoleMachine + Send + 'static>,
         metrics: Arc<M>,
         report: Arc<Mutex<Vec<ShardReport>>>,
     ) -> Result<Self, RoleError> {
@@ -71,14 +79,26 @@ impl<M: RoleMetrics> RoleServer<Poller<M>> {
         if nodes.is_empty() {
             return Err(RoleError::NoNodes);
         }
-        let thread = ThreadPlan {
-            name: M::ROLE.to_owned(),
-            listen,
-            ring: RingConfig { farewell: &FAREWELL, ..RingConfig::default() },
-            wakeup: Wakeup::new().map_err(RoleError::Thread)?,
-            machine: Box::new(|_| machine),
-        };
-        let plan = ServerPlan { threads: vec![thread], tls, http, handshaker: None };
+        let mut threads = Vec::new();
+        for (number, machine) in machines.into_iter().enumerate() {
+            threads.push(ThreadPlan {
+                name: if number == 0 {
+                    M::ROLE.to_owned()
+                } else {
+                    format!("{}-{number}", M::ROLE)
+                },
+                listen,
+                ring: RingConfig {
+                    farewell: &FAREWELL,
+                    connections_max: CONNECTIONS_MAX,
+                    ..RingConfig::default()
+                },
+                wakeup: Wakeup::new().map_err(RoleError::Thread)?,
+                machine: Box::new(|_| machine),
+            });
+        }
+        let plan =
+            ServerPlan { shares_port: threads.len() > 1, threads, tls, http, handshaker: None };
         RoleServer::launch(plan, |info| Poller { info, metrics, report })
     }
 
@@ -120,7 +140,12 @@ impl<M: RoleMetrics> RoleSource for Poller<M> {
             (true, false) => Some(format!("complete without some shards: {}", missing.join("; "))),
             (false, false) => Some(missing.join("; ")),
         };
-        let state = if ready { "serving" } else { "filling" }.to_owned();
+        let state = match ready {
+            _ if self.metrics.is_standby() => "standby",
+            true => "serving",
+            false => "filling",
+        };
+        let state = state.to_owned();
         Health { ready, state, reason, at_risk: None }
     }
 

@@ -49,7 +49,7 @@ pub(crate) struct ThreadPlan<M> {
 
 /// What the shell adds to a [`ThreadPlan`].
 pub(super) struct Startup {
-    /// With TLS, the handshaker owns the thread's port.
+    /// With TLS or a shared port, the handshaker owns the thread's port.
     pub(super) tls_port: Option<(SocketAddr, RoleTls)>,
     pub(super) stop: Arc<AtomicBool>,
     /// Takes this thread's address.

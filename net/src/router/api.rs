@@ -22,6 +22,8 @@ pub struct DynamoDbConfig {
     pub enforce_capacity: bool,
     /// For `dev` only: any credentials are accepted, and shards are in the router's process.
     pub is_dev: bool,
+    /// For `dev` only: see [`Options::is_like_local`](forebay_dynamodb::Options::is_like_local).
+    pub is_like_local: bool,
     /// Browsers let pages from these origins call the API.
     pub allowed_origins: Vec<Origin>,
     /// None: plain HTTP.
@@ -34,7 +36,7 @@ pub(super) struct ApiPort {
     pub(super) endpoint: Option<DynamoDbEndpoint>,
     /// None with plain HTTP.
     pub(super) https: Option<Arc<Https>>,
-    /// Accepts HTTPS connections until it is dropped.
+    /// Accepts connections until it is dropped.
     pub(super) handshaker: Option<Handshaker>,
     /// One for each thread.
     pub(super) shares: Vec<ApiShare>,
@@ -43,9 +45,9 @@ pub(super) struct ApiPort {
 /// How one thread gets the port's connections.
 #[derive(Debug, Default)]
 pub(super) struct ApiShare {
-    /// Plain HTTP: its ring accepts them.
+    /// Plain HTTP on the only thread: its ring accepts them.
     pub(super) listener: Option<TcpListener>,
-    /// HTTPS: it adopts them after their handshakes.
+    /// Otherwise it adopts them from the handshaker.
     pub(super) role_tls: Option<RoleTls>,
 }
 
@@ -56,22 +58,20 @@ impl ApiPort {
         let listener = bind(config)?;
         let addr = listener.local_addr().map_err(RoleError::Thread)?;
         let endpoint = Some(DynamoDbEndpoint { addr, is_https: https.is_some() });
-        let Some(https) = https else {
-            let share = |_| Ok(ApiShare { listener: Some(listener.try_clone()?), role_tls: None });
-            let shares =
-                wakers.iter().map(share).collect::<Result<_, _>>().map_err(RoleError::Thread)?;
-            return Ok(ApiPort { endpoint, shares, ..ApiPort::default() });
+        let (handshaker, per_thread) = match &https {
+            Some(https) => https.accept(listener, super::http::LISTENER, wakers)?,
+            None if wakers.len() > 1 => {
+                RoleTls::share_plain(listener, super::http::LISTENER, wakers)?
+            }
+            None => {
+                let shares = vec![ApiShare { listener: Some(listener), role_tls: None }];
+                return Ok(ApiPort { endpoint, shares, ..ApiPort::default() });
+            }
         };
-        let (handshaker, per_thread) = https.accept(listener, super::http::LISTENER, wakers)?;
         let shares = per_thread
             .into_iter()
             .map(|role_tls| ApiShare { listener: None, role_tls: Some(role_tls) });
-        Ok(ApiPort {
-            endpoint,
-            https: Some(https),
-            handshaker: Some(handshaker),
-            shares: shares.collect(),
-        })
+        Ok(ApiPort { endpoint, https, handshaker: Some(handshaker), shares: shares.collect() })
     }
 }
 

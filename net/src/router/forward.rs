@@ -253,7 +253,7 @@ impl Router {
         match self.requests.at(slot).stage {
             // A buffered request may still be sent, so it counts as sent.
             Stage::Sent { at, .. } => self.failed(slot, at, Event::Late { sent: true }),
-            Stage::Pause => self.give_up(slot, &Reason::Timeout),
+            Stage::Pause | Stage::Validation => self.give_up(slot, &Reason::Timeout),
             Stage::Presence => self.present(slot),
             Stage::Table | Stage::Route => {
                 let words = "the route lookup on MemDS timed out";

@@ -27,6 +27,9 @@ use rkyv::rancor::Failure;
 use super::refusal::Refusal;
 use super::routes::Routes;
 
+/// One turn validates about so many bytes of a batch (**Rule (bounded turns)**).
+const SLICE_BYTES: usize = 512 * 1024;
+
 /// The table and keys of a request.
 #[derive(Debug)]
 pub(super) struct Subject {
@@ -45,6 +48,8 @@ pub(super) enum Keys {
     Several(Vec<KeyBuf>),
     /// The table's schema is needed to extract the key, and is not cached yet.
     Unknown,
+    /// The batch has more writes to validate.
+    Unfinished,
 }
 
 pub(super) fn message<T>(payload: &[u8]) -> Result<&T, Refusal>
@@ -64,13 +69,14 @@ fn about(
     Ok(Subject { table, needs_leader, keys })
 }
 
-/// Reads a request, and leaves its key in `key`.
+/// Reads a request, and leaves its key in `key`. A large batch takes several calls with the same `validated`.
 pub(super) fn read(
     kind: Kind,
     eventual: bool,
     payload: &[u8],
     known: &Routes,
     key: &mut KeyBuf,
+    validated: &mut Vec<KeyBuf>,
 ) -> Result<Subject, Refusal> {
     match kind {
         Kind::Put => {
@@ -121,7 +127,7 @@ pub(super) fn read(
         }
         Kind::BatchWrite => {
             let batch = message::<ArchivedBatchWriteRequest<'_>>(payload)?;
-            about(batch.table.to_native(), true, known, |table| of_writes(table, batch))
+            about(batch.table.to_native(), true, known, |table| of_writes(table, batch, validated))
         }
         Kind::Transact => {
             let request = message::<ArchivedTransactRequest>(payload)?;
@@ -216,15 +222,24 @@ fn of_gets(table: &TableRecord, batch: &ArchivedBatchGetRequest<'_>) -> Result<K
 }
 
 /// All writes are checked before any is sent: a bad batch writes nothing.
-fn of_writes(table: &TableRecord, batch: &ArchivedBatchWriteRequest<'_>) -> Result<Keys, Refusal> {
+fn of_writes(
+    table: &TableRecord,
+    batch: &ArchivedBatchWriteRequest<'_>,
+    keys: &mut Vec<KeyBuf>,
+) -> Result<Keys, Refusal> {
     let found = batch.operations.len();
     if found == 0 || found > BATCH_WRITE_ITEMS_MAX {
         let words =
             format!("the batch has {found} writes; it must have 1 to {BATCH_WRITE_ITEMS_MAX}");
         return Err(Refusal::new(ErrorCode::InvalidRequest, words));
     }
-    let mut keys: Vec<KeyBuf> = Vec::with_capacity(found);
-    for operation in batch.operations.iter() {
+    let mut bytes = 0;
+    keys.reserve(found - keys.len());
+    for operation in batch.operations.iter().skip(keys.len()) {
+        if bytes >= SLICE_BYTES {
+            return Ok(Keys::Unfinished);
+        }
+        bytes += operation.bytes.len();
         let mut key = KeyBuf::new();
         match operation.delete {
             true => of_key(table, &operation.bytes, &mut key)?,
@@ -236,7 +251,7 @@ fn of_writes(table: &TableRecord, batch: &ArchivedBatchWriteRequest<'_>) -> Resu
         }
         keys.push(key);
     }
-    Ok(Keys::Several(keys))
+    Ok(Keys::Several(std::mem::take(keys)))
 }
 
 #[cfg(test)]

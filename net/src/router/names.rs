@@ -160,7 +160,13 @@ mod tests {
             capacity: None,
         };
         let (name, projected) = ("by-id".to_owned(), Projected::All);
-        let index = Index { name, schema, projected, is_local: false, declared_capacity: None };
+        let index = Index {
+            name,
+            schema: schema.into(),
+            projected,
+            is_local: false,
+            declared_capacity: None,
+        };
         let mut names = Names::default();
         for indexes in [vec![], vec![index], vec![]] {
             names.learn(&IndexKey::add_all(&indexes, record.to_item()).to_bytes().unwrap());

@@ -65,6 +65,8 @@ pub(super) enum Stage {
     Free,
     /// Its table's record from MemDS.
     Table,
+    /// The next turn, to validate more of a large batch.
+    Validation,
     /// Its keys' routes from MemDS.
     Route,
     /// The end of a retry delay.
@@ -114,6 +116,8 @@ pub(super) struct Request {
     pub(super) table: u64,
     pub(super) needs_leader: bool,
     pub(super) key: KeyBuf,
+    /// The keys of a batch's first writes, during [`Stage::Validation`].
+    pub(super) validated: Vec<KeyBuf>,
     pub(super) route: Option<Arc<Route>>,
     pub(super) search: Search,
     pub(super) attempt: Option<Attempt<At>>,
@@ -167,6 +171,7 @@ impl Requests {
                 table: 0,
                 needs_leader: true,
                 key: KeyBuf::new(),
+                validated: Vec::new(),
                 route: None,
                 search: Search::default(),
                 attempt: None,
@@ -182,6 +187,7 @@ impl Requests {
         (request.caller, request.stage) = (caller, Stage::Route);
         (request.deadline, request.until) = (deadline, deadline);
         request.payload.extend_from_slice(payload);
+        request.validated.clear();
         self.bytes += payload.len();
         Some(slot)
     }

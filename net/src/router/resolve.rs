@@ -126,7 +126,14 @@ impl Router {
         let request = self.requests.at(slot);
         let caller = request.caller;
         let (payload, key) = (&request.payload, &mut request.key);
-        let subject = keys::read(caller.kind, caller.is_eventual(), payload, &self.routes, key);
+        let subject = keys::read(
+            caller.kind,
+            caller.is_eventual(),
+            payload,
+            &self.routes,
+            key,
+            &mut request.validated,
+        );
         let subject = match subject {
             Ok(subject) => subject,
             Err(refusal) => return self.refuse(slot, &refusal),
@@ -143,6 +150,10 @@ impl Router {
                 request.stage = Stage::Table;
                 self.lookups
                     .ask(Asked { slot, ticket, table, what: What::Table, known: None }, &[]);
+            }
+            Keys::Unfinished => {
+                request.stage = Stage::Validation;
+                self.pauses.push(Reverse((self.now + 1, slot, ticket)));
             }
             Keys::One => {
                 request.stage = Stage::Route;
@@ -416,6 +427,7 @@ impl Router {
     /// Resumes a request after its retry delay.
     pub(super) fn pause_over(&mut self, slot: u32, ticket: u32) {
         match self.requests.get(slot, ticket).map(|request| request.stage) {
+            Some(Stage::Validation) => self.locate(slot),
             Some(Stage::Pause) => self.start_again(slot),
             Some(Stage::Presence) => self.look_for_presence(slot),
             _ => {}

@@ -110,7 +110,7 @@ impl RouterServer {
             config.thread(number, wakeup, share, context, Arc::clone(&memds))
         };
         let threads = wakeups.into_iter().zip(0..).map(thread).collect::<Result<_, _>>()?;
-        let plan = ServerPlan { threads, tls: config.tls, http, handshaker };
+        let plan = ServerPlan { threads, shares_port: false, tls: config.tls, http, handshaker };
         RoleServer::launch(plan, |info| RouterRole {
             info,
             memds,

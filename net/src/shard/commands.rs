@@ -9,8 +9,9 @@ use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{ChosenEntry, GroupOrdinal, Store};
 
-use super::{Envelope, Shard, ShardMessage, Unreadable};
+use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
 use crate::machine::ConnId;
+use crate::replication::snapshot::CopyBudget;
 use crate::replication::{Joined, NotDivided, Replication, TopologyNode};
 
 impl Shard {
@@ -26,6 +27,11 @@ impl Shard {
     pub fn deliver(&mut self, message: ShardMessage, now: Nanos) {
         self.control.deliver(&mut self.groups, &mut self.requests, message, now);
         self.apply_capacities();
+    }
+
+    /// Supplies the time of the node's last run, and the id of this boot, before [`Shard::set_wall_clock`].
+    pub fn recall_clock(&mut self, last: forebay_core::clock::LastRun, boot: String) {
+        self.groups.recall_clock(last, boot);
     }
 
     /// Supplies the system clock. From the first call on, the shard [checks it](forebay_core::clock) against its peers'.
@@ -78,6 +84,16 @@ impl Shard {
     /// Sets the size above which partitions are split. `None` disables size-based splits.
     pub fn set_split_bytes(&mut self, bytes_max: Option<u64>) {
         self.control.size_splits.bytes_max = bytes_max;
+    }
+
+    /// Sets whether a call that needs an archive waits for the process to start the first one.
+    pub fn set_archives_on_demand(&mut self, waits: bool) {
+        self.control.relay.archives_on_demand = waits;
+    }
+
+    /// Sets whether a new table has one second of its capacity on every shard, before shares follow its traffic.
+    pub fn set_start_allowance(&mut self, has_it: bool) {
+        self.items.metering.has_start_allowance = has_it;
     }
 
     /// Sets whether hot partitions are split, or only reported.
@@ -154,6 +170,16 @@ impl Shard {
     pub fn occupy_free_space(&mut self, spare_bytes: usize) {
         let store = &mut self.groups.store;
         store.checkpointer.occupy_free_space(spare_bytes, &store.memtable, &mut store.pages);
+    }
+
+    /// For simulations: see [`forebay_storage::store::PageStore::occupy`].
+    pub fn occupy_blocks(&mut self, count: u64, stride: u64) -> u64 {
+        self.groups.store.pages.occupy(count, stride)
+    }
+
+    /// For simulations: see [`Replication::drop_peer_briefly`](crate::replication::Replication::drop_peer_briefly).
+    pub fn drop_peer_briefly(&mut self, peer: Peer, now: Nanos) {
+        self.groups.replication.iter_mut().for_each(|it| it.drop_peer_briefly(peer, now));
     }
 
     /// For simulations: starts an election in the group, even if the leader is alive.
@@ -233,10 +259,26 @@ impl Shard {
         self.control.system.replace_after_nanos = nanos;
     }
 
+    /// Sets how long log replicas stand in for an absent node before its data is copied. With `None`, groups do not
+    /// wait for it. Used while this shard leads the system group. Call it before the first turn.
+    pub fn set_rebuild_after(&mut self, nanos: Option<u64>) {
+        self.control.system.rebuild_after_nanos = nanos;
+    }
+
+    /// Makes this shard's rebuilds and moves count against its node's budget. Call it before the first turn.
+    pub fn set_copy_budget(&mut self, budget: CopyBudget) {
+        self.control.copy_budget = budget;
+    }
+
     /// Enables automatic rebalancing of replicas and leaders. Used while this shard leads the
     /// system group. Call it before the first turn.
     pub fn set_balance(&mut self, balances: bool) {
         self.control.system.balances = balances;
+    }
+
+    /// Names the lowest shard on this shard's drive, so that a drain counts each drive's free space once.
+    pub fn set_drive(&mut self, first_shard: u16) {
+        self.control.loads.drive = first_shard;
     }
 
     /// See [`forebay_storage::store::HolePuncher::set_period`].
@@ -250,6 +292,25 @@ impl Shard {
     /// Why nothing was changed.
     pub fn drain(&mut self, node_id: &[u8; 16], cancel: bool) -> Result<(), String> {
         self.control.drain(&mut self.groups, &mut self.requests, node_id, cancel)
+    }
+
+    /// Starts the draining of a node's shards from number `keeps` on, or with None cancels it.
+    ///
+    /// # Errors
+    /// Why nothing was changed.
+    pub fn drain_shards(&mut self, node_id: &[u8; 16], keeps: Option<u16>) -> Result<(), String> {
+        self.control.drain_shards(&mut self.groups, &mut self.requests, node_id, keeps)
+    }
+
+    /// For simulations: divides the delays before rebalancing. Call it before the first turn.
+    pub fn hasten_balance(&mut self, factor: u64) {
+        self.control.system.haste = factor;
+    }
+
+    /// Connects the shard to the directory that all shards of its node share. Call it before the
+    /// shard gets the list of nodes.
+    pub fn set_siblings(&mut self, siblings: Siblings) {
+        self.groups.tables.siblings = Some(siblings);
     }
 
     /// Announces that a node may be absent for so long; 0 ends its maintenance.

@@ -82,11 +82,11 @@ pub enum ShardMessage {
         /// The shard to notify if they have logged that.
         from: Peer,
     },
-    /// The sender's partitions have logged that, unless its disk is full.
+    /// The sender's partitions have logged that.
     PartitionsRetired {
         /// The table.
         table: TableId,
-        /// The sender needs the table's space.
+        /// It reports instead that full disks keep a partition that it leads from taking writes.
         is_disk_full: bool,
         /// The sender.
         from: Peer,

@@ -44,6 +44,7 @@ use forebay_storage::block::DiskDone;
 use forebay_storage::store::{PageId, Store};
 
 pub use crate::system::CapacityNotice;
+pub use groups::siblings::Siblings;
 pub use message::{Envelope, ShardMessage};
 pub use observe::METRIC_NAMES;
 

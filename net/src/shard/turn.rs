@@ -45,6 +45,7 @@ impl Shard {
         self.stop_if_drained(now, fx);
         self.end_replicating(now, fx);
         self.control.publish_routes(&self.groups, &mut self.requests, now, fx);
+        fx.run_again |= !self.groups.tables.publish();
         self.send_responses(now, fx);
         self.stop_if_writes_were_lost(fx);
         self.publish_metrics(now, fx);
@@ -151,8 +152,9 @@ impl Shard {
         let partitions_at = self.maintain_partitions(now);
         let system_at = self.control.run_system(&mut self.groups, &mut self.requests, now);
         self.apply_capacities();
+        let warm_at = self.items.metering.warm.run(&mut self.groups, now);
         let relay_at = self.control.run_relay(&self.groups, &mut self.requests, now);
-        earliest([partitions_at, system_at, relay_at])
+        earliest([partitions_at, system_at, warm_at, relay_at])
     }
 
     /// Replaces lost replicas, reports loads, and starts and reports splits.
@@ -204,6 +206,7 @@ impl Shard {
         let is_queued = self.requests.fair.end_turn(self.items.metering.admission.served_halves());
         fx.run_again |= is_queued || !self.arrived.is_empty();
         fx.run_again |= self.requests.waiting.counts().turn > 0;
+        fx.run_again |= self.groups.holds.forget_ended();
     }
 
     /// Ends a clean stop once all requests have responses and the store is closed. Clients get a

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use forebay_core::ids::TableId;
 use forebay_core::key::KeyBuf;
+use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
@@ -22,12 +23,17 @@ const STAMP_ERROR_MICROS: u64 = 2_000_000;
 /// Archivers report every second.
 const REPORT_AGE_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 
+/// Nodes whose directory ids are stored. Every claim logs them again.
+const DIRECTORIES_MAX: usize = 16;
+
 /// See the module's docs.
 #[derive(Debug, Default)]
 pub(super) struct Archiving {
     pub(super) stored: Option<ClusterArchive>,
     /// By node id, with the time of arrival.
     reports: BTreeMap<[u8; 16], (Nanos, ArchiverReport)>,
+    /// In this term, a node has shown that the cluster's files are no copy.
+    is_original: bool,
     /// Random for each term.
     token: u64,
     /// Counts this term's changes of tables.
@@ -94,6 +100,54 @@ impl SystemState {
             }
             _ => Ok(()),
         }
+    }
+
+    /// **Rule (fork).** Leaves the folder before the first claim if all nodes that have reported, a majority, run on
+    /// copied files. One node with its own files shows that the others were only moved or restored.
+    pub(crate) fn check_directories(&mut self, now_micros: u64) -> Result<(), String> {
+        let Some(mut archive) = self.archive().and_then(|it| self.claimable(it.cluster_id)) else {
+            return Ok(());
+        };
+        let short = |node_id: [u8; 16]| u128::from_be_bytes(node_id) as u64;
+        let nodes = self.topology.iter().flat_map(|list| &list.nodes).filter(|it| !it.is_gone());
+        let nodes: Vec<u64> = nodes.map(|it| short(it.node_id)).collect();
+        let is_listed = |node: &u64| nodes.is_empty() || nodes.contains(node);
+        let (stored, reports) =
+            (&mut archive.claims.directories, self.archiving.reports.values().map(|(_, it)| it));
+        if !self.archiving.is_original && !stored.is_empty() {
+            let is_same = |it: &ArchiverReport| {
+                Some(*stored.get(&short(it.node_id))? == it.directory_id || it.accepts_copy)
+            };
+            let are_same: Vec<bool> = reports.clone().filter_map(is_same).collect();
+            if !are_same.contains(&true) && !planted::has(Flaw::IgnoreCopiedFiles) {
+                if reports.len() <= nodes.len() / 2 {
+                    return Ok(());
+                } else if !are_same.is_empty() {
+                    return self.fork_archive(archive.cluster_id, now_micros);
+                }
+            }
+        }
+        self.archiving.is_original = true;
+        stored.extend(reports.map(|it| (short(it.node_id), it.directory_id)));
+        *stored = std::mem::take(stored)
+            .into_iter()
+            .filter(|it| is_listed(&it.0))
+            .take(DIRECTORIES_MAX)
+            .collect();
+        self.store_archive(archive)
+    }
+
+    /// Whether claims have to wait for [`SystemState::check_directories`].
+    pub(crate) fn may_be_copy(&self) -> bool {
+        !self.archiving.is_original
+            && self.archive().is_some_and(|it| !it.claims.directories.is_empty())
+    }
+
+    pub(crate) fn adopt_folder(&mut self, cluster_id: [u8; 16]) -> Result<(), String> {
+        let mut archive = self.archive().cloned().ok_or("this cluster has no archive")?;
+        let ancestor = archive.ancestors.iter_mut().find(|it| it.cluster_id == cluster_id);
+        ancestor.ok_or("this cluster has not left that folder; see the FORK lines of `forebay archive status`")?.is_adopted = true;
+        self.store_archive(archive)
     }
 
     /// Stores the settings, except for a shorter retention, unless the cluster archives elsewhere. A standalone node's
@@ -185,8 +239,8 @@ impl SystemState {
         // Copies of a running virtual machine draw the same numbers.
         let new_id = u128::from(self.random()) << 64 | u128::from(self.random() ^ now_micros);
         tracing::warn!(
-            "the archive has writes that this cluster lacks, so its data was put back from a copy, or a copy runs \
-             elsewhere; it leaves the folder {:032x} as it is, and copies its tables to the new folder {new_id:032x}",
+            "this cluster's data is a copy, or a copy runs elsewhere; it leaves the archive's folder {:032x} as it \
+             is, and copies its tables to the new folder {new_id:032x}",
             u128::from_be_bytes(cluster_id)
         );
         let shared_micros = archive.claims.checked.micros.saturating_sub(STAMP_ERROR_MICROS);

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use forebay_core::admission::{Capacity, partition_weight};
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::item::{Item, ItemRef, ValueRef};
-use forebay_core::table::TableStatus;
+use forebay_core::table::{TableRecord, TableSettings, TableStatus, Throughput};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
@@ -36,6 +36,15 @@ pub struct CapacityNotice {
     pub partitions: u64,
     /// The sum of their [`partition_weight`]s. Older releases do not send it.
     pub weight: Option<u64>,
+    /// See [`Throughput::on_demand_max`].
+    pub on_demand_max: [u64; 2],
+    /// See [`Throughput::warm_partitions`].
+    pub warm_partitions: u64,
+}
+
+/// Whether the table's shards need a [`CapacityNotice`].
+pub(super) fn has_notice(record: &TableRecord, settings: &TableSettings) -> bool {
+    record.capacity.is_some() || settings.throughput(None).warm_partitions > 0
 }
 
 /// Tables of which shards are told.
@@ -119,7 +128,7 @@ impl SystemState {
     /// Somebody else serves the group's partition, as is heard just now.
     pub(super) fn tell_capacity_again(&mut self, group: GroupId) {
         let table = self.catalog.table_of(group).and_then(|table| self.catalog.get(table));
-        if let Some(table) = table.filter(|table| table.record.capacity.is_some()) {
+        if let Some(table) = table.filter(|it| has_notice(&it.record, &it.settings)) {
             self.telling.begin(table.record.id, Nanos(0));
         }
     }
@@ -131,9 +140,7 @@ impl SystemState {
             let known = self.catalog.get(id).filter(|t| t.record.status == TableStatus::Active);
             // A restore is not charged to the table's capacity.
             let known = known.filter(|_| !self.is_closed(id));
-            let Some((table, capacity)) =
-                known.and_then(|table| Some((table, table.record.capacity?)))
-            else {
+            let Some(table) = known.filter(|it| has_notice(&it.record, &it.settings)) else {
                 self.telling.tables.remove(&id);
                 continue;
             };
@@ -142,7 +149,10 @@ impl SystemState {
                 let all = table.partitions.some(0, usize::MAX);
                 all.map(|record| partition_weight(record.range.hashes(), partitions)).sum()
             });
-            let notice = CapacityNotice { capacity, partitions, weight };
+            let capacity = table.record.capacity.unwrap_or_default();
+            let Throughput { on_demand_max, warm_partitions, .. } = table.settings.throughput(None);
+            let notice =
+                CapacityNotice { capacity, partitions, weight, on_demand_max, warm_partitions };
             let tell = |to| Order::Capacity { to, table: id, notice };
             self.orders.extend(table.partitions.holders().map(tell));
             let (_, pause) = self.telling.tables[&id];
@@ -154,6 +164,8 @@ impl SystemState {
 const CAPACITY: &str = "capacity";
 const PARTITIONS: &str = "partitions";
 const WEIGHT: &str = "weight";
+/// Each is absent if it is 0.
+const THROUGHPUT: [&str; 3] = ["read_units_max", "write_units_max", "warm_partitions"];
 
 impl CapacityNotice {
     pub(crate) fn to_bytes(self) -> Vec<u8> {
@@ -161,6 +173,10 @@ impl CapacityNotice {
             Item::new().with(CAPACITY, self.capacity.to_value()).with(PARTITIONS, self.partitions);
         if let Some(weight) = self.weight {
             item = item.with(WEIGHT, weight);
+        }
+        let numbers = self.on_demand_max.into_iter().chain([self.warm_partitions]);
+        for (name, number) in THROUGHPUT.into_iter().zip(numbers).filter(|it| it.1 > 0) {
+            item = item.with(name, number);
         }
         item.to_bytes().expect("a small item")
     }
@@ -174,6 +190,8 @@ impl CapacityNotice {
         };
         let Some(ValueRef::M(capacity)) = item.get(CAPACITY) else { return None };
         let (capacity, partitions) = (Capacity::from_map(capacity)?, number(PARTITIONS)?);
-        Some(CapacityNotice { capacity, partitions, weight: number(WEIGHT) })
+        let [on_demand_max @ .., warm_partitions] = THROUGHPUT.map(|it| number(it).unwrap_or(0));
+        let weight = number(WEIGHT);
+        Some(CapacityNotice { capacity, partitions, weight, on_demand_max, warm_partitions })
     }
 }

@@ -117,6 +117,10 @@ impl Partitions {
         self.list.iter().skip(from).take(count).map(|partition| &partition.record)
     }
 
+    pub(crate) fn members_on(&self, peer: Peer) -> u32 {
+        self.holders.get(&peer).copied().unwrap_or(0)
+    }
+
     /// The shards that hold a member.
     pub(crate) fn holders(&self) -> impl Iterator<Item = Peer> + '_ {
         self.holders.keys().copied()

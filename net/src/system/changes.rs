@@ -30,7 +30,7 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use super::catalog::{Partitions, Table};
-use super::{Answer, Chosen, Order, SLICE, SystemState, Write, alone, system_key};
+use super::{Answer, Chosen, Order, SLICE, SystemState, Write, system_key};
 
 /// Partitions of one table at most, when created.
 const PARTITIONS_MAX: u32 = 1 << 17;
@@ -229,15 +229,17 @@ impl SystemState {
         let (first, last) = even_range(index as u64, creation.count as u64);
         // Neighbours that are described as one range begin on the same shards.
         let place = index / partitions_a_range(creation.count);
-        let members = if self.topology.is_none() {
-            Vec::new()
-        } else if index.is_multiple_of(partitions_a_range(creation.count)) {
-            self.placement.founders(place)
+        let mut members = if index.is_multiple_of(partitions_a_range(creation.count)) {
+            self.placement.founders_beside(place, |peer| creation.partitions.members_on(peer))
         } else {
             let before = creation.partitions.get(index - 1).members.configuration.members();
             before.iter().map(|member| (member.peer, member.az)).collect()
         };
-        let shard = alone(place, self.shards);
+        let shard = members.first().map(|(peer, _)| peer.shard()).unwrap_or_default();
+        if self.topology.is_none() {
+            // A standalone shard names its member itself.
+            members.clear();
+        }
         let founder = |(peer, az)| Founder { id: MemberId(self.random() | 1), peer, az };
         let founders: Vec<Founder> = members.into_iter().map(founder).collect();
         PartitionRecord {
@@ -324,7 +326,7 @@ impl SystemState {
                 if let Some(table) = self.catalog.get_mut(id) {
                     table.record.status = TableStatus::Active;
                     self.deriving.note(id, &table.settings);
-                    if table.record.capacity.is_some() {
+                    if super::capacity::has_notice(&table.record, &table.settings) {
                         self.telling.begin(id, now);
                     }
                 }
@@ -618,7 +620,7 @@ impl SystemState {
         let Some(part) = change.parts.get(&GroupId::SYSTEM) else { return };
         let node = |peer: Peer| peer.0 / SHARDS_PER_NODE;
         if let Some(last) = part.waits_for.first().copied() {
-            // A group has at most one member on a node: alone it is no quorum.
+            // A group has at most one vote on a node: alone it is no quorum.
             let others = table.partitions.holders().any(|peer| node(peer) != node(last));
             // The client of a cancelled creation needs the name to be free.
             if others

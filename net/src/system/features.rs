@@ -17,6 +17,7 @@ use forebay_core::derived;
 use forebay_core::ids::TableId;
 use forebay_core::table::{
     Derived, FeatureState, IndexState, Progress, TableRecord, TableSettings, TableStatus,
+    Throughput,
 };
 use forebay_core::time::Nanos;
 
@@ -188,6 +189,8 @@ impl SystemState {
         let existing: Vec<TableId> = existing.map(|(_, derived)| *derived).collect();
         let mut is_settled = true;
         for derived_id in existing {
+            let held = self.settings(derived_id).and_then(|it| it.derived.as_ref());
+            let throughput = held.map(|it| self.throughput_of(it)).unwrap_or_default();
             let Ok(table) = self.changeable(derived_id) else {
                 is_settled = false;
                 continue;
@@ -205,7 +208,9 @@ impl SystemState {
             let capacity = capacity.or(table.record.capacity.map(|_| Capacity::Unmetered));
             if table.settings.derived.as_ref() != Some(&derived)
                 || table.record.capacity != capacity
+                || table.settings.throughput(None) != throughput
             {
+                table.settings.set_throughput(None, throughput);
                 (table.settings.derived, table.record.capacity) = (Some(derived), capacity);
                 let record = table.record.clone();
                 self.write_table(&record, Some(Chosen::Capacity(derived_id)));
@@ -227,17 +232,26 @@ impl SystemState {
         is_settled
     }
 
+    /// The throughput settings of the index that a derived table holds.
+    fn throughput_of(&self, derived: &Derived) -> Throughput {
+        let index = self.settings(TableId(derived.table)).zip(derived.index.as_ref());
+        index.map(|(base, index)| base.throughput(Some(&index.name))).unwrap_or_default()
+    }
+
     fn create_derived(&mut self, name: String, capacity: Option<Capacity>, derived: Derived) {
         let base = self.catalog.get(TableId(derived.table)).expect("it needs the derived table");
         let hash_seed = base.record.hash_seed;
+        let mut settings = TableSettings { archive_disabled: true, ..TableSettings::default() };
+        settings.set_throughput(None, self.throughput_of(&derived));
+        let partitions = base.partitions.len().min(PARTITIONS_MAX) as u32;
         self.create(NewTable {
             name,
             schema: derived::schema(),
-            partitions: base.partitions.len().min(PARTITIONS_MAX) as u32,
+            partitions: partitions.max(self.warm_partitions(&settings)),
             created_unix_millis: base.settings.feature_state.revision / 1000,
         });
         let creation = self.creations.back_mut().expect("it was just queued");
         (creation.record.hash_seed, creation.record.capacity) = (hash_seed, capacity);
-        (creation.settings.archive_disabled, creation.settings.derived) = (true, Some(derived));
+        creation.settings = TableSettings { derived: Some(derived), ..settings };
     }
 }

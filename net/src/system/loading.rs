@@ -135,7 +135,7 @@ impl SystemState {
             }
             let stands_alone = partitions.get(0).members.configuration.members()[0].id.0 == 0;
             let (status, founded) = (record.status, record.founded || stands_alone);
-            if record.capacity.is_some() {
+            if super::capacity::has_notice(&record, &settings) {
                 self.telling.begin(id, now);
             }
             self.deriving.note(id, &settings);

@@ -24,6 +24,7 @@
 //! | `placement` | which members each group should have |
 //! | `balance` | where to move replicas and leaders |
 //! | `drains` | nodes that are being drained |
+//! | `resize` | changes of a node's shard count |
 //! | `maintenance` | nodes in announced maintenance |
 //! | `pairings`, `regions`, `replicas` | pairings with other regions, and the replicas of global tables |
 //! | `keys` | the access keys of the DynamoDB API |
@@ -62,6 +63,7 @@ mod placement;
 pub(crate) mod protocol;
 mod regions;
 mod replicas;
+mod resize;
 mod restores;
 mod retired;
 mod settings;
@@ -74,7 +76,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use forebay_core::ids::{Ballot, GroupId, ShardId, TableId};
+use forebay_core::ids::{Ballot, GroupId, TableId};
 use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
 use forebay_core::random;
@@ -102,6 +104,7 @@ pub(crate) use nodes::{name_of, with_newest_version, with_node};
 use placement::Placement;
 pub(crate) use placement::{APART_NANOS, Seen, UnderWay, successor};
 pub use placement::{DEAD_AFTER_NANOS, MEMBERS_WANTED};
+pub use resize::Resize;
 pub(crate) use restores::{CLOSED, RESTORES_MAX, mark_closed};
 pub(crate) use settings::NotStored;
 pub(crate) use splits::Heard;
@@ -231,6 +234,8 @@ pub(crate) struct SystemState {
     maintenance: BTreeMap<[u8; 16], u64>,
     access_keys: AccessKeys,
     pairings: pairings::Pairings,
+    /// The regions that have greeted this leader. It is not stored, because a copy of the cluster must not have it.
+    contacts: std::collections::BTreeSet<String>,
     archiving: Archiving,
     unflushed: BTreeMap<TableId, retired::Unflushed>,
     deriving: Deriving,
@@ -271,6 +276,7 @@ impl SystemState {
             maintenance: BTreeMap::new(),
             access_keys: AccessKeys::default(),
             pairings: pairings::Pairings::default(),
+            contacts: Default::default(),
             archiving: Archiving::new(random::next(&mut !begin.random_seed)),
             unflushed: BTreeMap::new(),
             deriving: Deriving::new(begin.random_seed),
@@ -293,6 +299,8 @@ impl SystemState {
         };
         if let Some(topology) = begin.topology {
             state.set_nodes(topology);
+        } else {
+            state.placement.set_standalone(begin.shards.max(1) as u16);
         }
         state
     }
@@ -439,7 +447,11 @@ impl SystemState {
 
     /// A table's description for clients.
     pub(crate) fn describe(&self, table: TableId) -> Option<TableDescription> {
-        self.catalog.get(table).map(Table::describe)
+        let mut description = self.catalog.get(table).map(Table::describe)?;
+        // A client fails if none of the nodes that it knows has the number. Larger nodes redirect.
+        let common = self.shard_count().max(1) as u16;
+        description.partitions.iter_mut().for_each(|partition| partition.shard.0 %= common);
+        Some(description)
     }
 
     /// The table names after this one, in order.
@@ -482,9 +494,4 @@ impl SystemState {
     fn shard_count(&self) -> usize {
         self.topology.as_ref().map_or(self.shards, |topology| topology.shards().max(1))
     }
-}
-
-/// The shard that holds a partition on a standalone node.
-fn alone(index: usize, shards: usize) -> ShardId {
-    ShardId((index % shards.max(1)) as u16)
 }

@@ -122,7 +122,8 @@ impl SystemState {
             _ => Err(format!(
                 "holds members of {told} group(s). They are replaced automatically if another node can take them: \
                  check `forebay admin groups`, add a node with `forebay admin join` if there are fewer than three \
-                 others, and repeat this command"
+                 others, and repeat this command. `forebay admin drain` replaces them without waiting for \
+                 rebuild_after_seconds"
             )),
         }
     }

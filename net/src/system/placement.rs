@@ -32,11 +32,12 @@
 //! **Healthy members** also move, for drains and rebalancing (module `moving`). [`balance`](super::balance) chooses
 //! those moves, after all lost replicas are replaced.
 //!
-//! **Members on a node in maintenance** are not rebuilt elsewhere: see module `maintenance`.
+//! **Members on an absent node** are rebuilt elsewhere only after a delay: see module `absence`.
 //!
 //! Asserted invariants: an order to a group's leader names the configuration that it was derived from; a member is
 //! removed only if it is dead, or one of four; no group is left with only log replicas.
 
+mod absence;
 mod after_split;
 mod maintenance;
 mod moving;
@@ -50,6 +51,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 
 use super::balance::Balance;
 use super::topology::{Topology, TopologyNode, node_of, peer_of};
@@ -142,9 +144,7 @@ pub(crate) struct Placement {
     all_from: Option<GroupId>,
     /// Members on each shard, with those that are being created.
     load: BTreeMap<Peer, u32>,
-    /// Members may be on shard numbers that not every node has, because all binaries in the cluster support that.
-    uses_further_shards: bool,
-    /// Pairs of a group number and an extra shard on which a member of such a group was reported.
+    /// Pairs of shard numbers, the lower one first, that a group has had at the same time.
     further: BTreeSet<(ShardId, ShardId)>,
     /// Groups that have a spare.
     sparing: BTreeSet<GroupId>,
@@ -163,6 +163,7 @@ pub(crate) struct Placement {
     leads: BTreeMap<Peer, u32>,
     /// Until when each node is in maintenance, by place.
     maintenance: BTreeMap<usize, Nanos>,
+    pub(crate) absences: absence::Absences,
     relief: Relief,
     pub(crate) balance: Balance,
     moving: Moving,
@@ -175,6 +176,9 @@ pub(crate) struct Seen<'a> {
     pub(crate) missed_nanos: u64,
     /// The peers that it reaches.
     pub(crate) reaches: &'a [Peer],
+    /// The shards of its groups that it does not reach, and since when. None if all shards exchange heartbeats: only
+    /// then is `reaches` complete.
+    pub(crate) unreached: Option<&'a [(Peer, Nanos)]>,
 }
 
 /// Candidates to take over from the leader on shard `me`, which has long been unable to reach some members: the
@@ -227,7 +231,6 @@ impl Placement {
             next_sick: GroupId(0),
             all_from: None,
             load: BTreeMap::new(),
-            uses_further_shards: false,
             further: BTreeSet::new(),
             sparing: BTreeSet::new(),
             filling: BTreeMap::new(),
@@ -239,6 +242,7 @@ impl Placement {
             occupied: Vec::new(),
             leads: BTreeMap::new(),
             maintenance: BTreeMap::new(),
+            absences: absence::Absences::default(),
             relief: Relief::default(),
             balance: Balance::default(),
             moving: Moving::default(),
@@ -249,10 +253,11 @@ impl Placement {
     pub(crate) fn set_nodes(&mut self, topology: &Topology) {
         let node = |node: &TopologyNode| Node { az: Az(node.az), shards: node.peer.len() as u16 };
         self.nodes = topology.nodes.iter().map(node).collect();
-        self.uses_further_shards = !topology.version.is_released();
-        self.balance.set_nodes(self.nodes.iter().map(|node| (node.az, node.shards)));
+        self.balance.changes_numbers = topology.version >= ClusterVersion::SHARD_MOVES;
+        self.balance.set_nodes(topology.nodes.iter().map(|it| (Az(it.az), it.kept_shards())));
         self.all_from = Some(GroupId(0));
         self.moving.changed_at = None;
+        self.absences.may_demote = topology.version >= ClusterVersion::MAINTENANCE;
     }
 
     /// Sets the nodes that are being drained, by their places in the list.
@@ -289,6 +294,7 @@ impl Placement {
         self.filling.retain(|_, filled| *filled != group);
         self.balance.forget(group);
         self.moving.forget(group);
+        self.absences.forget(group);
     }
 
     fn set_spare(&mut self, id: GroupId, spare: Option<Spare>) {
@@ -360,8 +366,10 @@ impl Placement {
         count(&mut self.load, group, -1);
         let before = group.report.replace((from, report)).map(|(leader, _)| leader);
         count(&mut self.load, group, 1);
-        let further = group.holders().map(Peer::shard).filter(|shard| *shard != group.shard);
-        self.further.extend(further.map(|shard| (group.shard, shard)));
+        for one in group.holders().map(Peer::shard) {
+            let higher = group.holders().map(Peer::shard).filter(|other| one < *other);
+            self.further.extend(higher.map(|other| (one, other)));
+        }
         group.retry_at = Nanos(0);
         let listed = |spare: &Spare| report.at.configuration.find(spare.member).is_some();
         if group.spare.as_ref().is_some_and(listed) {
@@ -396,6 +404,7 @@ impl Placement {
     pub(crate) fn occupied(&mut self, group: GroupId, from: Peer, now: Nanos) {
         self.occupied.retain(|(id, peer, _)| (*id, *peer) != (group, from));
         self.occupied.push((group, from, now + OCCUPIED_NANOS));
+        self.balance.postpone(group, now + OCCUPIED_NANOS);
         let Some(known) = self.groups.get(&group) else { return };
         let spare = known.spare.filter(|spare| spare.peer != from);
         self.set_spare(group, spare);
@@ -428,6 +437,7 @@ impl Placement {
         mut random: impl FnMut() -> u64,
         orders: &mut Vec<(Peer, MemberStep)>,
     ) -> bool {
+        self.time_absences(now, |peer| see(peer).missed_nanos);
         self.look(now, see);
         self.expire_maintenance(now);
         self.occupied.retain(|(_, _, until)| now < *until);
@@ -500,6 +510,7 @@ impl Placement {
         let shards: Vec<(Peer, u64)> = shards.map(|peer| (peer, see(peer).missed_nanos)).collect();
         for (peer, missed) in &shards {
             match *missed {
+                _ if self.absences.is_driveless(*peer) => _ = dead.insert(*peer),
                 0 => _ = heard.insert(*peer),
                 missed if missed >= patience(*peer) => _ = dead.insert(*peer),
                 _ => {}
@@ -508,6 +519,10 @@ impl Placement {
         let mut cuts = BTreeMap::new();
         let mut reaches: BTreeSet<Peer> = BTreeSet::new();
         for from in shards.iter().map(|(peer, _)| *peer) {
+            if let Some(unreached) = see(from).unreached {
+                cuts.extend(unreached.iter().map(|(to, since)| ((from, *to), *since)));
+                continue;
+            }
             // Only these shards can share a group.
             let beside = |to: &Peer| {
                 let (one, other) = (from.shard(), to.shard());
@@ -543,7 +558,7 @@ impl Placement {
     fn is_lost_to(&self, members: &[Member], lost: &Member) -> bool {
         let able = |member: &&Member| member.role == MemberRole::Storage && member.id != lost.id;
         let mut able = members.iter().filter(able);
-        able.all(|member| self.apart.contains(&(member.peer, lost.peer)))
+        able.all(|it| self.apart.contains(&(it.peer, lost.peer)) || self.dead.contains(&it.peer))
     }
 
     /// Whether the shard's node was removed, or has been unreachable for the timeout.
@@ -551,9 +566,9 @@ impl Placement {
         self.is_gone(peer) || self.dead.contains(&peer)
     }
 
-    /// Whether the shard's node was removed from the cluster.
+    /// Whether the shard or its node was removed from the cluster.
     fn is_gone(&self, peer: Peer) -> bool {
-        self.nodes.get(node_of(peer)).is_some_and(|node| node.shards == 0)
+        self.nodes.get(node_of(peer)).is_some_and(|node| node.shards <= peer.shard().0)
     }
 
     fn next(&mut self, id: GroupId, random: &mut impl FnMut() -> u64) -> Next {
@@ -600,6 +615,7 @@ impl Placement {
             return after_demotion.unwrap_or_else(|| self.next_of_whole(id, &left));
         }
         // An existing learner becomes the replacement at once, if its node and zone fit.
+        let learner = learner.filter(|learner| !absence::misses(&report, |it| it.id == learner.id));
         let learner = learner.filter(|learner| self.is_free(id, learner.peer, &left));
         if let Some(Member { id: member, peer, az, .. }) = learner
             && left.len() < MEMBERS_WANTED
@@ -623,7 +639,8 @@ impl Placement {
             self.set_spare(id, spare);
             let Some(Spare { member, peer, az, created, .. }) = spare else {
                 let waits = !may_begin || self.occupied.iter().any(|(group, _, _)| *group == id);
-                return if waits { Next::Wait } else { Next::Nothing };
+                let otherwise = if waits { Next::Wait } else { Next::Nothing };
+                return self.copy_without_spare(&left).unwrap_or(otherwise);
             };
             if !created {
                 let order = MemberStep::Create { group: id, member, payload: Vec::new() };

@@ -11,6 +11,16 @@ use super::{Chosen, NewTable, NotStored, SystemState};
 const GREETING_MICROS_MAX: u64 = 30_000_000;
 
 impl SystemState {
+    /// Notes that this paired region's addresses for the cluster lead here.
+    pub(crate) fn note_contact(&mut self, region: &str) {
+        self.contacts.insert(region.to_owned());
+    }
+
+    /// The paired regions of which that is not known.
+    pub(crate) fn silent_regions(&self) -> impl Iterator<Item = &String> {
+        self.pairings.peers.keys().filter(|it| !self.contacts.contains(*it))
+    }
+
     /// The settings keep their revision, so that no user's update conflicts with the change.
     pub(crate) fn change_replicas(
         &mut self,
@@ -19,7 +29,9 @@ impl SystemState {
         now_micros: u64,
     ) -> Result<(), NotStored> {
         self.check_version(match change {
-            ReplicaChange::Repair | ReplicaChange::ShareDefinition => ClusterVersion::COMPLETENESS,
+            ReplicaChange::Repair(_) | ReplicaChange::ShareDefinition => {
+                ClusterVersion::COMPLETENESS
+            }
             _ => ClusterVersion::GLOBAL_TABLES,
         })?;
         let version = if self.topology.is_some() { self.version } else { ClusterVersion::NEWEST };
@@ -65,6 +77,7 @@ impl SystemState {
         if is_adopted {
             // A user's concurrent update must not write the old definition back.
             new.revision += 1;
+            new.prune_throughput();
             new.feature_state.follow(&old.features, &new.features, arrived_micros);
         }
         let is_enforced = |record: &TableRecord, settings: &TableSettings| {
@@ -115,11 +128,13 @@ impl SystemState {
             replicas.safeguards = Some(Safeguards { repair, ..Safeguards::default() });
             replicas.sharing = settings.feature_state.replicas.and_then(|it| it.sharing);
         }
+        let is_extended = self.check_version(ClusterVersion::EXTENDED_SETTINGS).is_ok();
         let TableSettings { declared_capacity, infrequent_access, features, .. } = settings;
         let settings = TableSettings {
             declared_capacity,
             infrequent_access,
             features,
+            extended: settings.extended.filter(|_| is_extended),
             ..TableSettings::default()
         };
         let (name, schema) = (source.name.clone(), source.schema.clone());

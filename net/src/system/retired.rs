@@ -5,8 +5,8 @@
 //!             └─ partitions closed to clients ─► retired: the name is free ─► flushed ──► dropped
 //! ```
 //!
-//! A *retired* table's item is stored under [`retired_name`]. Its partitions serve only their feeds. A full disk, a
-//! lost quorum or the end of archiving drops it without a flush.
+//! A *retired* table's item is stored under [`retired_name`]. Its partitions serve only their feeds. A lost quorum or
+//! the end of archiving drops it without a flush, and so do full disks that keep a partition's majority from writing.
 
 use std::collections::BTreeSet;
 
@@ -26,12 +26,17 @@ const FLUSH_WAIT_NANOS: u64 = 3 * Nanos::PER_SECOND;
 /// Between two orders while DeleteTable waits, and afterwards, when they reach restarted shards and find full disks.
 const AGAIN_NANOS: (u64, u64) = (50 * Nanos::PER_MILLI, Nanos::PER_SECOND);
 
+/// How long the archive may keep the space of a deleted table on full disks.
+const FULL_WAIT_NANOS: u64 = 30 * Nanos::PER_SECOND;
+
 /// A DELETING table whose partitions still exist.
 #[derive(Debug)]
 pub(super) struct Unflushed {
     pub(super) due_at: Nanos,
     /// The shards whose members have logged that it is retired.
     closed: BTreeSet<Peer>,
+    /// The first and the last of consecutive reports of full disks.
+    full: Option<(Nanos, Nanos)>,
 }
 
 impl SystemState {
@@ -69,7 +74,7 @@ impl SystemState {
             return self.begin_dropping(id, now);
         }
         let due_at = if self.is_retired(id) { now } else { now + FLUSH_WAIT_NANOS };
-        self.unflushed.insert(id, Unflushed { due_at, closed: BTreeSet::new() });
+        self.unflushed.insert(id, Unflushed { due_at, closed: BTreeSet::new(), full: None });
     }
 
     pub(crate) fn table_flushed(&mut self, id: TableId, now: Nanos) {
@@ -88,6 +93,25 @@ impl SystemState {
             );
         }
         self.table_flushed(id, now);
+    }
+
+    /// A partition's majority has no space. A working store still gets the time to take the last writes.
+    pub(crate) fn retired_lacks_space(&mut self, id: TableId, now: Nanos) {
+        let Some(wait) = self.unflushed.get_mut(&id) else { return };
+        let ongoing = wait.full.filter(|(_, last)| now.since(*last) < FULL_WAIT_NANOS);
+        let (first, _) = *wait.full.insert((ongoing.map_or(now, |(first, _)| first), now));
+        if now.since(first) >= FULL_WAIT_NANOS {
+            self.abandon_flush(id, "full disks have kept a partition from writing for 30 s", now);
+        }
+    }
+
+    /// Notes the time of a deletion that is about to be stored. The table's feeds go on after it.
+    pub(crate) fn date_deletion(&mut self, id: TableId, unix_millis: u64) {
+        let is_known =
+            self.is_archiving() && self.check_version(ClusterVersion::COMPLETENESS).is_ok();
+        if let Some(table) = self.catalog.get_mut(id).filter(|_| is_known) {
+            table.settings.history.deleted_unix_millis = Some(unix_millis);
+        }
     }
 
     /// Orders the shards of one table that is due to close its partitions.

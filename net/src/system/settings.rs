@@ -54,6 +54,10 @@ impl SystemState {
     }
 
     fn check_stores(&self, settings: &TableSettings) -> Result<(), NotStored> {
+        let mut indexes = settings.features.indexes.iter();
+        if settings.extended.is_some() || indexes.any(|it| it.schema.is_multi_attribute()) {
+            return self.check_version(ClusterVersion::EXTENDED_SETTINGS);
+        }
         if settings.features != Features::default() {
             return self.check_version(ClusterVersion::INDEXES);
         }
@@ -63,7 +67,7 @@ impl SystemState {
         })
     }
 
-    pub(super) fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
+    pub(crate) fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
         // A standalone node has marked its directory with the newest version.
         match self.topology.is_none() || self.version >= required {
             true => Ok(()),
@@ -87,15 +91,21 @@ impl SystemState {
             let now_micros = new.created_unix_millis * 1000;
             feature_state.follow(&Features::default(), &settings.features, now_micros);
         }
-        let settings = TableSettings { feature_state, derived: None, ..settings };
+        let mut settings = TableSettings { feature_state, derived: None, ..settings };
+        settings.prune_throughput();
         if new.partitions == 0 {
             new.partitions = self.shard_count() as u32;
         }
-        new.partitions = new.partitions.max(partitions_min);
+        new.partitions = new.partitions.max(partitions_min).max(self.warm_partitions(&settings));
         let id = self.create(new);
         let creation = self.creations.back_mut().expect("it was just queued");
         (creation.settings, creation.record.capacity) = (settings, enforced);
         Ok(id)
+    }
+
+    /// The partitions with which a new table has its warm throughput.
+    pub(super) fn warm_partitions(&self, settings: &TableSettings) -> u32 {
+        settings.throughput(None).warm_partitions.min(self.partitions_max().into()) as u32
     }
 
     /// Begins to create [`HOME_TABLE`].
@@ -138,8 +148,13 @@ impl SystemState {
             return Err(NotStored::derived(&table.record.name));
         }
         settings.derived = None;
+        settings.imported_indexes.retain(|name| settings.features.index(name).is_some());
         settings.feature_state.clone_from(&table.settings.feature_state);
         settings.restore.clone_from(&table.settings.restore);
+        if settings.extended.is_none() {
+            settings.extended.clone_from(&table.settings.extended);
+        }
+        settings.prune_throughput();
         if table.settings == settings {
             return Ok(false);
         }

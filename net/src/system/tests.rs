@@ -13,7 +13,7 @@ mod splits;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use forebay_core::ids::Slot;
+use forebay_core::ids::{ShardId, Slot};
 use forebay_core::message::peer::{GroupReport, Marks};
 use forebay_core::paxos::{Az, Change as MemberChange, ConfigurationAt, MemberId};
 use forebay_core::table::{KeySchema, KeyType, TableSettings};
@@ -32,6 +32,7 @@ fn topology(version: ClusterVersion) -> Arc<Topology> {
         peer: address(2000 + place),
         struck_out: None,
         first_az: None,
+        resize: Default::default(),
         moves: 0,
     };
     Arc::new(Topology {
@@ -389,8 +390,8 @@ fn a_node_is_struck_out_when_nobody_hears_it_and_it_holds_nothing() {
     let missed = std::cell::Cell::new(0);
     let heard_by = std::cell::Cell::new(&[][..]);
     let see = |peer: Peer| match gone.contains(&peer) {
-        true => Seen { missed_nanos: missed.get(), reaches: &[] },
-        false => Seen { missed_nanos: 0, reaches: heard_by.get() },
+        true => Seen { missed_nanos: missed.get(), reaches: &[], unreached: None },
+        false => Seen { missed_nanos: 0, reaches: heard_by.get(), unreached: None },
     };
     let strike = |world: &World, place: u8| {
         world.state.without_node(&known, &[place; 16], Some(0), true, see).map_err(|words| {

@@ -34,6 +34,7 @@ use forebay_core::paxos::{Az, MemberId};
 use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
+use super::resize::Resize;
 use crate::link::PeerInfo;
 
 /// Nodes whose shard 0 holds a member of the system group from the beginning.
@@ -59,7 +60,10 @@ pub struct TopologyNode {
     /// Where it stood when it joined, if it has changed its zone since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_az: Option<u16>,
-    /// How often its addresses or its zone have changed since it joined.
+    /// Changes of its shard count. Since cluster version 13.
+    #[serde(default, skip_serializing_if = "Resize::is_none")]
+    pub resize: Resize,
+    /// How often this entry has changed since the node joined.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub moves: u32,
 }
@@ -80,7 +84,7 @@ impl TopologyNode {
     fn later<'a>(&'a self, other: &'a TopologyNode) -> &'a TopologyNode {
         let order = |node: &'a TopologyNode| {
             let TopologyNode { az, certified, native, peer, struck_out, moves, .. } = node;
-            (node.is_gone(), struck_out, moves, az, certified, native, peer)
+            (node.is_gone(), struck_out, moves, az, certified, native, peer, node.resize)
         };
         if order(other) > order(self) { other } else { self }
     }
@@ -167,13 +171,27 @@ pub enum TopologyError {
         /// Where the node that has it listens for clients.
         holder: SocketAddr,
     },
-    /// Give the new node at least as many shards as the others have.
-    #[error("the node has {shards} shards, the cluster's have {expected}")]
+    /// Finish the upgrade, or configure the same number.
+    #[error(
+        "the node has {shards} shards, and the cluster expects {expected}; another count, from 1 to 256, requires \
+         cluster version 13 (`forebay admin finish-upgrade`)"
+    )]
     Shards {
         /// Of the new node.
         shards: usize,
         /// Of the cluster's.
         expected: usize,
+    },
+    /// Drain them.
+    #[error(
+        "the node cannot run with {shards} shard(s) until the others are drained: start it with `shards = \
+         {listed}`, and run `forebay admin drain NODE --keep-shards {shards}`"
+    )]
+    Undrained {
+        /// The new count.
+        shards: usize,
+        /// The count in the list.
+        listed: usize,
     },
     /// Configure addresses that the other nodes can reach.
     #[error("{address} is not an address that other nodes can reach")]
@@ -231,10 +249,10 @@ impl Topology {
         })
     }
 
-    /// Whether the shard's node was in the cluster, and is so no more.
+    /// Whether the shard or its node was removed from the cluster.
     #[must_use]
     pub fn is_gone(&self, peer: Peer) -> bool {
-        self.nodes.get(node_of(peer)).is_some_and(TopologyNode::is_gone)
+        self.nodes.get(node_of(peer)).is_some_and(|node| node.peer.len() <= peer.shard().0.into())
     }
 
     /// The shards of the node in this place.
@@ -269,7 +287,7 @@ impl Topology {
     /// If the node cannot be one of this cluster.
     pub fn joined(
         &self,
-        node: TopologyNode,
+        mut node: TopologyNode,
         replaces: Option<usize>,
     ) -> Result<Topology, TopologyError> {
         if let Some(place) = self.place_of(&node.node_id) {
@@ -280,9 +298,11 @@ impl Topology {
             return Err(TopologyError::Full { max: NODES_MAX });
         }
         let (shards, expected) = (node.peer.len(), self.shards());
-        if shards < expected || shards != node.native.len() || shards > SHARDS_PER_NODE as usize {
+        let least = if self.version < ClusterVersion::SHARD_MOVES { expected } else { 1 };
+        if shards < least || shards != node.native.len() || shards > SHARDS_PER_NODE as usize {
             return Err(TopologyError::Shards { shards, expected });
         }
+        node.resize = self.resized_to(shards);
         let mut new = self.clone();
         if let Some(replaced) = replaces.and_then(|place| new.nodes.get_mut(place)) {
             replaced.go();
@@ -310,13 +330,17 @@ impl Topology {
         let place = self.place_of(&node.node_id).filter(|place| !self.nodes[*place].is_gone());
         let place = place.ok_or(TopologyError::Gone { node_id })?;
         let (shards, expected) = (node.peer.len(), self.nodes[place].peer.len());
-        if shards != expected || shards != node.native.len() {
+        if shards != node.native.len() {
             return Err(TopologyError::Shards { shards, expected });
         }
+        self.check_resize(place, shards)?;
         self.check_addresses(node)?;
         let mut new = self.clone();
         let listed = &mut new.nodes[place];
         (listed.native, listed.peer) = (node.native.clone(), node.peer.clone());
+        if shards != expected {
+            listed.resize = self.resized_to(shards);
+        }
         if self.changes_zone(node) {
             (listed.first_az, listed.az) = (Some(listed.greets_from()), node.az);
         }
@@ -484,6 +508,7 @@ mod tests {
             peer: address(2000 + place as u16),
             struck_out: None,
             first_az: None,
+            resize: Default::default(),
             moves: 0,
         };
         Topology {
@@ -525,6 +550,7 @@ mod tests {
             peer: vec![SocketAddr::from(([127, 0, 0, 1], port + 1000))],
             struck_out: None,
             first_az: None,
+            resize: Default::default(),
             moves: 0,
         };
         let three = topology(&[0, 1, 2]);

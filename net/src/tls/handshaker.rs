@@ -6,7 +6,7 @@
 //!   Dial (a link's) ──── dial ─┘   deadline and a limit   └─► Mailbox: the shard's queue and waker
 //! ```
 //!
-//! It has its own thread, so a flood of unauthenticated connections does not slow a shard. Concurrent handshakes
+//! It has its own threads, so a flood of unauthenticated connections does not slow a shard. Concurrent handshakes
 //! are limited separately for clients, peers and dials, so that clients cannot lock out peers. Each handshake's
 //! time and bytes are limited, and so is the queue to each shard.
 //!
@@ -19,6 +19,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -39,7 +40,7 @@ use crate::frame;
 use crate::lane::{Sender, Waker};
 use crate::machine::SendBuf;
 
-/// The limit on concurrent handshakes per port. Each holds a few kilobytes.
+/// The limit on concurrent handshakes per port and event loop. Each holds a few kilobytes.
 const HANDSHAKES_MAX: usize = 256;
 /// The handshake timeout: enough for two round trips on any supported network.
 pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
@@ -54,7 +55,12 @@ const LINGER_MAX: Duration = Duration::from_millis(500);
 /// How often rejections are logged.
 const LOG_TICK: Duration = Duration::from_secs(1);
 /// The retry delay after an accept failed for lack of memory or files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+
+/// The threads for the handshakes of so many event loops. They sleep except when many clients connect at once.
+pub(crate) fn handshake_threads(event_loops: usize) -> usize {
+    event_loops.div_ceil(4)
+}
 
 /// Whom a port is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +75,8 @@ pub(crate) enum PortKind {
 #[derive(Debug)]
 pub(crate) struct Port {
     pub(crate) listener: std::net::TcpListener,
-    pub(crate) shard: usize,
+    /// None: all mailboxes get its connections in turn.
+    pub(crate) shard: Option<usize>,
     pub(crate) which: PortKind,
 }
 
@@ -135,7 +142,7 @@ pub(crate) struct Secured {
 #[derive(Debug)]
 pub(crate) struct HandshakerPlan {
     pub(crate) tls: Arc<NodeTls>,
-    pub(crate) core: Option<usize>,
+    pub(crate) cores: Option<Vec<usize>>,
     pub(crate) listeners: Vec<Port>,
     /// By shard.
     pub(crate) mailboxes: Vec<Mailbox>,
@@ -166,15 +173,20 @@ impl Handshaker {
     pub(crate) fn start(plan: HandshakerPlan) -> Result<Handshaker, TlsError> {
         let mailboxes = plan.mailboxes.into_iter().map(Mutex::new).collect();
         let shared = Arc::new(Shared { tls: plan.tls, mailboxes });
-        Handshaker::spawn(plan.core, || {
+        let loops = shared.mailboxes.len();
+        Handshaker::spawn(plan.cores, handshake_threads(loops), || {
             for Port { listener, shard, which } in plan.listeners {
                 listener.set_nonblocking(true)?;
                 let (shared, refusals) = (Arc::clone(&shared), shared.tls.shared_refusals());
+                let accepted = AtomicUsize::new(0);
                 tokio::spawn(accept(
                     refusals,
+                    if shard.is_some() { 1 } else { loops },
                     TcpListener::from_std(listener)?,
                     move |stream, from| {
                         let shared = Arc::clone(&shared);
+                        let shard = shard
+                            .unwrap_or_else(|| accepted.fetch_add(1, Ordering::Relaxed) % loops);
                         async move { shared.receive(stream, from, shard, which).await }
                     },
                 ));
@@ -185,19 +197,20 @@ impl Handshaker {
         })
     }
 
-    /// Starts the thread, on which the tasks run that `spawn_tasks` spawns.
+    /// Starts the threads, on which the tasks run that `spawn_tasks` spawns.
     pub(super) fn spawn(
-        core: Option<usize>,
+        cores: Option<Vec<usize>>,
+        threads: usize,
         spawn_tasks: impl FnOnce() -> io::Result<()>,
     ) -> Result<Handshaker, TlsError> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
+            .worker_threads(threads)
             .max_blocking_threads(1)
             .thread_name("handshaker")
             .on_thread_start(move || {
-                if let Some(id) = core {
+                if let Some(cores) = &cores {
                     // Failure leaves the thread where it is: slower perhaps, never wrong.
-                    core_affinity::set_for_current(core_affinity::CoreId { id });
+                    let _ = crate::ring::confine_to_cores(cores);
                 }
             })
             .enable_all()
@@ -210,13 +223,14 @@ impl Handshaker {
     }
 }
 
-/// Runs `receive` for each connection, at most [`HANDSHAKES_MAX`] at a time.
+/// Runs `receive` for each connection, at most [`HANDSHAKES_MAX`] at a time for each of the port's event loops.
 pub(super) async fn accept<F: Future<Output = ()> + Send + 'static>(
     refusals: Arc<Refusals>,
+    event_loops: usize,
     listener: TcpListener,
     receive: impl Fn(TcpStream, SocketAddr) -> F,
 ) {
-    let slots = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    let slots = Arc::new(Semaphore::new(HANDSHAKES_MAX * event_loops));
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,

@@ -88,14 +88,20 @@ impl Https {
         });
         let (mailboxes, per_thread) = ends.unzip();
         let threads = Arc::new(Threads { mailboxes, next: AtomicUsize::new(0), listener });
-        let handshaker = Handshaker::spawn(None, || {
+        let loops = threads.mailboxes.len();
+        let handshaker = Handshaker::spawn(None, super::handshake_threads(loops), || {
             socket.set_nonblocking(true)?;
             let (https, refusals) = (Arc::clone(self), Arc::clone(&self.refusals));
             tokio::spawn(log(Arc::clone(&refusals)));
-            tokio::spawn(accept(refusals, TcpListener::from_std(socket)?, move |stream, from| {
-                let (https, threads) = (Arc::clone(&https), Arc::clone(&threads));
-                async move { https.receive(stream, from, &threads).await }
-            }));
+            tokio::spawn(accept(
+                refusals,
+                loops,
+                TcpListener::from_std(socket)?,
+                move |stream, from| {
+                    let (https, threads) = (Arc::clone(&https), Arc::clone(&threads));
+                    async move { https.receive(stream, from, &threads).await }
+                },
+            ));
             Ok(())
         })?;
         Ok((handshaker, per_thread))

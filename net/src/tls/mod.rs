@@ -32,6 +32,7 @@
 //! | `role_thread` | the same for a router, MemDS or GAC thread |
 //! | `handshaker` | accepts, dials and runs handshakes in the control lane |
 //! | `https` | the port of the DynamoDB API, where clients present no certificate |
+//! | `plain_port` | a port without TLS that several threads share |
 //! | `refusals` | counts and logs rejected connections |
 //!
 //! Not supported: revocation lists (replace the CA instead), per-table client permissions, and kernel TLS.
@@ -40,6 +41,7 @@ mod handshaker;
 mod https;
 mod layer;
 mod node;
+mod plain_port;
 mod refusals;
 mod role_thread;
 mod shard_thread;
@@ -56,7 +58,8 @@ pub use node::NodeTls;
 pub use refusals::Refusals;
 
 pub(crate) use handshaker::{
-    ARRIVALS_QUEUE, Arrival, DIALS_QUEUE, Dial, Handshaker, HandshakerPlan, Mailbox, Port, PortKind,
+    ARRIVALS_QUEUE, Arrival, DIALS_QUEUE, Dial, Handshaker, HandshakerPlan, Mailbox, Port,
+    PortKind, handshake_threads,
 };
 pub(crate) use https::Https;
 pub(crate) use role_thread::{RoleTls, TlsPortError, WithTls};

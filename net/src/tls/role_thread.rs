@@ -53,7 +53,7 @@ pub(crate) struct RoleTls {
     dials: Option<(mpsc::Sender<Dial>, usize)>,
     adopting: HashMap<u64, Adopting>,
     next_token: u64,
-    /// None for HTTPS.
+    /// None for HTTPS, and for a shared port without TLS.
     tls: Option<Arc<NodeTls>>,
     /// Adopted connections without TLS.
     plain: HashSet<ConnId>,
@@ -72,18 +72,23 @@ pub(crate) enum TlsPortError {
 
 impl RoleTls {
     /// Opens a TLS port for each thread, given its address and waker. The ports accept connections until the
-    /// handshaker is dropped.
+    /// handshaker is dropped. With `shares_port`, all threads get connections from the first one's port.
     pub(crate) fn open(
         tls: &Arc<NodeTls>,
         threads: Vec<(SocketAddr, Waker)>,
+        shares_port: bool,
     ) -> Result<(Handshaker, Vec<(SocketAddr, RoleTls)>), TlsPortError> {
         let (dial, dials) = mpsc::channel(DIALS_QUEUE);
         let (mut listeners, mut mailboxes, mut per_thread) = (Vec::new(), Vec::new(), Vec::new());
         for (thread, (at, waker)) in threads.into_iter().enumerate() {
-            let RingConfig { backlog, bind_retry, .. } = RingConfig::default();
-            let listener = listen(at, backlog, bind_retry)?;
-            let addr = listener.local_addr().map_err(TlsError::Threads)?;
-            listeners.push(Port { listener, shard: thread, which: PortKind::Native });
+            if thread == 0 || !shares_port {
+                let RingConfig { backlog, bind_retry, .. } = RingConfig::default();
+                let (listener, shard) =
+                    (listen(at, backlog, bind_retry)?, (!shares_port).then_some(thread));
+                listeners.push(Port { listener, shard, which: PortKind::Native });
+            }
+            let port = listeners.last().expect("the first thread has one");
+            let addr = port.listener.local_addr().map_err(TlsError::Threads)?;
             let (arrived, arrivals) = channel(ARRIVALS_QUEUE);
             mailboxes.push(Mailbox { arrivals: arrived, waker });
             let role_tls = RoleTls::for_clients(tls.shared_refusals(), arrivals);
@@ -98,7 +103,8 @@ impl RoleTls {
                 },
             ));
         }
-        let plan = HandshakerPlan { tls: Arc::clone(tls), core: None, listeners, mailboxes, dials };
+        let plan =
+            HandshakerPlan { tls: Arc::clone(tls), cores: None, listeners, mailboxes, dials };
         Ok((Handshaker::start(plan)?, per_thread))
     }
 
@@ -258,7 +264,7 @@ impl<M: Machine> Machine for WithTls<M> {
             role_tls.dial(&mut self.machine, now, fx);
             role_tls.seal(&mut self.machine, now, fx);
             if !role_tls.plain.is_empty()
-                && !role_tls.tls.as_ref().is_some_and(|tls| tls.accepts_plain_text())
+                && role_tls.tls.as_ref().is_some_and(|tls| !tls.accepts_plain_text())
             {
                 fx.close.extend(role_tls.plain.drain());
             }

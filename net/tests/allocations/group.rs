@@ -180,6 +180,7 @@ impl Bench {
             peer: vec![address(PEER_PORT, place)],
             struck_out: None,
             first_az: None,
+            resize: Default::default(),
             moves: 0,
         };
         let (version, nodes) = (ClusterVersion::NEWEST, (0..NODES).map(node).collect());

@@ -151,6 +151,7 @@ impl Cluster {
             peer: vec![address(PEER_PORT, place)],
             struck_out: None,
             first_az: None,
+            resize: Default::default(),
             moves: 0,
         }
     }

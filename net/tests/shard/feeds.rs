@@ -366,7 +366,13 @@ fn a_retired_table_gives_way_to_a_full_disk_or_a_second_deletion() {
         let sent = rig.send_write(number, Some(9_000));
         rig.sim.wait(rig.client, sent).code()
     });
-    assert_eq!((refused, partitions(&mut rig)), (Some(ErrorCode::DiskFull), 1));
+    assert_eq!((refused, partitions(&mut rig)), (Some(ErrorCode::DiskFull), 2));
+    for _ in 0..70 {
+        rig.sim.hosts[0].shard.occupy_free_space(0);
+        rig.sim.now.0 += 500_000_000;
+        rig.sim.steps(100);
+    }
+    assert_eq!(partitions(&mut rig), 1, "the archive has had its time");
 }
 
 #[test]

@@ -3,11 +3,14 @@
 use forebay_core::changes::{BaseConfig, Config, Limits, Record};
 use forebay_core::global::ReplicaChange;
 use forebay_core::message::{
-    ChangeReply, ChangeRequest, DeleteTableRequest, ErrorCode, FeedCommand, FeedRequest, Kind,
-    PartitionRequest,
+    AdminRequest, ChangeReply, ChangeRequest, DeleteTableRequest, DescribeSettingsRequest,
+    ErrorCode, FeedCommand, FeedRequest, Kind, PartitionRequest,
 };
 use forebay_core::table::{FeatureState, Stream, StreamView, TableDescription, to_json};
 use forebay_core::version::ClusterVersion;
+use forebay_net::replication::{
+    AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, retired_name,
+};
 use forebay_storage::block::ShardFile;
 
 use super::cluster::Cluster;
@@ -40,7 +43,7 @@ pub(crate) fn fill(sim: &mut Sim, client: Client, table: u64, value_bytes: usize
 }
 
 /// Adds a stream and a TTL.
-fn configure(table: &TableDescription, is_global: bool) -> PartitionRequest {
+fn configure(table: &TableDescription, is_global: bool, view: StreamView) -> PartitionRequest {
     let add = ReplicaChange::Add { own: "here".into(), region: "there".into() };
     let mut state = FeatureState::default();
     state.change_replicas(table.id.0, &add, ClusterVersion::NEWEST, 1).unwrap();
@@ -50,7 +53,7 @@ fn configure(table: &TableDescription, is_global: bool) -> PartitionRequest {
         hash_seed: table.hash_seed,
         indexes: Vec::new(),
         ttl_attribute: Some("expires".to_owned()),
-        stream: Some(Stream { created: 1, view: StreamView::KeysOnly, disabled: None }),
+        stream: Some(Stream { created: 1, view, disabled: None }),
         stream_table: Some(9),
         regions: is_global.then_some(state.replicas.unwrap().regions),
         limits: Limits::default(),
@@ -85,7 +88,7 @@ impl Full {
     }
 
     fn configure(&mut self, is_global: bool) {
-        let request = configure(&self.table, is_global);
+        let request = configure(&self.table, is_global, StreamView::KeysOnly);
         self.ask_queue(request);
     }
 
@@ -168,6 +171,23 @@ fn a_table_is_deleted_when_undelivered_records_have_used_up_their_reserve() {
 }
 
 #[test]
+fn a_delete_whose_reserve_is_used_up_says_what_else_frees_space() {
+    for (view, cause) in
+        [(StreamView::KeysOnly, "earlier changes still wait"), (StreamView::OldImage, "old images")]
+    {
+        let mut full = Full::new(40_000);
+        let (request, table) = (configure(&full.table, true, view), full.table.id.0);
+        full.ask_queue(request);
+        let rejected = (full.count..10_000)
+            .map(|number| full.sim.call(full.client, &delete(table, &key(&number.to_string()))))
+            .find(|reply| reply.code().is_some());
+        let Some(Reply::Error(error)) = rejected else { panic!("no delete is rejected") };
+        let words = error.message;
+        assert!(words.contains(cause) && words.contains("disable the stream"), "{words}");
+    }
+}
+
+#[test]
 fn a_feed_ticks_when_undelivered_records_have_used_up_their_reserve() {
     let mut full = Full::new(40_000);
     let group = full.table.partitions[0].group.0;
@@ -211,8 +231,10 @@ fn a_partition_asks_disabled_streams_to_give_way_only_when_its_majority_is_full(
         let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
         let table = cluster.create_table("full", 1);
         let leader = cluster.leader_of_last();
-        let request =
-            ChangeRequest::Partition(table.partitions[0].group.0, configure(&table, false));
+        let request = ChangeRequest::Partition(
+            table.partitions[0].group.0,
+            configure(&table, false, StreamView::KeysOnly),
+        );
         cluster.ask_all(&request, Kind::ChangeReply);
         for (offset, is_majority) in [(first, false), (2, true)] {
             let place = (leader + offset) % 3;
@@ -226,6 +248,93 @@ fn a_partition_asks_disabled_streams_to_give_way_only_when_its_majority_is_full(
             let is_full = String::from_utf8_lossy(&reply).contains(r#""is_disk_full":true"#);
             assert_eq!(is_full, is_majority, "node {place}, led by {leader}");
         }
+    }
+}
+
+#[test]
+fn a_file_that_an_earlier_release_has_filled_regains_its_reserves() {
+    let mut full = Full::new(40_000);
+    full.configure(false);
+    full.sim.steps(3_000);
+    // Commit 9d1ece1 keeps 256 blocks for deletes.
+    let shard = &mut full.sim.hosts[0].shard;
+    let free_blocks = shard.store().stats().pages_free_blocks;
+    shard.occupy_blocks(free_blocks - 260, 1);
+    full.sim.steps(10);
+    for number in 0..full.count {
+        assert_eq!(full.delete(number), None, "{number}");
+        assert_eq!(full.deliver(), 1);
+    }
+    full.assert_has_space();
+}
+
+#[test]
+fn large_puts_for_which_fragmented_followers_have_no_run_do_not_block_the_log() {
+    let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
+    let table = cluster.create_table("full", 1).id.0;
+    let leader = cluster.leader_of_last();
+    let followers = [1, 2].map(|offset| (leader + offset) % 3);
+    for place in followers {
+        cluster.fill_disk(place, true);
+        cluster.nodes[place].shard.as_mut().unwrap().occupy_blocks(u64::MAX, 5);
+    }
+    let mut rejections = 0;
+    for number in 0..30 {
+        let large = cluster.ask(leader, &put(table, &filler(number, 40_000))).expect("a response");
+        if large.0 != Kind::WriteReply {
+            assert_eq!(code_of(&large.1), ErrorCode::DiskFull);
+            rejections += 1;
+        }
+        let small = cluster.ask(leader, &put(table, &filler(100 + number, 100)));
+        assert_eq!(small.expect("a response").0, Kind::WriteReply);
+        cluster.millis(100);
+    }
+    assert!(rejections > 20, "{rejections}");
+    followers.into_iter().for_each(|place| cluster.fill_disk(place, false));
+    cluster.ask_all(&put(table, &filler(0, 40_000)), Kind::WriteReply);
+}
+
+fn archive_command(command: ArchiveCommand) -> Vec<u8> {
+    AdminCommand::Archive(Box::new(command)).to_json()
+}
+
+fn start_archive() -> Vec<u8> {
+    archive_command(ArchiveCommand::Start {
+        settings: ArchiveSettings::default(),
+        node_id: [1; 16],
+    })
+}
+
+#[test]
+fn the_archive_claims_its_folder_on_a_full_disk() {
+    let mut full = Full::new(40_000);
+    full.sim.call(full.client, &AdminRequest { command: &start_archive() });
+    let claim =
+        archive_command(ArchiveCommand::Claim { cluster_id: [1; 16], checked: Default::default() });
+    let reply = full.sim.call(full.client, &AdminRequest { command: &claim });
+    let Reply::Admin(json) = reply else { panic!("{reply:?}") };
+    let AdminAnswer::Archive(state) = serde_json::from_slice(&json).unwrap() else {
+        panic!("no state")
+    };
+    assert_eq!(state.claims.unwrap().last.number, 1);
+}
+
+#[test]
+fn a_deleted_tables_unarchived_writes_outlast_one_full_disk_but_not_a_majority() {
+    let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
+    let name = &retired_name(cluster.create_table("full", 1).id.0);
+    let leader = cluster.leader_of_last();
+    cluster.ask_all(&AdminRequest { command: &start_archive() }, Kind::AdminReply);
+    (0..3).for_each(|place| _ = cluster.ask(place, &DeleteTableRequest { name: "full" }));
+    for (place, is_kept) in [(leader, true), ((leader + 1) % 3, false)] {
+        cluster.fill_disk(place, true);
+        for _ in 0..40 {
+            cluster.nodes[place].shard.as_mut().unwrap().occupy_free_space(0);
+            cluster.millis(1_000);
+        }
+        let mut replies =
+            (0..3).filter_map(|place| cluster.ask(place, &DescribeSettingsRequest { name }));
+        assert_eq!(replies.any(|it| it.0 == Kind::SettingsReply), is_kept);
     }
 }
 

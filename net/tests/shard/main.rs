@@ -45,6 +45,7 @@ mod routes;
 mod shell;
 mod slices;
 mod splits;
+mod throughput;
 mod transactions;
 mod unable;
 mod unreadable;

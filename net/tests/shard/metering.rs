@@ -143,6 +143,27 @@ fn totals_are_counted_or_checkpointed_and_neither_charged_nor_throttled() {
 }
 
 #[test]
+fn the_rest_of_a_page_runs_into_a_bounded_debt() {
+    let mut sim = Sim::new(SimConfig::SMALL, 3);
+    let table = sim.create_table("users", None, 1).id.0;
+    let client = sim.connect(0);
+    for name in ["a", "b", "c"] {
+        sim.call(client, &put(table, &bytes(&item(name, "x".repeat(8992)))));
+    }
+    capacity(&mut sim, client, "users", Some(provisioned(1, 1)));
+    while sim.call(client, &scan(table)).code().is_none() {}
+    let mut served = |item_bytes_max: u32| {
+        let budget = PageBudget { item_bytes_max, content: PageContent::Count };
+        (0..200)
+            .take_while(|_| sim.call_within(client, budget, &scan(table)).code().is_none())
+            .count()
+    };
+    assert_eq!(served(1 << 20), 0);
+    let rests = served((1 << 20) - 1);
+    assert!((70..80).contains(&rests), "{rests} reads of 7 units, for a debt of 512");
+}
+
+#[test]
 fn throttles_of_many_clients_are_paced_and_no_other_reply_waits_for_them() {
     let mut sim = Sim::new(SimConfig::SMALL, 2);
     let table = sim.create_table("users", None, 1).id.0;
@@ -342,6 +363,26 @@ fn a_key_that_stands_out_is_named() {
     }
 }
 
+#[test]
+fn the_throttle_of_an_on_demand_table_that_cannot_grow_names_the_setting() {
+    for (mode, splits, is_named) in [
+        (Capacity::OnDemand, false, true),
+        (Capacity::OnDemand, true, false),
+        (provisioned(40, 40), false, false),
+    ] {
+        let mut sim = Sim::new(SimConfig::SMALL, 6);
+        sim.hosts[0].shard.set_caps(Caps { partition_write_units: 10, ..Caps::default() });
+        sim.hosts[0].shard.set_split_by_load(splits);
+        let table = sim.create_table("users", None, 4).id.0;
+        let client = sim.connect(0);
+        capacity(&mut sim, client, "users", Some(mode));
+        let hot = bytes(&item("ann", "x"));
+        let mut replies = (0..5000).map(|_| sim.call(client, &put(table, &hot)));
+        let message = refused(replies.find(|reply| reply.code().is_some()).unwrap()).message;
+        assert_eq!(message.contains("split_by_load = true"), is_named, "{message}");
+    }
+}
+
 /// What operators are told of partitions that used more than their part, after ten seconds in which these items were
 /// written, as often as that was allowed.
 fn splits_after(divides: bool, items: &[Vec<u8>]) -> (Vec<SplitNote>, usize) {
@@ -483,7 +524,7 @@ fn the_loss_of_all_gac_servers_is_reported_while_a_table_is_provisioned() {
     let reported_after = |sim: &mut Sim, seconds: u64| {
         sim.now = sim.now + seconds * Nanos::PER_SECOND;
         sim.steps(2);
-        let all = outages::of(&[&sim.hosts[0].metrics], "", sim.now.0, std::time::UNIX_EPOCH);
+        let all = outages::of(&[&sim.hosts[0].metrics], &[], sim.now.0, std::time::UNIX_EPOCH);
         all.iter().any(|outage| outage.why == "no_gac")
     };
     assert!(!reported_after(&mut sim, 10), "none ever ran");

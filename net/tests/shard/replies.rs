@@ -33,6 +33,7 @@ pub(crate) enum Reply {
     Feed(Box<FeedReply>),
     Change(Box<ChangeReply>),
     Transact(Box<TransactReply>),
+    Settings,
     /// JSON.
     Admin(Vec<u8>),
     /// What is wanted of tables, and how many shards there are.
@@ -222,6 +223,7 @@ pub(crate) fn decode(frame: Frame<'_>) -> Reply {
             let reply = rkyv::deserialize::<_, rkyv::rancor::Failure>(read!(ArchivedTransactReply));
             Reply::Transact(Box::new(reply.expect("a reply")))
         }
+        Kind::SettingsReply => Reply::Settings,
         Kind::AdminReply => Reply::Admin(read!(ArchivedAdminReply<'_>).answer.to_vec()),
         Kind::NotLeaderReply => {
             let reply = read!(ArchivedNotLeaderReply);

@@ -107,6 +107,12 @@ fn a_closed_table_takes_only_loads_until_it_is_opened_whenever_the_power_is_cut(
     sim.hosts[0].hold_pages = true;
     restore(&mut sim, client, RestoreCommand::Store { table, revision: 0, job: None });
     assert_eq!(write(&mut sim), None);
+    let delayed = sim.call(client, &load(table, &items, u64::MAX));
+    assert_eq!(
+        delayed.code(),
+        Some(ErrorCode::ConditionFailed),
+        "a wrong clock has set its deadline"
+    );
     sim = sim.after_power_cut();
     sim.steps(5_000);
     assert_eq!(write(&mut sim), None);

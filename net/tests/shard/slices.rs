@@ -165,7 +165,8 @@ fn large_batches_and_updates_take_several_turns_and_stay_complete() {
     let asked = sim.ask(client, &batch(table, puts.collect()));
     let (replies, steps) = longest_turn(&mut sim, client, &[asked]);
     assert_eq!(replies, [Reply::Outcomes(vec![0; 25])]);
-    assert!(steps < 36_000, "{steps}");
+    // A write counts four passes over its item, so these are six items.
+    assert!(steps < 38_000, "{steps}");
 
     let keys = Vec::from_iter((0..25).map(|number| key(&number.to_string())));
     let keys = keys.iter().map(Vec::as_slice).collect();
@@ -195,6 +196,30 @@ fn a_long_condition_decides_on_the_item_as_it_is_in_its_last_slice() {
     let Reply::Page(page) = sim.call(client, &filtered) else { panic!("no page") };
     assert!((page.items, page.scanned, page.resume) == (vec![large("a", 1)], 2, None));
     assert_eq!(sim.call(client, &replace(1)), Reply::Written(None));
+}
+
+#[test]
+fn long_conditions_and_filters_finish_although_their_item_keeps_changing() {
+    let (mut sim, client, table) = large_table();
+    let (writer, key, same) = (sim.connect(0), key("a"), bytes(&large("a", 0)));
+    let mut changes = 0_i64;
+    let mut beside_changes = |sim: &mut Sim, asked| {
+        for _ in 0..200 {
+            changes += 1;
+            let change = UpdateExpression::new().set("changes", Value::from(changes));
+            let changed = sim.ask(writer, &update(table, &key, change.compile().unwrap()));
+            sim.steps(4);
+            if let Some(reply) = sim.reply(client, asked) {
+                assert_eq!(sim.wait(writer, changed), Reply::Written(None));
+                return reply;
+            }
+        }
+        panic!("the request starves");
+    };
+    let asked = sim.ask(client, &ScanRequest { filter: long_condition(0), ..scan(table) });
+    assert!(matches!(beside_changes(&mut sim, asked), Reply::Page(page) if page.items.len() == 1));
+    let asked = sim.ask(client, &PutRequest { condition: long_condition(0), ..put(table, &same) });
+    assert_eq!(beside_changes(&mut sim, asked), Reply::Written(None));
 }
 
 #[test]

@@ -197,6 +197,28 @@ impl Bank {
         self.ask_queue(PartitionRequest::Configure(to_json(&config)));
     }
 
+    /// Begins puts of ten items in the first partition, and returns the items too.
+    fn begin_puts(&mut self, value_bytes: usize) -> (Open, Vec<(String, Item)>) {
+        let names = (0..).map(|number| format!("large-{number}"));
+        let names = names.filter(|name| self.address(name).key[0] < 0x80).take(10);
+        let items =
+            Vec::from_iter(names.map(|name| (name.clone(), item(&name, "x".repeat(value_bytes)))));
+        let mut actions = vec![self.action(&self.high, Verb::Check, Some(present()))];
+        for (name, item) in &items {
+            let mut put = Located { partition: 1, ..self.action(name, Verb::Put, None) };
+            put.operation.item = bytes(item);
+            actions.push(put);
+        }
+        (self.begin(actions, "large"), items)
+    }
+
+    fn assert_has(&mut self, items: Vec<(String, Item)>) {
+        for (name, item) in items {
+            let found = self.sim.call(self.client, &get(self.table.id.0, &key(&name))).item();
+            assert!(found == Some(item), "{name}");
+        }
+    }
+
     fn partition_count(&self) -> usize {
         let groups = self.sim.hosts[0].shard.store().groups.list();
         groups.filter(|(_, group)| group.id != GroupId::SYSTEM).count()
@@ -387,13 +409,17 @@ fn expiry_skips_a_locked_item() {
 }
 
 #[test]
-fn an_expensive_transaction_yields_and_conflicts_only_if_a_large_item_changes() {
+fn an_expensive_transaction_yields_and_only_writes_of_its_large_items_wait() {
     for changed in ["first", "second", "small"] {
         let mut bank = Bank::on(SimConfig::LARGE, 1);
         bank.put(&large("first", 0));
         bank.put(&large("second", 0));
-        let actions = [("first", None), ("second", long_condition(0)), ("small", None)];
-        let actions = actions.map(|(name, it)| bank.action(name, Verb::Update(add(1)), it));
+        // Its writes fit one slice, so the Decide leaves no locks.
+        let actions = [
+            bank.action("first", Verb::Update(add(1)), None),
+            bank.action("second", Verb::Check, long_condition(0)),
+            bank.action("small", Verb::Update(add(1)), None),
+        ];
         let mut open = bank.begin(actions.into(), "long");
         let decide = loop {
             match &open.1 {
@@ -407,13 +433,11 @@ fn an_expensive_transaction_yields_and_conflicts_only_if_a_large_item_changes() 
         assert_eq!(bank.put(&item(changed, 7)), Reply::Written(None));
         let Reply::Transact(reply) = bank.sim.wait(bank.client, decide) else { panic!("no reply") };
         let mut read = |name| bank.sim.call(bank.client, &get(bank.table.id.0, &key(name))).item();
+        assert!(matches!(*reply, TransactReply::Committed(_)), "{reply:?}");
         if changed == "small" {
-            assert!(matches!(*reply, TransactReply::Committed(_)), "{reply:?}");
-            assert!(read("second") == Some(large("second", 1)));
+            assert!(read("first") == Some(large("first", 1)));
             assert_eq!(read("small"), Some(item("small", 8)));
         } else {
-            let position = u8::from(changed == "second");
-            assert_eq!(*reply, TransactReply::Cancelled(vec![(position, Reason::Conflict)]));
             assert_eq!(read(changed), Some(item(changed, 7)));
         }
     }
@@ -454,6 +478,66 @@ fn on_a_full_disk_locks_are_released_and_a_prepared_transaction_commits() {
 }
 
 #[test]
+fn a_prepare_reserves_the_records_of_its_commit_also_across_a_restart() {
+    for restarts in [false, true] {
+        let mut bank = Bank::on(SimConfig::LARGE, 2);
+        bank.configure_queue(Limits::default());
+        let (group, command) =
+            (bank.table.partitions[0].group.0, FeedCommand::Begin { budget_bytes: 1 << 30 });
+        bank.sim.call(bank.client, &FeedRequest::Command { group, incarnation: 7, command });
+        let other = bank.sim.create_table("other", None, 1).id.0;
+        let (mut open, items) = bank.begin_puts(400_000);
+        (0..2).for_each(|_| bank.round(&mut open, 0));
+        bank.sim.steps(30_000);
+        if restarts {
+            bank.restart();
+            bank.sim.steps(1_000);
+        }
+        fill(&mut bank.sim, bank.client, other, 20_000);
+        bank.commit(open, false);
+        bank.assert_has(items);
+    }
+}
+
+#[test]
+fn a_transaction_of_four_megabytes_is_logged_over_several_turns() {
+    let mut bank = Bank::on(SimConfig::LARGE, 2);
+    let ((mut coordinator, mut next), items) = bank.begin_puts(400_000);
+    let staged = |bank: &Bank| bank.sim.hosts[0].shard.store().stats().overlay_active_bytes;
+    while let Next::Round { requests, .. } = &next {
+        let asked = bank.sim.ask(bank.client, &requests[0]);
+        while !bank.sim.peer(bank.client).replies.contains_key(&asked) {
+            let before = staged(&bank);
+            bank.sim.step();
+            assert!(staged(&bank) < before + 3_000_000, "{before} to {}", staged(&bank));
+        }
+        let Reply::Transact(reply) = bank.sim.wait(bank.client, asked) else { panic!("no reply") };
+        next = coordinator.advance(vec![Ok(*reply)], 0);
+    }
+    bank.commit((coordinator, next), false);
+    bank.assert_has(items);
+}
+
+#[test]
+fn a_prepare_that_locks_over_several_turns_loses_no_key_to_a_later_one() {
+    let mut bank = Bank::on(SimConfig::LARGE, 2);
+    let ((_, next), items) = bank.begin_puts(400_000);
+    let Next::Round { requests, .. } = next else { panic!("it has ended") };
+    let staged = |bank: &Bank| bank.sim.hosts[0].shard.store().stats().overlay_active_bytes;
+    let (before, asked) = (staged(&bank), bank.sim.ask(bank.client, &requests[0]));
+    while staged(&bank) < before + 400_000 {
+        assert!(!bank.sim.peer(bank.client).replies.contains_key(&asked));
+        bank.sim.step();
+    }
+    let home = bank.action(&bank.high, Verb::Check, Some(present()));
+    let last = bank.action(&items[9].0, Verb::Update(add(1)), None);
+    let mut later = bank.begin(vec![home, Located { partition: 1, ..last }], "later");
+    bank.round(&mut later, 0);
+    let Reply::Transact(reply) = bank.sim.wait(bank.client, asked) else { panic!("no reply") };
+    assert!(matches!(*reply, TransactReply::Prepared { .. }), "{reply:?}");
+}
+
+#[test]
 fn a_prepare_is_answered_only_when_its_locks_are_chosen() {
     let mut bank = Bank::new(2);
     let (_, Next::Round { requests, .. }) = bank.transfer("token") else { panic!("it prepares") };
@@ -468,6 +552,7 @@ fn a_prepare_is_answered_only_when_its_locks_are_chosen() {
 
 // These bugs are in the shard's code, which the model in `core` only imitates.
 forebay_core::catches! {
+    PrepareWithoutSpace => a_prepare_reserves_the_records_of_its_commit_also_across_a_restart,
     PrepareUnchosen => a_prepare_is_answered_only_when_its_locks_are_chosen,
     WriteThroughLock => plain_writes_wait_for_a_lock_and_plain_reads_do_not,
     SplitWithLocks => a_split_waits_for_locks_and_its_child_finds_the_receipts,

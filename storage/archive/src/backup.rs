@@ -40,7 +40,8 @@ pub struct Backup {
     pub table: ArchivedTable,
     /// When it was requested.
     pub created_micros: u64,
-    /// The time that the partitions marked at the request, if they could.
+    /// The time that the partitions marked at the request, if they could. A complete backup has its own time here,
+    /// unless commit 9d1ece1 has completed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub marked_micros: Option<u64>,
     contents: Option<Snapshot>,
@@ -128,7 +129,7 @@ impl Archive {
         let mut items = source.items(&[]).await?;
         let snapshot = source.write_chunks(&mut items, &chunks_folder(table.cluster, id)).await?;
         let contents = Some(Snapshot { anchors: Vec::new(), ..snapshot });
-        let complete = Backup { contents, ..backup.clone() };
+        let complete = Backup { contents, marked_micros: Some(time_micros), ..backup.clone() };
         self.put_json(&backup.path(COMPLETE), &complete).await?;
         // A concurrent deletion removes this object first, and may have removed chunks since.
         if let Err(Error::Missing { .. }) = self.get(&backup.path(BEGUN)).await {

@@ -12,9 +12,12 @@
 //! | `tables/TABLE/expired/NAME` | nothing before the time in its name is kept | retention |
 //! | `tables/TABLE/skipped/FROM-UNTIL` | a wrong clock made the timestamps skip these times | maintenance |
 //! | `claims/NUMBER-TOKEN-TIME` | empty; shows which history writes to the folder. Since cluster version 13 | every writer |
+//! | `table-lists/NAME` | the cluster's tables; the newest counts. In place of a time, the name has twice a claim's number, plus one if the list is outdated. Since cluster version 13 | every writer |
 //! | `requests/KEY` | asks the pumps for a new base or a temporary run | verification, backups |
 //! | `backups/ID.begun`, `backups/ID.complete` | a backup's definition and manifest | backups |
 //! | `backup-chunks/ID/NAME/NUMBER` | its items | backups |
+//! | `exports/ID.begun`, `exports/ID.ended` | an export's request and outcome; `imports/` likewise. Since cluster version 13 | transfers |
+//! | `export-steps/ID/STEP` | what it need not repeat; `import-steps/` likewise | transfers |
 //!
 //! `CLUSTER` and `TABLE` are ids in hexadecimal. `NAME` is a time in microseconds and a random number, so names are
 //! unique and sort by time. `HOUR` counts hours since 1970, so a reader lists only the hours that it needs.

@@ -14,7 +14,7 @@ use crate::archive::{Archive, REQUESTS_MAX};
 use crate::definition::ArchivedTable;
 use crate::error::Error;
 use crate::findings::Finding;
-use crate::layout::{Folder, TableKey};
+use crate::layout::{ClusterId, Folder, TableKey};
 use crate::runtime::micros;
 use crate::timeline::Timeline;
 
@@ -43,6 +43,22 @@ impl Archive {
         if has_ended && table.deleted_micros.is_some_and(|deleted| deleted < start_micros) {
             self.forget(key).await?;
             self.clear(&key.folder(Folder::Definitions)).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the tables of a folder that no cluster has claimed within `retention`. Its backups stay.
+    pub async fn expire_folder(
+        &self,
+        cluster: ClusterId,
+        retention: Duration,
+    ) -> Result<(), Error> {
+        let start_micros = self.runtime.now_micros().saturating_sub(micros(retention));
+        for table in self.tables(Some(cluster)).await? {
+            if self.claims(cluster).await?.last().is_some_and(|it| it.micros >= start_micros) {
+                break;
+            }
+            self.expire(&ArchivedTable { deleted_micros: Some(0), ..table }, retention).await?;
         }
         Ok(())
     }

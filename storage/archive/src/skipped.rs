@@ -5,7 +5,7 @@
 use futures_util::TryStreamExt;
 
 use crate::archive::Archive;
-use crate::backup::Backup;
+
 use crate::error::Error;
 use crate::layout::{Folder, HOUR_MICROS, TableKey};
 use crate::timeline::Window;
@@ -58,17 +58,6 @@ impl Archive {
             }
         }
         Ok(now_micros)
-    }
-
-    /// Whether a release without marks has cut the backup at a skipped time, so that it may lack earlier writes.
-    pub async fn may_be_short(&self, backup: &Backup) -> Result<bool, Error> {
-        if backup.marked_micros.is_some() || backup.time_micros() != Some(backup.created_micros) {
-            return Ok(false);
-        }
-        match self.check_time_of_day(backup.table.key, backup.created_micros).await {
-            Err(Error::Skipped(_)) => Ok(true),
-            checked => checked.map(|()| false),
-        }
     }
 
     /// Fails with [`Error::Skipped`] if the state at this timestamp is not the state at that time of day.

@@ -253,6 +253,32 @@ pub enum DirectoryError {
         /// Where the directory is now, if it was moved.
         now_at: Option<PathBuf>,
     },
+    /// Mount the drive, or give it up.
+    #[error(
+        "the drive that was at {} is missing or has failed; mount it, and list it in `data`. If it is lost, see \
+         `forebay replace-drive --help`",
+        path.display()
+    )]
+    DriveMissing {
+        /// Where the node last found it.
+        path: PathBuf,
+    },
+    /// A directory in a list is never created, because its drive may not be mounted.
+    #[error("the data directory {} does not exist; mount its drive, or create the directory", path.display())]
+    NoDirectory {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// Correct the mounts or the configuration.
+    #[error("{} and {} {problem}; check the mounts, and `data` in the configuration", one.display(), other.display())]
+    DriveConflict {
+        /// A data directory.
+        one: PathBuf,
+        /// Another one.
+        other: PathBuf,
+        /// Why the node cannot use them.
+        problem: &'static str,
+    },
     /// The system refused: permissions, a missing path, a failing disk.
     #[error("{}: {source}", path.display())]
     Io {
@@ -273,6 +299,7 @@ impl DirectoryError {
                 | DirectoryError::NodeFileField { .. }
                 | DirectoryError::NodeFileMissing { .. }
                 | DirectoryError::FileMissing { .. }
+                | DirectoryError::DriveMissing { .. }
                 | DirectoryError::LogLength { .. }
         )
     }

@@ -66,6 +66,15 @@ impl ShardFiles {
         Ok(ShardFiles { log, pages, marks })
     }
 
+    /// Blank files in memory, for a [driveless](crate::store::Store::is_driveless) shard.
+    pub fn in_memory(log_bytes: u64) -> io::Result<ShardFiles> {
+        Ok(ShardFiles {
+            log: sys::memory_file(log_bytes)?,
+            pages: sys::memory_file(super::PAGES_BYTES_INITIAL)?,
+            marks: Some(sys::memory_file(marks::FILE_BYTES)?),
+        })
+    }
+
     fn all(&self) -> impl Iterator<Item = (ShardFile, &File)> {
         let marks = self.marks.as_ref().map(|marks| (ShardFile::Marks, marks));
         [(ShardFile::Log, &self.log), (ShardFile::Pages, &self.pages)].into_iter().chain(marks)

@@ -4,13 +4,16 @@
 //! loses. After a move or a replacement, the next start would find other data at the path, or none. The check
 //! takes a few system calls and may block on the file system, so it does not run on a shard.
 
-use std::fs::{self, Metadata};
+use std::fs::{self, Metadata, OpenOptions};
 use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use super::{DataDirectory, DirectoryError, LOCK, at, sys};
+use forebay_core::ids::ShardId;
+
+use super::{DataDirectory, DirectoryError, LOCK, Locked, at, direct, layout, sys};
+use crate::block::BlockBuf;
 
 /// A file's device and number there.
 type Identity = (u64, u64);
@@ -18,6 +21,10 @@ type Identity = (u64, u64);
 /// The files of a directory as they were when it was opened.
 #[derive(Clone, Debug)]
 pub struct Presence {
+    /// The directory.
+    pub path: PathBuf,
+    /// The shards that it holds.
+    pub shards: Vec<ShardId>,
     files: Vec<(PathBuf, Identity)>,
 }
 
@@ -26,48 +33,87 @@ fn identity(metadata: &Metadata) -> Identity {
 }
 
 impl DataDirectory {
-    /// Takes note of the lock and of all shards' files. To be called when they have just been opened.
-    pub fn presence(&self) -> Result<Presence, DirectoryError> {
-        let files = self
-            .shards()
-            .flat_map(|shard| ["log", "pages"].map(|name| self.shard_path(shard).join(name)));
-        let files = std::iter::once(self.path.join(LOCK)).chain(files).map(|path| {
-            let metadata = fs::metadata(&path).map_err(at(&path))?;
-            Ok((path, identity(&metadata)))
-        });
-        Ok(Presence { files: files.collect::<Result<_, DirectoryError>>()? })
+    /// Records the lock and the shards' files of each drive. Call it when they have just been opened.
+    #[must_use]
+    pub fn presences(&self) -> Vec<Presence> {
+        let of = |path: &PathBuf| {
+            let is_here = |shard: &ShardId| {
+                self.check_drive(*shard).is_ok() && self.drive_path(*shard) == *path
+            };
+            let shards: Vec<ShardId> = self.shards().filter(is_here).collect();
+            let files = shards
+                .iter()
+                .flat_map(|shard| ["log", "pages"].map(|name| self.shard_path(*shard).join(name)));
+            let files = std::iter::once(path.join(LOCK)).chain(files);
+            let files = files
+                .filter_map(|file| fs::metadata(&file).ok().map(|it| (file, identity(&it))))
+                .collect();
+            Presence { path: path.clone(), shards, files }
+        };
+        match self.drives() {
+            Some(drives) => drives.found.iter().map(|drive| of(&drive.path)).collect(),
+            None => vec![of(&self.path)],
+        }
+    }
+
+    /// Reads a block from the device, so that a drive whose shards are idle is not missed when it fails.
+    fn probe(path: &Path) -> Result<(), DirectoryError> {
+        let path = path.join(layout::FILE);
+        let read = direct(OpenOptions::new().read(true), &path)
+            .and_then(|file| file.read_at(&mut BlockBuf::zeroed(1), 0).map_err(at(&path)));
+        // A lack of memory or descriptors is not the drive's fault.
+        let of_device = [libc::EIO, libc::ENXIO, libc::ENODEV, libc::EUCLEAN].map(Some);
+        match &read {
+            Err(DirectoryError::Io { source, .. })
+                if of_device.contains(&source.raw_os_error()) =>
+            {
+                read.map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Stops using a drive after [`DataDirectory::look_for`] has failed. Returns whether the node can continue.
+    pub fn give_up(&self, presence: &Presence) -> bool {
+        let Some(drives) = self.drives().filter(|_| self.survives_drive_failure()) else {
+            return false;
+        };
+        drives.found.iter().filter(|it| it.path == presence.path).for_each(|it| it.fail());
+        drives.found.iter().any(|it| !it.has_failed())
     }
 
     /// Looks whether all files are still there.
     ///
     /// # Errors
     /// [`DirectoryError::Gone`]: from then on nothing may be acknowledged that rests on this directory. What
-    /// cannot be looked at for another reason is taken to be there.
+    /// cannot be looked at for another reason is taken to be there, unless the node can do without the drive.
     pub fn look_for(&self, presence: &Presence) -> Result<(), DirectoryError> {
         let is_gone = |(path, before): &&(PathBuf, Identity)| match fs::metadata(path) {
             Ok(metadata) => identity(&metadata) != *before,
             Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
         };
         match presence.files.iter().find(is_gone) {
+            None if self.survives_drive_failure() => Self::probe(&presence.path),
             None => Ok(()),
             Some((file, _)) => Err(DirectoryError::Gone {
-                path: self.path.clone(),
+                path: presence.path.clone(),
                 file: file.clone(),
                 now_at: self.now_at(),
             }),
         }
     }
 
-    /// Bytes that can still be written where the directory is; None if the file system does not say.
+    /// Bytes that can still be written on the shard's drive; None if the file system does not say.
     #[must_use]
-    pub fn available_bytes(&self) -> Option<u64> {
-        sys::available_bytes(&self.path).ok()
+    pub fn available_bytes(&self, shard: ShardId) -> Option<u64> {
+        sys::available_bytes(&self.shard_path(shard)).ok()
     }
 
     /// Where the directory is now, if it was moved.
     fn now_at(&self) -> Option<PathBuf> {
-        let is_linked = self.lock.metadata().is_ok_and(|metadata| metadata.nlink() > 0);
-        let link = format!("/proc/self/fd/{}", self.lock.as_raw_fd());
+        let Locked::One(lock) = &self.lock else { return None };
+        let is_linked = lock.metadata().is_ok_and(|metadata| metadata.nlink() > 0);
+        let link = format!("/proc/self/fd/{}", lock.as_raw_fd());
         let lock = fs::read_link(link).ok().filter(|_| is_linked)?;
         lock.parent().map(Path::to_owned).filter(|now| *now != self.path)
     }

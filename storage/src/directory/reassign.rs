@@ -5,6 +5,7 @@
 //!     plan.toml                      the new identities
 //!     node.toml, cluster.json        the old files
 //!     shard-0.superblocks …          the old superblocks
+//!     drives.toml, shard-1.created …  the old layout, and the shards that replace lost ones
 //!
 //!   plan ─► each shard's checkpoint, under the new identity ─► cluster.json ─► node.toml
 //! ```
@@ -20,12 +21,15 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use forebay_core::ids::ShardId;
 use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
+use super::drives::Drives;
+use super::layout::Layout;
 use super::{
-    DataDirectory, DirectoryError, NODE, NodeFile, State, at, direct, lock, parse_id, random_id,
-    read_node, replace_file, sync_directory, write_node,
+    DataDirectory, DirectoryError, Locked, NODE, NodeFile, ShardFiles, State, at, create_shard,
+    direct, lock, parse_id, random_id, read_node, replace_file, sync_directory,
 };
 use crate::block::BlockBuf;
 
@@ -33,7 +37,6 @@ const BEFORE: &str = "before-recover";
 const BEFORE_NEW: &str = "before-recover.new";
 const PLAN: &str = "plan.toml";
 pub(super) const CLUSTER: &str = "cluster.json";
-const CLUSTER_NEW: &str = "cluster.json.new";
 
 /// Who the directory is to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,22 +68,87 @@ impl Reassignment {
     /// # Errors
     /// See [`DirectoryError`]; nothing was changed.
     pub fn open(path: &Path) -> Result<Reassignment, DirectoryError> {
+        Self::open_on(&[path.to_owned()])
+    }
+
+    /// The same with one directory for each drive. The shards of other drives count as [lost](Self::is_lost).
+    ///
+    /// # Errors
+    /// See [`DirectoryError`]; nothing was changed.
+    pub fn open_on(paths: &[PathBuf]) -> Result<Reassignment, DirectoryError> {
+        let drives = Drives::are_several(paths).then(|| Drives::find(paths)).transpose()?;
+        let path = drives.as_ref().map_or(&paths[0], |drives| &drives.newest);
         let path = path.canonicalize().map_err(at(path))?;
         let none = || DirectoryError::NoNode { path: path.clone() };
         if !path.join(NODE).exists() {
             return Err(none());
         }
-        let lock = lock(&path)?;
+        let lock = match drives.filter(|_| path.join(super::layout::FILE).exists()) {
+            Some(drives) => Locked::Drives(drives),
+            None => Locked::One(lock(&path)?),
+        };
         let node = read_node(&path)?.filter(|node| node.state == State::Ready).ok_or_else(none)?;
-        let plan = read_plan(&path)?;
         let (node_id, geometry) = node.identity(&path.join(NODE))?;
         // Nobody asks this one what it may hold.
         let mark = Mutex::new((ClusterVersion(node.format), None));
         let directory = DataDirectory { path, lock, node_id, geometry, created: false, mark };
-        for shard in directory.shards() {
-            directory.check_shard(shard)?;
+        let plan = read_plan(plan_home(&directory))?;
+        let opened = Reassignment { directory, node, plan };
+        for shard in opened.directory.shards().filter(|shard| !opened.is_lost(*shard)) {
+            opened.directory.check_shard(shard)?;
         }
-        Ok(Reassignment { directory, node, plan })
+        Ok(opened)
+    }
+
+    /// Whether the shard's drive, or its folder on one of several drives, is missing.
+    #[must_use]
+    pub fn is_lost(&self, shard: ShardId) -> bool {
+        self.directory.drives().is_some_and(|drives| drives.is_lost(shard.0))
+    }
+
+    /// Whether the plan has put an empty shard in place of a lost one.
+    #[must_use]
+    pub fn is_replaced(&self, shard: ShardId) -> bool {
+        self.saved(shard, "created").exists()
+    }
+
+    fn saved(&self, shard: ShardId, extension: &str) -> PathBuf {
+        plan_home(&self.directory).join(BEFORE).join(format!("shard-{shard}.{extension}"))
+    }
+
+    /// Creates an empty shard on a remaining drive for each lost one, and has `format` prepare it.
+    ///
+    /// # Errors
+    /// Call it again.
+    pub fn replace_lost<E: From<DirectoryError>>(
+        &self,
+        format: impl Fn(ShardId, ShardFiles) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Some(drives) = self.directory.drives() else { return Ok(()) };
+        let lost = self.directory.shards().filter(|shard| self.is_lost(*shard));
+        for (shard, drive) in lost.zip(drives.found.iter().cycle()) {
+            drives.replace(drive, &[shard.0], |_, path| {
+                write_new(&self.saved(shard, "created"), &[])?;
+                sync_directory(&plan_home(&self.directory).join(BEFORE))?;
+                create_shard(path, self.directory.geometry.log_bytes(), &mut |_| {})?;
+                format(shard, ShardFiles::open(path)?)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Saves the superblocks that are not saved yet: a drive may have returned since an interrupted run.
+    fn save_superblocks(&self, folder: &Path) -> Result<(), DirectoryError> {
+        for shard in self.directory.shards() {
+            let name = format!("shard-{shard}.superblocks");
+            if !(self.is_lost(shard) || self.is_replaced(shard) || folder.join(&name).exists()) {
+                let mut blocks = BlockBuf::zeroed(2);
+                let read = self.pages(shard)?.read_exact_at(&mut blocks, 0);
+                read.map_err(at(&self.directory.shard_path(shard)))?;
+                replace_file(folder, "superblocks.new", &name, &blocks)?;
+            }
+        }
+        Ok(())
     }
 
     /// The directory, as the node that it still is, or is by now.
@@ -122,6 +190,7 @@ impl Reassignment {
     /// The directory is as it was.
     pub fn begin(&mut self) -> Result<Plan, DirectoryError> {
         if let Some(plan) = self.plan {
+            self.save_superblocks(&plan_home(&self.directory).join(BEFORE))?;
             return Ok(plan);
         }
         let path = &self.directory.path;
@@ -143,12 +212,8 @@ impl Reassignment {
                 write_new(&new.join(name), &bytes)?;
             }
         }
-        for shard in self.directory.shards() {
-            let pages = self.pages(shard.0)?;
-            let mut blocks = BlockBuf::zeroed(2);
-            pages.read_exact_at(&mut blocks, 0).map_err(at(path))?;
-            write_new(&new.join(format!("shard-{shard}.superblocks")), &blocks)?;
-        }
+        self.directory.drives().map_or(Ok(()), |drives| drives.layout().write(&new))?;
+        self.save_superblocks(&new)?;
         sync_directory(&new)?;
         fs::rename(&new, path.join(BEFORE)).map_err(at(&new))?;
         sync_directory(path)?;
@@ -166,16 +231,15 @@ impl Reassignment {
     /// If nothing was begun.
     pub fn finish(mut self, cluster: Option<&[u8]>) -> Result<(), DirectoryError> {
         let plan = self.plan.expect("it was begun");
-        let path = &self.directory.path;
-        if let Some(bytes) = cluster {
-            replace_file(path, CLUSTER_NEW, CLUSTER, bytes)?;
+        if cluster.is_some() {
+            self.directory.set_file(CLUSTER, cluster)?;
         }
         self.node.node_id = format!("{:032x}", plan.node_id);
         if cluster.is_some() {
             self.node.format = ClusterVersion::NEWEST.0;
             self.node.cluster = Some(format!("{:032x}", plan.cluster_id));
         }
-        write_node(path, &mut self.node)
+        self.directory.write_node(&mut self.node)
     }
 
     /// Makes the directory what it was before [`Reassignment::begin`].
@@ -184,35 +248,54 @@ impl Reassignment {
     /// [`DirectoryError::NoWayBack`] if nothing was begun, or the node has run since. After any other, call
     /// it again.
     pub fn go_back(self) -> Result<(), DirectoryError> {
-        let path = &self.directory.path;
+        let path = plan_home(&self.directory);
         if self.plan.is_none() {
             return Err(DirectoryError::NoWayBack { path: path.clone() });
         }
         let before = path.join(BEFORE);
-        for shard in self.directory.shards() {
-            let saved = before.join(format!("shard-{shard}.superblocks"));
+        let layout = Layout::read(&before)?;
+        let was_there =
+            |shard: &ShardId| layout.is_none() || self.saved(*shard, "superblocks").exists();
+        let mut changed = self.directory.shards().filter(was_there);
+        changed.try_for_each(|shard| self.directory.check_drive(shard))?;
+        for shard in self.directory.shards().filter(|it| self.is_replaced(*it)) {
+            if !self.is_lost(shard) {
+                let folder = self.directory.shard_path(shard);
+                fs::remove_dir_all(&folder).map_err(at(&folder))?;
+            }
+            // Once the layout is restored, the shard's path leads to its original again.
+            remove_if_there(&self.saved(shard, "created"))?;
+            sync_directory(&before)?;
+        }
+        if let (Some(drives), Some(old)) = (self.directory.drives(), layout.clone()) {
+            drives.change(|layout| {
+                layout.shards = old.shards;
+                old.paths
+                    .into_iter()
+                    .for_each(|(id, path)| _ = layout.paths.entry(id).or_insert(path));
+            })?;
+        }
+        for shard in self.directory.shards().filter(was_there) {
+            let saved = self.saved(shard, "superblocks");
             let mut blocks = BlockBuf::zeroed(2);
             File::open(&saved)
                 .and_then(|mut file| file.read_exact(&mut blocks))
                 .map_err(at(&saved))?;
-            let pages = self.pages(shard.0)?;
+            let pages = self.pages(shard)?;
             pages
                 .write_all_at(&blocks, 0)
                 .and_then(|()| pages.sync_all())
                 .map_err(at(&self.directory.shard_path(shard)))?;
         }
-        match read_if_there(&before.join(CLUSTER))? {
-            Some(bytes) => replace_file(path, CLUSTER_NEW, CLUSTER, &bytes)?,
-            None => remove_if_there(&path.join(CLUSTER))?,
-        }
+        self.directory.set_file(CLUSTER, read_if_there(&before.join(CLUSTER))?.as_deref())?;
         let saved = before.join(NODE);
         let node = fs::read(&saved).map_err(at(&saved))?;
-        replace_file(path, super::NODE_NEW, NODE, &node)?;
+        self.directory.set_file(NODE, Some(&node))?;
         forget(path)
     }
 
-    fn pages(&self, shard: u16) -> Result<File, DirectoryError> {
-        let path = self.directory.path.join(format!("shard-{shard}/pages"));
+    fn pages(&self, shard: ShardId) -> Result<File, DirectoryError> {
+        let path = self.directory.shard_path(shard).join("pages");
         let file = direct(OpenOptions::new().read(true).write(true), &path)?;
         match super::lock_within(&file, super::WRITES_ENDED).map_err(at(&path))? {
             true => Ok(file),
@@ -221,9 +304,16 @@ impl Reassignment {
     }
 }
 
-/// An ordinary opening of the node `node_id`: refused in the middle of a plan; after its end there is no way
+/// The directory that has the plan, or would get it.
+fn plan_home(directory: &DataDirectory) -> &PathBuf {
+    let mut paths = directory.drives().into_iter().flat_map(|it| &it.found).map(|it| &it.path);
+    paths.find(|path| path.join(BEFORE).exists()).unwrap_or(&directory.path)
+}
+
+/// An ordinary opening: refused in the middle of a plan; after its end there is no way
 /// back any more.
-pub(super) fn check(path: &Path, node_id: u128) -> Result<(), DirectoryError> {
+pub(super) fn check(directory: &DataDirectory) -> Result<(), DirectoryError> {
+    let (path, node_id) = (plan_home(directory), directory.node_id);
     match read_plan(path)? {
         None => Ok(()),
         Some(plan) if plan.node_id == node_id => forget(path),
@@ -256,7 +346,7 @@ fn read_plan(path: &Path) -> Result<Option<Plan>, DirectoryError> {
     Ok(Some(Plan { node_id, cluster_id: id(&plan.cluster_id, "cluster_id")? }))
 }
 
-fn read_if_there(path: &PathBuf) -> Result<Option<Vec<u8>>, DirectoryError> {
+pub(super) fn read_if_there(path: &PathBuf) -> Result<Option<Vec<u8>>, DirectoryError> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -264,7 +354,7 @@ fn read_if_there(path: &PathBuf) -> Result<Option<Vec<u8>>, DirectoryError> {
     }
 }
 
-fn remove_if_there(path: &Path) -> Result<(), DirectoryError> {
+pub(super) fn remove_if_there(path: &Path) -> Result<(), DirectoryError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at(path)(error)),
         _ => Ok(()),

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -21,6 +21,19 @@ pub(super) fn preallocate(file: &File, bytes: Range<u64>) -> io::Result<()> {
         }
         _ => Err(error),
     }
+}
+
+/// A file of zeros in memory. Only the blocks that are written take space.
+pub(super) fn memory_file(bytes: u64) -> io::Result<File> {
+    // SAFETY: the name ends in NUL.
+    let descriptor = unsafe { libc::memfd_create(c"forebay".as_ptr(), libc::MFD_CLOEXEC) };
+    if descriptor < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptor is new, so nothing else owns it.
+    let file = unsafe { File::from_raw_fd(descriptor) };
+    file.set_len(bytes)?;
+    Ok(file)
 }
 
 /// Returns a range of the file to the file system.
@@ -99,7 +112,7 @@ pub(super) fn is_memory_only(path: &Path) -> io::Result<bool> {
 }
 
 /// Bytes that this user can still write on the file system of `path`.
-pub(super) fn available_bytes(path: &Path) -> io::Result<u64> {
+pub fn available_bytes(path: &Path) -> io::Result<u64> {
     let found = file_system(path)?;
     Ok(found.f_bavail.saturating_mul(u64::try_from(found.f_bsize).unwrap_or(0)))
 }

@@ -1,5 +1,7 @@
 //! Creation, the lock, interrupted creations, and directories that must not be touched.
 
+mod drives;
+
 use std::os::unix::fs::MetadataExt;
 
 use tempfile::TempDir;
@@ -45,6 +47,25 @@ fn scratch() -> Option<TempDir> {
 }
 
 #[test]
+fn a_lower_shard_count_deletes_nothing_until_the_cluster_has_recorded_it() {
+    let Some(dir) = scratch() else { return };
+    let resize = |counts| open(dir.path()).unwrap().resize(counts, &mut |_| {}).unwrap();
+    let pages = resize((4, 2)).shard_path(ShardId(3)).join("pages");
+    assert_eq!(open(dir.path()).unwrap().shards().count(), 4);
+    let is_kept = || fs::read(&pages).is_ok_and(|bytes| bytes == b"old");
+    fs::write(&pages, b"old").unwrap();
+    drop(resize((2, 4)));
+    drop(resize((4, 4)));
+    assert!(is_kept());
+    drop(resize((2, 4)));
+    drop(resize((4, 2)));
+    assert!(!is_kept(), "a shard that the cluster has forgotten begins empty");
+    let small = resize((2, 4));
+    small.delete_surplus_shards().unwrap();
+    assert_eq!([1, 2, 3].map(|it| small.shard_path(ShardId(it)).exists()), [true, false, false]);
+}
+
+#[test]
 fn a_new_directory_has_prewritten_logs_and_keeps_its_identity() {
     let Some(dir) = scratch() else { return };
     let mut last = None;
@@ -86,7 +107,7 @@ fn an_interrupted_creation_is_made_again_wherever_it_stopped() {
     drop(first);
     let mut interrupted = read_node(dir.path()).unwrap().unwrap();
     interrupted.state = State::Creating;
-    write_node(dir.path(), &mut interrupted).unwrap();
+    fs::write(dir.path().join(NODE), node_text(&mut interrupted)).unwrap();
     fs::write(dir.path().join("shard-0/log"), b"half").unwrap();
     fs::remove_dir_all(dir.path().join("shard-1")).unwrap();
     let again = open(dir.path()).unwrap();
@@ -322,7 +343,7 @@ fn files_that_are_deleted_replaced_or_moved_are_missed() {
     let Some(dir) = scratch() else { return };
     let path = dir.path().join("data");
     let directory = open(&path).unwrap();
-    let presence = directory.presence().unwrap();
+    let presence = directory.presences().remove(0);
     directory.look_for(&presence).unwrap();
     let missed = |directory: &DataDirectory| match directory.look_for(&presence) {
         Err(DirectoryError::Gone { file, now_at, .. }) => {

@@ -44,6 +44,7 @@ impl SpaceMap {
                     left -= 1;
                 }
             }
+            self.runs.set(index, self.regions[index].longest_run());
         }
     }
 

@@ -31,6 +31,33 @@ impl SpaceMap {
         self.long_run.held.len() as u64
     }
 
+    /// The longest extents of which so many fit as fill an intact long run. None if all do, up to the largest record's.
+    pub fn run_blocks_max(&mut self) -> Option<u16> {
+        let wanted = self.long_run.wanted_blocks;
+        if self.long_run_blocks() >= u64::from(wanted) {
+            return None;
+        }
+        let lengths = Vec::from_iter(2..=wanted / 2);
+        let fitting = self.with_long_run(|map| {
+            lengths.partition_point(|&blocks| {
+                let taken = Vec::from_iter((0..wanted / blocks).map_while(|_| map.take(blocks)));
+                taken.iter().for_each(|id| map.clear_busy(*id, blocks));
+                taken.len() == usize::from(wanted / blocks)
+            })
+        });
+        lengths.get(fitting).map(|too_long| too_long - 1)
+    }
+
+    /// For simulations: occupies one in `stride` of the first `count` free blocks outside the run, until the next
+    /// start.
+    pub fn occupy(&mut self, count: u64, stride: u64) {
+        let taken = Vec::from_iter((0..count).map_while(|_| self.borrow(1)));
+        for id in taken.into_iter().filter(|id| !id.is_multiple_of(stride)) {
+            self.borrowed_blocks -= 1;
+            self.clear_busy(id, 1);
+        }
+    }
+
     /// Calls `allocate` while the run's blocks are available.
     pub(super) fn with_long_run<T>(&mut self, allocate: impl FnOnce(&mut SpaceMap) -> T) -> T {
         let range = std::mem::take(&mut self.long_run.range);

@@ -3,24 +3,62 @@
 use forebay_core::ids::ShardId;
 use xxhash_rust::xxh3::Xxh3Default;
 
+use super::freeing::Extents;
 use super::region::{Bits, Chunks, Slot, WORDS, decode_slot, encode_slot};
 use super::{REGION_BLOCKS, SLOTS, SpaceError, SpaceMap, SpaceRoot, regions_of, slot_block};
 use crate::block::{BLOCK_BYTES, BlockBuf, DiskOp, Durability, OpId, ShardFile};
 
+/// Bitmaps that one turn encodes. Unit tests have small files.
+pub(super) const SLICE_BITMAPS: usize = if cfg!(test) { 1 } else { 64 };
+
+/// A checkpoint that is closed, and whose bitmaps are being written.
+///
+/// The file may grow meanwhile, and gain or lose holes. A bitmap may record a hole early, because that only keeps its
+/// blocks from counting as free.
+#[derive(Clone, Copy)]
+pub(super) struct Sealing {
+    checkpoint: u64,
+    file_blocks: u64,
+    next_region: usize,
+}
+
 impl SpaceMap {
-    /// Closes the checkpoint being built: pushes the writes of its bitmaps, in buffers of `buffer`,
-    /// and returns what its superblock says of space. From here on frees and allocations belong to
-    /// the next checkpoint.
+    /// All slices of [`SpaceMap::seal_slice`] at once.
     pub fn seal(
         &mut self,
         mut next_op: impl FnMut() -> OpId,
         mut buffer: impl FnMut() -> BlockBuf,
         writes: &mut Vec<DiskOp>,
     ) -> SpaceRoot {
-        let checkpoint = self.building;
-        for (index, region) in self.regions.iter_mut().enumerate() {
-            if !region.dirty {
-                continue;
+        loop {
+            if let Some(root) = self.seal_slice(&mut next_op, &mut buffer, writes) {
+                return root;
+            }
+        }
+    }
+
+    /// The first call closes the checkpoint being built. Each pushes the writes of some of its bitmaps, in buffers
+    /// of `buffer`, and the last returns what its superblock says of space. No page may be allocated or freed in
+    /// between.
+    pub fn seal_slice(
+        &mut self,
+        mut next_op: impl FnMut() -> OpId,
+        mut buffer: impl FnMut() -> BlockBuf,
+        writes: &mut Vec<DiskOp>,
+    ) -> Option<SpaceRoot> {
+        let begun =
+            Sealing { checkpoint: self.building, file_blocks: self.file_blocks, next_region: 0 };
+        let Sealing { checkpoint, file_blocks, next_region } = *self.sealing.get_or_insert(begun);
+        self.building = checkpoint + 1;
+        if self.defer_slice(checkpoint) {
+            return None;
+        }
+        let regions = &mut self.regions[..regions_of(file_blocks) as usize];
+        let rest = regions.iter_mut().enumerate().skip(next_region);
+        for (encoded, (index, region)) in rest.filter(|(_, region)| region.dirty).enumerate() {
+            if encoded == SLICE_BITMAPS {
+                self.sealing = Some(Sealing { checkpoint, file_blocks, next_region: index });
+                return None;
             }
             let (number, slot) = region
                 .slots
@@ -49,10 +87,10 @@ impl SpaceMap {
                 durability: Durability::Volatile,
             });
         }
-        let slots = self.regions.iter().enumerate();
+        let slots = regions.iter().enumerate();
         let digest = digest_of(slots.map(|(i, region)| (i as u64, region.newest_slot())));
-        self.building += 1;
-        SpaceRoot { checkpoint, file_blocks: self.file_blocks, digest }
+        self.sealing = None;
+        Some(SpaceRoot { checkpoint, file_blocks, digest })
     }
 
     /// The sealed checkpoint's superblock is durable: what it no longer shares with the one before
@@ -82,7 +120,7 @@ impl SpaceMap {
         map.extend(newest.file_blocks);
         let mut newest_slots = Vec::new();
         let mut older_slots = Vec::new();
-        let mut only_older = Vec::new();
+        let mut only_older = Extents::default();
         for index in 0..regions_of(newest.file_blocks) {
             let found: [Option<(Slot, Bits, Chunks)>; SLOTS as usize] =
                 std::array::from_fn(|slot| {
@@ -132,18 +170,19 @@ impl SpaceMap {
                 let mut rest = only;
                 while rest != 0 {
                     let at = word as u64 * 64 + u64::from(rest.trailing_zeros());
-                    only_older.push((index * REGION_BLOCKS + at, 1));
+                    only_older.push(index * REGION_BLOCKS + at, 1);
                     rest &= rest - 1;
                 }
             }
             holes.iter().for_each(|chunk| _ = map.make_hole(index as usize, chunk));
+            map.runs.set(index as usize, map.regions[index as usize].longest_run());
         }
         check_digest(newest, newest_slots)?;
         if let Some(older) = older {
             check_digest(older, older_slots)?;
         }
-        map.deferred_blocks = only_older.len() as u64;
-        if !only_older.is_empty() {
+        map.deferred_blocks = only_older.blocks;
+        if only_older.blocks > 0 {
             map.deferred.insert(newest.checkpoint, only_older);
         }
         Ok(map)

@@ -59,8 +59,6 @@ pub(super) struct Region {
     pub(super) dirty: bool,
     /// Blocks not busy.
     pub(super) free: u32,
-    /// No run longer than this is free; raised when blocks come free.
-    pub(super) longest_run_bound: u32,
 }
 
 pub(super) fn bit(i: u64) -> (usize, u64) {
@@ -87,7 +85,7 @@ impl Region {
         let live: Bits = Box::new([0; WORDS]);
         let slots = [Slot::default(); SLOTS as usize];
         let (holes, unpunched) = Default::default();
-        Region { busy, live, holes, unpunched, slots, dirty: true, free: 0, longest_run_bound: 0 }
+        Region { busy, live, holes, unpunched, slots, dirty: true, free: 0 }
     }
 
     /// First run of `n` free blocks at or after `from`.
@@ -135,6 +133,40 @@ impl Region {
             next = (next / 64 + 1) * 64;
         }
         next.min(end) - at
+    }
+
+    /// The length of the longest free run.
+    pub(super) fn longest_run(&self) -> u64 {
+        let (mut longest, mut open) = (0, 0);
+        for busy in self.busy.iter() {
+            open += busy.trailing_zeros();
+            if *busy == 0 {
+                continue;
+            }
+            let (mut free, mut inside) = (!busy, 0);
+            while free != 0 {
+                (free, inside) = (free & (free << 1), inside + 1);
+            }
+            (longest, open) = (longest.max(open).max(inside), busy.leading_zeros());
+        }
+        longest.max(open).into()
+    }
+
+    /// An upper bound for the free run that contains `at`: its length, unless it is long.
+    pub(super) fn run_bound_at(&self, at: u64) -> u64 {
+        /// More than the largest item takes.
+        const MEASURED: u64 = 256;
+        let mut start = at;
+        while start > 0 && at - start < MEASURED {
+            let (word, bits) = (bit(start - 1).0, (start - 1) % 64 + 1);
+            let free = u64::from((self.busy[word] << (64 - bits)).leading_zeros());
+            start -= free.min(bits);
+            if free < bits {
+                break;
+            }
+        }
+        let run = self.free_run(start, MEASURED);
+        if run < MEASURED { run } else { REGION_BLOCKS }
     }
 
     pub(super) fn newest_slot(&self) -> Slot {

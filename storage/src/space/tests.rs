@@ -360,3 +360,81 @@ fn golden_bytes_of_a_bitmap_slot() {
 forebay_core::catches! {
     ReusePagesAtOnce => a_freed_block_is_not_reused_before_the_second_superblock_also_after_recovery,
 }
+
+/// A full map of three regions, and every second block of it.
+fn full_map(file: &mut File) -> (SpaceMap, Vec<(u64, u16)>) {
+    let mut map = SpaceMap::new(SHARD);
+    grow(&mut map, 2 * REGION_BLOCKS + 100);
+    let all = std::iter::from_fn(|| map.allocate(1));
+    let half = all.filter(|id| id.is_multiple_of(2)).map(|id| (id, 1)).collect();
+    checkpoint(&mut map, file);
+    (map, half)
+}
+
+#[test]
+fn a_large_checkpoint_frees_and_writes_bitmaps_in_slices() {
+    let mut file = File::default();
+    let (mut map, half) = full_map(&mut file);
+    let (blocks, slices) = (half.len() as u64, half.len() / freeing::SLICE_EXTENTS);
+    let older = checkpoint(&mut map, &mut file);
+    map.free_all(&mut half.clone(), blocks);
+    assert_eq!(map.deferred_blocks(), blocks);
+    let mut turns = 0;
+    let newest = loop {
+        let mut writes = Vec::new();
+        let root = map.seal_slice(|| OpId(1), || BlockBuf::zeroed(1), &mut writes);
+        assert!(writes.len() <= persist::SLICE_BITMAPS);
+        if !writes.is_empty() {
+            grow(&mut map, REGION_BLOCKS / 2);
+            map.make_holes(REGION_BLOCKS / 4);
+        }
+        file.write(writes);
+        turns += 1;
+        if let Some(root) = root {
+            break root;
+        }
+    };
+    assert!(turns > slices);
+    let loaded = file.load(&newest, Some(&older)).unwrap();
+    assert_eq!((loaded.live_blocks(), loaded.deferred_blocks()), (map.live_blocks(), blocks));
+    assert!(half.iter().all(|(id, _)| !loaded.is_live(*id, 1)));
+
+    map.superblock_durable(newest.checkpoint);
+    let free = map.free_blocks() + blocks;
+    let next = checkpoint(&mut map, &mut file);
+    assert_eq!(file.load(&next, Some(&newest)).unwrap().free_blocks(), free);
+    assert_eq!(map.free_blocks(), free, "admission need not wait for the slices");
+    assert!((0..slices / 2).all(|_| map.step()));
+    assert_eq!(std::iter::from_fn(|| map.allocate(1)).count() as u64, free);
+    assert!(!map.step());
+}
+
+#[test]
+fn no_fragmented_region_is_searched_for_a_long_run() {
+    let mut file = File::default();
+    let (mut map, half) = full_map(&mut file);
+    half.into_iter().for_each(|(id, blocks)| map.free(id, blocks));
+    let [older, newest] = [(); 2].map(|()| checkpoint(&mut map, &mut file));
+    while map.step() {}
+    for mut map in [map, file.load(&newest, Some(&older)).unwrap()] {
+        assert_eq!(map.search(LONG_RUN, |_, _| panic!("a region is searched")), None);
+    }
+}
+
+#[test]
+fn the_lengths_of_runs_are_those_of_a_scan() {
+    let mut random = SimRandom::new(2);
+    for one_in in [2, 10, 100, 1_000] {
+        let mut region = Region::new(1);
+        for block in (0..REGION_BLOCKS).filter(|_| random.chance(1, one_in)) {
+            region.busy[bit(block).0] |= bit(block).1;
+        }
+        let blocks: Vec<u64> = (0..REGION_BLOCKS).collect();
+        let runs = blocks.split(|block| region.busy[bit(*block).0] & bit(*block).1 != 0);
+        assert_eq!(runs.clone().map(|run| run.len() as u64).max(), Some(region.longest_run()));
+        for run in runs {
+            let expected = if run.len() < 256 { run.len() as u64 } else { REGION_BLOCKS };
+            assert!(run.iter().all(|block| region.run_bound_at(*block) == expected));
+        }
+    }
+}

@@ -18,7 +18,6 @@ use forebay_core::entry::Entry;
 use forebay_core::ids::Slot;
 use forebay_core::time::Nanos;
 
-use super::disk_queue::DiskQueue;
 use super::items::GroupItems;
 use super::wal_reader::OWN_TOKEN;
 use super::{GroupOrdinal, Groups, PastEntries, Reports, Wal, WalReader, Work};
@@ -82,10 +81,12 @@ impl CatchUp {
         now: Nanos,
         work: &mut Work,
         groups: &Groups,
-        wal: &mut Wal,
+        wal: &Wal,
         wal_reader: &mut WalReader,
-        disk: &mut DiskQueue,
     ) -> Option<PastEntries> {
+        if let Some(past) = wal_reader.take_catch_up_entries() {
+            self.read_done(past);
+        }
         let group = *self.queue.first()?;
         if now < self.retry_at {
             work.wake_by(self.retry_at);
@@ -113,7 +114,7 @@ impl CatchUp {
             self.lost.push((group, last));
             return None;
         }
-        if wal_reader.read_entries(group, first, last, OWN_TOKEN, groups, wal, disk) {
+        if wal_reader.read_entries(group, (first, last), OWN_TOKEN, groups, wal) {
             self.reading = true;
         } else {
             self.read_nothing(now, work);
@@ -128,7 +129,7 @@ impl CatchUp {
     }
 
     /// A read of this module ended.
-    pub(super) fn read_done(&mut self, past: PastEntries) {
+    fn read_done(&mut self, past: PastEntries) {
         self.reading = false;
         if self.queue.contains(&past.group) {
             self.past = Some(past);

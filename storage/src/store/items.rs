@@ -14,6 +14,7 @@ use forebay_core::space::Claim;
 
 use super::disk_queue::DiskQueue;
 use super::groups::MemberState;
+use super::lock_scan::lock_key;
 use super::memtable::Chain;
 use super::write::A_MEMBER;
 use super::{
@@ -105,7 +106,7 @@ impl<'a> GroupItems<'a> {
 
     /// Copies an admitted write into memory, and reserves the runs for its merge.
     #[inline]
-    pub(super) fn stage(
+    fn stage(
         &mut self,
         Write { key, item }: Write<'_>,
         runs: Runs,
@@ -113,13 +114,40 @@ impl<'a> GroupItems<'a> {
         unlogged_bytes: usize,
     ) -> Result<Handle, Refused> {
         self.pages.set_aside(runs, claim)?;
-        self.memtable.stage(self.group, key, item, runs, unlogged_bytes, self.groups).ok_or_else(
-            || {
-                self.pages.space_mut().give_back(runs);
-                self.checkpointer.hasten();
-                Refused::Overloaded
-            },
-        )
+        let staged = self.memtable.stage(self.group, key, item, runs, unlogged_bytes, self.groups);
+        let Some(handle) = staged else {
+            self.pages.space_mut().give_back(runs);
+            self.checkpointer.hasten();
+            return Err(Refused::Overloaded);
+        };
+        Ok(handle)
+    }
+
+    /// Like [`GroupItems::stage`]. A lock also reserves the space of its commit, until its deletion is staged.
+    #[inline]
+    pub(super) fn stage_write(
+        &mut self,
+        write: Write<'_>,
+        runs: Runs,
+        claim: Claim,
+        unlogged_bytes: usize,
+    ) -> Result<Handle, Refused> {
+        let Some(key) = lock_key(write.key) else {
+            return self.stage(write, runs, claim, unlogged_bytes);
+        };
+        let (id, space) = (self.groups.id(self.group), self.pages.space_mut());
+        let reserved = write.item.map_or(Ok(()), |row| space.reserve_commit(id, key, row.len()));
+        let staged = match reserved {
+            // A follower waits for its file to grow, but a full one must not block the log.
+            Err(blocks) if claim == Claim::Growth || !self.pages.is_disk_full() => {
+                Err(self.pages.lack_run(blocks.into(), claim))
+            }
+            _ => self.stage(write, runs, claim, unlogged_bytes),
+        };
+        if staged.is_ok() != write.item.is_some() {
+            self.pages.space_mut().release_commit(&key);
+        }
+        staged
     }
 
     /// Checks a write's size, and the disk space for its merge.
@@ -173,7 +201,7 @@ impl<'a> GroupItems<'a> {
     fn write_with(&mut self, slot: Slot, write: Write<'_>, claim: Claim) -> Result<(), Refused> {
         let (runs, claim) = (Runs::of(write.key, write.item), claim.max(Claim::of_write(write)));
         self.admit(write, runs, claim)?;
-        let handle = self.stage(write, runs, claim, 0)?;
+        let handle = self.stage_write(write, runs, claim, 0)?;
         self.memtable.apply_direct(handle, slot, self.groups.get_mut(self.group));
         Ok(())
     }

@@ -12,7 +12,7 @@ use super::groups::{GroupState, MemberState, SOLE_BALLOT};
 use super::wal::PendingEntry;
 use super::{GroupOrdinal, Installed, MemberDescriptor, Refused, Store, Ticket};
 use crate::log::{MemberCreate, RecordHeader, RecordKind};
-use crate::marks::Seen;
+use crate::marks::{Life, Seen};
 use crate::space::Runs;
 
 impl Store {
@@ -26,6 +26,9 @@ impl Store {
         &mut self,
         descriptor: MemberDescriptor<'_>,
     ) -> Result<(GroupOrdinal, Ticket), Refused> {
+        if self.is_driveless {
+            return Err(Refused::Failed);
+        }
         // A table cannot be deleted before its founders exist.
         let is_founder = descriptor.configuration.is_some();
         let claim = if is_founder { Claim::Delivery } else { Claim::Growth };
@@ -277,6 +280,11 @@ impl Store {
     /// Compares the WAL with the position that a peer has seen. If the WAL is older, the store fails with
     /// [`Forgotten`](super::StoreFailure::Forgotten).
     pub fn compare_with(&mut self, by: Peer, seen: Seen) {
+        // The peer remembers the WAL of a failed drive, whose loss is known.
+        let is_earlier = |first: &Life| first.start.0 == 0 && seen.incarnation < first.incarnation;
+        if self.repair.logs_lost() > 0 && self.marks.marks().lives.first().is_some_and(is_earlier) {
+            return;
+        }
         self.marks.compare_with(by, seen, &self.wal, &mut self.disk);
     }
 

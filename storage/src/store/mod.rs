@@ -43,6 +43,7 @@ mod groups;
 mod hole_puncher;
 mod items;
 mod lifecycle;
+mod lock_scan;
 mod mark_writer;
 mod memtable;
 mod page_store;
@@ -86,8 +87,8 @@ pub use memtable::Memtable;
 pub use page_store::PageStore;
 pub use read::{Current, PageId, RangeEnd, Read, TOGETHER_MAX, Visit};
 pub use recovery::{
-    BlockingDisk, INCARNATION_STEP_MAX, NewIdentity, OpenError, Opened, PagesProgress,
-    RecoveryProgress, Salvage, SalvagedGroup, open,
+    BlockingDisk, INCARNATION_STEP_MAX, NewIdentity, OpenError, Opened, PagesProgress, Past,
+    RecoveryProgress, Salvage, SalvagedGroup, open, open_after,
 };
 pub use repair::Repair;
 pub use reports::{ChosenEntry, Reports};
@@ -256,6 +257,9 @@ pub struct Store {
     disk: DiskQueue,
     config: StoreConfig,
     is_new: bool,
+    /// This is an empty store in memory, with which a shard runs while its drive is missing. It takes no members
+    /// (**Rule (failed drive)**).
+    pub is_driveless: bool,
 }
 
 impl Store {
@@ -354,6 +358,7 @@ impl Store {
             // A write that waits for memory stages nothing, so nothing else would reclaim it.
             let is_full = !memtable.overlay().has_room(TYPICAL_ENTRY_BYTES);
             work.run_again |= is_full && memtable.reclaim_memory();
+            lock_scan::step(now, &mut work, groups, memtable, pages, receiver, disk);
             self.scrubber.step(now, &mut work, groups, pages, checkpointer, receiver, disk);
             wal.seal(now, &mut work, disk);
             self.marks.step(now, &mut work, wal, checkpointer, disk);
@@ -380,9 +385,6 @@ impl Store {
             }
         } else if self.wal_reader.owns(done.op) {
             self.wal_reader.read_done(done, groups, wal, checkpointer, repair, disk);
-            if let Some(past) = self.wal_reader.take_catch_up_entries() {
-                self.catch_up.read_done(past);
-            }
         } else if ops::belongs_to(done.op, ops::COMPACTOR) {
             self.compactor.read_done(done, now, wal, memtable, disk);
         } else if pages.finish_punch(done.op) {
@@ -421,10 +423,11 @@ impl Store {
         let Store { groups, wal, memtable, pages, checkpointer, receiver, catch_up, disk, .. } =
             self;
         self.sender.expire_pins(now, work, pages, disk);
-        if let Some(past) = catch_up.step(now, work, groups, wal, &mut self.wal_reader, disk) {
+        if let Some(past) = catch_up.step(now, work, groups, wal, &mut self.wal_reader) {
             let items = GroupItems::new(past.group, groups, memtable, pages, checkpointer, disk);
             catch_up.apply(past, items, now, work, wal, &mut self.reports);
         }
+        self.wal_reader.step(wal, disk);
         let is_installing =
             receiver.step_install(now, work, groups, memtable, pages, checkpointer, disk);
         if is_installing && checkpointer.is_idle() {
@@ -436,6 +439,7 @@ impl Store {
     /// Does one turn's checkpoint work.
     fn step_checkpoint(&mut self, now: Nanos, work: &mut Work) {
         let Store { memtable, pages, checkpointer, receiver, holes, disk, .. } = self;
+        work.run_again |= pages.space_mut().step();
         checkpointer.schedule_split(now);
         let install_blocks = receiver.blocks_wanted();
         let needed = checkpointer.grow_ahead(install_blocks, now, work, memtable, pages, disk);
@@ -463,7 +467,7 @@ impl Store {
             true => checkpointer.write_pages_throttled(pages, disk),
             false => checkpointer.write_pages(wal, memtable, pages, disk),
         }
-        checkpointer.finish_writing(wal, pages, disk);
+        checkpointer.finish_writing(work, wal, pages, disk);
     }
 
     /// Begins a checkpoint if one is due. Otherwise `work` says when to check again.

@@ -66,6 +66,10 @@ pub struct PageStore {
     run_refused: bool,
     /// The hole punch in flight.
     punch: Option<OpId>,
+    /// While a file that lacked its reserves when it was opened has not regained them: the most free blocks that it
+    /// has had. It is 0 until they are first counted.
+    pub(super) scarce_blocks: Option<u64>,
+    pub(super) lock_scan: super::lock_scan::LockScan,
 }
 
 impl PageStore {
@@ -85,6 +89,8 @@ impl PageStore {
             run_wanted: 0,
             run_refused: false,
             punch: None,
+            scarce_blocks: Some(0),
+            lock_scan: Default::default(),
         }
     }
 
@@ -285,9 +291,37 @@ impl PageStore {
         if runs.is_none() || self.space.set_aside_for(runs, claim) {
             return Ok(());
         }
-        self.run_wanted = self.run_wanted.max(runs.longest());
+        Err(self.lack_run(runs.longest(), claim))
+    }
+
+    /// Has the file grow by a run that an entry needs, and returns the entry's error.
+    pub(super) fn lack_run(&mut self, blocks: u64, claim: Claim) -> Refused {
+        self.run_wanted = self.run_wanted.max(blocks);
         self.run_refused = true;
-        Err(self.no_space(claim, claim > Claim::Growth && self.space.may_regain_runs()))
+        self.no_space(claim, claim > Claim::Growth && self.space.may_regain_runs())
+    }
+
+    /// For simulations: [occupies](SpaceMap::occupy) blocks as if the file had been opened so. Returns the blocks that
+    /// are occupied in all.
+    pub fn occupy(&mut self, count: u64, stride: u64) -> u64 {
+        if count > 0 {
+            self.space.occupy(count, stride);
+            self.scarce_blocks = Some(0);
+        }
+        self.space.borrowed_blocks()
+    }
+
+    /// Changes when an entry uses the reserve of contiguous blocks.
+    #[must_use]
+    pub fn long_run_blocks(&self) -> u64 {
+        self.space.long_run_blocks()
+    }
+
+    /// See [`SpaceMap::run_blocks_max`]. If there is a limit, the file tries to grow.
+    pub fn measure_runs(&mut self) -> Option<u16> {
+        let blocks_max = self.space.run_blocks_max()?;
+        self.run_wanted = self.run_wanted.max(u64::from(blocks_max) + 1);
+        Some(blocks_max)
     }
 
     /// The entry waits if the file may still grow, or if it `will_fit` after checkpoints.

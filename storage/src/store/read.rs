@@ -288,7 +288,7 @@ impl Store {
     }
 
     /// Starts to read a group's entries from the WAL; [`WalReader::take_read_entries`](crate::store::WalReader::take_read_entries) has the result. Returns
-    /// false if the slots are trimmed or corrupt, or too many reads are in flight.
+    /// false if the slots are trimmed, corrupt or not durable yet. Concurrent reads need different tokens.
     pub fn read_entries(
         &mut self,
         group: GroupOrdinal,
@@ -296,15 +296,8 @@ impl Store {
         last: Slot,
         token: u64,
     ) -> bool {
-        self.wal_reader.read_entries(
-            group,
-            first,
-            last,
-            token,
-            &self.groups,
-            &mut self.wal,
-            &mut self.disk,
-        )
+        !self.disk.has_failed()
+            && self.wal_reader.read_entries(group, (first, last), token, &self.groups, &self.wal)
     }
 }
 

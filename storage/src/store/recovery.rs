@@ -92,6 +92,15 @@ pub struct Opened {
 /// from copies of one directory.
 pub const INCARNATION_STEP_MAX: u64 = 1 << 36;
 
+/// What a node with several drives knows of a shard, whatever has happened to the shard's own drive.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Past {
+    /// The shard's latest incarnation; 0 if it has never run.
+    pub incarnation: u64,
+    /// See [`Store::is_driveless`].
+    pub is_driveless: bool,
+}
+
 /// Opens the storage of the shard that `config.log` names, and formats it if it is new. `buffers` are the
 /// WAL's, in the configured number and size. The shell draws `incarnation_step` from 1 to
 /// [`INCARNATION_STEP_MAX`].
@@ -101,6 +110,22 @@ pub const INCARNATION_STEP_MAX: u64 = 1 << 36;
 pub fn open(
     config: StoreConfig,
     node_id: u128,
+    buffers: Vec<BlockBuf>,
+    disk: &mut dyn BlockingDisk,
+    now: Nanos,
+    incarnation_step: u64,
+    progress: &mut dyn FnMut(RecoveryProgress),
+) -> Result<Opened, OpenError> {
+    open_after(config, (node_id, Past::default()), buffers, disk, now, incarnation_step, progress)
+}
+
+/// Like [`open`]. If the shard has a past, blank files mean that it has lost its members (**Rule (identity)**).
+///
+/// # Errors
+/// See [`OpenError`].
+pub fn open_after(
+    config: StoreConfig,
+    (node_id, past): (u128, Past),
     buffers: Vec<BlockBuf>,
     disk: &mut dyn BlockingDisk,
     now: Nanos,
@@ -143,7 +168,11 @@ pub fn open(
         }
         other => other?,
     };
-    recovered.point.incarnation += incarnation_step - 1;
+    // A driveless shard takes the least step, so that a start from its drive passes it even without knowing of it.
+    let step = if past.is_driveless { 1 } else { incarnation_step };
+    recovered.point.incarnation = recovered.point.incarnation.max(past.incarnation + 1) + step - 1;
+    let is_emptied = chosen.is_none() && (past.incarnation > 0 || past.is_driveless);
+    opening.superblock.logs_lost += u64::from(is_emptied);
     if chosen.is_none() && (recovered.chain_bytes > 0 || recovered.cut.is_some()) {
         return Err(OpenError::SuperblocksLost { log_bytes: recovered.chain_bytes });
     }
@@ -178,7 +207,8 @@ pub fn open(
     opening.set_aside(disk);
     let mut store = opening.into_store(&recovered, mark_writer, buffers, now);
     store.catch_up.list_behind(&store.groups);
-    store.is_new = chosen.is_none();
+    store.is_new = chosen.is_none() && !is_emptied;
+    store.is_driveless = past.is_driveless;
     if lost.is_some() {
         // The old members are gone, so it no longer matters whether the directory is a copy.
         store.marks.accept_files();
@@ -523,6 +553,7 @@ impl Opening {
             disk: DiskQueue::default(),
             config,
             is_new: false,
+            is_driveless: false,
         }
     }
 }

@@ -1,21 +1,24 @@
 //! The WAL reader: reads back entries that have left memory, for a follower that fell behind and for catch-up.
 //!
 //! ```text
-//!   read_entries(first..=last) ─► position of `first` ─► 256 KiB ─► batches, verified ─► records
-//!                                       ▲                   │ not all yet
-//!                                       └── next run, or ───┘
-//!                                           the next 256 KiB      ─► take_read_entries
+//!   searches    a b  c        d                                 e
+//!   WAL      ───┴─┴──┴────────┴─────────────────────────────────┴──────┤
+//!               └ 256 KiB ┘ ─► serves a, b and c, later d too   └ a second pass, far ahead
 //! ```
 //!
-//! A read returns a gapless, possibly empty prefix of the range: each entry under the ballot that this member
+//! A shard that was away lacks entries of all its groups, which are interleaved in the WAL. So each request is a
+//! *search*, and one *pass* serves all searches whose position it crosses. The pass always continues at the lowest
+//! position, which gathers the searches. A second pass serves the highest one if that is far ahead, so that a follower
+//! that lacks little does not wait for one that lacks much.
+//!
+//! A search returns a gapless, possibly empty prefix of its range: each entry under the ballot that this member
 //! last accepted, as far as the WAL has it durably and intact. The result may be outdated when it arrives, so
-//! the caller checks whether it still needs it.
+//! the caller checks whether it still needs it. A request for the rest continues where the search ended.
 //!
 //! **Corruption.** If the next entry's batch is unreadable, [`WalReader::take_unreadable`] reports it, and the
 //! follower needs a snapshot. The next checkpoint makes that range unnecessary for recovery.
-//!
-//! At most `READS_MAX` reads are in flight, each for at most `ENTRIES_BYTES_MAX` of entries.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use forebay_core::entry::Entry;
@@ -28,12 +31,14 @@ use crate::log::reader::{ChainStep, LogFrom};
 use crate::log::{LogConfig, LogRecord, RecordKind};
 use crate::notice;
 
-/// Reads under way, at most: each holds a buffer of 256 KiB.
-const READS_MAX: usize = 4;
 /// The token of catch-up's reads, which no caller uses.
 pub(super) const OWN_TOKEN: u64 = u64::MAX;
-/// A read ends when it has found so much.
+/// The searches return their entries when they have found so much together.
 const ENTRIES_BYTES_MAX: usize = 1 << 20;
+/// And after so many disk reads, so that followers make steady progress where their entries are rare.
+const READS_MAX: u32 = 32;
+/// A search that is so far ahead of the first pass gets the second.
+const FAR_BYTES: u64 = 16 << 20;
 
 /// What [`Store::read_entries`](crate::store::Store::read_entries) found.
 #[derive(Debug)]
@@ -72,57 +77,92 @@ impl PastEntries {
     }
 }
 
-/// A read under way.
-#[derive(Debug)]
-struct ReadBack {
-    search: Search,
-    log: LogFrom,
-    op: OpId,
+/// Where a group's next entry is looked for.
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    slot: Slot,
+    ballot: Ballot,
+    /// The last slot that lies from `run_lsn` on under that ballot.
+    run_last: Slot,
+    run_lsn: Lsn,
+    /// The first batch that may hold the entry.
+    lsn: Lsn,
 }
 
-/// What is looked for, and was found.
+impl Position {
+    /// The start of the slot's run, or further on if an `earlier` search has come there.
+    fn find(
+        groups: &Groups,
+        group: GroupOrdinal,
+        slot: Slot,
+        earlier: Option<Position>,
+    ) -> Option<Position> {
+        let (run_lsn, ballot, run_last) =
+            groups.get(group).member.as_ref()?.positions.find(slot)?;
+        let same = earlier.filter(|it| (it.slot, it.ballot, it.run_lsn) == (slot, ballot, run_lsn));
+        Some(Position { slot, ballot, run_last, run_lsn, lsn: same.map_or(run_lsn, |it| it.lsn) })
+    }
+}
+
+/// One request, and what was found for it.
 #[derive(Debug)]
 struct Search {
     past: PastEntries,
-    group: GroupId,
     last: Slot,
-    ballot: Ballot,
-    /// The last slot that lies from the run's begin on under that ballot.
-    run_last: Slot,
-    run_lsn: Lsn,
+    next: Position,
+    /// The batches that are being parsed began at or before its position.
+    is_served: bool,
+    is_done: bool,
 }
 
 impl Search {
-    fn wanted(&self) -> Slot {
-        Slot(self.past.first.0 + self.past.found.len() as u64)
-    }
-
-    fn is_full(&self) -> bool {
-        self.wanted() > self.last || self.past.bytes.len() >= ENTRIES_BYTES_MAX
-    }
-
-    fn take(&mut self, record: &LogRecord<'_>) {
-        let header = &record.header;
-        if !header.kind.is_entry()
-            || header.group != self.group
-            || header.slot != self.wanted()
-            || header.ballot != self.ballot
-            || self.wanted() > self.run_last
-            || self.is_full()
+    /// Takes a record of its group from the batch at `lsn`, if that is the next entry.
+    fn take(&mut self, record: &LogRecord<'_>, lsn: Lsn, groups: &Groups) {
+        let (header, next, past) = (&record.header, &mut self.next, &mut self.past);
+        if !self.is_served
+            || lsn < next.lsn
+            || (header.slot, header.ballot) != (next.slot, next.ballot)
         {
             return;
         }
-        let at = self.past.bytes.len();
-        self.past.bytes.extend_from_slice(record.payload);
-        self.past.found.push((header.kind, header.origin, at..self.past.bytes.len()));
+        let at = past.bytes.len();
+        past.bytes.extend_from_slice(record.payload);
+        past.found.push((header.kind, header.origin, at..past.bytes.len()));
+        (next.slot, next.lsn) = (next.slot.next(), lsn);
+        self.is_done = next.slot > self.last;
+        if !self.is_done && next.slot > next.run_last {
+            match Position::find(groups, past.group, next.slot, Some(*next)) {
+                Some(found) => *next = found,
+                None => self.is_done = true,
+            }
+            // After compaction, a later slot can lie earlier in the WAL.
+            self.is_served = next.lsn > lsn;
+        }
+        self.is_served &= !self.is_done;
     }
+}
+
+/// A sequential read of the WAL.
+#[derive(Debug, Default)]
+struct Pass {
+    log: Option<LogFrom>,
+    /// The disk read in flight.
+    op: Option<OpId>,
 }
 
 /// See the module's docs.
 #[derive(Debug)]
 pub struct WalReader {
     log_config: LogConfig,
-    reads: Vec<ReadBack>,
+    /// By group and token.
+    searches: BTreeMap<(GroupId, u64), Search>,
+    /// Where each group's last search ended.
+    ended_at: BTreeMap<GroupOrdinal, Position>,
+    passes: [Pass; 2],
+    /// A search was added, or a disk read has finished.
+    is_due: bool,
+    /// Disk reads since the searches last returned their entries.
+    reads: u32,
     /// Results for the shell.
     past_entries: Vec<PastEntries>,
     /// The result of the read with [`OWN_TOKEN`].
@@ -135,7 +175,11 @@ impl WalReader {
     pub(super) fn new(log_config: LogConfig) -> WalReader {
         WalReader {
             log_config,
-            reads: Vec::new(),
+            searches: BTreeMap::new(),
+            ended_at: BTreeMap::new(),
+            passes: Default::default(),
+            is_due: false,
+            reads: 0,
             past_entries: Vec::new(),
             catch_up_entries: None,
             unreadable: Vec::new(),
@@ -148,54 +192,67 @@ impl WalReader {
 
     /// The group leaves this shard.
     pub(super) fn forget(&mut self, group: GroupOrdinal) {
+        self.finish(|search| search.past.group == group);
+        self.ended_at.remove(&group);
         self.unreadable.retain(|(of, _)| *of != group);
     }
 
     /// See [`Store::read_entries`](crate::store::Store::read_entries).
-    #[expect(clippy::too_many_arguments, reason = "names each part that it uses")]
     pub(super) fn read_entries(
         &mut self,
         group: GroupOrdinal,
-        first: Slot,
-        last: Slot,
+        (first, last): (Slot, Slot),
         token: u64,
         groups: &Groups,
-        wal: &mut Wal,
-        disk: &mut DiskQueue,
+        wal: &Wal,
     ) -> bool {
-        if self.reads.len() >= READS_MAX || disk.has_failed() {
-            return false;
-        }
-        let Some((lsn, ballot, run_last)) = groups.member(group).positions.find(first) else {
-            return false;
-        };
-        if lsn >= wal.log().durable_lsn() {
-            return false;
-        }
+        let next = Position::find(groups, group, first, self.ended_at.remove(&group));
+        let Some(next) = next.filter(|it| it.lsn < wal.log().durable_lsn()) else { return false };
         let past = PastEntries { group, token, first, found: Vec::new(), bytes: Vec::new() };
-        let (group, run_lsn) = (groups.id(group), lsn);
-        let search = Search { past, group, last, ballot, run_last, run_lsn };
-        self.read_more(search, LogFrom::batch(self.log_config, lsn), wal, disk);
+        let search = Search { past, last, next, is_served: false, is_done: false };
+        self.searches.insert((groups.id(group), token), search);
+        self.is_due = true;
         true
     }
 
-    /// Asks for the next piece of the log, if there is one.
-    fn read_more(&mut self, search: Search, mut log: LogFrom, wal: &mut Wal, disk: &mut DiskQueue) {
-        let op = disk.next_op();
-        let run_end = search.run_lsn.after(self.log_config.run_bytes());
-        let wanted = if search.last <= search.run_last { run_end } else { Lsn(u64::MAX) };
-        match log.read((wanted, wal.log().durable_lsn()), op, wal.spare_bufs()) {
-            Some(read) => {
-                disk.push(read);
-                self.reads.push(ReadBack { search, log, op });
+    /// Starts the next disk reads. It runs at the end of a turn, so that they serve all of the turn's requests.
+    pub(super) fn step(&mut self, wal: &mut Wal, disk: &mut DiskQueue) {
+        if !std::mem::take(&mut self.is_due) {
+            return;
+        }
+        let positions = || self.searches.values().map(|search| search.next.lsn);
+        let lowest = positions().min();
+        let far = positions().max().filter(|lsn| Some(*lsn) > lowest.map(|it| it.after(FAR_BYTES)));
+        let run_bytes = self.log_config.run_bytes();
+        let ends = self.searches.values().map(|Search { last, next, .. }| {
+            if *last <= next.run_last { next.run_lsn.after(run_bytes) } else { Lsn(u64::MAX) }
+        });
+        let limits = (ends.max().unwrap_or_default(), wal.log().durable_lsn());
+        for (index, from) in [lowest, far].into_iter().enumerate() {
+            let pass = &mut self.passes[index];
+            if pass.op.is_some() {
+                continue;
             }
-            None => self.finish(search, log, wal),
+            if let Some(log) = pass.log.take_if(|log| !from.is_some_and(|lsn| log.brings(lsn))) {
+                log.end(wal.spare_bufs());
+            }
+            let Some(from) = from else { continue };
+            let log = pass.log.get_or_insert_with(|| LogFrom::batch(self.log_config, from));
+            let op = disk.next_op();
+            if let Some(read) = log.read(limits, op, wal.spare_bufs()) {
+                disk.push(read);
+                pass.op = Some(op);
+            } else {
+                // The batch claims to extend beyond the durable WAL.
+                (pass.log, self.is_due) = (None, true);
+                self.finish(|search| search.next.lsn == from);
+            }
         }
     }
 
     /// Whether the operation is one of these reads.
     pub(super) fn owns(&self, op: OpId) -> bool {
-        self.reads.iter().any(|read| read.op == op)
+        self.passes.iter().any(|pass| pass.op == Some(op))
     }
 
     /// A piece of the log is here.
@@ -206,104 +263,81 @@ impl WalReader {
         wal: &mut Wal,
         checkpointer: &mut Checkpointer,
         repair: &mut Repair,
-        disk: &mut DiskQueue,
-    ) {
-        let at = self.reads.iter().position(|read| read.op == done.op).expect("it is one of them");
-        let ReadBack { mut search, mut log, .. } = self.reads.swap_remove(at);
-        let (Ok(()), Some(buf), None) = (done.result, done.buf, disk.failure()) else {
-            self.note_unreadable(&search, &log, groups, wal, checkpointer, repair, disk);
-            return self.finish(search, log, wal);
-        };
-        log.give(buf, wal.spare_bufs());
-        loop {
-            let is_more = match log.next() {
-                ChainStep::Batch(batch) => {
-                    batch.records().for_each(|record| search.take(&record));
-                    false
-                }
-                ChainStep::More => true,
-                ChainStep::Bad(_) => {
-                    self.note_unreadable(&search, &log, groups, wal, checkpointer, repair, disk);
-                    return self.finish(search, log, wal);
-                }
-            };
-            let run_end = search.run_lsn.after(self.log_config.run_bytes());
-            let is_lost = search.wanted() <= search.run_last && log.lsn() >= run_end;
-            let found_all = search.is_full() || log.lsn() >= wal.log().durable_lsn();
-            if found_all || is_lost || !self.enter_next_run(&mut search, &mut log, groups, wal) {
-                return self.finish(search, log, wal);
-            }
-            if is_more {
-                return self.read_more(search, log, wal, disk);
-            }
-        }
-    }
-
-    /// The log could not be read where the next entry lies, unless that was trimmed, overwritten or copied
-    /// meanwhile.
-    #[expect(clippy::too_many_arguments, reason = "names each part that it uses")]
-    fn note_unreadable(
-        &mut self,
-        search: &Search,
-        log: &LogFrom,
-        groups: &mut Groups,
-        wal: &Wal,
-        checkpointer: &mut Checkpointer,
-        repair: &mut Repair,
         disk: &DiskQueue,
     ) {
-        let group = search.past.group;
-        let holds = !disk.has_failed() && wal.log().still_holds(log.lsn());
-        if !holds || groups.find(search.group) != Some(group) {
-            return;
-        }
-        let Some(member) = groups.get_mut(group).member.as_deref_mut() else { return };
-        let Some((lsn, _, run_last)) = member.positions.find(search.wanted()) else { return };
-        // What comes later is in memory yet.
-        let upto = run_last.min(member.released());
-        if lsn != search.run_lsn || upto <= member.unreadable {
-            return;
-        }
-        member.unreadable = upto;
-        self.unreadable.push((group, upto));
-        repair.note_log_damage(checkpointer);
-        notice::say(format_args!(
-            "shard {}: the WAL is corrupt at or before slot {upto} of group {}; followers that need \
-             those entries get a snapshot",
-            self.log_config.shard, search.group
-        ));
-    }
-
-    /// If the run is used up, goes on with the one of the next slot. False if there is none.
-    fn enter_next_run(
-        &self,
-        search: &mut Search,
-        log: &mut LogFrom,
-        groups: &Groups,
-        wal: &Wal,
-    ) -> bool {
-        if search.wanted() <= search.run_last {
-            return true;
-        }
-        let group = groups.get(search.past.group);
-        let Some(member) = group.member.as_deref() else { return false };
-        let Some((lsn, ballot, run_last)) = member.positions.find(search.wanted()) else {
-            return false;
+        let index =
+            self.passes.iter().position(|it| it.op == Some(done.op)).expect("it owns the read");
+        let mut log = std::mem::take(&mut self.passes[index]).log.expect("it was reading");
+        self.searches.values_mut().for_each(|it| it.is_served = it.next.lsn >= log.lsn());
+        let is_intact = match (done.result, done.buf, disk.failure()) {
+            (Ok(()), Some(buf), None) => {
+                log.give(buf, wal.spare_bufs());
+                self.parse(&mut log, groups)
+            }
+            _ => false,
         };
-        (search.ballot, search.run_last, search.run_lsn) = (ballot, run_last, lsn);
-        if !log.brings(lsn) {
-            *log = LogFrom::batch(self.log_config, lsn);
+        let (end, config) = (log.lsn(), self.log_config);
+        let is_corrupt = !is_intact && !disk.has_failed() && wal.log().still_holds(end);
+        for search in self.searches.values_mut().filter(|it| it.is_served && it.next.lsn <= end) {
+            search.next.lsn = end;
+            let is_past_run = end >= search.next.run_lsn.after(config.run_bytes());
+            search.is_done = !is_intact || is_past_run;
+            let group = search.past.group;
+            if is_corrupt
+                && !is_past_run
+                && let Some(upto) = mark_unreadable(groups, group, search.next)
+            {
+                self.unreadable.push((group, upto));
+                repair.note_log_damage(checkpointer);
+                notice::say(format_args!(
+                    "shard {}: the WAL is corrupt at or before slot {upto} of group {}; followers that need \
+                     those entries get a snapshot",
+                    config.shard,
+                    groups.id(group)
+                ));
+            }
         }
-        lsn < wal.log().durable_lsn()
+        self.passes[index].log = is_intact.then_some(log);
+        self.is_due = true;
+
+        let found_bytes: usize = self.searches.values().map(|it| it.past.bytes.len()).sum();
+        let returns_all = found_bytes >= ENTRIES_BYTES_MAX || self.reads >= READS_MAX;
+        self.reads = if returns_all || found_bytes == 0 { 0 } else { self.reads + 1 };
+        let durable_lsn = wal.log().durable_lsn();
+        self.finish(|it| {
+            it.is_done || it.next.lsn >= durable_lsn || (returns_all && it.past.count() > 0)
+        });
     }
 
-    /// A read ended.
-    fn finish(&mut self, Search { past, .. }: Search, log: LogFrom, wal: &mut Wal) {
-        log.end(wal.spare_bufs());
-        if past.token == OWN_TOKEN {
-            self.catch_up_entries = Some(past);
-        } else {
-            self.past_entries.push(past);
+    /// Offers the complete batches' entries to their groups' searches. Returns false at a bad batch.
+    fn parse(&mut self, log: &mut LogFrom, groups: &Groups) -> bool {
+        loop {
+            let lsn = log.lsn();
+            let batch = match log.next() {
+                ChainStep::Batch(batch) => batch,
+                ChainStep::More => return true,
+                ChainStep::Bad(_) => return false,
+            };
+            for record in batch.records().filter(|record| record.header.kind.is_entry()) {
+                let group = record.header.group;
+                for (_, search) in self.searches.range_mut((group, 0)..=(group, u64::MAX)) {
+                    search.take(&record, lsn, groups);
+                }
+            }
+        }
+    }
+
+    /// Returns the results of the searches that end.
+    fn finish(&mut self, ends: impl Fn(&Search) -> bool) {
+        for (_, Search { past, next, .. }) in self.searches.extract_if(.., |_, it| ends(it)) {
+            if past.count() > 0 {
+                self.ended_at.insert(past.group, next);
+            }
+            if past.token == OWN_TOKEN {
+                self.catch_up_entries = Some(past);
+            } else {
+                self.past_entries.push(past);
+            }
         }
     }
 
@@ -316,4 +350,17 @@ impl WalReader {
     pub fn take_unreadable(&mut self, unreadable: &mut Vec<(GroupOrdinal, Slot)>) {
         unreadable.append(&mut self.unreadable);
     }
+}
+
+/// Marks a run as unreadable, and returns its last slot. None if that is known, or the run was trimmed or copied.
+fn mark_unreadable(groups: &mut Groups, group: GroupOrdinal, at: Position) -> Option<Slot> {
+    let member = groups.get_mut(group).member.as_deref_mut()?;
+    let (run_lsn, _, run_last) = member.positions.find(at.slot)?;
+    // Later entries are still in memory.
+    let upto = run_last.min(member.released());
+    if run_lsn != at.run_lsn || upto <= member.unreadable {
+        return None;
+    }
+    member.unreadable = upto;
+    Some(upto)
 }

@@ -138,7 +138,7 @@ impl Store {
         let write = Write { key, item };
         let unlogged_bytes = record_bytes(Entry::Write(write).payload_bytes());
         self.admit_to_wal(group, unlogged_bytes)?;
-        self.items(group).stage(write, runs, claim, unlogged_bytes)
+        self.items(group).stage_write(write, runs, claim, unlogged_bytes)
     }
 
     /// Checks that the WAL has space for one more record of the group.

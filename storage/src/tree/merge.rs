@@ -292,10 +292,8 @@ impl Merge {
         if !self.borrows {
             self.allocated.clear();
         }
-        for (id, blocks) in self.freed.drain(..) {
-            self.stats.blocks_freed += u64::from(blocks);
-            space.free(id, blocks);
-        }
+        self.stats.blocks_freed += self.replaced_blocks;
+        space.free_all(&mut self.freed, self.replaced_blocks);
         self.replaced_blocks = 0;
         debug_assert!(self.open.is_empty() && self.builders.iter().all(Builder::is_empty));
     }

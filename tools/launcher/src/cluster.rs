@@ -102,7 +102,8 @@ impl Plan {
     }
 
     /// The configuration of a node with this data directory and certificate name. `more` continues the `[cluster]`
-    /// section, and may add others.
+    /// section, and may add others. A lost node is rebuilt after five seconds, unless `more` sets
+    /// `rebuild_after_seconds`.
     pub fn config(&self, place: usize, data: &Path, name: &str, more: &str) -> String {
         let Shape { lines, sections, .. } = &self.shape;
         let (native, shards) = (self.natives[place], self.shape.shards[place]);
@@ -115,7 +116,7 @@ impl Plan {
         let mut text = format!(
             "data = {data:?}\nshards = {shards}\nnative = \"{native}\"\nhttp = \"{}\"\n\
              memory = \"{memory_mib}MiB\"\npin_cores = false\n{lines}{security}\
-             [cluster]\npeer = \"{}\"\naz = {}\n",
+             [cluster]\npeer = \"{}\"\naz = {}\nreplace_after_seconds = 5\n",
             self.https[place], self.peers[place], self.zones[place]
         );
         if let Some((_, advertised)) = &self.relay {

@@ -35,8 +35,13 @@ def debian(program: str, package: str) -> str:
 
 def conda(program: str, package: str) -> Path:
     """The program's path."""
+    return conda_files(f"bin/{program}", package)
+
+
+def conda_files(path: str, package: str) -> Path:
+    """A file or directory of a package."""
     prefix = Path(CLIENTS, package)
-    if not (prefix / "bin" / program).exists():
+    if not (prefix / path).exists():
         run(
             "micromamba",
             "create",
@@ -49,7 +54,7 @@ def conda(program: str, package: str) -> Path:
             "conda-forge",
             package,
         )
-    return prefix / "bin" / program
+    return prefix / path
 
 
 def npm(name: str, *packages: str) -> Path:

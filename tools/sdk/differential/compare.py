@@ -41,7 +41,8 @@ class Comparison:
             for observation, found in zip(observations, states):
                 observation.setdefault("state", []).append(found)
             is_equal = all(found == states[0] for found in states)
-            if table in DATA_TABLES:
+            # If a rejected request has changed an index or a stream, the next write shows that.
+            if table in DATA_TABLES and (not is_equal or any(it["outcome"] == OK for it in observations)):
                 for server, observation in zip(self.servers, observations):
                     effects = self.effects(server, table)
                     observation |= effects if is_equal else {}

@@ -150,8 +150,9 @@ class Expressions:
         def key(name: str) -> str:
             return self.placeholder(values.key_value(dice, self.table, name))
 
-        pk, sk = self.table.partition_key, self.table.sort_key
+        pk, (fixed, sk) = self.table.partition_key, values.queried_keys(dice, self.table)
         partition = f"{self.spelled(pk)} {dice.choice(COMPARATORS) if dice.fault(0.02) else '='} {key(pk)}"
+        partition += "".join(f" AND {name} {'>' if dice.fault(0.1) else '='} {key(name)}" for name in fixed)
         if dice.fault(0.04):
             return f"{partition} {dice.choice(['AND', 'OR'])} {self.predicate()}"
         if not sk or dice.chance(0.3):

@@ -58,8 +58,11 @@ def key_conditions(dice: Dice, table: Keyed) -> Json:
         return {name: test_of(dice, operator, operands)}
 
     tests = test(table.partition_key, ["EQ"])
-    if table.sort_key and dice.chance(0.7):
-        tests |= test(table.sort_key, KEY_OPERATORS)
+    fixed, last = values.queried_keys(dice, table)
+    for name in fixed:
+        tests |= test(name, ["EQ"])
+    if last and dice.chance(0.7):
+        tests |= test(last, KEY_OPERATORS)
     return {"KeyConditions": tests | ({"s": comparison(dice, "s")} if dice.fault(0.03) else {})}
 
 

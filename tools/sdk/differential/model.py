@@ -1,6 +1,6 @@
 """The types that the modules share."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 Json = dict[str, Any]
@@ -33,6 +33,8 @@ class Keyed:
     name: str
     # The type of each key attribute, the partition key first.
     key_types: dict[str, str]
+    # Only a global index has more than one.
+    partition_attributes: int = field(default=1, kw_only=True)
 
     @property
     def partition_key(self) -> str:
@@ -40,10 +42,14 @@ class Keyed:
 
     @property
     def sort_key(self) -> str | None:
-        return [*self.key_types, None][1]
+        return [*self.sort_keys, None][0]
+
+    @property
+    def sort_keys(self) -> list[str]:
+        return list(self.key_types)[self.partition_attributes :]
 
     def key_schema(self) -> list[Json]:
-        return [{"AttributeName": name, "KeyType": role} for name, role in zip(self.key_types, ["HASH", "RANGE"])]
+        return [{"AttributeName": name, "KeyType": "RANGE" if name in self.sort_keys else "HASH"} for name in self.key_types]
 
 
 @dataclass(frozen=True)
@@ -103,6 +109,14 @@ DATA_TABLES = {
             {"pk": "S"},
             (Index("by-s-n", {"s": "S", "n": "N"}, "ALL"), Index("by-b", {"b": "B"}, "INCLUDE")),
             "NEW_AND_OLD_IMAGES",
+        ),
+        Table(
+            "several",
+            {"pk": "S", "sk": "N"},
+            (
+                Index("two-two", {"pk": "S", "s": "S", "b": "B", "sk": "N"}, "ALL", partition_attributes=2),
+                Index("one-three", {"pk": "S", "n": "N", "s": "S", "sk": "N"}, "INCLUDE"),
+            ),
         ),
         Table(
             "local",

@@ -11,7 +11,7 @@ OK = "200"
 PAGES_MAX = 50
 # Members whose value differs from server to server. Only their presence is compared.
 VARIABLE = {"CreationDateTime", "TableId", "Address", "TableSizeBytes", "IndexSizeBytes", "LatestStreamArn", "LatestStreamLabel"}
-VARIABLE |= {"SizeEstimateRangeGB"}
+VARIABLE |= {"SizeEstimateRangeGB", "KMSMasterKeyArn"}
 # Members that the emulators report only in part. They are not compared.
 SKIPPED = {"WarmThroughput", "LastUpdateToPayPerRequestDateTime", "LastIncreaseDateTime", "LastDecreaseDateTime", "NumberOfDecreasesToday"}
 # Lists whose order has no meaning.
@@ -146,6 +146,8 @@ def state(server: Server, table: str) -> Any:
         "billing": description.get("BillingModeSummary", {}).get("BillingMode", "PROVISIONED"),
         "units": [description.get("ProvisionedThroughput", {}).get(f"{kind}CapacityUnits", 0) for kind in ["Read", "Write"]],
         "class": description.get("TableClassSummary", {}).get("TableClass", "STANDARD"),
+        "maxima": description.get("OnDemandThroughput"),
+        "encryption": description.get("SSEDescription", {}).get("Status") == "ENABLED",
         "is_protected": description.get("DeletionProtectionEnabled", False),
         "indexes": ordered(
             [

@@ -30,7 +30,7 @@ CHECKS = [
     "Invalid ProjectionExpression",
     "unused in expressions",
     "action.* is not supported for the type",
-    "cannot be converted to a numeric value|contains duplicates",
+    "cannot be converted to a numeric value|Number (under|over)flow|38 significant digits|contains duplicates",
     "when choosing to get",
     "Requested resource not found|Table already exists",
     "does not have the specified index",
@@ -124,7 +124,7 @@ def names_other_paths(difference: Difference) -> bool:
 def parses_parentheses(difference: Difference) -> bool:
     """Whether the oracles stop at a parenthesis that Forebay reads as part of an operand."""
     ours, theirs = (re.search("Syntax error; (.*)", message(difference)) for message in (our_message, their_message))
-    around_operand = r'("|[=<>(,]|NOT|AND|OR|not|and|or|BETWEEN) ?\( [^(),=<>]+ [),]|\) ([=<>]|BETWEEN|IN)'
+    around_operand = r'("|[=<>(,]|NOT|AND|OR|not|and|or|BETWEEN) ?\( [^(),=<>]+ [),]|\) ([=<>]|BETWEEN|IN)|[=<>] \( '
     return bool(theirs and not (ours and ours[1] == theirs[1]) and request_has(difference, around_operand))
 
 
@@ -174,6 +174,7 @@ def without_layer_wording(message: str) -> str:
     message = message.removeprefix(ONE_ERROR)
     message = re.sub(r"^ExpressionAttributeValues contains invalid value: (.*) for key :\w+$", r"\1", message, flags=re.DOTALL)
     message = re.sub(r"^Value '.*' at '", "Value at '", message, flags=re.DOTALL)
+    message = re.sub(r"(when using expressions): .* null$", r"\1", message)
     message = re.sub(r"Input collection \[.*\] ?", "Input collection ", message)
     message = re.sub(r"^(The provided starting key is invalid): .*", r"\1", message)
     return message.lower() if message.startswith("Value at") else message
@@ -208,6 +209,10 @@ def is_syntax_error(message: str) -> bool:
 
 STATEMENT_REASONS = [
     in_statement(
+        "Forebay's PartiQL also reads indexes whose keys have several attributes (partiql.md)",
+        lambda it: "tables with multi-attribute HASH keys" in their_message(it),
+    ),
+    in_statement(
         "Forebay has its own wording where no published response confirms DynamoDB's (partiql.md)",
         lambda it: it.aspect == "message" and re.search(OWN_WORDING, it.ours),
     ),
@@ -226,6 +231,10 @@ STATEMENT_REASONS = [
     in_statement(
         "A local index stores complete items, which a Scan tests and which cost no second read (partiql.md, dynamodb.md)",
         lambda it: it.aspect in ("Items", "ConsumedCapacity") and reads_unprojected(it),
+    ),
+    in_statement(
+        "A SELECT pays for each of its Queries (partiql.md); the oracles round once",
+        lambda it: it.aspect == "ConsumedCapacity" and request_has(it, r"WHERE \w+ IN \[") and it.ours["CapacityUnits"] > it.theirs["CapacityUnits"],
     ),
     only_we_report("a statement's key is not empty or too long, as the other operations do", "key attribute cannot contain an empty|Size of hashkey|size of all range keys"),
     only_we_report("the index projects the attributes under OR and NOT, too", "does not project one or more filter attributes"),
@@ -260,10 +269,6 @@ def cancels_early(difference: Difference) -> bool:
 
 TRANSACTION_REASONS = [
     in_transaction("An update in a transaction that only removes creates no item, as in UpdateItem", removes_in_transaction),
-    in_transaction(
-        "A transaction's capacity omits the units of indexes (dynamodb.md)",
-        lambda it: it.aspect == "ConsumedCapacity" and {"global", "local"} & set(it.request.writes),
-    ),
     in_transaction(
         "TransactWriteItems returns ItemCollectionMetrics (API reference)",
         lambda it: it.aspect == "ItemCollectionMetrics" and not it.theirs and "local" in it.request.writes,
@@ -308,6 +313,9 @@ REASONS = [
         "size also takes a value",
         lambda it: "document path; operator or function: size" in their_message(it) and request_has(it, r"size[\s(]+:"),
     ),
+    missed("an index has an on-demand maximum only in an on-demand table", "OnDemandThroughput cannot be specified", "GlobalSecondaryIndex"),
+    missed("a local index's sort key has at most 1,024 bytes (developer guide)", "Size limit exceeded for Index Key", "local"),
+    missed("a warm throughput only rises (Terraform's AWS provider quotes the error)", "decreasing WarmThroughput is not supported"),
     missed("TagResource has a tag", "at least one tag"),
     missed("an attribute is defined and projected once", "Duplicate (AttributeName|element) in"),
     worded("A legacy update's error names no expression", "^Type mismatch for attribute to update", "incorrect data type"),

@@ -83,13 +83,14 @@ class Statement:
         return f"{path} BETWEEN " + " AND ".join(map(self.value, values.bounds(self.dice, operands)))
 
     def key_ranges(self, keyed: Keyed) -> str:
-        dice, pk, sk = self.dice, keyed.partition_key, keyed.sort_key
+        dice, pk, (fixed, sk) = self.dice, keyed.partition_key, values.queried_keys(self.dice, keyed)
 
         def of(name: str) -> str:
             return self.value(values.key_value(dice, keyed, name))
 
         choices = {str(value): value for value in [values.key_value(dice, keyed, pk) for _ in range(2)]}.values()
         text = dice.one(lambda: f"{pk} = {of(pk)}", lambda: f"{pk} IN [{', '.join(map(self.value, choices))}]")
+        text += "".join(f" AND {name} = {of(name)}" for name in fixed)
         if sk and dice.chance(0.6):
             text += " AND " + dice.one(
                 lambda: f"{sk} {dice.choice(COMPARATORS)} {of(sk)}",

@@ -19,9 +19,21 @@ def billing(dice: Dice) -> Json:
     return dice.choice([on_demand, provisioned | throughput(dice), throughput(dice)])
 
 
+def limits(dice: Dice, probability: float) -> Json:
+    """Of a table or global index."""
+    maxima = [0, -1, -2] if dice.fault(0.05) else [1, 50]
+    on_demand = {name: dice.choice(maxima) for name in dice.some(["MaxReadRequestUnits", "MaxWriteRequestUnits"], 1, 2)}
+    warm = {"ReadUnitsPerSecond": dice.choice([12_000, 12_001]), "WriteUnitsPerSecond": 4 if dice.fault(0.05) else 4_000}
+    return dice.optional(probability, OnDemandThroughput=[on_demand], WarmThroughput=[warm])
+
+
 def settings(dice: Dice) -> Json:
-    return dice.optional(
-        0.25, DeletionProtectionEnabled=[True, False, False], TableClass=["STANDARD", "STANDARD_INFREQUENT_ACCESS"]
+    key = {"SSEType": "KMS", "KMSMasterKeyId": "arn:aws:kms:us-east-1:000000000000:key/a"}
+    return limits(dice, 0.15) | dice.optional(
+        0.25,
+        DeletionProtectionEnabled=[True, False, False],
+        TableClass=["STANDARD", "STANDARD_INFREQUENT_ACCESS"],
+        SSESpecification=[{"Enabled": True}, {"Enabled": False}, {"Enabled": not dice.fault(0.05)} | key],
     )
 
 
@@ -35,7 +47,12 @@ def new_index(dice: Dice, name: str, key_types: dict[str, str]) -> Index:
     is_local = dice.chance(0.4) if "sk" in key_types else dice.fault(0.05)
     types = key_types | {"s": "S", "n": "N", "b": "B"}
     keys = ["pk", dice.choice("snb")] if is_local and not dice.fault(0.1) else dice.some(list(types), 1, 2)
-    return Index(name, {key: types[key] for key in keys}, dice.choice(["ALL", "KEYS_ONLY", "INCLUDE"]), is_local)
+    count = 1
+    if dice.fault(0.05) if is_local else dice.chance(0.3):
+        keys = dice.some(list(types), 2, len(types))
+        count = dice.randint(1, len(keys))
+    projection = dice.choice(["ALL", "KEYS_ONLY", "INCLUDE"])
+    return Index(name, {key: types[key] for key in keys}, projection, is_local, partition_attributes=count)
 
 
 def spoil_index(dice: Dice, definition: Json) -> None:
@@ -66,6 +83,7 @@ def create_table(dice: Dice) -> Request:
     for index in body.get("GlobalSecondaryIndexes", []):
         if ("ProvisionedThroughput" in body) != dice.fault(0.05):
             index |= throughput(dice)
+        index |= limits(dice, 0.1)
     for index in body.get("GlobalSecondaryIndexes", []) + body.get("LocalSecondaryIndexes", []):
         spoil_index(dice, index)
     keys, definitions = body["KeySchema"], body["AttributeDefinitions"]
@@ -89,9 +107,10 @@ def update_indexes(dice: Dice) -> Request:
     types: dict[str, str] = {}
 
     def create(index_name: str) -> Json:
-        keys = {key: key.upper() for key in dice.some("snb", 1, 2)}
+        keys = {key: key.upper() for key in dice.some("snb", 1, 3)}
         types.update({} if dice.fault(0.05) else keys)
-        definition = Index(index_name, keys, dice.choice(["ALL", "KEYS_ONLY", "INCLUDE"])).definition()
+        projection = dice.choice(["ALL", "KEYS_ONLY", "INCLUDE"])
+        definition = Index(index_name, keys, projection, partition_attributes=dice.choice([1, 1, 2])).definition() | limits(dice, 0.1)
         spoil_index(dice, definition)
         # The generator does not know the table's billing mode.
         return {"Create": definition | dice.choice([{}, throughput(dice)])}
@@ -100,7 +119,7 @@ def update_indexes(dice: Dice) -> Request:
         return dice.one(
             lambda: create(index_name),
             lambda: create(index_name),
-            lambda: {"Update": {"IndexName": index_name} | throughput(dice)},
+            lambda: {"Update": {"IndexName": index_name} | (limits(dice, 0.3) or throughput(dice))},
             lambda: {"Delete": {"IndexName": index_name}},
         )
 

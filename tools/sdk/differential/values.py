@@ -54,7 +54,16 @@ def key_value(dice: Dice, table: Keyed, name: str) -> Json:
     kind = table.key_types[name]
     if dice.fault(0.02):
         return dice.choice([{kind: ""}, {kind: "1" * 2736}, {"N" if kind == "S" else "S": "1"}, {"BOOL": True}])
-    return {kind: dice.choice(KEY_VALUES[kind][: 2 if name == table.partition_key and table.sort_key else None])}
+    return {kind: dice.choice(KEY_VALUES[kind][: None if name == list(table.key_types)[-1] else 2])}
+
+
+def queried_keys(dice: Dice, table: Keyed) -> tuple[list[str], str | None]:
+    """The attributes after the first that a query fixes, and the sort attribute that it may then test."""
+    names = list(table.key_types)
+    if len(names) <= 2:
+        return [], table.sort_key
+    last = dice.choice(table.sort_keys)
+    return [name for name in names[1 : names.index(last)] if not dice.fault(0.1)], last
 
 
 def key(dice: Dice, table: Keyed) -> Json:

@@ -44,7 +44,7 @@ impl World {
         let refusals = &self.work.refusals;
         self.trace.say(self.now, || format!("refusals since the last look: {refusals:?}"));
         self.work.refusals.clear();
-        for (number, node) in self.nodes.iter().enumerate() {
+        for (number, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.exists()) {
             let Some(shard) = &node.shard else {
                 self.trace.say(self.now, || format!("node {number} is down: {:?}", node.down));
                 continue;
@@ -120,11 +120,15 @@ impl World {
             return self.fail(FailureKind::Lease, message);
         }
         self.look_who_serves();
+        self.look_at_leaders();
         self.note_splits();
         self.split_passing();
         self.stats.lapsed += leases::lapsed(&self.nodes, self.now);
         self.hear();
         self.look_for_pauses();
+        if self.options.drives {
+            self.fail_drives();
+        }
         self.look_at_memds();
         (0..self.nodes.len()).for_each(|number| self.set_wall_clock(number));
         if self.options.archive {
@@ -140,6 +144,9 @@ impl World {
         self.look_at_repair();
         if self.options.moves {
             self.order_drains();
+        }
+        if self.options.shard_moves {
+            self.resize_nodes();
         }
         if self.options.rebuilds {
             self.pace_copies();
@@ -164,9 +171,11 @@ impl World {
             .or_else(|| self.indexing.as_ref()?.what_is_left())
             .or_else(|| self.transacting.as_ref()?.what_is_left())
             .or_else(|| membership::what_is_left(&self.nodes, self.now))
+            .or_else(|| self.what_stays_linked())
             .or_else(unserved)
             .or_else(nobodys)
             .or_else(|| self.what_has_not_moved())
+            .or_else(|| self.what_is_not_resized())
     }
 
     /// A node that says of its groups what cannot be.

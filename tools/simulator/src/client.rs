@@ -50,8 +50,6 @@ const MILLI: u64 = 1_000_000;
 
 /// Table of every run.
 pub(super) const TABLE: &str = "ledger";
-/// Groups of the table.
-const PARTITIONS: u32 = 2;
 /// One client in so many names epochs.
 const NAMES_EPOCHS_ONE_IN: usize = 3;
 /// The client that reads ranges, or makes tables, and does nothing else.

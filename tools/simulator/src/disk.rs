@@ -47,11 +47,15 @@ pub(super) struct Strike {
 #[derive(Debug)]
 pub(super) struct Disk {
     sim: SimDisk,
+    /// The files on a failed drive. Meanwhile `sim` stands for memory.
+    unmounted: Option<SimDisk>,
     random: SimRandom,
     /// How many times as long everything takes.
     pub(super) times: u64,
     /// The pages file cannot grow.
     pub(super) is_full: bool,
+    /// The pages file's blocks that stand for other data while it is full. Each start occupies them again.
+    pub(super) occupied_blocks: u64,
     /// Nothing ends before.
     pub(super) stuck_until: u64,
     /// Nothing of the log ends before.
@@ -73,9 +77,11 @@ impl Disk {
     pub(super) fn new(log_bytes: u64, pages_bytes: u64, seed: u64, lies: bool) -> Disk {
         Disk {
             sim: SimDisk::new(log_bytes, pages_bytes),
+            unmounted: None,
             random: SimRandom::new(seed),
             times: 1,
             is_full: false,
+            occupied_blocks: 0,
             stuck_until: 0,
             log_stuck_until: 0,
             pages_stuck_until: 0,
@@ -203,6 +209,23 @@ impl Disk {
         self.bad.clear();
     }
 
+    /// The drive fails, and loses what was not flushed.
+    pub(super) fn unmount(&mut self) {
+        self.unmounted = Some(self.sim.after_power_cut(&mut self.random));
+    }
+
+    pub(super) fn is_unmounted(&self) -> bool {
+        self.unmounted.is_some()
+    }
+
+    /// Returns whether the drive was unmounted.
+    pub(super) fn mount(&mut self) -> bool {
+        let Some(files) = self.unmounted.take() else { return false };
+        self.put_back(files, false);
+        self.set_full(self.is_full);
+        true
+    }
+
     /// What power leaves.
     pub(super) fn cut_power(&mut self) {
         self.sim = self.sim.after_power_cut(&mut self.random);
@@ -228,6 +251,7 @@ impl Disk {
     /// The pages file cannot grow any more, or it can.
     pub(super) fn set_full(&mut self, full: bool) {
         self.is_full = full;
+        self.occupied_blocks *= u64::from(full);
         let most = if full { self.sim.file_bytes(ShardFile::Pages) } else { u64::MAX };
         self.limit_pages(most);
     }

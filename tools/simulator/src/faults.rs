@@ -55,9 +55,10 @@ impl World {
 
     fn begin_fault(&mut self, index: usize, fault: Fault, nanos: u64) {
         let now = self.now;
-        let Options { nodes, shards, .. } = self.options;
+        let Options { nodes, .. } = self.options;
+        let shards: Vec<usize> = self.nodes[..nodes].iter().map(|node| node.shards).collect();
         // Disks fail one by one.
-        let disk = |node: usize| node + nodes * (index % shards);
+        let disk = |node: usize| node + nodes * (index % shards[node]);
         match fault {
             Fault::PowerCut { node } => self.cut_power(node),
             Fault::Blackout { stuck } => {
@@ -163,8 +164,9 @@ impl World {
 
     fn end_fault(&mut self, index: usize, fault: Fault) {
         let now = self.now;
-        let Options { nodes, shards, .. } = self.options;
-        let disk = |node: usize| node + nodes * (index % shards);
+        let Options { nodes, .. } = self.options;
+        let shards: Vec<usize> = self.nodes[..nodes].iter().map(|node| node.shards).collect();
+        let disk = |node: usize| node + nodes * (index % shards[node]);
         match fault {
             Fault::PowerCut { node } => self.starts_again(node, true),
             Fault::Kill { place } => match self.role_at(place) {

@@ -20,7 +20,9 @@
 //! | `scenarios` | faults that wait for the critical moment of a rule |
 //! | `splits` | partition splits, and faults during them |
 //! | `moves` | node drains, and faults during them |
+//! | `shard_moves` | nodes that change their shard counts, and moves between shards |
 //! | `rebuilds` | replica rebuilds that outlast the WALs, and faults during them |
+//! | `drives` | drives that fail, return or are replaced; reboots |
 //! | `world`, `connections`, `queue` | the event loop |
 //! | `checks` | when each check runs |
 //! | `shell` | drives a state machine, in place of the ring |
@@ -42,6 +44,7 @@
 //! | `agreement` | checks that replicas have the same entries and content |
 //! | `repair` | checks that corruption is repaired, and that lost members never return |
 //! | `leases` | checks for one leaseholder at a time, and no needless elections |
+//! | `outage` | one node's death and return, at any cluster size |
 //! | `heavy` | bursts of expensive requests, in turns that take time |
 //! | `disk_faults` | one disk at a time hangs, is slow or is full, and writes must continue |
 //! | `rolling_restart` | restarts one node after another, sometimes at new addresses |
@@ -85,6 +88,7 @@
 //! | a base has the last chosen item of each key; no full disk keeps a feed's cursor from moving | the same | `archive` |
 //! | the archive has no gap unless a budget was exceeded, keeps its retention period, and reaches the last write | the same | `archive` |
 //! | after a rollback or a clone, a restore has its own client's writes and no others; a deleted table's has all | runs with `--forks`, three times a second | `archive::forks` |
+//! | after a region's rollback, recovery or clone, all regions have exactly the items that the clients expect | runs with `--forks --regions`, after each | `indexes::regions::rollbacks` |
 //! | an index becomes ready and equals its table's projection; its verification never finds a difference | runs with `--indexes`, in the end | `indexes` |
 //! | a stream has each chosen change once, in order along its shards' lineage, with the right old image | the same | `indexes` |
 //! | transactions and plain requests have one serial order; each is whole or absent, and takes effect once | runs with `--transactions`, in the end | `transactions` |
@@ -118,6 +122,7 @@ mod clock;
 mod connections;
 mod disk;
 mod disk_faults;
+mod drives;
 mod faults;
 mod heavy;
 mod history;
@@ -131,6 +136,7 @@ mod minimise;
 mod moves;
 mod network;
 mod node;
+mod outage;
 mod plan;
 mod process;
 mod queue;
@@ -140,6 +146,7 @@ mod roles;
 mod rolling_restart;
 mod scenarios;
 mod schedule;
+mod shard_moves;
 mod shell;
 mod splits;
 mod staleness;
@@ -158,6 +165,7 @@ use forebay_storage::sim_disk::SimRandom;
 
 pub use indexes::regions::Replicated;
 pub use minimise::{Minimised, minimise};
+pub use node::SHARDS_MAX;
 pub use plan::{FAULTS_PER_MINUTE_MIN, Fault, NANOS_MIN, Plan, Planned};
 pub use scenarios::Plot;
 pub use splits::{Deed, Moment};
@@ -252,8 +260,12 @@ pub struct Options {
     pub seed: u64,
     /// Nodes of the cluster.
     pub nodes: usize,
-    /// Of each node.
+    /// The most shards that a node has.
     pub shards: usize,
+    /// How many shards the nodes start with, repeated over the nodes. Empty: `shards` each.
+    pub shard_counts: Vec<usize>,
+    /// Of the clients' table, when it is created.
+    pub partitions: u32,
     /// How long the clients work.
     pub nanos: u64,
     /// The faults of the plan to keep, by number; None: all of them.
@@ -262,11 +274,13 @@ pub struct Options {
     pub damage: bool,
     /// Nothing goes wrong but one link at a time, and no leader may change.
     pub gray: bool,
+    /// One node dies and returns, and no living leader may change.
+    pub outage: bool,
     /// With `gray`: no link breaks, but turns take time, and a client sends expensive requests.
     pub heavy: bool,
     /// Nothing goes wrong but one node's disk at a time, and clients write on.
     pub disks: bool,
-    /// Nothing goes wrong but that the disks fill up, and a user frees them.
+    /// The disks fill up, and a user frees them. With odd seeds, nodes crash meanwhile.
     pub full_disks: bool,
     /// Nothing happens but that nodes are restarted one after the other, and clients write on.
     pub restarts: bool,
@@ -274,9 +288,13 @@ pub struct Options {
     pub splits: bool,
     /// Nodes are emptied, and things go wrong in the middle of that. It takes four.
     pub moves: bool,
+    /// With `moves`, also on three nodes: nodes change their shard counts, and groups are rebalanced.
+    pub shard_moves: bool,
     /// Replicas are rebuilt slowly from short logs, and things go wrong in the middle of that.
     pub rebuilds: bool,
-    /// Whole clusters are copied and put back under one archive. It combines with no other kind of run.
+    /// Drives fail, nodes reboot, and groups wait for absent nodes. It adds to the faults of the plan.
+    pub drives: bool,
+    /// Whole clusters are copied and put back under one archive, or with `regions`, as regions of a global table.
     pub forks: bool,
     /// Routers, MemDS and GAC servers stand beside the nodes, and go wrong as well.
     pub routers: bool,
@@ -306,17 +324,22 @@ impl Options {
             seed,
             nodes,
             shards: 1,
+            shard_counts: Vec::new(),
+            partitions: 2,
             nanos: 60_000_000_000,
             keep: None,
             damage: false,
             gray: false,
+            outage: false,
             heavy: false,
             disks: false,
             full_disks: false,
             restarts: false,
             splits: false,
             moves: false,
+            shard_moves: false,
             rebuilds: false,
+            drives: false,
             forks: false,
             routers: false,
             archive: false,
@@ -338,6 +361,11 @@ impl Options {
         false
     }
 
+    /// How many shards a node starts with.
+    fn shards_of(&self, node: usize) -> usize {
+        self.shard_counts.iter().copied().cycle().nth(node).unwrap_or(self.shards)
+    }
+
     fn has_indexers(&self) -> bool {
         self.indexes || self.regions || self.full_disks
     }
@@ -347,12 +375,14 @@ impl Options {
     pub fn plan(&self) -> Plan {
         if self.heavy || self.forks {
             Plan { faults: Vec::new() }
+        } else if self.outage {
+            Plan::draw_outage(self.seed, self.nodes, self.nanos)
         } else if self.gray {
             Plan::draw_gray(self.seed, self.nodes, self.nanos)
         } else if self.disks {
             Plan::draw_disks(self.seed, self.nodes, self.nanos)
         } else if self.full_disks {
-            Plan { faults: Vec::new() }
+            Plan::draw_crashes(self.seed, self.nodes, self.nanos)
         } else if self.restarts {
             Plan::draw_restarts(self.seed, self.nodes, self.nanos)
         } else if self.splits {
@@ -482,8 +512,16 @@ pub struct Stats {
     pub splits: u64,
     /// Members that have moved while they lived.
     pub moves: u64,
+    /// Members that moved to another shard of their node.
+    pub shard_moves: u64,
+    /// Restarts with another shard count.
+    pub resizes: u64,
     /// Copies that ended although the member's log was trimmed past their first slot meanwhile.
     pub long_rebuilds: u64,
+    /// Drives that failed.
+    pub drives_failed: u64,
+    /// Those that never returned.
+    pub drives_replaced: u64,
     /// Restores that equalled the chosen history.
     pub restores: u64,
     /// Tables that were restored into the cluster, and read back.
@@ -563,10 +601,12 @@ fn catch_panics() {
 /// Runs one seed. The same options give the same outcome.
 ///
 /// # Panics
-/// If the run is shorter than [`NANOS_MIN`], or of no nodes.
+/// If the run is shorter than [`NANOS_MIN`], or has no shards or more than [`SHARDS_MAX`].
 #[must_use]
 pub fn run(options: &Options) -> Outcome {
     assert!(options.nodes > 0 && options.shards > 0 && options.nanos >= NANOS_MIN);
+    assert!(options.nodes * options.shards <= SHARDS_MAX);
+    assert!(options.shard_counts.iter().all(|count| (1..=options.shards).contains(count)));
     catch_panics();
     RUNNING.with(|running| *running.borrow_mut() = true);
     notice::overheard();
@@ -574,6 +614,7 @@ pub fn run(options: &Options) -> Outcome {
     let mut worlds =
         if options.regions { indexes::regions::worlds(options) } else { vec![World::new(options)] };
     let caught = panic::catch_unwind(AssertUnwindSafe(|| match options.forks {
+        true if options.regions => indexes::regions::rollbacks::run(options, &mut worlds),
         true => archive::forks::run(options, &mut worlds),
         false => World::run_all(&mut worlds),
     }));

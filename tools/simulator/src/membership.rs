@@ -68,7 +68,8 @@ struct Led<'a> {
 /// The group as the member that holds its lease knows it.
 fn led(nodes: &[Node], group: GroupId, now: u64) -> Option<Led<'_>> {
     nodes.iter().find_map(|node| {
-        let replication = node.shard.as_ref()?.replication()?;
+        let shard = node.shard.as_ref().filter(|it| it.store().groups.ordinal(group).is_some())?;
+        let replication = shard.replication()?;
         let local = node.shell.clock.local(now);
         let mut statuses = replication.statuses();
         let leads = statuses.find(|status| {
@@ -80,10 +81,12 @@ fn led(nodes: &[Node], group: GroupId, now: u64) -> Option<Led<'_>> {
 }
 
 /// The machine whose data a member was made of, if they are still there.
-fn holder<'a>(nodes: &'a [Node], topology: &Topology, peer: Peer) -> Option<&'a Node> {
+pub(super) fn holder<'a>(nodes: &'a [Node], topology: &Topology, peer: Peer) -> Option<&'a Node> {
     let place = topology.nodes.get((peer.0 / SHARDS_PER_NODE) as usize)?;
     let part = peer.0 % SHARDS_PER_NODE;
-    nodes.iter().find(|node| node.node_id() == place.node_id && u32::from(node.part.0) == part)
+    nodes.iter().find(|node| {
+        node.exists() && node.node_id() == place.node_id && u32::from(node.part.0) == part
+    })
 }
 
 /// Whether the node leads the system group.
@@ -170,14 +173,14 @@ pub(super) fn what_is_left(nodes: &[Node], now: u64) -> Option<String> {
     if nodes.len() == 1 {
         return None;
     }
-    if let Some(node) = nodes.iter().find(|node| node.shard.is_none()) {
+    if let Some(node) = nodes.iter().find(|node| node.exists() && node.shard.is_none()) {
         return Some(format!("node {} does not run", node.number));
     }
     let old = || upgrade::who_is_old(nodes);
     what_is_missing(nodes, now).or_else(old).or_else(|| repair::what_is_damaged(nodes)).or_else(
         || {
             nodes.iter().find_map(|node| {
-                let store = node.shard.as_ref().expect("just looked").store();
+                let store = node.shard.as_ref()?.store();
                 store
                     .groups
                     .members()
@@ -223,7 +226,7 @@ impl World {
     /// A node is to lose something, at the first moment until `until` at which the rules allow it.
     pub(super) fn lose_data(&mut self, number: usize, loss: Loss, until: u64) {
         let now = self.now;
-        let missing = what_is_missing(&self.nodes, now);
+        let missing = self.drives.obstacle().or_else(|| what_is_missing(&self.nodes, now));
         let missing = missing.or_else(|| self.who_has_lost_unnoticed(number));
         let missing = missing.or_else(|| self.who_is_missed(number));
         // One that nobody finds cannot be taken in again.
@@ -250,6 +253,10 @@ impl World {
 
     /// A node's data are copied; whoever does that takes time to put them back.
     pub(super) fn copy_data(&mut self, fault: usize, number: usize, runs: bool, nanos: u64) {
+        // A copy would have to cover the layout of the drives.
+        if self.options.drives {
+            return;
+        }
         let was_running = self.nodes[number].shard.is_some();
         if !runs && was_running {
             self.crash(number, Down::Process);
@@ -273,6 +280,8 @@ impl World {
         let Some(place) = place else { return false };
         let peer = Peer(place as u32 * SHARDS_PER_NODE + u32::from(node.part.0));
         let shards = self.nodes.iter().filter_map(|other| other.shard.as_ref());
+        // A former partner relies on nothing, and is not asked.
+        let shards = shards.filter(|it| it.replication().is_some_and(|it| it.watches(peer)));
         let mut remembered = shards.map(|shard| shard.store().marks.remembered(peer));
         remembered
             .any(|last| (last.incarnation, last.durable_lsn) > (seen.incarnation, seen.durable_lsn))
@@ -287,7 +296,7 @@ impl World {
             let is_older = self.is_remembered_later(number, copy.seen);
             // Where all others have lost their data since, nobody is left whom the copy knows.
             let place = self.nodes[number].place();
-            let others = self.nodes.iter().filter(|other| other.place() != place);
+            let others = self.nodes.iter().filter(|other| other.exists() && other.place() != place);
             let knows_others = others.map(Node::node_id).any(|id| copy.knows(&id));
             let is_back = knows_others && self.nodes[number].put_back(copy);
             self.trace.say(self.now, || match is_back {
@@ -349,9 +358,9 @@ impl World {
     }
 
     /// A node other than this one that another one does not hear.
-    fn who_is_missed(&self, number: usize) -> Option<String> {
+    pub(super) fn who_is_missed(&self, number: usize) -> Option<String> {
         let own = self.nodes[number].node_id();
-        self.nodes.iter().filter(|node| node.place() != number).find_map(|node| {
+        self.nodes.iter().filter(|node| node.exists() && node.place() != number).find_map(|node| {
             let replication = node.shard.as_ref().and_then(|shard| shard.replication());
             let (Some(replication), Some(topology)) = (replication, &node.topology) else {
                 return Some(format!("node {} does not run", node.number));

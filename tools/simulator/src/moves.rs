@@ -18,8 +18,9 @@ use forebay_core::paxos::{Member, MemberRole};
 use forebay_net::replication::{MEMBERS_WANTED, MemberState};
 use forebay_storage::sim_disk::SimRandom;
 
-use super::membership::leads_system;
+use super::membership::{holder, leads_system};
 use super::plan::{FIRST_FAULT_NANOS, Fault, HEALED_BEFORE_END_NANOS, Plan, Planned};
+use super::shard_moves::lacks_data;
 use super::splits::{DEEDS, Deed, Moment, add_calm_splits};
 use super::world::World;
 use super::{FailureKind, between, mixed};
@@ -85,7 +86,7 @@ pub(super) struct Moves {
     copies: HashMap<GroupId, (u64, Vec<Peer>)>,
 }
 
-fn place_of(peer: Peer) -> usize {
+pub(super) fn place_of(peer: Peer) -> usize {
     (peer.0 / SHARDS_PER_NODE) as usize
 }
 
@@ -151,14 +152,34 @@ impl World {
                 let moment = if stores(&newest) { Moment::Promoted } else { Moment::Learning };
                 moments.push((moment, place_of(newest.peer) % self.options.nodes));
             }
+            if self.options.shard_moves && at.configuration.votes() < MEMBERS_WANTED {
+                moments.push((Moment::Promoted, place_of(members[0].peer) % self.options.nodes));
+            }
             self.stats.moves +=
                 u64::from(before.len() > MEMBERS_WANTED && copies.len() == MEMBERS_WANTED);
             let was_well = |peer: &&Peer| {
                 let missed_at = self.moves.missed_at.get(&place_of(**peer));
                 missed_at.is_none_or(|at| at + SUSPECT_NANOS < self.now)
             };
-            if copies.len() < MEMBERS_WANTED && !has_all_faults(self.options.seed) {
-                let gone = before.iter().filter(was_well).find(|peer| !copies.contains(peer));
+            if copies.len() < MEMBERS_WANTED
+                && !has_all_faults(self.options.seed)
+                && !self.options.drives
+            {
+                let has_data = |member: &Member| {
+                    let node =
+                        replication.topology().and_then(|it| holder(&self.nodes, it, member.peer));
+                    node.is_some_and(|node| !lacks_data(node, member))
+                };
+                // Within a node, the old voter leaves before the learner is promoted.
+                let has_successor = |peer: Peer| {
+                    let mut beside =
+                        members.iter().filter(|it| place_of(it.peer) == place_of(peer));
+                    beside.any(|it| it.peer != peer && has_data(it))
+                };
+                let gone = before
+                    .iter()
+                    .filter(was_well)
+                    .find(|peer| !copies.contains(peer) && !has_successor(**peer));
                 failure = failure.or(gone.map(|peer| (group, place_of(*peer))));
             }
             (*slot, *before) = (at.slot.0, copies);

@@ -4,7 +4,8 @@
 //! out the effects. Like the node's process the node keeps the list of the cluster's nodes with its data.
 //!
 //! A node may have several shards. Each is a [`Node`] here, with files of its own; they start and end together, have one
-//! clock and one place on the network, and write to each other.
+//! clock and one place on the network, and write to each other. Every node has a [`Node`] for each shard number of
+//! the run, but runs only the first [`Node::shards`] of them.
 //!
 //! A machine whose data are deleted starts again at the same addresses as another node: with another
 //! id, in no cluster, until somebody takes it in.
@@ -21,7 +22,7 @@ use forebay_net::metrics::ShardMetrics;
 use forebay_net::replication::{Topology, TopologyNode};
 use forebay_net::shard::{
     Clock as ShardClock, ClusterContext, METRIC_NAMES, PEER_LISTENER, Shard, ShardContext,
-    ShardMessage,
+    ShardMessage, Siblings,
 };
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, ShardFile};
 use forebay_storage::log::LogConfig;
@@ -34,7 +35,7 @@ use super::clock::Clock;
 use super::disk::Disk;
 use super::plan::FIRST_FAULT_NANOS;
 use super::shell::Shell;
-use super::{between, mixed};
+use super::{Options, between, mixed};
 
 const MILLI: u64 = Nanos::PER_MILLI;
 
@@ -47,7 +48,7 @@ const SEGMENTS: u32 = 8;
 /// Two superblocks, as in a new data directory.
 const PAGES_BYTES: u64 = 64 * BLOCK_BYTES as u64;
 
-/// How many nodes a run has, and how many shards each of them.
+/// How many nodes a run has, and the most shards of one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub(super) nodes: usize,
@@ -74,10 +75,13 @@ pub(super) struct Variant {
     pub(super) marker_nanos: u64,
     /// Old entries are copied to the log's head, whether or not they might be trimmed.
     pub(super) keeps_old: bool,
+    /// In runs with several drives: how long groups wait for an absent node.
+    pub(super) rebuild_after_nanos: Option<u64>,
     /// A table has a limit; partitions that use their whole part may divide by themselves.
     pub(super) limited: Option<Limited>,
     /// Nodes are emptied, and room goes back to the file system.
     pub(super) moves: bool,
+    pub(super) balances: bool,
 }
 
 /// See [`Variant::limited`].
@@ -103,8 +107,10 @@ impl Variant {
             shares_zone,
             marker_nanos,
             keeps_old,
+            rebuild_after_nanos: None,
             limited,
             moves: false,
+            balances: false,
         }
     }
 }
@@ -136,8 +142,10 @@ fn store_config(shard: ShardId, node_id: u128, variant: Variant) -> StoreConfig 
 }
 
 /// Clients reach a shard at this port and its number, peers at the other.
-const NATIVE_PORT: u16 = 4700;
-const PEER_PORT: u16 = 4800;
+const NATIVE_PORT: u16 = 1000;
+const PEER_PORT: u16 = NATIVE_PORT + SHARDS_MAX as u16;
+/// The limit on a run's nodes times the shards of its largest node.
+pub const SHARDS_MAX: usize = 4000;
 
 /// A node that moves gets another host's address.
 fn address(port: u16, number: usize, home: u8) -> SocketAddr {
@@ -166,8 +174,9 @@ fn node_id(node: usize, life: u32) -> u128 {
 }
 
 /// As the cluster's other nodes know it.
-fn listed(node: usize, life: u32, home: u8, variant: Variant) -> TopologyNode {
-    let at = |port| variant.shape.of_node(node).map(|number| address(port, number, home)).collect();
+fn listed(node: usize, shards: usize, life: u32, home: u8, variant: Variant) -> TopologyNode {
+    let numbers = || variant.shape.of_node(node).take(shards);
+    let at = |port| numbers().map(|number| address(port, number, home)).collect();
     TopologyNode {
         node_id: node_id(node, life).to_be_bytes(),
         certified: None,
@@ -176,6 +185,7 @@ fn listed(node: usize, life: u32, home: u8, variant: Variant) -> TopologyNode {
         peer: at(PEER_PORT),
         struck_out: None,
         first_az: None,
+        resize: Default::default(),
         moves: 0,
     }
 }
@@ -186,13 +196,14 @@ fn zone(node: usize, home: u8, variant: Variant) -> u16 {
     first + 10 * u16::from(home % 2)
 }
 
-/// A cluster of so many nodes; None for a node that stands alone.
+/// The run's first cluster; None for a node that stands alone.
 pub(super) fn topology(
-    nodes: usize,
+    options: &Options,
     variant: Variant,
     version: ClusterVersion,
 ) -> Option<Arc<Topology>> {
-    let node = |node| listed(node, 0, 0, variant);
+    let nodes = options.nodes;
+    let node = |node| listed(node, options.shards_of(node), 0, 0, variant);
     let all = || Topology {
         cluster_id: [0x5e; 16],
         version,
@@ -216,7 +227,7 @@ pub(super) enum Down {
 pub(super) struct DataCopy {
     files: SimDisk,
     runs: bool,
-    life: u32,
+    pub(super) life: u32,
     logs_lost: u64,
     topology: Option<Arc<Topology>>,
     /// How far its log was durable.
@@ -244,8 +255,11 @@ pub(super) struct Node {
     pub(super) number: usize,
     /// Which of its node's shards it is.
     pub(super) part: ShardId,
+    /// How many shards its node has.
+    pub(super) shards: usize,
     /// What others of the node's shards have written to it.
     pub(super) inbox: Vec<ShardMessage>,
+    pub(super) siblings: Siblings,
     pub(super) shard: Option<Shard>,
     pub(super) down: Option<Down>,
     pub(super) disk: Disk,
@@ -281,6 +295,8 @@ pub(super) struct Node {
 /// What earlier starts of a node have done.
 #[derive(Clone, Debug, Default)]
 struct Past {
+    /// The latest one, in runs with several drives.
+    incarnation: u64,
     /// Numbered on by the next start.
     checkpoints: u64,
     /// Of earlier data.
@@ -312,7 +328,9 @@ impl Node {
         Node {
             number,
             part,
+            shards: variant.shape.shards,
             inbox: Vec::new(),
+            siblings: Siblings::default(),
             shard: None,
             down: Some(Down::Process),
             disk: Disk::new(config.log.capacity_bytes(), PAGES_BYTES, seed, lies),
@@ -340,6 +358,11 @@ impl Node {
         self.number % self.variant.shape.nodes
     }
 
+    /// Whether its node has a shard of this number.
+    pub(super) fn exists(&self) -> bool {
+        usize::from(self.part.0) < self.shards
+    }
+
     /// Of its present data.
     pub(super) fn node_id(&self) -> [u8; 16] {
         node_id(self.place(), self.life).to_be_bytes()
@@ -351,13 +374,16 @@ impl Node {
 
     /// As the cluster's other nodes know it.
     pub(super) fn listed(&self) -> TopologyNode {
-        listed(self.place(), self.life, self.home, self.variant)
+        listed(self.place(), self.shards, self.life, self.home, self.variant)
     }
 
     /// Stops the pages file's growth, and leaves Puts about `spare_bytes` of the free space inside it.
     pub(super) fn fill_disk(&mut self, spare_bytes: usize) {
         self.disk.set_full(true);
-        self.shard.iter_mut().for_each(|shard| shard.occupy_free_space(spare_bytes));
+        if let Some(shard) = &mut self.shard {
+            shard.occupy_free_space(spare_bytes);
+            self.disk.occupied_blocks = shard.occupy_blocks(0, 1);
+        }
     }
 
     /// Says how much room the disk has, as the thread does that watches a directory.
@@ -378,8 +404,25 @@ impl Node {
         let buffers = (0..config.log.buffers_wanted()).map(|_| BlockBuf::zeroed(blocks)).collect();
         let mut random = SimRandom::new(mixed(self.seed, 500 + u64::from(self.shell.incarnation)));
         let step = between(&mut random, 1, INCARNATION_STEP_MAX);
-        let Opened { store, warning } =
-            store::open(config, id, buffers, &mut self.disk, local, step, &mut |_| {})?;
+        let past = store::Past {
+            incarnation: self.past.incarnation,
+            is_driveless: self.disk.is_unmounted(),
+        };
+        if past.is_driveless {
+            self.disk.make_anew(config.log.capacity_bytes(), PAGES_BYTES);
+        }
+        let Opened { store, warning } = store::open_after(
+            config,
+            (id, past),
+            buffers,
+            &mut self.disk,
+            local,
+            step,
+            &mut |_| {},
+        )?;
+        if self.variant.rebuild_after_nanos.is_some() {
+            self.past.incarnation = store.wal.incarnation();
+        }
         let context = ShardContext {
             shard: self.part,
             node_id: id.to_be_bytes(),
@@ -391,6 +434,10 @@ impl Node {
         };
         let mut shard = Shard::new(context, store, local);
         shard.watch_chosen();
+        shard.set_rebuild_after(self.variant.rebuild_after_nanos);
+        shard.set_siblings(self.siblings.clone());
+        shard.set_balance(self.variant.balances);
+        shard.hasten_balance(super::shard_moves::HASTE);
         shard.set_compare_period(Some(COMPARE_NANOS));
         if self.variant.moves {
             shard.give_back_after(super::moves::GIVE_BACK_NANOS);
@@ -485,6 +532,7 @@ impl Node {
     pub(super) fn delete_data(&mut self) -> Vec<(GroupId, MemberId)> {
         assert!(self.shard.is_none(), "a process that runs keeps its files");
         self.life += 1;
+        self.past.incarnation = 0;
         (self.is_damaged, self.forgets, self.is_older) = (false, false, false);
         self.topology = None;
         self.past.checkpoints_deleted += std::mem::take(&mut self.past.checkpoints);
@@ -494,6 +542,43 @@ impl Node {
         let config = self.store_config();
         self.disk.make_anew(config.log.capacity_bytes(), PAGES_BYTES);
         std::mem::take(&mut self.past.members)
+    }
+
+    /// Its drive fails while it does not run. Returns the members there.
+    pub(super) fn lose_drive(&mut self) -> Vec<(GroupId, MemberId)> {
+        self.disk.unmount();
+        std::mem::take(&mut self.past.members)
+    }
+
+    /// While it does not run, its failed drive is mounted again, or an empty one.
+    pub(super) fn regain_drive(&mut self, is_replaced: bool) {
+        if self.disk.mount() && is_replaced {
+            self.past.logs_lost = 0;
+            self.disk.make_anew(self.store_config().log.capacity_bytes(), PAGES_BYTES);
+        }
+    }
+
+    /// Does what `forebay recover` does to a shard of a standalone node that does not run.
+    pub(super) fn recover(&mut self, now: u64) -> Result<(), OpenError> {
+        let (config, old_id) = (self.store_config(), node_id(self.place(), self.life));
+        let salvage = store::Salvage::read(config, old_id, &mut self.disk, &mut |_| {})?;
+        self.life += 1;
+        let node_id = node_id(self.place(), self.life);
+        let identity = store::NewIdentity {
+            node_id,
+            log_id: node_id as u64,
+            peer: forebay_net::replication::peer_of(0, self.part),
+            az: Default::default(),
+            member: &|group| MemberId(mixed(node_id as u64, group.0) | 1),
+        };
+        salvage.refound(&identity, &mut self.disk, self.shell.clock.local(now))
+    }
+
+    /// Like [`Node::delete_data`], for a drained shard. Its node remembers the incarnation.
+    pub(super) fn delete_shard(&mut self) -> Vec<(GroupId, MemberId)> {
+        let ended = self.delete_data();
+        self.past.incarnation = self.past.standing.incarnation;
+        ended
     }
 
     /// The members that it has, or had when it ended.
@@ -513,7 +598,8 @@ impl Node {
 
     /// The members that this start has cost it, because its log was damaged.
     pub(super) fn take_lost(&mut self) -> Option<Vec<(GroupId, MemberId)>> {
-        let logs_lost = self.shard.as_ref()?.store().repair.logs_lost();
+        let logs_lost =
+            self.shard.as_ref().filter(|_| !self.disk.is_unmounted())?.store().repair.logs_lost();
         let before = std::mem::replace(&mut self.past.logs_lost, logs_lost);
         (logs_lost > before).then(|| std::mem::take(&mut self.past.members))
     }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use forebay_archive::{LocalBoxFuture, Runtime, Scratch};
+use forebay_archive::{LocalBoxFuture, Runtime, Scratch, timeout};
 use forebay_core::message::transact::{ArchivedTransactReply, TransactReply};
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedGetReply, ArchivedPageReply, ArchivedSettingsReply,
@@ -35,6 +35,7 @@ use super::world::World;
 pub(super) const START_MICROS: u64 = 1_700_000_000_000_000;
 /// A node's wall clock is wrong by up to this much.
 const SKEW_MILLIS_MAX: u64 = 400;
+const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The true wall clock.
 pub(super) fn unix_micros(now: u64) -> u64 {
@@ -194,6 +195,21 @@ impl<S> Host<S> {
         }
     }
 
+    /// Offers a request to each shard, until it may have had an effect. Returns whether it was acknowledged.
+    pub(super) async fn offer<M>(&self, request: &M) -> bool
+    where
+        M: Message + for<'a> Serialize<FrameSerializer<'a>>,
+        Self: services::Transport,
+    {
+        for shard in services::Transport::all_shards(self) {
+            match timeout(self, OFFER_TIMEOUT, self.send(shard, request)).await {
+                Some(Err((code, _))) if code.is_some_and(ErrorCode::had_no_effect) => {}
+                reply => return matches!(reply, Some(Ok(_))),
+            }
+        }
+        false
+    }
+
     /// Whether a connection to the server is open. If not, it opens one.
     pub(super) fn connect(&self, server: SocketAddr) -> bool {
         self.state.borrow_mut().links.entry(server).or_default().conn.is_some()
@@ -233,6 +249,38 @@ impl<S> Host<S> {
             call.reply.take().map_or(Poll::Pending, Poll::Ready)
         })
         .await
+    }
+}
+
+/// The shared state of processes whose requests go straight to the shards.
+pub(super) trait Direct {
+    /// By node.
+    fn shards(&self) -> &[Vec<SocketAddr>];
+
+    /// Whether the request is lost before it is sent.
+    fn drops(&self, _: services::Request<'_>) -> bool {
+        false
+    }
+}
+
+impl<S: Direct> services::Transport for Host<S> {
+    fn own_shards(&self) -> Vec<SocketAddr> {
+        self.shared.borrow().shards()[self.node].clone()
+    }
+
+    fn all_shards(&self) -> Vec<SocketAddr> {
+        self.shared.borrow().shards().concat()
+    }
+
+    fn call<'a>(
+        &'a self,
+        shard: SocketAddr,
+        request: services::Request<'a>,
+    ) -> LocalBoxFuture<'a, Result<services::Reply, CallError>> {
+        if self.shared.borrow().drops(request) {
+            return Box::pin(std::future::ready(Err(CallError::silent("the request was lost"))));
+        }
+        Box::pin(self.request(shard, request))
     }
 }
 

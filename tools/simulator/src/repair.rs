@@ -79,7 +79,7 @@ pub(super) fn may_give_up(node: &Node, error: &OpenError) -> bool {
 
 /// What of damage has not been made good yet.
 pub(super) fn what_is_damaged(nodes: &[Node]) -> Option<String> {
-    nodes.iter().find_map(|node| {
+    nodes.iter().filter(|node| node.exists()).find_map(|node| {
         let Some(shard) = &node.shard else {
             return Some(format!("node {} does not run", node.number));
         };

@@ -50,7 +50,7 @@ const FORGET_NANOS: [Option<u64>; 6] =
     [None, None, None, Some(0), Some(20 * MILLI), Some(2 * SECOND)];
 const PAUSE_NANOS_MAX: u64 = 5 * SECOND;
 /// The first of them listens here, clients and nodes elsewhere.
-const PORT: u16 = 4900;
+const PORT: u16 = 9000;
 
 /// What a server is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -324,7 +324,7 @@ impl World {
         if self.roles[number].machine.is_some() {
             return;
         }
-        let nodes = self.nodes.iter().map(Node::native).collect();
+        let nodes = self.nodes.iter().filter(|node| node.exists()).map(Node::native).collect();
         self.roles[number].start(
             nodes,
             (self.archiving.as_ref(), self.indexing.as_ref(), self.transacting.as_ref()),

@@ -194,10 +194,14 @@ impl World {
         let lists = |known: &Node, other: &Node| {
             let topology = known.topology.as_ref()?;
             let place = topology.place_of(&other.node_id())?;
-            Some(home_of(*topology.nodes[place].native.first()?) == other.home)
+            let native = &topology.nodes[place].native;
+            Some(home_of(*native.first()?) == other.home && native.len() == other.shards)
         };
         self.nodes.iter().find_map(|known| {
-            let other = self.nodes.iter().find(|other| lists(known, other) == Some(false))?;
+            let other = self
+                .nodes
+                .iter()
+                .find(|other| other.exists() && lists(known, other) == Some(false))?;
             Some(format!("node {} does not know where node {} is", known.number, other.number))
         })
     }

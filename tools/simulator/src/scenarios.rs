@@ -12,7 +12,7 @@
 //!                                    │ another leads ► its first entries are slow to be chosen
 //!   Coup         L ╳ C, L ╳ S        │ S promises ► loses power at once │ L = S, C ╳ S
 //!   Amnesia      L ╳ C until C misses L              │ S restarts, L ╳ S
-//!   Usurper      L ╳ C until C misses L              │ C stands, though S supports L
+//!   Usurper      L ╳ C until C misses L              │ S drops L as a peer; C stands, though S supports L
 //!   TornCheckpoint     a checkpoint ► so many writes, flushes or superblocks later power is lost, at
 //!                      once or after the pages have stood still
 //!   LogBehind          the log stands still, a checkpoint ► its superblock, or not ► power is lost
@@ -255,6 +255,7 @@ impl World {
                 self.plot_goes_on(fault, between(&mut running.random, 100 * MICRO, 5 * MILLI));
             }
             (Plot::Usurper, _) => {
+                self.drop_peer(third, leader);
                 let node = &mut self.nodes[candidate];
                 let local = node.shell.clock.local(self.now);
                 if node.shell.paused_until <= self.now
@@ -339,6 +340,18 @@ impl World {
         let mut running = self.plots.swap_remove(at);
         self.harm_heals(&mut running.harm);
         self.harm_raises(&mut running.harm);
+    }
+
+    /// **Rule (dropped peers).** A shard drops another one, as if they had shared no group for a moment.
+    fn drop_peer(&mut self, number: usize, other: usize) {
+        let peer =
+            self.nodes[other].shard.as_ref().and_then(|it| Some(it.replication()?.me().peer));
+        let node = &mut self.nodes[number];
+        if let Some((shard, peer)) =
+            node.shard.as_mut().zip(peer).filter(|_| node.shell.paused_until <= self.now)
+        {
+            shard.drop_peer_briefly(peer, node.shell.clock.local(self.now));
+        }
     }
 
     fn plot_goes_on(&mut self, fault: usize, nanos: u64) {

@@ -37,6 +37,8 @@ impl Upgrade {
         let begins_old = random.chance(1, 4)
             && options.nodes > 1
             && !is_calm
+            && !options.outage
+            && !options.drives
             && !options.forks
             && !options.clocks;
         // Transactions and global tables need a recent version.

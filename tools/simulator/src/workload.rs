@@ -121,6 +121,8 @@ pub(super) struct Workload {
     pub(super) passing: Passing,
     /// Of a table that has a limit.
     pub(super) spending: Spending,
+    /// How many partitions the table is created with.
+    pub(super) first_partitions: u32,
     /// As they are by now, in key order.
     pub(super) partitions: Vec<Partition>,
 }
@@ -171,6 +173,7 @@ impl Workload {
             last_read: 0,
             passing: Passing::default(),
             spending: Spending::default(),
+            first_partitions: 0,
             partitions: Vec::new(),
         }
     }

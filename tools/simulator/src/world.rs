@@ -18,7 +18,7 @@ use forebay_core::ids::GroupId;
 use forebay_core::paxos::{MemberId, MemberRole};
 use forebay_core::version::ClusterVersion;
 use forebay_net::machine::{CloseReason, Machine};
-use forebay_net::shard::Envelope;
+use forebay_net::shard::{Envelope, Siblings};
 use forebay_storage::notice;
 use forebay_storage::sim_disk::SimRandom;
 
@@ -28,12 +28,14 @@ use super::at_most_once::Once;
 use super::checks::{INSPECT_NANOS, LIVENESS_NANOS, SETUP_NANOS_MAX};
 use super::client::{Client, READER};
 use super::clock::Clock;
+use super::drives::{self, Drives};
 use super::indexes::{Indexing, regions};
 use super::leases::{self, Leases};
 use super::membership::Unled;
 use super::moves::Moves;
 use super::network::Network;
 use super::node::{DataCopy, Down, Node, Shape, Variant};
+use super::outage::Leaders;
 use super::plan::{Plan, Planned};
 use super::queue::{Event, Queue, What};
 use super::rebuilds::{self, Rebuilds};
@@ -41,6 +43,7 @@ use super::repair::{self, Repair};
 use super::roles::{self, Role};
 use super::rolling_restart::Script;
 use super::schedule::Schedule;
+use super::shard_moves::ShardMoves;
 use super::shell::Host;
 use super::splits::Divisions;
 use super::trace::Trace;
@@ -92,10 +95,13 @@ pub(super) struct World {
     /// Partitions that are being divided, and what waits for that.
     pub(super) divisions: Divisions,
     pub(super) moves: Moves,
+    pub(super) shard_moves: ShardMoves,
     pub(super) rebuilds: Rebuilds,
+    pub(super) drives: Drives,
     /// It restarts one node after the other.
     pub(super) script: Option<Script>,
     pub(super) leases: Leases,
+    pub(super) leaders: Leaders,
     pub(super) repair: Repair,
     /// An upgrade that is not finished.
     pub(super) upgrade: Option<Upgrade>,
@@ -126,6 +132,8 @@ impl World {
         let mut variant = Variant::draw(shape, &mut random);
         variant.limited = options.routers.then(|| roles::limits(seed)).flatten();
         variant.moves = options.moves;
+        variant.rebuild_after_nanos = options.drives.then(|| drives::rebuild_after_nanos(seed));
+        variant.balances = options.shard_moves;
         if options.rebuilds {
             variant.segment_bytes = rebuilds::SEGMENT_BYTES;
         }
@@ -134,7 +142,7 @@ impl World {
             Some(_) => ClusterVersion::RELEASED,
             None => ClusterVersion::NEWEST,
         };
-        let topology = super::node::topology(options.nodes, variant, version);
+        let topology = super::node::topology(options, variant, version);
         let clocks: Vec<Clock> = (0..options.nodes)
             .map(|_| {
                 let ppm = between(&mut random, 0, 400) as i64 - 200;
@@ -147,6 +155,12 @@ impl World {
             Node::new(number, mixed(seed, 100 + number as u64), clock, topology, variant, lies)
         };
         let mut nodes: Vec<Node> = (0..options.nodes * options.shards).map(node).collect();
+        let siblings = Vec::from_iter((0..options.nodes).map(|_| Siblings::default()));
+        for node in &mut nodes {
+            node.siblings = siblings[node.place()].clone();
+            node.shards = options.shards_of(node.place());
+            node.topology = topology.clone().filter(|_| node.exists());
+        }
         let archiving = options.archive.then(|| Archiving::draw(options));
         if let Some(bytes) = archiving.as_ref().and_then(|it| it.disk_bytes) {
             nodes.iter_mut().for_each(|node| node.disk.limit_pages(bytes));
@@ -168,6 +182,7 @@ impl World {
         clients[READER].makes_tables = Client::draws_tables(options);
         let healed_at = options.nanos - super::plan::HEALED_BEFORE_END_NANOS;
         let mut work = Workload::new();
+        work.first_partitions = options.partitions;
         work.passing.until = healed_at;
         World {
             plan,
@@ -190,9 +205,12 @@ impl World {
             plots: Vec::new(),
             divisions: Divisions::default(),
             moves: Moves::default(),
+            shard_moves: ShardMoves::new(seed),
             rebuilds: Rebuilds::default(),
+            drives: Drives::default(),
             script: None,
             leases: Leases::default(),
+            leaders: Leaders::default(),
             repair: Repair::default(),
             upgrade,
             members: HashMap::new(),
@@ -399,7 +417,7 @@ impl World {
     /// All shards of the node that has this one.
     pub(super) fn beside(&self, number: usize) -> impl Iterator<Item = usize> + use<> {
         let Options { nodes, shards, .. } = self.options;
-        Shape { nodes, shards }.of_node(number % nodes)
+        Shape { nodes, shards }.of_node(number % nodes).take(self.nodes[number].shards)
     }
 
     /// Starts a node's process, or those of its shards that could not start with the others.
@@ -432,7 +450,9 @@ impl World {
                     let message = format!("node {number}'s checkpoint has what its log never had");
                     return self.fail(FailureKind::Disk, message);
                 }
-                if node.disk.is_full {
+                if let Some(shard) = node.shard.as_mut().filter(|_| node.disk.occupied_blocks > 0) {
+                    shard.occupy_blocks(node.disk.occupied_blocks, 1);
+                } else if node.disk.is_full {
                     node.fill_disk(0);
                 }
                 self.set_wall_clock(number);
@@ -579,7 +599,9 @@ impl World {
                 self.trace.say(now, || regions::describe(&entry));
             }
             differs = differs.or(self.agreement.applied(number, &entry).err());
-            if !self.transacting.as_ref().is_some_and(|it| it.applied(&entry, now)) {
+            // A replica that resynchronizes may store a purged value again.
+            let may_repeat = self.options.forks && self.options.regions;
+            if !self.transacting.as_ref().is_some_and(|it| it.applied(&entry, now)) && !may_repeat {
                 repeats = repeats.or(self.once.applied(&entry).err());
             }
         }
@@ -607,6 +629,9 @@ impl World {
         }
         if self.options.moves {
             self.moves_look(number);
+        }
+        if self.options.shard_moves {
+            self.shard_moves_look(number);
         }
         if self.options.rebuilds {
             self.rebuilds_look(number);

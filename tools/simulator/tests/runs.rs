@@ -32,6 +32,10 @@ pub(crate) fn disks(seed: u64) -> Options {
     Options { disks: true, ..mixed(seed) }
 }
 
+pub(crate) fn drives(seed: u64) -> Options {
+    Options { drives: true, shards: 2, nodes: 3 + seed as usize % 2, ..half_minute(seed) }
+}
+
 pub(crate) fn full_disks(seed: u64) -> Options {
     Options { full_disks: true, ..mixed(seed) }
 }
@@ -48,6 +52,11 @@ pub(crate) fn moves(seed: u64) -> Options {
     Options { moves: true, nodes: 4, ..half_minute(seed) }
 }
 
+pub(crate) fn shard_moves(seed: u64) -> Options {
+    let sizes = Options { shards: 3, shard_counts: vec![3, 2, 3], ..half_minute(seed) };
+    Options { moves: true, shard_moves: true, partitions: 6, ..sizes }
+}
+
 pub(crate) fn archive(seed: u64) -> Options {
     Options { archive: true, ..half_minute(seed) }
 }
@@ -58,6 +67,15 @@ pub(crate) fn clocks(seed: u64) -> Options {
 
 pub(crate) fn forks(seed: u64) -> Options {
     Options { forks: true, nodes: 1, ..half_minute(seed) }
+}
+
+pub(crate) fn rollbacks(seed: u64) -> Options {
+    Options { regions: true, nanos: 20_000_000_000, ..forks(seed) }
+}
+
+/// A standalone node's clock steps.
+pub(crate) fn clock_jumps(seed: u64) -> Options {
+    Options { nodes: 1, transactions: false, ..clocks(seed) }
 }
 
 pub(crate) fn indexes(seed: u64) -> Options {

@@ -16,11 +16,24 @@ fn short(seed: u64, nodes: usize) -> Options {
 }
 
 #[test]
+fn drives_fail_return_and_are_replaced_without_a_lost_write() {
+    let all = [0, 1, 5].map(|seed| clean(&runs::drives(seed)));
+    assert!(all.iter().any(|it| it.drives_replaced > 0));
+    assert!(all.iter().any(|it| it.drives_failed > it.drives_replaced));
+}
+
+#[test]
 fn no_restore_mixes_the_histories_of_a_cluster_and_its_copies() {
     for (seed, nodes, shards) in [(0, 1, 1), (1, 1, 1), (2, 3, 1), (3, 4, 2)] {
         let stats = clean(&Options { nodes, shards, ..runs::forks(seed) });
-        assert!(stats.put_back == 2 && stats.restores > 50, "{stats:?}");
+        assert!(stats.put_back == 3 && stats.restores > 50, "{stats:?}");
     }
+}
+
+#[test]
+fn regions_that_are_cloned_put_back_and_recovered_end_with_the_clients_items() {
+    let stats = clean(&Options { nodes: 3, ..runs::rollbacks(1) });
+    assert!(stats.put_back >= 3 && stats.regions.items > 100, "{stats:?}");
 }
 
 #[test]
@@ -109,6 +122,13 @@ fn nodes_are_emptied_whatever_happens_meanwhile() {
 }
 
 #[test]
+fn nodes_change_their_shard_counts_whatever_happens_meanwhile() {
+    let all = (0..or_soak(2, 8)).map(|seed| clean(&runs::shard_moves(seed)));
+    let (moves, resizes) = all.fold((0, 0), |sum, it| (sum.0 + it.shard_moves, sum.1 + it.resizes));
+    assert!(moves > 5 && resizes > 0, "{moves} moves, {resizes} changed counts");
+}
+
+#[test]
 fn replicas_are_rebuilt_from_short_logs_whatever_happens_meanwhile() {
     let mut outlasted = 0;
     let runs = [(0, 3), (1, 3), (2, 3), (3, 4), (4, 4), (5, 3), (6, 3)];
@@ -159,6 +179,16 @@ fn one_broken_link_at_a_time_never_changes_a_leader() {
 fn beside_sixteen_expensive_scans_no_leader_changes_and_no_put_fails() {
     for seed in 0..or_soak(2, 20) {
         assert_eq!(clean(&runs::heavy(seed)).elections, 4, "one for each group, seed {seed}");
+    }
+}
+
+#[test]
+fn full_disks_are_freed_amid_crashes_an_archive_and_transactions() {
+    for seed in or_soak(0..1, 0..4) {
+        let options =
+            Options { archive: true, transactions: true, ..runs::full_disks(2 * seed + 1) };
+        let stats = clean(&options);
+        assert!(stats.disks_freed > 0 && stats.restores > 0 && stats.transactions.committed > 0);
     }
 }
 
@@ -332,6 +362,17 @@ fn nodes_of_two_shards_are_like_others() {
         let outcome = run(&Options { shards: 2, ..short(seed, 3) });
         assert_eq!(outcome.failure, None, "seed {seed}");
         assert!(outcome.stats.entries_compared > 1_000, "{:?}", outcome.stats);
+    }
+}
+
+#[test]
+fn a_nodes_death_and_return_depose_no_living_leader() {
+    for (nodes, shards, partitions) in
+        or_soak([(3, 8, 16), (6, 3, 12)], [(3, 62, 248), (30, 8, 240)])
+    {
+        let size = Options { shards, partitions, ..Options::new(1, nodes) };
+        let stats = clean(&Options { outage: true, nanos: 20_000_000_000, ..size });
+        assert!(stats.crashes == 1 && stats.elections > u64::from(partitions) + 1, "{stats:?}");
     }
 }
 

@@ -13,7 +13,7 @@
 //! only prints; `forebay_net::node` and the store do the work.
 
 use std::fmt::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use forebay_core::ids::GroupId;
 use forebay_net::node::recover::{self, Found, Stage};
@@ -47,9 +47,12 @@ const REPORT_NEW: &str = "recovered.txt.new";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// One node's data directory; for `dev`, a subdirectory such as node-2
-    #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    /// One node's data directory, or all of them if it has several drives; for `dev`, a subdirectory such as node-2
+    #[arg(value_name = "DIR", required = true)]
+    directories: Vec<PathBuf>,
+    /// Give up the shards that are in none of these directories
+    #[arg(long)]
+    drives_lost: bool,
     /// Perform the recovery; without this flag, the command only prints a report
     #[arg(long)]
     yes: bool,
@@ -60,16 +63,19 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let shown = args.directory.display();
+    let shown =
+        Vec::from_iter(args.directories.iter().map(|it| it.display().to_string())).join(" ");
     // `dev` runs on such file systems.
-    if forebay_storage::directory::direct_io_obstacle(&args.directory).is_some() {
+    if forebay_storage::directory::direct_io_obstacle(&args.directories[0]).is_some() {
         forebay_storage::portable::use_page_cache();
     }
-    let remaking = Reassignment::open(&args.directory)?;
+    let remaking = Reassignment::open_on(&args.directories)?;
+    let reported = args.directories.iter().find(|it| it.join(REPORT).exists());
+    let directory = reported.cloned().unwrap_or_else(|| remaking.directory().path().to_owned());
     if args.undo {
         remaking.go_back()?;
         // The report describes the recovery that was just undone.
-        match std::fs::remove_file(args.directory.join(REPORT)) {
+        match std::fs::remove_file(directory.join(REPORT)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(Failure::new(Exit::Other, format!("{REPORT}: {error}")));
             }
@@ -85,6 +91,15 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         ));
         return Ok(());
     }
+    let lost = remaking.directory().shards().find(|shard| remaking.is_lost(*shard));
+    if let Some(shard) = lost.filter(|_| !args.drives_lost) {
+        let message = format!(
+            "shard {shard} is missing; it was in {}. Name all of the node's data directories, or add \
+             --drives-lost to recover without it",
+            remaking.directory().drive_path(shard).display()
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
     let mut bars = Bars::default();
     let found = recover::look(&remaking, &mut |stage, done, total| bars.show(stage, done, total))?;
     bars.end();
@@ -98,29 +113,34 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             }
             false => "keeps everything that is readable, and drops the rest",
         };
-        let message = format!("nothing was changed; `forebay recover --yes {shown}` {effect}");
+        let flag = if args.drives_lost { " --drives-lost" } else { "" };
+        let message =
+            format!("nothing was changed; `forebay recover --yes{flag} {shown}` {effect}");
         return Err(Failure::new(Exit::NotAgreed, message));
     }
-    if !args.directory.join(REPORT).exists() {
-        replace_file(&args.directory, REPORT_NEW, REPORT, report.as_bytes())?;
+    if !directory.join(REPORT).exists() {
+        replace_file(&directory, REPORT_NEW, REPORT, report.as_bytes())?;
     }
     let plan =
         recover::make(remaking, &found, &mut |stage, done, total| bars.show(stage, done, total))?;
     bars.end();
-    console::print(&finished(&found, plan.cluster_id, &args.directory));
+    console::print(&finished(&found, plan.cluster_id, &shown, &args.directories));
     Ok(())
 }
 
 /// The next steps after a recovery.
-fn finished(found: &Found, cluster_id: u128, directory: &Path) -> String {
-    let shown = directory.display();
+fn finished(found: &Found, cluster_id: u128, shown: &str, directories: &[PathBuf]) -> String {
     if !found.clustered {
         return format!("{shown} is recovered; start the node as before\n");
     }
     let az = found.az;
+    let data = match directories {
+        [only] => format!("{only:?}"),
+        several => format!("{several:?}"),
+    };
     format!(
         "{shown} is the only node of the new cluster {cluster_id:032x}.\nStart it with `forebay \
-         node`; its configuration needs data = {directory:?}, and az = {az} in [cluster].\nThen \
+         node`; its configuration needs data = {data}, and az = {az} in [cluster].\nThen \
          add two or more empty nodes with `forebay admin join`, to restore three replicas of \
          every item.\n"
     )
@@ -135,6 +155,9 @@ fn report(found: &Found) -> String {
         line(say, format!("shard {}: already recovered by an earlier run", shard.shard));
     }
     for shard in &found.shards {
+        if shard.is_lost {
+            line(say, format!("shard {}: MISSING, its drive is lost", shard.shard));
+        }
         if let Some(damage) = &shard.log_damage {
             line(say, format!("shard {}: {damage}", shard.shard));
             line(
@@ -148,10 +171,10 @@ fn report(found: &Found) -> String {
             }
         }
     }
-    if found.clustered && !found.has_list {
+    if found.lacks_partitions() && !found.has_list {
         line(
             say,
-            "the table list was on other nodes: it is rebuilt from the partitions in this \
+            "the table list was on other nodes or drives: it is rebuilt from the partitions in this \
              directory",
         );
         line(say, "  tables without any partition in this directory are missing");
@@ -181,7 +204,7 @@ fn report(found: &Found) -> String {
             let what = format!("partition {index}");
             match groups().find(|group| group.group == partition.group) {
                 Some(group) => describe(say, &what, group),
-                None if found.clustered => {
+                None if found.lacks_partitions() => {
                     line(
                         say,
                         format!(

@@ -25,12 +25,14 @@ const EXAMPLES: &str = "Examples:
   forebay simulate --nodes 1 --seeds 1000   a standalone node
   forebay simulate --nodes 4 --seeds 100    with a spare node, which replaces lost replicas
   forebay simulate --shards 2 --seeds 100   two shards per node
+  forebay simulate --shards 4,2,1           nodes of different sizes
   forebay simulate --gray --seeds 100       one broken link at a time: no leader may change
   forebay simulate --disks --seeds 100      one hung, slow or full disk at a time: writes must continue
   forebay simulate --full-disks             full disks, which deletes and table changes must free
   forebay simulate --restarts --seeds 100   rolling restarts: writes must continue
   forebay simulate --splits --seeds 100     faults during partition splits
   forebay simulate --moves --nodes 4        faults during drains
+  forebay simulate --shard-moves            nodes gain and lose shards, and groups move between them
   forebay simulate --rebuilds --seeds 100   faults during replica rebuilds, with small WALs
   forebay simulate --routers --seeds 100    with routers, MemDS and GAC servers
   forebay simulate --archive --seeds 100    with an archive, from which restores are checked
@@ -54,12 +56,17 @@ pub(crate) struct Args {
     /// The first seed; drawn from the clock if absent
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
-    /// The number of nodes: 1, 3 or 4
+    /// The number of nodes: 1, or 3 to 100
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse_nodes)]
     nodes: usize,
-    /// Shards per node, in a cluster
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
-    shards: u8,
+    /// Shards per node, in a cluster; a list is repeated over the nodes
+    #[arg(long, value_name = "N", default_value = "1", value_delimiter = ',', value_parser = clap::value_parser!(u8).range(1..))]
+    #[arg(default_value_if("shard_moves", "true", "3,2,3"))]
+    shards: Vec<u8>,
+    /// Partitions that the clients' table starts with
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(2..=1024))]
+    #[arg(default_value_if("shard_moves", "true", "6"))]
+    partitions: u32,
     /// Simulated seconds of client load
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = parse_seconds)]
     seconds: u64,
@@ -69,6 +76,9 @@ pub(crate) struct Args {
     /// Only break one link at a time; no leader may change
     #[arg(long, conflicts_with = "damage")]
     gray: bool,
+    /// Only let one node die and return; no living leader may change
+    #[arg(long, conflicts_with_all = ["damage", "gray", "heavy", "disks", "full_disks", "restarts", "splits", "routers", "moves", "rebuilds", "forks"])]
+    outage: bool,
     /// Only send bursts of expensive requests; no leader may change, and no write may fail
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds", "archive", "indexes", "transactions", "regions"])]
     heavy: bool,
@@ -89,17 +99,25 @@ pub(crate) struct Args {
     /// Drain the nodes in turn, and inject faults at each step of a move; needs --nodes 4
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers"])]
     moves: bool,
+    /// Like --moves, and nodes change their shard counts while groups are rebalanced; the defaults
+    /// become --shards 3,2,3 --partitions 6
+    #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "moves", "rebuilds", "heavy", "forks", "full_disks"])]
+    shard_moves: bool,
     /// Rebuild replicas slowly with small WALs, and inject faults between the parts of each
     /// transfer
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves"])]
     rebuilds: bool,
+    /// Also fail, remount and replace drives, and reboot nodes; combines with --moves, --splits and --rebuilds
+    #[arg(long, conflicts_with_all = ["damage", "gray", "heavy", "disks", "restarts", "forks", "full_disks", "outage"])]
+    drives: bool,
     /// Only copy whole clusters, put them back or run them beside their originals under one archive,
-    /// and compare restores with each client's writes
-    #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds", "clocks", "restores", "heavy", "indexes", "transactions", "regions"])]
+    /// and compare restores with each client's writes; with --regions, do that to a global table's regions
+    #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds", "clocks", "restores", "heavy", "indexes", "transactions"])]
     forks: bool,
-    /// Only fill the disks; deleting items, a stream, an index and a table must each free space
+    /// Fill the disks, and with odd seeds crash nodes; deleting items, a stream, an index and a table
+    /// must each free space; combines with --archive and --transactions
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds"])]
-    #[arg(conflicts_with_all = ["archive", "indexes", "transactions", "regions", "forks", "clocks", "restores", "heavy"])]
+    #[arg(conflicts_with_all = ["indexes", "regions", "forks", "clocks", "restores", "heavy"])]
     full_disks: bool,
     /// Archive the tables to an object store with faults, and compare restores with the history;
     /// combines with the other options
@@ -142,6 +160,12 @@ pub(crate) struct Args {
     plant: Option<simulate::Planted>,
 }
 
+impl Args {
+    fn shards_max(&self) -> usize {
+        self.shards.iter().copied().max().map_or(1, usize::from)
+    }
+}
+
 #[derive(Clone, Debug)]
 struct Keep(Vec<usize>);
 
@@ -152,11 +176,9 @@ fn parse_keep(text: &str) -> Result<Keep, String> {
 }
 
 fn parse_nodes(text: &str) -> Result<usize, String> {
-    match text {
-        "1" => Ok(1),
-        "3" => Ok(3),
-        "4" => Ok(4),
-        _ => Err("a simulated cluster has 1, 3 or 4 nodes".into()),
+    match text.parse() {
+        Ok(nodes @ (1 | 3..=100)) => Ok(nodes),
+        _ => Err("a simulated cluster has 1 node, or 3 to 100".into()),
     }
 }
 
@@ -198,6 +220,8 @@ impl Totals {
         sum.changes += stats.changes;
         sum.hand_overs += stats.hand_overs;
         sum.moves += stats.moves;
+        sum.shard_moves += stats.shard_moves;
+        sum.resizes += stats.resizes;
         sum.disks_freed += stats.disks_freed;
         sum.long_rebuilds += stats.long_rebuilds;
         sum.restores += stats.restores;
@@ -254,13 +278,20 @@ impl Totals {
 /// Runs the seeds; a failing one ends the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let kinds = [
-        (args.shards > 1, "--shards 2"),
+        (args.shards_max() > 1, "--shards"),
+        (args.shard_moves, "--shard-moves"),
         (args.gray, "--gray"),
+        (args.outage, "--outage"),
         (args.heavy, "--heavy"),
         (args.disks, "--disks"),
+        (args.drives, "--drives"),
         (args.restarts, "--restarts"),
         (args.routers, "--routers"),
     ];
+    if args.nodes * args.shards_max() > simulate::SHARDS_MAX {
+        let words = format!("--nodes times --shards must be at most {}", simulate::SHARDS_MAX);
+        return Err(Failure::new(Exit::Usage, words));
+    }
     if args.moves && args.nodes < 4 {
         return Err(Failure::new(
             Exit::Usage,
@@ -282,12 +313,15 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let first = args.seed.unwrap_or_else(seed_of_the_clock);
     let kinds = [
         (args.gray, ", gray failures only"),
+        (args.outage, ", one outage only"),
         (args.heavy, ", expensive requests only"),
         (args.disks, ", disk faults only"),
+        (args.drives, ", with failed drives"),
         (args.restarts, ", restarts only"),
-        (args.full_disks, ", full disks only"),
+        (args.full_disks, ", full disks"),
         (args.splits, ", splits only"),
         (args.moves, ", with moves"),
+        (args.shard_moves, ", with moves between shards"),
         (args.rebuilds, ", with slow rebuilds"),
         (args.forks, ", forks only"),
         (args.archive, ", with an archive"),
@@ -381,16 +415,21 @@ fn each_seed(
 fn options_of(args: &Args, seed: u64) -> Options {
     Options {
         nanos: args.seconds * NANOS_PER_SECOND,
-        shards: args.shards.into(),
+        shards: args.shards_max(),
+        shard_counts: args.shards.iter().copied().map(usize::from).collect(),
+        partitions: args.partitions,
         keep: args.keep.as_ref().map(|keep| keep.0.clone()),
         damage: args.damage,
         gray: args.gray || args.heavy,
+        outage: args.outage,
         heavy: args.heavy,
         disks: args.disks,
+        drives: args.drives,
         full_disks: args.full_disks,
         restarts: args.restarts,
         splits: args.splits,
-        moves: args.moves,
+        moves: args.moves || args.shard_moves,
+        shard_moves: args.shard_moves,
         rebuilds: args.rebuilds,
         forks: args.forks,
         restores: args.restores,
@@ -530,6 +569,12 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
     if stats.moves > 0 {
         console::print(&format!("moves     {} replicas moved\n", stats.moves));
     }
+    if stats.shard_moves > 0 {
+        let (moves, resizes) = (stats.shard_moves, stats.resizes);
+        console::print(&format!(
+            "shards    {moves} moves within nodes, {resizes} changed counts\n"
+        ));
+    }
     if stats.restores > 0 {
         console::print(&format!(
             "archive   {} restores equal to the history, {} gaps, {} reference replicas compared\n",
@@ -634,12 +679,15 @@ fn again(args: &Args, seed: u64) -> String {
     let kinds = [
         (args.damage, " --damage"),
         (args.gray, " --gray"),
+        (args.outage, " --outage"),
         (args.heavy, " --heavy"),
         (args.disks, " --disks"),
+        (args.drives, " --drives"),
         (args.full_disks, " --full-disks"),
         (args.restarts, " --restarts"),
         (args.splits, " --splits"),
         (args.moves, " --moves"),
+        (args.shard_moves, " --shard-moves"),
         (args.rebuilds, " --rebuilds"),
         (args.forks, " --forks"),
         (args.routers, " --routers"),
@@ -654,7 +702,9 @@ fn again(args: &Args, seed: u64) -> String {
     ];
     let given = kinds.into_iter().chain(additions).filter(|(given, _)| *given);
     let kind: String = given.map(|(_, name)| name).collect();
-    let Args { nodes, seconds, shards, .. } = args;
-    let shards = if *shards > 1 { format!(" --shards {shards}") } else { String::new() };
+    let Args { nodes, seconds, shards, partitions, .. } = args;
+    let counts = shards.iter().map(u8::to_string).collect::<Vec<_>>().join(",");
+    let shards = if counts == "1" { String::new() } else { format!(" --shards {counts}") };
+    let kind = if *partitions == 2 { kind } else { format!(" --partitions {partitions}{kind}") };
     format!("forebay simulate --seed {seed} --nodes {nodes}{shards} --seconds {seconds}{kind}")
 }

@@ -1,6 +1,6 @@
 //! `disk.toml`: the results of `probe-disk`, and the WAL settings that a node reads from it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use forebay_net::node::config::{BATCHES_IN_FLIGHT_MAX, DurableMode};
 use forebay_storage::directory;
@@ -54,6 +54,13 @@ pub(crate) struct Point {
 }
 
 impl DiskProfile {
+    /// Reads the first profile in a node's data directories. Of several drives, an unreadable one is skipped.
+    pub(crate) fn read_any(data_dirs: &[PathBuf]) -> Result<Option<DiskProfile>, Failure> {
+        let mut results = data_dirs.iter().filter_map(|dir| DiskProfile::read(dir).transpose());
+        let is_unreadable = |failure: &Failure| data_dirs.len() > 1 && failure.exit == Exit::Other;
+        results.find(|result| !result.as_ref().is_err_and(is_unreadable)).transpose()
+    }
+
     /// Reads `data_dir/disk.toml`, if there is one.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<DiskProfile>, Failure> {
         let path = data_dir.join(FILE_NAME);

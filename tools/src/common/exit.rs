@@ -1,5 +1,7 @@
 //! Exit codes, and the error type that pairs one with a message.
 
+use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 
 use forebay_net::control::ControlError;
@@ -93,12 +95,23 @@ impl Failure {
     }
 }
 
+/// The failure for an I/O error on a file.
+pub(crate) fn of_file(path: &Path) -> impl Fn(io::Error) -> Failure + '_ {
+    move |error| {
+        let exit =
+            if error.kind() == io::ErrorKind::StorageFull { Exit::DiskFull } else { Exit::Other };
+        Failure::new(exit, format!("{}: {error}", path.display()))
+    }
+}
+
 impl From<DirectoryError> for Failure {
     fn from(error: DirectoryError) -> Failure {
         let exit = match &error {
             DirectoryError::InUse { .. } => Exit::InUse,
             DirectoryError::NotADataDirectory { .. }
             | DirectoryError::NoNode { .. }
+            | DirectoryError::NoDirectory { .. }
+            | DirectoryError::DriveConflict { .. }
             | DirectoryError::NoWayBack { .. }
             | DirectoryError::Geometry { .. }
             | DirectoryError::OfCluster { .. }
@@ -110,6 +123,7 @@ impl From<DirectoryError> for Failure {
             | DirectoryError::NodeFileField { .. }
             | DirectoryError::NodeFileMissing { .. }
             | DirectoryError::FileMissing { .. }
+            | DirectoryError::DriveMissing { .. }
             | DirectoryError::Unfinished { .. }
             | DirectoryError::LogLength { .. } => Exit::Damage,
             DirectoryError::NoDirectIo { .. } | DirectoryError::MemoryOnly { .. } => {

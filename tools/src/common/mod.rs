@@ -10,6 +10,7 @@ pub(crate) mod console;
 pub(crate) mod dev_cluster_file;
 pub(crate) mod disk_profile;
 pub(crate) mod exit;
+pub(crate) mod formats;
 pub(crate) mod logging;
 pub(crate) mod region;
 pub(crate) mod signals;

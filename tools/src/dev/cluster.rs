@@ -128,6 +128,8 @@ pub(crate) fn configs(config: &NodeConfig, nodes: u32, began_alone: bool) -> Vec
             let certificates = super::certificates(&config.data_dir);
             TlsFiles::in_directory(&certificates, &format!("node-{}", place + 1))
         }),
+        // A simulated failure shows its rebuilds at once.
+        rebuild_after_seconds: None,
         // The nodes share the cores.
         pin_cores: false,
         cluster: Some(ClusterPlace {
@@ -415,6 +417,7 @@ mod tests {
             peer: at(2000 + u16::from(n)),
             struck_out: None,
             first_az: None,
+            resize: Default::default(),
             moves: 0,
         };
         let first = file.place(vec![node(1), node(2), node(3)]);

@@ -30,7 +30,7 @@ use crate::common::disk_profile::DiskProfile;
 use crate::common::exit::{Exit, Failure};
 use crate::common::logging::{self, Format};
 use crate::common::{address, certs};
-use crate::server::config::archive::ArchiveConfig;
+use crate::server::config::archive::{ArchiveConfig, bucket_url};
 use crate::server::config::dynamodb::DYNAMODB_PORT;
 use crate::server::config::roles::ROUTER_PORT;
 use crate::server::config::{HttpAt, apply_profile};
@@ -104,6 +104,12 @@ pub(crate) struct Args {
     /// Enforce the capacity that CreateTable and UpdateTable declare
     #[arg(long)]
     throttle: bool,
+    /// Keep separate tables for each access key and region, and respond to `GET /` with status 400
+    #[arg(long, conflicts_with = "regions")]
+    like_dynamodb_local: bool,
+    /// Let the DynamoDB API export to and import from s3://BUCKET/PREFIX, or a directory as the bucket of its name
+    #[arg(long, value_name = "DIR_OR_URL", value_parser = bucket_url)]
+    allow_bucket: Vec<String>,
     /// Let web pages from this origin, such as `http://localhost:3000`, call the DynamoDB API
     #[arg(long, value_name = "ORIGIN", value_delimiter = ',')]
     allow_origin: Vec<forebay_dynamodb::http::Origin>,
@@ -188,7 +194,12 @@ pub(crate) fn run(mut args: Args) -> Result<(), Failure> {
 fn run_cluster(args: Args, supervisor: Supervisor) -> Result<(), Failure> {
     let has_usual_ports = args.native.is_none();
     let place_option = if args.ephemeral { "TMPDIR" } else { "--data" };
-    let archive = ArchiveConfig { settings: args.archive.settings(), credentials: None };
+    let archive = ArchiveConfig {
+        settings: args.archive.settings(),
+        credentials: None,
+        allowed_buckets: args.allow_bucket.clone(),
+        on_demand: args.local_archive().map(archive::default_settings),
+    };
     if let Some(settings) = &archive.settings {
         archive::bucket(settings, None, true)?;
     }
@@ -302,6 +313,12 @@ impl Args {
         Ok((plan, router_plan))
     }
 
+    /// The archive that starts when a call first needs one.
+    fn local_archive(&self) -> Option<String> {
+        let url = archive::absolute_url(self.data.join("archive").to_str()?).ok();
+        url.filter(|_| self.archive.settings().is_none())
+    }
+
     fn native(&self) -> SocketAddr {
         self.native.unwrap_or(local(NATIVE_PORT))
     }
@@ -348,6 +365,7 @@ impl Args {
                 may_move: given.is_none(),
                 enforce_capacity: self.throttle,
                 is_dev: true,
+                is_like_local: self.like_dynamodb_local,
                 allowed_origins: self.allow_origin.clone(),
                 https: None,
             })),
@@ -430,8 +448,11 @@ impl Args {
     fn config(self) -> Result<NodeConfig, Failure> {
         let profile = DiskProfile::read(&self.data)?;
         let (native, http) = (self.native(), self.http(local(HTTP_PORT)));
+        let archives_on_demand = self.local_archive().is_some();
         let mut config = NodeConfig::new(self.data);
+        config.archives_on_demand = archives_on_demand;
         apply_profile(&mut config, profile.as_ref());
+        config.has_start_allowance = self.throttle;
         config.shards = self.shards;
         config.native = native;
         config.http = http;

@@ -17,7 +17,7 @@ use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::replication::{Joined, Topology, TopologyNode};
-use forebay_storage::directory::{DataDirectory, DirectoryError, replace_file};
+use forebay_storage::directory::{DataDirectory, DirectoryError, Progress, Request};
 use serde::{Deserialize, Serialize};
 
 use crate::common::admin_client::{accept_plain_text, use_node_certificate};
@@ -26,7 +26,6 @@ use crate::server::lifecycle::Running;
 use crate::server::rejoin::Rejoin;
 
 const FILE: &str = "cluster.json";
-const FILE_NEW: &str = "cluster.json.new";
 
 /// The contents of DATA/cluster.json.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,6 +68,34 @@ struct ClusterNode {
     rejoin: Option<Rejoin>,
     /// The longest that the node keeps serving after a stop signal.
     stop_wait: Duration,
+}
+
+/// Opens or creates a node's directory. If the node is in a cluster, and its node list allows that,
+/// the directory gets the configured number of shards.
+pub(crate) fn open_directory(
+    config: &NodeConfig,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<DataDirectory, Failure> {
+    let (paths, request) = (config.data_dirs(), config.directory_request());
+    let mismatch = match DataDirectory::open_or_create_on(&paths, &request, progress) {
+        Err(error @ DirectoryError::Geometry { field: "shards", .. })
+            if config.cluster.is_some() =>
+        {
+            error
+        }
+        opened => return Ok(opened?),
+    };
+    let request = Request { shards: None, ..request };
+    let directory = DataDirectory::open_or_create_on(&paths, &request, progress)?;
+    let stored = read(directory.path())?.filter(|stored| !stored.recovered);
+    let Some((stored, count)) = stored.zip(config.shards) else { return Err(mismatch.into()) };
+    stored.check(directory.path(), directory.node_id(), directory.cluster())?;
+    let topology = stored.topology;
+    let place = topology.place_of(&directory.node_id().to_be_bytes()).expect("just checked");
+    let allowed = topology.check_resize(place, count.into());
+    allowed.map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+    tracing::info!("changing from {} to {count} shard(s)", directory.geometry().shards);
+    Ok(directory.resize((count, topology.nodes[place].peer.len() as u16), progress)?)
 }
 
 /// Starts the node, and passes it the stored node list, if there is one.
@@ -217,6 +244,14 @@ impl ClusterNode {
                 accept_plain_text(false);
             }
             self.node.set_topology(&Arc::new(topology.clone()), !bootstrapped)?;
+            let (directory, place) =
+                (self.node.directory(), topology.place_of(&self.node_id.to_be_bytes()));
+            let listed = place.map(|place| topology.nodes[place].peer.len());
+            if listed == Some(directory.geometry().shards.into())
+                && let Err(error) = directory.delete_surplus_shards()
+            {
+                tracing::warn!("cannot delete the files of a removed shard: {error}");
+            }
         }
         Ok(())
     }
@@ -232,7 +267,7 @@ impl ClusterNode {
 
     fn write(&self) -> Result<(), Failure> {
         let bytes = serde_json::to_vec_pretty(&self.stored).expect("plain data serializes");
-        Ok(replace_file(&self.data, FILE_NEW, FILE, &bytes)?)
+        Ok(self.node.directory().set_file(FILE, Some(&bytes))?)
     }
 }
 
@@ -247,6 +282,11 @@ fn changes(before: Option<&Topology>, after: &Topology) -> Vec<String> {
         let was_there = before.nodes.get(place).is_some_and(|node| !node.is_gone());
         if was_there && let Some(address) = node.struck_out {
             lines.push(format!("the node at {address}, at index {place}, was removed"));
+        }
+        if let Some(address) = node.native.first().filter(|_| was_there)
+            && node.peer.len() != before.nodes[place].peer.len()
+        {
+            lines.push(format!("the node at {address} has {} shard(s) now", node.peer.len()));
         }
         if place >= before.nodes.len() && !node.is_gone() {
             let address = node.native.first().map_or_else(String::new, |at| format!(" at {at}"));

@@ -10,6 +10,7 @@
 //! runs no MemDS server is skipped.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +48,8 @@ struct Roles {
     router: Option<RouterServer>,
     memds: Option<MemdsServer>,
     gac: Option<GacServer>,
+    /// See [`ColocatedConfig::gac_servers`].
+    gac_servers: Option<NonZeroUsize>,
     canary: Option<Canary>,
     /// The MemDS servers that the router was given last.
     memds_addrs: Vec<SocketAddr>,
@@ -117,7 +120,11 @@ impl Roles {
             nodes: vec![local(native)],
             tls: node.tls.clone(),
         };
-        self.memds = config.memds.map(|at| MemdsServer::start(server(at))).transpose()?;
+        self.memds = config
+            .memds
+            .map(|at| MemdsServer::start_threads(server(at), config.memds_threads))
+            .transpose()?;
+        self.gac_servers = config.gac_servers;
         self.gac = config.gac.map(|at| GacServer::start(server(at))).transpose()?;
         self.memds_addrs = self.memds.iter().map(|memds| local(memds.addr())).collect();
         let router =
@@ -175,11 +182,31 @@ impl Roles {
         }
     }
 
+    /// Puts the GAC server on standby unless this node is one of the few that need one.
+    fn choose_gac(&self, node: &Node, topology: &Topology) {
+        if let (Some(gac), Some(servers), Some(own)) =
+            (&self.gac, self.gac_servers, node.topology_node())
+        {
+            let nodes = topology.nodes.iter().filter(|node| !node.is_gone());
+            let order = across_zones(nodes.map(|node| (node.az, node.node_id)));
+            gac.set_standby(!order.take(servers.get()).any(|id| id == own.node_id));
+        }
+    }
+
     fn each(&mut self) -> impl Iterator<Item = &mut dyn Running> {
         let router = self.router.iter_mut().map(|router| router as &mut dyn Running);
         let memds = self.memds.iter_mut().map(|memds| memds as &mut dyn Running);
         router.chain(memds).chain(self.gac.iter_mut().map(|gac| gac as &mut dyn Running))
     }
+}
+
+/// The first node of each zone, then the second of each, and so on.
+fn across_zones<T>(nodes: impl Iterator<Item = (u16, T)>) -> impl Iterator<Item = T> {
+    let mut counts = std::collections::BTreeMap::new();
+    let rank = |(zone, node)| (*counts.entry(zone).and_modify(|n| *n += 1).or_insert(0), node);
+    let mut ranked: Vec<(usize, T)> = nodes.map(rank).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, node)| node)
 }
 
 fn canary_config(
@@ -256,6 +283,7 @@ impl Running for Colocated {
         self.roles.tls.iter().for_each(|tls| tls.accept_plain_text(accepts_plain_text));
         if let Some(topology) = topology {
             self.roles.discover(self.node.nodes()[0], topology);
+            self.roles.choose_gac(self.node.nodes()[0], topology);
         }
         Ok(())
     }
@@ -286,5 +314,14 @@ impl Running for Colocated {
         self.node.stop()?;
         router?;
         Ok(memds.and(gac)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_zone_gets_a_gac_server_before_any_gets_two() {
+        let nodes = [1, 1, 1, 2, 2, 3].into_iter().zip('a'..);
+        assert_eq!(super::across_zones(nodes).collect::<String>(), "adfbec");
     }
 }

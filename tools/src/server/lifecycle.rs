@@ -10,6 +10,7 @@
 use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread::ScopedJoinHandle;
@@ -179,16 +180,18 @@ fn open_all(configs: Vec<NodeConfig>) -> Result<Vec<(NodeConfig, DataDirectory)>
 
 fn open(config: NodeConfig, bar: Option<&Bar>) -> Result<(NodeConfig, DataDirectory), Failure> {
     config.validate()?;
-    let directory = DataDirectory::open_or_create(
-        &config.data_dir,
-        &config.directory_request(),
-        &mut |progress| {
-            bar.iter().for_each(|bar| bar.set(progress.done_bytes, progress.total_bytes))
-        },
-    )?;
+    let directory = super::cluster_node::open_directory(&config, &mut |progress| {
+        bar.iter().for_each(|bar| bar.set(progress.done_bytes, progress.total_bytes))
+    })?;
     directory_check::check(&config, &directory)?;
     let shards = directory.geometry().shards;
-    let config = NodeConfig { shards: Some(shards), ..config };
+    let mut config = NodeConfig { shards: Some(shards), ..config };
+    // The node's own files are read from the first directory, which must be one that has the current ones.
+    let is_newest =
+        |path: &&mut PathBuf| path.canonicalize().is_ok_and(|it| it == directory.path());
+    if let Some(newest) = config.more_data_dirs.iter_mut().find(is_newest) {
+        std::mem::swap(&mut config.data_dir, newest);
+    }
     // Again: the directory may have more shards than its caller knew.
     config.validate()?;
     Ok((config, directory))

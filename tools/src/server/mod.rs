@@ -34,11 +34,11 @@ pub(crate) mod warnings;
 use std::path::PathBuf;
 
 use crate::common::console;
-use crate::common::exit::Failure;
+use crate::common::exit::{Exit, Failure};
 use crate::common::logging::{self, Format};
-use config::NodeFile;
 use config::roles::{self, Role};
 use config::samples::{self, RoleName};
+use config::{NodeFile, ports};
 use lifecycle::{Supervisor, run_node};
 
 const EXAMPLES: &str = "Examples:
@@ -67,7 +67,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", required_unless_present = "print_sample_config")]
     config: Option<PathBuf>,
     /// Let a data directory that was restored from a backup take part in the cluster, although not
-    /// all other nodes have confirmed that it is this node's newest state
+    /// all other nodes have confirmed that it is this node's newest state, and keep its folder in the archive
     #[arg(long)]
     accept_copy: bool,
     /// Print a configuration with every key, and exit
@@ -99,6 +99,7 @@ impl Args {
                 let mut file = config::read(path)?;
                 logging::begin(self.log_format.unwrap_or(file.log_format))?;
                 file.node.accept_copy = self.accept_copy;
+                file.node.recalls_clock = true;
                 Ok(Some(Configured::Node(Box::new(file))))
             }
             _ => {
@@ -113,6 +114,10 @@ impl Args {
 
 /// Runs the node and the roles that its file describes.
 pub(crate) fn run(file: NodeFile) -> Result<(), Failure> {
+    if let Some(problem) = ports::overlap(&ports::of_node(&file.node, &file.colocated)) {
+        return Err(Failure::new(Exit::PortTaken, problem));
+    }
+    file.planned.log();
     let start_node =
         if file.node.cluster.is_some() { cluster_node::start } else { standalone::start };
     run_node(file.node, file.archive, Supervisor::of_process()?, |config, directory| {

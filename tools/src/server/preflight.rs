@@ -22,7 +22,7 @@ pub(crate) fn check(configs: &[NodeConfig]) -> Result<(), Failure> {
 /// Finds a taken port before a new directory's log is written. An existing directory is opened first: if another
 /// process has it, that is the better explanation.
 fn check_ports(config: &NodeConfig) -> Result<(), Failure> {
-    if config.data_dir.join("node.toml").exists() {
+    if config.data_dirs().iter().any(|path| path.join("node.toml").exists()) {
         return Ok(());
     }
     config.validate()?;

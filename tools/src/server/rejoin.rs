@@ -10,6 +10,7 @@
 //!   Every node checks its own entry in the node list:
 //!     it does not respond at the listed address ─► join again, which corrects the address
 //!     its certificate or zone has changed       ─► join again, which corrects the name or zone
+//!     it has another number of shards           ─► join again, which corrects the count
 //! ```
 //!
 //! With port mapping or NAT, peers reach a node at another address than it listens on. So a node
@@ -94,7 +95,9 @@ impl OwnEntry {
         };
         let words = rejection.failure.message;
         if !rejection.is_temporary && self.refused.as_ref() != Some(&words) {
-            tracing::warn!("the cluster rejects this node's certificate or zone: {words}");
+            tracing::warn!(
+                "the cluster rejects this node's certificate, zone or shard count: {words}"
+            );
             self.refused = Some(words);
         }
     }
@@ -108,9 +111,13 @@ impl OwnEntry {
         }
         let lacks_name = topology.lacks_name(place, known.certified.as_deref());
         let leader = known.system_leader.and_then(|leader| topology.native(Peer(leader)));
-        if let Some(leader) = leader.filter(|_| lacks_name || topology.changes_zone(&now)) {
-            let certified = now.certified.clone();
-            self.update(leader, TopologyNode { certified, az: now.az, ..listed.clone() });
+        let is_resized = !listed.is_gone() && listed.peer.len() != now.peer.len();
+        let is_outdated = lacks_name || topology.changes_zone(&now) || is_resized;
+        if let Some(leader) = leader.filter(|_| is_outdated) {
+            let (certified, az) = (now.certified.clone(), now.az);
+            let [native, peer] =
+                [&listed.native, &listed.peer].map(|it| resized(it, now.peer.len()));
+            self.update(leader, TopologyNode { certified, az, native, peer, ..listed.clone() });
         }
         let ports = |node: &TopologyNode| -> Vec<u16> {
             node.native.iter().chain(&node.peer).map(SocketAddr::port).collect()
@@ -151,6 +158,13 @@ impl OwnEntry {
         }
         Ok(())
     }
+}
+
+/// The listed addresses for another shard count. Further shards have the following ports.
+fn resized(listed: &[SocketAddr], shards: usize) -> Vec<SocketAddr> {
+    let next = |at: &SocketAddr| Some(SocketAddr::new(at.ip(), at.port().checked_add(1)?));
+    let further = std::iter::successors(listed.last().and_then(next), next);
+    listed.iter().copied().chain(further).take(shards).collect()
 }
 
 /// Tells this node's shards which peers have lost their data. Used while the system group has no

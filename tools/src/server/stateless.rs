@@ -19,7 +19,7 @@ impl Role {
     pub(crate) fn start(self) -> Result<Box<dyn Running>, Failure> {
         Ok(match self {
             Role::Router(config) => Box::new(RouterServer::start(config)?),
-            Role::Memds(config) => Box::new(MemdsServer::start(config)?),
+            Role::Memds(config, threads) => Box::new(MemdsServer::start_threads(config, threads)?),
             Role::Gac(config) => Box::new(GacServer::start(config)?),
         })
     }

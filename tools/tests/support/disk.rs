@@ -77,6 +77,17 @@ impl SmallDisk {
         }
     }
 
+    /// Makes every access fail, as after the loss of the device. False with a word about what is missing.
+    pub fn fail(&self) -> bool {
+        let output =
+            Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(self.path()).output();
+        let has_failed = output.as_ref().is_ok_and(|output| output.status.success());
+        if !has_failed {
+            skip(format!("this test shuts a small file system down: {output:?}"));
+        }
+        has_failed
+    }
+
     /// Bytes that files can still take.
     pub fn free_bytes(&self) -> u64 {
         let output = Command::new("stat").args(["-f", "-c", "%a %S", text(self.path())]).output();

@@ -46,6 +46,8 @@ pub struct Layout {
     shape: Shape,
     waits: bool,
     balances: bool,
+    first_shards: Option<Vec<u16>>,
+    drives: Vec<Vec<PathBuf>>,
     program: Program,
     errors: Option<fn(usize) -> Stdio>,
 }
@@ -74,6 +76,12 @@ impl Layout {
     /// The same, of nodes with so many shards each.
     pub fn with_shards(shards: &[u16]) -> Layout {
         Layout { shape: Shape { shards: shards.to_vec(), ..Shape::default() }, ..Layout::default() }
+    }
+
+    /// The nodes start with fewer shards, and keep the ports for the others.
+    pub fn starting_with(mut self, shards: &[u16]) -> Layout {
+        self.first_shards = Some(shards.to_vec());
+        self
     }
 
     /// Nodes and clients speak TLS.
@@ -108,6 +116,12 @@ impl Layout {
         self
     }
 
+    /// The first nodes have these data directories instead of one each.
+    pub fn drives(mut self, drives: Vec<Vec<PathBuf>>) -> Layout {
+        self.drives = drives;
+        self
+    }
+
     /// Further lines of every node's configuration, above its sections.
     pub fn lines(mut self, lines: &str) -> Layout {
         self.shape.lines.push_str(lines);
@@ -138,7 +152,10 @@ impl Layout {
         if !self.shape.lines.contains("log_segments") {
             self.shape.lines.push_str("log_segments = 4\n");
         }
-        let plan = Plan::new(dir, self.shape.clone()).expect("free ports");
+        let mut plan = Plan::new(dir, self.shape.clone()).expect("free ports");
+        if let Some(shards) = self.first_shards.take() {
+            plan.shape.shards = shards;
+        }
         let names: Vec<String> = (0..plan.natives.len()).map(certificate_name).collect();
         if self.shape.tls {
             make_certificates(
@@ -171,7 +188,7 @@ pub fn certificate_name(place: usize) -> String {
 
 /// `forebay certs`.
 pub fn make_certificates(directory: &Path, names: &[&str]) {
-    let mut args = vec!["certs", text(directory)];
+    let mut args = vec!["certs", text(directory), "--host", "127.0.0.1"];
     args.extend(names);
     let output = forebay(&args);
     assert_eq!(code(&output), 0, "{}", stderr(&output));
@@ -260,7 +277,12 @@ impl Nodes {
         }
         more.push_str(&self.own_sections[place]);
         let file = self.dir.join(format!("node-{place}.toml"));
-        std::fs::write(&file, self.config(place, &self.data_dir(place), name, &more)).unwrap();
+        let mut config = self.config(place, &self.data_dir(place), name, &more);
+        if let Some(drives) = self.layout.drives.get(place) {
+            config =
+                config.replacen(&format!("{:?}", self.data_dir(place)), &format!("{drives:?}"), 1);
+        }
+        std::fs::write(&file, config).unwrap();
         let mut command = Node::configured_command(run(&self.programs[place]), &file);
         command.args(&self.arguments);
         if let Some(errors) = self.layout.errors {
@@ -352,6 +374,7 @@ impl Nodes {
             peer: port_run(self.peers[place], self.shape.shards[place]).collect(),
             struck_out: None,
             first_az: None,
+            resize: Default::default(),
             moves: 0,
         };
         let nodes = self.natives.iter().take(count).enumerate().map(node).collect();

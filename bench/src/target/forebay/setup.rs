@@ -72,12 +72,12 @@ pub(super) fn setup(
         });
         places.extend((0..PARTS).map(|_| AtomicU32::new(place as u32)));
     }
-    // On a larger node a member may stand on a further shard. Where a node lacks that, the others are asked.
+    // In a cluster, a member may move to any shard. Where a node lacks a number, another shard redirects.
     let counts =
         || nodes.iter().filter(|node| node.id != SILENT).map(|node| node.shards.len() as u16);
     let common = counts().min().unwrap_or(1).max(1);
-    for further in common..counts().max().unwrap_or(1) {
-        if numbers.contains(&(further % common)) && !numbers.contains(&further) {
+    for further in 0..counts().max().unwrap_or(1) {
+        if nodes.len() > 1 && !numbers.contains(&further) {
             numbers.push(further);
         }
     }

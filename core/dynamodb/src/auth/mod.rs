@@ -14,5 +14,5 @@ mod tests;
 mod verifier;
 
 pub use keys::{AccessKey, KeyInfo, Right, Rights, Secret, check_key_name, check_pattern};
-pub use request::signed_request;
+pub use request::{Signer, signed_request};
 pub use verifier::Verifier;

@@ -15,7 +15,7 @@ pub(super) const SKEW_SECONDS_MAX: u64 = 15 * 60;
 const EXPIRES_SECONDS_MAX: u64 = 7 * 86_400;
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-const RESERVED_IN_PATHS: &AsciiSet = &RESERVED.remove(b'/');
+pub(super) const RESERVED_IN_PATHS: &AsciiSet = &RESERVED.remove(b'/');
 
 /// What a request claims. Nothing of it is verified yet.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use forebay_core::expression::{Comparison, Operand, Operator, SortKeyCondition, Step};
 use forebay_core::item::Value;
 use forebay_core::key::KeyPart;
-use forebay_core::table::{KeyAttribute, KeySchema};
+use forebay_core::table::{KEY_PART_ATTRIBUTES_MAX, KeyAttribute};
 
 use super::Node;
 use crate::error::{Error, Result};
@@ -18,7 +18,7 @@ enum Test {
     BeginsWith(Value),
 }
 
-/// One or two tests, each of another attribute.
+/// Tests, each of another attribute.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyCondition(Vec<(String, Test)>);
 
@@ -38,27 +38,66 @@ impl KeyCondition {
             }
             tests.push((name, test));
         }
-        if tests.len() > 2 {
-            return Err(Error::validation("Conditions can be of length 1 or 2 only"));
+        if tests.len() > 2 * KEY_PART_ATTRIBUTES_MAX {
+            return Err(not_supported());
         }
         Ok(KeyCondition(tests))
     }
 
-    /// The partition key and the sort key's range, in key form.
-    pub(crate) fn bind(&self, schema: &KeySchema) -> Result<(Vec<u8>, Option<SortKeyCondition>)> {
+    /// Fails if it has more tests than a key of single attributes allows.
+    pub(crate) fn check_at_most_two(&self) -> Result<()> {
+        match self.0.len() > 2 {
+            true => Err(Error::validation("Conditions can be of length 1 or 2 only")),
+            false => Ok(()),
+        }
+    }
+
+    /// In key form: the values of all partition attributes and of the sort attributes before the last tested one, and
+    /// the range of that one.
+    pub(crate) fn bind(
+        &self,
+        partition: &[KeyAttribute],
+        sort: &[KeyAttribute],
+    ) -> Result<(Vec<Vec<u8>>, Option<SortKeyCondition>)> {
+        if partition.len().max(sort.len()) == 1 {
+            self.check_at_most_two()?;
+        }
         let test = |key: &KeyAttribute| {
             let found = self.0.iter().find(|(name, _)| *name == key.name).map(|(_, test)| test);
             let missed = || format!("Query condition missed key schema element: {}", key.name);
             found.ok_or_else(|| Error::validation(missed()))
         };
-        let Test::Compare(Comparison::Equal, value) = test(&schema.partition)? else {
-            return Err(not_supported());
-        };
-        let partition_key = key_bytes(&schema.partition, KeyPart::Partition, value)?;
-        if self.0.len() == 1 {
-            return Ok((partition_key, None));
+        let mut equal = Vec::new();
+        for key in partition {
+            let Test::Compare(Comparison::Equal, value) = test(key)? else {
+                return Err(not_supported());
+            };
+            equal.push(key_bytes(key, KeyPart::Partition, value)?);
         }
-        let sort = schema.sort.as_ref().ok_or_else(not_supported)?;
+        let is_tested = |key: &KeyAttribute| self.0.iter().any(|(name, _)| *name == key.name);
+        let tested = sort.iter().filter(|key| is_tested(key)).count();
+        if partition.len() + tested < self.0.len() {
+            // One test is of an attribute outside the key.
+            return Err(sort.iter().find_map(|key| test(key).err()).unwrap_or_else(not_supported));
+        }
+        let Some(last) = sort.iter().rposition(is_tested) else { return Ok((equal, None)) };
+        let (before, sort, mut lacking) = (&sort[..last], &sort[last], Vec::new());
+        for key in before {
+            match test(key) {
+                Ok(Test::Compare(Comparison::Equal, value)) => {
+                    equal.push(key_bytes(key, KeyPart::Sort, value)?)
+                }
+                _ => lacking.push(key.name.as_str()),
+            }
+        }
+        if !lacking.is_empty() {
+            return Err(Error::validation(format!(
+                "RANGE key attributes {} must have equality conditions specified in the query because a condition is \
+                 present on key attribute {}",
+                lacking.join(", "),
+                sort.name
+            )));
+        }
         let bytes = |value| key_bytes(sort, KeyPart::Sort, value);
         let range = match test(sort)? {
             Test::Compare(Comparison::Equal, value) => SortKeyCondition::Equal(bytes(value)?),
@@ -74,7 +113,7 @@ impl KeyCondition {
             Test::Between(low, high) => SortKeyCondition::Between(bytes(low)?, bytes(high)?),
             Test::BeginsWith(prefix) => SortKeyCondition::BeginsWith(bytes(prefix)?),
         };
-        Ok((partition_key, Some(range)))
+        Ok((equal, Some(range)))
     }
 }
 

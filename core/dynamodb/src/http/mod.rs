@@ -10,5 +10,5 @@ mod tests;
 
 pub use cors::{Origin, cors_headers};
 pub(crate) use head::{HEADERS_MAX, Head};
-pub use request::{BODY_BYTES_MAX, Decoder, Event, Method, Request};
+pub use request::{AWAIT_STREAM, BODY_BYTES_MAX, Decoder, Event, Method, Request};
 pub use response::{CONTINUE, Framing, Response, Stamp};

@@ -9,6 +9,8 @@ use crate::error::Error;
 
 /// DynamoDB's limit. It applies before and after decompression.
 pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// With this header, GetShardIterator and GetRecords wait until the stream has all earlier writes. DynamoDB lacks it.
+pub const AWAIT_STREAM: &str = "x-forebay-await-stream";
 /// Also bounds a chunk's size line and the trailers.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// An empty input buffer that grew beyond this is freed.
@@ -72,6 +74,20 @@ impl Request {
             self.body = inflate(packed)?;
         }
         Ok(())
+    }
+
+    pub(crate) fn has_header(&self, name: &str) -> bool {
+        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        Head::parse(&self.head, &mut headers).is_ok_and(|head| head.header(name).is_some())
+    }
+
+    /// The access key that the request names, unverified.
+    pub(crate) fn key_id(&self) -> Option<String> {
+        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        let head = Head::parse(&self.head, &mut headers).ok()?;
+        let in_header =
+            head.header("Authorization").and_then(|it| Some(it.split_once("Credential=")?.1));
+        in_header.or(head.parameter("X-Amz-Credential"))?.split('/').next().map(str::to_owned)
     }
 
     /// The bytes that a signature covers.

@@ -58,6 +58,13 @@ impl Response {
         Response { status: 200, content_type: "text/plain", body: b"healthy: forebay\n".to_vec() }
     }
 
+    /// What DynamoDB Local responds instead, and its test harnesses wait for.
+    #[must_use]
+    pub fn unsigned() -> Response {
+        Error::new(Exception::MissingAuthenticationToken, "Request is missing Authentication Token")
+            .response()
+    }
+
     /// Status 503: the request had no effect, and SDKs retry it.
     #[must_use]
     pub fn unavailable(message: &str) -> Response {

@@ -278,7 +278,7 @@ pub(crate) fn number(text: &str) -> Result<Number> {
     })
 }
 
-fn binary(text: &str) -> Result<Vec<u8>> {
+pub(super) fn binary(text: &str) -> Result<Vec<u8>> {
     BASE64_STANDARD
         .decode(text)
         .map_err(|error| Error::serialization(format_args!("Invalid base64: {error}")))

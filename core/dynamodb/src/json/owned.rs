@@ -1,10 +1,10 @@
 //! DynamoDB JSON for owned values, as the command line reads and prints it.
 
-use forebay_core::item::{Value, ValueRef};
+use forebay_core::item::{ItemRef, Value, ValueRef};
 use serde_json::value::RawValue;
 
-use super::decode_value;
-use super::encode::write_value;
+use super::encode::{write_item, write_value};
+use super::{decode_item, decode_value};
 
 /// Parses one attribute value, such as `{"N":"1"}`.
 ///
@@ -21,5 +21,21 @@ pub fn value_to_json(value: &Value) -> String {
     let (mut encoded, mut json) = (Vec::new(), Vec::new());
     value.encode(&mut encoded);
     write_value(ValueRef::trusted(&encoded), &mut json);
+    String::from_utf8(json).expect("JSON is UTF-8")
+}
+
+/// Parses an item into its encoding, which is the same for equal items.
+///
+/// # Errors
+/// DynamoDB's message for an invalid item.
+pub fn item_from_json(json: &RawValue) -> Result<Vec<u8>, String> {
+    decode_item(json).map_err(|error| error.message)
+}
+
+/// Formats an item.
+#[must_use]
+pub fn item_to_json(item: ItemRef<'_>) -> String {
+    let mut json = Vec::new();
+    write_item(item, &mut json);
     String::from_utf8(json).expect("JSON is UTF-8")
 }

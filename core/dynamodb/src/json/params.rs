@@ -11,8 +11,8 @@ use serde::Deserialize;
 use serde::de::{self, MapAccess, SeqAccess};
 use serde_json::value::RawValue;
 
-use super::decode_item;
-use crate::error::{Error, Exception, Result};
+use crate::error::{Error, Result};
+use crate::namespace::Namespace;
 
 /// Entries of one parameter's object or list. No valid request has as many; attribute values do not count.
 const ENTRIES_MAX: usize = 4096;
@@ -58,19 +58,27 @@ pub(crate) struct Params<'a> {
     /// What precedes a member's name in messages.
     path: String,
     findings: Rc<RefCell<Findings>>,
+    /// Where the request's table names belong.
+    pub(crate) namespace: Namespace,
 }
 
 impl<'a> Params<'a> {
     pub(crate) fn of_body(body: &'a [u8]) -> Result<Params<'a>> {
         let body =
             str::from_utf8(body).map_err(|_| Error::serialization("The body is not UTF-8"))?;
-        Ok(Params { members: members(body)?, path: String::new(), findings: Rc::default() })
+        Ok(Params {
+            members: members(body)?,
+            path: String::new(),
+            findings: Rc::default(),
+            namespace: Namespace::default(),
+        })
     }
 
-    /// A nested object, which messages call `path`.
+    /// A nested object, which messages call `path`. Null has no members.
     pub(crate) fn nested(&self, path: impl Display, raw: Raw<'a>) -> Result<Params<'a>> {
         let (path, findings) = (format!("{}{path}.", self.path), Rc::clone(&self.findings));
-        Ok(Params { members: members(raw.get())?, path, findings })
+        let members = if raw.get() == "null" { Vec::new() } else { members(raw.get())? };
+        Ok(Params { members, path, findings, namespace: self.namespace })
     }
 
     /// Takes a member; null counts as absent.
@@ -285,15 +293,6 @@ pub(crate) fn quoted(value: &dyn Display) -> String {
         }
         None => format!("'{text}'"),
     }
-}
-
-/// The error for an attribute value of the wrong JSON type among a request's top-level members. Values are decoded
-/// after the constraints are checked, but DynamoDB reports this error first.
-pub(crate) fn mistyped_value(body: &[u8]) -> Option<Error> {
-    let params = Params::of_body(body).ok()?;
-    let names = ["Item", "Key", "ExclusiveStartKey", "ExpressionAttributeValues"];
-    let mut errors = names.into_iter().filter_map(|name| decode_item(params.peek(name)?).err());
-    errors.find(|error| error.exception == Exception::Serialization)
 }
 
 fn camel_case(name: &str) -> String {

@@ -22,7 +22,7 @@ pub(super) fn send(table: &str, action: BackupAction) -> Next {
 
 pub(super) fn result(reply: &NativeReply) -> Result<BackupResult> {
     if reply.error_code() == Some(ErrorCode::InvalidRequest) {
-        let words = "the cluster's nodes run a release without backups";
+        let words = "the cluster's nodes run a release without this operation";
         return Ok(Err(BackupError::new(BackupFault::NoArchive, words)));
     }
     let (reply, _) = reply.read::<ArchivedAdminReply<'_>>(Kind::AdminReply, String::new)?;
@@ -40,6 +40,7 @@ pub(super) fn exception(error: BackupError, no_archive: Exception) -> Error {
         BackupFault::TableExists => Exception::TableAlreadyExists,
         BackupFault::TableInUse => Exception::TableInUse,
         BackupFault::BackupInUse => Exception::BackupInUse,
+        BackupFault::TooMany => Exception::LimitExceeded,
         BackupFault::Invalid => Exception::Validation,
         BackupFault::Corrupt => Exception::InternalServerError,
         BackupFault::Unavailable | BackupFault::DiskFull => Exception::ServiceUnavailable,

@@ -71,7 +71,7 @@ impl Operation for OneBackup {
         Ok(Next::json(&json!({ "BackupDescription": {
             "BackupDetails": details,
             "SourceTableDetails": source,
-            "SourceTableFeatureDetails": {},
+            "SourceTableFeatureDetails": feature_details(backup, context)?,
         } })))
     }
 }
@@ -100,12 +100,51 @@ fn to_json(backup: &BackupInfo, context: &Context) -> Result<(Value, Value)> {
         "TableCreationDateTime": described["CreationDateTime"],
         "TableSizeBytes": bytes,
     });
-    copy(&described, &["KeySchema", "TableArn", "TableId", "TableName"], &mut source);
+    copy(
+        &described,
+        &["KeySchema", "OnDemandThroughput", "TableArn", "TableId", "TableName"],
+        &mut source,
+    );
     Ok((details, source))
 }
 
+/// The `SourceTableFeatureDetails`.
+fn feature_details(backup: &BackupInfo, context: &Context) -> Result<Value> {
+    let table = Table::from_item(&backup.table)?;
+    let (described, mut details) = (table.to_json(context), json!({}));
+    let info = |index: &Value| {
+        let mut info = json!({});
+        copy(index, &["IndexName", "KeySchema", "Projection", "OnDemandThroughput"], &mut info);
+        if let Some(units) = index.get("ProvisionedThroughput") {
+            copy(
+                units,
+                &["ReadCapacityUnits", "WriteCapacityUnits"],
+                &mut info["ProvisionedThroughput"],
+            );
+        }
+        info
+    };
+    for kind in ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"] {
+        if let Some(indexes) = described[kind].as_array() {
+            details[kind] = indexes.iter().map(info).collect();
+        }
+    }
+    copy(&described, &["SSEDescription"], &mut details);
+    if let Some(stream) = described.get("StreamSpecification") {
+        details["StreamDescription"] = stream.clone();
+    }
+    if let Some(name) = &table.settings.features.ttl_attribute {
+        details["TimeToLiveDescription"] =
+            json!({ "AttributeName": name, "TimeToLiveStatus": "ENABLED" });
+    }
+    Ok(details)
+}
+
 fn copy(from: &Value, members: &[&str], to: &mut Value) {
-    members.iter().for_each(|member| to[member] = from[member].clone());
+    members
+        .iter()
+        .filter(|member| !from[member].is_null())
+        .for_each(|member| to[member] = from[member].clone());
 }
 
 #[derive(Debug)]
@@ -129,7 +168,12 @@ pub(super) fn list(params: &mut Params<'_>) -> Parsed {
     let wanted = if matches!(kind, None | Some("USER" | "ALL")) { limit + 1 } else { 0 };
     Ok(Box::new(List {
         table: table.unwrap_or_else(|| ALL_TABLES.to_owned()),
-        action: BackupAction::List { after, created: lower..upper, limit: wanted },
+        action: BackupAction::List {
+            prefix: params.namespace.to_string(),
+            after,
+            created: lower..upper,
+            limit: wanted,
+        },
         limit,
     }))
 }

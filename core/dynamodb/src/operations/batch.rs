@@ -62,6 +62,7 @@ impl Tally {
         self.outstanding -= 1;
         match error.exception {
             Exception::ProvisionedThroughputExceeded
+            | Exception::Throttling
             | Exception::ServiceUnavailable
             | Exception::ResourceNotFound => {
                 self.rejection.get_or_insert(error);

@@ -1,6 +1,6 @@
 //! The billing mode and the throughput in a table's description, with the times of their changes.
 
-use forebay_core::admission::{Capacity, Caps};
+use forebay_core::admission::Capacity;
 use serde_json::{Value, json};
 
 use super::Context;
@@ -15,20 +15,10 @@ fn units(capacity: Option<Capacity>) -> Option<(u64, u64)> {
     }
 }
 
-/// Adds the throughput to the description of a table or a global index. Terraform waits for the warm one's status.
-pub(super) fn describe_throughput(
-    description: &mut Value,
-    capacity: Option<Capacity>,
-    status: &str,
-) {
+/// Adds the provisioned throughput to the description of a table or a global index.
+pub(super) fn describe_throughput(description: &mut Value, capacity: Option<Capacity>) {
     let (read, write) = units(capacity).unwrap_or_default();
     description["ProvisionedThroughput"] = json!({ "NumberOfDecreasesToday": 0, "ReadCapacityUnits": read, "WriteCapacityUnits": write });
-    let caps = Caps::default();
-    let partitions = Capacity::OnDemand.partitions_needed(&caps);
-    let initial = (partitions * caps.partition_read_units, partitions * caps.partition_write_units);
-    let (read, write) = units(capacity).unwrap_or(initial);
-    description["WarmThroughput"] =
-        json!({ "ReadUnitsPerSecond": read, "WriteUnitsPerSecond": write, "Status": status });
 }
 
 impl Table {
@@ -70,7 +60,8 @@ impl Table {
         context: &Context,
     ) {
         let (billing, history) = (self.billing(), self.settings.history);
-        describe_throughput(description, Some(billing), status);
+        describe_throughput(description, Some(billing));
+        self.describe_limits(description, None, status);
         description["BillingModeSummary"] = match billing {
             Capacity::OnDemand => json!({
                 "BillingMode": "PAY_PER_REQUEST",

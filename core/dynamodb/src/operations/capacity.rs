@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use forebay_core::admission::Units;
 use forebay_core::message::{INDEX_UNITS_VERSION, IndexUnits, Kind};
 use forebay_core::table::{Index, IndexKey};
-use serde_json::json;
+use serde_json::Value;
 
 use crate::error::Result;
 use crate::json::{ObjectWriter, Params};
@@ -78,7 +78,7 @@ impl Report {
         consumed: impl Into<Consumed>,
     ) {
         if self.is_wanted() {
-            body.object("ConsumedCapacity", self.entry(table_name, &consumed.into()));
+            body.object("ConsumedCapacity", self.entry(table_name, &consumed.into(), None));
         }
     }
 
@@ -107,7 +107,7 @@ impl Report {
                 "ConsumedCapacity",
                 table_names.iter().zip(consumed),
                 |(name, consumed), out| {
-                    out.append(&mut self.entry(name, consumed).finish());
+                    out.append(&mut self.entry(name, consumed, None).finish());
                 },
             );
         }
@@ -118,38 +118,33 @@ impl Report {
         self,
         body: &mut ObjectWriter,
         table_names: &[String],
-        units: &[Units],
+        consumed: &[Consumed],
         kind: &str,
     ) {
-        let entry = |(name, units): (&String, &Units)| {
-            let capacity = json!({ "CapacityUnits": units.as_f64(), kind: units.as_f64() });
-            let mut entry = capacity.clone();
-            entry["TableName"] = json!(name);
-            if self == Report::Indexes {
-                entry["Table"] = capacity;
-            }
-            entry
-        };
         if self.is_wanted() {
-            let entries = table_names.iter().zip(units).map(entry);
-            body.literal("ConsumedCapacity", serde_json::Value::from_iter(entries));
+            let entries = table_names.iter().zip(consumed);
+            let entries = entries.map(|(name, it)| self.entry(name, it, Some(kind)).finish());
+            body.list("ConsumedCapacity", entries, |mut entry, out| out.append(&mut entry));
         }
     }
 
-    fn entry(self, table_name: &str, Consumed { table, indexes }: &Consumed) -> ObjectWriter {
+    fn entry(self, table_name: &str, consumed: &Consumed, kind: Option<&str>) -> ObjectWriter {
+        let Consumed { table, indexes } = consumed;
+        let members = || ["CapacityUnits"].into_iter().chain(kind);
         let total: Units = indexes.iter().flat_map(BTreeMap::values).chain([table]).copied().sum();
         let mut entry = ObjectWriter::new();
         entry.string("TableName", table_name);
-        entry.literal("CapacityUnits", format_args!("{:.1}", total.as_f64()));
+        members().for_each(|name| entry.literal(name, format_args!("{:.1}", total.as_f64())));
         if self != Report::Indexes {
             return entry;
         }
-        let capacity = |units: &Units| json!({ "CapacityUnits": units.as_f64() });
+        let capacity =
+            |units: &Units| Value::from_iter(members().map(|name| (name, units.as_f64())));
         entry.literal("Table", capacity(table));
         let kinds = ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"].into_iter().zip(indexes);
         for (kind, indexes) in kinds.filter(|(_, indexes)| !indexes.is_empty()) {
             let by_name = indexes.iter().map(|(name, units)| (name, capacity(units)));
-            entry.literal(kind, serde_json::Value::from_iter(by_name));
+            entry.literal(kind, Value::from_iter(by_name));
         }
         entry
     }

@@ -54,6 +54,8 @@ pub(super) struct Source<'a> {
     joiner: Option<&'static str>,
     names: Option<Members<'a>>,
     values: Option<Members<'a>>,
+    /// All that the operation has.
+    clauses: &'static [Clause],
 }
 
 /// The clauses, compiled.
@@ -91,10 +93,10 @@ impl<'a> Source<'a> {
     /// For the members of a transaction, which have no legacy parameters.
     pub(super) fn read_expressions(
         params: &mut Params<'a>,
-        clauses: &[Clause],
+        clauses: &'static [Clause],
     ) -> Result<Source<'a>> {
         let mut source =
-            Source { names: params.map("ExpressionAttributeNames")?, ..Source::default() };
+            Source { names: params.map("ExpressionAttributeNames")?, clauses, ..Source::default() };
         if clauses != [Clause::Projection] {
             source.values = params.map("ExpressionAttributeValues")?;
         }
@@ -105,7 +107,7 @@ impl<'a> Source<'a> {
         Ok(source)
     }
 
-    pub(super) fn read(params: &mut Params<'a>, clauses: &[Clause]) -> Result<Source<'a>> {
+    pub(super) fn read(params: &mut Params<'a>, clauses: &'static [Clause]) -> Result<Source<'a>> {
         let mut source = Source::read_expressions(params, clauses)?;
         if clauses != [Clause::Projection] {
             source.joiner = params.choice("ConditionalOperator", &["AND", "OR"])?;
@@ -128,6 +130,9 @@ impl<'a> Source<'a> {
     pub(super) fn compile(self) -> Result<Clauses> {
         check_not_mixed([&self])?;
         let mut clauses = Clauses { is_legacy: self.expressions.is_empty(), ..Clauses::default() };
+        if clauses.is_legacy && self.names.is_none() && self.values.is_some() {
+            return Err(values_without_expression(self.clauses));
+        }
         let mut placeholders = Placeholders::new(self.names, self.values, !clauses.is_legacy)?;
         for (clause, text) in &self.expressions {
             let (parameter, _) = clause.parameters();
@@ -191,6 +196,18 @@ impl<'a> Source<'a> {
             .filter(move |(_, it)| has_key_expression || !matches!(it, Legacy::Key(_)));
         legacy.map(|(parameter, _)| *parameter).chain(self.joiner.map(|_| "ConditionalOperator"))
     }
+}
+
+fn values_without_expression(clauses: &[Clause]) -> Error {
+    let absent = match clauses {
+        [Clause::Key, ..] => "FilterExpression and KeyConditionExpression are",
+        [Clause::Update, ..] => "UpdateExpression and ConditionExpression are",
+        [Clause::ScanFilter, ..] => "FilterExpression is",
+        _ => "ConditionExpression is",
+    };
+    Error::validation(format!(
+        "ExpressionAttributeValues can only be specified when using expressions: {absent} null"
+    ))
 }
 
 /// Fails if a request has both expressions and legacy parameters, even in different tables of a batch.

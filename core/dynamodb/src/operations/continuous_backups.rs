@@ -72,8 +72,10 @@ impl Operation for ContinuousBackups {
         std::slice::from_ref(&self.name)
     }
 
-    fn start(&mut self, _: &Context) -> Result<Next> {
-        Ok(archive_call::send(&self.name, BackupAction::Window))
+    fn start(&mut self, context: &Context) -> Result<Next> {
+        let enables = context.options.starts_archive && self.wanted.is_some_and(|it| it.is_enabled);
+        let action = if enables { BackupAction::Enable } else { BackupAction::Window };
+        Ok(archive_call::send(&self.name, action))
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {

@@ -3,21 +3,24 @@
 use std::collections::BTreeSet;
 
 use forebay_core::admission::Capacity;
+use forebay_core::ids::TableId;
 use forebay_core::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
 use forebay_core::message::{
     ArchivedTableReply, ConfigureTarget, CreateTableRequest, ErrorCode, Kind,
 };
 use forebay_core::table::{
-    Features, Index, KeyAttribute, KeySchema, KeyType, StreamView, TableRecord, TableSettings,
-    TableStatus,
+    Features, Index, IndexSchema, KEY_PART_ATTRIBUTES_MAX, KeyAttribute, KeySchema, KeyType,
+    StreamView, TableRecord, TableSettings, TableStatus,
 };
 use serde_json::json;
 
+use super::encryption::Encryption;
 use super::index_definition::Definitions;
 use super::names::table_name;
 use super::table_description::{Table, Totals, configure_request, describe_request};
 use super::table_reader::Settling;
 use super::tags::{add_tags, read_tags};
+use super::throughput::Requested;
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
@@ -26,10 +29,8 @@ use crate::native::{self, NativeReply, unreadable};
 /// DynamoDB's default quota of read units, and of write units, for one table.
 pub(super) const TABLE_UNITS_MAX: u64 = 40_000;
 
-const ENCRYPTION: &str = "encryption with KMS keys (SSESpecification)";
-
 /// The settings that a request declares.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Declared {
     mode: Option<&'static str>,
     /// Read and write units.
@@ -38,7 +39,8 @@ pub(super) struct Declared {
     pub(super) deletion_protection: Option<bool>,
     /// `StreamEnabled`, and `StreamViewType`.
     stream: Option<(bool, Option<StreamView>)>,
-    wants_encryption: bool,
+    pub(super) limits: Requested,
+    pub(super) encryption: Option<Encryption>,
 }
 
 impl Declared {
@@ -53,7 +55,8 @@ impl Declared {
             declared.stream = is_enabled.map(|is_enabled| (is_enabled, view));
             stream.reject_unread()?;
         }
-        declared.read_encryption(params, "SSESpecification")?;
+        declared.limits = Requested::read(params)?;
+        declared.encryption = Encryption::read(params, "SSESpecification")?;
         declared.deletion_protection = params.get("DeletionProtectionEnabled")?;
         Ok(declared)
     }
@@ -62,23 +65,14 @@ impl Declared {
     pub(super) fn read_overrides(params: &mut Params<'_>) -> Result<Declared> {
         let mut declared =
             Declared::read_billing(params, "BillingModeOverride", "ProvisionedThroughputOverride")?;
-        declared.read_encryption(params, "SSESpecificationOverride")?;
+        declared.limits = Requested::read_override(params)?;
+        declared.encryption = Encryption::read(params, "SSESpecificationOverride")?;
         Ok(declared)
     }
 
     fn read_billing(params: &mut Params<'_>, mode: &str, units: &str) -> Result<Declared> {
         let mode = params.choice(mode, &["PROVISIONED", "PAY_PER_REQUEST"])?;
         Ok(Declared { mode, throughput: read_throughput(params, units)?, ..Declared::default() })
-    }
-
-    fn read_encryption(&mut self, params: &mut Params<'_>, parameter: &str) -> Result<()> {
-        let Some(mut specification) = params.object(parameter)? else { return Ok(()) };
-        self.wants_encryption = specification.get("Enabled")? == Some(true);
-        if self.wants_encryption { Ok(()) } else { specification.reject_unread() }
-    }
-
-    pub(super) fn check_supported(&self) -> Result<()> {
-        if self.wants_encryption { Err(Error::unsupported(ENCRYPTION)) } else { Ok(()) }
     }
 
     pub(super) fn has_stream(&self) -> bool {
@@ -158,33 +152,43 @@ pub(super) fn read_named(params: &mut Params<'_>, parameter: &str) -> Result<Opt
         "KeySchema" => ("KeyType", &["HASH", "RANGE"]),
         _ => ("AttributeType", &["B", "N", "S"]),
     };
-    let named = params.objects(parameter, 0..=usize::MAX, |element| {
+    params.objects(parameter, 0..=usize::MAX, |element| {
         let name = element
             .require("AttributeName")
             .sized_text("AttributeName", 1..=KEY_ATTRIBUTE_NAME_BYTES_MAX)?;
         let choice = element.require(member).choice(member, choices)?;
         Ok((name.unwrap_or_default().into_owned(), choice.unwrap_or_default()))
-    })?;
-    if let ("KeySchema", Some(keys)) = (parameter, &named) {
+    })
+}
+
+/// Reads a `KeySchema` of at most so many attributes.
+pub(super) fn read_keys(params: &mut Params<'_>, attributes_max: usize) -> Result<Named> {
+    let named = read_named(params.require("KeySchema"), "KeySchema")?;
+    if let Some(keys) = &named {
         let elements = keys
             .iter()
             .map(|(name, role)| format!("KeySchemaElement(attributeName={name}, keyType={role})"));
         let shown = format!("[{}]", Vec::from_iter(elements).join(", "));
-        params.check_length(parameter, &shown, keys.len(), 1..=2);
+        params.check_length("KeySchema", &shown, keys.len(), 1..=attributes_max);
     }
-    Ok(named)
+    Ok(named.unwrap_or_default())
 }
 
 #[derive(Debug)]
-struct Create {
+pub(super) struct Create {
     name: String,
     schema: KeySchema,
     settings: TableSettings,
+    encryption: Option<Encryption>,
     /// Once a table with indexes or a stream has been created.
     settling: Option<Settling>,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
+    Ok(Box::new(read(params)?))
+}
+
+pub(super) fn read(params: &mut Params<'_>) -> Result<Create> {
     if params.peek("TableName").is_none() {
         return Err(Error::validation(
             "The parameter 'TableName' is required but was not present in the request",
@@ -192,25 +196,24 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     }
     let name = table_name(params)?;
     let definitions = read_named(params.require("AttributeDefinitions"), "AttributeDefinitions")?;
-    let keys = read_named(params.require("KeySchema"), "KeySchema")?;
+    let keys = read_keys(params, 2)?;
     let declared = Declared::read(params)?;
     let tags = read_tags(params)?;
-    let indexes = Definitions::read(params)?;
+    let requested = Definitions::read(params)?;
     params.finish()?;
-    declared.check_supported()?;
     let definitions = definitions.unwrap_or_default();
-    let schema = key_schema(&keys.unwrap_or_default(), &definitions)?;
+    let schema = key_schema(&keys, &definitions)?;
     if let Some(name) = first_repeated(definitions.iter().map(|(name, _)| name)) {
         return Err(Error::invalid_parameter(format_args!(
             "Duplicate AttributeName in AttributeDefinitions: {name}"
         )));
     }
     // An error in the attributes comes before one in the billing mode.
-    if indexes.is_empty() {
+    if requested.is_empty() {
         check_all_used(&definitions, &schema, &[])?;
     }
     let capacity = declared.capacity(false)?;
-    let indexes = indexes.indexes(&schema, &definitions, capacity)?;
+    let indexes = requested.indexes(&schema, &definitions, capacity)?;
     check_all_used(&definitions, &schema, &indexes)?;
     let features =
         Features { indexes, stream_view: declared.first_stream_view()?, ttl_attribute: None };
@@ -224,8 +227,10 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         ..TableSettings::default()
     };
     settings.history.has_class = declared.infrequent_access.is_some();
+    declared.limits.apply(&mut settings, None, capacity)?;
+    requested.apply_limits(&mut settings, capacity)?;
     add_tags(&mut settings, &tags)?;
-    Ok(Box::new(Create { name, schema, settings, settling: None }))
+    Ok(Create { name, schema, settings, encryption: declared.encryption, settling: None })
 }
 
 pub(super) fn first_repeated<'n>(
@@ -255,7 +260,25 @@ fn names(list: &Named) -> String {
     list.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// The schema of a table or index.
+/// The schema of a global index.
+pub(super) fn global_key_schema(keys: &Named, definitions: &Named) -> Result<IndexSchema> {
+    let count = keys.iter().take_while(|(_, role)| *role == "HASH").count();
+    let problem = if count == 0 || (count == 1 && keys.len() <= 2) {
+        return key_schema(keys, definitions).map(IndexSchema::from);
+    } else if keys[count..].iter().any(|(_, role)| *role == "HASH") {
+        "All HASH key attributes must precede the RANGE key attributes"
+    } else if count.max(keys.len() - count) > KEY_PART_ATTRIBUTES_MAX {
+        "A global secondary index has at most 4 HASH and 4 RANGE key attributes"
+    } else if first_repeated(keys.iter().map(|(name, _)| name)).is_some() {
+        "Two elements in the KeySchema have the same name"
+    } else {
+        let mut partition = attributes(keys, definitions)?;
+        return Ok(IndexSchema { sort: partition.split_off(count), partition });
+    };
+    Err(Error::validation(format!("Invalid KeySchema: {problem}")))
+}
+
+/// The schema of a table or local index.
 pub(super) fn key_schema(keys: &Named, definitions: &Named) -> Result<KeySchema> {
     let invalid = |message: &str| Err(Error::validation(message));
     match &keys[..] {
@@ -278,6 +301,11 @@ pub(super) fn key_schema(keys: &Named, definitions: &Named) -> Result<KeySchema>
         }
         _ => {}
     }
+    let mut attributes = attributes(keys, definitions)?;
+    Ok(KeySchema { partition: attributes.remove(0), sort: attributes.pop() })
+}
+
+fn attributes(keys: &Named, definitions: &Named) -> Result<Vec<KeyAttribute>> {
     let attribute = |(name, _): &(String, &str)| {
         let defined = definitions.iter().find(|(defined, _)| defined == name);
         let key_type = defined.and_then(|(_, letter)| KeyType::from_name(letter)).ok_or_else(|| {
@@ -289,7 +317,32 @@ pub(super) fn key_schema(keys: &Named, definitions: &Named) -> Result<KeySchema>
         });
         key_type.map(|key_type| KeyAttribute::new(name, key_type))
     };
-    Ok(KeySchema { partition: attribute(&keys[0])?, sort: keys.get(1).map(attribute).transpose()? })
+    keys.iter().map(attribute).collect()
+}
+
+impl Create {
+    fn apply_encryption(&mut self, context: &Context) -> Result<()> {
+        if let Some(encryption) = &self.encryption {
+            self.settings.set_kms_key(encryption.key_arn(context)?);
+        }
+        Ok(())
+    }
+
+    /// An item with the record and settings, for a node that creates the table, and gives it an id and a hash seed.
+    pub(super) fn definition(&mut self, context: &Context) -> Result<Vec<u8>> {
+        self.apply_encryption(context)?;
+        let record = TableRecord {
+            id: TableId(1),
+            name: self.name.clone(),
+            schema: self.schema.clone(),
+            hash_seed: [0; 16],
+            status: TableStatus::Creating,
+            created_unix_millis: 0,
+            founded: false,
+            capacity: self.settings.declared_capacity.filter(|_| context.options.enforce_capacity),
+        };
+        Ok(self.settings.add_to(record.to_item()).to_bytes().expect("the tags were validated"))
+    }
 }
 
 impl Operation for Create {
@@ -301,6 +354,7 @@ impl Operation for Create {
         if self.settling.is_some() {
             return Ok(describe_request(&self.name));
         }
+        self.apply_encryption(context)?;
         let KeySchema { partition, sort } = &self.schema;
         let letter = |key: &KeyAttribute| key.key_type.name().as_bytes()[0];
         let create = CreateTableRequest {
@@ -320,7 +374,14 @@ impl Operation for Create {
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         if let Some(settling) = &mut self.settling {
-            return Ok(settling.reply(reply).unwrap_or_else(|| created(settling.table(), context)));
+            if let Some(pause) = settling.reply(reply) {
+                return Ok(pause);
+            }
+            let table = settling.table();
+            if self.settings.extended.is_some() {
+                table.check_extended()?;
+            }
+            return Ok(created(table, context));
         }
         if reply.error_code() == Some(ErrorCode::TableExists) {
             return Err(Error::new(
@@ -332,7 +393,8 @@ impl Operation for Create {
         let record =
             TableRecord::from_item(native::item(&reply.description)?).map_err(|_| unreadable())?;
         let mut table = Table::new(record, self.settings.clone());
-        if self.settings.features == Features::default() {
+        // Only a description shows whether the leader has stored extended settings.
+        if self.settings.features == Features::default() && self.settings.extended.is_none() {
             return Ok(created(table, context));
         }
         table.record.status = TableStatus::Creating;

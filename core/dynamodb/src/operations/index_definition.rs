@@ -3,13 +3,15 @@
 use forebay_core::admission::Capacity;
 use forebay_core::limits::KEY_ATTRIBUTE_NAME_BYTES_MAX;
 use forebay_core::table::{
-    Features, GLOBAL_INDEXES_MAX, Index, KeySchema, LOCAL_INDEXES_MAX, Projected,
+    GLOBAL_INDEXES_MAX, Index, KEY_PART_ATTRIBUTES_MAX, KeySchema, LOCAL_INDEXES_MAX, Projected,
+    TableSettings,
 };
 
 use super::create_table::{
-    Named, first_repeated, key_schema, provisioned, read_named, read_throughput,
+    Named, first_repeated, global_key_schema, key_schema, provisioned, read_keys, read_throughput,
 };
 use super::names::optional_name;
+use super::throughput::Requested;
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
 
@@ -25,6 +27,7 @@ pub(super) struct Definition {
     projection_type: Option<&'static str>,
     included: Option<Vec<String>>,
     throughput: Option<(u64, u64)>,
+    limits: Requested,
 }
 
 fn index_name(params: &mut Params<'_>) -> Result<String> {
@@ -35,7 +38,7 @@ impl Definition {
     /// The result is meaningless after a violation.
     fn read(params: &mut Params<'_>, is_local: bool) -> Result<Definition> {
         let name = index_name(params)?;
-        let keys = read_named(params.require("KeySchema"), "KeySchema")?.unwrap_or_default();
+        let keys = read_keys(params, if is_local { 2 } else { 2 * KEY_PART_ATTRIBUTES_MAX })?;
         let (mut projection_type, mut included) = (None, None::<Vec<String>>);
         if let Some(mut projection) = params.require("Projection").object("Projection")? {
             projection_type =
@@ -51,11 +54,11 @@ impl Definition {
             }
             projection.reject_unread()?;
         }
-        let throughput = match is_local {
-            true => None,
-            false => read_throughput(params, "ProvisionedThroughput")?,
+        let (throughput, limits) = match is_local {
+            true => (None, Requested::default()),
+            false => (read_throughput(params, "ProvisionedThroughput")?, Requested::read(params)?),
         };
-        Ok(Definition { name, is_local, keys, projection_type, included, throughput })
+        Ok(Definition { name, is_local, keys, projection_type, included, throughput, limits })
     }
 
     fn projected(&self) -> Result<Projected> {
@@ -79,10 +82,15 @@ impl Definition {
 
     fn index(&self, table: &KeySchema, types: &Named, billing: Capacity) -> Result<Index> {
         let (name, is_local) = (self.name.clone(), self.is_local);
-        let schema = key_schema(&self.keys, types)?;
-        let declared_capacity = match is_local {
-            true => check_local(&name, &schema, table).map(|()| None)?,
-            false => Some(capacity(&name, self.throughput, billing)?),
+        let (schema, declared_capacity) = if is_local {
+            let schema = key_schema(&self.keys, types)?;
+            check_local(&name, &schema, table)?;
+            (schema.into(), None)
+        } else {
+            (
+                global_key_schema(&self.keys, types)?,
+                Some(capacity(&name, self.throughput, billing)?),
+            )
         };
         Ok(Index { name, schema, projected: self.projected()?, is_local, declared_capacity })
     }
@@ -141,6 +149,16 @@ impl Definitions {
         self.0.is_empty()
     }
 
+    /// Adds the indexes' on-demand maxima and warm throughput to a new table's settings.
+    pub(super) fn apply_limits(
+        &self,
+        settings: &mut TableSettings,
+        billing: Capacity,
+    ) -> Result<()> {
+        let mut all = self.0.iter().flat_map(|(_, list)| list);
+        all.try_for_each(|it| it.limits.apply(settings, Some(&it.name), billing))
+    }
+
     /// The indexes of a new table.
     pub(super) fn indexes(
         &self,
@@ -180,7 +198,7 @@ impl Definitions {
 #[derive(Debug)]
 pub(super) enum IndexUpdate {
     Create(Definition),
-    Update { name: String, throughput: Option<(u64, u64)> },
+    Update { name: String, throughput: Option<(u64, u64)>, limits: Requested },
     Delete { name: String },
 }
 
@@ -222,8 +240,15 @@ impl IndexUpdate {
                 "Delete" => IndexUpdate::Delete { name: index_name(params)? },
                 _ => {
                     let (name, units) = (index_name(params)?, "ProvisionedThroughput");
-                    let throughput = read_throughput(params.require(units), units)?;
-                    IndexUpdate::Update { name, throughput }
+                    let limits = Requested::read(params)?;
+                    if limits.is_empty() {
+                        params.require(units);
+                    }
+                    IndexUpdate::Update {
+                        name,
+                        throughput: read_throughput(params, units)?,
+                        limits,
+                    }
                 }
             });
             params.reject_unread()?;
@@ -238,15 +263,24 @@ impl IndexUpdate {
         name
     }
 
+    pub(super) fn limits(&self) -> Requested {
+        match self {
+            IndexUpdate::Create(Definition { limits, .. }) | IndexUpdate::Update { limits, .. } => {
+                *limits
+            }
+            IndexUpdate::Delete { .. } => Requested::default(),
+        }
+    }
+
     /// Changes the indexes of a table with this schema and billing mode.
     pub(super) fn apply(
         &self,
-        features: &mut Features,
+        settings: &mut TableSettings,
         table: &KeySchema,
         types: &Named,
         billing: Capacity,
     ) -> Result<()> {
-        let name = self.name();
+        let (name, features) = (self.name(), &mut settings.features);
         let global = features.indexes.iter().position(|it| it.name == name && !it.is_local);
         match (self, global) {
             (IndexUpdate::Create(_), _) if features.index(name).is_some() => {
@@ -264,6 +298,7 @@ impl IndexUpdate {
                 }
                 features.indexes.push(definition.index(table, types, billing)?);
             }
+            (IndexUpdate::Update { throughput: None, .. }, Some(_)) => {}
             (IndexUpdate::Update { throughput, .. }, Some(at)) => {
                 features.indexes[at].declared_capacity =
                     Some(capacity(name, *throughput, billing)?);
@@ -274,6 +309,6 @@ impl IndexUpdate {
                 return Err(Error::new(Exception::ResourceNotFound, message));
             }
         }
-        Ok(())
+        self.limits().apply(settings, Some(name), billing)
     }
 }

@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use forebay_core::expression::Projection;
-use forebay_core::item::{ItemRef, ItemWriter};
-use forebay_core::key::KeyBuf;
+use forebay_core::item::ItemRef;
 use forebay_core::message::PageContent;
 use forebay_core::table::{Derived, Index, KeySchema, Projected, TableRecord};
 
 use super::Context;
 use super::clauses::Clauses;
-use super::key::{key_mismatch, key_of_part};
+use super::key::{index_key_error, key_attributes, key_mismatch, key_of_part};
 use super::page_request::PageRequest;
 use super::table_description::Table;
 use crate::error::{Error, Result};
@@ -56,8 +55,12 @@ impl<'a> IndexRead<'a> {
 
     /// The table's and the index's key attributes.
     fn key_names(self) -> BTreeSet<&'a str> {
-        let schemas: [&KeySchema; 2] = [&self.base.schema, &self.index.schema];
-        schemas.into_iter().flat_map(KeySchema::keys).map(|key| key.name.as_str()).collect()
+        self.base
+            .schema
+            .keys()
+            .chain(self.index.schema.keys())
+            .map(|key| key.name.as_str())
+            .collect()
     }
 
     /// Checks what a request selects, and returns the projection to read the index's rows with.
@@ -100,28 +103,23 @@ impl<'a> IndexRead<'a> {
         }
     }
 
-    /// An `ExclusiveStartKey` as a key of the index's schema, and as the encoded key of its row.
-    pub(super) fn start_key(self, attributes: &[u8]) -> Result<(KeyBuf, Vec<u8>)> {
+    /// An `ExclusiveStartKey` as the encoded key of its row.
+    pub(super) fn start_key(self, attributes: &[u8]) -> Result<Vec<u8>> {
         let (seed, item) = (&self.base.hash_seed, ItemRef::trusted(attributes));
         if item.len() != self.key_names().len() {
             return Err(key_mismatch());
         }
         let item_key = key_of_part(&self.base.schema, seed, item)?;
-        let index_key = key_of_part(&self.index.schema, seed, item)?;
-        let row_key = self.index.row_key(seed, item_key.as_bytes(), item);
-        Ok((index_key, row_key.map_err(|_| key_mismatch())?))
+        for key in self.index.schema.keys() {
+            key_of_part(&KeySchema { partition: key.clone(), sort: None }, seed, item)?;
+        }
+        self.index.row_key(seed, item_key.as_bytes(), item).map_err(index_key_error)
     }
 
     /// The `LastEvaluatedKey` of a row.
     pub(super) fn last_key(self, row: ItemRef<'_>) -> Result<Vec<u8>> {
-        let mut key = Vec::new();
-        let mut writer = ItemWriter::new(&mut key);
-        for name in self.key_names() {
-            let value = row.get_encoded(name).ok_or_else(unreadable)?;
-            writer.push_encoded(name, value).map_err(|_| unreadable())?;
-        }
-        writer.finish().map_err(|_| unreadable())?;
-        Ok(key)
+        key_attributes(self.base.schema.keys().chain(self.index.schema.keys()), row)
+            .ok_or_else(unreadable)
     }
 
     /// The request that returns once one partition of the table has delivered its writes to the index: that of a

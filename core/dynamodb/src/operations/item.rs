@@ -100,7 +100,12 @@ pub(super) fn delete(params: &mut Params<'_>) -> Parsed {
     write(params, Verb::Delete, "Key", &[Clause::Condition])
 }
 
-fn write(params: &mut Params<'_>, verb: Verb, attributes: &str, clauses: &[Clause]) -> Parsed {
+fn write(
+    params: &mut Params<'_>,
+    verb: Verb,
+    attributes: &str,
+    clauses: &'static [Clause],
+) -> Parsed {
     let table_name = [table_name(params)?];
     let attributes = params.require(attributes).raw(attributes);
     let report = Report::read(params)?;

@@ -1,6 +1,8 @@
 //! Checks keys against a table's schema, with DynamoDB's messages.
 
-use forebay_core::item::ItemRef;
+use std::collections::BTreeSet;
+
+use forebay_core::item::{ItemRef, ItemWriter};
 use forebay_core::key::{KeyBuf, KeyError, KeyPart};
 use forebay_core::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use forebay_core::table::{KeyAttribute, KeySchema, KeyType, TableRecord};
@@ -50,6 +52,20 @@ pub(super) fn key_of_part(
     extracted.map(|()| key).map_err(|error| value_error(schema, error))
 }
 
+/// An item of only these attributes; None if `item` lacks one.
+pub(super) fn key_attributes<'k>(
+    keys: impl Iterator<Item = &'k KeyAttribute>,
+    item: ItemRef<'_>,
+) -> Option<Vec<u8>> {
+    let mut key = Vec::new();
+    let mut writer = ItemWriter::new(&mut key);
+    for name in BTreeSet::from_iter(keys.map(|key| &key.name)) {
+        writer.push_encoded(name, item.get_encoded(name)?).ok()?;
+    }
+    writer.finish().ok()?;
+    Some(key)
+}
+
 /// Checks the length of a key condition's operand.
 pub(crate) fn check_key_bytes(key: &KeyAttribute, part: KeyPart, bytes: &[u8]) -> Result<()> {
     let limit = if part == KeyPart::Sort { SORT_KEY_BYTES_MAX } else { PARTITION_KEY_BYTES_MAX };
@@ -87,6 +103,11 @@ fn value_error(schema: &KeySchema, error: KeyError) -> Error {
         KeyError::TooLong { part, .. } => too_long(part),
         _ => key_mismatch(),
     }
+}
+
+/// The error for the values of an index's key.
+pub(super) fn index_key_error(error: KeyError) -> Error {
+    if let KeyError::TooLong { part, .. } = error { too_long(part) } else { key_mismatch() }
 }
 
 pub(super) fn key_mismatch() -> Error {

@@ -12,6 +12,7 @@ mod clauses;
 mod collection_metrics;
 mod continuous_backups;
 mod create_table;
+mod encryption;
 mod execute_statement;
 mod index_definition;
 mod index_read;
@@ -23,6 +24,7 @@ mod page_request;
 mod replicas;
 mod restore;
 mod statement;
+mod stream_barrier;
 mod stream_describe;
 mod stream_iterator;
 mod stream_list;
@@ -33,8 +35,10 @@ mod table;
 mod table_description;
 mod table_reader;
 mod tags;
+mod throughput;
 mod time_to_live;
 mod transaction;
+mod transfers;
 mod update_table;
 mod write_request;
 
@@ -49,15 +53,19 @@ use forebay_core::time::Nanos;
 use crate::auth::Right;
 use crate::call::{Options, Placement};
 use crate::error::{Error, Exception, Result};
-use crate::json::{Params, mistyped_value};
+use crate::json::{Params, check_value_types};
+use crate::namespace::Namespace;
 use crate::native::{NativeReply, NativeRequest};
+use crate::transfer::Direction::{Export, Import};
 pub(crate) use index_read::IndexTable;
 pub(crate) use key::check_key_bytes;
+pub(crate) use stream_barrier::await_stream;
 
 /// What an operation knows besides its parameters.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) options: Options,
+    pub(crate) namespace: Namespace,
     /// The region that the request was signed for.
     pub(crate) region: Option<String>,
     pub(crate) host: String,
@@ -188,6 +196,7 @@ fn streams_operation(target: &str) -> Option<(Parser, Option<Right>)> {
 pub(crate) fn parse(
     target: &str,
     body: &[u8],
+    namespace: Namespace,
     ignored: &mut Vec<String>,
 ) -> Result<(Box<dyn Operation>, Option<Right>)> {
     let (parse, right): (Parser, _) =
@@ -220,6 +229,12 @@ pub(crate) fn parse(
             "DeleteBackup" => (backups::delete, Some(Right::Admin)),
             "RestoreTableToPointInTime" => (restore::to_point_in_time, Some(Right::Admin)),
             "RestoreTableFromBackup" => (restore::from_backup, Some(Right::Admin)),
+            "ExportTableToPointInTime" => (transfers::export, Some(Right::Admin)),
+            "DescribeExport" => (|it| transfers::describe(it, Export), Some(Right::Describe)),
+            "ListExports" => (|it| transfers::list(it, Export), Some(Right::Describe)),
+            "ImportTable" => (transfers::import, Some(Right::Admin)),
+            "DescribeImport" => (|it| transfers::describe(it, Import), Some(Right::Describe)),
+            "ListImports" => (|it| transfers::list(it, Import), Some(Right::Describe)),
             "DescribeLimits" => (table::describe_limits, None),
             "DescribeEndpoints" => (table::describe_endpoints, None),
             "TagResource" => (tags::tag, Some(Right::Admin)),
@@ -235,7 +250,17 @@ pub(crate) fn parse(
             }
         };
     let mut params = Params::of_body(body)?;
-    let operation = parse(&mut params).map_err(|error| mistyped_value(body).unwrap_or(error))?;
+    params.namespace = namespace;
+    let operation = parse(&mut params);
+    let may_be_mistyped = match &operation {
+        Err(error) => error.exception != Exception::Serialization,
+        // It would report the fault as one statement's.
+        Ok(_) => target.ends_with(".BatchExecuteStatement"),
+    };
+    if may_be_mistyped {
+        check_value_types(body)?;
+    }
+    let operation = operation?;
     *ignored = params.into_ignored();
     let right = operation.right(right);
     Ok((operation, right))

@@ -53,7 +53,7 @@ pub(super) fn backup_arn(
     let Some(arn) = params.sized_text(parameter, 37..=1024)? else { return Ok(None) };
     match name_in_arn(&arn).and_then(|path| path.split_once("/backup/")) {
         Some((table, id)) if is_well_formed(table) && is_well_formed(id) && !is_internal(table) => {
-            Ok(Some((table.to_owned(), id.to_owned())))
+            Ok(Some((params.namespace.qualify(table), id.to_owned())))
         }
         _ => params
             .check_constraints()
@@ -73,10 +73,27 @@ pub(super) fn table_name(params: &mut Params<'_>) -> Result<String> {
 pub(super) fn checked_table_name(params: &Params<'_>, parameter: &str, given: &str) -> String {
     let name = name_in_arn(given).unwrap_or(given);
     check_name(params, parameter, name);
-    name.to_owned()
+    qualified(params, parameter, name)
 }
 
-/// Reads the optional name of a table, index or backup.
+fn qualified(params: &Params<'_>, parameter: &str, name: &str) -> String {
+    let qualified = params.namespace.qualify(name);
+    if name.len() <= TABLE_NAME_BYTES_MAX {
+        let prefix_bytes = qualified.len() - name.len();
+        params.check_length(parameter, &name, name.len(), 0..=TABLE_NAME_BYTES_MAX - prefix_bytes);
+    }
+    qualified
+}
+
+/// Reads the optional name of a table, which cannot be an ARN.
+pub(super) fn optional_table_name(
+    params: &mut Params<'_>,
+    parameter: &str,
+) -> Result<Option<String>> {
+    Ok(optional_name(params, parameter)?.map(|name| qualified(params, parameter, &name)))
+}
+
+/// Reads the optional name of an index or backup.
 pub(super) fn optional_name(params: &mut Params<'_>, parameter: &str) -> Result<Option<String>> {
     let name = params.get::<String>(parameter)?;
     name.iter().for_each(|name| check_name(params, parameter, name));

@@ -1,6 +1,6 @@
 //! Query and Scan. A native page ends at a partition's border; a DynamoDB page does not. So the operation reads on
 //! with what is left of `Limit` and of 1 MB, until one of them is used up or the range ends. The
-//! `LastEvaluatedKey` is therefore always the key of the last item read.
+//! `LastEvaluatedKey` is therefore the key of the last item read. Only a throttle ends a page earlier.
 //!
 //! A read of an index goes to the index's derived table, and may have two stages before its first page.
 
@@ -10,17 +10,17 @@ use forebay_core::admission::Units;
 use forebay_core::derived::{self, index_table_name};
 use forebay_core::expression::{ArchivedSortKeyCondition, Projection, SortKeyCondition};
 use forebay_core::item::ItemRef;
-use forebay_core::key::{KeyBuf, KeyRef};
+use forebay_core::key::KeyRef;
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
 use forebay_core::message::{PageBudget, PageContent};
-use forebay_core::table::even_range;
+use forebay_core::table::{TableRecord, even_range};
 use forebay_core::time::Nanos;
 use rkyv::rancor::Failure;
 
 use super::capacity::Report;
 use super::clauses::{Clause, Clauses, Source};
 use super::index_read::{IndexRead, check_readable};
-use super::key::{find_key_attribute, key_of_key};
+use super::key::{index_key_error, key_attributes, key_of_key};
 use super::names::{optional_name, table_name};
 use super::page_request::PageRequest;
 use super::table_description::{Table, describe_request};
@@ -47,18 +47,20 @@ enum Stage {
     Reading,
 }
 
+/// A key condition, once it is bound to the schema.
+#[derive(Debug, Default)]
+struct Bound {
+    /// In the table that has the rows.
+    partition_key: Vec<u8>,
+    sort_key: Option<SortKeyCondition>,
+    /// The value of an index's first attribute: for a local one, the partition key in its table.
+    first_value: Vec<u8>,
+}
+
 #[derive(Debug)]
 enum Range {
-    Query {
-        descending: bool,
-        /// The key condition, once it is bound to the schema.
-        partition_key: Vec<u8>,
-        sort_key: Option<SortKeyCondition>,
-    },
-    Scan {
-        segment: u64,
-        segments: u64,
-    },
+    Query { descending: bool, bound: Bound },
+    Scan { segment: u64, segments: u64 },
 }
 
 /// What has been read so far.
@@ -73,6 +75,8 @@ struct Progress {
     resume: Option<Vec<u8>>,
     /// The attributes of the `LastEvaluatedKey`, if the last native page has one.
     last_key: Option<Vec<u8>>,
+    /// The same for the last item so far, unless the projection lacks them.
+    last_item_key: Option<Vec<u8>>,
     /// The hashes that a scan has yet to read, inclusive.
     hashes: (u64, u64),
 }
@@ -96,12 +100,14 @@ struct Page {
     projection: Option<Projection>,
     stage: Stage,
     lookups: u32,
+    /// A shard has served a part of the response.
+    is_admitted: bool,
     progress: Progress,
 }
 
 pub(super) fn query(params: &mut Params<'_>) -> Parsed {
     let descending = params.get("ScanIndexForward")? == Some(false);
-    let range = Range::Query { descending, partition_key: Vec::new(), sort_key: None };
+    let range = Range::Query { descending, bound: Bound::default() };
     let page = Page::parse(params, range, &[Clause::Key, Clause::QueryFilter, Clause::Projection])?;
     if page.clauses.key.is_none() {
         return Err(Error::validation(
@@ -135,7 +141,7 @@ pub(super) fn scan(params: &mut Params<'_>) -> Parsed {
 }
 
 impl Page {
-    fn parse(params: &mut Params<'_>, range: Range, clauses: &[Clause]) -> Result<Page> {
+    fn parse(params: &mut Params<'_>, range: Range, clauses: &'static [Clause]) -> Result<Page> {
         let table_name = [table_name(params)?];
         let index_name = optional_name(params, "IndexName")?;
         let report = Report::read(params)?;
@@ -156,6 +162,9 @@ impl Page {
         params.finish()?;
         let start_key = start_key.map(decode_item).transpose()?;
         let clauses = source.compile()?;
+        if let (Some(key), None) = (&clauses.key, &index_name) {
+            key.check_at_most_two()?;
+        }
         check_select(select, &clauses, index_name.is_some())?;
         let index = index_name.map(|name| {
             let derived_name = index_table_name(&table_name[0], &name);
@@ -176,6 +185,7 @@ impl Page {
             projection: None,
             stage: Stage::Reading,
             lookups: 0,
+            is_admitted: false,
             progress: Progress::default(),
         })
     }
@@ -204,25 +214,19 @@ impl Page {
         };
         let start = self.start_key.as_ref().map(|key| match index {
             Some(index) => index.start_key(key),
-            None => key_of_key(table, key).map(|key| (key.clone(), key.as_bytes().to_vec())),
+            None => key_of_key(table, key).map(|key| key.as_bytes().to_vec()),
         });
-        let (start, resume) =
-            start.transpose().map_err(|error| invalid_start(&error.message))?.unzip();
+        let resume = start.transpose().map_err(|error| invalid_start(&error.message))?;
         self.progress = Progress { resume, ..Progress::default() };
         match &mut self.range {
-            Range::Query { partition_key, sort_key, .. } => {
-                let schema = index.map_or(&table.schema, |it| &it.index.schema);
-                let condition = self.clauses.key.as_ref().expect("a query has a key condition");
-                (*partition_key, *sort_key) = condition.bind(schema)?;
-                if let Some(name) = find_key_attribute(schema, &self.clauses.condition_attributes) {
-                    let filter =
-                        if self.clauses.is_legacy { "QueryFilter" } else { "Filter Expression" };
-                    return Err(Error::validation(format!(
-                        "{filter} can only contain non-primary key attributes: Primary key attribute: {name}"
-                    )));
-                }
-                start.iter().try_for_each(|start| {
-                    check_query_start(start, partition_key, sort_key.as_ref())
+            Range::Query { bound, .. } => {
+                *bound = bind(&self.clauses, table, index)?;
+                self.progress.resume.iter().try_for_each(|start| {
+                    check_query_start(
+                        KeyRef::trusted(start),
+                        &bound.partition_key,
+                        bound.sort_key.as_ref(),
+                    )
                 })?;
             }
             Range::Scan { segment, segments } => {
@@ -265,7 +269,7 @@ impl Page {
     fn barrier(&mut self, index: IndexRead<'_>, hash_first: u64, resume: Option<&[u8]>) -> Next {
         self.stage = Stage::Barrier { hash_first };
         let partition_key = match &self.range {
-            Range::Query { partition_key, .. } => Some(&partition_key[..]),
+            Range::Query { bound, .. } => Some(&bound.first_value[..]),
             Range::Scan { .. } => None,
         };
         Next::send(index.barrier(partition_key, hash_first, resume))
@@ -277,7 +281,9 @@ impl Page {
         let (base, index) = (&context.tables[0], IndexRead::of(context));
         let Progress { scanned_count, item_bytes, hashes: (hash_first, hash_last), .. } =
             self.progress;
-        let item_bytes_max = (self.item_bytes_max - item_bytes) as u32;
+        // Shards know the rest of a page by its smaller budget, so an empty first part must lower it too.
+        let budget_max = PAGE_ITEM_BYTES_MAX - usize::from(self.is_admitted);
+        let item_bytes_max = (self.item_bytes_max - item_bytes).min(budget_max) as u32;
         let content = if self.is_count_only() { PageContent::Count } else { PageContent::Items };
         let request = PageRequest {
             table: index.map_or(base.id.0, |index| index.table_id),
@@ -289,15 +295,8 @@ impl Page {
             is_eventual: !self.is_strong(context),
         };
         Next::send(match &self.range {
-            Range::Query { descending, partition_key, sort_key } => {
-                let (partition_key, sort_key) = match index {
-                    Some(_) => (
-                        derived::index::partition_key(&base.hash_seed, partition_key),
-                        sort_key.as_ref().map(derived::index::sort_key_condition),
-                    ),
-                    None => (partition_key.into(), sort_key.clone()),
-                };
-                request.query(&partition_key, sort_key, *descending)
+            Range::Query { descending, bound } => {
+                request.query(&bound.partition_key, bound.sort_key.clone(), *descending)
             }
             Range::Scan { .. } => request.scan(hash_first, hash_last),
         })
@@ -306,7 +305,19 @@ impl Page {
     /// Takes in a native page, and reads on or responds.
     fn read(&mut self, context: &Context, reply: &NativeReply) -> Result<Next> {
         let (table, index) = (&context.tables[0], IndexRead::of(context));
-        let (page, item_bytes) = reply.read_page(|| self.resource_arn(context))?;
+        let (page, item_bytes) = match reply.read_page(|| self.resource_arn(context)) {
+            // This shard is deep in debt. A retry would pay for the first items again.
+            Err(Error {
+                exception: Exception::ProvisionedThroughputExceeded | Exception::Throttling,
+                ..
+            }) if self.progress.last_item_key.is_some() => {
+                self.progress.last_key = self.progress.last_item_key.take();
+                return Ok(self.respond(context));
+            }
+            read => read?,
+        };
+        self.is_admitted = true;
+        let mut last_item = None;
         let mut items_left = if self.is_count_only() { 0 } else { page.count.to_native() };
         let progress = &mut self.progress;
         progress.last_key = None;
@@ -323,6 +334,7 @@ impl Page {
                 continue;
             }
             items_left -= 1;
+            last_item = Some(item);
             if !progress.items.is_empty() {
                 progress.items.push(b',');
             }
@@ -336,6 +348,11 @@ impl Page {
         let is_full = progress.item_bytes >= self.item_bytes_max
             || self.limit.is_some_and(|limit| progress.scanned_count >= limit);
         if !is_full && (progress.resume.is_some() || next_hash.is_some()) {
+            if let Some(item) = last_item {
+                let index_keys = index.into_iter().flat_map(|it| it.index.schema.keys());
+                progress.last_item_key =
+                    key_attributes(table.schema.keys().chain(index_keys), item);
+            }
             progress.hashes.0 = next_hash.unwrap_or(progress.hashes.0);
             return Ok(self.request(context));
         }
@@ -381,6 +398,30 @@ impl Page {
     }
 }
 
+/// Checks a query's key condition and filter against the key of its table or index.
+fn bind(clauses: &Clauses, table: &TableRecord, index: Option<IndexRead<'_>>) -> Result<Bound> {
+    let index = index.map(|it| &it.index.schema);
+    let (partition, sort) = match index {
+        Some(index) => (&index.partition[..], &index.sort[..]),
+        None => (std::slice::from_ref(&table.schema.partition), table.schema.sort.as_slice()),
+    };
+    let condition = clauses.key.as_ref().expect("a query has a key condition");
+    let (mut equal, sort_key) = condition.bind(partition, sort)?;
+    let is_key = |name: &&String| partition.iter().chain(sort).any(|key| key.name == **name);
+    if let Some(name) = clauses.condition_attributes.iter().find(is_key) {
+        let filter = if clauses.is_legacy { "QueryFilter" } else { "Filter Expression" };
+        return Err(Error::validation(format!(
+            "{filter} can only contain non-primary key attributes: Primary key attribute: {name}"
+        )));
+    }
+    let Some(index) = index else {
+        return Ok(Bound { partition_key: equal.remove(0), sort_key, ..Bound::default() });
+    };
+    let rows = derived::index::query(index, &table.hash_seed, &equal, sort_key.as_ref());
+    let (partition_key, sort_key) = rows.map_err(index_key_error)?;
+    Ok(Bound { partition_key, sort_key, first_value: equal.remove(0) })
+}
+
 fn check_select(select: Option<&str>, clauses: &Clauses, has_index: bool) -> Result<()> {
     let projection = if clauses.is_legacy { "AttributesToGet" } else { "ProjectionExpression" };
     let message = match (select, clauses.projection.is_some()) {
@@ -400,11 +441,11 @@ fn check_select(select: Option<&str>, clauses: &Clauses, has_index: bool) -> Res
 }
 
 fn check_query_start(
-    start: &KeyBuf,
+    start: KeyRef<'_>,
     partition_key: &[u8],
     sort_key: Option<&SortKeyCondition>,
 ) -> Result<()> {
-    let is_in_partition = start.as_key().partition_key() == partition_key;
+    let is_in_partition = start.partition_key() == partition_key;
     let Some(sort_key) = sort_key else {
         let outside =
             "The provided starting key is outside query boundaries based on provided conditions";
@@ -412,7 +453,7 @@ fn check_query_start(
     };
     let archive = rkyv::to_bytes::<Failure>(sort_key).expect("memory takes any archive");
     let range = native::access::<ArchivedSortKeyCondition>(&archive)?;
-    match is_in_partition && range.matches(start.as_key().sort_key()) {
+    match is_in_partition && range.matches(start.sort_key()) {
         true => Ok(()),
         false => Err(Error::validation(
             "The provided starting key does not match the range key predicate",

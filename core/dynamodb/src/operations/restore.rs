@@ -5,7 +5,8 @@ use forebay_core::table::TableStatus;
 use serde_json::json;
 
 use super::create_table::Declared;
-use super::names::{backup_arn, checked_table_name, optional_name};
+use super::encryption::Encryption;
+use super::names::{backup_arn, checked_table_name, optional_table_name};
 use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed, archive_call};
 use crate::backup::{BackupAction, RestorePoint};
@@ -28,12 +29,14 @@ struct Target {
     capacity: Option<Capacity>,
     without_global_indexes: bool,
     without_local_indexes: bool,
+    on_demand_max: [Option<u64>; 2],
+    encryption: Option<Encryption>,
 }
 
 pub(super) fn to_point_in_time(params: &mut Params<'_>) -> Parsed {
     let arn = params.text("SourceTableArn")?;
     let by_arn = arn.map(|arn| checked_table_name(params, "SourceTableArn", &arn));
-    let by_name = optional_name(params, "SourceTableName")?;
+    let by_name = optional_table_name(params, "SourceTableName")?;
     let is_latest = params.get("UseLatestRestorableTime")?.unwrap_or(false);
     let unix_millis = params.unix_millis("RestoreDateTime")?;
     let target = read_target(params)?;
@@ -63,19 +66,20 @@ pub(super) fn from_backup(params: &mut Params<'_>) -> Parsed {
 
 /// Reads the remaining parameters.
 fn read_target(params: &mut Params<'_>) -> Result<Target> {
-    let name = optional_name(params.require("TargetTableName"), "TargetTableName")?;
+    let name = optional_table_name(params.require("TargetTableName"), "TargetTableName")?;
     let declared = Declared::read_overrides(params)?;
     params.check_constraints()?;
     let without_global_indexes = excludes_indexes(params, "GlobalSecondaryIndexOverride")?;
     let without_local_indexes = excludes_indexes(params, "LocalSecondaryIndexOverride")?;
     params.reject_unread()?;
-    declared.check_supported()?;
     let capacity = declared.has_billing().then(|| declared.capacity(false)).transpose()?;
     Ok(Target {
         name: name.unwrap_or_default(),
         capacity,
         without_global_indexes,
         without_local_indexes,
+        on_demand_max: declared.limits.maxima(None, capacity.unwrap_or(Capacity::OnDemand))?,
+        encryption: declared.encryption,
     })
 }
 
@@ -105,6 +109,8 @@ impl Operation for Restore {
             capacity: self.target.capacity,
             without_global_indexes: self.target.without_global_indexes,
             without_local_indexes: self.target.without_local_indexes,
+            on_demand_max: self.target.on_demand_max,
+            kms_key: self.target.encryption.as_ref().map(|it| it.key_arn(context)).transpose()?,
             enforce_capacity: context.options.enforce_capacity,
         };
         Ok(archive_call::send(&self.source, action))

@@ -23,6 +23,7 @@ use crate::auth::Right;
 use crate::error::{Error, Exception, Result};
 use crate::expression::Node;
 use crate::json::{Params, Raw, decode_value, write_item};
+use crate::namespace::Namespace;
 use crate::native::{self, NativeReply, NativeRequest, unreadable};
 use crate::partiql::{self, Columns, Fingerprint, STATEMENT_LENGTH_MAX, Statement, Verb};
 
@@ -31,6 +32,7 @@ use crate::partiql::{self, Columns, Fingerprint, STATEMENT_LENGTH_MAX, Statement
 pub(super) struct Source<'a> {
     text: Cow<'a, str>,
     parameters: Vec<Raw<'a>>,
+    namespace: Namespace,
     return_old_on_failure: bool,
 }
 
@@ -41,12 +43,17 @@ impl<'a> Source<'a> {
         let on_failure =
             params.choice("ReturnValuesOnConditionCheckFailure", &["ALL_OLD", "NONE"])?;
         let return_old_on_failure = on_failure == Some("ALL_OLD");
-        Ok(Source { text: text.unwrap_or_default(), parameters, return_old_on_failure })
+        Ok(Source {
+            text: text.unwrap_or_default(),
+            parameters,
+            namespace: params.namespace,
+            return_old_on_failure,
+        })
     }
 
     /// Call it after [`Params::finish`], which bounds the statement's length.
     pub(super) fn parse(self) -> Result<Prepared> {
-        let Source { text, parameters, return_old_on_failure } = self;
+        let Source { text, parameters, namespace, return_old_on_failure } = self;
         let mut total_bytes = 0;
         let decode = |raw| {
             let value = decode_value(raw)?;
@@ -61,7 +68,8 @@ impl<'a> Source<'a> {
         let mut statement = partiql::parse(&text, values)?;
         // A bad name fails only its own statement, so its violations are kept apart from the request's.
         let names = Params::of_body(b"{}")?;
-        statement.table = checked_table_name(&names, "TableName", &statement.table);
+        statement.table =
+            namespace.qualify(&checked_table_name(&names, "TableName", &statement.table));
         statement.index = statement.index.map(|it| checked_table_name(&names, "IndexName", &it));
         names.check_constraints()?;
         let fingerprint = Fingerprint::new(&text, &encoded);
@@ -125,7 +133,9 @@ impl Prepared {
         let (action, attributes, condition) = match (verb, key) {
             (Verb::Select { .. } | Verb::Exists, None) => return Ok(None),
             (Verb::Select { columns, order }, Some((key, filter))) => {
-                partiql::directions(order, &table.schema, 1)?;
+                partiql::check_order(order, |name| {
+                    table.schema.keys().any(|key| key.name == name)
+                })?;
                 key_of_key(table, &key)?;
                 let (columns, filter) =
                     (columns.clone(), filter.map(partiql::compile).transpose()?);

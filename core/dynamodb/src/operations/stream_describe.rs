@@ -7,7 +7,7 @@ use forebay_core::table::{KeyAttribute, Stream};
 use serde_json::{Value, json};
 
 use super::stream_names::{StreamName, read_shard_id, sequence_number, shard_name};
-use super::stream_table::{RowQuery, Rows, find_stream, has_expired};
+use super::stream_table::{RowQuery, Rows, StreamClock, find_stream};
 use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::Result;
@@ -25,6 +25,7 @@ struct DescribeStream {
     /// From `ShardFilter`.
     children_of: Option<ShardId>,
     found: Option<(Table, Stream)>,
+    clock: StreamClock,
     /// Set once the stream is found.
     stream_table: Option<String>,
     shards: Vec<Shard>,
@@ -118,13 +119,14 @@ impl Operation for DescribeStream {
             if table.settings.feature_state.applied < stream.created {
                 return Ok(self.respond(context, &table, &stream));
             }
+            self.clock = StreamClock::read(context, reply);
             self.found = Some((table, stream));
             self.stream_table = Some(stream_table_name(&self.name.table));
             return Ok(Next::Resolve);
         };
         let rows = Rows::read(context, reply, &self.name.table)?;
         let is_wanted = |shard: &Shard| {
-            !has_expired(shard, context)
+            !self.clock.has_expired(shard, context)
                 && self.children_of.is_none_or(|id| shard.parent == Some(id))
         };
         self.shards.extend(rows.shards()?.into_iter().filter(is_wanted));

@@ -8,7 +8,7 @@ use forebay_core::table::Stream;
 use serde_json::json;
 
 use super::stream_names::{ShardIterator, StreamName, read_sequence_number, read_shard_id};
-use super::stream_table::{RowQuery, Rows, find_stream, has_expired, horizon_micros};
+use super::stream_table::{RowQuery, Rows, StreamClock, find_stream};
 use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
@@ -31,6 +31,7 @@ struct GetShardIterator {
     shard_id: ShardId,
     start: Start,
     found: Option<(Table, Stream)>,
+    clock: StreamClock,
     /// Set once the stream is found.
     stream_table: Option<String>,
     /// Set while the last record is being read.
@@ -72,6 +73,7 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         shard_id,
         start,
         found: None,
+        clock: StreamClock::default(),
         stream_table: None,
         shard: None,
     }))
@@ -82,11 +84,18 @@ pub(super) fn trimmed() -> Error {
     Error::new(Exception::TrimmedDataAccess, message)
 }
 
-fn check_sequence_number(time_micros: u64, shard: &Shard, context: &Context) -> Result<()> {
+/// **Rule (fork).** The consumer is ahead of the stream.
+pub(super) fn rolled_back() -> Error {
+    let message = "The shard has no record at this position, so the table was put back to an earlier state. Read the \
+                   table again, and continue at TRIM_HORIZON.";
+    Error::new(Exception::TrimmedDataAccess, message)
+}
+
+fn check_sequence_number(time_micros: u64, shard: &Shard, horizon_micros: u64) -> Result<()> {
     if !(shard.id.opened_micros..=shard.closed_micros.unwrap_or(u64::MAX)).contains(&time_micros) {
         return Err(Error::validation("Invalid SequenceNumber: it is outside the shard's range"));
     }
-    if time_micros < horizon_micros(context) { Err(trimmed()) } else { Ok(()) }
+    if time_micros < horizon_micros { Err(trimmed()) } else { Ok(()) }
 }
 
 impl Operation for GetShardIterator {
@@ -107,6 +116,7 @@ impl Operation for GetShardIterator {
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         let Some((table, stream)) = &self.found else {
+            self.clock = StreamClock::read(context, reply);
             self.found = Some(find_stream(context, reply, &self.name)?);
             self.stream_table = Some(stream_table_name(&self.name.table));
             return Ok(Next::Resolve);
@@ -115,21 +125,43 @@ impl Operation for GetShardIterator {
         let shard = match self.shard {
             Some(shard) => shard,
             None => {
-                rows.shards()?.pop().filter(|it| !has_expired(it, context)).ok_or_else(|| {
-                    let message = "Requested resource not found: Shard does not exist";
-                    Error::new(Exception::ResourceNotFound, message)
-                })?
+                rows.shards()?.pop().filter(|it| !self.clock.has_expired(it, context)).ok_or_else(
+                    || {
+                        let message = "Requested resource not found: Shard does not exist";
+                        Error::new(Exception::ResourceNotFound, message)
+                    },
+                )?
             }
         };
+        let horizon_micros = self.clock.horizon_micros(context);
         let after_micros = match self.start {
             Start::TrimHorizon => None,
             // The request's time of arrival is rounded down to a second.
-            Start::AtTimestamp(time) if time >= context.now_micros + 1_000_000 => {
+            Start::AtTimestamp(time)
+                if time >= context.now_micros.max(self.clock.now_micros(context)) + 1_000_000 =>
+            {
                 return Err(Error::validation("Invalid Timestamp: it is in the future"));
             }
-            Start::AtTimestamp(time) if time <= horizon_micros(context) => None,
+            Start::AtTimestamp(time) if time <= horizon_micros => None,
             Start::At(time) | Start::After(time) => {
-                check_sequence_number(time, &shard, context)?;
+                check_sequence_number(time, &shard, horizon_micros)?;
+                // Consumers also name the start of the shard's range, or add one to a number.
+                if time - shard.id.opened_micros > 1 && self.shard.replace(shard).is_none() {
+                    let [low, high] =
+                        [time - 1, time.saturating_add(1)].map(|it| it.to_be_bytes().to_vec());
+                    let (partition_key, sort_key) =
+                        (&records_key(shard.id), Some(SortKeyCondition::Between(low, high)));
+                    return Ok(RowQuery {
+                        partition_key,
+                        sort_key,
+                        limit: 1,
+                        ..RowQuery::default()
+                    }
+                    .send(&context.tables[0]));
+                }
+                if rows.payloads.is_empty() && rows.resume.is_none() {
+                    return Err(rolled_back());
+                }
                 Some(time.saturating_sub(matches!(self.start, Start::At(_)).into()))
             }
             Start::Latest | Start::AtTimestamp(_) if self.shard.is_none() => {
@@ -167,6 +199,8 @@ impl Operation for GetShardIterator {
             closed_micros: shard.closed_micros,
             after_micros,
             issued_micros: context.now_micros,
+is_at_record: rows.payloads.iter().any(|row| matches!(Entry::parse(row), Some(Entry::Record(it)) if Some(it.time_micros) == after_micros)),
+clock: self.clock,
         };
         Ok(Next::json(&json!({ "ShardIterator": iterator.encode() })))
     }

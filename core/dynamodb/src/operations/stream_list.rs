@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::names::{checked_table_name, stream_label};
 use super::stream_names::StreamName;
-use super::stream_table::readable_streams;
+use super::stream_table::StreamClock;
 use super::table_description::Table;
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
@@ -50,11 +50,13 @@ impl ListStreams {
         Next::Send(self.batch.iter().map(request).collect())
     }
 
-    fn collect(&mut self, context: &Context, table: &Table) {
-        for stream in readable_streams(table, context) {
+    fn collect(&mut self, context: &Context, table: &Table, clock: StreamClock) {
+        for stream in clock.readable_streams(table, context) {
             let label = stream_label(stream.created);
             let name = StreamName { table: table.record.name.clone(), label };
-            if self.start_after.as_ref().is_none_or(|start| name > *start) {
+            if context.namespace.contains(&name.table)
+                && self.start_after.as_ref().is_none_or(|start| name > *start)
+            {
                 self.found.push((name, stream.created));
             }
         }
@@ -95,7 +97,7 @@ impl Operation for ListStreams {
             return Ok(self.describe(context, list.names.iter().map(|it| it.to_string()).collect()));
         }
         match Table::from_reply(reply, &self.batch[index]) {
-            Ok(table) => self.collect(context, &table),
+            Ok(table) => self.collect(context, &table, StreamClock::read(context, reply)),
             // The table was deleted after it was listed.
             Err(error)
                 if error.exception == Exception::ResourceNotFound && self.only_table.is_none() => {}

@@ -7,6 +7,7 @@ use forebay_core::table::{StreamView, from_json, to_json, validate_table_name};
 use serde::{Deserialize, Serialize};
 
 use super::names::name_in_arn;
+use super::stream_table::StreamClock;
 use crate::error::{Error, Result};
 use crate::json::Params;
 
@@ -25,9 +26,10 @@ impl StreamName {
     pub(super) fn read(params: &mut Params<'_>, parameter: &str) -> Result<Option<StreamName>> {
         let Some(arn) = params.sized_text(parameter, 37..=1024)? else { return Ok(None) };
         match name_in_arn(&arn).and_then(|path| path.split_once("/stream/")) {
-            Some((table, label)) if validate_table_name(table).is_ok() => {
-                Ok(Some(StreamName { table: table.to_owned(), label: label.to_owned() }))
-            }
+            Some((table, label)) if validate_table_name(table).is_ok() => Ok(Some(StreamName {
+                table: params.namespace.qualify(table),
+                label: label.to_owned(),
+            })),
             _ => Err(invalid(params, parameter)),
         }
     }
@@ -90,6 +92,11 @@ pub(super) struct ShardIterator {
     /// The timestamp to continue after. None starts at the oldest record that has not expired.
     pub(super) after_micros: Option<u64>,
     pub(super) issued_micros: u64,
+    /// The consumer has seen a record at `after_micros`, so the shard must have it (**Rule (fork)**).
+    #[serde(default)]
+    pub(super) is_at_record: bool,
+    #[serde(default)]
+    pub(super) clock: StreamClock,
 }
 
 impl ShardIterator {

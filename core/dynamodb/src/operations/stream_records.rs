@@ -8,9 +8,9 @@ use forebay_core::key::KeyRef;
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
 use serde_json::json;
 
-use super::stream_iterator::trimmed;
+use super::stream_iterator::{rolled_back, trimmed};
 use super::stream_names::{ShardIterator, sequence_number};
-use super::stream_table::{RowQuery, Rows, horizon_micros};
+use super::stream_table::{RowQuery, Rows};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
 use crate::json::{ObjectWriter, Params};
@@ -25,6 +25,8 @@ struct GetRecords {
     table_names: [String; 2],
     iterator: ShardIterator,
     limit: u32,
+    /// The timestamp that the first row must have, until that row is read.
+    expected_micros: Option<u64>,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
@@ -36,19 +38,23 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         return Err(Error::new(Exception::LimitExceeded, message));
     }
     let table_names = [iterator.table.clone(), stream_table_name(&iterator.table)];
-    Ok(Box::new(GetRecords { table_names, iterator, limit: limit as u32 }))
+    Ok(Box::new(GetRecords { table_names, iterator, limit: limit as u32, expected_micros: None }))
 }
 
 impl GetRecords {
     fn query(&self, context: &Context, resume: Option<&[u8]>) -> Next {
         let sort_key = Some(match self.iterator.after_micros {
-            Some(time) => SortKeyCondition::Greater(time.to_be_bytes().to_vec()),
-            None => {
-                SortKeyCondition::GreaterOrEqual(horizon_micros(context).to_be_bytes().to_vec())
+            Some(time) if self.iterator.is_at_record => {
+                SortKeyCondition::GreaterOrEqual(time.to_be_bytes().to_vec())
             }
+            Some(time) => SortKeyCondition::Greater(time.to_be_bytes().to_vec()),
+            None => SortKeyCondition::GreaterOrEqual(
+                self.iterator.clock.horizon_micros(context).to_be_bytes().to_vec(),
+            ),
         });
         let partition_key = &records_key(self.iterator.shard);
-        RowQuery { partition_key, sort_key, descending: false, limit: self.limit, resume }
+        let limit = self.limit + u32::from(self.expected_micros.is_some());
+        RowQuery { partition_key, sort_key, descending: false, limit, resume }
             .send(&context.tables[1])
     }
 
@@ -101,23 +107,35 @@ impl Operation for GetRecords {
     }
 
     fn start(&mut self, context: &Context) -> Result<Next> {
-        if context.now_micros.saturating_sub(self.iterator.issued_micros) > ITERATOR_LIFETIME_MICROS
-        {
+        // An iterator from the future has another clock's offset.
+        if context.now_micros.abs_diff(self.iterator.issued_micros) > ITERATOR_LIFETIME_MICROS {
             let message = "Iterator expired: a shard iterator is valid for 15 minutes";
             return Err(Error::new(Exception::ExpiredIterator, message));
         }
         if !context.tables.iter().map(|table| table.id.0).eq(self.iterator.table_ids) {
             return Err(Error::not_found());
         }
+        let iterator = &mut self.iterator;
+        iterator.is_at_record &=
+            iterator.after_micros >= Some(iterator.clock.horizon_micros(context));
+        self.expected_micros = iterator.after_micros.filter(|_| iterator.is_at_record);
         Ok(self.query(context, None))
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
-        let rows = Rows::read(context, reply, &self.iterator.table)?;
+        let mut rows = Rows::read(context, reply, &self.iterator.table)?;
+        if let Some(time) =
+            self.expected_micros.take_if(|_| !rows.payloads.is_empty() || rows.resume.is_none())
+        {
+            match rows.payloads.first().and_then(|row| Entry::parse(row)) {
+                Some(Entry::Record(it)) if it.time_micros == time => _ = rows.payloads.remove(0),
+                _ => return Err(rolled_back()),
+            }
+        }
         if rows.payloads.is_empty() && rows.resume.is_some() {
             return Ok(self.query(context, rows.resume));
         }
-        let horizon_micros = horizon_micros(context);
+        let horizon_micros = self.iterator.clock.horizon_micros(context);
         let mut next = ShardIterator { issued_micros: context.now_micros, ..self.iterator.clone() };
         // The end of a shard expires like its records.
         let mut is_over = next.closed_micros.is_some_and(|closed| closed < horizon_micros);
@@ -135,7 +153,7 @@ impl Operation for GetRecords {
                 }
                 Entry::Record(record) => {
                     records.push(self.record_to_json(context, &record)?);
-                    next.after_micros = Some(record.time_micros);
+                    (next.after_micros, next.is_at_record) = (Some(record.time_micros), true);
                 }
             }
         }

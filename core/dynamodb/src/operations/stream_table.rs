@@ -2,7 +2,9 @@
 
 use forebay_core::derived::stream::{RETENTION_MICROS, Shard};
 use forebay_core::expression::SortKeyCondition;
+use forebay_core::message::{ArchivedSettingsReply, Kind, SettingsReply};
 use forebay_core::table::{Stream, TableRecord, from_json};
+use serde::{Deserialize, Serialize};
 
 use super::names::stream_label;
 use super::page_request::PageRequest;
@@ -10,22 +12,49 @@ use super::stream_names::StreamName;
 use super::table_description::Table;
 use super::{Context, Next};
 use crate::error::{Error, Exception, Result};
-use crate::native::{NativeReply, unreadable};
+use crate::native::{self, NativeReply, unreadable};
 
-/// Rows with an earlier timestamp have expired, even if they are still stored.
-pub(super) fn horizon_micros(context: &Context) -> u64 {
-    context.now_micros.saturating_sub(RETENTION_MICROS)
+/// The time by which records expire. It is the cluster's, because a router with a fast clock would skip them.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct StreamClock {
+    /// How far the cluster is ahead of the router.
+    offset_micros: i64,
 }
 
-/// Whether the shard was closed before the horizon.
-pub(super) fn has_expired(shard: &Shard, context: &Context) -> bool {
-    shard.closed_micros.is_some_and(|closed| closed < horizon_micros(context))
-}
+impl StreamClock {
+    /// From a reply with a table's settings.
+    pub(super) fn read(context: &Context, reply: &NativeReply) -> StreamClock {
+        let reply = reply.read::<ArchivedSettingsReply<'_>>(Kind::SettingsReply, String::new).ok();
+        let now_micros =
+            reply.and_then(|(it, _)| SettingsReply::now_micros(native::item(&it.table).ok()?));
+        StreamClock {
+            offset_micros: now_micros.map_or(0, |it| it.wrapping_sub(context.now_micros) as i64),
+        }
+    }
 
-/// The table's streams that can be read, the oldest first.
-pub(super) fn readable_streams(table: &Table, context: &Context) -> impl Iterator<Item = Stream> {
-    let streams = table.settings.feature_state.streams.iter().copied();
-    streams.filter(|stream| stream.is_readable(context.now_micros))
+    pub(super) fn now_micros(self, context: &Context) -> u64 {
+        context.now_micros.saturating_add_signed(self.offset_micros)
+    }
+
+    /// Rows with an earlier timestamp have expired, even if they are still stored.
+    pub(super) fn horizon_micros(self, context: &Context) -> u64 {
+        self.now_micros(context).saturating_sub(RETENTION_MICROS)
+    }
+
+    /// Whether the shard was closed before the horizon.
+    pub(super) fn has_expired(self, shard: &Shard, context: &Context) -> bool {
+        shard.closed_micros.is_some_and(|closed| closed < self.horizon_micros(context))
+    }
+
+    /// The table's streams that can be read, the oldest first.
+    pub(super) fn readable_streams(
+        self,
+        table: &Table,
+        context: &Context,
+    ) -> impl Iterator<Item = Stream> {
+        let streams = table.settings.feature_state.streams.iter().copied();
+        streams.filter(move |stream| stream.is_readable(self.now_micros(context)))
+    }
 }
 
 /// Reads the reply to a [`describe_request`](super::table_description::describe_request) for the stream's table.
@@ -35,7 +64,9 @@ pub(super) fn find_stream(
     name: &StreamName,
 ) -> Result<(Table, Stream)> {
     let table = Table::from_reply(reply, &name.table)?;
-    let found = readable_streams(&table, context).find(|it| stream_label(it.created) == name.label);
+    let found = StreamClock::read(context, reply)
+        .readable_streams(&table, context)
+        .find(|it| stream_label(it.created) == name.label);
     let stream = found.ok_or_else(|| {
         let arn = format!("{}/stream/{}", context.table_arn(&name.table), name.label);
         let message = format!("Requested resource not found: Stream: {arn} not found");

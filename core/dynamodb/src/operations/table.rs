@@ -8,7 +8,7 @@ use forebay_core::time::Nanos;
 use serde_json::{Value, json};
 
 use super::create_table::TABLE_UNITS_MAX;
-use super::names::{optional_name, table_name};
+use super::names::{optional_table_name, table_name};
 use super::table_description::{Table, describe_request, naming_table};
 use super::table_reader::TableReader;
 use super::{Context, Next, Operation, Parsed};
@@ -114,7 +114,8 @@ struct List {
 }
 
 pub(super) fn list(params: &mut Params<'_>) -> Parsed {
-    let start_after = optional_name(params, "ExclusiveStartTableName")?.unwrap_or_default();
+    let start_after = optional_table_name(params, "ExclusiveStartTableName")?;
+    let start_after = start_after.unwrap_or_else(|| params.namespace.to_string());
     let limit = params.integer("Limit", 1..=LIST_TABLES_MAX)?.unwrap_or(LIST_TABLES_MAX) as u32;
     params.finish()?;
     Ok(Box::new(List { start_after, limit }))
@@ -128,12 +129,13 @@ impl Operation for List {
         })))
     }
 
-    fn reply(&mut self, _: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+    fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         let (list, _) =
             reply.read::<ArchivedListTablesReply>(Kind::ListTablesReply, String::new)?;
-        let names: Vec<&str> = list.names.iter().map(|name| name.as_str()).collect();
+        let mut names: Vec<&str> = list.names.iter().map(|name| name.as_str()).collect();
+        names.retain(|name| context.namespace.contains(name));
         let mut body = json!({ "TableNames": names });
-        if list.more {
+        if list.more && names.len() == list.names.len() {
             body["LastEvaluatedTableName"] = json!(names.last());
         }
         Ok(Next::json(&body))

@@ -8,7 +8,7 @@ use forebay_core::message::{
     ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest, Kind,
 };
 use forebay_core::table::{
-    Index, KeyAttribute, KeySchema, Projected, TableRecord, TableSettings, TableStatus,
+    Index, IndexSchema, KeyAttribute, Projected, TableRecord, TableSettings, TableStatus,
 };
 use serde_json::{Value, json};
 
@@ -33,6 +33,8 @@ pub(super) struct Table {
 pub(super) struct Totals {
     pub(super) items: u64,
     pub(super) bytes: u64,
+    /// A partition is still too wide for the warm throughput.
+    pub(super) is_warming: bool,
 }
 
 /// Asks for a [`Table`].
@@ -64,10 +66,10 @@ pub(super) fn naming_table(error: Error, name: &str) -> Error {
     }
 }
 
-fn key_schema_json(schema: &KeySchema) -> Value {
+fn key_schema_json(schema: &IndexSchema) -> Value {
     let element =
         |(key, role): (&KeyAttribute, &str)| json!({ "AttributeName": key.name, "KeyType": role });
-    schema.keys().zip(["HASH", "RANGE"]).map(element).collect()
+    schema.roles().map(element).collect()
 }
 
 impl Table {
@@ -167,7 +169,8 @@ impl Table {
             TableStatus::Active if !self.is_ready(index) => TableStatus::Creating,
             status => status,
         };
-        describe_throughput(&mut description, index.declared_capacity, status.name());
+        describe_throughput(&mut description, index.declared_capacity);
+        self.describe_limits(&mut description, Some(&index.name), status.name());
         description["IndexStatus"] = json!(status.name());
         // DynamoDB shows it only for an index that was added to an existing table.
         if status == TableStatus::Creating && self.status() != status.name() {
@@ -211,7 +214,7 @@ impl Table {
             "AttributeDefinitions": self.attribute_definitions(),
             "CreationDateTime": record.created_unix_millis as f64 / 1e3,
             "DeletionProtectionEnabled": settings.deletion_protection,
-            "KeySchema": key_schema_json(&record.schema),
+            "KeySchema": key_schema_json(&record.schema.clone().into()),
             "TableArn": context.table_arn(&record.name),
             "TableId": ([&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-")),
             "TableName": record.name,
@@ -219,11 +222,12 @@ impl Table {
         });
         self.describe_billing(&mut description, self.status(), context);
         self.describe_features(&mut description, context);
+        super::encryption::describe(settings, &mut description, context);
         if let Some(totals) = totals {
             description["ItemCount"] = json!(totals.items);
             description["TableSizeBytes"] = json!(totals.bytes);
         }
-        if let Some(restore) = &settings.restore {
+        if let Some(restore) = settings.restore.as_ref().filter(|it| !it.is_import()) {
             let source = &restore.source_table;
             let mut summary = json!({
                 "RestoreDateTime": restore.unix_millis as f64 / 1e3,

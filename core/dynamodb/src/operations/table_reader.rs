@@ -6,7 +6,9 @@
 
 use std::ops::ControlFlow;
 
+use forebay_core::admission::even_cut;
 use forebay_core::derived::index_table_name;
+use forebay_core::key::hash_hint;
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
 use forebay_core::message::{ErrorCode, PageBudget, PageContent};
 use forebay_core::table::TableStatus;
@@ -63,6 +65,8 @@ pub(super) struct TableReader {
     totals: Totals,
     /// The first hash of the next partition.
     hash_first: u64,
+    /// The hash at which the last page ended.
+    hash_reached: u64,
 }
 
 impl TableReader {
@@ -92,6 +96,11 @@ impl TableReader {
         };
         self.totals.items += u64::from(page.count.to_native());
         self.totals.bytes = self.totals.bytes.saturating_add(bytes);
+        let end = page.next_hash.as_ref().map(|hash| hash.to_native());
+        let end = end.or(page.resume.as_ref().map(|key| hash_hint(key))).unwrap_or(u64::MAX);
+        let first = std::mem::replace(&mut self.hash_reached, end);
+        let needed = table.settings.throughput(self.index.as_deref()).warm_partitions;
+        self.totals.is_warming |= first < end && even_cut((first, end - 1), needed).is_some();
         if let Some(hash) = page.next_hash.as_ref() {
             self.hash_first = hash.to_native();
         } else if page.resume.is_none() {

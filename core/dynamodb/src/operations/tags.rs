@@ -47,7 +47,7 @@ fn finish_with_arn(params: &mut Params<'_>) -> Result<String> {
     let invalid = || {
         Error::validation(format!("Invalid TableArn: Invalid ResourceArn provided as input {arn}"))
     };
-    name.map(str::to_owned).ok_or_else(invalid)
+    name.map(|name| params.namespace.qualify(name)).ok_or_else(invalid)
 }
 
 #[derive(Debug)]

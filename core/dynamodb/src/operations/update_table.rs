@@ -28,6 +28,11 @@ pub(super) trait Change: Debug + Send + 'static {
     /// Changes `table.settings`. True if that declares a capacity.
     fn apply(&self, table: &mut Table) -> Result<bool>;
 
+    /// The new [KMS key](super::encryption) to describe.
+    fn kms_key(&self, _context: &Context) -> Result<Option<String>> {
+        Ok(None)
+    }
+
     fn response(&self) -> Value {
         json!({})
     }
@@ -37,7 +42,7 @@ pub(super) trait Change: Debug + Send + 'static {
 #[derive(Debug)]
 enum Stage {
     Reading,
-    Storing { changes_features: bool },
+    Storing { changes_features: bool, is_extended: bool },
     Settling(Box<Settling>),
     Counting,
 }
@@ -64,8 +69,14 @@ impl<C: Change> Modify<C> {
         table.note_billing(billing, context);
         let Table { record, mut settings, .. } = table;
         settings.features.validate(&record.schema).map_err(Error::invalid_parameter)?;
+        if let Some(arn) = self.change.kms_key(context)? {
+            settings.set_kms_key(arn);
+        }
         settings.revision += 1;
-        self.stage = Stage::Storing { changes_features: settings.features != before };
+        self.stage = Stage::Storing {
+            changes_features: settings.features != before,
+            is_extended: settings.extended.is_some(),
+        };
         Ok(configure_request(ConfigureTarget::Existing(record.id.0), &settings, enforce_capacity))
     }
 
@@ -110,8 +121,11 @@ impl<C: Change> Operation for Modify<C> {
                     )),
                 }
             }
-            Stage::Storing { changes_features } => {
+            Stage::Storing { changes_features, is_extended } => {
                 let table = Table::from_reply(reply, &self.name)?;
+                if *is_extended {
+                    table.check_extended()?;
+                }
                 if !*changes_features || table.is_settled() {
                     return Ok(self.finish(context, table));
                 }
@@ -147,16 +161,17 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
     let attribute_types = read_named(params, "AttributeDefinitions")?.unwrap_or_default();
     let declared = Declared::read(params)?;
     let indexes = IndexUpdate::read_all(params)?;
-    declared.check_supported()?;
     declared.stream_view()?;
     if !declared.has_billing()
         && !declared.has_stream()
         && indexes.is_empty()
+        && declared.limits.is_empty()
+        && declared.encryption.is_none()
         && declared.infrequent_access.or(declared.deletion_protection).is_none()
     {
         return Err(Error::validation(
             "At least one of ProvisionedThroughput, BillingMode, StreamSpecification, GlobalSecondaryIndexUpdates, \
-             TableClass or DeletionProtectionEnabled is required",
+             OnDemandThroughput, WarmThroughput, SSESpecification, TableClass or DeletionProtectionEnabled is required",
         ));
     }
     modify(name, Update { declared, attribute_types, indexes })
@@ -165,15 +180,15 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
 impl Update {
     fn apply_to_indexes(&self, table: &mut Table, was_on_demand: bool) -> Result<()> {
         let billing = table.billing();
-        let (features, schema) = (&mut table.settings.features, &table.record.schema);
+        let (settings, schema) = (&mut table.settings, &table.record.schema);
         for update in &self.indexes {
-            update.apply(features, schema, &self.attribute_types, billing)?;
+            update.apply(settings, schema, &self.attribute_types, billing)?;
         }
         if was_on_demand == (billing == Capacity::OnDemand) {
             return Ok(());
         }
         // Global indexes follow their table's billing mode, and a provisioned one needs its own throughput.
-        for index in features.indexes.iter_mut().filter(|index| !index.is_local) {
+        for index in settings.features.indexes.iter_mut().filter(|index| !index.is_local) {
             if !was_on_demand
                 || !matches!(index.declared_capacity, Some(Capacity::Provisioned { .. }))
             {
@@ -201,6 +216,10 @@ impl Update {
 impl Change for Update {
     const IS_DESCRIBED: bool = true;
 
+    fn kms_key(&self, context: &Context) -> Result<Option<String>> {
+        self.declared.encryption.as_ref().map(|it| it.key_arn(context)).transpose()
+    }
+
     fn apply(&self, table: &mut Table) -> Result<bool> {
         let (declared, current) = (&self.declared, table.billing());
         if declared.has_billing() {
@@ -208,6 +227,7 @@ impl Change for Update {
             if let Capacity::Provisioned { read_units, write_units } = capacity
                 && capacity == current
                 && self.indexes.is_empty()
+                && declared.limits.is_empty()
             {
                 return Err(Error::validation(format!(
                     "The provisioned throughput for the table will not change. The requested value equals the current \
@@ -223,12 +243,19 @@ impl Change for Update {
         if declared.has_stream() {
             self.apply_to_stream(table)?;
         }
-        let settings = &mut table.settings;
+        let (billing, settings) = (table.billing(), &mut table.settings);
+        declared.limits.apply(settings, None, billing)?;
+        // A maximum binds only a table that is metered.
+        let sets_maximum = declared.limits.sets_maximum()
+            || self.indexes.iter().any(|it| it.limits().sets_maximum());
+        if sets_maximum {
+            settings.declared_capacity = Some(billing);
+        }
         settings.history.has_class |= declared.infrequent_access.is_some();
         settings.infrequent_access =
             declared.infrequent_access.unwrap_or(settings.infrequent_access);
         settings.deletion_protection =
             declared.deletion_protection.unwrap_or(settings.deletion_protection);
-        Ok(declared.has_billing())
+        Ok(declared.has_billing() || sets_maximum)
     }
 }

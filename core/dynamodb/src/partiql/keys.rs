@@ -5,7 +5,7 @@
 
 use forebay_core::expression::{Comparison, Operand, Path, Step};
 use forebay_core::item::{Item, Value};
-use forebay_core::table::{KeyAttribute, KeySchema};
+use forebay_core::table::{IndexSchema, KEY_PART_ATTRIBUTES_MAX, KeyAttribute, KeySchema};
 
 use super::Order;
 use crate::error::{Error, Result};
@@ -58,10 +58,10 @@ pub(crate) struct KeyRange {
 pub(crate) fn plan(
     condition: Option<&Node>,
     order: &[Order],
-    schema: &KeySchema,
+    schema: &IndexSchema,
 ) -> Result<Option<Vec<KeyRange>>> {
     let mut branches = condition.map_or_else(|| vec![Branch::ANY], |node| branches(node, schema));
-    if !has_partitions(&branches) {
+    if !has_partitions(&branches, schema) {
         return match order.is_empty() {
             true => Ok(None),
             false => Err(Error::validation(
@@ -70,18 +70,29 @@ pub(crate) fn plan(
         };
     }
     branches.iter().try_for_each(|branch| branch.check_types(schema))?;
-    branches.sort_by_key(|it| (it.partition.map(key_form), it.sort.and_then(Sort::low)));
+    // An attribute with one value has no effect on the order. DynamoDB makes no use of that for a single sort key.
+    let varies = |at: usize| {
+        !branches.iter().all(|it| it.value(at).is_some() && it.value(at) == branches[0].value(at))
+    };
+    let is_only_sort = |at| at == 1 && !schema.is_multi_attribute();
+    let varying = Vec::from_iter(
+        schema.keys().enumerate().filter(|(at, _)| varies(*at) || is_only_sort(*at)),
+    );
+    let count = schema.partition.len();
+    branches.iter_mut().for_each(Branch::keep_one_range);
+    branches.sort_by_key(|it| it.0.map(|test| test.and_then(Test::low)));
     branches.dedup();
     let mut partitions: Vec<Vec<Branch<'_>>> =
-        branches.chunk_by(|a, b| a.partition == b.partition).map(<[_]>::to_vec).collect();
+        branches.chunk_by(|a, b| a.0[..count] == b.0[..count]).map(<[_]>::to_vec).collect();
     if partitions.len() > RANGES_MAX {
         return Err(Error::validation("The SELECT names too many partition keys"));
     }
-    let [partitions_descend, is_descending] = directions(order, schema, partitions.len())?;
+    let [partitions_descend, is_descending] = directions(order, schema, &varying)?;
     for partition in &mut partitions {
         let is_disjoint = partition.is_sorted_by(|a, b| a.ends_before(b));
         if !is_disjoint || (branches.len() > RANGES_MAX && partition.len() > 1) {
-            *partition = vec![Branch { sort: None, ..partition[0] }];
+            partition.truncate(1);
+            partition[0].0[count..].fill(None);
         }
         if is_descending {
             partition.reverse();
@@ -94,43 +105,56 @@ pub(crate) fn plan(
     partitions.iter().flatten().map(range).collect::<Result<_>>().map(Some)
 }
 
-/// Whether the partition keys descend, and whether the sort keys do.
-pub(crate) fn directions(
-    order: &[Order],
-    schema: &KeySchema,
-    partitions: usize,
-) -> Result<[bool; 2]> {
-    let mut directions = [false; 2];
-    for Order { attribute, is_descending } in order.iter().rev() {
-        let Some(part) = schema.keys().position(|key| key.name == *attribute) else {
-            return Err(Error::validation(format!(
-                "ORDER BY takes only key attributes, not {attribute}"
-            )));
-        };
-        directions[part] = *is_descending;
-    }
-    if partitions > 1 && order.first().is_some_and(|it| it.attribute != schema.partition.name) {
-        return Err(Error::validation(
-            "ORDER BY must include the partition key if the SELECT reads several",
-        ));
-    }
-    Ok(directions)
+/// Fails unless ORDER BY names only key attributes.
+pub(crate) fn check_order(order: &[Order], is_key: impl Fn(&str) -> bool) -> Result<()> {
+    let Some(Order { attribute, .. }) = order.iter().rfind(|it| !is_key(&it.attribute)) else {
+        return Ok(());
+    };
+    Err(Error::validation(format!("ORDER BY takes only key attributes, not {attribute}")))
 }
 
-/// A test of the sort key.
+/// Whether the partition keys descend, and whether the sort keys do. `varying` has the key attributes that may differ
+/// between the results, with their positions.
+fn directions(
+    order: &[Order],
+    schema: &IndexSchema,
+    varying: &[(usize, &KeyAttribute)],
+) -> Result<[bool; 2]> {
+    check_order(order, |name| schema.keys().any(|key| key.name == name))?;
+    let (mut directions, mut unordered) = ([None; 2], varying);
+    for Order { attribute, is_descending } in order {
+        let Some(place) = unordered.iter().position(|(_, key)| key.name == *attribute) else {
+            continue;
+        };
+        let is_sort = unordered[0].0 >= schema.partition.len();
+        let direction = directions[usize::from(is_sort)].get_or_insert(*is_descending);
+        if place > 0 || direction != is_descending {
+            return Err(Error::validation(match schema.is_multi_attribute() {
+                true => {
+                    "ORDER BY takes the key attributes in the index's order, with one direction for each of its two keys"
+                }
+                false => "ORDER BY must include the partition key if the SELECT reads several",
+            }));
+        }
+        unordered = &unordered[1..];
+    }
+    Ok(directions.map(Option::unwrap_or_default))
+}
+
+/// A test of a key attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sort<'a> {
+enum Test<'a> {
     Compare(Comparison, &'a Value),
     Between(&'a Value, &'a Value),
     BeginsWith(&'a Value),
 }
 
-impl<'a> Sort<'a> {
+impl<'a> Test<'a> {
     /// No matching key is below this one.
     fn low(self) -> Option<&'a [u8]> {
         match self {
-            Sort::Compare(Comparison::Less | Comparison::LessOrEqual, _) => None,
-            Sort::Compare(_, low) | Sort::Between(low, _) | Sort::BeginsWith(low) => {
+            Test::Compare(Comparison::Less | Comparison::LessOrEqual, _) => None,
+            Test::Compare(_, low) | Test::Between(low, _) | Test::BeginsWith(low) => {
                 Some(key_form(low))
             }
         }
@@ -139,91 +163,99 @@ impl<'a> Sort<'a> {
     /// Whether every matching key is below `key`.
     fn is_below(self, key: &[u8]) -> bool {
         match self {
-            Sort::Compare(Comparison::Greater | Comparison::GreaterOrEqual, _) => false,
-            Sort::Compare(_, high) | Sort::Between(_, high) => key_form(high) < key,
-            Sort::BeginsWith(prefix) => {
+            Test::Compare(Comparison::Greater | Comparison::GreaterOrEqual, _) => false,
+            Test::Compare(_, high) | Test::Between(_, high) => key_form(high) < key,
+            Test::BeginsWith(prefix) => {
                 key_form(prefix) < key && !key.starts_with(key_form(prefix))
             }
         }
     }
 
     /// One test that every key passes that passes both.
-    fn and(self, other: Sort<'a>) -> Sort<'a> {
+    fn and(self, other: Test<'a>) -> Test<'a> {
         use Comparison::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual};
         match (self, other) {
             (
-                Sort::Compare(Greater | GreaterOrEqual, low),
-                Sort::Compare(Less | LessOrEqual, high),
+                Test::Compare(Greater | GreaterOrEqual, low),
+                Test::Compare(Less | LessOrEqual, high),
             )
             | (
-                Sort::Compare(Less | LessOrEqual, high),
-                Sort::Compare(Greater | GreaterOrEqual, low),
-            ) if key_form(low) <= key_form(high) => Sort::Between(low, high),
-            (Sort::Compare(Equal, _), _) => self,
-            (Sort::Compare(..), _) | (_, Sort::Compare(Equal, _)) => other,
+                Test::Compare(Less | LessOrEqual, high),
+                Test::Compare(Greater | GreaterOrEqual, low),
+            ) if key_form(low) <= key_form(high) => Test::Between(low, high),
+            (Test::Compare(Equal, _), _) => self,
+            (Test::Compare(..), _) | (_, Test::Compare(Equal, _)) => other,
             _ => self,
         }
     }
 }
 
-/// What one alternative of a condition requires of the key.
+/// What one alternative of a condition requires of each key attribute. Partition attributes have only equalities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Branch<'a> {
-    partition: Option<&'a Value>,
-    sort: Option<Sort<'a>>,
-}
+struct Branch<'a>([Option<Test<'a>>; 2 * KEY_PART_ATTRIBUTES_MAX]);
 
 impl<'a> Branch<'a> {
-    const ANY: Branch<'a> = Branch { partition: None, sort: None };
+    const ANY: Branch<'a> = Branch([None; 2 * KEY_PART_ATTRIBUTES_MAX]);
+
+    /// The value that the attribute at this position must equal.
+    fn value(&self, at: usize) -> Option<&'a Value> {
+        if let Some(Test::Compare(Comparison::Equal, value)) = self.0[at] {
+            Some(value)
+        } else {
+            None
+        }
+    }
 
     /// None if they name different partition keys.
-    fn and(self, other: Branch<'a>) -> Option<Branch<'a>> {
-        let is_possible = self.partition.zip(other.partition).is_none_or(|(a, b)| a == b);
-        let sort = self.sort.into_iter().chain(other.sort).reduce(Sort::and);
-        is_possible.then_some(Branch { partition: self.partition.or(other.partition), sort })
+    fn and(&self, other: &Branch<'a>, schema: &IndexSchema) -> Option<Branch<'a>> {
+        let agrees = |at| self.value(at).zip(other.value(at)).is_none_or(|(a, b)| a == b);
+        let both = |at: usize| self.0[at].into_iter().chain(other.0[at]).reduce(Test::and);
+        (0..schema.partition.len()).all(agrees).then(|| Branch(std::array::from_fn(both)))
     }
 
-    fn ends_before(&self, next: &Branch<'_>) -> bool {
-        self.sort.zip(next.sort.and_then(Sort::low)).is_some_and(|(sort, low)| sort.is_below(low))
+    /// Drops the tests after the first attribute without an equality, which only the filter can apply.
+    fn keep_one_range(&mut self) {
+        if let Some(last) = (0..self.0.len()).find(|at| self.value(*at).is_none()) {
+            self.0[last + 1..].fill(None);
+        }
     }
 
-    fn check_types(&self, schema: &KeySchema) -> Result<()> {
-        self.partition.iter().try_for_each(|value| check_type(&schema.partition, value))?;
-        match schema.sort.as_ref().zip(self.sort) {
-            Some((key, Sort::Between(low, high))) => {
-                check_type(key, low).and(check_type(key, high))
-            }
-            Some((key, Sort::Compare(_, value) | Sort::BeginsWith(value))) => {
-                check_type(key, value)
-            }
+    fn ends_before(&self, next: &Branch<'a>) -> bool {
+        let differing = self.0.into_iter().zip(next.0).find(|(own, next)| own != next);
+        let Some((Some(own), Some(next))) = differing else { return false };
+        next.low().is_some_and(|low| own.is_below(low))
+    }
+
+    fn check_types(&self, schema: &IndexSchema) -> Result<()> {
+        schema.keys().zip(self.0).try_for_each(|(key, test)| match test {
+            Some(Test::Between(low, high)) => check_type(key, low).and(check_type(key, high)),
+            Some(Test::Compare(_, value) | Test::BeginsWith(value)) => check_type(key, value),
             None => Ok(()),
-        }
+        })
     }
 
-    fn key_range(&self, schema: &KeySchema, is_descending: bool) -> Result<KeyRange> {
-        let path = |key: &KeyAttribute| Operand::Path(Path::attribute(&key.name));
+    fn key_range(&self, schema: &IndexSchema, is_descending: bool) -> Result<KeyRange> {
         let constant = |value: &Value| Operand::Value(value.clone());
-        let partition = constant(self.partition.expect("only a scan lacks the partition key"));
-        let mut node = Node::Compare(path(&schema.partition), Comparison::Equal, partition);
-        if let Some((key, sort)) = schema.sort.as_ref().map(path).zip(self.sort) {
-            node = node.and(match sort {
-                Sort::Compare(how, value) => Node::Compare(key, how, constant(value)),
-                Sort::Between(low, high) => Node::Between(key, Box::new([low, high].map(constant))),
-                Sort::BeginsWith(prefix) => Node::BeginsWith(key, constant(prefix)),
-            });
-        }
-        let is_one_key =
-            schema.sort.is_none() || matches!(self.sort, Some(Sort::Compare(Comparison::Equal, _)));
+        let nodes = schema.keys().zip(self.0).filter_map(|(key, test)| {
+            let key = Operand::Path(Path::attribute(&key.name));
+            Some(match test? {
+                Test::Compare(how, value) => Node::Compare(key, how, constant(value)),
+                Test::Between(low, high) => Node::Between(key, Box::new([low, high].map(constant))),
+                Test::BeginsWith(prefix) => Node::BeginsWith(key, constant(prefix)),
+            })
+        });
+        let node = nodes.reduce(Node::and).expect("only a scan lacks the partition key");
+        let is_one_key = (0..schema.keys().count()).all(|at| self.value(at).is_some());
         Ok(KeyRange { condition: KeyCondition::new(node)?, is_descending, is_one_key })
     }
 }
 
-fn has_partitions(branches: &[Branch<'_>]) -> bool {
-    branches.iter().all(|branch| branch.partition.is_some())
+fn has_partitions(branches: &[Branch<'_>], schema: &IndexSchema) -> bool {
+    branches.iter().all(|branch| branch.0[..schema.partition.len()].iter().all(Option::is_some))
 }
 
 /// Every item that satisfies `node` has a key that one of these branches allows.
-fn branches<'a>(node: &'a Node, schema: &KeySchema) -> Vec<Branch<'a>> {
+fn branches<'a>(node: &'a Node, schema: &IndexSchema) -> Vec<Branch<'a>> {
     let (Node::And(nodes) | Node::Or(nodes)) = node else {
         return predicate_branches(node, schema);
     };
@@ -233,42 +265,43 @@ fn branches<'a>(node: &'a Node, schema: &KeySchema) -> Vec<Branch<'a>> {
         return if left.contains(&Branch::ANY) { vec![Branch::ANY] } else { left };
     }
     if left.len() * right.len() > BRANCHES_MAX {
-        return if has_partitions(&left) { left } else { right };
+        return if has_partitions(&left, schema) { left } else { right };
     }
-    left.iter().flat_map(|a| right.iter().filter_map(|b| a.and(*b))).collect()
+    left.iter().flat_map(|a| right.iter().filter_map(|b| a.and(b, schema))).collect()
 }
 
-fn predicate_branches<'a>(node: &'a Node, schema: &KeySchema) -> Vec<Branch<'a>> {
-    let partitions = tests(node, &schema.partition).into_iter().filter_map(|test| match test {
-        Sort::Compare(Comparison::Equal, value) => {
-            Some(Branch { partition: Some(value), sort: None })
+fn predicate_branches<'a>(node: &'a Node, schema: &IndexSchema) -> Vec<Branch<'a>> {
+    let mut branches = Vec::new();
+    for (at, key) in schema.keys().enumerate() {
+        for test in tests(node, key) {
+            let mut branch = Branch::ANY;
+            branch.0[at] = Some(test);
+            if at >= schema.partition.len() || branch.value(at).is_some() {
+                branches.push(branch);
+            }
         }
-        _ => None,
-    });
-    let sorts = schema.sort.iter().flat_map(|key| tests(node, key));
-    let sorts = sorts.map(|sort| Branch { partition: None, sort: Some(sort) });
-    let branches: Vec<_> = partitions.chain(sorts).collect();
+    }
     if branches.is_empty() { vec![Branch::ANY] } else { branches }
 }
 
 /// The tests of `key` of which the predicate requires one; none if it is no key condition on `key`.
-fn tests<'a>(node: &'a Node, key: &KeyAttribute) -> Vec<Sort<'a>> {
+fn tests<'a>(node: &'a Node, key: &KeyAttribute) -> Vec<Test<'a>> {
     match node {
         Node::In(operand, choices) if is_key(operand, key) => {
-            let test = |choice| Some(Sort::Compare(Comparison::Equal, constant(choice)?));
+            let test = |choice| Some(Test::Compare(Comparison::Equal, constant(choice)?));
             choices.iter().map(test).collect::<Option<_>>().unwrap_or_default()
         }
         Node::Between(operand, bounds) if is_key(operand, key) => {
             let bounds = constant(&bounds[0]).zip(constant(&bounds[1]));
-            Vec::from_iter(bounds.map(|(low, high)| Sort::Between(low, high)))
+            Vec::from_iter(bounds.map(|(low, high)| Test::Between(low, high)))
         }
         Node::BeginsWith(operand, prefix) if is_key(operand, key) => {
             let prefix = constant(prefix).filter(|prefix| !key_form(prefix).is_empty());
-            Vec::from_iter(prefix.map(Sort::BeginsWith))
+            Vec::from_iter(prefix.map(Test::BeginsWith))
         }
         _ => {
             let test = comparison(node, key).filter(|(how, _)| *how != Comparison::NotEqual);
-            Vec::from_iter(test.map(|(how, value)| Sort::Compare(how, value)))
+            Vec::from_iter(test.map(|(how, value)| Test::Compare(how, value)))
         }
     }
 }

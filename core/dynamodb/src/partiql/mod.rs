@@ -23,7 +23,7 @@ use forebay_core::message::ReturnValues;
 use crate::error::{Error, Result};
 use crate::expression::{CompiledUpdate, Node};
 pub(crate) use columns::Columns;
-pub(crate) use keys::{KeyRange, directions, item_key, plan};
+pub(crate) use keys::{KeyRange, check_order, item_key, plan};
 pub(crate) use parser::parse;
 pub(crate) use token::{Fingerprint, Position};
 

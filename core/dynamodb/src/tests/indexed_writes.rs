@@ -21,7 +21,7 @@ fn script(operation: &str, body: &Value, is_local: bool) -> Script {
 
 fn indexed(is_local: bool) -> Completion {
     let schema = KeySchema::partition_only("pk", KeyType::S).with_sort("age", KeyType::N);
-    let key = IndexKey { name: "by-age".to_owned(), schema, is_local };
+    let key = IndexKey { name: "by-age".to_owned(), schema: schema.into(), is_local };
     Completion::Indexed(Arc::new(table(1)), [key].into())
 }
 

@@ -20,11 +20,13 @@ use crate::native::access;
 const INDEX_TABLE: u64 = 9;
 const CREATED_MICROS: u64 = 1_431_379_293_291_000;
 
-fn index(is_local: bool) -> Index {
+pub(super) fn index(is_local: bool) -> Index {
     let partition = if is_local { "pk" } else { "team" };
     Index {
         name: "by-age".to_owned(),
-        schema: KeySchema::partition_only(partition, KeyType::S).with_sort("age", KeyType::N),
+        schema: KeySchema::partition_only(partition, KeyType::S)
+            .with_sort("age", KeyType::N)
+            .into(),
         projected: Projected::Include(vec!["name".to_owned()]),
         is_local,
         declared_capacity: (!is_local).then_some(Capacity::OnDemand),
@@ -44,12 +46,12 @@ fn ready(mut settings: TableSettings) -> TableSettings {
     settings
 }
 
-fn with_index(index: Index) -> TableSettings {
+pub(super) fn with_index(index: Index) -> TableSettings {
     let features = Features { indexes: vec![index], ..Features::default() };
     pending(TableSettings { features, ..TableSettings::default() })
 }
 
-fn stored(script: &Script) -> TableSettings {
+pub(super) fn stored(script: &Script) -> TableSettings {
     let request = access::<ArchivedConfigureTableRequest<'_>>(&script.sent().payload).unwrap();
     TableSettings::from_item(ItemRef::trusted(&request.settings)).unwrap()
 }
@@ -69,7 +71,7 @@ fn types() -> Value {
     types.map(|(name, letter)| json!({ "AttributeName": name, "AttributeType": letter })).into()
 }
 
-fn create(more: &Value) -> Script {
+pub(super) fn create(more: &Value) -> Script {
     let valid = json!({
         "TableName": "things",
         "KeySchema": keys(&["pk", "sk"]),
@@ -84,7 +86,7 @@ fn units(count: u64) -> Value {
     json!({ "ReadCapacityUnits": count, "WriteCapacityUnits": count })
 }
 
-fn table_reply() -> NativeReply {
+pub(super) fn table_reply() -> NativeReply {
     reply(&TableReply { description: &table(1).to_item().to_bytes().unwrap() })
 }
 
@@ -161,7 +163,7 @@ fn derived_tables_cannot_be_named() {
     }
 }
 
-fn change(operation: &str, current: &TableSettings, more: &Value) -> Script {
+pub(super) fn change(operation: &str, current: &TableSettings, more: &Value) -> Script {
     let mut script = Script::new(operation, &merged(json!({ "TableName": "things" }), more));
     script.reply(0, settings(current));
     script
@@ -261,7 +263,7 @@ fn read_with(operation: &str, body: &Value, derived: Option<Derived>, options: O
 fn query(is_local: bool, more: &Value) -> Script {
     let index = index(is_local);
     let body = json!({
-        "KeyConditionExpression": format!("{} = :a AND age > :age", index.schema.partition.name),
+        "KeyConditionExpression": format!("{} = :a AND age > :age", index.schema.partition[0].name),
         "ExpressionAttributeValues": { ":a": { "S": "a" }, ":age": { "N": "18" } },
     });
     read_with(

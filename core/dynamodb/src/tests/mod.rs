@@ -6,6 +6,7 @@ mod indexes;
 mod partiql;
 mod replies;
 mod streams;
+mod throughput;
 mod transactions;
 mod validation;
 

@@ -1,5 +1,6 @@
 //! What calls make of native replies: outcomes, stale tables, pages, batches, concurrent settings.
 
+use forebay_core::global::{Member, Replicas};
 use forebay_core::item::{Item, ItemRef, Number};
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
@@ -221,4 +222,48 @@ fn update_table_counts_after_it_has_stored_the_settings() {
     script.reply(0, settings(&TableSettings::default())).reply(0, settings(&stored));
     let table = &script.reply(0, totals(3, 30, None, None)).response().1["TableDescription"];
     assert!(table["DeletionProtectionEnabled"] == true && table["ItemCount"] == 3, "{table}");
+}
+
+#[test]
+fn a_replica_is_described_with_the_settings_in_which_it_differs() {
+    let (mut replicas, mut stored) = (Replicas::first(1, "here", 1), TableSettings::default());
+    replicas.regions.members.insert("far".to_owned(), Member::default());
+    replicas.peers.entry("far".to_owned()).or_default().differing_parts.push("TTL".to_owned());
+    stored.feature_state.replicas = Some(replicas);
+    let mut script = Script::new("DescribeTable", &json!({ "TableName": "things" }));
+    let (_, body) =
+        script.reply(0, settings(&stored)).reply(0, totals(0, 0, None, None)).response();
+    assert_eq!(body["Table"]["Replicas"][0]["ReplicaStatusDescription"], "differs in TTL");
+}
+
+#[test]
+fn a_throttle_at_a_border_ends_the_page_after_its_last_item() {
+    let item = Item::new().with("pk", "a").with("sk", 7).with("x", 1).to_bytes().unwrap();
+    let items = [&(item.len() as u32).to_le_bytes()[..], &item].concat();
+    let mut page = reply(&PageReply {
+        items: &items,
+        count: 1,
+        scanned_count: 1,
+        resume: None,
+        next_hash: Some(9),
+    });
+    page.payload.extend_from_slice(&20_u64.to_le_bytes());
+    for (operation, body) in [
+        ("Scan", json!({ "TableName": "things" })),
+        ("ExecuteStatement", json!({ "Statement": "SELECT * FROM things" })),
+    ] {
+        let mut script = Script::new(operation, &body);
+        script.reply(0, page.clone()).reply(0, totals(0, 0, None, Some(99)));
+        let (status, body) = script.reply(0, error(ErrorCode::Overloaded, THROTTLE)).response();
+        assert_eq!((status, &body["LastEvaluatedKey"]), (200, &key(7)));
+    }
+}
+
+#[test]
+fn the_rest_of_a_page_has_a_smaller_budget_even_after_an_empty_partition() {
+    let budget =
+        |script: &Script| PageBudget::from_payload(&script.sent().payload).unwrap().item_bytes_max;
+    let mut script = Script::new("Scan", &json!({ "TableName": "things" }));
+    assert_eq!(budget(&script), 1 << 20);
+    assert_eq!(budget(script.reply(0, totals(0, 0, None, Some(9)))), (1 << 20) - 1);
 }

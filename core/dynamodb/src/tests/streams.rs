@@ -34,6 +34,8 @@ const PAGE_ROWS: usize = 3;
 /// The stream of `things` has a closed shard with four records, one a second, and two open children.
 struct World {
     now_micros: u64,
+    /// Of the router's clock.
+    error_seconds: i64,
     table_id: u64,
     tables: BTreeMap<String, TableSettings>,
     rows: BTreeMap<(Vec<u8>, Vec<u8>), Vec<u8>>,
@@ -77,7 +79,14 @@ impl World {
         }
         add(CLOSED, Entry::End);
         let tables = [("things".to_owned(), settings(&[CREATED]))].into();
-        World { now_micros: CREATED + 60 * SECOND, table_id: 1, tables, rows, readable: "things" }
+        World {
+            now_micros: CREATED + 60 * SECOND,
+            error_seconds: 0,
+            table_id: 1,
+            tables,
+            rows,
+            readable: "things",
+        }
     }
 
     fn query(&self, request: &NativeRequest) -> NativeReply {
@@ -130,7 +139,11 @@ impl World {
                 };
                 let record = TableRecord { name, ..table(self.table_id) };
                 reply(&SettingsReply {
-                    table: &settings.add_to(record.to_item()).to_bytes().unwrap(),
+                    table: &settings
+                        .add_to(record.to_item())
+                        .with(SettingsReply::NOW, self.now_micros)
+                        .to_bytes()
+                        .unwrap(),
                 })
             }
         }
@@ -139,7 +152,7 @@ impl World {
     fn call(&self, operation: &str, body: &Value) -> Value {
         let target = format!("DynamoDBStreams_20120810.{operation}");
         let mut request = Request::unsigned(&target, body.to_string().as_bytes());
-        request.unix_seconds = self.now_micros / SECOND;
+        request.unix_seconds = (self.now_micros / SECOND).saturating_add_signed(self.error_seconds);
         let rights = Rights { read: vec![self.readable.to_owned()], ..Rights::default() };
         let key =
             KeyInfo { id: String::new(), name: String::new(), created_unix_seconds: 0, rights };
@@ -306,6 +319,39 @@ fn an_iterator_that_falls_behind_reports_the_trim_for_as_long_as_it_is_valid() {
         .rows
         .retain(|(partition, sort), _| *partition != records_key(PARENT) || sort[..] >= oldest[..]);
     assert_error(&world.call("GetRecords", &at_first), "TrimmedDataAccess");
+}
+
+#[test]
+fn a_routers_wrong_clock_hides_no_stream_shard_or_record() {
+    for error_seconds in [200_000, -200_000] {
+        let mut world = World { error_seconds, ..World::new() };
+        world.tables.get_mut("things").unwrap().feature_state.streams[0].disabled = Some(CLOSED);
+        assert_eq!(world.call("ListStreams", &json!({}))["Streams"][0]["StreamArn"], ARN);
+        assert_eq!(world.describe(&json!({}))["Shards"].as_array().unwrap().len(), 3);
+        let start = world.iterator("TRIM_HORIZON", &Value::Null);
+        assert_eq!(world.read(start.clone()).len(), 4);
+        world.error_seconds = 0;
+        assert_error(&world.call("GetRecords", &start), "ExpiredIterator");
+    }
+}
+
+#[test]
+fn a_consumer_whose_last_record_was_rolled_back_gets_an_error() {
+    let mut world = World::new();
+    let start = merged(world.iterator("TRIM_HORIZON", &Value::Null), &json!({ "Limit": 2 }));
+    let page = world.call("GetRecords", &start);
+    let last = &page["Records"][1]["dynamodb"]["SequenceNumber"];
+    let resumed = world.iterator("AFTER_SEQUENCE_NUMBER", last);
+    world.rows.remove(&(records_key(PARENT), (CREATED + 2 * SECOND).to_be_bytes().to_vec()));
+    for iterator in [resumed, json!({ "ShardIterator": page["NextShardIterator"] })] {
+        assert_error(&world.call("GetRecords", &iterator), "TrimmedDataAccess");
+    }
+    let range = world.describe(&json!({}))["Shards"][0]["SequenceNumberRange"].take();
+    for kind in ["AT_SEQUENCE_NUMBER", "AFTER_SEQUENCE_NUMBER"] {
+        assert_error(&world.iterator(kind, last), "TrimmedDataAccess");
+        assert_eq!(world.read(world.iterator(kind, &range["StartingSequenceNumber"])).len(), 3);
+        assert_eq!(world.read(world.iterator(kind, &json!("100001767268801000001"))).len(), 2);
+    }
 }
 
 #[test]

@@ -247,7 +247,11 @@ fn invalid_requests_are_rejected_before_anything_is_sent() {
     let update = json!({ "Update": { "TableName": "things", "Key": key(1) } });
     let empty = with(json!({ "Item": merged(key(1), &json!({ "pk": { "S": "" } })) }));
     for (body, words) in [
-        (items(&[]), "length greater than or equal to 1"),
+        (items(&[Value::Null]), "can only contain one of"),
+        (
+            items(&[]),
+            "Value '[]' at 'transactItems' failed to satisfy constraint: Member must have length greater than or equal to 1",
+        ),
         (items(&Vec::from_iter((0..101).map(put))), "length less than or equal to 100"),
         (items(&[merged(put(1), &check("things", 2))]), "can only contain one of"),
         (items(&[json!({})]), "can only contain one of"),
@@ -343,4 +347,18 @@ fn a_plain_write_to_a_locked_item_is_a_conflict_and_stays_unprocessed_in_a_batch
         let (_, body) = batch.reply(0, locked()).reply(1, second).response();
         assert_eq!(body, json!({ "UnprocessedItems": { "things": left } }));
     }
+}
+
+#[test]
+fn a_step_is_sent_again_without_index_units_if_its_leader_lacks_them() {
+    let body = items(&[put(1)]).to_string();
+    let mut call =
+        Call::new(Request::unsigned(WRITE, body.as_bytes()), Options::default()).unwrap();
+    call.begin();
+    let step = call.complete(0, Completion::Indexed(Arc::new(table(1)), Arc::new([])));
+    let mut script = Script { call: Some(call), step, tables: [None, None], derived: None };
+    let first = script.locate(&[3]).sent().clone();
+    let second = script.reply(0, error(ErrorCode::UnsupportedVersion, "")).sent();
+    assert_eq!((first.version, second.version, &first.payload[..]), (7, 1, &second.payload[..]));
+    assert_eq!(script.commit(false, vec![cost(0, 4)]).response().0, 200);
 }

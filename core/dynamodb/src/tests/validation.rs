@@ -92,7 +92,7 @@ fn these_errors_come_before_a_missing_table() {
         (json!({ "Limit": 0 }), "Value '0' at 'limit' failed to satisfy constraint"),
         (
             json!({ "ExpressionAttributeValues": value }),
-            "can only be specified when using expressions",
+            "can only be specified when using expressions: FilterExpression is null",
         ),
         (
             json!({ "FilterExpression": "a = b", "ExpressionAttributeValues": value }),
@@ -116,6 +116,8 @@ fn these_errors_come_before_a_missing_table() {
             "Invalid number of argument(s) for the EQ",
         ),
         (json!({ "ScanFilter": { "a": null } }), "ScanFilter is null for Attribute: a"),
+        (json!({ "AttributesToGet": [""] }), "invalid: Empty attribute name"),
+        (json!({ "ScanFilter": { "": exists["a"] } }), "invalid: Empty attribute name"),
         (json!({ "AttributesToGet": ["a", "a"] }), "Duplicate value in attribute name: a"),
         (
             json!({ "Select": "COUNT", "ProjectionExpression": "a" }),
@@ -260,7 +262,9 @@ fn create_table_names_what_is_wrong_or_missing() {
             json!({ "AttributeDefinitions": vec![&valid["AttributeDefinitions"][0]; 2] }),
             "Duplicate AttributeName",
         ),
-        (json!({ "WarmThroughput": {} }), "does not support the parameter WarmThroughput"),
+        (json!({ "ResourcePolicy": "{}" }), "does not support the parameter ResourcePolicy"),
+        (json!({ "WarmThroughput": { "WriteUnitsPerSecond": 3999 } }), "The minimum is 4000"),
+        (json!({ "SSESpecification": { "Enabled": true } }), "does not support encryption"),
         (json!({ "BillingMode": null }), "must both be specified when BillingMode is PROVISIONED"),
         (
             json!({ "GlobalSecondaryIndexes": [{}] }),
@@ -275,8 +279,8 @@ fn create_table_names_what_is_wrong_or_missing() {
             "with a stream disabled, UpdateViewType should not be specified",
         ),
         (
-            json!({ "OnDemandThroughput": {} }),
-            "Forebay does not support the parameter OnDemandThroughput",
+            json!({ "OnDemandThroughput": { "MaxReadRequestUnits": 0 } }),
+            "MaxReadRequestUnits for OnDemandThroughput for table is outside of valid range",
         ),
         (
             json!({ "Tags": (0..51).map(|n| json!({ "Key": n.to_string(), "Value": "" })).collect::<Value>() }),
@@ -285,9 +289,9 @@ fn create_table_names_what_is_wrong_or_missing() {
     ] {
         Script::new("CreateTable", &merged(valid.clone(), &more)).assert_invalid(words);
     }
-    let (status, name, message) = Script::new("ImportTable", &json!({})).error();
+    let (status, name, message) = Script::new("CreateGlobalTable", &json!({})).error();
     assert_eq!((status, &*name), (400, "UnknownOperationException"));
-    assert_eq!(message, "Forebay does not support the operation ImportTable");
+    assert_eq!(message, "Forebay does not support the operation CreateGlobalTable");
 }
 
 #[test]
@@ -387,8 +391,24 @@ fn unknown_members_are_ignored_and_named_but_settings_never() {
 
 #[test]
 fn a_value_of_the_wrong_json_type_comes_before_violated_constraints() {
-    let script = Script::new("PutItem", &json!({ "Item": { "a": { "S": 1 } } }));
-    assert_eq!(script.error().1, "SerializationException");
+    let wrong = json!({ "L": [{}, { "S": 1 }] });
+    let item = json!({ "a": { "SS": [] }, "b": wrong });
+    let statements = json!([{ "Statement": "?", "Parameters": [wrong] }]);
+    for (operation, body) in [
+        ("PutItem", json!({ "Item": item })),
+        ("BatchGetItem", json!({ "RequestItems": { "!": { "Keys": [item] } } })),
+        (
+            "BatchWriteItem",
+            json!({ "RequestItems": { "!": [{ "PutRequest": { "Item": item } }] } }),
+        ),
+        ("TransactWriteItems", json!({ "TransactItems": [{ "Delete": { "Key": item } }] })),
+        ("UpdateItem", json!({ "AttributeUpdates": { "a": { "Value": wrong } } })),
+        ("Scan", json!({ "ScanFilter": { "a": { "AttributeValueList": [wrong] } } })),
+        ("Scan", json!({ "ExpressionAttributeNames": { "#a": 1 } })),
+        ("BatchExecuteStatement", json!({ "Statements": statements })),
+    ] {
+        assert_eq!(Script::new(operation, &body).error().1, "SerializationException", "{body}");
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::table::{Index, Projected, TableSettings, from_json, to_json};
 crate::catches! {
     LeaveUnfilledBehind => the_only_complete_replica_serves_until_another_is_filled,
     IgnoreRegionRollback => a_region_that_was_put_back_resynchronizes,
+    RepairRevives => a_repair_restores_or_deletes_items_only_by_the_operators_choice,
 }
 
 fn upgraded() -> (Replicas, Replicas) {
@@ -67,13 +68,35 @@ fn a_region_that_was_put_back_resynchronizes() {
 }
 
 #[test]
-fn a_repair_lowers_every_floor_and_deletes_nothing() {
-    let (mut a, mut b) = upgraded();
-    (a.regions.floor_micros, b.regions.floor_micros) = (7, 7);
-    a.change(&ReplicaChange::Repair, 3_000_000);
-    greet(&a, &mut b);
-    for it in [a, b] {
-        assert_eq!((it.resync().map(|it| it.prunes), it.regions.floor_micros), (Some(false), 0));
+fn a_repair_restores_or_deletes_items_only_by_the_operators_choice() {
+    for (missing, expected) in [
+        (Missing::Report, [(7, false); 2]),
+        (Missing::Restore, [(0, false); 2]),
+        (Missing::Trust("b".to_owned()), [(0, true), (7, false)]),
+    ] {
+        let (mut a, mut b) = upgraded();
+        (a.regions.floor_micros, b.regions.floor_micros) = (7, 7);
+        a.change(&ReplicaChange::Repair(missing), 3_000_000);
+        greet(&a, &mut b);
+        assert_eq!(
+            [a.regions, b.regions].map(|it| (it.floor_micros, it.resync.unwrap().prunes)),
+            expected
+        );
+    }
+}
+
+#[test]
+fn the_last_replica_names_its_loss_unless_its_peer_has_waited_for_it() {
+    for has_waited in [false, true] {
+        let (mut a, mut b) = upgraded();
+        b.change(&ReplicaChange::Filled, 3_000_000);
+        b.change(&ReplicaChange::Drain("b".to_owned()), 3_000_000);
+        let (copy, region) = (a.regions.copy, "a".to_owned());
+        let alone = ReplicaChange::Detach { copy, region, lost_after_micros: None };
+        a.change(&if has_waited { ReplicaChange::DetachAll(copy) } else { alone }, 4_000_000);
+        greet(&a, &mut b);
+        assert!(b.regions.is_detached());
+        assert_eq!(b.safeguards.unwrap().losses.is_empty(), has_waited);
     }
 }
 
@@ -81,11 +104,12 @@ fn a_repair_lowers_every_floor_and_deletes_nothing() {
 #[test]
 fn no_request_of_an_operator_changes_anything_the_second_time() {
     use ReplicaChange::{Add, Drain, Remove, Repair, ShareDefinition, Verify};
-    let mut changes = vec![Repair, ShareDefinition];
+    let mut changes = vec![Repair(Missing::Report), Repair(Missing::Restore), ShareDefinition];
     for name in ["a", "b", "c"] {
         let region = || name.to_owned();
         let add = Add { own: "a".to_owned(), region: region() };
         changes.extend([add, Drain(region()), Remove(region()), Verify(region())]);
+        changes.push(Repair(Missing::Trust(region())));
     }
     for removed in ["none", "a", "b"] {
         let mut replicas = upgraded().0;
@@ -136,7 +160,13 @@ fn exchange(a: &mut TableSettings, b: &mut TableSettings) -> Vec<String> {
 
 fn index(name: &str, key_type: KeyType) -> Index {
     let (name, schema) = (name.to_owned(), KeySchema::partition_only("city", key_type));
-    Index { name, schema, projected: Projected::All, is_local: false, declared_capacity: None }
+    Index {
+        name,
+        schema: schema.into(),
+        projected: Projected::All,
+        is_local: false,
+        declared_capacity: None,
+    }
 }
 
 #[test]
@@ -189,12 +219,13 @@ fn golden_json_of_versions_12_and_13() {
     );
     let new = concat!(
         r#"{"id":1,"regions":{"region":"a","table":1,"members":{},"copy":2,"floor_micros":3,"is_leaving":true,"#,
-        r#""shares_definition":true},"#,
+        r#""shares_definition":true,"resync":{"is_copying":true,"prunes":true}},"#,
         r#""filled":[1],"peers":{"b":{"refusal":null,"verified_micros":4,"differences":0,"first_difference":null,"#,
         r#""coverage":{"up_to_micros":3,"pending_keys":1,"backlog_bytes":9},"#,
         r#""observed":{"is_resyncing":true,"backlog_bytes":9},"differing_parts":["TTL"],"compared_micros":5}},"#,
         r#""safeguards":{"leaving":[1],"forced":[1],"losses":{"c":3},"resync":{"is_copying":true,"prunes":true},"#,
-        r#""repair":6,"counters":{"2":{"own":7,"seen":8}}},"sharing":{"since":[1,1],"parts":{"TTL":[5,2]}}}"#,
+        r#""repair":6,"missing":{"Trust":"b"},"#,
+        r#""counters":{"2":{"own":7,"seen":8}}},"sharing":{"since":[1,1],"parts":{"TTL":[5,2]}}}"#,
     );
     for json in [old, new] {
         assert_eq!(to_json(&from_json::<Replicas>(json.as_bytes()).unwrap()), json);

@@ -16,6 +16,7 @@ use super::hello::{
 };
 use super::leave::{ArchivedLeaveStep, LeaveMessage};
 use super::member::{ArchivedMemberFrame, MemberStep};
+use super::mesh::{ArchivedMeshStep, MeshStep, Relay};
 use super::pair::{ArchivedAck, ArchivedAnswer, ArchivedAsk, ArchivedHeartbeat, ArchivedKeepAlive};
 use super::ranges::{ArchivedRangeRequest, ArchivedRangeResponse};
 use super::snapshot::{
@@ -58,6 +59,10 @@ pub enum PeerFrame<'a> {
     Leave(LeaveMessage),
     /// For [`crate::clock::WallClock::receive`].
     Clock(ClockStep),
+    /// About links, or the state of other shards.
+    Mesh(MeshStep),
+    /// Another message on its way between two shards. Its recipient decodes the payload.
+    Relay(Relay, &'a [u8]),
 }
 
 struct Payload<'a> {
@@ -158,6 +163,12 @@ pub fn decode(kind: u16, version: u16, payload: &[u8]) -> Result<PeerFrame<'_>, 
         }
         PeerKind::LeaveStep => PeerFrame::Leave(payload.access::<ArchivedLeaveStep>()?.check()?),
         PeerKind::ClockStep => PeerFrame::Clock(payload.owned::<ClockStep, ArchivedClockStep>()?),
+        PeerKind::MeshStep => PeerFrame::Mesh(payload.owned::<MeshStep, ArchivedMeshStep>()?),
+        PeerKind::Relay => {
+            let error = PeerError::Archive { kind, bytes: count };
+            let (relay, inner) = Relay::split(payload.bytes).ok_or(error)?;
+            PeerFrame::Relay(relay, inner)
+        }
         PeerKind::GroupBatch => PeerFrame::Groups(BatchReader::validate(payload.bytes)?),
     })
 }

@@ -60,8 +60,8 @@
 //! | `body` | Create: a payload; Report: a configuration; Topology: JSON, or nothing; Unborn, Unsettled: the other half |
 //!
 //! Partition uses only its body, a bare [`PartitionRecord`]. Recorded has the epoch in `ballot`.
-//! DiskFull has the claim in `ballot`, or `u64::MAX`.
-//! Loads has the disk's free space in `ballot`, and the [loads](super::load) in its body.
+//! DiskFull has the claim in `ballot`, or `u64::MAX`, and the longest extent in `slot`, or 0.
+//! Loads has the disk's free space in `ballot`, the drive in `az`, and the [loads](super::load) in its body.
 //!
 //! Unused fields are zero, and receivers ignore them. The steps from Unborn on concern only groups
 //! that were split, so all nodes already support them. Learn, Loads and SetAz need cluster version
@@ -309,11 +309,16 @@ pub enum MemberStep {
         /// Of what is written down.
         epoch: u64,
     },
+    /// The sender's drive has failed, so it takes no members. It repeats this while that lasts. Since
+    /// [`DRIVES`](crate::version::ClusterVersion::DRIVES).
+    NoDrive,
     /// The sender's disk is full. It repeats this while that lasts. Since
     /// [`COMPLETENESS`](crate::version::ClusterVersion::COMPLETENESS).
     DiskFull {
         /// It has no space for this claim, or a lower one. None: small entries still fit into its file.
         rejected: Option<Claim>,
+        /// Its free space is so fragmented that it takes no puts of more blocks.
+        run_blocks_max: Option<u16>,
     },
     /// Add this log replica to your group, without a vote: it is to take another member's place.
     Learn {
@@ -332,6 +337,8 @@ pub enum MemberStep {
     Loads {
         /// On the disk of the sender; None: it does not know.
         room_bytes: Option<u64>,
+        /// The lowest number among the node's shards on that disk.
+        drive: u16,
         /// Some groups.
         loads: Vec<GroupLoad>,
     },
@@ -464,14 +471,17 @@ impl MemberStep {
                 of(19, group, &MemberId(0));
                 frame.ballot = *epoch;
             }
-            MemberStep::DiskFull { rejected } => {
+            MemberStep::NoDrive => frame.step = 30,
+            MemberStep::DiskFull { rejected, run_blocks_max } => {
+                frame.slot = run_blocks_max.map_or(0, u64::from);
                 (frame.step, frame.ballot) = (24, rejected.map_or(u64::MAX, |it| it as u64));
             }
             MemberStep::Learn { group, slot, member, peer, az } => {
                 of(20, group, member);
                 (frame.slot, frame.peer, frame.az) = (slot.0, peer.0, az.0);
             }
-            MemberStep::Loads { room_bytes, loads } => {
+            MemberStep::Loads { room_bytes, drive, loads } => {
+                frame.az = *drive;
                 load::encode(loads, scratch);
                 (frame.step, frame.ballot, frame.body) =
                     (21, room_bytes.unwrap_or(UNKNOWN), scratch);
@@ -560,9 +570,11 @@ impl ArchivedMemberFrame<'_> {
                 ))
             }
             19 => MemberStep::Recorded { group, epoch: ballot.0 },
+            30 => MemberStep::NoDrive,
             24 => {
                 let rejected = Claim::REJECTABLE.into_iter().find(|it| *it as u64 == ballot.0);
-                MemberStep::DiskFull { rejected }
+                let run_blocks_max = u16::try_from(self.slot.to_native()).ok().filter(|it| *it > 0);
+                MemberStep::DiskFull { rejected, run_blocks_max }
             }
             20 => {
                 let (peer, az) = (Peer(self.peer.to_native()), Az(self.az.to_native()));
@@ -570,7 +582,8 @@ impl ArchivedMemberFrame<'_> {
             }
             21 => {
                 let room_bytes = Some(ballot.0).filter(|room| *room != UNKNOWN);
-                MemberStep::Loads { room_bytes, loads: load::decode(&self.body)? }
+                let drive = self.az.to_native();
+                MemberStep::Loads { room_bytes, drive, loads: load::decode(&self.body)? }
             }
             22 => MemberStep::SetAz { group, slot, member, az: Az(self.az.to_native()) },
             23 => MemberStep::Demote { group, slot, member },
@@ -644,14 +657,16 @@ mod tests {
             MemberStep::HandOver { group, slot, to: Peer(7) },
             MemberStep::Partition(Box::new(partition())),
             MemberStep::Recorded { group, epoch: u64::MAX },
-            MemberStep::DiskFull { rejected: Some(Claim::Deletion) },
-            MemberStep::DiskFull { rejected: None },
+            MemberStep::DiskFull { rejected: Some(Claim::Deletion), run_blocks_max: None },
+            MemberStep::DiskFull { rejected: None, run_blocks_max: Some(7) },
+            MemberStep::NoDrive,
             MemberStep::Learn { group, slot, member, peer: Peer(256), az: Az(2) },
             MemberStep::SetAz { group, slot, member, az: Az(2) },
             MemberStep::Demote { group, slot, member },
-            MemberStep::Loads { room_bytes: None, loads: Vec::new() },
+            MemberStep::Loads { room_bytes: None, drive: 0, loads: Vec::new() },
             MemberStep::Loads {
                 room_bytes: Some(1 << 40),
+                drive: 3,
                 loads: vec![GroupLoad { group, bytes: 5, units: 6 }, GroupLoad::default()],
             },
         ]

@@ -32,7 +32,7 @@ pub enum StepKind {
     Opened = 8,
     /// The table is deleted: serve only its feeds. Since cluster version 13, like the next.
     Retire = 16,
-    /// Its groups have logged that; or, with a body, the sender's disk is full.
+    /// Its groups have logged that; or, with a body, most replicas of one that it leads have full disks.
     Retired = 17,
 }
 

@@ -13,6 +13,8 @@
 //! By default the search visits a bounded number of states, breadth first. To go deeper:
 //! `FOREBAY_MODEL_STATES=20000000 cargo test -p forebay-core paxos::tests::model -- --nocapture`.
 
+mod within_node;
+
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -160,9 +162,14 @@ enum Action {
 }
 
 impl Small {
+    /// The shard of a founder, or of the spare.
+    fn peer(&self, index: u32) -> Peer {
+        self.configuration.members().get(index as usize).map_or(Peer(index), |member| member.peer)
+    }
+
     fn liveness(&self, index: u32, start: u64, now: u64) -> Liveness {
         let first = start == 1;
-        let liveness = Liveness::new(Peer(index), start, LIVENESS, first, Nanos(now));
+        let liveness = Liveness::new(self.peer(index), start, LIVENESS, first, Nanos(now));
         let mut liveness = liveness.with_bug(self.bug);
         if self.timed {
             for peer in 0..self.nodes {
@@ -308,7 +315,10 @@ impl Small {
             if figures.role != RoleName::Leading {
                 continue;
             }
-            if newest.find(member.id).is_some_and(|member| member.role == MemberRole::Log) {
+            // A member may be elected while its promotion is accepted and not yet known as chosen.
+            let pending = (state.chosen.len() as u64 + 1..).map_while(|at| member.record(Slot(at)));
+            let mut known = pending.filter_map(|record| record.configuration).chain([newest]);
+            if known.all(|it| it.find(member.id).is_some_and(|it| it.role == MemberRole::Log)) {
                 state.broken = Some("a log replica leads");
             }
             let at = At { now: Nanos(state.now), liveness: &member.liveness, random: 0 };
@@ -360,7 +370,7 @@ impl Model for Small {
         let first = ConfigurationAt { slot: Slot(0), configuration: self.configuration };
         let mut members = Vec::new();
         for node in 0..self.nodes {
-            let founder = self.configuration.members().iter().find(|m| m.peer == Peer(node));
+            let founder = self.configuration.members().get(node as usize);
             let joins = match self.change {
                 Some(Change::AddLogReplica { id, peer, .. }) if peer == Peer(node) => Some(id),
                 _ => None,
@@ -446,7 +456,7 @@ impl Model for Small {
             }
             Action::Deliver(key) => {
                 let envelope = state.network[&key].clone();
-                let (peer, to) = (Peer(envelope.from), envelope.to as usize);
+                let (peer, to) = (self.peer(envelope.from), envelope.to as usize);
                 match &envelope.wire {
                     Wire::Group(from, message, entries) => {
                         let entries: Vec<_> = entries.iter().map(offer).collect();
@@ -638,10 +648,13 @@ fn growth_and_crash() -> Small {
     Small { configuration, nodes, budget, change, timed, led, disks, ..leader_change() }
 }
 
+fn states_max() -> usize {
+    std::env::var("FOREBAY_MODEL_STATES").ok().and_then(|text| text.parse().ok()).unwrap_or(STATES)
+}
+
 /// Looks at states until one is broken, all are seen, or the bound is reached.
 fn explore(name: &str, model: Small) -> Option<&'static str> {
-    let states = std::env::var("FOREBAY_MODEL_STATES").ok().and_then(|text| text.parse().ok());
-    let states = states.unwrap_or(STATES);
+    let states = states_max();
     let begun = std::time::Instant::now();
     let checker = model.checker().target_state_count(states).spawn_bfs().join();
     let paths = checker.discoveries();

@@ -78,6 +78,17 @@ fn wrong_guesses_of_partitions_cost_only_rounds() {
 }
 
 #[test]
+fn a_commit_that_pauses_after_every_entry_writes_each_item_once() {
+    let (mut cluster, identity) = (Cluster::new(), identity(address(X)));
+    let step = Step::Commit { attempt: identity.attempt, commit_micros: START_MICROS + 9 };
+    let commit = Sent::new(address(Z).request(step));
+    cluster.call(prepare(identity, &[(0, Z), (1, Z + 1)])).unwrap();
+    let replies = [(); 4].map(|()| cluster.0[1].change(|it| it.serve(&commit, 1).0));
+    assert_eq!(replies, [None, None, None, Some(TransactReply::Done)]);
+    assert_eq!([Z, Z + 1].map(|key| cluster.count(key)), [1, 1]);
+}
+
+#[test]
 fn reasons_have_the_positions_of_their_actions() {
     let mut cluster = Cluster::new();
     assert!(is_first_commit(&cluster.transact(request(adds([X, Z]), "a", 0))));

@@ -1,5 +1,7 @@
 //! A follower against a scripted stream table.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use forebay_core::derived::stream::{Entry, Event, Record, Shard, ShardId, shards_key};
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
@@ -8,10 +10,11 @@ use forebay_core::table::{Stream, StreamView, TableSettings, to_json};
 
 use super::fake::{Act, Asked, FakeNode, description};
 use super::key;
-use crate::stream::unix_micros;
-use crate::{ClientConfig, StreamStart};
+use crate::{ClientConfig, Follower, StreamStart};
 
 const HOUR_MICROS: u64 = 3_600_000_000;
+/// The cluster's time. The follower's own clock is decades ahead.
+const NOW_MICROS: u64 = 100 * HOUR_MICROS;
 
 /// One open shard, which always returns a record of this time.
 fn serve(asked: &Asked, time_micros: u64) -> Act {
@@ -21,7 +24,11 @@ fn serve(asked: &Asked, time_micros: u64) -> Act {
         settings.feature_state.streams =
             vec![Stream { created: 1, view: StreamView::KeysOnly, disabled: None }];
         return asked.reply(&SettingsReply {
-            table: &settings.add_to(table.to_item()).to_bytes().unwrap(),
+            table: &settings
+                .add_to(table.to_item())
+                .with(SettingsReply::NOW, NOW_MICROS)
+                .to_bytes()
+                .unwrap(),
         });
     }
     let row = if *asked.message::<ArchivedQueryRequest<'_>>().partition_key.get() == shards_key(1) {
@@ -40,19 +47,36 @@ fn serve(asked: &Asked, time_micros: u64) -> Act {
     asked.reply(&PageReply { items, count: 1, scanned_count: 1, resume: None, next_hash: None })
 }
 
+async fn follow(node: &FakeNode) -> Follower {
+    let table = node.table(ClientConfig::default()).await;
+    let mut stream_table = description(1, 1);
+    stream_table.schema = forebay_core::derived::schema();
+    node.describe_as(stream_table);
+    table.follow(StreamStart::Oldest).await.unwrap()
+}
+
 #[tokio::test]
 async fn a_follower_fails_for_good_once_its_last_record_may_have_been_deleted() {
     for (age_hours, expected) in [(24, None), (25, Some(ErrorCode::TooStale))] {
-        let time_micros = unix_micros() - age_hours * HOUR_MICROS;
+        let time_micros = NOW_MICROS - age_hours * HOUR_MICROS;
         let node = FakeNode::start(1, move |asked| serve(&asked, time_micros)).await;
-        let table = node.table(ClientConfig::default()).await;
-        let mut stream_table = description(1, 1);
-        stream_table.schema = forebay_core::derived::schema();
-        node.describe_as(stream_table);
-        let mut follower = table.follow(StreamStart::Oldest).await.unwrap();
+        let mut follower = follow(&node).await;
         assert_eq!(follower.next().await.unwrap().unwrap().time_micros, time_micros);
         for _ in 0..2 {
             assert_eq!(follower.next().await.err().map(|error| error.code().unwrap()), expected);
         }
+    }
+}
+
+#[tokio::test]
+async fn a_follower_fails_when_another_record_has_replaced_its_last_one() {
+    let time_micros = AtomicU64::new(NOW_MICROS);
+    let node =
+        FakeNode::start(1, move |asked| serve(&asked, time_micros.fetch_add(1, Ordering::Relaxed)))
+            .await;
+    let mut follower = follow(&node).await;
+    follower.next().await.unwrap();
+    for _ in 0..2 {
+        assert!(follower.next().await.unwrap_err().to_string().contains("was put back"));
     }
 }

@@ -15,6 +15,16 @@ pub struct TlsStream {
     inner: StreamOwned<ClientConnection, TcpStream>,
 }
 
+impl TlsStream {
+    /// Whether the node's certificate has a name besides that of its role, as HTTPS clients require.
+    #[must_use]
+    pub fn names_host(&self) -> bool {
+        let certificate = self.inner.conn.peer_certificates().and_then(<[_]>::first);
+        let names = certificate.and_then(|it| super::validity::alternative_names(it));
+        names.is_some_and(|names| names.len() > 1)
+    }
+}
+
 impl ClientTls {
     /// TLS over a connected socket. The handshake happens here.
     ///

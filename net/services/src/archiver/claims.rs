@@ -13,11 +13,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{Archive, Error, Guard, LocalBoxFuture};
-use forebay_core::archive::{ArchiveCommand, Claim, Claims};
+use forebay_core::archive::{ArchiveCommand, Claim, Claims, Generation};
 use forebay_core::planted::{self, Flaw};
 use tokio::sync::Mutex;
 
 use super::Shards;
+use super::table_list::Lister;
 
 /// After the system group has been unavailable for so long, uploads go on without new claims.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
@@ -36,6 +37,8 @@ pub fn claiming(archive: Archive, cluster: Rc<Shards>) -> Archive {
         last,
         standing,
         failing_since,
+        generation: Cell::default(),
+        lister: Mutex::default(),
     }))
 }
 
@@ -58,6 +61,9 @@ struct Claimant {
     last: Mutex<(u64, Option<String>)>,
     standing: RefCell<Standing>,
     failing_since: Cell<Option<Duration>>,
+    /// The last claim's number and the catalog's generation, in the last response.
+    generation: Cell<Option<(u64, Generation)>>,
+    lister: Mutex<Lister>,
 }
 
 /// Why a round ended early.
@@ -123,7 +129,12 @@ impl Claimant {
                 Standing::Owner(own)
                     if own.foreign(&self.list().await?).all(|it| it.token == own.last.token) =>
                 {
-                    return Ok(());
+                    return self
+                        .lister
+                        .lock()
+                        .await
+                        .mark_outdated(&self.archive, &self.cluster)
+                        .await;
                 }
                 _ => {
                     return Err(Error::Unclaimed(format!(
@@ -157,8 +168,13 @@ impl Claimant {
             .ask(ArchiveCommand::Claim { cluster_id: id.0, checked })
             .await?
             .ok_or_else(forked)?;
+        let generation = self.generation.get();
         self.archive.put_claim(id, own.last).await?;
-        self.check(own).await.map(Standing::Owner)
+        let own = self.check(own).await?;
+        if let Some(generation) = generation {
+            self.lister.lock().await.update(&self.archive, &self.cluster, generation).await?;
+        }
+        Ok(Standing::Owner(own))
     }
 
     /// Succeeds if the folder has only this history's claims, and returns them as checked.
@@ -200,6 +216,7 @@ impl Claimant {
         let state =
             self.cluster.ask(command).await.map_err(|it| Stopped::Unanswered(it.message))?;
         self.failing_since.set(None);
+        self.generation.set(state.claims.as_ref().map(|it| it.last.number).zip(state.generation));
         match state.archive.is_some_and(|archive| archive.cluster_id == self.cluster.id().0) {
             true => Ok(state.claims),
             false => Err(forked().into()),

@@ -1,5 +1,6 @@
 //! The requests of the pump and of maintenance.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -8,12 +9,12 @@ use forebay_archive::{ClusterId, Definition, Runtime};
 use forebay_client::availability::is_internal_table;
 use forebay_core::archive::{ArchiveCommand, ArchiveState, retired_name};
 use forebay_core::ids::TableId;
-use forebay_core::message::{ErrorCode, FeedReply, FeedRequest};
+use forebay_core::message::{ErrorCode, FeedReply, FeedRequest, PartitionFeed};
 use forebay_core::table::FeatureState;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::client::Client;
-use crate::runtime::cluster::Transport;
+use crate::runtime::cluster::{Transport, cover_all};
 use crate::runtime::{CallError, Class, ClusterError, Reply, Request};
 
 const FEED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,6 +78,21 @@ impl Shards {
             Reply::Feed(reply) => Ok(reply),
             _ => Err(CallError::unexpected(shard).into()),
         }
+    }
+
+    /// The tables whose keys are all in these partitions.
+    pub async fn covered_tables(&self, listed: &[PartitionFeed]) -> BTreeSet<u64> {
+        let (tables, groups): (BTreeSet<_>, BTreeSet<_>) =
+            listed.iter().map(|it| (it.table, it.group)).unzip();
+        // A list of feeds has no key ranges.
+        let mut found = self.feeds.survey(&Vec::from_iter(tables), |_| listed.is_empty()).await;
+        found.retain(|it| groups.contains(&it.group));
+        found.sort_by_key(|it| it.table);
+        found
+            .chunk_by(|a, b| a.table == b.table)
+            .filter(|it| cover_all(*it))
+            .map(|it| it[0].table)
+            .collect()
     }
 
     /// Sends a command to the system group's leader.

@@ -8,7 +8,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, ArchivedTable, Error, SnapshotPolicy, TableStatus, VerifyOptions, micros, timeout,
+    Archive, ArchivedTable, ClusterId, Error, SnapshotPolicy, TableStatus, VerifyOptions, micros,
+    timeout,
 };
 use forebay_core::ids::TableId;
 use futures_util::future::join3;
@@ -58,6 +59,7 @@ pub struct Maintenance {
     time: Rc<ClusterTime>,
     cluster: Rc<Shards>,
     options: MaintenanceOptions,
+    adopted: Vec<ClusterId>,
     statuses: RefCell<BTreeMap<u64, TableStatus>>,
     /// Of the last round of indexing, and of verification.
     errors: [RefCell<Option<String>>; 2],
@@ -72,8 +74,14 @@ impl Maintenance {
     ) -> Maintenance {
         let time = ClusterTime::install(&mut archive);
         let throttled = archive.clone().throttled(options.bytes_per_second);
-        let (statuses, errors) = Default::default();
-        Maintenance { archive, throttled, time, cluster, options, statuses, errors }
+        let (adopted, statuses, errors) = Default::default();
+        Maintenance { archive, throttled, time, cluster, options, adopted, statuses, errors }
+    }
+
+    /// The same, which also lets these folders from before a fork expire.
+    #[must_use]
+    pub fn adopting(self, adopted: Vec<ClusterId>) -> Maintenance {
+        Maintenance { adopted, ..self }
     }
 
     /// Works whenever `is_turn` is true, and never returns. The future may be dropped at any time.
@@ -137,6 +145,10 @@ impl Maintenance {
             result = result.and(done);
         }
         if verifies {
+            for folder in &self.adopted {
+                result =
+                    result.and(self.throttled.expire_folder(*folder, self.options.retention).await);
+            }
             result.and(self.archive.delete_leftovers(self.cluster.id()).await)
         } else {
             result

@@ -20,6 +20,7 @@ use forebay_core::ids::TableId;
 use forebay_core::message::{FeedCommand, FeedReply, FeedRequest, PartitionFeed, list_feeds};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::{KeyRange, Separator};
+use forebay_core::size::ByteSize;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::{self, FuturesUnordered};
@@ -223,11 +224,23 @@ impl Marker<'_> {
     }
 }
 
-/// The size of the records that the table's reachable leaders hold for the archive.
-pub async fn backlog_bytes(cluster: &Shards, runtime: &dyn Runtime, table: u64) -> u64 {
+/// The size of the records that the table's leaders hold for the archive, and whether some leaders have not responded.
+pub async fn backlog(cluster: &Shards, runtime: &dyn Runtime, table: u64) -> (u64, bool) {
     let lists = join_all(cluster.shards().into_iter().map(|it| list(cluster, runtime, it))).await;
     let partitions = lists.into_iter().flatten().flat_map(|listed| listed.partitions);
-    partitions.filter(|it| it.table == table).filter_map(|it| Some(it.feed?.backlog_bytes())).sum()
+    let partitions: Vec<_> = partitions.filter(|it| it.table == table).collect();
+    let bytes = partitions.iter().filter_map(|it| Some(it.feed.as_ref()?.backlog_bytes())).sum();
+    (bytes, cluster.covered_tables(&partitions).await.is_empty())
+}
+
+/// A [`backlog`], for people.
+#[must_use]
+pub fn describe_backlog(bytes: u64, is_partial: bool) -> String {
+    format!(
+        "{}{}",
+        ByteSize(bytes),
+        if is_partial { " or more (a leader is unreachable)" } else { "" }
+    )
 }
 
 /// The partitions that a shard leads; None if it does not respond.

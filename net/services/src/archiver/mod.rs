@@ -5,6 +5,7 @@
 //! | `cluster` | its requests to the cluster |
 //! | `pump` | on every node: moves the feeds of the partitions that it leads into the archive |
 //! | `claims` | keeps a copy of the cluster from writing to the same folder |
+//! | `table_list` | stores which tables the cluster has, before their records |
 //! | `deleted` | archives a deleted table's last writes |
 //! | `maintenance` | on the system leader's node: indexes, verification, snapshots and retention |
 //! | `marks` | proves that a time is after all acknowledged writes, for backups |
@@ -19,6 +20,7 @@ mod deleted;
 mod maintenance;
 mod marks;
 mod pump;
+mod table_list;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -28,5 +30,5 @@ pub(crate) use cluster::Admin;
 pub use cluster::Shards;
 pub use deleted::flush_deleted;
 pub use maintenance::{Maintenance, MaintenanceOptions};
-pub use marks::{backlog_bytes, begin_backup, finish_backup, mark};
+pub use marks::{backlog, begin_backup, describe_backlog, finish_backup, mark};
 pub use pump::{Pump, PumpOptions, PumpStats, TableStats};

@@ -18,7 +18,8 @@ impl Catalog {
     /// Carries out a call, or begins the backup or restore that it asks for.
     pub async fn serve(&self, BackupCall { table, action }: BackupCall) -> Result<BackupReply> {
         let backups = match action {
-            BackupAction::Window => return self.window(&table).await,
+            BackupAction::Window | BackupAction::Enable => return self.window(&table).await,
+            BackupAction::Transfer(..) => unreachable!("a node passes these to `Transfers`"),
             BackupAction::Create(name) => {
                 let table = self.existing(&table).await?;
                 let definition = &table.definition;
@@ -36,14 +37,16 @@ impl Catalog {
             BackupAction::Describe(backup) => vec![self.backup(&table, &backup).await?],
             BackupAction::Delete(backup) => {
                 let backup = self.backup(&table, &backup).await?;
-                self.check_deletable(&backup)?;
+                self.check_deletable(&backup).await?;
                 let deleted = self.archive.delete_backup(backup.table.key.cluster, &backup.id);
                 deleted.await.map_err(of_archive)?;
                 vec![backup]
             }
-            BackupAction::List { after, created, limit } => {
+            BackupAction::List { prefix, after, created, limit } => {
                 let is_wanted = |backup: &Backup| {
-                    let is_of_table = table.is_empty() || backup.table.name() == table;
+                    let name = backup.table.name();
+                    let is_of_table =
+                        name == table || table.is_empty() && name.starts_with(&prefix);
                     std::future::ready(
                         is_of_table && created.contains(&(backup.created_micros / 1000)),
                     )
@@ -58,6 +61,8 @@ impl Catalog {
                 enforce_capacity,
                 without_global_indexes,
                 without_local_indexes,
+                on_demand_max,
+                kms_key,
             } => {
                 let mut found = self.find(&table, None, &point).await?;
                 let definition = &mut found.table.definition;
@@ -81,15 +86,23 @@ impl Catalog {
                     definition.settings.declared_capacity = capacity;
                     definition.record.capacity = capacity.filter(|_| enforce_capacity);
                 }
+                let mut throughput = definition.settings.throughput(None);
+                throughput.on_demand_max =
+                    [0, 1].map(|at| on_demand_max[at].unwrap_or(throughput.on_demand_max[at]));
+                definition.settings.set_throughput(None, throughput);
+                if let Some(arn) = kms_key {
+                    definition.settings.set_kms_key(arn);
+                }
                 let (cluster, _) = self.own.as_ref().expect("only a node serves restores");
                 create_closed(cluster, found, &target, true).await?;
                 Vec::new()
             }
         };
-        Ok(BackupReply { backups: backups.iter().map(info).collect(), ..BackupReply::default() })
+        let backups = backups.iter().map(|it| info(it, backups.len() == 1)).collect();
+        Ok(BackupReply { backups, ..BackupReply::default() })
     }
 
-    async fn existing(&self, name: &str) -> Result<ArchivedTable> {
+    pub(super) async fn existing(&self, name: &str) -> Result<ArchivedTable> {
         let missing = || BackupError::new(BackupFault::NoTable, format!("table not found: {name}"));
         self.live(name).await?.ok_or_else(missing)
     }
@@ -108,17 +121,22 @@ impl Catalog {
     }
 }
 
-fn info(backup: &Backup) -> BackupInfo {
+fn info(backup: &Backup, has_features: bool) -> BackupInfo {
     let definition = &backup.table.definition;
     let declared_capacity = definition.settings.declared_capacity;
-    // Without the tags, which may be large.
-    let settings = TableSettings { declared_capacity, ..TableSettings::default() };
+    // Without the tags, which may be large. So may the features of a whole list.
+    let mut settings = TableSettings { declared_capacity, ..TableSettings::default() };
+    if has_features {
+        settings.features.clone_from(&definition.settings.features);
+        settings.extended.clone_from(&definition.settings.extended);
+    }
     BackupInfo {
         id: backup.id.clone(),
         name: backup.name.clone(),
         unix_millis: backup.created_micros / 1000,
         totals: backup.totals().map(|totals| (totals.items, totals.bytes)),
         error: None,
-        table: settings.add_to(definition.record.to_item()).to_bytes().expect("a record is small"),
+        is_marked: backup.marked_micros.is_some(),
+        table: settings.add_to(definition.record.to_item()).to_bytes().expect("it was stored"),
     }
 }

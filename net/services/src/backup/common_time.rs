@@ -30,6 +30,8 @@ pub(super) struct History {
     windows: Vec<Range<u64>>,
     /// It was deleted by then.
     pub(super) end_millis: u64,
+    /// The times of day that its timestamps have skipped.
+    pub(super) skipped: Vec<Window>,
 }
 
 /// Sorted by name, and then by time of creation.
@@ -49,7 +51,12 @@ impl History {
     fn new(table: ArchivedTable, windows: &[Window], replaced_millis: Option<u64>) -> History {
         let (record, settings) = (&table.definition.record, &table.definition.settings);
         let archived_millis = windows.last().map_or(0, |it| it.until_micros / 1000);
-        let ends = [table.deleted_micros.map(|it| it / 1000), replaced_millis];
+        // The feeds of a deleted table go on until the archive has caught up, which may be much later.
+        let ends = [
+            settings.history.deleted_unix_millis,
+            table.deleted_micros.map(|it| it / 1000),
+            replaced_millis,
+        ];
         let end_millis = ends.into_iter().flatten().min().unwrap_or(u64::MAX);
         let needed_until = match settings.archive_disabled {
             true => 0,
@@ -65,7 +72,7 @@ impl History {
         let whole =
             |it: &Window| it.from_micros.div_ceil(1000)..end_millis.min(it.until_micros / 1000);
         let windows = windows.iter().map(whole).filter(|it| !it.is_empty()).collect();
-        History { table, needed, windows, end_millis }
+        History { table, needed, windows, end_millis, skipped: Vec::new() }
     }
 
     pub(super) fn created_millis(&self) -> u64 {
@@ -83,6 +90,17 @@ impl History {
 
     pub(super) fn is_restorable(&self, millis: u64) -> bool {
         self.windows.iter().any(|it| it.contains(&millis))
+    }
+
+    pub(super) fn is_deleted(&self) -> bool {
+        self.end_millis < u64::MAX || self.table.definition.record.status == TableStatus::Deleting
+    }
+
+    /// Whether a wrong clock had put the table's timestamps into the future at that time.
+    pub(super) fn is_ahead(&self, millis: u64) -> bool {
+        let has_it =
+            |it: &Window| (it.from_micros / 1000..it.until_micros / 1000).contains(&millis);
+        !self.is_deleted() && self.skipped.iter().any(has_it)
     }
 
     /// Whether the table rules that time out.

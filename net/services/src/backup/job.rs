@@ -2,7 +2,8 @@
 //!
 //! The runner renews its lease with every record of its progress. Each load request names the lease's end, and shards
 //! reject it after that. A table is opened only when all leases under which requests may still be in flight have ended,
-//! so no load can overwrite a client's write.
+//! so no load can overwrite a client's write. A lease that a wrong clock has put far into the future is not awaited: an
+//! open table rejects its loads as too early.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use forebay_archive::Definition;
 use forebay_core::table::Restore;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
-use forebay_dynamodb::restore::{RestoreCommand, StoredJob};
+use forebay_dynamodb::restore::{LEASE_AHEAD_MILLIS_MAX, RestoreCommand, StoredJob};
 use serde::{Deserialize, Serialize};
 
 use super::{Result, Source, SystemClient};
@@ -65,7 +66,23 @@ impl Job {
 
     /// Whether a node should take it, by the system leader's clock.
     pub fn waits_for_a_node(&self, unix_millis: u64) -> bool {
-        self.is_for_nodes && self.failure.is_none() && self.lease_until_unix_millis < unix_millis
+        self.is_for_nodes
+            && self.failure.is_none()
+            && (self.lease_until_unix_millis < unix_millis
+                || is_far_ahead(self.lease_until_unix_millis, unix_millis))
+    }
+}
+
+/// Whether shards reject loads with this deadline for longer than any request stays in flight.
+fn is_far_ahead(until_unix_millis: u64, now_unix_millis: u64) -> bool {
+    until_unix_millis > now_unix_millis + 2 * LEASE_AHEAD_MILLIS_MAX
+}
+
+/// Until when to wait for the loads under a lease and under all that end before it.
+fn awaited_end(until_unix_millis: u64, now_unix_millis: u64) -> u64 {
+    match is_far_ahead(until_unix_millis, now_unix_millis) {
+        true => now_unix_millis + LEASE_MILLIS,
+        false => until_unix_millis,
     }
 }
 
@@ -173,16 +190,17 @@ impl<'a> Lease<'a> {
     }
 
     pub(super) async fn renew(&self) -> Result<()> {
-        let until =
-            self.job.borrow().lease_until_unix_millis.max(self.now_unix_millis() + LEASE_MILLIS);
-        self.job.borrow_mut().lease_until_unix_millis = until;
+        let (stored, now) = (self.job.borrow().lease_until_unix_millis, self.now_unix_millis());
+        let until = now + LEASE_MILLIS;
+        self.job.borrow_mut().lease_until_unix_millis = awaited_end(stored, now).max(until);
         let json = self.job.borrow().to_json();
         self.store(Some(json)).await.map(|()| self.until_unix_millis.set(until))
     }
 
     /// Waits until no load can take effect any more.
     pub(super) async fn outlast_doubts(&self) {
-        let end = self.in_doubt_until_unix_millis.get() + CLOCK_MARGIN_MILLIS;
+        let end = awaited_end(self.in_doubt_until_unix_millis.get(), self.now_unix_millis())
+            + CLOCK_MARGIN_MILLIS;
         self.cluster
             .runtime()
             .sleep(Duration::from_millis(end.saturating_sub(self.now_unix_millis())))
@@ -230,6 +248,9 @@ mod tests {
         let job: Job = serde_json::from_str(golden).unwrap();
         assert_eq!(job.to_json(), golden);
         assert!(job.waits_for_a_node(101) && !job.waits_for_a_node(100));
+        let jumped = Job { lease_until_unix_millis: 86_400_000, ..job.clone() };
+        assert!(jumped.waits_for_a_node(100) && !jumped.waits_for_a_node(86_390_000));
+        assert_eq!([9_000, 86_400_000].map(|until| awaited_end(until, 100)), [9_000, 6_100]);
         assert!(!Job { failure: Some(String::new()), ..job.clone() }.waits_for_a_node(101));
         assert!(!Job { is_for_nodes: false, ..job }.waits_for_a_node(101));
     }

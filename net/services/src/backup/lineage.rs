@@ -84,13 +84,16 @@ impl Catalog {
     }
 
     /// Fails for a backup from before a fork, which the other history may rely on.
-    pub(super) fn check_deletable(&self, backup: &Backup) -> Result<()> {
-        if self.cluster_id().is_none_or(|own| own == backup.table.key.cluster) {
+    pub(super) async fn check_deletable(&self, backup: &Backup) -> Result<()> {
+        let folder = backup.table.key.cluster;
+        if self.cluster_id().is_none_or(|own| own == folder)
+            || self.ancestors().await?.iter().any(|it| it.is_adopted && it.cluster_id == folder.0)
+        {
             return Ok(());
         }
         let message = format!(
             "this backup is from before a fork, and may belong to another cluster too; delete it with `forebay backup \
-             delete {} {} --archive URL --yes`",
+             delete {} {} --archive URL --yes`, or after `forebay archive adopt {folder}`",
             backup.table.name(),
             backup.id
         );

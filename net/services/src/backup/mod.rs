@@ -14,27 +14,33 @@
 //! | `job`, `load` | its stored progress and lease; its requests to the new table |
 //! | `all`, `common_time` | restores all tables of a cluster; chooses their time |
 //! | `calls` | serves a [`BackupCall`](forebay_dynamodb::backup::BackupCall) |
+//! | `transfers`, `import` | the records of the API's exports and imports; the load of an import |
 //! | `system` | requests to the system group's leader |
 
 mod all;
 mod calls;
 mod catalog;
 mod common_time;
+mod import;
 mod job;
 mod lineage;
 mod load;
 mod present;
 mod restore;
 mod system;
+mod transfers;
 
 use forebay_archive::{Error, GapCause};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 
 pub use all::{Plan, Planned, Selection, When};
 pub use catalog::{Catalog, Found, Source, time};
+pub use import::{Chunk, Cursor};
 pub use job::{Job, Occupant, Prefix};
+pub use present::UNMARKED;
 pub use restore::{Feeder, Reader, Step, complete, create_closed};
 pub use system::SystemClient;
+pub use transfers::Transfers;
 
 /// The result of any step.
 pub type Result<T> = std::result::Result<T, BackupError>;

@@ -2,11 +2,27 @@
 
 use std::time::Duration;
 
-use forebay_archive::ArchivedTable;
-use forebay_core::size::ByteSize;
+use forebay_archive::{Archive, ArchivedTable};
 
 use super::{Catalog, Found, Result, Source, of_archive, time};
-use crate::archiver::{backlog_bytes, mark};
+use crate::archiver::{backlog, describe_backlog, mark};
+
+/// **Rule (completeness).** What is said of a backup without marks, instead of "verified".
+pub const UNMARKED: &str = "an older release cut the backup by its clock, so it lacks earlier writes if any node's clock \
+                            had been ahead; take a new one after the upgrade";
+
+impl Source {
+    /// Whether it is a backup that no marks prove complete.
+    pub async fn is_unmarked(&self, archive: &Archive) -> Result<bool> {
+        let Some(id) = &self.backup else { return Ok(false) };
+        Ok(archive
+            .backup(Some(self.key.cluster), id)
+            .await
+            .map_err(of_archive)?
+            .marked_micros
+            .is_none())
+    }
+}
 
 impl Catalog {
     /// Waits until the archive has every acknowledged write of a [live](Catalog::live) table, and returns that state.
@@ -30,9 +46,15 @@ impl Catalog {
         {
             text += &format!("; only some partitions are archived up to {}", time(newest));
         }
-        if let Some((cluster, id)) = self.own.as_ref().filter(|(_, id)| *id == source.key.cluster) {
-            let bytes = backlog_bytes(&cluster.shards(*id), cluster.runtime(), source.key.id).await;
-            text += &format!("; the table's backlog in the cluster is {}", ByteSize(bytes));
+        if let Some((cluster, id)) = self.own.as_ref().filter(|(_, id)| *id == source.key.cluster)
+            && self.live(&source.name).await?.is_some_and(|it| it.key == source.key)
+        {
+            let (bytes, is_partial) =
+                backlog(&cluster.shards(*id), cluster.runtime(), source.key.id).await;
+            text += &format!(
+                "; the table's backlog in the cluster is {}",
+                describe_backlog(bytes, is_partial)
+            );
         }
         Ok(text)
     }

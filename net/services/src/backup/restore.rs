@@ -39,6 +39,7 @@ pub async fn create_closed(
     let Found { source, table, estimated_bytes: bytes } = found;
     let Definition { record, mut settings } = table.definition;
     settings.features.ttl_attribute = None;
+    settings.history.deleted_unix_millis = None;
     let restore = Restore {
         source_table: source.name.clone(),
         backup: source.backup.clone(),

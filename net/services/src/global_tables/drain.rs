@@ -1,7 +1,8 @@
 //! Decides when a replica that is being removed can go (**Rule Drain**). It does no I/O.
 //!
 //! The leaving region decides by itself, from its partitions' cursors. A region before cluster version 13 neither
-//! decides nor stops its writes, so its peers wait for the writes that it had when they first looked.
+//! decides nor stops its writes, so its peers wait for the writes that it had when they first looked. If no replica
+//! stays, all go together, when each has the others' writes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +17,8 @@ use crate::runtime::cluster::{Partition, cover_all};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Drained,
+    /// All replicas leave, and all are drained.
+    AllDrained,
     GivenUp,
 }
 
@@ -72,7 +75,13 @@ impl Drains {
         if is_leaving(regions.table) && round.peers.iter().all(is_lost) {
             return Some((&regions.region, End::GivenUp));
         }
-        for Peer { region, greeting, is_gone, partitions } in &round.peers {
+        let is_last = |_: &Partition, status: &QueueStatus, delivered: Place| {
+            status.final_position.is_some_and(|it| it <= delivered.position)
+        };
+        let none_stays =
+            regions.is_leaving && regions.peers().all(|(_, it)| round.replicas.is_leaving(it));
+        let mut drained_peers = 0;
+        for Peer { region, greeting, is_gone, partitions, .. } in &round.peers {
             let Some(table) = regions.members[*region].table else { continue };
             if *is_gone && (is_leaving(table) || is_leaving(regions.table))
                 || gives_up(table, cover_all(partitions))
@@ -90,18 +99,26 @@ impl Drains {
                 if is_drained(round, (region, partitions), |it, _, delivered| {
                     delivered.time_micros >= self.marks[&(table, it.group)]
                 }) {
-                    return Some((region, End::Drained));
+                    if !none_stays {
+                        return Some((region, End::Drained));
+                    }
+                    drained_peers += 1;
                 }
+            } else if none_stays && is_drained(round, (region, partitions), is_last) {
+                drained_peers += 1;
             }
         }
-        if gives_up(regions.table, round.peers.iter().any(|it| cover_all(&it.partitions))) {
+        if gives_up(
+            regions.table,
+            round.peers.iter().any(|it| it.has_contact && cover_all(&it.partitions)),
+        ) {
             return Some((&regions.region, End::GivenUp));
         }
         let is_done = regions.is_leaving
-            && is_drained(round, (&regions.region, &round.own), |_, status, delivered| {
-                status.final_position.is_some_and(|it| it <= delivered.position)
-            });
-        is_done.then_some((&regions.region, End::Drained))
+            && (!none_stays || drained_peers == round.peers.len())
+            && is_drained(round, (&regions.region, &round.own), is_last);
+        is_done
+            .then_some((&regions.region, if none_stays { End::AllDrained } else { End::Drained }))
     }
 }
 
@@ -137,6 +154,29 @@ mod tests {
             round.own[0].status.as_mut().unwrap().final_position = last;
             assert_eq!(drains.next_end(&round, TIMEOUT * step, TIMEOUT), end);
         }
+    }
+
+    #[test]
+    fn replicas_that_all_leave_wait_for_each_others_writes() {
+        let (mut replicas, mut drains) = (removing(1, false), Drains::default());
+        replicas.safeguards.as_mut().unwrap().leaving.insert(2);
+        let mut round = round(&replicas);
+        round.peers[0].greeting.as_mut().unwrap().safeguards = Some(Safeguards::default());
+        for (last, end) in [(None, None), (Some(1), None), (Some(0), Some(("1", End::AllDrained)))]
+        {
+            round.peers[0].partitions[0].status.as_mut().unwrap().final_position = last;
+            assert_eq!(drains.next_end(&round, TIMEOUT, TIMEOUT), end);
+        }
+    }
+
+    #[test]
+    fn a_copy_of_a_region_can_give_up_its_replica() {
+        let (replicas, mut drains) = (removing(1, true), Drains::default());
+        let mut round = round(&replicas);
+        round.own[0].status.as_mut().unwrap().final_position = Some(1);
+        round.peers[0].has_contact = false;
+        let ends = [1, 2].map(|step| drains.next_end(&round, TIMEOUT * step, TIMEOUT));
+        assert_eq!(ends, [None, Some(("1", End::GivenUp))]);
     }
 
     #[test]

@@ -8,10 +8,14 @@
 //! | `drain` | decides when a replica that is being removed can go |
 //! | `expiry` | on every node: pauses a shared TTL unless the peers confirm it |
 //! | `verify` | compares two replicas while both change |
+//! | `prune` | deletes the items whose deletes a replica has lost |
+//! | `contacts` | keeps a copy of a region from sending to the original's peers |
 
+mod contacts;
 mod drain;
 mod expiry;
 mod overseer;
+mod prune;
 mod round;
 mod shipper;
 mod verify;

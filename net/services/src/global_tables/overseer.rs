@@ -26,13 +26,15 @@ use futures_util::future::{join_all, join3};
 use futures_util::stream::FuturesUnordered;
 
 use super::Remotes;
+use super::contacts::Contacts;
 use super::drain::{Drains, End};
+use super::prune::{prune, ranges};
 use super::round::{Peer, Round, backlog_bytes, changed_micros, watermark};
 use super::verify::{Difference, Side, compare};
 use crate::CoordinatorOptions;
 use crate::runtime::ClusterError;
 use crate::runtime::catalog::{Catalog, Table};
-use crate::runtime::client::{Client, Result};
+use crate::runtime::client::{Client, Result, Rows};
 use crate::runtime::cluster::cover_all;
 
 /// Differences that one verification logs.
@@ -42,9 +44,14 @@ const REMOVAL_SPEEDUP: u32 = 4;
 /// The pause between two rises of a counter, for each table in the catalog, which is read again after every rise.
 const COUNTER_PAUSE: Duration = Duration::from_millis(50);
 /// Tables that are pruned at once.
-const PRUNES_MAX: usize = 16;
+const PRUNES_MAX: usize = 4;
 /// After this time, a table's pruning gives way to the others.
 const PRUNE_TURN: Duration = Duration::from_secs(60);
+
+/// Rounds after which a peer that responds, but never greets, is reported.
+const SILENT_ROUNDS_MAX: u32 = 5;
+/// In that report.
+const NO_CONTACT: &str = "has not contacted this cluster";
 
 /// What the overseer remembers of a table between rounds.
 #[derive(Default)]
@@ -54,8 +61,10 @@ struct Memory {
     copy: u64,
     /// By peer: when its counter last rose, and the sum of the partitions' times of change then.
     counted: BTreeMap<u64, (Duration, u64)>,
-    /// By peer: the copy after which it was last pruned against, and the last key that is done.
-    pruned: BTreeMap<u64, (u64, Vec<u8>)>,
+    /// By the start of a key range: the copy after which it was last pruned, and the last key that is done.
+    pruned: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
+    /// By region: the rounds in which it has responded, but had not greeted.
+    silent_rounds: BTreeMap<String, u32>,
     drains: Drains,
 }
 
@@ -65,6 +74,7 @@ pub(crate) struct Overseer<'a> {
     catalog: &'a RefCell<Rc<Catalog>>,
     options: CoordinatorOptions,
     remotes: Remotes,
+    contacts: Contacts,
     /// By table id.
     memories: RefCell<BTreeMap<u64, Memory>>,
 }
@@ -91,6 +101,7 @@ impl<'a> Overseer<'a> {
             catalog,
             options,
             remotes: Remotes::default(),
+            contacts: Contacts::default(),
             memories: RefCell::default(),
         }
     }
@@ -141,15 +152,25 @@ impl<'a> Overseer<'a> {
     }
 
     /// Returns the peer's response.
-    async fn greet(&self, table: &Table, replicas: &Replicas, region: &str) -> Result<Greeting> {
+    async fn greet(
+        &self,
+        table: &Table,
+        replicas: &Replicas,
+        region: &str,
+        has_contact: bool,
+    ) -> Result<Greeting> {
         let (id, remote) = (table.record.id.0, self.remotes.get(self.client, region));
         let greeted = async {
             let (remote, mut refusal) = (remote.clone()?, ClusterError::Stale);
             if remote.cluster.all_shards().is_empty() {
                 return Err(ClusterError::Failed(format!("no node of {region} has responded yet")));
             }
-            let definition = table
-                .settings
+            let mut settings = table.settings.clone();
+            // Every release responds to a table that it does not know, and takes over nothing from it.
+            if let Some(it) = settings.feature_state.replicas.as_mut().filter(|_| !has_contact) {
+                it.regions.table = 0;
+            }
+            let definition = settings
                 .add_to(table.record.to_item())
                 .to_bytes()
                 .expect("it was read from an item");
@@ -176,15 +197,29 @@ impl<'a> Overseer<'a> {
             Err(refusal)
         };
         let greeted = greeted.await;
+        let silent_rounds = self.remember(id, |it| {
+            let rounds = it.silent_rounds.entry(region.to_owned()).or_default();
+            *rounds = if has_contact || !matches!(greeted, Ok(Some(_))) {
+                0
+            } else {
+                rounds.saturating_add(1)
+            };
+            *rounds
+        });
         let refusal = match &greeted {
             Err(ClusterError::Failed(words)) => Some(words.clone()),
             Ok(Some(greeting)) if !replicas.is_known_to(greeting) => Some(format!(
                 "{region} has not heard of this replica; if the region that added it is lost, delete this table and add the replica again"
             )),
+            _ if silent_rounds > SILENT_ROUNDS_MAX => Some(format!(
+                "{region} {NO_CONTACT}, so it gets no writes from here; unless this cluster is a copy, correct its \
+                 addresses in {region} with `forebay admin regions add`"
+            )),
             _ => None,
         };
         // The words may name another shard each time.
-        if refusal.is_some() != replicas.peers.get(region).is_some_and(|it| it.refusal.is_some()) {
+        let kind = |words: &Option<String>| words.as_ref().map(|it| it.contains(NO_CONTACT));
+        if kind(&refusal) != replicas.peers.get(region).and_then(|it| kind(&it.refusal)) {
             self.change(id, ReplicaChange::Greeted(region.to_owned(), refusal)).await?;
         }
         let greeting: Greeting = greeted?.ok_or(ClusterError::Stale)?;
@@ -195,7 +230,9 @@ impl<'a> Overseer<'a> {
     }
 
     async fn visit<'r>(&self, table: &Table, replicas: &Replicas, region: &'r str) -> Peer<'r> {
-        let greeted = self.greet(table, replicas, region).await;
+        let has_contact = self.remotes.get(self.client, region).is_ok()
+            && self.contacts.has(self.client, region).await;
+        let greeted = self.greet(table, replicas, region, has_contact).await;
         let partitions = match (&greeted, self.remotes.get(self.client, region)) {
             (Ok(it), Ok(remote)) => remote.survey(&[it.table], |found| cover_all(found)).await,
             _ => Vec::new(),
@@ -203,6 +240,7 @@ impl<'a> Overseer<'a> {
         Peer {
             region,
             is_gone: greeted.as_ref().is_err_and(is_gone),
+            has_contact,
             greeting: greeted.ok(),
             partitions,
         }
@@ -243,6 +281,9 @@ impl<'a> Overseer<'a> {
         end: End,
     ) -> Result<()> {
         let (regions, name) = (&replicas.regions, &table.record.name);
+        if end == End::AllDrained {
+            return self.change(regions.table, ReplicaChange::DetachAll(regions.copy)).await;
+        }
         let arrived_micros = self.remember(regions.table, |it| it.watermark_micros);
         let lost_after_micros =
             (end == End::GivenUp).then(|| arrived_micros.max(regions.floor_micros));
@@ -316,11 +357,16 @@ impl<'a> Overseer<'a> {
         let past_micros =
             runtime.now_micros().saturating_sub(self.options.purge_interval.as_micros() as u64);
         let floor_micros = watermark_micros.min(past_micros);
-        if regions.floor_micros <= changed_micros
-            && regions.floor_micros < floor_micros
-            && state.revision <= past_micros
-            && replicas.resync().is_none()
-        {
+        let is_due = match replicas.resync() {
+            // The copies are complete, and old values must not return.
+            Some(it) => {
+                it.is_copying
+                    && regions.floor_micros == 0
+                    && watermark(own, regions) >= Some(regions.copy)
+            }
+            None => regions.floor_micros <= changed_micros && state.revision <= past_micros,
+        };
+        if is_due && regions.floor_micros < floor_micros {
             self.change(id, ReplicaChange::RaiseFloor { copy: regions.copy, floor_micros }).await?;
         }
         Ok(())
@@ -349,26 +395,34 @@ impl<'a> Overseer<'a> {
 
     /// After the copies, deletes the items whose deletes this replica has lost, and whose tombstones are purged.
     async fn complete_resync(&self, replicas: &Replicas) -> Result<()> {
-        let (regions, watermark) = (&replicas.regions, || self.watermark(replicas));
-        let Some(resync) = replicas.resync().filter(|it| it.is_copying && watermark().is_some())
-        else {
+        let regions = &replicas.regions;
+        let is_copied = self.watermark(replicas).is_some() && regions.floor_micros > 0;
+        let Some(resync) = replicas.resync().filter(|it| it.is_copying && is_copied) else {
             return Ok(());
         };
-        for (region, member) in regions.peers().filter(|_| resync.prunes) {
-            let (remote, peer) =
-                (self.remotes.get(self.client, region)?, member.table.ok_or(ClusterError::Stale)?);
-            let pruned = self.remember(regions.table, |it| it.pruned.get(&peer).cloned());
-            let (_, after) = pruned.filter(|it| it.0 == regions.copy).unwrap_or_default();
-            let sides =
-                [Side::new(self.client, regions.table, &after), Side::new(&remote, peer, &after)];
-            let prune = async |found: Vec<Difference>, last: Vec<u8>| -> Result<()> {
-                let rows = found.into_iter().filter_map(|it| Some((it.key, it.tombstone?)));
-                self.client.replicate(peer, regions.table, rows.collect()).await?;
-                self.remember(regions.table, |it| it.pruned.insert(peer, (regions.copy, last)));
+        let mut peers = Vec::new();
+        for (region, member) in regions.peers() {
+            peers.push((
+                self.remotes.get(self.client, region)?,
+                member.table.ok_or(ClusterError::Stale)?,
+            ));
+        }
+        let prune_range = async |(start, end): (Vec<u8>, Option<Vec<u8>>)| {
+            let pruned = self.remember(regions.table, |it| it.pruned.get(&start).cloned());
+            let after = pruned.filter(|it| it.0 == regions.copy).map_or(start.clone(), |it| it.1);
+            let mut sides = vec![Side::new(self.client, regions.table, &after)];
+            sides.extend(peers.iter().map(|(remote, peer)| Side::new(remote, *peer, &after)));
+            let store = async |tombstones: Rows, last: Vec<u8>| -> Result<()> {
+                self.client.replicate(peers[0].1, regions.table, tombstones).await?;
+                self.remember(regions.table, |it| {
+                    it.pruned.insert(start.clone(), (regions.copy, last))
+                });
                 Ok(())
             };
-            // One slice for each round trip is slow enough.
-            compare(sides, &regions.members, watermark, &Throttle::new(u64::MAX), prune).await?;
+            prune(sides, &regions.members, end.as_deref(), store).await
+        };
+        if resync.prunes && !planted::has(Flaw::KeepPurgedDeletes) {
+            join_all(ranges().map(&prune_range)).await.into_iter().collect::<Result<()>>()?;
         }
         self.change(regions.table, ReplicaChange::AdvanceResync(regions.copy)).await
     }
@@ -408,7 +462,7 @@ impl<'a> Overseer<'a> {
         let (remote, mut state) = (self.remotes.get(self.client, region)?, PeerState::default());
         let sides = [Side::new(self.client, regions.table, &[]), Side::new(&remote, peer, &[])];
         let watermark = || self.watermark(replicas);
-        let mut note = |Difference { key, range: (first, end), .. }| {
+        let report = |Difference { key, range: (first, end) }| {
             state.differences += 1;
             if state.differences <= LOGGED_MAX {
                 let (first, last) = (hash_hint(&first), end.as_deref().map_or(u64::MAX, hash_hint));
@@ -422,10 +476,6 @@ impl<'a> Overseer<'a> {
                 );
                 state.first_difference.get_or_insert(words);
             }
-        };
-        let report = async |found: Vec<Difference>, _: Vec<u8>| {
-            found.into_iter().for_each(&mut note);
-            Ok(())
         };
         let coverage = compare(sides, &regions.members, watermark, throttle, report).await?;
         state.coverage = Some(coverage);

@@ -13,6 +13,8 @@ pub(super) struct Peer<'a> {
     pub(super) greeting: Option<Greeting>,
     /// Its region has responded that the table does not exist any more.
     pub(super) is_gone: bool,
+    /// See [`Contacts`](super::contacts::Contacts).
+    pub(super) has_contact: bool,
     pub(super) partitions: Vec<Partition>,
 }
 
@@ -129,7 +131,13 @@ pub(super) mod tests {
 
     pub(crate) fn peer(region: &str, replicas: Replicas) -> Peer<'_> {
         let greeting = Some(replicas.greeting());
-        Peer { region, greeting, is_gone: false, partitions: partitions(replicas) }
+        Peer {
+            region,
+            greeting,
+            is_gone: false,
+            has_contact: true,
+            partitions: partitions(replicas),
+        }
     }
 
     #[test]

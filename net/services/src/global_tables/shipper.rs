@@ -17,6 +17,7 @@ use forebay_core::message::{GlobalRequest, PartitionRequest};
 use forebay_core::planted::{self, Flaw};
 use futures_util::future::join_all;
 
+use super::contacts::Contacts;
 use super::{Remotes, global};
 use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, Result, Rows};
@@ -101,6 +102,7 @@ impl Link {
 #[derive(Default)]
 pub(crate) struct Shipper {
     remotes: Remotes,
+    contacts: Contacts,
     links: RefCell<BTreeMap<LinkId, Link>>,
 }
 
@@ -178,16 +180,19 @@ impl Shipper {
         self.links.borrow_mut().get_mut(&id).map(change).ok_or(ClusterError::Stale)
     }
 
-    fn remote(
+    async fn remote(
         &self,
         local: &Client,
         partition: &Partition,
         peer: u64,
     ) -> Result<(Rc<Client>, u64)> {
         let regions: &Regions = partition.regions().ok_or(ClusterError::Stale)?;
-        // A node loads its pairings when it first needs one. The overseer reports one that is missing.
-        let remote = regions.region_of(peer).and_then(|it| self.remotes.get(local, it).ok());
-        Ok((remote.ok_or(ClusterError::Stale)?, regions.table))
+        let region = regions.region_of(peer).ok_or(ClusterError::Stale)?;
+        // A node loads its pairings when it first needs one. The overseer reports what is missing.
+        match self.remotes.get(local, region) {
+            Ok(remote) if self.contacts.has(local, region).await => Ok((remote, regions.table)),
+            _ => Err(ClusterError::Stale),
+        }
     }
 
     async fn read(&self, local: &Client, partition: &Partition, id: LinkId) -> Result<Partition> {
@@ -228,7 +233,7 @@ impl Shipper {
         let find =
             |link: &mut Link| link.batches.iter().find(|it| it.last.0 == position)?.rows.clone();
         let rows = self.with_link(id, find)?.ok_or(ClusterError::Stale)?;
-        let (remote, table) = self.remote(local, partition, id.1)?;
+        let (remote, table) = self.remote(local, partition, id.1).await?;
         remote.replicate(table, id.1, Rows::clone(&rows)).await?;
         self.with_link(id, |link| {
             link.batches
@@ -248,7 +253,7 @@ impl Shipper {
     ) -> Result<Partition> {
         let (_, cursor) =
             cursors(partition).find(|(it, _)| *it == peer).ok_or(ClusterError::Stale)?;
-        let (remote, table) = self.remote(local, partition, peer)?;
+        let (remote, table) = self.remote(local, partition, peer).await?;
         let (mut up_to, mut slices) = (cursor.copy_after.clone(), Vec::new());
         while slices.len() < COPY_SLICES
             && let Some(after) = up_to.take()
@@ -268,6 +273,7 @@ impl Shipper {
                 let both = target.as_ref().and_then(|it| it.regions()).zip(now.regions());
                 both.is_none_or(|(its, own)| {
                     Versioned::of(value).written_micros() >= its.floor_micros
+                        || its.takes_old_updates()
                         || its.members != own.members
                 })
             });

@@ -243,7 +243,10 @@ impl Coordinator {
 
         // Copies that were requested for another reason leave out the values below the floor.
         let replicas = state.replicas.as_ref().filter(|it| it.safeguards.is_some());
-        let seems_intact = state.applied > 0 && replicas.is_some_and(|it| it.resync().is_none());
+        let seems_intact = state.applied > 0
+            && replicas.is_some_and(|it| {
+                it.regions.floor_micros > 0 || it.resync().is_none_or(|it| it.is_copying)
+            });
         if let Some(regions) = &config.regions
             && regions.has_peers()
             && (regions.copy <= state.applied || seems_intact)

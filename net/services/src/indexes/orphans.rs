@@ -2,7 +2,7 @@
 //!
 //! A partition forgets its shard in `forebay recover`, or is lost with it. Consumers would poll that shard for ever.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::derived::Row;
 use forebay_core::derived::stream::{Shard, shards_key};
@@ -32,9 +32,12 @@ pub(super) async fn close(
     let times = || statuses.iter().map(|it| it.delivered.time_micros);
     // A shard that the survey has missed was opened after its partition's, or its parent's, last delivery.
     let (known_micros, closed_micros) = (times().min().unwrap_or(0), times().max());
+    // One partition's timestamps may be ahead of the others'.
+    let delivered = BTreeMap::from_iter(partitions.iter().map(|it| it.group).zip(times()));
     let is_orphan = |shard: &Shard| {
         shard.closed_micros.is_none()
-            && shard.id.opened_micros < known_micros
+            && shard.id.opened_micros
+                < delivered.get(&shard.id.group).copied().unwrap_or(known_micros)
             && !written.contains(&shard.id)
     };
     let seed = &table.record.hash_seed;

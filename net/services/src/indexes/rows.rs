@@ -130,7 +130,7 @@ mod tests {
     fn an_item_with_an_index_key_of_another_type_has_no_row() {
         let index = Index {
             name: "by-size".to_owned(),
-            schema: KeySchema::partition_only("size", KeyType::N),
+            schema: KeySchema::partition_only("size", KeyType::N).into(),
             projected: Projected::All,
             is_local: false,
             declared_capacity: None,

@@ -8,7 +8,7 @@ use super::*;
 /// Tells how far its log is durable, but not those that it hushes.
 #[derive(Default)]
 struct Teller {
-    hushes: Vec<Peer>,
+    hushes: bool,
     may_speak: bool,
     heard: Vec<Standing>,
     asked: u64,
@@ -37,10 +37,12 @@ impl Sink for Teller {
 impl Shell for Teller {
     fn turn(&mut self, links: &mut Links, now: Nanos, _: bool, _: u64) -> Nanos {
         links.set_standing(Standing { incarnation: 7, durable_lsn: now.0 });
-        if !self.hushes.is_empty() {
-            links.hush(std::mem::take(&mut self.hushes));
+        if std::mem::take(&mut self.hushes) {
+            links.hush();
         }
-        links.speak_again(|_| self.may_speak);
+        if self.may_speak {
+            links.speak_again(Peer(1));
+        }
         let to = if links.status(Peer(0)).is_some() { Peer(0) } else { Peer(1) };
         let (incarnation, sent_at, claims) = (7, now, Vec::new());
         links.send_pair(to, &PairMessage::Heartbeat { incarnation, sent_at, claims });
@@ -50,7 +52,7 @@ impl Shell for Teller {
 
 #[test]
 fn peers_that_are_yet_to_say_what_they_remember_hear_nothing_that_would_replace_it() {
-    let hushing = Teller { hushes: vec![Peer(1)], ..Teller::default() };
+    let hushing = Teller { hushes: true, ..Teller::default() };
     let mut world = World::new(3, vec![hushing, Teller::default()]);
     world.run_for(2_000 * MILLI);
     assert!(world.nodes[1].shell.asked > 10 && world.nodes[1].shell.heard.is_empty());

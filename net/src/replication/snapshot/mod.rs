@@ -30,9 +30,11 @@
 //!
 //! # Limits
 //! A shard receives one copy at a time. The other members wait in order, but not for a move. The receiver has one
-//! request in flight and sets the rate (module `rate`). Everything that a peer sends is checked against the member
+//! request in flight and sets the rate (modules `rate` and `budget`).
+//! Everything that a peer sends is checked against the member
 //! that it claims to be and the shard that it came from; a response that was not requested is dropped.
 
+mod budget;
 mod demotion;
 mod fetch;
 mod needs;
@@ -56,6 +58,7 @@ use forebay_storage::store::{GroupOrdinal, InstallError, InstallProgress, Instal
 use super::Event;
 use super::member::{Member, Members};
 use crate::link::Links;
+pub use budget::CopyBudget;
 pub(super) use needs::Want;
 pub(super) use offers::Offers;
 pub use progress::CopyStatus;
@@ -133,6 +136,7 @@ pub(super) struct Snapshots {
     begin_at: Nanos,
     /// Of all that is received.
     rate: Rate,
+    budget: CopyBudget,
     source: Source,
     pub(super) offers: Offers,
     agenda: Agenda,
@@ -151,6 +155,7 @@ impl Snapshots {
             transfer: None,
             begin_at: Nanos(0),
             rate: Rate::default(),
+            budget: CopyBudget::default(),
             source: Source::default(),
             offers: Offers::default(),
             agenda: Agenda::default(),
@@ -333,10 +338,11 @@ impl Snapshots {
         now: Nanos,
         step: impl FnOnce(&mut Transfer, &mut Shard<'_>) -> Result<(), Interruption>,
     ) {
-        let Snapshots { settings, version, wanted, rate, agenda, .. } = self;
+        let Snapshots { settings, version, wanted, rate, budget, agenda, .. } = self;
         let Some(transfer) = &mut self.transfer else { return };
         let (settings, version, waiting) = (*settings, *version, wanted.len());
-        let shard = &mut Shard { members, store, settings, version, waiting, rate, agenda, now };
+        let shard =
+            &mut Shard { members, store, settings, version, waiting, rate, budget, agenda, now };
         let Err(reason) = step(transfer, shard) else { return };
         transfer.end(shard, reason);
         let (group, source) = (transfer.group, transfer.source);

@@ -38,7 +38,7 @@ pub(super) fn needed(is_move: bool, bytes_total: u64, waiting: usize) -> u64 {
     alone * (1 + waiting.min(WAITING_MAX) as u64)
 }
 
-fn nanos_of(bytes: usize, bytes_per_second: u64) -> u64 {
+pub(super) fn nanos_of(bytes: usize, bytes_per_second: u64) -> u64 {
     (bytes as u128 * u128::from(Nanos::PER_SECOND) / u128::from(bytes_per_second.max(1))) as u64
 }
 

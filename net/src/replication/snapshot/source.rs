@@ -1,7 +1,7 @@
 //! The source of copies: serves parts of pinned snapshots, and the ranges that rebuilds request.
 //!
 //! A source gathers a snapshot's next part before that is requested, so that its disk works while the last one
-//! travels. It limits the rate only if an operator has set one.
+//! travels. It keeps to its node's budget, and to a shard's rate if an operator has set one.
 
 use forebay_core::ids::{Ballot, Slot};
 use forebay_core::liveness::Peer;
@@ -13,7 +13,7 @@ use forebay_storage::store::{
 
 use super::super::member::Members;
 use super::rate::{Rate, rest_nanos};
-use super::{Agenda, SnapshotSettings};
+use super::{Agenda, CopyBudget, SnapshotSettings};
 use crate::link::Links;
 
 /// Snapshots that are served at a time.
@@ -75,6 +75,7 @@ pub(super) struct Source {
     /// One for each peer, because a shard receives one copy at a time.
     comparisons: Vec<Comparison>,
     pub(super) rate: Rate,
+    pub(super) budget: CopyBudget,
 }
 
 impl Source {
@@ -154,8 +155,8 @@ impl Source {
         agenda: &mut Agenda,
         now: Nanos,
     ) -> bool {
-        let rate = &mut self.rate;
-        let mut turn = Turn { store, links, settings, agenda, rate, now, run_again: false };
+        let (rate, budget) = (&mut self.rate, &mut self.budget);
+        let mut turn = Turn { store, links, settings, agenda, rate, budget, now, run_again: false };
         self.snapshots.retain_mut(|snapshot| {
             let goes_on = !snapshot.request.has_expired(now) && snapshot.serve(&mut turn, members);
             if !goes_on {
@@ -179,6 +180,7 @@ struct Turn<'a> {
     settings: SnapshotSettings,
     agenda: &'a mut Agenda,
     rate: &'a mut Rate,
+    budget: &'a mut CopyBudget,
     now: Nanos,
     run_again: bool,
 }
@@ -186,7 +188,7 @@ struct Turn<'a> {
 impl Turn<'_> {
     /// Whether the rate allows a response now; if not, the shard wakes when it does.
     fn may_respond(&mut self, rests_until: Nanos) -> bool {
-        let due = self.rate.next_at().max(rests_until);
+        let due = self.rate.next_at().max(self.budget.next_at).max(rests_until);
         if self.now < due {
             self.agenda.wake_by(due);
         }
@@ -194,6 +196,7 @@ impl Turn<'_> {
     }
 
     fn sent(&mut self, bytes: usize) {
+        self.budget.spend(bytes, self.now);
         if let Some(bytes_per_second) = self.settings.bytes_per_second {
             self.rate.spend(bytes, bytes_per_second, self.now);
         }

@@ -13,7 +13,7 @@ use super::demotion::Vouchers;
 use super::fetch::Fetch;
 use super::rate::{self, Rate};
 use super::rebuild::Rebuild;
-use super::{Agenda, RETRY_NANOS, SnapshotSettings};
+use super::{Agenda, CopyBudget, RETRY_NANOS, SnapshotSettings};
 use crate::link::Links;
 
 /// A source that has ignored so many requests is given up.
@@ -65,6 +65,7 @@ pub(super) struct Shard<'a> {
     /// Other members that wait for a copy.
     pub(super) waiting: usize,
     pub(super) rate: &'a mut Rate,
+    pub(super) budget: &'a mut CopyBudget,
     pub(super) agenda: &'a mut Agenda,
     pub(super) now: Nanos,
 }
@@ -75,11 +76,12 @@ impl Shard<'_> {
         let bytes_total = self.store.receiver.progress().map_or(0, |progress| progress.bytes_total);
         let is_move = self.members.moves_here(group);
         let needed = || rate::needed(is_move, bytes_total, self.waiting);
-        self.settings.bytes_per_second.unwrap_or_else(needed)
+        self.budget.limit(self.settings.bytes_per_second.unwrap_or_else(needed))
     }
 
     /// A response with `received_bytes` of items has arrived, and counts as `cost_bytes` against the rate.
     pub(super) fn count(&mut self, group: GroupOrdinal, received_bytes: usize, cost_bytes: usize) {
+        self.budget.spend(cost_bytes, self.now);
         self.rate.spend(cost_bytes, self.bytes_per_second(group), self.now);
         self.members.progress(group, self.now).received(received_bytes as u64);
     }
@@ -111,7 +113,7 @@ impl Retries {
     /// Whether to send the request now.
     pub(super) fn is_due(&mut self, shard: &mut Shard<'_>) -> Result<bool, Interruption> {
         let (now, silent_nanos) = (shard.now, shard.settings.silent_nanos);
-        let first_at = self.not_before.max(shard.rate.next_at());
+        let first_at = self.not_before.max(shard.rate.next_at()).max(shard.budget.next_at);
         let due = self.sent_at.map_or(first_at, |sent_at| sent_at + silent_nanos);
         if now < due {
             shard.agenda.wake_by(due);

@@ -185,7 +185,8 @@ fn a_rebuild_survives_a_power_cut_after_any_response_and_keeps_what_it_has_copie
 #[test]
 fn a_gap_in_the_log_begins_a_new_pass_and_is_reported() {
     let (mut world, away) = World::with_returning_node(6);
-    world.run_until(true, |world| world.received_bytes(away) > 2 * SLOW);
+    // Without writes, because they replace every item through the log and leave the pass nothing to copy.
+    world.run_until(false, |world| world.received_bytes(away) > SLOW / 2);
     let (leader, last) = (world.leader().expect("it leads"), world.status(away).figures.last_slot);
     world.nodes[away].away = true;
     world.run_until(true, |world| world.status(leader).figures.trimmed_slot.0 > last.0 + 100);

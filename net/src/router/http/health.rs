@@ -75,6 +75,7 @@ impl Router {
         let due: Vec<_> = health.checks.drain(..due).collect();
         for (_, conn, framing) in due {
             let response = match is_healthy {
+                true if self.http.options.is_like_local => Response::unsigned(),
                 true => Response::healthy(),
                 false => Response::unavailable("The router reaches no quorum of nodes"),
             };

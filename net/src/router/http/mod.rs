@@ -36,6 +36,8 @@ use connection::Connection;
 pub(super) const LISTENER: usize = 1;
 /// The bytes of requests that one turn handles, and again of replies and of the worker's results.
 const TURN_BYTES: usize = 256 * 1024;
+/// A request to a shard of at most this size never waits for a turn.
+const SMALL_BYTES: usize = 4 * 1024;
 /// Requests and responses that one thread holds; beyond this, new work gets status 503.
 const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Names of unknown members that one thread logs.
@@ -66,6 +68,8 @@ pub(super) struct Http {
     ready: VecDeque<ConnId>,
     /// Each with its task's index.
     completions: VecDeque<(ConnId, usize, Completion)>,
+    /// Large requests to shards that exceed their turn's bytes, each with its task's index.
+    unsent: VecDeque<(ConnId, usize, NativeRequest)>,
     sleeps: Vec<(Nanos, ConnId, usize)>,
     held_bytes: usize,
     /// None while the API is not served.
@@ -200,7 +204,11 @@ impl Http {
             .chain(poll_at)
             .chain(self.health.wake_at())
             .min();
-        if self.completions.is_empty() && self.ready.is_empty() { timer } else { Some(now) }
+        if self.completions.is_empty() && self.ready.is_empty() && self.unsent.is_empty() {
+            timer
+        } else {
+            Some(now)
+        }
     }
 
     fn run_timers(&mut self, now: Nanos) {
@@ -236,6 +244,7 @@ impl Router {
         while let Some(conn) = self.http.refused.pop() {
             self.respond(conn, Response::unavailable(super::limit::FULL), Framing::default(), fx);
         }
+        self.send_unsent();
         self.take_results(fx);
         self.http.turn_bytes = 0;
         while self.http.turn_bytes < TURN_BYTES
@@ -338,6 +347,12 @@ impl Router {
                     let caller = self.caller(Origin::Http, conn, index);
                     self.resolve(caller, &name, is_fresh);
                 }
+                Task::Send(request)
+                    if self.http.turn_bytes >= TURN_BYTES
+                        && request.payload.len() > SMALL_BYTES =>
+                {
+                    self.http.unsent.push_back((conn, index, request));
+                }
                 Task::Send(request) => self.send(Origin::Http, conn, index, &request),
                 Task::Sleep(nanos) => self.http.sleeps.push((self.now + nanos, conn, index)),
                 Task::Locate(addresses) => {
@@ -345,6 +360,16 @@ impl Router {
                     self.http.completions.push_back((conn, index, located));
                 }
             }
+        }
+    }
+
+    /// Sends a turn's bytes of the requests that have waited.
+    fn send_unsent(&mut self) {
+        self.http.turn_bytes = 0;
+        while self.http.turn_bytes < TURN_BYTES
+            && let Some((conn, index, request)) = self.http.unsent.pop_front()
+        {
+            self.send(Origin::Http, conn, index, &request);
         }
     }
 

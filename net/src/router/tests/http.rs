@@ -258,6 +258,29 @@ fn large_bodies_wait_for_the_worker_while_small_requests_are_served() {
 }
 
 #[test]
+fn a_large_batch_goes_to_the_shards_over_several_turns() {
+    let mut world = World::new(7, 3, 1, None);
+    let (conn, value) = (world.connect_http(), "x".repeat(300_000));
+    let put = |id| {
+        format!(
+            r#"{{"PutRequest":{{"Item":{{"k":{{"S":"{id}"}},"id":{{"N":"{id}"}},"v":{{"S":"{value}"}}}}}}}}"#
+        )
+    };
+    let puts = Vec::from_iter((1..=10).map(put)).join(",");
+    // The route is known and the connection open, so nothing else delays the writes.
+    world.send_http(conn, self::put("users", 0));
+    world.run_for(200 * MILLI);
+    world.send_http(
+        conn,
+        post("BatchWriteItem", &format!(r#"{{"RequestItems":{{"users":[{puts}]}}}}"#)),
+    );
+    world.run_for(200 * MILLI);
+    assert_eq!(world.take_statuses(conn), [200, 200]);
+    assert!((1..=10).all(|id| world.written[&id] == 1));
+    assert!(world.turn_requests_max <= 2, "{}", world.turn_requests_max);
+}
+
+#[test]
 fn a_transaction_on_the_worker_outlives_its_client() {
     let mut world = World::new(10, 3, 4, None);
     let mut jobs = add_worker(&mut world);

@@ -310,6 +310,22 @@ fn what_the_parts_of_a_batch_consumed_is_added_up() {
 }
 
 #[test]
+fn a_batch_that_is_validated_in_slices_is_complete_and_finds_a_repeated_key() {
+    let mut world = World::new(11, 5, 8, None);
+    let large = |id| item(&format!("user-{id}"), id).with("v", "x".repeat(300_000));
+    for (correlation, last, code, written) in
+        [(1, 1, Some(ErrorCode::InvalidRequest), 0), (2, 5, None, 5)]
+    {
+        let items = [1, 2, 3, 4, last].map(|id| large(id).to_bytes().unwrap());
+        let operations =
+            items.iter().map(|bytes| BatchOperation { delete: false, bytes }).collect();
+        world.ask(correlation, &BatchWriteRequest { table: TABLE, epoch: 0, operations });
+        world.run_until_answered([correlation]);
+        assert_eq!((world.replies[&correlation].code(), world.written.len()), (code, written));
+    }
+}
+
+#[test]
 fn a_bad_batch_writes_nothing_in_any_partition() {
     let mut world = World::new(11, 5, 8, None);
     world.put(1, "first");

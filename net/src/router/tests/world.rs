@@ -118,6 +118,8 @@ pub(super) struct World {
     pub(super) partitions: Vec<Partition>,
     pub(super) nodes_up: Vec<bool>,
     pub(super) is_system_down: bool,
+    /// The most requests that one turn has begun.
+    pub(super) turn_requests_max: usize,
     /// Nodes that take everything and say nothing.
     pub(super) mute: HashSet<usize>,
     pub(super) memds: Vec<Memds>,
@@ -191,6 +193,7 @@ impl World {
             partitions: Vec::new(),
             nodes_up: vec![true; nodes],
             is_system_down: false,
+            turn_requests_max: 0,
             mute: HashSet::new(),
             memds: Vec::new(),
             items: BTreeMap::new(),
@@ -355,7 +358,10 @@ impl World {
     }
 
     fn turn(&mut self, mut fx: Effects) {
+        let before = self.router.requests.count();
         self.router.turn(self.now, &mut fx);
+        let begun = self.router.requests.count().saturating_sub(before);
+        self.turn_requests_max = self.turn_requests_max.max(begun);
         for (token, to) in fx.connect.drain(..) {
             let node = (0..self.nodes_up.len()).find(|node| address(*node) == to);
             let server = (0..self.memds.len()).find(|server| memds_address(*server) == to);

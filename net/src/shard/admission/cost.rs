@@ -2,6 +2,7 @@
 //! queue need both.
 
 use forebay_core::admission::{Operation, Units};
+use forebay_core::derived;
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{
@@ -14,6 +15,7 @@ use forebay_storage::store::GroupOrdinal;
 
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
+use crate::shard::groups::tables::Position;
 use crate::shard::items::Items;
 use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::message;
@@ -34,6 +36,8 @@ pub(in crate::shard) struct RequestCost {
     pub(in crate::shard) new_bytes: usize,
     /// False for an eventually consistent read, which any replica serves at half the cost.
     pub(super) needs_leader: bool,
+    /// See [`continues_page`].
+    pub(super) continues_page: bool,
 }
 
 impl RequestCost {
@@ -49,12 +53,26 @@ impl RequestCost {
 
     #[inline]
     pub(in crate::shard) fn reads(target: Target, items: usize, needs_leader: bool) -> RequestCost {
-        RequestCost { target, operation: Operation::Read, items, new_bytes: 0, needs_leader }
+        RequestCost {
+            target,
+            operation: Operation::Read,
+            items,
+            new_bytes: 0,
+            needs_leader,
+            continues_page: false,
+        }
     }
 
     #[inline]
     pub(in crate::shard) fn writes(target: Target, items: usize) -> RequestCost {
-        RequestCost { target, operation: Operation::Write, items, new_bytes: 0, needs_leader: true }
+        RequestCost {
+            target,
+            operation: Operation::Write,
+            items,
+            new_bytes: 0,
+            needs_leader: true,
+            continues_page: false,
+        }
     }
 
     #[inline]
@@ -68,6 +86,13 @@ fn is_free(caller: Caller, payload: &[u8]) -> bool {
     caller.trailer == Trailer::BytesRead
         && PageBudget::from_payload(payload)
             .is_some_and(|it| matches!(it.content, PageContent::Totals | PageContent::Delivered))
+}
+
+/// Whether a router asks for the rest of a page whose first part was admitted.
+pub(super) fn continues_page(caller: Caller, payload: &[u8]) -> bool {
+    caller.trailer == Trailer::BytesRead
+        && PageBudget::from_payload(payload)
+            .is_some_and(|it| it.item_bytes_max < PageBudget::default().item_bytes_max)
 }
 
 impl Items {
@@ -116,7 +141,7 @@ impl Items {
                 };
                 target.map(|target| RequestCost::writes(target, batch.operations.len()))
             }
-            Kind::Scan if is_free(caller, payload) => None,
+            Kind::Query | Kind::Scan if is_free(caller, payload) => None,
             _ if caller.eventual => self.eventual_cost(groups, caller.kind, payload),
             Kind::Get => {
                 let get = message::<ArchivedGetRequest<'_>>(payload).ok()?;
@@ -230,7 +255,12 @@ impl Items {
     /// The partition that `self.key` belongs to.
     fn find(&self, groups: &Groups, table: u64) -> Option<Target> {
         let known = groups.tables.get(table).ok()?;
-        let group = known.group_for(&groups.store, self.key.as_bytes(), 0).ok()?;
+        let (store, key) = (&groups.store, self.key.as_bytes());
+        let group = match known.derived {
+            // An index has rows instead of items, and a read capacity of its own.
+            Some(derived::Kind::Index) => known.partition_at(store, Position::At(key), 0).ok()?.0,
+            _ => known.group_for(store, key, 0).ok()?,
+        };
         Some(Target { table: TableId(table), group })
     }
 }

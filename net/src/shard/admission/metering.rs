@@ -18,13 +18,14 @@ use forebay_core::global::item_of;
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
 use forebay_core::liveness::Peer;
-use forebay_core::message::{ArchivedGrantsRequest, ErrorCode, GrantsReply};
+use forebay_core::message::{ArchivedGrantsRequest, ErrorCode, GrantsReply, ReportEntry};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Read};
 
 use super::load_splits::HotPartitions;
 use super::sample::Sample;
 use super::throttle::ReasonKey;
+use super::warm_splits::WarmSplits;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::items::Items;
@@ -49,8 +50,11 @@ pub(in crate::shard) struct Metering {
     /// When a GAC server last polled this shard, if any has.
     gac_polled_at: Option<Nanos>,
     refresh_at: Nanos,
+    /// See [`Shard::set_start_allowance`](crate::shard::Shard::set_start_allowance).
+    pub(in crate::shard) has_start_allowance: bool,
     pub(super) sample: Sample,
     pub(in crate::shard) hot: HotPartitions,
+    pub(in crate::shard) warm: WarmSplits,
     /// This second's throttling messages. Formatting one costs more than serving the request.
     pub(super) reasons: BTreeMap<ReasonKey, String>,
 }
@@ -64,8 +68,10 @@ impl Metering {
             capacities,
             gac_polled_at: None,
             refresh_at: now,
+            has_start_allowance: false,
             sample,
             hot,
+            warm: WarmSplits::default(),
             reasons,
         }
     }
@@ -121,17 +127,22 @@ impl Metering {
         table: TableId,
         notice: CapacityNotice,
     ) {
+        self.warm.want(table, notice.warm_partitions);
+        let is_new = !self.capacities.contains_key(&table);
         if notice.capacity == Capacity::Unmetered {
             self.capacities.remove(&table);
         } else {
             self.capacities.insert(table, notice);
         }
         self.apply_capacity(groups, table, notice);
+        if is_new && self.has_start_allowance {
+            self.admission.add_allowance(table);
+        }
     }
 
     /// Sets the capacity, and the default shares that this shard uses without GAC servers.
     fn apply_capacity(&mut self, groups: &Groups, table: TableId, notice: CapacityNotice) {
-        let CapacityNotice { capacity, partitions, weight } = notice;
+        let CapacityNotice { capacity, partitions, weight, on_demand_max, .. } = notice;
         let here = groups.tables.get(table.0).ok();
         let here = here.into_iter().flat_map(|table| table.partitions());
         // On a standalone node, both halves of a split stay on the shard, and the notice counts
@@ -150,7 +161,7 @@ impl Metering {
         let all = weight.unwrap_or(partitions);
         // Any of three replicas may answer eventual reads.
         let parts = [(held.max(3 * led), all.saturating_mul(3)), (led, all)];
-        self.admission.set_capacity(table, capacity, parts, groups.now);
+        self.admission.set_limits(table, capacity, on_demand_max, parts, groups.now);
     }
 
     /// Periodic work: closes each second's statistics, and updates the default shares as
@@ -181,13 +192,14 @@ impl Metering {
         }
     }
 
-    /// When GAC servers stopped polling, if they did and a provisioned table on this shard is
+    /// When GAC servers stopped polling, if they did and a table's limit on this shard is
     /// affected.
     pub(in crate::shard) fn gac_lost_since(&self, now: Nanos) -> Option<Nanos> {
-        let is_provisioned =
-            |notice: &CapacityNotice| matches!(notice.capacity, Capacity::Provisioned { .. });
+        let has_limit = |notice: &CapacityNotice| {
+            notice.capacity != Capacity::OnDemand || notice.on_demand_max != [0; 2]
+        };
         let silent_since = self.gac_polled_at.filter(|at| now.since(*at) >= GAC_SILENT_NANOS);
-        silent_since.filter(|_| self.capacities.values().any(is_provisioned))
+        silent_since.filter(|_| self.capacities.values().any(has_limit))
     }
 
     /// Counts the old items' sizes that merges have found. Every replica finds them; the leader counts.
@@ -219,10 +231,11 @@ impl Metering {
         }
         let saturated = request.crowded.iter().map(|peer| Peer(peer.to_native()));
         self.admission.set_saturated(saturated, groups.now);
-        let reports = self.admission.reports(groups.now);
+        let (reports, has_more) = self.admission.report_page(request.tables(), groups.now);
         let has_room = self.admission.has_spare_throughput(groups.now);
         let (cluster, nodes, shards) = groups.shard_places(request.nodes.to_native());
-        let reports = reports.iter().map(Into::into).collect();
+        let reports =
+            reports.iter().map(Into::into).chain(has_more.then_some(ReportEntry::MORE)).collect();
         let reply = GrantsReply { cluster, nodes, peer: groups.me().0, reports, shards, has_room };
         requests.connections.reply(caller.conn, caller.correlation, &reply);
         requests.answered(caller);

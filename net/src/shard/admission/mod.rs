@@ -9,6 +9,7 @@
 //! | [`fair_queue`] | shares a saturated shard between tables |
 //! | [`large_frames`] | limits the memory for partly received requests |
 //! | [`sample`], [`load_reports`], [`load_splits`] | finds hot keys and partitions, reports them, and splits them |
+//! | [`warm_splits`] | splits partitions in advance, for a warm throughput |
 //!
 //! The token buckets themselves are in [`forebay_core::admission`].
 
@@ -21,3 +22,4 @@ mod load_splits;
 pub(super) mod metering;
 mod sample;
 mod throttle;
+mod warm_splits;

@@ -11,7 +11,7 @@
 //! charges the rest through [`Metering`], when it knows the item's size. The token buckets are in
 //! [`Admission::admit`](forebay_core::admission::Admission::admit).
 
-use forebay_core::admission::{Arrival, Cause, Operation, Throttle, Units};
+use forebay_core::admission::{Arrival, Capacity, Cause, Operation, Throttle, Units};
 use forebay_core::ids::GroupId;
 use forebay_core::key::KeyRef;
 use forebay_core::message::ErrorCode;
@@ -20,7 +20,7 @@ use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
-use super::cost::{RequestCost, Target};
+use super::cost::{RequestCost, Target, continues_page};
 use super::metering::Metering;
 use crate::replication::Replication;
 use crate::shard::Caller;
@@ -44,7 +44,8 @@ impl Items {
             return Ok(None);
         }
         // The handler rejects a request that is invalid or belongs to another shard.
-        let Some(cost) = self.request_cost(groups, caller, payload) else { return Ok(None) };
+        let Some(mut cost) = self.request_cost(groups, caller, payload) else { return Ok(None) };
+        cost.continues_page = continues_page(caller, payload);
         self.throttle_located(groups, caller, &cost)?;
         Ok(Some(cost.target))
     }
@@ -97,7 +98,8 @@ impl Items {
             replicas_allow_burst,
             request_hash,
         };
-        let admitted = self.metering.admission.admit(&arrival, groups.now);
+        let admitted =
+            self.metering.admission.admit_part(&arrival, cost.continues_page, groups.now);
         if let Some(halves) = halves {
             let halves = if admitted.is_ok() { halves } else { 0 };
             self.metering.sample.take(group, key, halves);
@@ -108,7 +110,7 @@ impl Items {
     /// Estimates a request's cost in half units, without disk reads. The request's key is in
     /// `self.key`.
     fn cost_of(&self, groups: &Groups, cost: &RequestCost) -> u64 {
-        let RequestCost { target, operation, items, new_bytes, needs_leader } = *cost;
+        let RequestCost { target, operation, items, new_bytes, needs_leader, .. } = *cost;
         // Only load-based splits need an exact cost. A scan starts at a hash, not at an item.
         if !self.metering.hot.watches(target.group)
             || items != 1
@@ -178,9 +180,11 @@ impl Metering {
         };
         let (first, end) =
             (border(Some(range.first()), "the first key"), border(range.end(), "the last key"));
+        let capacity = groups.tables.table_of(group).and_then(|id| self.admission.capacity(id));
+        let why = if capacity == Some(Capacity::OnDemand) { Cause::ON_DEMAND_MAX } else { "" };
         let limit = match cause {
             Cause::Provisioned => format!(
-                "table {table} is limited to {limit} {units} a second; the request was for the \
+                "table {table} is limited to {limit} {units} a second{why}; the request was for the \
                  partition from {first} to {end}"
             ),
             Cause::KeyRange => format!(
@@ -191,6 +195,16 @@ impl Metering {
         let hottest = self.hottest_key(groups, group).map_or_else(String::new, |(key, percent)| {
             format!("; {percent}% of the partition's requests are for key {key}")
         });
-        format!("{name}: {limit}{hottest}")
+        let capacity = groups
+            .tables
+            .partition_of(group)
+            .and_then(|(table, ..)| self.admission.capacity(table));
+        let advice = match capacity {
+            Some(Capacity::OnDemand) if cause == Cause::KeyRange && !self.hot.splits => {
+                "; an on-demand table grows only with split_by_load = true in the nodes' configuration"
+            }
+            _ => "",
+        };
+        format!("{name}: {limit}{hottest}{advice}")
     }
 }

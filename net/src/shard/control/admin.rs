@@ -128,6 +128,9 @@ impl Control {
                 }
                 accepted(begun)
             }
+            AdminCommand::DrainShards { node_id, keeps } => {
+                accepted(self.drain_shards(groups, requests, &node_id, keeps))
+            }
             AdminCommand::Maintenance { node_id, seconds } => {
                 // The request runs again when its item is chosen, and must come to the same end time.
                 let until = caller.arrived_at + u64::from(seconds) * Nanos::PER_SECOND;

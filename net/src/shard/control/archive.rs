@@ -1,6 +1,8 @@
 //! Handlers for commands about the cluster's archive, on the shard that leads the system group.
 
 use forebay_core::ids::TableId;
+use forebay_core::message::ErrorCode;
+use forebay_core::space::Claim;
 use forebay_core::table::TableSettings;
 
 use super::Control;
@@ -30,12 +32,23 @@ impl Control {
         let (mut begun, mut definitions) = (Ok(()), Vec::new());
         match command {
             ArchiveCommand::Describe => {}
-            ArchiveCommand::Report(report) => begun = lead.note_archiver(report, now),
+            ArchiveCommand::Report(report) => {
+                begun = lead
+                    .note_archiver(report, now)
+                    .and_then(|()| lead.check_directories(now_micros))
+            }
+            ArchiveCommand::Adopt { cluster_id } => begun = lead.adopt_folder(cluster_id),
+            ArchiveCommand::Claim { .. } if lead.may_be_copy() => {
+                let words = "too few nodes have reported whether their files are copies";
+                return Err(Refusal::constant(ErrorCode::Overloaded, words));
+            }
             ArchiveCommand::Claim { cluster_id, checked } => {
                 if let Some((archive, key, item)) = lead.next_claim(cluster_id, checked, now_micros)
                 {
                     let group = system.expect("this shard leads it");
-                    let Some(mark) = groups.propose(group, key.as_bytes(), Some(&item))? else {
+                    // Uploads wait for it, and they free the backlogs.
+                    let propose = |it: &mut Groups| it.propose(group, key.as_bytes(), Some(&item));
+                    let Some(mark) = groups.claiming(Claim::Release, propose)? else {
                         return Ok(Outcome::Wait(Wait::Space, None));
                     };
                     lead.claimed(archive);

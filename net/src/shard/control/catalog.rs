@@ -78,6 +78,9 @@ impl Control {
         }
         if let CatalogRequest::Exists { table } = request {
             reply.count = lead.table(TableId(table)).is_some().into();
+            if table == 0 {
+                reply.records = lead.silent_regions().map(|it| it.clone().into_bytes()).collect();
+            }
         }
         requests.connections.reply(caller.conn, caller.correlation, &reply);
         requests.answered(caller);
@@ -112,6 +115,7 @@ fn greet(
             format!("the certificate is not for {from}"),
         ));
     }
+    lead.note_contact(from);
     let (table, status) = match lead.named(&source.name) {
         Some(table) => (table.id, table.status),
         None if lead.is_creating(&source.name) => return Ok(None),

@@ -43,6 +43,7 @@ use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
+use crate::replication::snapshot::CopyBudget;
 use crate::replication::{CompareSettings, Joined, SnapshotSettings};
 use crate::replication::{Replication, ReplicationIdentity, Topology, peer_of};
 use crate::shard::Envelope;
@@ -73,7 +74,7 @@ pub(super) struct Control {
     pub(super) size_splits: SizeSplits,
     /// The routes published to MemDS servers, while any server polls.
     pub(super) routes: Option<Box<Routes>>,
-    relay: Relay,
+    pub(super) relay: Relay,
     ask_closed_at: Nanos,
     /// A new or changed topology that the node has yet to persist.
     pub(super) joins: Option<Joined>,
@@ -82,6 +83,7 @@ pub(super) struct Control {
     /// Capacity changes that admission control has yet to apply.
     pub(super) capacities: Vec<(TableId, CapacityNotice)>,
     pub(super) snapshots: SnapshotSettings,
+    pub(super) copy_budget: CopyBudget,
     pub(super) comparisons: CompareSettings,
     /// The name in this node's certificate, if it uses TLS.
     pub(super) certified: Option<String>,
@@ -106,6 +108,7 @@ impl Control {
             outbox: Vec::new(),
             capacities: Vec::new(),
             snapshots: SnapshotSettings::DEFAULT,
+            copy_budget: CopyBudget::default(),
             comparisons: CompareSettings::DEFAULT,
             certified: None,
             accepts_plain_text: false,
@@ -128,6 +131,10 @@ impl Control {
             let place =
                 topology.nodes.iter().position(|node| node.node_id == groups.context.node_id);
             let Some(place) = place.filter(|_| groups.is_clustered()) else { return };
+            if topology.is_gone(peer_of(place, groups.context.shard)) {
+                // A new shard waits until its node's entry lists it.
+                return;
+            }
             let identity = ReplicationIdentity {
                 cluster_id: topology.cluster_id,
                 node_id: groups.context.node_id,
@@ -138,6 +145,7 @@ impl Control {
             let seed = groups.context.random_seed;
             let mut replication = Replication::new(identity, &groups.store, seed, now);
             replication.set_snapshot_settings(self.snapshots);
+            replication.set_copy_budget(&self.copy_budget);
             replication.set_compare_settings(self.comparisons);
             if self.certified.is_some() {
                 replication.demand_certificates();
@@ -150,6 +158,9 @@ impl Control {
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         let is_news = replication.topology().is_none_or(|known| **known != *topology);
         groups.store.holes.allow(topology.version >= ClusterVersion::MOVES);
+        if let Some(address) = topology.native(replication.me().peer) {
+            groups.tables.publish_at(address);
+        }
         replication.set_topology(topology, now);
         // Ask peers whether this shard has lost writes. Founders ask too, because the `bootstrap`
         // flag may itself come from a stale backup.

@@ -37,6 +37,8 @@ pub(in crate::shard) struct Loads {
     tell_at: Nanos,
     /// The group ordinal at which the next report starts.
     next: u32,
+    /// The lowest number among the node's shards on this shard's drive.
+    pub(in crate::shard) drive: u16,
 }
 
 impl Control {
@@ -71,7 +73,8 @@ impl Control {
             Some(GroupLoad { group, bytes, units })
         };
         let loads = (first..places.min(first + count)).filter_map(load).collect();
-        self.send_step(groups, requests, watcher, MemberStep::Loads { room_bytes, loads }, now);
+        let step = MemberStep::Loads { room_bytes, drive: self.loads.drive, loads };
+        self.send_step(groups, requests, watcher, step, now);
     }
 
     /// Starts or cancels the draining of a node.
@@ -92,6 +95,33 @@ impl Control {
             self.run_system(groups, requests, now);
         }
         Ok(())
+    }
+
+    /// Starts the draining of a node's shards from number `keeps` on, or with None cancels it.
+    pub(in crate::shard) fn drain_shards(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        node_id: &[u8; 16],
+        keeps: Option<u16>,
+    ) -> Result<(), String> {
+        if groups.context.cluster.as_ref().is_some_and(|cluster| !cluster.grows) {
+            return Err("the nodes of `forebay dev` keep their shard count".to_owned());
+        }
+        let list = self.nodes_to_change(groups)?.keeping(node_id, keeps)?;
+        list.map_or(Ok(()), |list| self.write_nodes(groups, requests, list))
+    }
+
+    /// Records in the list of nodes that a node's draining shards are empty.
+    pub(super) fn record_drained_shards(&mut self, groups: &mut Groups, requests: &mut Requests) {
+        if let Some(lead) = self.system.leader()
+            && let Some(place) = lead.newly_drained()
+            && let Ok(known) = self.nodes_to_change(groups)
+            && let Some(list) = lead.with_drained(&known, place)
+        {
+            // The next tick tries again.
+            let _ = self.write_nodes(groups, requests, list);
+        }
     }
 
     /// The current moves. Returns `None` unless this shard leads the system group.
@@ -116,12 +146,17 @@ impl Control {
             copy: None,
         };
         let hears = |peer| replication.missed_nanos(peer, now) < DEAD_AFTER_NANOS;
-        let drain = |place: usize| {
-            let (members, bytes) = placement.left_on(place);
-            let refused = placement.balance.judge(place, &hears).err().filter(|_| members > 0);
+        let drain = |place: usize, keeps: Option<u16>| {
+            let (members, bytes) = placement.left_on(place, keeps.unwrap_or(0));
+            let judged = match keeps {
+                Some(_) => placement.balance.judge_shards(place, &hears),
+                None => placement.balance.judge(place, &hears),
+            };
+            let refused = judged.err().filter(|_| members > 0);
             DrainStatus {
                 place,
                 node: name(peer_of(place, ShardId(0))),
+                keeps_shards: keeps,
                 members,
                 bytes,
                 refused: refused.map(|refusal| refusal.to_string()),
@@ -132,6 +167,8 @@ impl Control {
             node: name(peer_of(place, ShardId(0))),
             seconds_left: until.since(now).div_ceil(Nanos::PER_SECOND),
         };
+        let nodes = topology.nodes.iter().enumerate().filter(|(_, node)| !node.is_gone());
+        let partial = nodes.filter_map(|(place, it)| Some(drain(place, Some(it.resize.keeps?))));
         let moved = placement.moved();
         Some(MovesStatus {
             members_moved: moved.members,
@@ -139,7 +176,7 @@ impl Control {
             leads_moved: moved.leads,
             moving,
             moves: moves.into_iter().take(MOVES_MAX).map(describe).collect(),
-            drains: lead.drains().map(drain).collect(),
+            drains: lead.drains().map(|place| drain(place, None)).chain(partial).collect(),
             maintenance: placement.maintenance(now).map(maintenance).collect(),
         })
     }

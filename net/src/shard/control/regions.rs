@@ -1,6 +1,6 @@
 //! Handlers for pairings and for users' changes of replicas, on the shard that leads the system group.
 
-use forebay_core::global::ReplicaChange;
+use forebay_core::global::{Missing, ReplicaChange};
 use forebay_core::message::{ArchivedReplicaAction, ErrorCode, ReplicaAction};
 
 use super::Control;
@@ -58,7 +58,11 @@ pub(super) fn replica_change(
         }
         ArchivedReplicaAction::Remove => ReplicaChange::Remove(region),
         ArchivedReplicaAction::Verify => ReplicaChange::Verify(region),
-        ArchivedReplicaAction::Repair => ReplicaChange::Repair,
+        ArchivedReplicaAction::Repair => ReplicaChange::Repair(match region.as_str() {
+            "" => Missing::Report,
+            ReplicaAction::ANY_REGION => Missing::Restore,
+            _ => Missing::Trust(region),
+        }),
         ArchivedReplicaAction::ShareDefinition => ReplicaChange::ShareDefinition,
     })
 }

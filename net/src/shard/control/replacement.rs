@@ -20,6 +20,7 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupReport, MemberStep};
 use forebay_core::paxos::{Change, MemberId};
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, LostMember, Refused};
 
 use super::Control;
@@ -63,7 +64,7 @@ impl Control {
         now: Nanos,
     ) -> Option<Nanos> {
         groups.cluster()?;
-        groups.replication.as_deref_mut()?.exchange_full_disks(&groups.store, now);
+        groups.replication.as_deref_mut()?.exchange_full_disks(&mut groups.store, now);
         self.handle_new_links(groups);
         if now < self.replacement.tick_at || groups.stopping {
             return (!groups.stopping).then_some(self.replacement.tick_at);
@@ -72,6 +73,7 @@ impl Control {
         if self.heals(groups, now) {
             self.announce_leader(groups, now);
             self.place_members(groups, requests, now);
+            self.record_drained_shards(groups, requests);
         }
         if let Some(replication) = groups.replication.as_deref_mut() {
             replication.yield_leads(&mut groups.store, now);
@@ -234,6 +236,12 @@ impl Control {
         let (me, Some(replication)) = (groups.me(), groups.replication.as_deref_mut()) else {
             return;
         };
+        if groups.store.is_driveless
+            && replication.version() >= ClusterVersion::DRIVES
+            && let Some(watcher) = replication.watcher()
+        {
+            replication.send_member(watcher, &MemberStep::NoDrive);
+        }
         let split = Slot(0);
         for LostMember { group, member, configuration } in
             groups.store.groups.lost_members().take(LOST_MAX)
@@ -263,7 +271,14 @@ impl Control {
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         match step {
             MemberStep::Watch { ballot } => replication.watched_by(from, ballot),
-            MemberStep::DiskFull { rejected } => replication.note_full_disk(from, rejected, now),
+            MemberStep::DiskFull { rejected, run_blocks_max } => {
+                replication.note_full_disk(from, rejected, run_blocks_max, now)
+            }
+            MemberStep::NoDrive => {
+                if let Some(lead) = self.system.leader_mut() {
+                    lead.placement.absences.note_driveless(from, now);
+                }
+            }
             MemberStep::Report(report) => self.reported(groups, requests, from, report, now),
             MemberStep::Noted { group, ballot, slot, marks } => {
                 replication.noted(from, group, ballot, slot, marks);
@@ -342,9 +357,9 @@ impl Control {
             MemberStep::Partition(record) => {
                 self.handle_split_report(groups, requests, from, *record, now)
             }
-            MemberStep::Loads { room_bytes, loads } => {
+            MemberStep::Loads { room_bytes, drive, loads } => {
                 if let Some(lead) = self.system.leader_mut() {
-                    lead.placement.weigh(from, room_bytes, &loads);
+                    lead.placement.weigh(from, (drive, room_bytes), &loads);
                 }
             }
             MemberStep::Recorded { group, epoch } => self.recorded(groups, group, epoch),
@@ -368,6 +383,9 @@ impl Control {
                 return;
             }
             replication.end_promotion(group, id);
+            if replication.displace_voter(&mut groups.store, group, id, now) {
+                return;
+            }
         }
         // If the change cannot start, the system group's leader repeats the order while it is
         // still needed.
@@ -420,6 +438,15 @@ impl Control {
         now: Nanos,
     ) {
         let (group, member) = id;
+        if groups.store.is_driveless {
+            return self.send_step(
+                groups,
+                requests,
+                from,
+                MemberStep::Occupied { group, member },
+                now,
+            );
+        }
         let replication = groups.replication.as_deref_mut().expect("the step came to it");
         if let Some(ordinal) = groups.store.groups.ordinal(group) {
             if !replication.has_member(ordinal) {

@@ -15,7 +15,8 @@ use forebay_core::item::ItemRef;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{SETTINGS_BYTES_MAX, TableRecord, TableSettings};
 use forebay_core::time::Nanos;
-use forebay_dynamodb::backup::{BackupCall, BackupError, BackupFault, BackupResult};
+use forebay_core::version::ClusterVersion;
+use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFault, BackupResult};
 
 use super::Control;
 use super::system_group::check_name_is_free;
@@ -43,6 +44,7 @@ struct Pending {
     caller: Caller,
     /// None once a worker has it.
     call: Option<BackupCall>,
+    starts_archive: bool,
 }
 
 /// See the module's docs. Both queues are in order of arrival.
@@ -51,6 +53,14 @@ pub(in crate::shard) struct Relay {
     calls: VecDeque<Pending>,
     polls: VecDeque<Caller>,
     last_id: u64,
+    /// A call that needs an archive waits for the process to start the first one.
+    pub(in crate::shard) archives_on_demand: bool,
+}
+
+impl Relay {
+    pub(in crate::shard) fn awaits_archive(&self) -> bool {
+        self.calls.iter().any(|pending| pending.starts_archive)
+    }
 }
 
 impl Control {
@@ -61,8 +71,17 @@ impl Control {
         caller: Caller,
         call: BackupCall,
     ) -> Result<Outcome, Refusal> {
+        let may_start = self.relay.archives_on_demand && call.action.wants_archive();
         let (lead, _) = self.leads_system(groups, requests)?;
-        if !lead.archive().is_some_and(|archive| archive.is_on) {
+        if let BackupAction::Transfer(..) = call.action
+            && lead.check_version(ClusterVersion::TRANSFERS).is_err()
+        {
+            let words = "exports and imports require cluster version 13; run `forebay admin finish-upgrade`";
+            let error = BackupError::new(BackupFault::Invalid, words);
+            return Ok(requests.answer_admin(caller, &AdminAnswer::Backup(Err(error))));
+        }
+        let starts_archive = may_start && lead.archive().is_none();
+        if !starts_archive && !lead.archive().is_some_and(|archive| archive.is_on) {
             return Ok(requests.answer_admin(caller, &AdminAnswer::Backup(no_archive())));
         }
         if self.relay.calls.len() >= CALLS_MAX {
@@ -74,7 +93,7 @@ impl Control {
         // Ids follow the wall clock, so a result for an earlier leader matches no call here.
         let id = (self.relay.last_id + 1).max(groups.unix_millis(caller) << 16);
         self.relay.last_id = id;
-        self.relay.calls.push_back(Pending { id, caller, call: Some(call) });
+        self.relay.calls.push_back(Pending { id, caller, call: Some(call), starts_archive });
         Ok(Outcome::Done)
     }
 
@@ -149,7 +168,8 @@ impl Control {
     ) -> Result<TableId, Refusal> {
         let invalid = |words| Err(Refusal::constant(ErrorCode::InvalidRequest, words));
         let item = ItemRef::validate(table)?;
-        let (source, settings) = (TableRecord::from_item(item)?, TableSettings::from_item(item)?);
+        let (source, mut settings) =
+            (TableRecord::from_item(item)?, TableSettings::from_item(item)?);
         if table.len() > SETTINGS_BYTES_MAX + JOB_BYTES_MAX || !settings.is_restoring() {
             return invalid("the settings are too large, or have no restore job");
         }
@@ -162,6 +182,11 @@ impl Control {
             return invalid("50 restores are unfinished; finish them, or delete their tables");
         }
         let max = lead.partitions_max();
+        if settings.restore.as_ref().is_some_and(|it| it.is_import())
+            && let Some(extended) = &mut settings.extended
+        {
+            extended.count_partitions(caps, max.into()).map_err(NotStored::Invalid)?;
+        }
         let for_size = for_size.min(max.into()) as u32;
         let partitions_min = partitions_for(source.capacity, caps, max)?.max(for_size);
         let (name, schema) = (source.name.clone(), source.schema.clone());

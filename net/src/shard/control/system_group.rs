@@ -85,8 +85,12 @@ pub(in crate::shard) struct System {
     pub(super) writing_nodes: Option<Topology>,
     /// How long a node may be unreachable before its replicas are replaced.
     pub(in crate::shard) replace_after_nanos: u64,
+    /// See [`Shard::set_rebuild_after`](crate::shard::Shard::set_rebuild_after).
+    pub(in crate::shard) rebuild_after_nanos: Option<u64>,
     /// Whether replicas and leaders are rebalanced automatically.
     pub(in crate::shard) balances: bool,
+    /// Divides the delays before rebalancing.
+    pub(in crate::shard) haste: u64,
     random_seed: u64,
 }
 
@@ -107,7 +111,9 @@ impl System {
             nodes: None,
             writing_nodes: None,
             replace_after_nanos: DEAD_AFTER_NANOS,
+            rebuild_after_nanos: None,
             balances: false,
+            haste: 1,
             random_seed,
         }
     }
@@ -293,8 +299,10 @@ impl Control {
         // The next term must generate different ids.
         self.system.random_seed = self.system.random_seed.wrapping_mul(0x5851_f42d_4c95_7f2d) | 1;
         let mut lead = SystemState::new(begin);
+        lead.placement.hasten(self.system.haste);
         if let Some(replication) = replication {
             let peers = replication.members_of(group).map(|member| member.peer);
+            lead.placement.absences.rebuild_after_nanos = self.system.rebuild_after_nanos;
             lead.placement.know(GroupId::SYSTEM, ShardId(0), peers);
         }
         lead
@@ -527,6 +535,10 @@ impl Control {
         let restore = lead.settings(table).and_then(|settings| settings.restore.as_ref());
         if let Some(restore) = restore.filter(|_| lead.is_closed(table)) {
             let (name, source) = (request.name.get(), &restore.source_table);
+            if restore.is_import() {
+                let words = format!("table {name} is closed until its import is complete");
+                return Err(Refusal::new(ErrorCode::TableNotActive, words));
+            }
             let words = format!(
                 "table {name} is closed until its restore is complete; `forebay restore {source} --to {name}` \
                  completes it"
@@ -622,6 +634,7 @@ impl Control {
             let words = "the table has replicas in other regions; remove this replica first";
             return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
         }
+        lead.date_deletion(table, groups.unix_micros() / 1000);
         lead.delete(table);
         Ok(self.await_description(groups, requests, caller, table))
     }

@@ -101,17 +101,21 @@ impl Control {
                 }
             }
             ShardMessage::RetirePartitions { table, from: asker } => {
-                let (is_disk_full, from) = (groups.store.pages.is_short_of_space(now), groups.me());
-                if groups.retire(table) || is_disk_full {
+                let (is_retired, from) = (groups.retire(table), groups.me());
+                // Each is reported by itself, because a log that waits for space never applies the retirement.
+                let reports =
+                    [is_retired.then_some(false), groups.table_lacks_space(table).then_some(true)];
+                for is_disk_full in reports.into_iter().flatten() {
                     let message = ShardMessage::PartitionsRetired { table, is_disk_full, from };
                     self.post(groups, requests, asker, message, now);
                 }
             }
             ShardMessage::PartitionsRetired { table, is_disk_full, from } => {
-                match self.system.leader_mut() {
-                    Some(lead) if is_disk_full => lead.abandon_flush(table, "a disk is full", now),
-                    Some(lead) => lead.partitions_retired(table, from),
-                    None => {}
+                if let Some(lead) = self.system.leader_mut() {
+                    match is_disk_full {
+                        true => lead.retired_lacks_space(table, now),
+                        false => lead.partitions_retired(table, from),
+                    }
                 }
             }
             ShardMessage::Capacity { table, notice } => self.capacities.push((table, notice)),

@@ -2,7 +2,7 @@
 
 use forebay_core::admission::{Capacity, CapacityError, Caps};
 use forebay_core::ids::TableId;
-use forebay_core::item::ItemRef;
+use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::{
     ArchivedConfigureTableRequest, ArchivedConfigureTarget, ArchivedDescribeSettingsRequest,
     ErrorCode, SettingsReply,
@@ -34,7 +34,7 @@ impl Control {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
         let (table, _) = named(lead, request.name.get())?;
-        Ok(reply(lead, requests, caller, table))
+        Ok(reply(lead, groups, requests, caller, table))
     }
 
     pub(in crate::shard) fn configure_table(
@@ -70,14 +70,14 @@ impl Control {
                 // The second run changes nothing.
                 return Ok(match self.leads_system(groups, requests)? {
                     (_, Some(behind)) => Outcome::Wait(Wait::Chosen(behind), None),
-                    (lead, None) => reply(lead, requests, caller, table),
+                    (lead, None) => reply(lead, groups, requests, caller, table),
                 });
             }
         };
         // Partitions that are too wide for the new capacity split when they are used.
         partitions_for(enforced, caps, lead.partitions_max())?;
         if !lead.store_settings(table, settings, enforced, groups.unix_micros())? {
-            return Ok(reply(lead, requests, caller, table));
+            return Ok(reply(lead, groups, requests, caller, table));
         }
         // The second run finds the settings stored, and replies once they are chosen.
         self.run_system(groups, requests, groups.now);
@@ -94,7 +94,12 @@ fn checked_settings(
     if request.settings.len() > SETTINGS_BYTES_MAX {
         return Err(Refusal::constant(ErrorCode::InvalidRequest, "the settings are too large"));
     }
-    let settings = TableSettings::from_item(ItemRef::validate_new(&request.settings)?)?;
+    let mut settings = TableSettings::from_item(ItemRef::validate_new(&request.settings)?)?;
+    if let Some(extended) = &mut settings.extended {
+        extended
+            .count_partitions(caps, lead.partitions_max().into())
+            .map_err(NotStored::Invalid)?;
+    }
     let enforced = settings.declared_capacity.filter(|_| request.enforce_capacity);
     for index in settings.features.indexes.iter().filter(|_| enforced.is_some()) {
         partitions_for(index.declared_capacity, caps, lead.partitions_max())?;
@@ -116,13 +121,24 @@ pub(super) fn partitions_for(
 
 /// An item with the table's record and settings.
 pub(super) fn definition_of(lead: &SystemState, table: TableId) -> Vec<u8> {
-    let (record, settings) =
-        lead.table(table).zip(lead.settings(table)).expect("it was just found");
-    settings.add_to(record.to_item()).to_bytes().expect("settings are bounded")
+    item_of(lead, table).to_bytes().expect("settings are bounded")
 }
 
-fn reply(lead: &SystemState, requests: &mut Requests, caller: Caller, table: TableId) -> Outcome {
-    let bytes = definition_of(lead, table);
+fn item_of(lead: &SystemState, table: TableId) -> Item {
+    let (record, settings) =
+        lead.table(table).zip(lead.settings(table)).expect("it was just found");
+    settings.add_to(record.to_item())
+}
+
+fn reply(
+    lead: &SystemState,
+    groups: &Groups,
+    requests: &mut Requests,
+    caller: Caller,
+    table: TableId,
+) -> Outcome {
+    let item = item_of(lead, table).with(SettingsReply::NOW, groups.expiry_micros());
+    let bytes = item.to_bytes().expect("settings are bounded");
     requests.connections.reply(caller.conn, caller.correlation, &SettingsReply { table: &bytes });
     requests.answered(caller);
     Outcome::Done

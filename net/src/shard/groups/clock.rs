@@ -1,6 +1,6 @@
 //! The shard's time of day: feeds its [`WallClock`] with the system clock and the other nodes', and reports wrong ones.
 
-use forebay_core::clock::{PROBE_NANOS, SKEW_MICROS_MAX, WallClock};
+use forebay_core::clock::{LastRun, PROBE_NANOS, SKEW_MICROS_MAX, WallClock};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::ClockStep;
 use forebay_core::time::Nanos;
@@ -18,6 +18,8 @@ const FIRST_PROBE_NANOS: u64 = 20 * Nanos::PER_MILLI;
 pub(in crate::shard) struct Timekeeping {
     /// None until the shell has supplied the system clock.
     wall: Option<WallClock>,
+    /// With the id of this boot, until the shard knows which nodes vote.
+    last_run: Option<(LastRun, String)>,
     probe_at: Nanos,
 }
 
@@ -39,21 +41,15 @@ impl Groups {
         0..cluster.and_then(|it| it.topology()).map_or(0, |it| it.nodes.len())
     }
 
-    /// The shard that this one asks for another node's clock.
-    fn clock_peer(&self, place: usize) -> Option<Peer> {
-        let peers = self.cluster()?.topology()?.peers_of(place);
-        peers.cycle().nth(self.context.shard.0.into()).filter(|_| place != node_of(self.me()))
-    }
-
-    fn clock_peers(&self) -> impl Iterator<Item = Peer> {
-        self.clock_places().filter_map(|place| self.clock_peer(place))
-    }
-
     /// **Rule (checked clock).** Whether timestamps and expiry have to wait for a first reading.
     pub(super) fn awaits_clock(&self) -> bool {
-        let is_linked = |peer| self.cluster().is_some_and(|it| it.links().is_up(peer));
         self.clock.wall.as_ref().is_some_and(|it| !it.has_compared(self.now))
-            && self.clock_peers().any(is_linked)
+            && !self.clock_places().is_empty()
+            && self.cluster().is_some_and(|it| it.linked_elsewhere().next().is_some())
+    }
+
+    pub(in crate::shard) fn recall_clock(&mut self, last: LastRun, boot: String) {
+        self.clock.last_run = Some((last, boot));
     }
 
     pub(in crate::shard) fn set_system_clock(&mut self, zero_millis: u64) {
@@ -69,12 +65,12 @@ impl Groups {
         let Some(wall) = self.clock.wall.as_ref().filter(|_| now >= self.clock.probe_at) else {
             return;
         };
-        self.clock.probe_at =
-            now + if wall.has_compared(self.now) { PROBE_NANOS } else { FIRST_PROBE_NANOS };
-        for place in self.clock_places() {
-            if let Some((peer, cluster)) = self.clock_peer(place).zip(self.cluster_mut()) {
-                cluster.send_clock(peer, ClockStep::probe(now));
-            }
+        let is_first = !wall.has_compared(now);
+        self.clock.probe_at = now + if is_first { FIRST_PROBE_NANOS } else { PROBE_NANOS };
+        if !self.clock_places().is_empty()
+            && let Some(cluster) = self.cluster_mut()
+        {
+            cluster.probe_clocks(is_first, now);
         }
     }
 
@@ -87,13 +83,22 @@ impl Groups {
         let Some(wall) = &mut self.clock.wall else { return };
         match wall.receive(node_of(from), step, self.now).zip(self.cluster_mut()) {
             Some((response, cluster)) => cluster.send_clock(from, response),
-            None => self.update_clock(),
+            None => {
+                self.update_clock();
+                self.cluster_mut().into_iter().for_each(|it| it.share_clock(from, step));
+            }
         }
     }
 
     fn update_clock(&mut self) {
-        let nodes = 1 + self.clock_peers().count();
+        let listed = self.cluster().and_then(|it| it.topology()).map_or(&[][..], |it| &it.nodes);
+        let nodes = listed[self.clock_places()].iter().filter(|it| !it.is_gone()).count().max(1);
+        let knows_nodes = self.context.cluster.is_none()
+            || self.cluster().is_some_and(|it| it.topology().is_some());
         let Some(wall) = &mut self.clock.wall else { return };
+        if let Some((last, boot)) = self.clock.last_run.take_if(|_| knows_nodes) {
+            wall.recall(&last, &boot, self.now);
+        }
         wall.update(nodes, self.now);
         self.context.unix_millis_at_zero = wall.stamp_zero_millis();
     }
@@ -106,6 +111,9 @@ impl Groups {
             gauge.set(millis.unsigned_abs().saturating_mul(Nanos::PER_MILLI));
             is_new.then_some(millis as f64 / 1e3)
         };
+        if self.clock.last_run.is_none() {
+            metrics.clock_boot_time_microseconds.set(wall.steady_zero_millis() * 1_000);
+        }
         let is_first = self.context.shard.0 == 0;
         if let Some(seconds) = begins(&metrics.clock_error_nanoseconds, wall.error_millis())
             && is_first
@@ -119,8 +127,8 @@ impl Groups {
             && is_first
         {
             tracing::warn!(
-                "the clock has jumped by {seconds:+.1} s. If that is wrong, correct it within an hour: then TTL, \
-                 streams and the archive's retention follow it"
+                "the clock has jumped by {seconds:+.1} s, or all nodes were off for so long. If the time is wrong, \
+                 correct it within an hour: then TTL, streams and the archive's retention follow it"
             );
         }
         let newest = |group: &_| {

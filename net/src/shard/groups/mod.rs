@@ -9,16 +9,19 @@
 //!   read ──► check lease ─► read state ─► outbox ── check lease again, with a fresh clock ──► sent
 //! ```
 //!
-//! [`tables`] maps keys to groups, [`feeds`] and [`queues`] add records to writes, [`locks`] keeps them off the keys of transactions, and
+//! [`tables`] maps keys to groups, and [`siblings`] to other shards of the node.
+//! [`feeds`] and [`queues`] add records to writes, [`locks`] keeps them off the keys of transactions, and
 //! [`retired`] off deleted tables; [`space`] handles full disks, and [`divergence`] logs replicas that disagree.
 
 mod clock;
 mod contention;
 mod divergence;
 pub(super) mod feeds;
+pub(super) mod holds;
 pub(super) mod locks;
 pub(super) mod queues;
 mod retired;
+pub(super) mod siblings;
 mod space;
 pub(super) mod tables;
 
@@ -33,7 +36,9 @@ use forebay_storage::store::{GroupOrdinal, Refused, Ticket};
 
 use crate::frame::PROTOCOL_VERSION;
 use crate::machine::ConnId;
-use crate::replication::{NotProposed, Proposal, Replication, ReplicationIdentity, peer_of};
+use crate::replication::{
+    MemberState, NotProposed, Proposal, Replication, ReplicationIdentity, peer_of,
+};
 use crate::shard::ShardContext;
 use crate::shard::items::read::Consistency;
 use crate::shard::request::refusal::{QUORUM_LOST, RETRY_NANOS, Refusal};
@@ -87,6 +92,7 @@ pub(super) struct Groups {
     pub(super) feeds: Feeds,
     pub(super) queues: Queues,
     pub(super) lock_waits: LockWaits,
+    pub(super) holds: holds::Holds,
     clock: clock::Timekeeping,
     /// Each group's current term, by ordinal.
     terms: Vec<Term>,
@@ -114,6 +120,7 @@ impl Groups {
             feeds,
             queues,
             lock_waits,
+            holds: holds::Holds::default(),
             clock: clock::Timekeeping::default(),
             terms,
             new_children,
@@ -181,7 +188,10 @@ impl Groups {
             true => self.propose_with_feed(group, write, Cause::Client),
             false => self.propose_entry(group, Proposal::Write(write)),
         };
-        proposed.inspect_err(|refusal| self.make_space(group, item.is_none(), refusal))
+        proposed.map_err(|refusal| {
+            self.make_space(group, item.is_none(), &refusal);
+            self.explain_full_disk(group, item.is_none(), refusal)
+        })
     }
 
     /// Like [`Groups::propose`], for a reserved row, which gets no record.
@@ -210,7 +220,10 @@ impl Groups {
         if replication.holds_writes() && replication.leads(group) {
             return if is_fenced(replication) { Err(Refusal::at_fence(group)) } else { Ok(None) };
         }
-        if replication.followers_reject(group, || proposal.claim(&self.store), self.now) {
+        if !self.holds.is_empty() && proposal.has_key(|key| self.holds.has(key)) {
+            return Ok(None);
+        }
+        if replication.followers_reject(&self.store, group, proposal, self.now) {
             return Err(space::followers_full());
         }
         match replication.propose(&mut self.store, group, proposal) {
@@ -377,6 +390,11 @@ impl Groups {
     /// The `NotLeader` error for the group, with the leader's address if it is known.
     pub(super) fn not_leader(&self, group: GroupOrdinal) -> Refusal {
         let replication = self.members_with(group);
+        if replication.is_some_and(|it| it.member(group).1 == MemberState::Removed)
+            && let Some(redirect) = self.tables.redirect_to_successor(group)
+        {
+            return redirect;
+        }
         let leader = replication.and_then(|replication| {
             let leader = replication.leader(group, self.now);
             let peer = leader.filter(|peer| *peer != replication.me().peer)?;
@@ -420,6 +438,9 @@ impl Groups {
         payload: &[u8],
         first_incarnation: u64,
     ) -> Option<Result<(GroupOrdinal, Ticket), Refused>> {
+        if self.store.is_driveless {
+            return None;
+        }
         if self.store.repair.logs_lost() > 0 && first_incarnation != self.store.wal.incarnation() {
             // The lost part of the WAL may already have created this member, and a member id must
             // never be reused (**Rule (identity)**). The other founders will replace this member.
@@ -511,7 +532,10 @@ impl Groups {
 
     /// The response to `DescribeNode`.
     pub(super) fn description(&self) -> DescribeNodeReply {
-        let shards = self.context.ports.iter().enumerate();
+        // Numbers that this node lacks get the ports of other shards, which redirect.
+        let topology = self.cluster().and_then(Replication::topology);
+        let count = topology.map_or(0, |it| it.published_shards()).max(self.context.ports.len());
+        let shards = self.context.ports.iter().cycle().take(count).enumerate();
         DescribeNodeReply {
             node_id: self.context.node_id,
             shards: shards

@@ -27,11 +27,15 @@ use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::refusal::{RETRY_NANOS, Refusal};
 use crate::shard::request::waiting::Wait;
 
+/// How long writes wait for a recovered partition's configuration. None comes if the table's definition was lost.
+const RECOVERED_WAIT_NANOS: u64 = 60 * Nanos::PER_SECOND;
+
 /// A partition's queue, as its leader has proposed it.
 #[derive(Debug)]
 pub(in crate::shard) enum LedQueue {
     /// It has no configuration. `forebay recover` leaves the records after `trimmed`, up to `head`.
-    Blank { trimmed: Place, head: Place },
+    /// Until `held_until` it takes no writes, which would miss its stream and the other regions.
+    Blank { trimmed: Place, head: Place, held_until: Nanos },
     /// A split's child that has not found its parent's configuration. It takes no writes.
     Heir,
     /// `is_watched`: a pump has read everything, and wants to hear of the next record.
@@ -142,7 +146,11 @@ impl Groups {
         let id = self.store.groups.id(group);
         let head = self.place_at(group, u64::MAX)?.unwrap_or_default();
         let state = self.stored_json::<State>(group, &rows::queue_state_key(id))?;
-        if let Some((state, config)) = state.zip(self.stored_json(group, &rows::config_key(id))?) {
+        let config = self.stored_json::<Config>(group, &rows::config_key(id))?;
+        let had_consumers = config
+            .as_ref()
+            .map(|it| it.base().is_some_and(|it| it.origin().is_some() || it.stream.is_some()));
+        if let Some((state, config)) = state.zip(config) {
             let queue = Box::new(Queue::new(id.0, head, state, config));
             return Ok(LedQueue::Running { queue, is_watched: true });
         }
@@ -158,7 +166,9 @@ impl Groups {
             trimmed = Place { position: position - 1, time_micros: 0, offset_bytes };
             Visit::Stop
         }))?;
-        Ok(LedQueue::Blank { trimmed, head })
+        let is_held = had_consumers.unwrap_or(inherits) && !planted::has(Flaw::WriteUnconfigured);
+        let held_until = if is_held { self.now + RECOVERED_WAIT_NANOS } else { Nanos(0) };
+        Ok(LedQueue::Blank { trimmed, head, held_until })
     }
 
     /// For an heir: the configuration that the parent's replica on this shard has applied, if that will do.
@@ -208,7 +218,7 @@ impl Groups {
                         queue.configure(&config, epoch, now, to)
                     });
                 }
-                (Some(&LedQueue::Blank { trimmed, head }), _) => {
+                (Some(&LedQueue::Blank { trimmed, head, .. }), _) => {
                     let queue =
                         Queue::new(id, head, State { trimmed, ..State::default() }, config.clone());
                     let record = queue.configure(config, epoch, now_micros, &mut bytes);
@@ -285,6 +295,10 @@ impl Groups {
             Some(LedQueue::Heir) => (
                 "the partition has just split, and waits for its indexes' definitions",
                 RETRY_NANOS,
+            ),
+            Some(LedQueue::Blank { held_until, .. }) if self.now < *held_until => (
+                "the partition was recovered, and waits for its table's definition",
+                100 * Nanos::PER_MILLI,
             ),
             Some(LedQueue::Running { queue, .. })
                 if queues_changes(queue) && !queue.admits_change(self.unix_micros()) =>

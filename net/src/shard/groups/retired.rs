@@ -34,6 +34,12 @@ impl Groups {
         open.is_empty()
     }
 
+    /// Whether full disks keep a partition of the table that is led here from taking writes.
+    pub(in crate::shard) fn table_lacks_space(&self, table: TableId) -> bool {
+        let mut held = self.tables.get(table.0).into_iter().flat_map(|table| table.partitions());
+        held.any(|(group, _)| self.lacks_space(group))
+    }
+
     fn retired_row(&self, group: GroupOrdinal) -> Read<'_> {
         self.store.get(group, &retired_key(self.store.groups.id(group)))
     }

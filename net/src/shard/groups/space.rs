@@ -3,6 +3,8 @@
 use forebay_core::feed::StopReason;
 use forebay_core::message::ErrorCode;
 use forebay_core::space::Claim;
+use forebay_core::table::StreamView;
+use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, HOW_TO_FREE_SPACE};
 
 use super::Groups;
@@ -34,6 +36,43 @@ impl Groups {
     pub(in crate::shard) fn is_disk_full(&self, group: GroupOrdinal) -> bool {
         self.store.pages.is_short_of_space(self.now)
             || self.cluster().is_some_and(|it| it.has_full_peer(group))
+    }
+
+    /// Whether the group is led here, and full disks keep it from taking writes. Only then may it give up data: one full
+    /// replica of three fails no write.
+    pub(in crate::shard) fn lacks_space(&self, group: GroupOrdinal) -> bool {
+        // Earlier versions do not know their followers' disks.
+        let cluster = self.cluster().filter(|it| it.version() >= ClusterVersion::COMPLETENESS);
+        self.is_disk_full(group)
+            && cluster.is_none_or(|it| it.lacks_space(&self.store, group, self.now))
+    }
+
+    /// Replaces the advice to delete items, where that frees nothing or has just failed.
+    #[cold]
+    pub(super) fn explain_full_disk(
+        &self,
+        group: GroupOrdinal,
+        is_delete: bool,
+        refusal: Refusal,
+    ) -> Refusal {
+        let base = self.queue(group).and_then(|queue| queue.config().base());
+        let Some(base) = base.filter(|_| refusal.code == ErrorCode::DiskFull) else {
+            return refusal;
+        };
+        let view = base.stream.as_ref().filter(|it| it.disabled.is_none()).map(|it| it.view);
+        let words = match view {
+            Some(StreamView::OldImage | StreamView::NewAndOldImages) => {
+                "the disk is full, and deleting this table's items frees no space, because its stream keeps their old \
+                 images for 24 hours; add disk space, disable the stream, or delete an index, a table or another \
+                 table's items"
+            }
+            _ if is_delete && base.queues_changes() => {
+                "the disk is full, and earlier changes still wait for this table's indexes, stream or other regions; \
+                 retry, and if this lasts, add disk space, disable the stream, or delete an index or a table"
+            }
+            _ => return refusal,
+        };
+        Refusal::constant(ErrorCode::DiskFull, words)
     }
 
     /// Frees what may give way after a write was rejected. A delete is rejected only for its record, so even a small

@@ -1,6 +1,8 @@
 //! Maps a table and key to the group on this shard that holds the key's partition.
 
-use std::collections::BTreeSet;
+use core::net::SocketAddr;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use forebay_core::derived;
 use forebay_core::ids::{IdMap, TableId};
@@ -12,6 +14,7 @@ use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::store::{GroupOrdinal, Store};
 
+use super::siblings::{Change, Entry, Publisher, Siblings};
 use crate::shard::request::refusal::Refusal;
 
 /// A partition of this shard.
@@ -34,10 +37,20 @@ pub(in crate::shard) enum Position<'a> {
     Before(Option<&'a [u8]>),
 }
 
+impl Position<'_> {
+    #[inline(always)]
+    pub(super) fn is_before_end_of(self, range: &KeyRange) -> bool {
+        range.end().is_none_or(|end| match self {
+            Position::At(key) => key < end.as_bytes(),
+            Position::Before(key) => key.is_some_and(|key| key <= end.as_bytes()),
+        })
+    }
+}
+
 /// A table with partitions on this shard.
 #[derive(Debug)]
 pub(in crate::shard) struct Table {
-    pub(in crate::shard) description: TableDescription,
+    pub(in crate::shard) description: Arc<TableDescription>,
     /// What it holds, if it is a derived table.
     pub(in crate::shard) derived: Option<derived::Kind>,
     /// It is deleted, and only the archive and prepared transactions still need it.
@@ -46,9 +59,17 @@ pub(in crate::shard) struct Table {
     has_items: bool,
     /// In key order; this shard's only.
     partitions: Vec<LocalPartition>,
+    publisher: Option<Arc<Publisher>>,
 }
 
 impl Table {
+    fn new(description: Arc<TableDescription>, publisher: Option<Arc<Publisher>>) -> Table {
+        let derived = derived::kind_of(&description.name);
+        let has_items = derived.is_none() && description.name != HOME_TABLE;
+        let partitions = Vec::new();
+        Table { description, derived, is_retired: false, has_items, partitions, publisher }
+    }
+
     /// This shard's partitions: group, and the keys that it holds.
     pub(in crate::shard) fn partitions(&self) -> impl Iterator<Item = (GroupOrdinal, &KeyRange)> {
         self.partitions.iter().map(|part| (part.group, &part.range))
@@ -64,11 +85,14 @@ impl Table {
             }
         };
         let found = self.partitions[..self.partitions.partition_point(begins)].last()?;
-        let reaches = |end: &Separator| match position {
-            Position::At(key) => key < end.as_bytes(),
-            Position::Before(key) => key.is_some_and(|key| key <= end.as_bytes()),
-        };
-        found.range.end().is_none_or(reaches).then_some(found)
+        position.is_before_end_of(&found.range).then_some(found)
+    }
+
+    #[cold]
+    fn not_here(&self, position: Position<'_>, epoch: u64) -> Refusal {
+        let publisher = self.publisher.as_ref();
+        let redirect = publisher.and_then(|it| it.redirect(self.description.id, position, epoch));
+        redirect.unwrap_or_else(Refusal::not_here)
     }
 
     /// Finds the group that serves `position`, and its key range, if the group is on this shard.
@@ -83,7 +107,7 @@ impl Table {
         position: Position<'_>,
         epoch: u64,
     ) -> Result<(GroupOrdinal, &KeyRange), Refusal> {
-        let found = self.find(position).ok_or_else(Refusal::not_here)?;
+        let found = self.find(position).ok_or_else(|| self.not_here(position, epoch))?;
         if epoch != 0 && epoch < found.described {
             return Err(Refusal::outdated(epoch, found.epoch));
         }
@@ -140,9 +164,63 @@ pub(in crate::shard) struct Tables {
     by_group: IdMap<GroupOrdinal, (TableId, Separator)>,
     /// The tables that were created closed, until this shard learns that they are open.
     pub(in crate::shard) closed: BTreeSet<TableId>,
+    pub(in crate::shard) siblings: Option<Siblings>,
+    /// None until the shard knows its address in a cluster.
+    publisher: Option<Arc<Publisher>>,
+    unpublished: VecDeque<Change>,
 }
 
 impl Tables {
+    /// Lists this shard's partitions in its node's directory, under this address.
+    pub(in crate::shard) fn publish_at(&mut self, address: SocketAddr) {
+        let is_news = self.publisher.as_ref().is_none_or(|known| known.address != address);
+        let Some(siblings) = self.siblings.clone().filter(|_| is_news) else { return };
+        self.publisher = Some(Arc::new(Publisher { siblings, address }));
+        self.by_id.values_mut().for_each(|table| table.publisher.clone_from(&self.publisher));
+        for group in Vec::from_iter(self.by_group.keys().copied()) {
+            self.announce(group);
+        }
+    }
+
+    /// Updates the directory. Returns false if changes remain.
+    pub(in crate::shard) fn publish(&mut self) -> bool {
+        if let Some(publisher) = self.publisher.as_ref().filter(|_| !self.unpublished.is_empty()) {
+            publisher.apply(&mut self.unpublished);
+        }
+        self.unpublished.is_empty()
+    }
+
+    fn announce(&mut self, group: GroupOrdinal) {
+        let Some((table, partition)) = self.locate(group) else { return };
+        if self.publisher.is_some() && !table.is_retired {
+            let entry = Entry { range: partition.range.clone(), described: partition.described };
+            self.unpublished.push_back(Change::Set(Arc::clone(&table.description), entry));
+        }
+    }
+
+    fn withdraw(&mut self, group: GroupOrdinal) {
+        let listed = self.by_group.get(&group).filter(|_| self.publisher.is_some());
+        self.unpublished.extend(listed.map(|(id, first)| Change::Remove(*id, first.clone())));
+    }
+
+    /// The redirect to the shard of this node that has taken over from the removed member here.
+    pub(super) fn redirect_to_successor(&self, group: GroupOrdinal) -> Option<Refusal> {
+        let (publisher, (id, first)) = self.publisher.as_ref().zip(self.by_group.get(&group))?;
+        // First, or two removed members would name each other.
+        publisher.apply(&mut VecDeque::from([Change::Remove(*id, first.clone())]));
+        publisher.redirect(*id, Position::At(first.as_bytes()), 0)
+    }
+
+    /// Adds a table that only other shards of this node hold, so that a handler can find the request's key and
+    /// redirect. Returns whether it did: the caller must then remove the table.
+    pub(in crate::shard) fn add_foreign(&mut self, id: TableId) -> Result<bool, Refusal> {
+        let is_foreign = |_: &_| id.0 != 0 && !self.by_id.contains_key(&id);
+        let Some(publisher) = self.publisher.as_ref().filter(is_foreign) else { return Ok(false) };
+        let Some(description) = publisher.description(id)? else { return Ok(false) };
+        self.by_id.insert(id, Table::new(description, self.publisher.clone()));
+        Ok(true)
+    }
+
     /// Rejects a client's write to a closed table. Clients retry, because the table may have opened a moment ago.
     #[inline(always)]
     pub(in crate::shard) fn check_is_open(&self, group: GroupOrdinal) -> Result<(), Refusal> {
@@ -169,7 +247,14 @@ impl Tables {
     pub(in crate::shard) fn retire(&mut self, id: TableId) -> bool {
         let Some(table) = self.by_id.get_mut(&id) else { return false };
         table.has_items = false;
-        !std::mem::replace(&mut table.is_retired, true)
+        if std::mem::replace(&mut table.is_retired, true) {
+            return false;
+        }
+        // A client concludes that a table is gone only if no node redirects it.
+        for group in Vec::from_iter(table.partitions.iter().map(|partition| partition.group)) {
+            self.withdraw(group);
+        }
+        true
     }
 
     pub(in crate::shard) fn is_retired(&self, group: GroupOrdinal) -> bool {
@@ -183,6 +268,7 @@ impl Tables {
         let partitions = self.by_id.remove(&id).into_iter().flat_map(|table| table.partitions);
         let groups: Vec<GroupOrdinal> = partitions.map(|partition| partition.group).collect();
         for group in &groups {
+            self.withdraw(*group);
             self.by_group.remove(group);
         }
         groups
@@ -190,6 +276,7 @@ impl Tables {
 
     /// The group has no member here any more.
     pub(in crate::shard) fn remove_group(&mut self, group: GroupOrdinal) {
+        self.withdraw(group);
         let Some((id, _)) = self.by_group.remove(&group) else { return };
         let Some(table) = self.by_id.get_mut(&id) else { return };
         table.partitions.retain(|partition| partition.group != group);
@@ -206,19 +293,14 @@ impl Tables {
         epoch: u64,
         group: GroupOrdinal,
     ) {
-        let table = self.by_id.entry(description.id).or_insert_with(|| Table {
-            description: description.clone(),
-            derived: derived::kind_of(&description.name),
-            has_items: derived::kind_of(&description.name).is_none()
-                && description.name != HOME_TABLE,
-            is_retired: false,
-            partitions: Vec::new(),
-        });
+        let new = || Table::new(Arc::new(description.clone()), self.publisher.clone());
+        let table = self.by_id.entry(description.id).or_insert_with(new);
         let begins_before = |partition: &LocalPartition| partition.range.first() < range.first();
         let at = table.partitions.partition_point(begins_before);
         self.by_group.insert(group, (description.id, range.first().clone()));
         let described = 0;
         table.partitions.insert(at, LocalPartition { range, epoch, group, described });
+        self.announce(group);
     }
 
     fn partition_mut(&mut self, group: GroupOrdinal) -> Option<&mut LocalPartition> {
@@ -231,6 +313,7 @@ impl Tables {
     pub(in crate::shard) fn described(&mut self, group: GroupOrdinal, epoch: u64) {
         if let Some(partition) = self.partition_mut(group) {
             partition.described = partition.described.max(epoch);
+            self.announce(group);
         }
     }
 
@@ -242,6 +325,7 @@ impl Tables {
             && !planted::has(Flaw::KeepOldRange)
         {
             (partition.range, partition.epoch) = (lineage.range().clone(), lineage.epoch());
+            self.announce(group);
         }
     }
 
@@ -283,11 +367,15 @@ impl Tables {
         &self,
         group: GroupOrdinal,
     ) -> Option<(TableId, KeyRange, u64)> {
+        let (table, found) = self.locate(group)?;
+        Some((table.description.id, found.range.clone(), found.epoch))
+    }
+
+    fn locate(&self, group: GroupOrdinal) -> Option<(&Table, &LocalPartition)> {
         let (id, first) = self.by_group.get(&group)?;
-        let partitions = &self.by_id.get(id)?.partitions;
-        let from = partitions.partition_point(|partition| partition.range.first() < first);
-        let found = partitions[from..].iter().find(|partition| partition.group == group)?;
-        Some((*id, found.range.clone(), found.epoch))
+        let table = self.by_id.get(id)?;
+        let from = table.partitions.partition_point(|partition| partition.range.first() < first);
+        Some((table, table.partitions[from..].iter().find(|partition| partition.group == group)?))
     }
 
     pub(in crate::shard) fn iter(&self) -> impl Iterator<Item = &Table> {

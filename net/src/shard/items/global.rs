@@ -3,7 +3,7 @@
 use forebay_core::changes::{Body, TRIM_ROWS_MAX};
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
-use forebay_core::global::{Content, Versioned};
+use forebay_core::global::{Content, Resync, Versioned};
 use forebay_core::message::{ChangeReply, GlobalRequest};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
@@ -47,10 +47,10 @@ impl Items {
                 regions
                     .region_of(peer)
                     .ok_or_else(|| unfit("the sender is no replica of the table"))?;
-                let floor_micros = regions.floor_micros;
+                let floor = (regions.floor_micros, regions.resync);
                 let awaits_pages = groups.now.since(caller.arrived_at) < PAGE_WAIT_NANOS;
                 store_rows(groups, group, &rows, awaits_pages, &mut reply.count, |groups, row| {
-                    self.replicate(groups, caller, group, row, floor_micros)
+                    self.replicate(groups, caller, group, row, floor)
                 })
             }
             GlobalRequest::Hashes { after } => {
@@ -73,12 +73,15 @@ impl Items {
         caller: Caller,
         group: GroupOrdinal,
         (key, value): (&[u8], &[u8]),
-        floor_micros: u64,
+        (floor_micros, resync): (u64, Option<Resync>),
     ) -> Result<(), NotLogged> {
         let new = Versioned::validate(value).ok_or_else(Refusal::malformed)?;
         let table = check_key(groups, group, key)?;
         // **Rule F9.** The tombstone that would outrank such a value may be gone.
-        if new.written_micros() < floor_micros && !planted::has(Flaw::ReplicateBelowFloor) {
+        let is_below_floor =
+            new.written_micros() < floor_micros && !planted::has(Flaw::ReplicateBelowFloor);
+        // A repair replaces stored values of any age. So do a pruning's tombstones, which the floor may have passed.
+        if is_below_floor && resync.is_none_or(|it| it.prunes && new.item().is_some()) {
             return Ok(());
         }
         self.old.clear();
@@ -86,6 +89,7 @@ impl Items {
             Current::Wait(page) => return Err(Unread::Wait(page).into()),
             Current::Damaged => return Err(Unread::Damaged.into()),
             Current::Item { .. } => Some(Versioned::of(&self.old)),
+            Current::Absent { .. } if is_below_floor => return Ok(()),
             Current::Absent { .. } => None,
         };
         if old.is_some_and(|old| {

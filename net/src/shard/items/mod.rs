@@ -70,7 +70,7 @@ impl Items {
     pub(super) fn begin_request(&mut self, validated_bytes: usize, progress: Option<&Progress>) {
         self.budget.begin_request(validated_bytes);
         self.evaluation = match progress {
-            Some(Progress::Condition(evaluation)) => *evaluation,
+            Some(Progress::Condition(evaluation, _)) => *evaluation,
             _ => Evaluation::default(),
         };
     }

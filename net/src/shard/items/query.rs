@@ -80,6 +80,8 @@ pub(in crate::shard) struct PageBuilder {
     /// The cost of the current item, and how far the filter has been evaluated on it.
     item_steps: usize,
     evaluation: Evaluation,
+    /// The key, the item and its cost, once it has changed between two slices. The filter goes on with this version.
+    pinned: Option<(Vec<u8>, Vec<u8>, usize)>,
     /// The slice has ended before the current item.
     yields: bool,
 }
@@ -92,6 +94,7 @@ impl PageBuilder {
         (self.error, self.budget, self.digest) = (None, PageBudget::default(), None);
         (self.lag, self.read_from) = (Lag::NONE, None);
         (self.tombstones, self.awaited) = (0, None);
+        self.pinned = None;
         (self.charged, self.evaluation) = (Units::ZERO, Evaluation::default());
     }
 
@@ -101,7 +104,7 @@ impl PageBuilder {
     }
 
     pub(in crate::shard) fn held_bytes(&self) -> usize {
-        self.items.len() + self.last.len()
+        self.items.len() + self.last.len() + self.pinned.as_ref().map_or(0, |it| it.1.len())
     }
 
     /// A checkpoint's totals lack the newest writes, so what was counted may already be more.
@@ -171,11 +174,15 @@ impl PageBuilder {
         filter: Option<&ArchivedCondition>,
         projection: Option<&ArchivedProjection>,
     ) -> Visit {
+        let pinned = self.pinned.take().filter(|it| it.0 == key);
+        let (item, steps) = pinned.as_ref().map_or((item, self.item_steps), |it| (&it.1[..], it.2));
         let view = ItemRef::trusted(item);
         let holds = filter.map_or(Ok(Some(true)), |filter| {
-            slices::holds(filter, Some(view), self.item_steps, &mut self.evaluation)
+            slices::holds(filter, Some(view), steps, &mut self.evaluation)
         });
         let Some(holds) = holds.transpose() else {
+            let has_restarted = self.evaluation.restarts() > 0;
+            self.pinned = has_restarted.then(|| (key.to_vec(), item.to_vec(), steps));
             self.yields = true;
             return Visit::Stop;
         };

@@ -453,7 +453,12 @@ fn sweep(
     reply: &mut ChangeReply,
 ) -> Result<(), NotLogged> {
     let config = groups.queue(group).expect("it runs").config().clone();
-    let (now_micros, mut expired) = (now_micros.min(groups.expiry_micros()), Vec::new());
+    let own_micros = if planted::has(Flaw::ExpireByStampTime) {
+        groups.unix_micros()
+    } else {
+        groups.expiry_micros()
+    };
+    let (now_micros, mut expired) = (now_micros.min(own_micros), Vec::new());
     reply.next = slice(groups, group, &after, |key, value| {
         expired.extend(config.is_expired(value, now_micros).then(|| key.to_vec()));
     })?;

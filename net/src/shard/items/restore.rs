@@ -1,7 +1,8 @@
 //! The handler that loads a restored table's items, and reads their digest.
 
+use forebay_core::ids::TableId;
 use forebay_core::message::{ArchivedRestoreRequest, ErrorCode};
-use forebay_dynamodb::restore::LOAD_ITEMS_MAX;
+use forebay_dynamodb::restore::{LEASE_AHEAD_MILLIS_MAX, LOAD_ITEMS_MAX};
 
 use super::Items;
 use super::read::Consistency;
@@ -37,7 +38,10 @@ impl Items {
             }
             ArchivedRestoreRequest::Load { deadline_unix_millis, batch } => {
                 // A stalled request comes here again, so this check precedes every proposal.
-                if groups.unix_micros() / 1000 > deadline_unix_millis.to_native() {
+                let left_millis =
+                    deadline_unix_millis.to_native().checked_sub(groups.unix_micros() / 1000);
+                let is_closed = groups.tables.closed.contains(&TableId(batch.table.to_native()));
+                if left_millis.is_none_or(|left| left > LEASE_AHEAD_MILLIS_MAX && !is_closed) {
                     let words = "the restore's lease has expired; if this persists, check the nodes' clocks";
                     return Err(Refusal::constant(ErrorCode::ConditionFailed, words));
                 }

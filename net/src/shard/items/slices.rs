@@ -13,9 +13,7 @@
 use forebay_core::expression::ArchivedCondition;
 use forebay_core::expression::work::{Evaluation, SLICE_STEPS, pass_steps};
 use forebay_core::item::ItemRef;
-use forebay_core::message::ErrorCode;
 use forebay_core::planted::{self, Flaw};
-use forebay_core::time::Nanos;
 
 use crate::shard::request::refusal::Refusal;
 
@@ -25,8 +23,13 @@ const TURN_STEPS: usize = 16_384;
 const SMALL_STEPS: usize = 256;
 /// The steps that those small requests share.
 const RESERVE_STEPS: usize = 2 * TURN_STEPS;
-/// How often a condition starts again because its item has changed.
-const RESTARTS_MAX: u32 = 8;
+/// Passes over an item that is validated or logged: it is copied to the memtable, the WAL and each follower.
+const WRITE_PASSES: usize = 4;
+
+/// The cost of validating or logging so many bytes. A turn's steps suffice for 1 MiB.
+pub(super) fn write_steps(bytes: usize) -> usize {
+    pass_steps(WRITE_PASSES * bytes)
+}
 
 /// See the module's docs.
 #[derive(Debug, Default)]
@@ -94,13 +97,5 @@ pub(super) fn holds(
     if steps <= SLICE_STEPS {
         return Ok(Some(condition.evaluate(item)?));
     }
-    let holds = condition.evaluate_slice(item, evaluation)?;
-    if holds.is_none() && evaluation.restarts() >= RESTARTS_MAX {
-        let words = "a large item changes faster than this expression can be evaluated on it; \
-                     retry, or shorten the expression";
-        return Err(
-            Refusal::constant(ErrorCode::Overloaded, words).retry_after(20 * Nanos::PER_MILLI)
-        );
-    }
-    Ok(holds)
+    Ok(condition.evaluate_slice(item, evaluation)?)
 }

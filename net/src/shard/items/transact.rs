@@ -6,10 +6,10 @@ use forebay_core::entry::Write;
 use forebay_core::expression::work::pass_steps;
 use forebay_core::feed::rows::{self, TransactionRow};
 use forebay_core::ids::TableId;
-use forebay_core::message::ErrorCode;
 use forebay_core::message::transact::{
     Address, ArchivedStep, ArchivedTransactRequest, Failure, Reason, TransactReply,
 };
+use forebay_core::message::{ErrorCode, INDEX_UNITS_VERSION, IndexUnits, StepIndexUnits};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::space::Claim;
 use forebay_core::table::KeySchema;
@@ -27,6 +27,7 @@ use crate::shard::groups::locks::LOCK_WAIT_NANOS;
 use crate::shard::groups::tables::Position;
 use crate::shard::groups::{Groups, Mark};
 use crate::shard::request::Requests;
+use crate::shard::request::caller::Trailer;
 use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::{Request, Then, Wait};
@@ -54,36 +55,42 @@ impl Items {
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
         self.slices = match progress.map(|progress| *progress) {
-            Some(Progress::Transact(slices)) => slices,
+            Some(Progress::Transact(slices, _)) => slices,
             _ => Slices::default(),
         };
+        let mut units = Vec::new();
         let served = match &request.step {
             ArchivedStep::Overdue { receipt_micros } => {
                 check_certificate(requests, caller)?;
                 Ok((self.overdue(groups, caller, receipt_micros.to_native()), None))
             }
-            // **Rule T12.** The other steps end locks, and never wait for a turn.
+            // **Rule T12.** The other steps end locks, and wait for a turn only after a slice of their own.
             ArchivedStep::Prepare(..) | ArchivedStep::Decide(_) | ArchivedStep::Read { .. }
                 if !self.budget.take(0) =>
             {
                 Err(NotLogged::Later(Outcome::next_turn(caller, None)))
             }
-            _ => self.take_step(groups, caller, request),
+            _ => self.take_step(groups, caller, request, &mut units),
         };
         let mut slices = std::mem::take(&mut self.slices);
         self.budget.charge(std::mem::take(&mut slices.steps));
+        self.budget.charge(super::slices::write_steps(std::mem::take(&mut slices.bytes)));
         match served {
-            Ok((reply, Some(mark))) if groups.is_ahead(mark) => {
-                Ok(Outcome::Answer(mark, Request { caller, then: Then::Transact(Box::new(reply)) }))
-            }
+            Ok((reply, Some(mark))) if groups.is_ahead(mark) => Ok(Outcome::Answer(
+                mark,
+                Request { caller, then: Then::Transact(Box::new((reply, units))) },
+            )),
             Ok((reply, _)) => {
-                requests.connections.reply(caller.conn, caller.correlation, &reply);
+                requests.reply_to_step(caller, &reply, &units);
                 requests.answered(caller);
                 Ok(Outcome::Done)
             }
             Err(NotLogged::Later(mut outcome)) => {
+                let holds = slices.is_locking || matches!(outcome, Outcome::Wait(Wait::Turn(_), _));
+                let keys = Some(slices.evaluated_keys()).filter(|keys| holds && !keys.is_empty());
+                let hold = keys.map(|keys| groups.holds.take(keys));
                 if let Outcome::Wait(_, progress) | Outcome::Fetch(_, progress) = &mut outcome {
-                    *progress = Some(Box::new(Progress::Transact(slices)));
+                    *progress = Some(Box::new(Progress::Transact(slices, hold)));
                 }
                 Ok(outcome)
             }
@@ -97,6 +104,7 @@ impl Items {
         groups: &mut Groups,
         caller: Caller,
         request: &ArchivedTransactRequest,
+        index_units: &mut StepIndexUnits,
     ) -> Result<(TransactReply, Option<Mark>), NotLogged> {
         let table = groups.tables.get(request.table.to_native())?;
         let (group, _) = table.partition_at(&groups.store, Position::At(&request.key), 0)?;
@@ -126,7 +134,9 @@ impl Items {
         if !groups.load_queue(group)? {
             return Err(STALLED);
         }
-        let reply = transaction::serve(&mut self.leading(groups, caller, group), &request.step)?;
+        let mut leading = self.leading(groups, caller, group);
+        let reply = transaction::serve(&mut leading, &request.step)?;
+        *index_units = leading.index_units;
         let waits = match request.step {
             ArchivedStep::Release(_) | ArchivedStep::Validate { .. } => false,
             ArchivedStep::Prepare(..) => !planted::has(Flaw::PrepareUnchosen),
@@ -146,7 +156,13 @@ impl Items {
         group: GroupOrdinal,
     ) -> Leading<'a> {
         let table = groups.tables.table_of(group).expect("it is a table's partition");
-        Leading { items: self, groups, caller, target: Target { table, group } }
+        Leading {
+            items: self,
+            groups,
+            caller,
+            target: Target { table, group },
+            index_units: Vec::new(),
+        }
     }
 
     fn overdue(
@@ -197,12 +213,28 @@ impl From<Refusal> for Failure {
     }
 }
 
+impl Requests {
+    pub(in crate::shard) fn reply_to_step(
+        &mut self,
+        caller: Caller,
+        reply: &TransactReply,
+        units: &StepIndexUnits,
+    ) {
+        if units.is_empty() {
+            return self.connections.reply(caller.conn, caller.correlation, reply);
+        }
+        let trailer = IndexUnits::trailer(units, Units::ZERO);
+        self.connections.answer_with_trailer(caller, reply, INDEX_UNITS_VERSION, &trailer);
+    }
+}
+
 /// A partition whose leader is here, holds the lease, and has loaded its locks.
 struct Leading<'a> {
     items: &'a mut Items,
     groups: &'a mut Groups,
     caller: Caller,
     target: Target,
+    index_units: StepIndexUnits,
 }
 
 /// Tokens and their receipts, and whether they are the last.
@@ -310,6 +342,9 @@ impl Leader for Leading<'_> {
     }
 
     fn items(&mut self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, NotLogged> {
+        if keys.iter().any(|key| self.groups.holds.has(key)) {
+            return Err(STALLED);
+        }
         let (mut items, mut missing) = (Vec::new(), None);
         for key in keys {
             match self.current(key) {
@@ -352,6 +387,17 @@ impl Leader for Leading<'_> {
         Ok(new.map_or(Ok(()), |item| self.groups.check_index_keys(self.target.group, item))?)
     }
 
+    fn note_write(&mut self, position: u8, old: Option<&[u8]>, new: Option<&[u8]>) {
+        if matches!(self.caller.trailer, Trailer::IndexUnits)
+            && let Some(base) =
+                self.groups.queue(self.target.group).and_then(|it| it.config().base())
+        {
+            let bytes: usize = [old, new].into_iter().flatten().map(<[u8]>::len).sum();
+            self.items.budget.charge(pass_steps(bytes * base.indexes.len()));
+            self.index_units.push((position, IndexUnits::of_write(base, old, new)));
+        }
+    }
+
     fn admit(&mut self, demand: Demand<'_>) -> Result<Result<(), Failure>, NotLogged> {
         let (target, count) = (self.target, demand.costs.len());
         if demand.begins_to_hold && self.groups.is_draining(target.group) {
@@ -386,7 +432,7 @@ impl Leader for Leading<'_> {
         commit_micros: u64,
     ) -> Result<(), NotLogged> {
         let (group, cause) = (self.target.group, Cause::Commit(commit_micros));
-        let mark = self.groups.claiming(Claim::Completion, |groups| {
+        let mark = self.groups.claiming(Claim::Replication, |groups| {
             groups.propose_with_feed(group, Write { key, item }, cause)
         });
         let mark = mark.inspect_err(|refusal| self.groups.shed_backlogs(refusal))?;

@@ -7,7 +7,7 @@
 
 use forebay_core::admission::Units;
 use forebay_core::expression::ArchivedCondition;
-use forebay_core::expression::work::{Work, pass_steps};
+use forebay_core::expression::work::{Evaluation, Work, pass_steps};
 use forebay_core::ids::TableId;
 use forebay_core::item::{ItemError, ItemRef};
 use forebay_core::limits::BATCH_WRITE_ITEMS_MAX;
@@ -361,7 +361,7 @@ impl Items {
         }
         batch.checked = None;
         for operation in operations.iter().skip(batch.outcomes.len()) {
-            if !self.budget.take(pass_steps(operation.bytes.len())) {
+            if !self.budget.take(slices::write_steps(operation.bytes.len())) {
                 return Ok(Outcome::next_turn(caller, Some(Progress::Writes(batch))));
             }
             let item = (!operation.delete).then_some(&operation.bytes[..]);
@@ -421,7 +421,7 @@ impl Items {
         let (table, epoch) = (request.table.to_native(), request.epoch.to_native());
         keys.reserve(operations.len() - keys.len());
         for operation in operations.iter().skip(keys.len()) {
-            if !self.budget.take(pass_steps(operation.bytes.len())) {
+            if !self.budget.take(slices::write_steps(operation.bytes.len())) {
                 return Ok(false);
             }
             self.key_of(groups, table, operation, ItemRef::validate_new)?;
@@ -495,14 +495,18 @@ impl Items {
         return_old_on_failure: bool,
     ) -> Result<Evaluated, Refusal> {
         groups.readable_key(group, self.key.as_bytes())?;
-        if !groups.is_unlocked(group, self.key.as_bytes())? {
+        if groups.holds.has(self.key.as_bytes())
+            || !groups.is_unlocked(group, self.key.as_bytes())?
+        {
             return Ok(Evaluated::Stop(groups.stall(None)));
         }
-        let next_turn = |evaluation| {
-            Evaluated::Stop(Outcome::next_turn(caller, Some(Progress::Condition(evaluation))))
+        let next_turn = |groups: &mut Groups, evaluation: Evaluation| {
+            let has_restarted = evaluation.restarts() > 0;
+            let hold = has_restarted.then(|| groups.holds.take(vec![self.key.as_bytes().to_vec()]));
+            Evaluated::Stop(Outcome::next_turn(caller, Some(Progress::Condition(evaluation, hold))))
         };
         if self.budget.is_exhausted() {
-            return Ok(next_turn(self.evaluation));
+            return Ok(next_turn(groups, self.evaluation));
         }
         self.old.clear();
         let current = match groups.store.current_visible(group, self.key.as_bytes(), &mut self.old)
@@ -517,14 +521,14 @@ impl Items {
         if !self.budget.take(pass_steps(bytes) + steps + update.steps(bytes)) {
             // The item was copied in vain.
             self.budget.charge(pass_steps(bytes));
-            return Ok(next_turn(self.evaluation));
+            return Ok(next_turn(groups, self.evaluation));
         }
         let ArchivedOption::Some(condition) = condition else {
             return Ok(Evaluated::Holds(current));
         };
         let old = current.exists.then(|| ItemRef::trusted(&self.old));
         let refusal = match slices::holds(condition, old, steps, &mut self.evaluation) {
-            Ok(None) => return Ok(next_turn(self.evaluation)),
+            Ok(None) => return Ok(next_turn(groups, self.evaluation)),
             Ok(Some(true)) => return Ok(Evaluated::Holds(current)),
             Ok(Some(false)) => {
                 self.metering.wrote(group, old.map_or(0, |old| old.size_bytes()), 0);

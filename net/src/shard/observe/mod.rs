@@ -149,6 +149,9 @@ impl Shard {
         metrics.waiting_writes.set(self.requests.waiting.counts().space as u64);
         let archive = self.control.system.leader().and_then(|lead| lead.archive());
         metrics.archive_configured.set(archive.is_some().into());
+        metrics
+            .archive_wanted
+            .set((archive.is_none() && self.control.relay.awaits_archive()).into());
         metrics.change_queues.set(self.groups.queue_count() as u64);
         let (locks, now_micros) =
             (|| self.groups.used_locks().map(|(_, it)| it), self.groups.unix_micros());
@@ -192,7 +195,7 @@ impl Shard {
             for (group, range) in table.partitions() {
                 let (first_hash, last_hash) = range.hashes();
                 let figures = self.groups.store.groups.stats(group);
-                let TableDescription { id, name, .. } = &table.description;
+                let TableDescription { id, name, .. } = &*table.description;
                 let consumed = self.items.metering.admission.consumed(group.0);
                 list.push(PartitionStatus {
                     group: figures.id.0,

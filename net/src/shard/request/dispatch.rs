@@ -10,6 +10,7 @@
 //! must wait for the first response.
 
 use forebay_core::expression::work::Evaluation;
+use forebay_core::ids::TableId;
 use forebay_core::message::transact::ArchivedTransactRequest;
 use forebay_core::message::{
     ArchivedAdminRequest, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
@@ -39,6 +40,7 @@ use crate::frame::Frame;
 use crate::machine::{ConnId, SendBuf};
 use crate::metrics::table_of;
 use crate::shard::groups::Mark;
+use crate::shard::groups::holds::Hold;
 use crate::shard::items::feed;
 use crate::shard::items::query::PageBuilder;
 use crate::shard::items::read::{Consistency, Gets};
@@ -84,9 +86,9 @@ pub(in crate::shard) enum Progress {
     /// BatchWrite.
     Writes(BatchProgress),
     /// Put, Delete, Update.
-    Condition(Evaluation),
+    Condition(Evaluation, Option<Hold>),
     /// A step of a transaction.
-    Transact(Slices),
+    Transact(Slices, Option<Hold>),
 }
 
 impl Progress {
@@ -94,8 +96,8 @@ impl Progress {
         match self {
             Progress::Page(page) => page.held_bytes(),
             Progress::Gets(gets) => gets.items.len(),
-            Progress::Transact(slices) => slices.held_bytes(),
-            Progress::Writes(_) | Progress::Condition(_) => 0,
+            Progress::Transact(slices, _) => slices.held_bytes(),
+            Progress::Writes(_) | Progress::Condition(..) => 0,
         }
     }
 
@@ -221,6 +223,10 @@ impl Shard {
             }
             _ => return self.throttle_and_run(caller, frame.payload, is_saturated),
         };
+        if outcome.as_ref().is_err_and(|refusal| refusal.code == ErrorCode::UnknownTable) {
+            // Another shard of this node may have the table.
+            return self.run(caller, Payload::Arrived(frame.payload), None);
+        }
         self.apply_outcome(caller, Payload::Arrived(frame.payload), outcome);
         if self.items.coalesced.is_full() {
             self.read_coalesced();
@@ -297,6 +303,33 @@ impl Shard {
     }
 
     pub(in crate::shard) fn dispatch(
+        &mut self,
+        caller: Caller,
+        payload: &[u8],
+        mut progress: Option<Box<Progress>>,
+    ) -> Result<Outcome, Refusal> {
+        if let Some(Progress::Condition(_, hold) | Progress::Transact(_, hold)) =
+            progress.as_deref_mut()
+        {
+            // A request does not wait for itself.
+            drop(hold.take());
+        }
+        let table = TableId(match caller.kind {
+            Kind::Restore => match message::<ArchivedRestoreRequest<'_>>(payload)? {
+                ArchivedRestoreRequest::Digest(scan) => scan.table.to_native(),
+                ArchivedRestoreRequest::Load { batch, .. } => batch.table.to_native(),
+            },
+            _ => caller.table,
+        });
+        if !self.groups.tables.add_foreign(table)? {
+            return self.call_handler(caller, payload, progress);
+        }
+        let outcome = self.call_handler(caller, payload, progress);
+        self.groups.tables.remove(table);
+        outcome
+    }
+
+    fn call_handler(
         &mut self,
         caller: Caller,
         payload: &[u8],

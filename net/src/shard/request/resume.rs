@@ -211,9 +211,7 @@ impl Shard {
             Then::Change(reply) => {
                 self.requests.connections.reply(caller.conn, caller.correlation, &*reply)
             }
-            Then::Transact(reply) => {
-                self.requests.connections.reply(caller.conn, caller.correlation, &*reply)
-            }
+            Then::Transact(reply) => self.requests.reply_to_step(caller, &reply.0, &reply.1),
             Then::Step(step) => {
                 let now = self.groups.now;
                 return self.control.system_chosen(&mut self.groups, &mut self.requests, step, now);

@@ -18,6 +18,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use forebay_core::ids::TableId;
+use forebay_core::message::StepIndexUnits;
 use forebay_core::message::transact::TransactReply;
 use forebay_core::message::{ChangeReply, FeedReply};
 use forebay_storage::store::{GroupOrdinal, PageId};
@@ -99,7 +100,7 @@ pub(in crate::shard) enum Then {
     /// Or this one.
     Change(Box<ChangeReply>),
     /// A coordinator gets this response to its step.
-    Transact(Box<TransactReply>),
+    Transact(Box<(TransactReply, StepIndexUnits)>),
     /// An admin command gets this answer, in JSON.
     Admin(Vec<u8>),
     /// The client gets the description of the table that was created or deleted.
@@ -128,7 +129,7 @@ impl Then {
             Then::Run(payload, progress) => {
                 payload.len() + progress.as_deref().map_or(0, Progress::bytes)
             }
-            Then::Transact(reply) => match &**reply {
+            Then::Transact(reply) => match &reply.0 {
                 TransactReply::Items { items, .. } => {
                     items.iter().flat_map(|(_, item)| item).map(Vec::len).sum()
                 }

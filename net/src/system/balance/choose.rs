@@ -34,15 +34,15 @@ const LEAD_REST_NANOS: u64 = 60 * Nanos::PER_SECOND;
 /// A column in which nothing is to move is looked at again after this, or when a copy is done.
 const REST_NANOS: u64 = Nanos::PER_SECOND;
 /// Members that begin to move at a time, of the shards that are looked at together.
-const MEMBERS_AT_ONCE: usize = 16;
+pub(super) const MEMBERS_AT_ONCE: usize = 16;
 /// Of the shards with most and with least, so many are compared.
-const COMPARED: usize = 4;
+pub(super) const COMPARED: usize = 4;
 /// Groups that are looked up for one move, where any will do.
-const LOOKED_AT: usize = 128;
+pub(super) const LOOKED_AT: usize = 128;
 /// A group that has left a shard for balance does not come back for that before.
-const LEFT_NANOS: u64 = 1800 * Nanos::PER_SECOND;
+pub(super) const LEFT_NANOS: u64 = 1800 * Nanos::PER_SECOND;
 /// Below so many units a second a shard has no load that anybody notices.
-const UNITS_MIN: u64 = 1000;
+pub(super) const UNITS_MIN: u64 = 1000;
 /// A member whose units are less than this part of what is too much, and of the largest, is not worth a move.
 const WORTH_PART: u64 = 16;
 
@@ -97,11 +97,11 @@ struct Spot {
 /// A group, and of the shards that are looked at, the one that its member leaves, and the one where it goes.
 type Found = (GroupId, usize, usize);
 
-const BYTES: usize = 0;
-const UNITS: usize = 1;
+pub(super) const BYTES: usize = 0;
+pub(super) const UNITS: usize = 1;
 
 /// Whether one has a fifth more than the other.
-fn exceeds(most: u64, least: u64) -> bool {
+pub(super) fn exceeds(most: u64, least: u64) -> bool {
     most.saturating_mul(5) > least.saturating_mul(6)
 }
 
@@ -111,12 +111,12 @@ fn pays(from: u64, to: u64, weight: u64) -> bool {
     from >= to + weight + weight / 4
 }
 
-fn weight(load: Load) -> [u64; 2] {
+pub(super) fn weight(load: Load) -> [u64; 2] {
     [load.bytes + MEMBER_BYTES, load.units]
 }
 
 /// By how much the squares' sum falls if `weight` goes from a shard to another, in parts of the mean's square.
-fn gain(from: u64, to: u64, weight: u64, mean: u64) -> f64 {
+pub(super) fn gain(from: u64, to: u64, weight: u64, mean: u64) -> f64 {
     let (from, to, weight, mean) = (from as f64, to as f64, weight as f64, mean.max(1) as f64);
     weight * (from - to - weight) / (mean * mean)
 }
@@ -124,11 +124,16 @@ fn gain(from: u64, to: u64, weight: u64, mean: u64) -> f64 {
 impl Balance {
     /// Some of the next moves. One column is looked at each time.
     pub(crate) fn next(&mut self, now: Nanos, sight: &Sight<'_>, moves: &mut Vec<Move>) {
+        self.begun.clear();
+        self.renumber(now, sight, moves);
+        if !self.begun.is_empty() {
+            // The shards' sums do not include those moves yet.
+            return;
+        }
         let due = (0..self.columns.len()).filter(|at| now >= self.columns[*at].members_at);
         let Some(column) = due.min_by_key(|at| self.columns[*at].members_at) else { return };
         self.asked.retain(|_, (at, _)| now.since(*at) < LEAD_REST_NANOS);
         self.left.retain(|_, until| now < *until);
-        self.begun.clear();
         let mut spots = self.spots(column, sight);
         if now >= self.columns[column].leads_at {
             self.columns[column].leads_at = now + LEADS_NANOS;
@@ -180,7 +185,7 @@ impl Balance {
     fn spots(&self, column: usize, sight: &Sight<'_>) -> Vec<Spot> {
         let nodes = self.nodes.iter().enumerate().filter(|(_, node)| node.exists);
         let shards = nodes.flat_map(|(place, node)| {
-            (column..node.shards.len())
+            (column..usize::from(node.size))
                 .step_by(self.columns.len())
                 .map(move |number| (place, node, number))
         });
@@ -212,7 +217,7 @@ impl Balance {
     }
 
     /// The groups with a member on that shard.
-    fn members_of(&self, peer: Peer) -> impl Iterator<Item = (GroupId, Load)> {
+    pub(super) fn members_of(&self, peer: Peer) -> impl Iterator<Item = (GroupId, Load)> {
         let members = self.shard(peer).into_iter().flat_map(|shard| &shard.members);
         members.map(|(id, load)| (*id, *load))
     }
@@ -333,9 +338,8 @@ impl Balance {
     /// Whether nothing is under way with the group, and its member may stand there.
     fn may_move(&self, id: GroupId, from: Peer, to: &Spot) -> bool {
         let group = &self.groups[&id];
-        let is_calm = group.is_whole && group.incoming.is_none() && !self.begun.contains(&id);
         let has_room = has_room(to.room_bytes, group.load.bytes);
-        is_calm && has_room && self.fits(id, group, from, to.peer)
+        self.is_settled(id) && has_room && self.fits(id, group, from, to.peer)
     }
 
     /// The next member that goes from a shard with too much to one with little. Leads and members of nodes that
@@ -361,7 +365,10 @@ impl Balance {
                     if !exceeds(spots[from].load[of], spots[to].load[of].max(least)) {
                         break;
                     }
-                    if let Some(group) = self.member_for(&spots[from], &spots[to], of, means) {
+                    let (here, there) = (&spots[from], &spots[to]);
+                    let may_move = |id| self.may_move(id, here.peer, there);
+                    let pair = [here, there].map(|spot| (spot.peer, spot.load));
+                    if let Some(group) = self.member_for(pair, of, means, may_move) {
                         return Some((group, from, to));
                     }
                 }
@@ -371,9 +378,15 @@ impl Balance {
     }
 
     /// The member that is to go from one shard to another because the first has too much.
-    fn member_for(&self, from: &Spot, to: &Spot, of: usize, means: [u64; 2]) -> Option<GroupId> {
-        let (most, least) = (from.load[of], to.load[of]);
-        let members = || self.members_of(from.peer);
+    pub(super) fn member_for(
+        &self,
+        [(from, from_load), (to, to_load)]: [(Peer, [u64; 2]); 2],
+        of: usize,
+        means: [u64; 2],
+        may_move: impl Fn(GroupId) -> bool,
+    ) -> Option<GroupId> {
+        let (most, least) = (from_load[of], to_load[of]);
+        let members = || self.members_of(from);
         let largest = members().map(|(_, load)| weight(load)[of]).max()?;
         // By no more than its largest member: good enough.
         let beyond = most.saturating_sub(largest).checked_sub(least).filter(|more| *more > 0)?;
@@ -393,12 +406,12 @@ impl Balance {
                 _ if units < worth => continue,
                 _ => (bytes << 20) / units.min(wanted),
             };
-            let gain = |of: usize| gain(from.load[of], to.load[of], weight[of], means[of]);
+            let gain = |of: usize| gain(from_load[of], to_load[of], weight[of], means[of]);
             if best.is_none_or(|(lowest, _)| cost < lowest)
                 && pays(most, least, weight[of])
                 && gain(BYTES) + gain(UNITS) > 0.0
-                && !self.left.contains_key(&(id, to.peer))
-                && self.may_move(id, from.peer, to)
+                && !self.left.contains_key(&(id, to))
+                && may_move(id)
             {
                 best = Some((cost, id));
             }

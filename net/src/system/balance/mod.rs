@@ -9,9 +9,11 @@
 //! This is a state machine without I/O, and it keeps no plan. [`super::placement`], which executes the moves, tells
 //! it where each group's members will be after the moves in progress, and the next moves follow from that.
 //!
-//! **What is balanced.** A group's members are on shards with the same number, because clients find a partition's
-//! shard by that number. So a shard is compared with the shards of the same number on other nodes, and with those
-//! extra shards of larger nodes that stand for that number: together, a *column*. In a cluster with three zones, it
+//! **Alignment.** Shard numbers that are equal modulo the smallest node's count form a *column*. A group is *aligned*
+//! if its members are in one column, and have the same number on nodes of the same size. That bounds a shard's peers.
+//!
+//! **What is balanced.** A shard is compared with the other shards of its column, to move one member between nodes,
+//! and with the other shards of its node, to move a group to another number. In a cluster with three zones, a shard
 //! is compared only within its zone. A shard is overloaded, in bytes, capacity units or leaders, if it has a fifth
 //! more than another and the difference exceeds its largest member. Only overloaded shards give up members, a move
 //! must bring both shards closer, and a group does not soon return to a shard that it left.
@@ -22,13 +24,15 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `choose` | the next moves |
+//! | `choose` | the next moves within a column |
+//! | `numbers` | alignment, and the best shard of a node |
+//! | `renumber` | the next moves between shard numbers |
 //! | `refusals` | whether a node can be drained |
-//!
-//! Replicas do not move between columns, or within a node.
 
 mod choose;
+mod numbers;
 mod refusals;
+mod renumber;
 #[cfg(test)]
 mod tests;
 
@@ -102,7 +106,9 @@ struct Shard {
     lead_units: u64,
     /// Members that get the state.
     incoming: u32,
-    /// On the disk of its node, if that is known.
+    /// Equal for the shards of a node that share a disk.
+    drive: u16,
+    /// On its disk, if that is known.
     room_bytes: Option<u64>,
 }
 
@@ -113,6 +119,8 @@ struct Node {
     exists: bool,
     /// It is to be emptied.
     drains: bool,
+    /// The shards that it keeps. Members on further ones must leave.
+    size: u16,
     shards: Vec<Shard>,
 }
 
@@ -142,22 +150,32 @@ pub(crate) struct Balance {
     begun: BTreeSet<GroupId>,
     /// Shards that a group has left for balance, and until when it does not come back for that.
     left: BTreeMap<(GroupId, Peer), Nanos>,
+    /// The cluster version lets groups change their shard numbers.
+    pub(crate) changes_numbers: bool,
+    misaligned: BTreeSet<GroupId>,
+    renumbering: renumber::Renumbering,
 }
 
 impl Balance {
-    /// Learns the cluster's nodes, by place: the zone of each, and how many shards it has; none if it is gone.
+    /// Learns the cluster's nodes, by place: the zone of each, and how many shards it keeps; none if it is gone.
     pub(crate) fn set_nodes(&mut self, nodes: impl Iterator<Item = (Az, u16)>) {
+        let mut is_resized = false;
         for (place, (az, shards)) in nodes.enumerate() {
             let node = self.node_mut(place);
-            (node.az, node.exists) = (az, shards > 0);
+            is_resized |= node.size != shards;
+            (node.az, node.exists, node.size) = (az, shards > 0, shards);
             if node.shards.len() < usize::from(shards) {
                 node.shards.resize_with(shards.into(), Shard::default);
             }
         }
         let nodes = self.nodes.iter().filter(|node| node.exists);
-        let columns = nodes.clone().map(|node| node.shards.len()).min().unwrap_or(0);
+        let columns = nodes.clone().map(|node| usize::from(node.size)).min().unwrap_or(0);
         self.columns = vec![Column::default(); columns];
         self.zones = nodes.map(|node| node.az).collect::<BTreeSet<Az>>().len();
+        if is_resized {
+            let misaligned = self.groups.iter().filter(|(_, it)| !self.is_aligned(it.places()));
+            self.misaligned = misaligned.map(|(id, _)| *id).collect();
+        }
     }
 
     /// The nodes in these places, and no others, are to be emptied.
@@ -221,6 +239,10 @@ impl Balance {
         self.groups.get(&id).map_or(Load::default(), |group| group.load)
     }
 
+    pub(crate) fn set_drive(&mut self, peer: Peer, drive: u16) {
+        self.shard_mut(peer).drive = drive;
+    }
+
     /// So much room is left on the disk of that shard.
     pub(crate) fn set_room(&mut self, peer: Peer, bytes: Option<u64>) {
         self.shard_mut(peer).room_bytes = bytes;
@@ -249,13 +271,16 @@ impl Balance {
         has_members || !self.groups.is_empty()
     }
 
-    /// Who goes where a group has one member more than it needs: one that shares its zone, where there are three;
+    /// Who goes where a group has one member more than it needs: one that shares its node, or one of three zones;
     /// of those, one whose node is to be emptied; then who is not the newest, and then the one of the fuller shard.
     pub(crate) fn leaver(&self, seats: &[Seat]) -> Option<Peer> {
         let has_zones = self.zones >= 3;
         let shares = |seat: &Seat| {
             let mut others = seats.iter().filter(|other| other.peer != seat.peer);
-            has_zones && others.any(|other| self.az(other.peer) == self.az(seat.peer))
+            others.any(|other| {
+                node_of(other.peer) == node_of(seat.peer)
+                    || has_zones && self.az(other.peer) == self.az(seat.peer)
+            })
         };
         let is_crowded = seats.iter().any(shares);
         let newest = seats.iter().map(|seat| seat.number).max();
@@ -268,10 +293,10 @@ impl Balance {
         may_go.max_by_key(rank).map(|seat| seat.peer)
     }
 
-    /// Members on the node in this place when what is under way is done, and their bytes.
-    pub(crate) fn held_by(&self, place: usize) -> (u64, u64) {
+    /// Members on a node's shards from this number on when what is under way is done, and their bytes.
+    pub(crate) fn held_by(&self, place: usize, number: u16) -> (u64, u64) {
         let shards = self.nodes.get(place).into_iter().flat_map(|node| &node.shards);
-        let held = shards.map(|shard| {
+        let held = shards.skip(number.into()).map(|shard| {
             let members = shard.members.len() as u64;
             (members, shard.bytes - members * MEMBER_BYTES)
         });
@@ -314,14 +339,25 @@ impl Balance {
 
     /// Whether a new member of the group may stand on `to`, if the one on `from` goes.
     fn fits(&self, id: GroupId, group: &Group, from: Peer, to: Peer) -> bool {
+        let stay = group.places().iter().filter(|place| **place != from);
+        let has_right_number = if id == GroupId::SYSTEM {
+            to.is_first_shard()
+        } else if self.changes_numbers {
+            self.misaligned.contains(&id) || stay.clone().all(|it| self.are_aligned(*it, to))
+        } else {
+            // Older releases do not redirect between shards, so only one member may have another number.
+            let number = group.places().iter().map(|it| it.shard()).min().unwrap_or(to.shard());
+            to.shard() == number
+                || to.shard() > number && stay.clone().all(|it| it.shard() == number)
+        };
+        has_right_number && self.fits_node(group, from, node_of(to))
+    }
+
+    /// The same for any shard of the node in this place.
+    fn fits_node(&self, group: &Group, from: Peer, to: usize) -> bool {
         let mut stay = group.places().iter().filter(|place| **place != from);
-        let number = group.places().iter().map(|place| place.shard()).min().unwrap_or(to.shard());
-        // One member at most stands where clients do not look.
-        let may_be_further =
-            id != GroupId::SYSTEM && stay.clone().all(|place| place.shard() == number);
-        (to.shard() == number || (to.shard() > number && may_be_further))
-            && group.places().iter().all(|place| node_of(*place) != node_of(to))
-            && (self.zones < 3 || stay.all(|place| self.az(*place) != self.az(to)))
+        group.places().iter().all(|place| node_of(*place) != to)
+            && (self.zones < 3 || stay.all(|place| self.az(*place) != Some(self.nodes[to].az)))
     }
 
     fn enter(&mut self, id: GroupId, group: Group) {
@@ -341,6 +377,9 @@ impl Balance {
         if self.beside_another(&group).is_some() {
             self.crowded.insert(id);
         }
+        if !self.is_aligned(group.places()) {
+            self.misaligned.insert(id);
+        }
         self.groups.insert(id, group);
     }
 
@@ -348,6 +387,7 @@ impl Balance {
     fn leave(&mut self, id: GroupId) -> Option<Group> {
         let group = self.groups.remove(&id)?;
         self.crowded.remove(&id);
+        self.misaligned.remove(&id);
         let Load { bytes, units } = group.load;
         for place in group.places() {
             let shard = self.shard_mut(*place);

@@ -3,7 +3,7 @@
 //! When an operator requests the drain, the check finds a place for every member, trying the nodes with the most
 //! free space first. It runs again when a member finds no place, because nodes may have failed or filled up since.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
@@ -40,13 +40,24 @@ pub(crate) enum Refusal {
         /// The zone.
         az: u16,
     },
-    /// Let a node join that has as many shards.
+    /// Let a node join.
     #[error(
         "no other node can take its member of group {group}: add a node (`forebay admin join`)"
     )]
     Place {
         /// The group.
         group: GroupId,
+    },
+    /// Free space, or drain the whole node.
+    #[error(
+        "none of the remaining shards is up and has the free space for a second copy of group {group} ({bytes}): \
+         start the node, free up disk space, or drain the whole node"
+    )]
+    Shard {
+        /// The group.
+        group: GroupId,
+        /// Of its state.
+        bytes: ByteSize,
     },
     /// Free space, or let a node join.
     #[error(
@@ -69,8 +80,23 @@ impl Balance {
             .map_err(|_| self.judge_among(place, &|_| true).err().unwrap_or(Refusal::Down))
     }
 
+    /// Whether the node's remaining shards can take each member of its draining shards.
+    pub(crate) fn judge_shards(
+        &self,
+        place: usize,
+        hears: &dyn Fn(Peer) -> bool,
+    ) -> Result<(), Refusal> {
+        let Some(node) = self.nodes.get(place) else { return Ok(()) };
+        let leaving = node.shards.iter().skip(node.size.into()).flat_map(|shard| &shard.members);
+        let Some((id, load)) = leaving.max_by_key(|(_, load)| load.bytes) else { return Ok(()) };
+        match self.kept_shards(place).any(|it| hears(it) && self.has_room_for(it, *id)) {
+            true => Ok(()),
+            false => Err(Refusal::Shard { group: *id, bytes: ByteSize(load.bytes) }),
+        }
+    }
+
     fn judge_among(&self, place: usize, hears: &dyn Fn(Peer) -> bool) -> Result<(), Refusal> {
-        let lives = |at: usize| hears(shard_of(at, 0));
+        let lives = |at: usize| self.kept_shards(at).any(hears);
         let stays = |(at, node): &(usize, &super::Node)| {
             *at != place && node.exists && !node.drains && lives(*at)
         };
@@ -85,20 +111,21 @@ impl Balance {
         if has_zones && zones.len() < MEMBERS_WANTED && !zones.contains(&own) {
             return Err(Refusal::Zone { az: own.0 });
         }
-        // The shards of a node share its disk.
-        let room = |at: &usize| {
-            let rooms = self.nodes[*at].shards.iter().filter_map(|shard| shard.room_bytes);
-            (rooms.min().unwrap_or(u64::MAX), *at)
-        };
-        let mut rooms: BTreeSet<(u64, usize)> = others.iter().map(room).collect();
+        let mut drives = BTreeMap::new();
+        for at in others {
+            for shard in self.kept_shards(at).filter(|it| hears(*it)).map(|it| self.shard(it)) {
+                let (drive, bytes) = shard.map_or((0, None), |it| (it.drive, it.room_bytes));
+                let room = drives.entry((at, drive)).or_insert(u64::MAX);
+                *room = bytes.unwrap_or(u64::MAX).min(*room);
+            }
+        }
+        let mut rooms = BTreeSet::from_iter(drives.into_iter().map(|(at, room)| (room, at)));
         for (number, shard) in self.nodes[place].shards.iter().enumerate() {
             let here = shard_of(place, number as u16);
             for id in shard.members.keys() {
                 let group = &self.groups[id];
                 let bytes = group.load.bytes;
-                let fits = |(_, at): &&(u64, usize)| {
-                    self.fits(*id, group, here, shard_of(*at, (number % self.columns.len()) as u16))
-                };
+                let fits = |(_, (at, _)): &&(u64, (usize, u16))| self.fits_node(group, here, *at);
                 let Some((room, at)) = rooms.iter().rev().find(fits).copied() else {
                     return Err(Refusal::Place { group: *id });
                 };

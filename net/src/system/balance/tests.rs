@@ -1,5 +1,7 @@
 //! Made-up clusters in which moves are carried out at once, or take their time.
 
+mod numbers;
+
 use std::time::Instant;
 
 use forebay_core::ids::GroupId;
@@ -98,7 +100,8 @@ impl Cluster {
         assert!(zones.len() == 3 || all_zones < 3, "in three zones");
         let looked_at =
             |place: &&Peer| number_of(**place) == group.0 as usize % usize::from(self.shards);
-        assert!(held.places.iter().filter(looked_at).count() >= 2, "where clients look");
+        let is_found = held.places.iter().filter(looked_at).count() >= 2;
+        assert!(is_found || self.balance.changes_numbers, "where older releases look");
         self.moved_bytes += held.load.bytes;
         self.moved.push((group, from, to));
     }
@@ -216,7 +219,7 @@ fn a_larger_node_fills_all_its_shards_and_can_be_emptied() {
     assert_eq!(cluster.balance.judge(3, &|_| true), Ok(()));
     cluster.balance.set_drains(&BTreeSet::from([3]));
     cluster.settle();
-    assert_eq!(cluster.balance.held_by(3), (0, 0));
+    assert_eq!(cluster.balance.held_by(3, 0), (0, 0));
 }
 
 #[test]
@@ -229,7 +232,7 @@ fn a_full_disk_gets_neither_leads_nor_members() {
     cluster.balance.set_room(full, Some(1));
     cluster.settle();
     assert!(cluster.groups.iter().all(|group| group.leader != full));
-    assert_eq!(cluster.balance.held_by(3).0, 5);
+    assert_eq!(cluster.balance.held_by(3, 0).0, 5);
 }
 
 #[test]
@@ -309,12 +312,12 @@ fn a_node_is_emptied_by_one_copy_a_shard_at_a_time_and_nothing_is_balanced_meanw
                 cluster.tell(group.0 as usize, None);
             }
         }
-        assert!(under_way.is_empty() && cluster.balance.held_by(1) == (0, 0), "seed {seed}");
+        assert!(under_way.is_empty() && cluster.balance.held_by(1, 0) == (0, 0), "seed {seed}");
         assert!(cluster.groups.iter().all(|group| node_of(group.leader) != 1));
         // Once it is not to be emptied any more, it gets its share again.
         cluster.balance.set_drains(&BTreeSet::new());
         cluster.settle();
-        assert!(cluster.balance.held_by(1).0 > 0);
+        assert!(cluster.balance.held_by(1, 0).0 > 0);
     }
 }
 

@@ -10,6 +10,8 @@
 //! any of its nodes. A member that was only created is forgotten when the leader that ordered it steps down, and
 //! its shard drops it.
 //!
+//! Within a node, the group's leader responds to `Promote` by removing the old voter first.
+//!
 //! No move starts or continues while a member of the group is unreachable, because four voters with one lost are
 //! worse than waiting.
 
@@ -56,6 +58,8 @@ pub(super) struct Moving {
     is_possible: bool,
     /// Operators want members and leads to be balanced.
     balances: bool,
+    /// Divides the delays before rebalancing, in simulations.
+    haste: u64,
     /// The first look, and the last one.
     began_at: Option<Nanos>,
     now: Nanos,
@@ -94,19 +98,43 @@ impl Placement {
         self.moving.under_way.iter().map(|(id, under_way)| (*id, *under_way))
     }
 
-    /// Members that are on the node in this place, and bytes of their states.
-    pub(crate) fn left_on(&self, place: usize) -> (u64, u64) {
-        let here = self.load.iter().filter(|(peer, _)| node_of(**peer) == place);
-        let members: u32 = here.map(|(_, members)| members).sum();
-        let (_, stay) = self.balance.held_by(place);
-        let leaves = |moved: &&UnderWay| moved.from.is_some_and(|from| node_of(from) == place);
+    /// Rebalancing waits only this part of its usual delays.
+    pub(crate) fn hasten(&mut self, factor: u64) {
+        self.moving.haste = factor;
+    }
+
+    /// Whether a node's shards from this number on hold nothing that a group needs, or may be about to get.
+    pub(crate) fn is_drained(
+        &self,
+        place: usize,
+        number: u16,
+        is_going: impl Fn(GroupId) -> bool,
+    ) -> bool {
+        self.members_from(place, number) == 0
+            // **Rule (trimming).** Removed replicas stay until their groups are complete.
+            && self.lacking.iter().all(|id| is_going(*id))
+            && self.held_by(place).all(|(id, is_known)| is_known || is_going(id))
+    }
+
+    /// The members on a node's shards from this number on, and the bytes of their states.
+    pub(crate) fn left_on(&self, place: usize, number: u16) -> (u64, u64) {
+        let members = self.members_from(place, number);
+        let (_, stay) = self.balance.held_by(place, number);
+        let is_here = |from: Peer| node_of(from) == place && from.shard().0 >= number;
+        let leaves = |moved: &&UnderWay| moved.from.is_some_and(is_here);
         let under_way = self.moving.under_way.iter().filter(|(_, moved)| leaves(moved));
         let leave: u64 = under_way.map(|(id, _)| self.balance.load(*id).bytes).sum();
         (members.into(), stay + leave)
     }
 
     /// A shard says what some of its groups weigh, and how much room its disk has.
-    pub(crate) fn weigh(&mut self, from: Peer, room_bytes: Option<u64>, loads: &[GroupLoad]) {
+    pub(crate) fn weigh(
+        &mut self,
+        from: Peer,
+        (drive, room_bytes): (u16, Option<u64>),
+        loads: &[GroupLoad],
+    ) {
+        self.balance.set_drive(from, drive);
         self.balance.set_room(from, room_bytes);
         for GroupLoad { group, bytes, units } in loads {
             self.balance.weigh(*group, Load { bytes: *bytes, units: *units });
@@ -191,7 +219,8 @@ impl Placement {
             return;
         }
         let changed_at = *self.moving.changed_at.get_or_insert(now);
-        let is_calm = now.since(changed_at) >= CALM_NANOS && now.since(began_at) >= FIRST_NANOS;
+        let since = |at: Nanos| now.since(at) * self.moving.haste.max(1);
+        let is_calm = since(changed_at) >= CALM_NANOS && since(began_at) >= FIRST_NANOS;
         let heard = &self.heard;
         let balances = self.moving.balances && is_calm && self.lacking.is_empty();
         let sight = Sight { hears: &|peer| heard.contains(&peer), balances };
@@ -246,7 +275,7 @@ impl Placement {
         let learner = configuration.members().iter().find(|m| configuration.is_learner(m.id));
         if let Some(learner) = learner {
             self.set_spare(id, None);
-            if self.balance.drains(node_of(learner.peer)) || self.balance.is_full(learner.peer) {
+            if !self.balance.takes_members(learner.peer) {
                 let order = MemberStep::Remove { group: id, slot, member: learner.id };
                 return Next::Order(leader, order, RETRY_NANOS);
             }
@@ -261,8 +290,9 @@ impl Placement {
             return self.next_leaver(id, voters);
         }
         let spare = group.spare.filter(|spare| {
-            let is_there = voters.iter().any(|member| node_of(member.peer) == node_of(spare.peer));
-            let goes = self.balance.drains(node_of(spare.peer)) || self.balance.is_full(spare.peer);
+            let mut staying = voters.iter().filter(|member| Some(member.peer) != group.leaves);
+            let is_there = staying.any(|member| node_of(member.peer) == node_of(spare.peer));
+            let goes = !self.balance.takes_members(spare.peer);
             let is_free = self.heard.contains(&spare.peer) && !is_there && !goes;
             spare.moves && is_free && is_well(&report)
         });

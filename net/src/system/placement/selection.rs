@@ -1,46 +1,29 @@
-//! Selects the shards for new members: those with the fewest members, as far as the zones allow.
+//! Selects the shards for new members: the least loaded ones, as far as the zones allow.
 //!
-//! ```text
-//!   node A   0 1          a group of number 1:  A1 B1 C1,  or  A1 B1 D1,  or  A1 B1 D3
-//!   node B   0 1
-//!   node C   0 1
-//!   node D   0 1 2 3
-//! ```
-//!
-//! Clients look for a group on the shard with the group's *number* on every node, and follow redirects from there.
-//! On a node with more shards than the smallest node, a member may be on one of the extra shards. Only one member
-//! per group may, so that clients still find another after any single loss. A group's number is the lowest of its
-//! members' shard numbers.
+//! A group's members are [aligned](crate::system::balance) unless that would need a dead or full shard. The system
+//! group stays on shard 0, where every client looks for it.
 
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Member};
 
-use super::{MEMBERS_WANTED, Placement, node_of, peer_of};
+use super::{MEMBERS_WANTED, Node, Placement, node_of, peer_of};
 
 impl Placement {
-    /// Shards that every node has.
-    fn common_shards(&self) -> usize {
-        let shards = self.nodes.iter().map(|node| node.shards).filter(|shards| *shards > 0);
-        shards.min().unwrap_or(1).into()
-    }
-
-    /// The shards that may hold one more member of a group of this number, with their zones.
-    fn candidates(
-        &self,
-        number: ShardId,
-        may_be_further: bool,
-    ) -> impl Iterator<Item = (Peer, Az)> {
-        let step = self.common_shards();
-        let each = if may_be_further && self.uses_further_shards { usize::MAX } else { 1 };
-        self.nodes.iter().enumerate().flat_map(move |(place, node)| {
-            let shards = (number.0..node.shards).step_by(step).take(each);
-            shards.map(move |shard| (peer_of(place, ShardId(shard)), node.az))
-        })
+    /// The only node is this one.
+    pub(crate) fn set_standalone(&mut self, shards: u16) {
+        self.nodes = vec![Node { az: Az(0), shards }];
+        self.balance.set_nodes([(Az(0), shards)].into_iter());
     }
 
     fn members_on(&self, peer: Peer) -> u32 {
         self.load.get(&peer).copied().unwrap_or(0)
+    }
+
+    /// The members on a node's shards from this number on, with those that are being created.
+    pub(super) fn members_from(&self, place: usize, number: u16) -> u32 {
+        let shards = peer_of(place, ShardId(number))..peer_of(place + 1, ShardId(0));
+        self.load.range(shards).map(|(_, members)| members).sum()
     }
 
     /// The best shard for a new member of the group.
@@ -50,57 +33,90 @@ impl Placement {
         dead: Option<Member>,
         left: &[Member],
     ) -> Option<(Peer, Az)> {
-        let number = self.groups[&id].shard;
-        let may_be_further =
-            id != GroupId::SYSTEM && left.iter().all(|member| member.peer.shard() == number);
-        // On the lost member's own node, its shard may still have the state.
-        let is_beside_dead = |peer| {
-            dead.is_some_and(|dead| node_of(dead.peer) == node_of(peer) && dead.peer != peer)
+        let (beside, means) = (Vec::from_iter(left.iter().map(|it| it.peer)), self.balance.means());
+        let shard_on = |place: usize| {
+            let own = dead.filter(|it| node_of(it.peer) == place && self.stays_on_shard(it));
+            if let Some(own) = own {
+                Some(own.peer)
+            } else if id == GroupId::SYSTEM || !self.balance.changes_numbers {
+                Some(peer_of(place, self.groups[&id].shard))
+            } else {
+                self.balance.best_shard(place, &beside, means, |peer| !self.is_dead(peer))
+            }
         };
         let rank = |(peer, az): &(Peer, Az)| {
             let shared = left.iter().any(|member| member.az == *az);
             let elsewhere = dead.is_some_and(|dead| dead.az != *az);
             let drains = self.balance.drains(node_of(*peer));
             let leaves = drains || self.is_in_maintenance(*peer);
-            (leaves, shared, elsewhere, is_beside_dead(*peer), self.members_on(*peer), *peer)
+            let misfits = self.balance.misfits(*peer, &beside);
+            (leaves, shared, elsewhere, misfits, self.members_on(*peer), *peer)
         };
-        let candidates = self.candidates(number, may_be_further);
+        let nodes = self.nodes.iter().enumerate();
+        let candidates = nodes.filter_map(|(place, node)| Some((shard_on(place)?, node.az)));
         candidates.filter(|(peer, _)| self.is_free(id, *peer, left)).min_by_key(rank)
     }
 
-    /// The shards on which a table's partition of this index begins. The first one, which stands for election first,
-    /// is on another node each time.
+    /// Whether a replacement on the dead member's own node must be on the same shard, which may still have the data.
+    /// A silent shard may only be replaying its WAL for longer than the node's other shards.
+    fn stays_on_shard(&self, dead: &Member) -> bool {
+        self.balance.is_kept(dead.peer) && !self.absences.is_driveless(dead.peer)
+    }
+
+    #[cfg(test)]
     pub(crate) fn founders(&self, index: usize) -> Vec<(Peer, Az)> {
-        let (number, nodes) = (ShardId((index % self.common_shards()) as u16), self.nodes.len());
-        let turn = |peer: Peer| (node_of(peer) + nodes - index % nodes) % nodes;
-        // The system group takes no room worth counting.
+        self.founders_beside(index, |_| 0)
+    }
+
+    /// The shards on which a table's partition of this index begins. `of_table` counts the table's members on a
+    /// shard, because its partitions get their load at the same time. The first founder, which stands for election
+    /// first, is on another node each time.
+    pub(crate) fn founders_beside(
+        &self,
+        index: usize,
+        of_table: impl Fn(Peer) -> u32,
+    ) -> Vec<(Peer, Az)> {
+        let (balance, places) = (&self.balance, self.founding_nodes(index));
+        let numbers = places.iter().map(|place| balance.usable_shards(*place)).max().unwrap_or(1);
+        let shards = |number: u16| places.iter().map(move |place| balance.fold(*place, number));
+        let is_unfit = |peer: &Peer| self.is_dead(*peer) || balance.is_full(*peer);
+        let means = balance.means();
+        let rank = |number: &u16| {
+            let own: u32 = shards(*number).map(&of_table).sum();
+            let load: u64 = shards(*number).map(|peer| balance.pressure(peer, means)).sum();
+            (shards(*number).filter(is_unfit).count(), own, load)
+        };
+        let in_turn = (index..index + usize::from(numbers)).map(|at| at % usize::from(numbers));
+        let number = in_turn.map(|at| at as u16).min_by_key(rank).unwrap_or(0);
+        let founder = |peer: Peer| {
+            let other = || balance.best_shard(node_of(peer), &[], means, |it| !is_unfit(&it));
+            let other = (balance.changes_numbers && is_unfit(&peer)).then(other).flatten();
+            (other.unwrap_or(peer), self.nodes[node_of(peer)].az)
+        };
+        shards(number).map(founder).collect()
+    }
+
+    /// The places of the nodes with the fewest members a shard.
+    fn founding_nodes(&self, index: usize) -> Vec<usize> {
+        let nodes = self.nodes.len();
+        let turn = |place: usize| (place + nodes - index % nodes) % nodes;
         let system = self.groups.get(&GroupId::SYSTEM);
-        let has_system = |peer| system.is_some_and(|group| group.holders().any(|at| at == peer));
-        let mut chosen: Vec<(Peer, Az)> = Vec::with_capacity(MEMBERS_WANTED);
-        while chosen.len() < MEMBERS_WANTED {
-            let may_be_further = chosen.iter().all(|(peer, _)| peer.shard() == number);
-            let is_free = |(peer, _): &(Peer, Az)| {
-                chosen.iter().all(|(at, _)| node_of(*at) != node_of(*peer))
-            };
-            let rank = |(peer, az): &(Peer, Az)| {
-                let shared = chosen.iter().any(|(_, other)| other == az);
-                let members = self.members_on(*peer) - u32::from(has_system(*peer));
-                (
-                    shared,
-                    self.is_dead(*peer),
-                    self.balance.drains(node_of(*peer)),
-                    members,
-                    turn(*peer),
-                )
-            };
-            let Some(best) =
-                self.candidates(number, may_be_further).filter(is_free).min_by_key(rank)
-            else {
-                break;
-            };
-            chosen.push(best);
+        let mut ranked = Vec::from_iter((0..nodes).filter(|place| self.nodes[*place].shards > 0));
+        ranked.sort_by_cached_key(|&place| {
+            // The system group takes no space worth counting.
+            let has_system = system.is_some_and(|it| it.holders().any(|at| node_of(at) == place));
+            let members = u64::from(self.members_from(place, 0) - u32::from(has_system));
+            let shards = (0..self.balance.usable_shards(place)).map(ShardId);
+            let live = shards.filter(|it| !self.is_dead(peer_of(place, *it))).count() as u64;
+            (live == 0, self.balance.drains(place), (members << 16) / live.max(1), turn(place))
+        });
+        let mut chosen: Vec<usize> = Vec::with_capacity(MEMBERS_WANTED);
+        while chosen.len() < MEMBERS_WANTED && !ranked.is_empty() {
+            let az = |place: &usize| self.nodes[*place].az;
+            let apart = ranked.iter().position(|it| chosen.iter().all(|other| az(other) != az(it)));
+            chosen.push(ranked.remove(apart.unwrap_or(0)));
         }
-        chosen.sort_by_key(|(peer, _)| turn(*peer));
+        chosen.sort_by_key(|place| turn(*place));
         chosen
     }
 }
@@ -109,14 +125,18 @@ impl Placement {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::{DEAD_AFTER_NANOS, Node};
+    use super::super::DEAD_AFTER_NANOS;
     use super::*;
+    use crate::system::balance::Load;
 
     /// Of nodes with these zones and numbers of shards.
     fn placement(nodes: &[(u16, u16)]) -> Placement {
         let nodes =
             nodes.iter().map(|(az, shards)| Node { az: Az(*az), shards: *shards }).collect();
-        Placement { nodes, uses_further_shards: true, ..Placement::new(DEAD_AFTER_NANOS) }
+        let mut placement = Placement { nodes, ..Placement::new(DEAD_AFTER_NANOS) };
+        placement.balance.changes_numbers = true;
+        placement.balance.set_nodes(placement.nodes.iter().map(|node| (node.az, node.shards)));
+        placement
     }
 
     fn found(placement: &mut Placement, index: usize) -> Vec<(Peer, Az)> {
@@ -155,12 +175,30 @@ mod tests {
     }
 
     #[test]
-    fn larger_nodes_use_all_their_shards_and_two_members_stay_where_clients_look() {
+    fn new_partitions_avoid_busy_and_dead_shards_and_those_of_their_table() {
+        let mut placement = placement(&[(0, 4), (1, 4), (2, 4)]);
+        let numbers = |all: Vec<(Peer, Az)>| Vec::from_iter(all.iter().map(|it| it.0.shard().0));
+        for number in 0..4 {
+            assert_eq!(numbers(found(&mut placement, 0)), [number; 3]);
+        }
+        placement.balance.weigh(GroupId(1), Load { bytes: 1 << 30, units: 0 });
+        placement.balance.weigh(GroupId(2), Load { bytes: 0, units: 5_000 });
+        placement.dead.insert(peer_of(1, ShardId(2)));
+        assert_eq!(numbers(placement.founders(0)), [3; 3]);
+        assert_eq!(numbers(placement.founders_beside(0, |it| it.shard().0.into())), [0; 3]);
+        placement.dead.extend([0, 1, 3].map(|number| peer_of(0, ShardId(number))));
+        assert!(placement.founders(0).iter().all(|(peer, _)| !placement.is_dead(*peer)));
+    }
+
+    #[test]
+    fn larger_nodes_use_all_their_shards_and_equal_ones_share_a_number() {
         let mut placement = placement(&[(0, 4), (1, 4), (2, 4), (3, 4), (4, 8), (5, 8)]);
         for index in 0..320 {
-            let founders = found(&mut placement, index);
-            let looked_at = founders.iter().filter(|(peer, _)| peer.shard().0 == index as u16 % 4);
-            assert!(looked_at.count() >= 2, "{founders:?}");
+            let peers = Vec::from_iter(found(&mut placement, index).iter().map(|it| it.0));
+            assert!(
+                peers.iter().all(|it| placement.balance.misfits(*it, &peers) == 0),
+                "{peers:?}"
+            );
         }
         assert_eq!(placement.load.len(), 32);
         assert!(
@@ -169,7 +207,7 @@ mod tests {
             placement.load
         );
         // The released program founds no member there.
-        placement.uses_further_shards = false;
+        placement.balance.changes_numbers = false;
         assert!(
             (0..32)
                 .flat_map(|index| found(&mut placement, index))

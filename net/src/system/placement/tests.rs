@@ -1,5 +1,6 @@
 //! Clusters in which nodes die and come back and links break at random, and orders and reports are lost.
 
+mod absence;
 mod maintenance;
 mod moving;
 
@@ -30,6 +31,7 @@ fn topology(azs: &[u16]) -> Topology {
         peer: vec![SocketAddr::from(([127, 0, 0, 1], 2000 + place as u16))],
         struck_out: None,
         first_az: None,
+        resize: Default::default(),
         moves: 0,
     };
     let version = ClusterVersion::NEWEST;
@@ -411,6 +413,7 @@ impl World {
         };
         let reached: Vec<Vec<Peer>> = nodes.iter().map(reached).collect();
         let see = |peer: Peer| Seen {
+            unreached: None,
             missed_nanos: missed[node_of(peer)],
             reaches: &reached[node_of(peer)],
         };

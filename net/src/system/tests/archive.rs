@@ -61,12 +61,41 @@ fn before_version_13_a_deletion_waits_for_the_archive_only_briefly() {
 }
 
 #[test]
+fn a_copy_of_all_nodes_leaves_the_folder_before_it_can_claim_it() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    start(&mut world, "/a", 35).unwrap();
+    // Returns whether claims wait, and the number of forks.
+    let mut restart = |directories: &[u64], accepts_copy| {
+        world.turn();
+        world.lead_anew();
+        for (node, &directory_id) in (0..).zip(directories) {
+            let report = ArchiverReport {
+                node_id: [node; 16],
+                directory_id,
+                accepts_copy,
+                ..ArchiverReport::default()
+            };
+            world.state.note_archiver(report, world.now).unwrap();
+            world.state.check_directories(1).unwrap();
+        }
+        (world.state.may_be_copy(), world.state.archive().unwrap().ancestors.len())
+    };
+    assert_eq!(restart(&[1, 1, 1], false), (false, 0));
+    assert_eq!(restart(&[2], false), (true, 0));
+    assert_eq!(restart(&[2, 1], false), (false, 0), "one node has a new disk");
+    assert_eq!(restart(&[2, 2, 2], false), (false, 0), "and then the others");
+    assert_eq!(restart(&[3, 3, 3], true), (false, 0));
+    assert_eq!(restart(&[4, 4, 4], false), (false, 1));
+}
+
+#[test]
 fn a_shorter_retention_applies_once_every_nodes_configuration_agrees() {
     let mut world = World::new(ClusterVersion::NEWEST);
     start(&mut world, "/a", 35).unwrap();
     assert_eq!(start(&mut world, "/a", 1).unwrap().1, 35);
     let mut report = |node: u8, retention_days| {
-        let report = ArchiverReport { node_id: [node; 16], problems: Vec::new(), retention_days };
+        let report =
+            ArchiverReport { node_id: [node; 16], retention_days, ..ArchiverReport::default() };
         world.state.note_archiver(report, world.now).unwrap();
         world.state.archive().unwrap().settings.retention_days
     };

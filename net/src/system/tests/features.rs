@@ -3,7 +3,8 @@
 use forebay_core::admission::Capacity;
 use forebay_core::derived::{index_table_name, stream_table_name};
 use forebay_core::table::{
-    Derived, FeatureState, Features, Index, IndexProgress, Progress, Projected, Restore, StreamView,
+    Derived, FeatureState, Features, Index, IndexProgress, KeyAttribute, Progress, Projected,
+    Restore, StreamView, Throughput,
 };
 
 use super::*;
@@ -13,7 +14,7 @@ const DECLARED: Capacity = Capacity::Provisioned { read_units: 3, write_units: 4
 fn features(key: &str) -> Features {
     let index = Index {
         name: "by-key".to_owned(),
-        schema: KeySchema::partition_only(key, KeyType::N),
+        schema: KeySchema::partition_only(key, KeyType::N).into(),
         projected: Projected::All,
         is_local: false,
         declared_capacity: Some(DECLARED),
@@ -159,4 +160,31 @@ fn a_restored_table_begins_its_features_anew_when_it_opens() {
     world.state.store_job(copy, 0, None, 7000);
     world.settle_derived();
     assert_eq!(world.index().1.created, 7000);
+}
+
+#[test]
+fn throughput_settings_reach_the_index_and_survive_a_released_clients_update() {
+    let throughput = Throughput { on_demand_max: [0, 7], warm: [0, 5000], warm_partitions: 5 };
+    let mut settings = TableSettings { features: features("price"), ..TableSettings::default() };
+    let mut two_keys = settings.clone();
+    two_keys.features.indexes[0].schema.partition.push(KeyAttribute::new("b", KeyType::S));
+    settings.set_throughput(Some("by-key"), throughput);
+    for settings in [settings.clone(), two_keys] {
+        let early = World::new(ClusterVersion::GLOBAL_TABLES).create_shop(settings);
+        assert!(matches!(early, Err(NotStored::TooEarly { .. })), "{early:?}");
+    }
+    let mut world = World::new(ClusterVersion::NEWEST);
+    let shop = world.create_shop(settings).unwrap();
+    world.settle_derived();
+    world.declare(shop, features("price"), None);
+    world.settle_derived();
+    world.lead_anew();
+    let index = world.index().0.id;
+    assert_eq!(world.state.settings(index).unwrap().throughput(None), throughput);
+    assert_eq!(world.state.capacity(index), Some((Capacity::Unmetered, 5)));
+    world.declare(shop, Features::default(), None);
+    assert_eq!(
+        world.state.settings(shop).unwrap().throughput(Some("by-key")),
+        Throughput::default()
+    );
 }

@@ -63,13 +63,13 @@ impl Front {
         let [native, peer] = [0, 1].map(|at| listeners[at as usize].local_addr().unwrap());
         let listeners = listeners.into_iter().zip([PortKind::Native, PortKind::Peer]);
         let listeners =
-            listeners.map(|(listener, which)| Port { listener, shard: 0, which }).collect();
+            listeners.map(|(listener, which)| Port { listener, shard: Some(0), which }).collect();
         let (sender, arrivals) = channel(16);
         let wakeup = Wakeup::new().unwrap();
         let mailboxes = vec![Mailbox { arrivals: sender, waker: wakeup.waker() }];
         let (dials, to_dial) = tokio::sync::mpsc::channel(16);
         let plan =
-            HandshakerPlan { tls: tls.clone(), core: None, listeners, mailboxes, dials: to_dial };
+            HandshakerPlan { tls: tls.clone(), cores: None, listeners, mailboxes, dials: to_dial };
         let handshaker = Handshaker::start(plan).unwrap();
         Front { tls, native, peer, arrivals, dials, _handshaker: handshaker, _wakeup: wakeup }
     }

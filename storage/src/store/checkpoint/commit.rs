@@ -10,7 +10,9 @@ use crate::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, Durability, ShardFil
 use crate::space::SpaceRoot;
 use crate::store::disk_queue::DiskQueue;
 use crate::store::groups::TreeSharing;
-use crate::store::{Groups, Memtable, PageStore, Reports, SnapshotReceiver, StoreFailure, Wal};
+use crate::store::{
+    Groups, Memtable, PageStore, Reports, SnapshotReceiver, StoreFailure, Wal, Work,
+};
 use crate::superblock::{LogGeometry, Superblock};
 
 /// Page writes in flight while nothing is urgent: the log shares the device.
@@ -69,18 +71,23 @@ impl Checkpointer {
         }
     }
 
-    /// Once every page is written, writes the bitmaps. The flush and the superblock follow.
+    /// Once every page is written, writes the bitmaps, one slice at a time. The flush and the superblock follow.
     pub(in crate::store) fn finish_writing(
         &mut self,
+        work: &mut Work,
         wal: &Wal,
         pages: &mut PageStore,
         disk: &mut DiskQueue,
     ) {
-        if !matches!(self.phase, Phase::Writing) || !pages.cache().is_written() {
-            return;
+        match self.phase {
+            Phase::Writing if pages.cache().is_written() => {}
+            Phase::Sealing { writes_left: 0, root: None } => {}
+            _ => return,
         }
         let mut writes = Vec::new();
-        let root = pages.space_mut().seal(|| disk.next_op(), || BlockBuf::zeroed(1), &mut writes);
+        let root =
+            pages.space_mut().seal_slice(|| disk.next_op(), || BlockBuf::zeroed(1), &mut writes);
+        work.run_again |= root.is_none() && writes.is_empty();
         self.written_bytes += (writes.len() * BLOCK_BYTES) as u64;
         self.phase = Phase::Sealing { writes_left: writes.len(), root };
         disk.ops_mut().append(&mut writes);
@@ -88,7 +95,7 @@ impl Checkpointer {
     }
 
     fn flush_when_sealed(&mut self, wal: &Wal, disk: &mut DiskQueue) {
-        if let Phase::Sealing { writes_left: 0, root } = self.phase {
+        if let Phase::Sealing { writes_left: 0, root: Some(root) } = self.phase {
             if planted::has(Flaw::SkipPageFlush) {
                 return self.write_superblock_when_logged(root, wal, disk);
             }

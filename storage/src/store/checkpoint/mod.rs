@@ -85,7 +85,8 @@ pub(super) enum Phase {
     Writing,
     Sealing {
         writes_left: usize,
-        root: SpaceRoot,
+        /// None until the last bitmap is encoded.
+        root: Option<SpaceRoot>,
     },
     Flushing {
         op: OpId,

@@ -56,15 +56,33 @@ const DELETE_BLOCKS: u64 = 256;
 const CLAIM_PART: u64 = 256;
 const CLAIM_BLOCKS_MAX: u64 = 65_536;
 
-const _: () = assert!(3 * (forebay_core::feed::TRIM_ROWS_MAX as u64 + 2) < DELETE_BLOCKS);
+/// What the largest entry of [`Claim::Release`] needs.
+const TRIM_BLOCKS: u64 = 3 * (forebay_core::feed::TRIM_ROWS_MAX as u64 + 4);
+/// In a file that lacks its reserves, each claim keeps this part of what is free beyond a trim.
+const SCARCE_PART: u64 = 8;
+
+const _: () = assert!(TRIM_BLOCKS < DELETE_BLOCKS);
 
 /// Blocks of the largest entry with its records: the queue's has two images, and the feed's one.
 pub(in crate::store) fn compound_blocks(entry_bytes_max: usize) -> u64 {
     (4 * entry_bytes_max.div_ceil(BLOCK_BYTES) as u64).min(512)
 }
 
-/// The reserves of the claims above `claim`.
+/// What an entry with this claim leaves free.
 fn kept_blocks(claim: Claim, memtable: &Memtable, pages: &PageStore) -> u64 {
+    let reserves = match pages.scarce_blocks.filter(|_| pages.is_disk_full()) {
+        // An earlier release may have filled the file. What frees space shares the rest, and so regains the reserves.
+        Some(free) if Claim::Growth < claim && claim < Claim::Release => {
+            let each = free.saturating_sub(TRIM_BLOCKS) / SCARCE_PART;
+            TRIM_BLOCKS + each * (Claim::Replication as u64 - claim as u64)
+        }
+        _ => reserve_blocks(claim, memtable, pages),
+    };
+    reserves + if claim < Claim::Replication { pages.space().commit_blocks() } else { 0 }
+}
+
+/// The reserves of the claims above `claim`.
+fn reserve_blocks(claim: Claim, memtable: &Memtable, pages: &PageStore) -> u64 {
     let least = (compound_blocks(memtable.entry_bytes_max()) / 2).max(64);
     let each = (pages.space().live_blocks() / CLAIM_PART).clamp(least, CLAIM_BLOCKS_MAX);
     match claim {
@@ -270,6 +288,13 @@ impl Checkpointer {
         pages: &mut PageStore,
         disk: &mut DiskQueue,
     ) -> u64 {
+        if let Some(most) = pages.scarce_blocks {
+            // A restart does not divide the reserves anew after deletes have used up theirs.
+            let claim = if most == 0 { Claim::Deletion } else { Claim::Growth };
+            let free = self.settled_free_blocks(pages).max(1);
+            let is_scarce = free < reserve_blocks(claim, memtable, pages);
+            pages.scarce_blocks = is_scarce.then_some(free.max(most));
+        }
         let largest = entry_blocks(memtable.entry_bytes_max());
         let entries = memtable.overlay().active_entries() as u64;
         let need = blocks_max(

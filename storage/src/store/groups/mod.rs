@@ -13,6 +13,8 @@ mod member;
 mod positions;
 mod split;
 
+use std::cell::Cell;
+
 use forebay_core::digest::Digest;
 use forebay_core::feed::rows;
 use forebay_core::ids::{Ballot, GroupId, IdMap, Slot};
@@ -99,6 +101,8 @@ pub struct Groups {
     /// By ordinal; see [`Groups::in_overlay`].
     in_overlay: Vec<u32>,
     numbers_given: u32,
+    /// No group with a lower ordinal has changed. Every mutable access lowers it.
+    unchanged_below: Cell<usize>,
     /// Members that have not been dropped.
     members: usize,
     /// Approximate WAL bytes of the entries that those members may not trim.
@@ -152,6 +156,7 @@ impl Groups {
             self.states.len() - 1
         });
         self.states[index] = Some(state);
+        self.unchanged_below.update(|below| below.min(index));
         let number = beside.map_or(self.numbers_given, |other| self.in_overlay(other));
         self.numbers_given += u32::from(beside.is_none());
         self.in_overlay.resize(self.states.len(), 0);
@@ -177,6 +182,7 @@ impl Groups {
     }
 
     pub(super) fn get_mut(&mut self, group: GroupOrdinal) -> &mut GroupState {
+        self.unchanged_below.update(|below| below.min(group.0 as usize));
         self.states[group.0 as usize].as_mut().expect("ordinals name existing groups")
     }
 
@@ -198,6 +204,7 @@ impl Groups {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (GroupOrdinal, &mut GroupState)> {
+        self.unchanged_below.set(0);
         let numbered = self.states.iter_mut().enumerate();
         numbered.filter_map(|(index, state)| Some((GroupOrdinal(index as u32), state.as_mut()?)))
     }
@@ -224,8 +231,12 @@ impl Groups {
         (self.in_overlay(group), &self.get(group).tree)
     }
 
+    /// Every turn asks, so the search continues where the last one ended.
     pub(super) fn any_changed(&self) -> bool {
-        self.iter().any(|(_, state)| state.changed)
+        let is_changed = |index: &usize| self.states[*index].as_ref().is_some_and(|it| it.changed);
+        let first = (self.unchanged_below.get()..self.states.len()).find(is_changed);
+        self.unchanged_below.set(first.unwrap_or(self.states.len()));
+        first.is_some()
     }
 
     /// Every group that has not been dropped, or lost with its log, with the shard's description of it.

@@ -148,6 +148,15 @@ pub enum OpenError {
     Cache(std::io::Error),
 }
 
+impl OpenError {
+    /// Whether the drive is the likely cause, and not the configuration or the binary.
+    #[must_use]
+    pub fn blames_drive(&self) -> bool {
+        use OpenError::{Cache, Foreign, Geometry, Memory, Record};
+        !matches!(self, Cache(_) | Foreign { .. } | Geometry { .. } | Memory { .. } | Record { .. })
+    }
+}
+
 /// What an operator may do who has no copy.
 fn way_on(shard: ShardId, known_by: KnownBy) -> String {
     match known_by {

@@ -343,7 +343,7 @@ fn each_claim_has_space_when_the_lower_ones_have_used_up_theirs() {
     rig.settle();
     rig.disk.set_bytes_max(ShardFile::Pages, rig.disk.file_bytes(ShardFile::Pages));
     let (mut count, short_key) = (0, |number| key(11 * number + 2));
-    for claim in Claim::REJECTABLE.into_iter().chain([Claim::Replication]) {
+    for claim in Claim::REJECTABLE {
         rig.store.memtable.set_claim(claim);
         let before = count;
         work_until(&mut rig, "a lasting rejection", |rig| {
@@ -355,7 +355,7 @@ fn each_claim_has_space_when_the_lower_ones_have_used_up_theirs() {
                 && matches!(put, Err(Refused::DiskFull { .. }))
         });
         assert!(count > before + 30, "{claim:?} has space for {} items", count - before);
-        assert_eq!(rig.store.rejected_claim(), Some(claim.min(Claim::Completion)));
+        assert_eq!(rig.store.rejected_claim(), Some(claim));
     }
     rig.store.memtable.set_claim(Claim::Growth);
     (0..count).for_each(|number| delete_patiently(&mut rig, group, &short_key(number)));

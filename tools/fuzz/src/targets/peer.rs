@@ -271,6 +271,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
         Welcome { hello, protocol: 1 },
         HelloRefused::of(HelloRefusal::WrongAz),
         KeepAlive { count: 1 },
+        MeshStep::Cluster {
+            absent: vec![Absence { peer: 3, nanos: 4 }],
+            watcher: Some((0, 5)),
+            all_leave: false
+        },
         Standing { incarnation: 1, durable_lsn: 2 },
         Remembered { incarnation: 1, durable_lsn: 2 },
         ClockStep { sent_at: 1, system_millis: 2, steady_millis: 3 },
@@ -301,5 +306,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let place = PeerKind::ALL.iter().position(|kind| *kind == PeerKind::GroupBatch);
     let place = place.expect("it is one") as u8;
     seeds.push([&[place], &batch()[..]].concat());
+    let place = PeerKind::ALL.iter().position(|kind| *kind == PeerKind::Relay).expect("it is one");
+    let relay = Relay {
+        from: Peer(2),
+        to: Peer(1),
+        incarnation: 1,
+        sequence: 1,
+        kind: PeerKind::ClockStep,
+    };
+    seeds.push([&[place as u8][..], &relay.to_bytes(), &[1; 24]].concat());
     seeds
 }

@@ -87,7 +87,12 @@ impl Transport for Host<Shared> {
     }
 
     fn shards_numbered(&self, number: ShardId) -> Vec<SocketAddr> {
-        self.shared.borrow().shards.iter().map(|node| node[usize::from(number.0)]).collect()
+        self.shared
+            .borrow()
+            .shards
+            .iter()
+            .filter_map(|node| node.get(usize::from(number.0)).copied())
+            .collect()
     }
 
     fn call<'a>(
@@ -167,6 +172,9 @@ impl Archiving {
         let seed = mixed(options.seed, 700);
         let mut random = SimRandom::new(seed);
         let budget_bytes = [60 << 10, 300 << 10, UNLIMITED_BYTES, UNLIMITED_BYTES][random.below(4)];
+        // Full disks make gaps, and a backlog gives way at a part of its budget.
+        let budget_bytes =
+            if options.full_disks { budget_bytes.min(1 << 20) } else { budget_bytes };
         let retention = Duration::from_secs([8, 20, 1_000][random.below(3)]);
         // A restore that faults have delayed must still find its time.
         let retention = if options.restores { Duration::from_secs(1_000) } else { retention };
@@ -176,7 +184,7 @@ impl Archiving {
         });
         let outages = outages.collect();
         // A full disk makes a gap, which only runs with a budget expect. Calm runs expect writes to continue.
-        let is_calm = options.disks || options.restarts;
+        let is_calm = options.disks || options.restarts || options.full_disks;
         let is_small = budget_bytes != UNLIMITED_BYTES && !is_calm && seed.is_multiple_of(2);
         let disk_bytes = is_small.then(|| DISK_BYTES.0 + mixed(seed, 1) % DISK_BYTES.1);
         let (chosen, objects, shared, first_micros, is_finished) = Default::default();

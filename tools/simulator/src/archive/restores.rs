@@ -184,6 +184,8 @@ impl Operator {
             .map_err(of_archive);
         };
         let restore = BackupAction::Restore {
+            on_demand_max: [None; 2],
+            kms_key: None,
             point: RestorePoint::Backup(id),
             target: FROM_BACKUP.to_owned(),
             capacity: None,
@@ -214,7 +216,9 @@ impl Operator {
 
     async fn restore_all(&self) -> Result<()> {
         // Unlike a lost cluster, this one goes on creating and deleting that table.
-        let skipped = vec!["passing".to_owned()];
+        let known = self.archive.tables(Some(CLUSTER)).await.map_err(of_archive)?;
+        let skipped =
+            Vec::from_iter(known.iter().map(|it| it.name().to_owned()).find(|it| it == "passing"));
         let selection =
             Selection { cluster: CLUSTER, when: When::Latest, skipped, prefix: PREFIX.to_owned() };
         let plan = selection.plan(&self.archive, &self.cluster, |_, _| {}).await?;

@@ -9,7 +9,7 @@ use forebay_core::message::{
 use super::super::history::Call;
 use super::super::items::{self, Name, PK, entry_name, register_name};
 use super::super::workload::{Part, REGISTERS, Target, Workload};
-use super::{BATCH_MAX, Client, PARTITIONS, Request, STALENESS_MILLIS, TABLE};
+use super::{BATCH_MAX, Client, Request, STALENESS_MILLIS, TABLE};
 
 /// Whom a request may be sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl Client {
                 partition_key_type: b'S',
                 sort_key: "",
                 sort_key_type: 0,
-                partitions: PARTITIONS,
+                partitions: work.first_partitions,
             };
             self.ask(GroupId::SYSTEM, Of::Leader, &create, Request::Table, now, work);
         } else {

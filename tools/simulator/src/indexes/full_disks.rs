@@ -20,9 +20,13 @@ use forebay_core::message::{
     CreateTableRequest, DeleteRequest, DeleteTableRequest, ErrorCode, PutRequest, ReturnValues,
 };
 use forebay_core::table::{Features, Index, KeySchema, KeyType, Projected, StreamView};
+use forebay_core::time::Nanos;
+use forebay_storage::sim_disk::SimRandom;
 
+use super::super::plan::{FIRST_FAULT_NANOS, Fault, HEALED_BEFORE_END_NANOS, Plan, Planned};
 use super::super::process::Reply;
 use super::super::world::World;
+use super::super::{between, mixed};
 use super::auditor::{Auditor, RETRY, TIMEOUT};
 use super::compare::Compared;
 
@@ -49,6 +53,28 @@ pub(super) struct Filling {
     /// The disks are to reject the smallest puts too.
     wants_no_gaps: bool,
     freed: u64,
+}
+
+impl Plan {
+    /// For odd seeds, a short kill, power cut or blackout every few seconds.
+    pub(crate) fn draw_crashes(seed: u64, nodes: usize, nanos: u64) -> Plan {
+        let (mut random, mut faults) = (SimRandom::new(mixed(seed, 810)), Vec::new());
+        let (mut at, end) = (FIRST_FAULT_NANOS, nanos - HEALED_BEFORE_END_NANOS);
+        loop {
+            at += between(&mut random, 4 * Nanos::PER_SECOND, 10 * Nanos::PER_SECOND);
+            let nanos = between(&mut random, 300 * Nanos::PER_MILLI, Nanos::PER_SECOND);
+            if at + nanos >= end || seed.is_multiple_of(2) {
+                return Plan { faults };
+            }
+            let node = random.below(nodes);
+            let kinds = [
+                Fault::Kill { place: node },
+                Fault::PowerCut { node },
+                Fault::Blackout { stuck: 0 },
+            ];
+            faults.push(Planned { at, nanos, fault: kinds[random.below(kinds.len())] });
+        }
+    }
 }
 
 impl World {
@@ -94,7 +120,7 @@ impl User {
     async fn fill_and_free(&self) -> Result<(), String> {
         let index = Index {
             name: "by-id".to_owned(),
-            schema: KeySchema::partition_only("id", KeyType::N),
+            schema: KeySchema::partition_only("id", KeyType::N).into(),
             projected: Projected::All,
             is_local: false,
             declared_capacity: None,

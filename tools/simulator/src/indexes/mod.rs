@@ -192,7 +192,7 @@ impl Indexing {
         let mut random = SimRandom::new(mixed(options.seed, 800));
         let index = |name: &str, key, key_type, projected| Index {
             name: name.to_owned(),
-            schema: KeySchema::partition_only(key, key_type),
+            schema: KeySchema::partition_only(key, key_type).into(),
             projected,
             is_local: false,
             declared_capacity: None,

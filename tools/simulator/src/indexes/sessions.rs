@@ -41,7 +41,7 @@ const SKEW_SECONDS: u64 = 1;
 fn features() -> Features {
     let index = Index {
         name: INDEX.to_owned(),
-        schema: KeySchema::partition_only("user", KeyType::S).with_sort(TTL, KeyType::N),
+        schema: KeySchema::partition_only("user", KeyType::S).with_sort(TTL, KeyType::N).into(),
         projected: Projected::KeysOnly,
         is_local: true,
         declared_capacity: None,

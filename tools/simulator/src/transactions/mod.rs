@@ -33,12 +33,12 @@ use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
 use forebay_net::machine::Machine;
-use forebay_services::{CallError, Recovery, RecoveryOptions, Reply, Request, Transport};
+use forebay_services::{Recovery, RecoveryOptions, Request};
 use forebay_storage::sim_disk::SimRandom;
 use forebay_storage::store::ChosenEntry;
 
 use super::checks::{LIVENESS_NANOS, SETUP_NANOS_MAX};
-use super::process::{Host, Process, unix_micros};
+use super::process::{Direct, Host, Process, unix_micros};
 use super::world::World;
 use super::{FailureKind, Options, between, mixed};
 use client::Client;
@@ -133,24 +133,13 @@ impl Shared {
     }
 }
 
-impl Transport for Host<Shared> {
-    fn own_shards(&self) -> Vec<SocketAddr> {
-        self.shared.borrow().shards[self.node].clone()
+impl Direct for Shared {
+    fn shards(&self) -> &[Vec<SocketAddr>] {
+        &self.shards
     }
 
-    fn all_shards(&self) -> Vec<SocketAddr> {
-        self.shared.borrow().shards.concat()
-    }
-
-    fn call<'a>(
-        &'a self,
-        shard: SocketAddr,
-        request: Request<'a>,
-    ) -> LocalBoxFuture<'a, Result<Reply, CallError>> {
-        if matches!(request, Request::Transact(it) if self.shared.borrow().loses(&it.step)) {
-            return Box::pin(std::future::ready(Err(CallError::silent("the request was lost"))));
-        }
-        Box::pin(self.request(shard, request))
+    fn drops(&self, request: Request<'_>) -> bool {
+        matches!(request, Request::Transact(it) if self.loses(&it.step))
     }
 }
 

@@ -15,7 +15,9 @@ use std::time::{Duration, Instant};
 
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{AdminAnswer, AdminCommand, DrainStatus, MovesStatus, Topology};
+use forebay_net::replication::{
+    AdminAnswer, AdminCommand, DrainStatus, MovesStatus, Topology, TopologyNode,
+};
 
 use super::cluster_changes::{find, list_of};
 use crate::common::admin_client::{Cluster, ask_all, describe, resolve, unexpected};
@@ -65,10 +67,21 @@ fn require_moves(list: &Topology) -> Result<(), Failure> {
 }
 
 /// Starts a drain and shows its progress, or cancels it.
-pub(super) fn drain(name: &str, cluster: Option<&str>, cancel: bool) -> Result<(), Failure> {
+pub(super) fn drain(
+    name: &str,
+    cluster: Option<&str>,
+    keeps: Option<u16>,
+    cancel: bool,
+) -> Result<(), Failure> {
     let (cluster, list) = cluster_around(name, cluster)?;
     require_moves(&list)?;
     let node_id = find(&list, name)?;
+    if let Some(keeps) = keeps {
+        return drain_shards(&cluster, name, node_id, keeps);
+    }
+    if cancel && entry(&cluster, name, node_id)?.1.resize.keeps.is_some() {
+        set_kept_shards(&cluster, name, node_id, None)?;
+    }
     let command = AdminCommand::Drain { node_id, cancel };
     match cluster.ask(&command)? {
         (_, AdminAnswer::Accepted) => {}
@@ -84,7 +97,9 @@ pub(super) fn drain(name: &str, cluster: Option<&str>, cancel: bool) -> Result<(
     let mut progress = Progress::default();
     loop {
         let moves = moves(&cluster)?;
-        let Some(drain) = moves.drains.iter().find(|drain| Some(drain.place) == place) else {
+        let Some(drain) =
+            moves.drains.iter().find(|it| Some(it.place) == place && it.keeps_shards.is_none())
+        else {
             let list = describe(cluster.leader()?)?.topology;
             let is_listed =
                 |list: Topology| list.nodes.iter().any(|it| it.node_id == node_id && !it.is_gone());
@@ -103,6 +118,70 @@ pub(super) fn drain(name: &str, cluster: Option<&str>, cancel: bool) -> Result<(
         }
         if let Some(words) = progress.words(drain, Instant::now()) {
             console::note(&words);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// The node's place and entry in the list of the system group's leader.
+fn entry(cluster: &Cluster, name: &str, id: [u8; 16]) -> Result<(usize, TopologyNode), Failure> {
+    let nodes = match cluster.ask(&AdminCommand::Describe)? {
+        (_, AdminAnswer::Node(known)) => known.topology.into_iter().flat_map(|list| list.nodes),
+        (leader, _) => return Err(unexpected(leader)),
+    };
+    let found = nodes.enumerate().find(|(_, node)| node.node_id == id && !node.is_gone());
+    found.ok_or_else(|| Failure::new(Exit::Other, format!("{name} was removed from the cluster")))
+}
+
+/// Starts or cancels the drain of some shards, and waits until the cluster has recorded that.
+fn set_kept_shards(
+    cluster: &Cluster,
+    name: &str,
+    node_id: [u8; 16],
+    keeps: Option<u16>,
+) -> Result<(), Failure> {
+    while entry(cluster, name, node_id)?.1.resize.keeps != keeps {
+        match cluster.ask(&AdminCommand::DrainShards { node_id, keeps })? {
+            (_, AdminAnswer::Accepted) => std::thread::sleep(POLL_INTERVAL / 10),
+            (leader, _) => return Err(unexpected(leader)),
+        }
+    }
+    Ok(())
+}
+
+/// Drains the node's shards from number `keeps` on, and shows the progress.
+fn drain_shards(cluster: &Cluster, name: &str, id: [u8; 16], keeps: u16) -> Result<(), Failure> {
+    set_kept_shards(cluster, name, id, Some(keeps))?;
+    let (mut progress, mut empty_polls) = (Progress::default(), 0);
+    loop {
+        let (place, node) = entry(cluster, name, id)?;
+        if node.kept_shards() != keeps {
+            let message = format!("the drain of {name} was changed by another command");
+            return Err(Failure::new(Exit::Other, message));
+        }
+        // At its start, the node checks the new count against its own list.
+        let own = describe(node.native[0]).ok().and_then(|own| own.topology);
+        let allows = |list: Topology| list.check_resize(place, keeps.into()).is_ok();
+        if (node.resize.is_drained || node.resize.keeps.is_none()) && own.is_some_and(allows) {
+            console::print(&format!(
+                "{name} has replicas only on its first {keeps} shard(s): restart it with `shards = \
+                 {keeps}`, or use all shards again with `forebay admin drain --cancel`\n"
+            ));
+            return Ok(());
+        }
+        let drains = moves(cluster)?.drains;
+        if let Some(drain) = drains.iter().find(|it| it.place == place && it.keeps_shards.is_some())
+        {
+            if let Some(words) = progress.words(drain, Instant::now()) {
+                console::note(&words);
+            }
+            empty_polls = if drain.members == 0 { empty_polls + 1 } else { 0 };
+            if empty_polls == 3 {
+                console::note(&format!(
+                    "waiting until {name} is up, and every group has three replicas; see `forebay \
+                     admin groups`"
+                ));
+            }
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -313,6 +313,7 @@ mod tests {
             peer: vec![at(n, 4800), at(n, 4801)],
             struck_out: None,
             first_az: None,
+            resize: Default::default(),
             moves: 0,
         };
         let nodes = vec![node(1), node(2), node(3)];

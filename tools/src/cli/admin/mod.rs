@@ -79,6 +79,7 @@ automatically if another node can take them. If a removed node returns, the clus
 const DRAIN_EXAMPLES: &str = "Examples:
   forebay admin drain 10.0.0.1:4700                            drain a running node
   forebay admin drain 10.0.0.3:4700 --cluster 10.0.0.1:4700    drain an unreachable node
+  forebay admin drain 10.0.0.1:4700 --keep-shards 8            before a restart with `shards = 8`
   forebay admin drain 10.0.0.1:4700 --cancel
 
 The drain continues if you interrupt this command; repeat the command to see the progress. The cluster rejects a
@@ -200,6 +201,9 @@ enum Command {
         /// Another node of the cluster, to contact if this one is unreachable
         #[arg(long, value_name = "HOST:PORT")]
         cluster: Option<String>,
+        /// Drain only the shards from this number on, so that the node can restart with this many
+        #[arg(long, value_name = "N", conflicts_with = "cancel")]
+        keep_shards: Option<u16>,
         /// Cancel the drain, and let the node receive replicas again
         #[arg(long)]
         cancel: bool,
@@ -333,8 +337,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Command::Forget { node, cluster } => {
             cluster_changes::forget(node, first_reachable(cluster))
         }
-        Command::Drain { node, cluster, cancel } => {
-            drain::drain(node, cluster.as_deref().map(first_reachable), *cancel)
+        Command::Drain { node, cluster, keep_shards, cancel } => {
+            drain::drain(node, cluster.as_deref().map(first_reachable), *keep_shards, *cancel)
         }
         Command::Maintenance { node, seconds, cluster, .. } => maintenance::announce(
             node,

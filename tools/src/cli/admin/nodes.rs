@@ -221,6 +221,7 @@ mod tests {
             peer: vec![SocketAddr::from(([10, 0, 0, n], 4600))],
             struck_out: None,
             first_az: None,
+            resize: Default::default(),
             moves: 0,
         };
         let nodes = vec![node(1), node(2), node(3)];

@@ -77,6 +77,14 @@ enum Command {
         #[command(flatten)]
         archive: ArchiveArgs,
     },
+    /// Let a folder that the cluster has left at a fork expire, and allow the deletion of its backups
+    Adopt {
+        /// As in a FORK line of `status`
+        folder: ClusterId,
+        /// Confirm that no other cluster needs the folder
+        #[arg(long)]
+        yes: bool,
+    },
     /// Stop archiving all tables, until a node with an `[archive]` section starts; nothing is deleted
     Stop {
         /// Confirm it
@@ -118,6 +126,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             ));
             Ok(())
         }
+        Command::Adopt { folder, yes } => adopt(&Live::connect(args)?, *folder, *yes),
         Command::Stop { yes } => stop(&Live::connect(args)?, *yes),
     }
 }
@@ -150,6 +159,21 @@ async fn exclude(live: Live, table: &str) -> Result<(), Failure> {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     console::print(&format!("table {table} is excluded from the archive\n"));
+    Ok(())
+}
+
+fn adopt(live: &Live, folder: ClusterId, is_confirmed: bool) -> Result<(), Failure> {
+    let days = live.archive.settings.retention_days;
+    let effect =
+        format!("the tables in the folder {folder} expire {days} day(s) after its last upload");
+    if !is_confirmed {
+        let message = format!(
+            "this lets {effect}; if no other cluster needs them, not even a stopped or lost one, confirm with --yes"
+        );
+        return Err(Failure::new(Exit::NotAgreed, message));
+    }
+    live.ask(ArchiveCommand::Adopt { cluster_id: folder.0 })?;
+    console::print(&format!("{effect}; its backups stay until you delete them\n"));
     Ok(())
 }
 

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use forebay_archive::{Archive, GapCause, TableKey};
 use forebay_core::calendar::utc;
+use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::feed::{Base, FeedStatus};
 use forebay_core::ids::TableId;
 use forebay_core::message::PartitionFeed;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::TableStatus;
 use forebay_net::replication::ArchiveCommand;
+use forebay_services::archiver::describe_backlog;
 use serde::Serialize;
 
 use super::verify::{Verified, findings};
@@ -41,6 +43,7 @@ struct Fork {
     cluster: String,
     shared_until_unix_micros: u64,
     forked_unix_micros: u64,
+    is_adopted: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -61,8 +64,12 @@ struct Table {
     /// The times that a wrong clock has made its timestamps skip.
     skipped: Vec<Window>,
     lag_seconds: Option<f64>,
+    /// Its last restorable time is in the future, so its lag is unknown.
+    is_ahead: bool,
     /// Needs the cluster.
     backlog_bytes: Option<u64>,
+    /// That lacks the partitions whose leaders have not responded.
+    is_backlog_partial: bool,
     log_bytes: u64,
     snapshot_bytes: u64,
     verification: Option<Verified>,
@@ -93,6 +100,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
             cluster: forebay_archive::ClusterId(it.cluster_id).to_string(),
             shared_until_unix_micros: it.shared_micros,
             forked_unix_micros: it.forked_micros,
+            is_adopted: it.is_adopted,
         }));
     }
     // The nodes' problems matter most when the archive cannot be read.
@@ -159,8 +167,12 @@ async fn tables(source: &Source, name: Option<&str>) -> Result<Vec<Table>, Failu
                 tables.push((key, Table::new(key, partition.table_name.clone())));
             }
         }
+        let covered = live.shards.covered_tables(&partitions).await;
+        let deleting = live.ask(ArchiveCommand::Describe)?.deleting;
         for (key, table) in &mut tables {
             add_live(table, live, key.id, &partitions).await;
+            table.is_backlog_partial = !covered.contains(&key.id)
+                && (table.state != "deleted" || deleting.contains(&key.id));
         }
     }
     let mut tables: Vec<Table> = tables.into_iter().map(|(_, table)| table).collect();
@@ -207,6 +219,8 @@ async fn stored(archive: &Archive, found: &FoundTable) -> Result<Table, Failure>
         until_unix_micros: it.until_micros,
     };
     let gaps = status.gaps.iter();
+    let future_micros = archive.runtime.now_micros() + SKEW_MICROS_MAX;
+    let is_ahead = status.windows.last().is_some_and(|it| it.until_micros > future_micros);
     Ok(Table {
         state,
         windows: status.windows.iter().map(window).collect(),
@@ -218,7 +232,8 @@ async fn stored(archive: &Archive, found: &FoundTable) -> Result<Table, Failure>
                 cause: it.cause,
             })
             .collect(),
-        lag_seconds: status.lag_micros.map(|micros| micros as f64 / 1e6),
+        is_ahead,
+        lag_seconds: status.lag_micros.filter(|_| !is_ahead).map(|micros| micros as f64 / 1e6),
         log_bytes: status.log_bytes,
         snapshot_bytes: status.snapshot_bytes,
         verification: status.verification.map(Verified::from),
@@ -263,11 +278,14 @@ fn render(status: &Status, now_seconds: u64) -> String {
             .iter()
             .for_each(|problem| _ = writeln!(text, "PROBLEM   node {}: {problem}", node.address));
     }
-    for Fork { cluster, shared_until_unix_micros, forked_unix_micros } in &status.forks {
+    for Fork { cluster, shared_until_unix_micros, forked_unix_micros, is_adopted } in &status.forks
+    {
+        let fate =
+            if *is_adopted { "which expires" } else { "which stays until `forebay archive adopt`" };
         let (shared, forked) = (time(*shared_until_unix_micros), time(*forked_unix_micros));
         let _ = writeln!(
             text,
-            "FORK      at {forked}; the times until {shared} are in the folder {cluster}"
+            "FORK      at {forked}; the times until {shared} are in the folder {cluster}, {fate}"
         );
     }
     let mut clusters: Vec<&str> =
@@ -289,7 +307,13 @@ fn render(status: &Status, now_seconds: u64) -> String {
         ];
         let rows = tables().map(|table| row(table, now_seconds)).collect();
         block(&mut text, &format!("cluster {cluster}"), &header, rows);
-        for Table { name, gaps, skipped, mismatches, problems, .. } in tables() {
+        for Table { name, gaps, skipped, mismatches, problems, is_ahead, .. } in tables() {
+            if *is_ahead {
+                let _ = writeln!(
+                    text,
+                    "AHEAD     table {name}: its timestamps are in the future; the nodes' forebay_archive_lag_seconds has its lag"
+                );
+            }
             for Gap { from_unix_micros, until_unix_micros, cause } in gaps {
                 let (from, until) =
                     (time(*from_unix_micros), until_unix_micros.map_or("now".to_owned(), time));
@@ -326,8 +350,8 @@ fn row(table: &Table, now_seconds: u64) -> Vec<String> {
             .map(|(window, until)| time((window.from_unix_micros + 999_999).min(until))),
         until_micros.map(time),
         Some(table.gaps.len().to_string()),
-        table.lag_seconds.map(duration),
-        table.backlog_bytes.map(|bytes| ByteSize(bytes).to_string()),
+        table.lag_seconds.map(duration).or(table.is_ahead.then(|| "unknown".to_owned())),
+        table.backlog_bytes.map(|bytes| describe_backlog(bytes, table.is_backlog_partial)),
         Some(ByteSize(table.log_bytes + table.snapshot_bytes).to_string()),
         verified,
     ];

@@ -5,7 +5,7 @@ use std::time::Duration;
 use forebay_archive::{Archive, Verification, VerifyOptions};
 use forebay_core::calendar::utc;
 use forebay_core::size::ByteSize;
-use forebay_services::archiver::backlog_bytes;
+use forebay_services::archiver::{backlog, describe_backlog};
 use serde::Serialize;
 
 use super::{Reading, Source, name_of, print_json, verdict};
@@ -48,6 +48,8 @@ struct Entry {
     cluster: String,
     /// The records that the partitions held for the archive when the verification began. Needs the cluster.
     backlog_bytes: Option<u64>,
+    /// That lacks the partitions whose leaders have not responded.
+    is_backlog_partial: bool,
     #[serde(flatten)]
     verified: Verified,
 }
@@ -63,8 +65,9 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
     let (mut entries, mut failed) = (Vec::new(), 0);
     for found in source.tables(&archive, how.table.as_deref()).await? {
         let (name, (key, definition)) = (name_of(&found), found);
-        let backlog_bytes = match &source.live {
-            Some(live) => Some(backlog_bytes(&live.shards, &*archive.runtime, key.id).await),
+        let exists = definition.as_ref().is_ok_and(|it| it.deleted_micros.is_none());
+        let backlog = match &source.live {
+            Some(live) => Some(backlog(&live.shards, &*archive.runtime, key.id).await),
             None => None,
         };
         let mut verification = tokio::select! {
@@ -77,7 +80,8 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
             name,
             id: format!("{:016x}", key.id),
             cluster: key.cluster.to_string(),
-            backlog_bytes,
+            backlog_bytes: backlog.map(|it| it.0),
+            is_backlog_partial: exists && backlog.is_some_and(|it| it.1),
             verified: verification.into(),
         };
         if !how.json {
@@ -104,7 +108,7 @@ async fn show_progress(archive: &Archive, name: &str) {
     }
 }
 
-fn render(Entry { name, backlog_bytes, verified, .. }: &Entry) -> String {
+fn render(Entry { name, backlog_bytes, is_backlog_partial, verified, .. }: &Entry) -> String {
     let Verified {
         rebuilt_unix_micros,
         items,
@@ -121,7 +125,9 @@ fn render(Entry { name, backlog_bytes, verified, .. }: &Entry) -> String {
             utc(micros / 1_000_000)
         )
     });
-    let backlog = backlog_bytes.map_or(String::new(), |it| format!(" (backlog: {})", ByteSize(it)));
+    let backlog = backlog_bytes.map_or(String::new(), |it| {
+        format!(" (backlog: {})", describe_backlog(it, *is_backlog_partial))
+    });
     format!(
         "{name}: {verdict}; {rebuilt}; later writes are not verified{backlog}\n{}",
         findings(name, mismatches, problems)

@@ -14,7 +14,7 @@ use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::{TableRecord, validate_table_name};
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupInfo};
 use forebay_net::replication::{AdminAnswer, AdminCommand};
-use forebay_services::backup::{Catalog, SystemClient, time};
+use forebay_services::backup::{Catalog, SystemClient, UNMARKED, time};
 
 use crate::cli::data::Connection;
 use crate::common::archive::{ArchiveArgs, block_on};
@@ -126,7 +126,12 @@ impl Server {
             let page = self
                 .call(
                     table,
-                    BackupAction::List { after, created: 0..u64::MAX, limit: PAGE_BACKUPS },
+                    BackupAction::List {
+                        prefix: String::new(),
+                        after,
+                        created: 0..u64::MAX,
+                        limit: PAGE_BACKUPS,
+                    },
                 )
                 .await?;
             let is_last = page.len() < PAGE_BACKUPS;
@@ -174,8 +179,12 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
 
 /// Begins a backup, or finds the one that a killed command has begun, and waits until it is complete.
 async fn create(server: &Server, table: &str, name: &str) -> Result<(), Failure> {
-    let mut backup = match server.list(table).await?.into_iter().rfind(|backup| backup.name == name)
-    {
+    let backups = match server.list(table).await {
+        // Without an archive, the next call makes `dev` start one, or fails likewise.
+        Err(failure) if failure.exit == Exit::Usage => Vec::new(),
+        listed => listed?,
+    };
+    let mut backup = match backups.into_iter().rfind(|backup| backup.name == name) {
         None => server.call_for_one(table, BackupAction::Create(name.to_owned())).await?,
         Some(begun) if begun.totals.is_none() => begun,
         Some(BackupInfo { unix_millis, .. }) => {
@@ -209,8 +218,10 @@ async fn create(server: &Server, table: &str, name: &str) -> Result<(), Failure>
         tokio::time::sleep(POLL_INTERVAL).await;
         backup = server.call_for_one(table, BackupAction::Describe(backup.id)).await?;
     };
+    let verdict =
+        if backup.is_marked { ", as of its request".to_owned() } else { format!("; {UNMARKED}") };
     console::note(&format!(
-        "backup {name} of {table} has {items} item(s), {}, as of its request",
+        "backup {name} of {table} has {items} item(s), {}{verdict}",
         ByteSize(bytes)
     ));
     console::print(&format!("{}\n", backup.id));
@@ -243,6 +254,9 @@ fn print(backups: &[BackupInfo]) -> Result<(), Failure> {
         console::print(&format!(
             "{table:<table_width$}  {name:<name_width$}  {id:<23}  {created:<20}  {items:>11}  {size:>10}\n"
         ));
+    }
+    for backup in backups.iter().filter(|it| it.totals.is_some() && !it.is_marked) {
+        console::note(&format!("{}: {UNMARKED}", backup.id));
     }
     Ok(())
 }

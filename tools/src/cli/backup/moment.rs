@@ -6,7 +6,7 @@ use forebay_archive::ClusterId;
 use forebay_core::size::ByteSize;
 use forebay_dynamodb::backup::RestorePoint;
 use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand};
-use forebay_services::backup::{Catalog, Found, Source, When, time};
+use forebay_services::backup::{Catalog, Found, Source, UNMARKED, When, time};
 
 use crate::cli::data::Connection;
 use crate::common::archive::ArchiveArgs;
@@ -157,14 +157,8 @@ impl Moment {
         if point == RestorePoint::Latest {
             console::note(&catalog.describe_backlog(&found.source).await?);
         }
-        if let Some(id) = &found.source.backup {
-            let backup = catalog.archive.backup(Some(found.source.key.cluster), id).await?;
-            if catalog.archive.may_be_short(&backup).await? {
-                console::note(
-                    "this backup may lack writes from before its request: an older release took it after a clock \
-                     had jumped ahead",
-                );
-            }
+        if found.source.is_unmarked(&catalog.archive).await? {
+            console::note(UNMARKED);
         }
         Ok(found)
     }

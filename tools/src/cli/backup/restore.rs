@@ -97,6 +97,10 @@ async fn restore(
     // A replay that lacks an object fails here, before a table exists.
     let reader = access.read(source.clone(), reading_progress()).await?;
     let totals = reader.totals;
+    let verdict = match source.is_unmarked(&catalog.archive).await? {
+        true => "; they equal the backup, which is not proved complete",
+        false => " and verified",
+    };
     if let Some(mut found) = found {
         found.estimated_bytes = totals.bytes;
         note_ttl(&found.table.definition, to);
@@ -123,7 +127,7 @@ async fn restore(
         );
         error
     })?;
-    console::note(&format!("{} item(s) of {source} restored to {to} and verified", totals.items));
+    console::note(&format!("{} item(s) of {source} restored to {to}{verdict}", totals.items));
     Ok(())
 }
 
@@ -131,7 +135,11 @@ async fn restore(
 async fn unfinished_job(cluster: &SystemClient, name: &str) -> Result<Option<Job>, Failure> {
     let origin = match cluster.occupant(name).await? {
         Occupant::None => return Ok(None),
+        Occupant::Unfinished(job) if job.source.name.is_empty() => {
+            " (an unfinished import)".to_owned()
+        }
         Occupant::Unfinished(job) => return Ok(Some(job)),
+        Occupant::Restored(it) if it.is_import() => " (an import)".to_owned(),
         Occupant::Restored(it) => format!(
             " (a complete restore of {} at {})",
             it.source_table,

@@ -54,6 +54,13 @@ pub(super) async fn run(
         check_ttl_goes(&target, &table.name).await?;
     }
     for Planned { name, found, .. } in &plan.tables {
+        if plan.ahead_micros == Some(found.source.time_micros) {
+            console::note(&format!(
+                "table {name} gets the time {} instead, because a wrong clock has put its timestamps ahead",
+                time(found.source.time_micros)
+            ));
+            continue;
+        }
         match archive.check_time_of_day(found.source.key, plan.time_micros).await {
             Err(forebay_archive::Error::Skipped(period)) => console::note(&format!(
                 "table {name} will lack writes since {}, which a wrong clock has stamped later. To get them, leave it out \
@@ -76,9 +83,19 @@ pub(super) async fn run(
             access.settings.url
         ));
     }
-    console::note(
-        "check that no table is missing: one that never reached the archive is lost, with its part of each transaction",
-    );
+    for name in &plan.deleted_later {
+        console::note(&format!(
+            "table {name} was deleted after that time; delete it again unless you need it"
+        ));
+    }
+    for caveat in &plan.caveats {
+        console::note(&format!("transactions across tables may be incomplete: {caveat}"));
+    }
+    if plan.caveats.is_empty() {
+        console::note(
+            "no table is missing for that time, and every transaction is whole or absent",
+        );
+    }
     plan.tables.iter().for_each(|it| note_ttl(&it.found.table.definition, &it.name));
     console::note(
         "access keys are not archived: create them again with `forebay admin keys create`",

@@ -3,6 +3,8 @@
 //! Each check calls the code that decides the same question at startup, so the two always agree.
 
 mod device;
+mod drives;
+mod plan;
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -10,7 +12,6 @@ use std::path::{Path, PathBuf};
 use forebay_core::calendar::utc;
 use forebay_core::size::{ByteSize, duration};
 use forebay_net::node::config::NodeConfig;
-use forebay_net::node::cores::{self, Unpinned};
 use forebay_net::node::memlock;
 use forebay_net::ring;
 use forebay_net::router::RouterConfig;
@@ -24,6 +25,7 @@ use crate::common::disk_profile::DiskProfile;
 use crate::common::exit::{Exit, Failure};
 use crate::common::unix_seconds;
 use crate::server::config::archive::ArchiveConfig;
+use crate::server::config::auto::{AutoKeys, Planned};
 use crate::server::config::colocated::ColocatedConfig;
 use crate::server::config::roles::{self, Role};
 use crate::server::warnings::EXPIRY_WARNING;
@@ -92,14 +94,16 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             Some((role, _)) => ("server", look_for_role(&role, root)),
             None => {
                 let file = config::read(path)?;
-                let mut points = look(&file.node, &file.colocated, root);
+                let mut points = look(&file.node, &file.colocated, &file.planned, root);
                 points.extend(archive(&file.archive));
                 ("node", points)
             }
         },
         (None, data) => {
-            let config = NodeConfig::new(data.clone().unwrap_or_default());
-            ("node", look(&config, &ColocatedConfig::default(), root))
+            let mut config = NodeConfig::new(data.clone().unwrap_or_default());
+            let mut colocated = ColocatedConfig::default();
+            let planned = Planned::here(AutoKeys::default(), &mut config, &mut colocated);
+            ("node", look(&config, &colocated, &planned, root))
         }
     };
     if args.json {
@@ -130,15 +134,24 @@ fn table(points: &[Point]) -> String {
 }
 
 /// Every point, the gravest kinds first. `root` is where the system's files are.
-fn look(config: &NodeConfig, colocated: &ColocatedConfig, root: &Path) -> Vec<Point> {
+fn look(
+    config: &NodeConfig,
+    colocated: &ColocatedConfig,
+    planned: &Planned,
+    root: &Path,
+) -> Vec<Point> {
     let shards = config.shards.unwrap_or(NodeConfig::NEW_DIRECTORY.shards);
     let mut points = Vec::new();
     let mut add = |about, (verdict, words)| points.push(Point { about, verdict, words });
     add("io_uring", kernel(root));
-    for (about, found) in data(&config.data_dir, root) {
+    let dirs = config.data_dirs();
+    if dirs.len() > 1 {
+        add("drives", drives::look(&dirs, shards));
+    }
+    for (about, found) in dirs.iter().flat_map(|dir| data(dir, root)) {
         add(about, found);
     }
-    add("disk", disk(&config.data_dir));
+    add("disk", disk(&dirs));
     let mut listeners = addresses(config, shards);
     listeners.extend(colocated.router.iter().flat_map(router_addresses));
     listeners.extend(colocated.memds.map(|at| ("MemDS", at)));
@@ -151,7 +164,9 @@ fn look(config: &NodeConfig, colocated: &ColocatedConfig, root: &Path) -> Vec<Po
     }
     add("memory", memory(config));
     add("clock", clock(root));
-    add("cores", pinning(cores::plan(config, shards.into())));
+    for (about, found) in plan::points(config, planned) {
+        add(about, found);
+    }
     add("huge pages", huge_pages(root));
     add("locked memory", locked_memory(ring::lockable_bytes(), config, shards.into()));
     add("open files", open_files(&limits(root), config.connections_max.into(), shards.into()));
@@ -162,12 +177,15 @@ fn look(config: &NodeConfig, colocated: &ColocatedConfig, root: &Path) -> Vec<Po
 fn look_for_role(role: &Role, root: &Path) -> Vec<Point> {
     let (mut listeners, http, tls) = match role {
         Role::Router(config) => (router_addresses(config), config.http, &config.tls),
-        Role::Memds(config) => (vec![("MemDS", config.listen)], config.http, &config.tls),
+        Role::Memds(config, _) => (vec![("MemDS", config.listen)], config.http, &config.tls),
         Role::Gac(config) => (vec![("GAC", config.listen)], config.http, &config.tls),
     };
     listeners.extend(http.map(|at| ("operator HTTP", at)));
     let mut found = vec![("io_uring", kernel(root))];
     found.extend(network(&listeners, tls.as_ref()));
+    if let Role::Router(RouterConfig { threads, .. }) | Role::Memds(_, threads) = role {
+        found.push(("plan", good(format!("{threads} thread(s)"))));
+    }
     if let Role::Router(config @ RouterConfig { connections_max, threads, .. }) = role {
         found.extend(https(config));
         found.push((
@@ -227,12 +245,12 @@ fn data(dir: &Path, root: &Path) -> Vec<(&'static str, Found)> {
     points.into_iter().filter_map(|(about, found)| Some((about, found?))).collect()
 }
 
-fn disk(dir: &Path) -> Found {
-    match DiskProfile::read(dir) {
+fn disk(dirs: &[PathBuf]) -> Found {
+    match DiskProfile::read_any(dirs) {
         Ok(Some(_)) => good("measured (disk.toml)"),
         Ok(None) => improve(format!(
             "not measured yet, so the WAL uses default settings: run `forebay probe-disk {}`",
-            dir.display()
+            dirs[0].display()
         )),
         Err(failure) => bad(failure.message),
     }
@@ -263,9 +281,7 @@ fn https(config: &RouterConfig) -> Option<(&'static str, Found)> {
         (Verdict::Good, _)
             if tls::hosts(&files.certificate).is_ok_and(|hosts| hosts.is_empty()) =>
         {
-            improve(
-                "the certificate names no host, so AWS clients reject it: `forebay certs DIR NAME --renew --host HOST`",
-            )
+            improve(crate::common::certs::NO_HOST)
         }
         found => found,
     };
@@ -344,16 +360,6 @@ fn clock(root: &Path) -> Found {
     match clock_source::warning(root) {
         Some(warning) => improve(warning),
         None => good("keeps running if a hypervisor pauses the machine"),
-    }
-}
-
-fn pinning(planned: Result<Vec<usize>, Unpinned>) -> Found {
-    match planned {
-        Ok(cores) => good(format!("{cores:?}: one for each shard, the last for all other threads")),
-        Err(Unpinned::Off) => good(Unpinned::Off.to_string()),
-        Err(why) => {
-            improve(format!("{why}: nothing is pinned, so other processes can affect latency"))
-        }
     }
 }
 

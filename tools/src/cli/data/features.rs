@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use forebay_core::table::{KeyAttribute, KeySchema};
+use forebay_core::table::{IndexSchema, KeyAttribute};
 use forebay_net::client::{
     IndexDescription, Projected, StreamRecord, StreamStart, StreamView, Table,
 };
@@ -38,12 +38,12 @@ enum IndexCommand {
         table: String,
         /// The index's name: 3 to 255 letters, digits, underscores, hyphens and periods
         name: String,
-        /// The index's partition key attribute; types are S (text), N (number) and B (binary)
+        /// The index's partition key attribute, up to four times; types are S (text), N (number) and B (binary)
+        #[arg(long, value_name = "NAME:TYPE", value_parser = attribute, required = true)]
+        key: Vec<KeyAttribute>,
+        /// The index's sort key attribute, up to four times
         #[arg(long, value_name = "NAME:TYPE", value_parser = attribute)]
-        key: KeyAttribute,
-        /// The index's sort key attribute
-        #[arg(long, value_name = "NAME:TYPE", value_parser = attribute)]
-        sort: Option<KeyAttribute>,
+        sort: Vec<KeyAttribute>,
         /// Store only the keys and these attributes [default: all attributes]
         #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
         include: Vec<String>,
@@ -129,20 +129,9 @@ pub(crate) fn index(IndexArgs { connection, command }: &IndexArgs) -> Result<(),
                     (false, true) => Projected::All,
                     (false, false) => Projected::Include(include.clone()),
                 };
-                let schema = KeySchema { partition: key.clone(), sort: sort.clone() };
+                let schema = IndexSchema { partition: key.clone(), sort: sort.clone() };
                 let table = open(connection, table).await?;
-                // An import or an interrupted run may have created it.
-                let exists = table.indexes().await.map_err(failed)?.iter().any(|it| {
-                    it.name == *name
-                        && it.schema == schema
-                        && it.projected == projected
-                        && !it.is_local
-                });
-                if exists {
-                    console::note(&format!("index {name} exists already"));
-                } else {
-                    table.add_index(name, schema, projected).await.map_err(failed)?;
-                }
+                table.add_index_with_key(name, schema, projected).await.map_err(failed)?;
                 let report = |percent| console::note(&format!("backfilling {name}: {percent} %"));
                 let wait = async || table.wait_for_index(name, report).await;
                 Retries::on_throttle_or_outage().run(wait).await
@@ -165,7 +154,9 @@ pub(crate) fn index(IndexArgs { connection, command }: &IndexArgs) -> Result<(),
 
 fn index_line(index: &IndexDescription) -> String {
     let kind = if index.is_local { "local" } else { "global" };
-    let key = index.schema.keys().map(show).collect::<Vec<_>>().join(",");
+    let parts = [&index.key.partition, &index.key.sort].into_iter().filter(|it| !it.is_empty());
+    let parts = parts.map(|part| part.iter().map(show).collect::<Vec<_>>().join("+"));
+    let key = parts.collect::<Vec<_>>().join(",");
     let attributes = match &index.projected {
         Projected::KeysOnly => "keys".to_owned(),
         Projected::Include(names) => format!("keys,{}", names.join(",")),

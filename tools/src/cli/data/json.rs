@@ -21,6 +21,8 @@ use forebay_dynamodb::{value_from_json, value_to_json};
 use serde::de::{self, Deserializer as _, MapAccess};
 use serde_json::value::RawValue;
 
+pub(crate) use crate::common::formats::without_position;
+
 /// The members of a JSON object, with their values unparsed.
 pub(crate) type Members<'t> = BTreeMap<String, &'t RawValue>;
 
@@ -71,12 +73,6 @@ pub(crate) fn members(text: &str) -> serde_json::Result<Members<'_>> {
     let mut reader = serde_json::Deserializer::from_str(text);
     let members = reader.deserialize_map(Visitor)?;
     reader.end().map(|()| members)
-}
-
-/// A parser's message without its position, which is relative to a fragment of the input.
-pub(crate) fn without_position(error: impl fmt::Display) -> String {
-    let message = error.to_string();
-    message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause).to_owned()
 }
 
 /// Parses an item.

@@ -32,6 +32,7 @@ use crate::common::{address, console};
 use json::Form;
 use retry::Retries;
 
+pub(crate) use crate::common::exit::of_file;
 pub(crate) use features::{IndexArgs, TailArgs, TtlArgs, index, tail, ttl};
 pub(crate) use tables::{Args as TablesArgs, attribute, run as tables, show};
 
@@ -152,6 +153,9 @@ pub(crate) struct QueryArgs {
     /// The partition key
     #[arg(allow_negative_numbers = true)]
     key: String,
+    /// The values of the index's next key attributes; the range then applies to the one that follows
+    #[arg(allow_negative_numbers = true, requires = "index", value_name = "KEY")]
+    more_keys: Vec<String>,
     /// The lowest sort key, inclusive
     #[arg(long, value_name = "SORT-KEY", allow_negative_numbers = true)]
     from: Option<String>,
@@ -409,13 +413,25 @@ pub(crate) fn query(args: &QueryArgs) -> Result<(), Failure> {
         let client = args.list.connection.connect().await?;
         let query = async |table: Table| {
             let (index, description) = (args.list.open_index(&table).await?, table.description());
-            let schema = index.as_ref().map_or(&description.schema, |it| &it.description().schema);
-            let key = value_of(&schema.partition, &args.key)?;
+            let schema = index.as_ref().map(|it| it.description().key.clone());
+            let schema = schema.unwrap_or_else(|| description.schema.clone().into());
+            let (keys, given) = (Vec::from_iter(schema.keys()), 1 + args.more_keys.len());
+            if !(schema.partition.len()..=keys.len()).contains(&given) {
+                let names = Vec::from_iter(schema.partition.iter().map(show)).join(", ");
+                let words = format!(
+                    "give a value for each of {names}, and at most one for each sort attribute"
+                );
+                return Err(Failure::new(Exit::Usage, words));
+            }
+            let key = value_of(keys[0], &args.key)?;
             let mut query = match &index {
                 Some(index) => index.query(key),
                 None => table.query(key),
             };
-            if let Some(range) = sort_keys(args, schema)? {
+            for (key, word) in keys[1..].iter().zip(&args.more_keys) {
+                query = query.and_key(value_of(key, word)?);
+            }
+            if let Some(range) = sort_keys(args, keys.get(given).copied())? {
                 query = query.sort_key(range);
             }
             if args.descending {
@@ -428,11 +444,11 @@ pub(crate) fn query(args: &QueryArgs) -> Result<(), Failure> {
 }
 
 /// The requested range of sort keys.
-fn sort_keys(args: &QueryArgs, schema: &KeySchema) -> Result<Option<SortKey>, Failure> {
+fn sort_keys(args: &QueryArgs, sort: Option<&KeyAttribute>) -> Result<Option<SortKey>, Failure> {
     if args.from.is_none() && args.to.is_none() && args.prefix.is_none() {
         return Ok(None);
     }
-    let Some(sort) = &schema.sort else {
+    let Some(sort) = sort else {
         let (kind, name) =
             args.list.index.as_ref().map_or(("table", &args.table), |it| ("index", it));
         return Err(Failure::new(Exit::Usage, format!("{kind} {name} has no sort key")));
@@ -476,15 +492,6 @@ async fn print_all(mut pages: Pages<'_>, args: &ListArgs) -> Result<(), Failure>
         left = left.saturating_sub(page.items.len() as u64);
     }
     Ok(())
-}
-
-/// The failure for an I/O error on a file.
-pub(crate) fn of_file(path: &Path) -> impl Fn(io::Error) -> Failure + '_ {
-    move |error| {
-        let exit =
-            if error.kind() == io::ErrorKind::StorageFull { Exit::DiskFull } else { Exit::Other };
-        Failure::new(exit, format!("{}: {error}", path.display()))
-    }
 }
 
 /// Checks that an item is valid in a table with this schema, and leaves its encoded key in `key`.

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use forebay_core::calendar;
+use forebay_core::message::ReplicaAction;
 use forebay_core::size::ByteSize;
 use forebay_net::client::{ReplicaDescription, Table};
 
@@ -54,12 +55,19 @@ enum Command {
         /// The table
         table: String,
     },
-    /// Give every replica the newest version of each item that any has, and verify them
+    /// Give every replica the newest version of each of its items, and verify them
     ///
-    /// An item that only some replicas have is kept, even if it was once deleted in the others.
+    /// An item that only some replicas have was either deleted or lost in the others. It stays a difference, with exit
+    /// code 17, until you choose one of the two options.
     Repair {
         /// The table
         table: String,
+        /// Restore such an item if this region has it, and otherwise delete it
+        #[arg(long, value_name = "REGION")]
+        trust: Option<String>,
+        /// Restore every such item, even if it was deleted
+        #[arg(long, conflicts_with = "trust")]
+        restore_missing: bool,
     },
     /// Give all replicas this region's TTL, indexes, stream and capacity mode, and replicate later changes
     ShareSettings {
@@ -88,7 +96,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
     let (Command::Add { table, .. }
     | Command::List { table }
     | Command::Verify { table }
-    | Command::Repair { table }
+    | Command::Repair { table, .. }
     | Command::ShareSettings { table, .. }
     | Command::Remove { table, .. }) = command;
     finish(async {
@@ -102,12 +110,18 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
                 show(&table, &replicas);
             }
             Command::List { .. } => show(&table, &table.replicas().await.map_err(failed)?),
-            Command::Verify { .. } => verify(&table).await?,
-            Command::Repair { .. } => {
+            Command::Verify { .. } => {
+                verify(&table, &format!("run `forebay replicas repair {}`", table.name())).await?
+            }
+            Command::Repair { trust, restore_missing, .. } => {
+                let trusted =
+                    trust.as_deref().or(restore_missing.then_some(ReplicaAction::ANY_REGION));
                 wait_for(&table, "resynchronizing", |it| it.is_resynchronizing).await?;
-                table.repair_replicas().await.map_err(failed)?;
+                table.repair_replicas(trusted).await.map_err(failed)?;
                 wait_for(&table, "resynchronizing", |it| it.is_resynchronizing).await?;
-                verify(&table).await?;
+                let advice = "an item that only some regions have was either deleted or lost in the others. Repeat the \
+                              repair with --trust and a region that is intact, or with --restore-missing";
+                verify(&table, advice).await?;
             }
             Command::ShareSettings { yes: true, .. } => {
                 table.share_settings().await.map_err(failed)?;
@@ -150,7 +164,7 @@ pub(crate) fn run(Args { connection, command }: &Args) -> Result<(), Failure> {
     })
 }
 
-async fn verify(table: &Table) -> Result<(), Failure> {
+async fn verify(table: &Table, advice: &str) -> Result<(), Failure> {
     for peer in table.replicas().await.map_err(failed)?.iter().filter(|it| !it.is_local) {
         table.verify_replica(&peer.region).await.map_err(failed)?;
     }
@@ -158,9 +172,7 @@ async fn verify(table: &Table) -> Result<(), Failure> {
         wait_for(table, "comparing with", |it| !it.is_local && it.verified_at.is_none()).await?;
     show(table, &replicas);
     if replicas.iter().any(|it| it.differences > 0) {
-        let message =
-            format!("the replicas differ; run `forebay replicas repair {}`", table.name());
-        return Err(Failure::new(Exit::Damage, message));
+        return Err(Failure::new(Exit::Damage, format!("the replicas differ; {advice}")));
     }
     Ok(())
 }

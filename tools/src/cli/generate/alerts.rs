@@ -147,6 +147,12 @@ const ALERTS: &[Alert] = &[
         "rejects new data, because its disk is full. Delete items, or add disk space.",
     ),
     soon(
+        "ForebayDriveFailed",
+        "1m",
+        "<drive_failed_since_boottime_nanoseconds> > 0",
+        "runs without one of its drives. `forebay status` names it: mount or replace it.",
+    ),
+    soon(
         "ForebayAtRisk",
         "10m",
         "<groups_at_risk> > 0",

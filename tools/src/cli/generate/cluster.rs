@@ -13,13 +13,15 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use forebay_core::size::ByteSize;
-use forebay_net::node::config::NodeConfig;
+use forebay_net::node::config::{NodeConfig, SHARDS_MAX};
+use forebay_net::node::plan::Auto;
 
 use crate::common::archive::ArchiveArgs;
 use crate::common::certs;
 use crate::common::exit::{Exit, Failure};
 
-const OPERATOR: &str = "certificates";
+pub(super) const OPERATOR: &str = "certificates";
+pub(super) const FILE: &str = "forebay.toml";
 const CLIENT: &str = "client";
 const AWS_CREDENTIALS: &str = "/etc/forebay/aws-credentials";
 
@@ -31,33 +33,66 @@ pub(super) struct Args {
     /// The directory to create
     #[arg(long, value_name = "DIR", default_value = "cluster")]
     out: PathBuf,
-    /// Shards per node: the server's cores minus one, or minus two for a busy router. Fixed at the
-    /// first start
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=100))]
-    shards: u16,
-    /// Memory per node, for all its shards [default: 512MiB per shard]
-    #[arg(long, value_name = "SIZE")]
-    memory: Option<ByteSize>,
+    #[command(flatten)]
+    size: Size,
     #[command(flatten)]
     archive: ArchiveArgs,
 }
 
-struct Server<'a> {
-    host: &'a str,
+/// How much of its server a node takes.
+#[derive(Debug, clap::Args)]
+pub(super) struct Size {
+    /// Shards per node, or `auto` for as many as suit each server [default for a new cluster: auto]
+    #[arg(long, value_parser = or_auto::<u16>)]
+    pub(super) shards: Option<Auto<u16>>,
+    /// Memory per node, or `auto` for three quarters of each server's [default for a new cluster: auto]
+    #[arg(long, value_name = "SIZE", value_parser = or_auto::<ByteSize>)]
+    pub(super) memory: Option<Auto<ByteSize>>,
+}
+
+fn or_auto<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<Auto<T>, String> {
+    match text {
+        "auto" => Ok(Auto::Planned),
+        _ => text.parse().map(Auto::Fixed).map_err(|error| format!("{error}; or write auto")),
+    }
+}
+
+impl Size {
+    pub(super) fn validate(&self) -> Result<(), Failure> {
+        let node = NodeConfig::new(PathBuf::from("/var/lib/forebay"));
+        let enough = node.memory_bytes * u64::from(SHARDS_MAX);
+        let memory_bytes = self.memory.and_then(Auto::fixed).map_or(enough, |size| size.0);
+        Ok(NodeConfig { shards: self.shards.and_then(Auto::fixed), memory_bytes, ..node }
+            .validate()?)
+    }
+
+    /// The values of `shards` and `memory`.
+    pub(super) fn values(&self) -> [toml::Value; 2] {
+        let shards = self.shards.and_then(Auto::fixed).map(|shards| i64::from(shards).into());
+        let memory =
+            self.memory.and_then(Auto::fixed).map(|size| format!("{}MiB", size.0 >> 20).into());
+        [shards, memory].map(|value| value.unwrap_or_else(|| "auto".into()))
+    }
+
+    /// The first port for peers. It lies above the shards' ports for clients, which begin at 4700.
+    pub(super) fn peer_port(&self) -> u16 {
+        if matches!(self.shards, Some(Auto::Fixed(101..))) { 5000 } else { 4800 }
+    }
+}
+
+pub(super) struct Server<'a> {
+    pub(super) host: &'a str,
     /// In its certificate.
-    name: String,
-    az: usize,
+    pub(super) name: String,
+    pub(super) az: usize,
     /// It is the first server of its zone.
-    probes: bool,
+    pub(super) probes: bool,
 }
 
 /// Writes the directory, and returns the commands that remain.
 pub(super) fn write(args: &Args) -> Result<String, Failure> {
     let servers = servers(&args.hosts)?;
-    let node = NodeConfig::new(PathBuf::from("/var/lib/forebay"));
-    let memory_bytes =
-        args.memory.map_or(node.memory_bytes * u64::from(args.shards), |size| size.0);
-    NodeConfig { shards: Some(args.shards), memory_bytes, ..node }.validate()?;
+    args.size.validate()?;
     let failed = |error: std::io::Error| {
         Failure::new(Exit::Other, format!("{}: {error}", args.out.display()))
     };
@@ -75,7 +110,7 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
     let nodes = servers.iter().map(|server| (server.name.as_str(), server.host));
     let written = certs::make_for_hosts(&args.out.join(OPERATOR), nodes).and_then(|()| {
         write_folders(&args.out, &servers, |server| {
-            server.configuration(args.shards, memory_bytes) + &archive_section(args)
+            server.configuration(&args.size) + &archive_section(args)
         })
         .map_err(failed)
     });
@@ -87,22 +122,28 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
     Ok(remaining_commands(args, &servers))
 }
 
+/// The name in the certificate of the server with this index.
+pub(super) fn name(index: usize) -> String {
+    ('a'..='z').nth(index).map_or_else(|| format!("n{}", index + 1), String::from)
+}
+
+pub(super) fn check_host(host: &str, others: &[String]) -> Result<(), Failure> {
+    let problem = match host {
+        _ if others.iter().any(|other| other == host) => "is named twice",
+        OPERATOR | CLIENT => {
+            "is the name of another folder: use the server's full name or its IP address"
+        }
+        "0.0.0.0" | "::" => "is not an address at which others can reach a server",
+        _ => return Ok(()),
+    };
+    Err(Failure::new(Exit::Usage, format!("{host} {problem}")))
+}
+
 fn servers(hosts: &[String]) -> Result<Vec<Server<'_>>, Failure> {
     let mut servers = Vec::new();
     for (index, host) in hosts.iter().enumerate() {
-        let problem = match host.as_str() {
-            _ if hosts[..index].contains(host) => Some("is named twice"),
-            OPERATOR | CLIENT => {
-                Some("is the name of another folder: use the server's full name or its IP address")
-            }
-            "0.0.0.0" | "::" => Some("is not an address at which others can reach a server"),
-            _ => None,
-        };
-        if let Some(problem) = problem {
-            return Err(Failure::new(Exit::Usage, format!("{host} {problem}")));
-        }
-        let name = ('a'..='z').nth(index).map_or_else(|| format!("n{}", index + 1), String::from);
-        servers.push(Server { host, name, az: index % 3 + 1, probes: index < 3 });
+        check_host(host, &hosts[..index])?;
+        servers.push(Server { host, name: name(index), az: index % 3 + 1, probes: index < 3 });
     }
     Ok(servers)
 }
@@ -112,40 +153,55 @@ fn write_folders(
     servers: &[Server<'_>],
     configuration: impl Fn(&Server<'_>) -> String,
 ) -> std::io::Result<()> {
-    let copy_certificates = |folder: &str, name: &str| {
-        fs::create_dir(out.join(folder))?;
-        // A copy keeps the mode of its original.
-        ["authority.pem".to_owned(), format!("{name}.pem"), format!("{name}.key")]
-            .iter()
-            .try_for_each(|file| {
-                fs::copy(out.join(OPERATOR).join(file), out.join(folder).join(file)).map(drop)
-            })
-    };
-    for server in servers {
-        copy_certificates(server.host, &server.name)?;
-        fs::write(out.join(server.host).join("forebay.toml"), configuration(server))?;
-    }
-    copy_certificates(CLIENT, "client")
+    servers.iter().try_for_each(|server| server.write_folder(out, &configuration(server)))?;
+    copy_certificates(out, CLIENT, "client")
+}
+
+fn copy_certificates(out: &Path, folder: &str, name: &str) -> std::io::Result<()> {
+    fs::create_dir(out.join(folder))?;
+    // A copy keeps the mode of its original.
+    ["authority.pem".to_owned(), format!("{name}.pem"), format!("{name}.key")].iter().try_for_each(
+        |file| fs::copy(out.join(OPERATOR).join(file), out.join(folder).join(file)).map(drop),
+    )
+}
+
+/// The host as it stands before a colon.
+pub(super) fn bracketed(host: &str) -> String {
+    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
 impl Server<'_> {
-    /// The host as it stands before a colon.
-    fn bracketed(&self) -> String {
-        if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.to_owned() }
+    pub(super) fn write_folder(&self, out: &Path, configuration: &str) -> std::io::Result<()> {
+        copy_certificates(out, self.host, &self.name)?;
+        fs::write(out.join(self.host).join(FILE), configuration)
     }
 
-    fn configuration(&self, shards: u16, memory_bytes: u64) -> String {
-        // A server often resolves its own name to a loopback address.
-        let ip = self.host.parse::<IpAddr>().unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    /// Where it listens. A server often resolves its own name to a loopback address.
+    pub(super) fn ip(&self) -> IpAddr {
+        self.host.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+    }
+
+    /// The commands that install its folder and start it.
+    pub(super) fn start_commands(&self, out: &str) -> String {
+        let (host, bracketed) = (self.host, bracketed(self.host));
+        format!(
+            "scp {out}/{host}/* root@{bracketed}:/etc/forebay/\n\
+             ssh root@{host} 'chown forebay /etc/forebay/* && systemctl enable --now forebay'\n"
+        )
+    }
+
+    fn configuration(&self, size: &Size) -> String {
         let [native, http, peer, dynamodb] =
-            [4700, 4690, 4800, 8000].map(|port| SocketAddr::new(ip, port));
-        let (Server { name, az, probes, .. }, memory_mib) = (self, memory_bytes >> 20);
+            [4700, 4690, size.peer_port(), 8000].map(|port| SocketAddr::new(self.ip(), port));
+        let (Server { name, az, probes, .. }, [shards, memory]) = (self, size.values());
         format!(
             r#"# `forebay node --print-sample-config` explains every key.
 data = "/var/lib/forebay"
-# Fixed at the first start.
+# On the server, `forebay check --config /etc/forebay/forebay.toml` shows what "auto" means.
 shards = {shards}
-memory = "{memory_mib}MiB"
+memory = {memory}
+# On-demand tables need this to grow.
+split_by_load = true
 native = "{native}"
 # Health, metrics and status, without authentication.
 http = "{http}"
@@ -161,10 +217,14 @@ key = "/etc/forebay/{name}.key"
 authority = "/etc/forebay/authority.pem"
 
 [router]
+threads = "auto"
 
 [memds]
+threads = "auto"
 
 [gac]
+# The servers of further nodes are on standby.
+servers = 3
 
 [canary]
 # One probing canary in each zone is enough.
@@ -197,25 +257,19 @@ fn archive_section(args: &Args) -> String {
 /// A shell script.
 fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
     let out = shell_word(&args.out.display().to_string());
+    let [shards, memory] = args.size.values();
     let mut text = format!(
-        "# Wrote {out}, for nodes with {} shard(s) each. The first start fixes that number (--shards).\n\
+        "# Wrote {out}, for nodes with shards = {shards} and memory = {memory}.\n\
          # Keep {out}/{OPERATOR} off the servers: it has the CA's key. Port 4690 has no authentication.\n\
          {}\
          # With the package installed on each server, these commands remain:\n",
-        args.shards,
         archive_advice(args)
     );
-    for server in servers {
-        let (host, bracketed) = (server.host, server.bracketed());
-        text += &format!(
-            "scp {out}/{host}/* root@{bracketed}:/etc/forebay/\n\
-             ssh root@{host} 'chown forebay /etc/forebay/* && systemctl enable --now forebay'\n"
-        );
-    }
+    text.extend(servers.iter().map(|server| server.start_commands(&out)));
     let nodes: Vec<String> =
-        servers.iter().map(|server| format!("{}:4700", server.bracketed())).collect();
+        servers.iter().map(|server| format!("{}:4700", bracketed(server.host))).collect();
     let (admin, first) =
-        (format!("forebay admin --certificates {out}/{OPERATOR}"), servers[0].bracketed());
+        (format!("forebay admin --certificates {out}/{OPERATOR}"), bracketed(servers[0].host));
     text + &format!(
         "{admin} init {}\n\
          {admin} keys create app --read '*' --write '*' --admin '*' --cluster {first}:4700 \
@@ -239,7 +293,7 @@ fn archive_advice(args: &Args) -> String {
     }
 }
 
-fn shell_word(text: &str) -> String {
+pub(super) fn shell_word(text: &str) -> String {
     match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-./".contains(&byte)) {
         true => text.to_owned(),
         false => format!("'{}'", text.replace('\'', "'\\''")),
@@ -285,6 +339,7 @@ mod tests {
             let folder = out.join(host);
             let file = crate::server::config::read(&folder.join("forebay.toml")).unwrap();
             assert_eq!(file.node.native.to_string(), native);
+            assert!(file.node.split_by_load && file.colocated.gac_servers.is_some());
             assert_eq!(file.archive.settings.unwrap().url, "s3://b/\"p");
             assert!(
                 file.colocated.gac.is_some() && file.colocated.router.unwrap().dynamodb.is_some()

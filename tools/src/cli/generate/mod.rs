@@ -3,7 +3,7 @@
 //! | output | generated from |
 //! |---|---|
 //! | Grafana dashboard, Prometheus alerts | the table of metrics, [`forebay_net::metrics`] |
-//! | each server's configuration and certificates | the hosts of a new cluster |
+//! | each server's configuration and certificates | the hosts of a new cluster, or another server's file |
 //! | man pages, shell completions | the commands and their help |
 //!
 //! So the files cannot name a metric or an option that does not exist.
@@ -12,6 +12,7 @@ mod alerts;
 mod cluster;
 mod dashboard;
 mod metrics;
+mod node;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,7 @@ use crate::common::exit::{Exit, Failure};
 
 const EXAMPLES: &str = "Examples:
   forebay generate cluster 10.0.0.1 10.0.0.2 10.0.0.3   then run the commands that it prints
+  forebay generate node 10.0.0.4                        later, for a further server
   forebay generate prometheus 10.0.0.1:4690 10.0.0.2:4690 10.0.0.3:4690 > prometheus.yml
   forebay generate alerts > forebay-alerts.yml          in the same directory
   forebay generate dashboard > forebay.json             for Grafana: Dashboards, New, Import
@@ -40,6 +42,8 @@ pub(crate) struct Args {
 enum Command {
     /// The configuration and the certificates of each server of a new cluster
     Cluster(cluster::Args),
+    /// The configuration and the certificate of a further server of that cluster
+    Node(node::Args),
     /// A Prometheus configuration that scrapes these servers
     Prometheus {
         /// Each server's HTTP address (`http` in its configuration)
@@ -67,6 +71,7 @@ enum Command {
 pub(crate) fn run(args: &Args, mut program: clap::Command) -> Result<(), Failure> {
     match &args.what {
         Command::Cluster(args) => console::print(&cluster::write(args)?),
+        Command::Node(args) => console::print(&node::write(args)?),
         Command::Prometheus { targets } => console::print(&alerts::prometheus(targets)),
         Command::Alerts => console::print(&alerts::rules()),
         Command::Dashboard => console::print(&dashboard::json()),

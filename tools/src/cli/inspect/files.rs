@@ -37,6 +37,12 @@ impl ShardDir {
         };
         let (log, pages, marks) = (open("log")?, open("pages")?, open("marks")?);
         if log.is_none() && pages.is_none() {
+            let drive = forebay_storage::directory::drive_of_shard(dir, shard);
+            if let Some(drive) = drive.filter(|it| dir.canonicalize().is_ok_and(|dir| dir != *it)) {
+                let message =
+                    format!("shard {shard} is on another drive: name {} instead", drive.display());
+                return Err(Failure::new(Exit::Usage, message));
+            }
             let message = format!(
                 "{} has neither a log nor a pages file; check that {} is a data directory with a \
                  shard {shard} (`forebay dev` keeps its nodes in node-1, node-2 and so on)",

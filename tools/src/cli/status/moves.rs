@@ -28,7 +28,11 @@ pub(crate) fn render_moves(text: &mut String, moves: &MovesStatus) {
     block(text, "moves in progress", &header, moves.moves.iter().map(in_progress).collect());
     let drain = |one: &DrainStatus| {
         let refused = one.refused.clone().unwrap_or_else(|| "-".to_owned());
-        vec![one.node.clone(), one.members.to_string(), size(one.bytes), refused]
+        let node = match one.keeps_shards {
+            Some(keeps) => format!("{}, from shard {keeps}", one.node),
+            None => one.node.clone(),
+        };
+        vec![node, one.members.to_string(), size(one.bytes), refused]
     };
     let header = ["node", "replicas left", "bytes", "blocked by"];
     block(text, "draining nodes", &header, moves.drains.iter().map(drain).collect());

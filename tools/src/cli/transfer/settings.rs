@@ -32,6 +32,7 @@ pub(super) fn names(settings: &TableSettings) -> Vec<String> {
     let flags = [
         (!settings.tags.is_empty(), "tags"),
         (settings.deletion_protection, "deletion protection"),
+        (settings.extended.is_some(), "throughput settings"),
         (settings.infrequent_access, "table class"),
         (settings.archive_disabled, "no archiving"),
     ];
@@ -85,6 +86,7 @@ pub(super) async fn restore(table: &Table, wanted: &TableSettings) -> Result<(),
         for index in &wanted.features.indexes {
             if features.index(&index.name).is_none() {
                 features.indexes.push(index.clone());
+                settings.imported_indexes.insert(index.name.clone());
             }
         }
         if features.ttl_attribute.is_none() {
@@ -92,6 +94,7 @@ pub(super) async fn restore(table: &Table, wanted: &TableSettings) -> Result<(),
         }
         features.stream_view = features.stream_view.or(wanted.features.stream_view);
         settings.declared_capacity = settings.declared_capacity.or(wanted.declared_capacity);
+        settings.extended = settings.extended.take().or_else(|| wanted.extended.clone());
         settings.tags.extend(wanted.tags.clone());
         settings.infrequent_access |= wanted.infrequent_access;
         Ok(())

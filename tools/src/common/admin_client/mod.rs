@@ -253,6 +253,7 @@ pub(crate) fn node_of(address: SocketAddr, node: &NodeDescription) -> TopologyNo
         peer: node.peer.iter().copied().map(reached).collect(),
         struck_out: None,
         first_az: None,
+        resize: Default::default(),
         moves: 0,
     }
 }

@@ -85,12 +85,15 @@ impl Runtime for Tokio {
         rand::random()
     }
 
-    /// `/tmp` is often in memory, which a large sort would exhaust.
     fn scratch(&self) -> std::io::Result<Box<dyn Scratch>> {
-        let on_disk =
-            std::env::var_os("TMPDIR").is_none().then(|| tempfile::tempfile_in("/var/tmp"));
-        Ok(Box::new(on_disk.and_then(Result::ok).map_or_else(tempfile::tempfile, Ok)?))
+        Ok(Box::new(scratch_file()?))
     }
+}
+
+/// A large file without a name. `/tmp` is often in memory, which it would exhaust.
+pub(crate) fn scratch_file() -> std::io::Result<std::fs::File> {
+    let on_disk = std::env::var_os("TMPDIR").is_none().then(|| tempfile::tempfile_in("/var/tmp"));
+    on_disk.and_then(Result::ok).map_or_else(tempfile::tempfile, Ok)
 }
 
 impl From<ObjectError> for Failure {

@@ -30,6 +30,9 @@ pub(crate) const AUTHORITY_DAYS: u64 = 3650;
 pub(crate) const DAYS: u64 = 825;
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 
+/// What is wrong with a node's certificate that was made without `--host`, if it serves HTTPS.
+pub(crate) const NO_HOST: &str = "the certificate names no host, so AWS clients reject it: `forebay certs DIR NAME --renew --host HOST`";
+
 /// Whom a certificate is for. Its files bear the name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Holder {

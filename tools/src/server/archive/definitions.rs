@@ -1,10 +1,11 @@
 //! Keeps the node's [copy of the tables' definitions](Definitions) current, for `forebay recover`.
 
-use std::path::PathBuf;
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use forebay_net::node::definitions::Definitions;
 use forebay_net::replication::{ArchiveCommand, ArchiveState, Generation};
+use forebay_storage::directory::DataDirectory;
 
 use super::chores::LeaderConnection;
 use crate::common::admin_client::Rejection;
@@ -14,7 +15,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 
 /// See the module's docs.
 pub(super) struct Keeper {
-    directory: PathBuf,
+    /// Weak, because the directory's lock must end with its node.
+    directory: Weak<DataDirectory>,
     /// As in the file.
     kept: Definitions,
     generation: Generation,
@@ -23,7 +25,7 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    pub(super) fn new(directory: PathBuf) -> Keeper {
+    pub(super) fn new(directory: Weak<DataDirectory>) -> Keeper {
         let (kept, generation, has_failed) = Default::default();
         Keeper { directory, kept, generation, due: Instant::now(), has_failed }
     }
@@ -55,7 +57,8 @@ impl Keeper {
                 );
             }
         }
-        let written = if next == self.kept { Ok(()) } else { next.write(&self.directory) };
+        let Some(directory) = self.directory.upgrade() else { return Ok(()) };
+        let written = if next == self.kept { Ok(()) } else { next.write(&directory) };
         match &written {
             Ok(()) => (self.kept, self.generation) = (next, generation),
             Err(_) if self.has_failed => {}

@@ -37,6 +37,8 @@ pub(super) struct Follower {
     shards: Vec<SocketAddr>,
     definitions: Keeper,
     report: Arc<Report>,
+    /// What all its reports say about its files.
+    files: ArchiverReport,
     /// See [`ArchiverReport::retention_days`].
     retention_days: Option<u32>,
     /// The cluster has answered the offer of the node's section.
@@ -51,6 +53,7 @@ impl Follower {
         config: ArchiveConfig,
         shards: Vec<SocketAddr>,
         definitions: Keeper,
+        files: ArchiverReport,
         report: Arc<Report>,
     ) -> Follower {
         if let Some(settings) = &config.settings {
@@ -61,6 +64,7 @@ impl Follower {
             shards,
             definitions,
             report,
+            files,
             retention_days: None,
             has_offered: false,
             leader: None,
@@ -111,6 +115,7 @@ impl Follower {
             node_id: node.node_id,
             problems: self.report.problems(),
             retention_days: self.retention_days,
+            ..self.files
         };
         let state = leader.ask(ArchiveCommand::Report(report))?;
         if node.clustered {
@@ -165,7 +170,13 @@ impl Follower {
             let ArchiveSettings { url, retention_days, .. } = &archive.settings;
             tracing::info!("archiving to {url}, with a retention of {retention_days} day(s)");
         }
-        let target = Target { archive, access, bucket, shards: self.shards.clone() };
+        let target = Target {
+            archive,
+            access,
+            bucket,
+            allowed_buckets: self.config.allowed_buckets.clone(),
+            shards: self.shards.clone(),
+        };
         self.workers = Some(Workers::start(target, Arc::clone(&self.report)));
         Ok(())
     }

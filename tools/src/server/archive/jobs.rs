@@ -12,12 +12,15 @@ use forebay_archive::{Archive, ClusterId};
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupFault};
 use forebay_net::replication::{RestoreCommand, RestoreState};
 use forebay_services::archiver::{claiming, finish_backup};
-use forebay_services::backup::{Catalog, Job, Result, SystemClient, complete, of_archive};
+use forebay_services::backup::{
+    Catalog, Job, Result, SystemClient, UNMARKED, complete, of_archive,
+};
 use futures_util::TryStreamExt as _;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
+use super::transfers::Runner;
 use super::workers::Target;
 use crate::common::backup::{Access, on_thread};
 use crate::common::transport::Nodes;
@@ -44,13 +47,16 @@ struct Worker {
     backup_places: Semaphore,
     /// The ids of the tables that this node is restoring.
     restoring: RefCell<BTreeSet<u64>>,
+    transfers: Rc<Runner>,
 }
 
 /// Never returns. Its tasks end with the thread's runtime, at any point.
 pub(super) async fn run(target: &Target) {
+    let cluster = Nodes::around(target.shards.clone()).into_system_client();
     let worker = Rc::new(Worker {
+        transfers: Runner::start(target, cluster.clone()),
         access: target.access.clone(),
-        cluster: Nodes::around(target.shards.clone()).into_system_client(),
+        cluster,
         id: ClusterId(target.archive.cluster_id),
         shards: target.shards.clone(),
         backups: RefCell::default(),
@@ -78,7 +84,12 @@ impl Worker {
 
     async fn serve(self: Rc<Worker>, id: u64, call: BackupCall) {
         let creates = matches!(call.action, BackupAction::Create(_));
-        let mut result = async { self.catalog()?.serve(call).await }.await;
+        let mut result = match call.action {
+            BackupAction::Transfer(direction, action) => {
+                self.transfers.serve(call.table, direction, action).await
+            }
+            _ => async { self.catalog()?.serve(call).await }.await,
+        };
         let mut begun = None;
         if let Ok(reply) = &mut result {
             reply.retention_days = self.access.settings.retention_days;
@@ -170,6 +181,11 @@ impl Worker {
             let worker = Rc::clone(self);
             spawn_local(async move {
                 let (name, source) = (&stored.name, &job.source);
+                if let Ok(catalog) = worker.catalog()
+                    && source.is_unmarked(&catalog.archive).await.unwrap_or(false)
+                {
+                    tracing::warn!("restoring {source} to table {name}: {UNMARKED}");
+                }
                 let reader = worker.access.read(source.clone(), |_| {});
                 match complete(&worker.cluster, name, source, reader, |_, _| {}).await {
                     Ok(()) => tracing::info!("restored {source} to table {name}"),

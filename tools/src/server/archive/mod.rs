@@ -11,6 +11,7 @@
 //! | `follow` | follows the archive that the cluster stores, whatever the node's own configuration says |
 //! | `workers` | the threads of the pump and of maintenance |
 //! | `jobs` | backups and restores, on the thread "archive-jobs" of the leader's node |
+//! | `transfers` | exports and imports, on the same thread |
 //! | `definitions` | keeps a copy of the tables' definitions, with or without an archive |
 //! | `directory` | makes sure that all nodes see the same directory |
 //! | `chores` | commands to the node's shards: ends feeds, transfers leaderships |
@@ -22,6 +23,7 @@ mod directory;
 mod follow;
 mod jobs;
 mod report;
+mod transfers;
 mod workers;
 
 use std::collections::BTreeMap;
@@ -32,7 +34,9 @@ use std::time::{Duration, Instant};
 
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::{Node, cores, log_span};
+use forebay_net::replication::ArchiverReport;
 use forebay_net::ring;
+use forebay_storage::directory::directory_id;
 
 use crate::common::address::local;
 use crate::common::exit::Failure;
@@ -74,7 +78,12 @@ impl Archivers {
 
     /// Gives each running node an archiver. It is cheap to call often.
     pub(crate) fn step(&mut self, server: &dyn Running) {
-        let Some((config, node_config)) = &self.config else { return };
+        let Some((config, node_config)) = &mut self.config else { return };
+        let is_wanted =
+            |_: &mut _| server.metrics().iter().any(|shard| shard.archive_wanted.get() > 0);
+        if let Some(settings) = config.on_demand.take_if(is_wanted) {
+            (config.settings, self.is_needed) = (Some(settings), true);
+        }
         // A process with all nodes sees whether there is an archive. Any other has to ask.
         self.is_needed |= node_config.cluster.is_some() && !server.is_dev()
             || server.metrics().iter().any(|shard| shard.archive_configured.get() > 0);
@@ -124,7 +133,12 @@ impl Archiver {
         let follower = Follower::new(
             config,
             natives.iter().copied().map(local).collect(),
-            definitions::Keeper::new(node.data_dir().to_owned()),
+            definitions::Keeper::new(Arc::downgrade(node.directory())),
+            ArchiverReport {
+                directory_id: directory_id(node.directory().path()),
+                accepts_copy: node_config.accept_copy,
+                ..ArchiverReport::default()
+            },
             Arc::clone(&report),
         );
         let _span = log_span(natives[0]).entered();

@@ -36,6 +36,8 @@ pub(super) struct Target {
     /// How `bucket` was opened.
     pub(super) access: Access,
     pub(super) bucket: Bucket,
+    /// For exports and imports.
+    pub(super) allowed_buckets: Vec<String>,
     /// The node's own.
     pub(super) shards: Vec<SocketAddr>,
 }
@@ -215,7 +217,9 @@ async fn maintain(
         bytes_per_second: settings.verify_bytes_per_second,
         ..defaults
     };
-    let maintenance = Maintenance::new(target.open(), target.all_nodes().await, options);
+    let adopted = target.archive.ancestors.iter().filter(|it| it.is_adopted);
+    let maintenance = Maintenance::new(target.open(), target.all_nodes().await, options)
+        .adopting(adopted.map(|it| ClusterId(it.cluster_id)).collect());
     tokio::select! {
         () = maintenance.run(|| true) => {}
         () = every_interval(|| report.set_maintenance(maintenance.statuses(), maintenance.last_error())) => {}

@@ -69,7 +69,7 @@ impl fmt::Display for ApiUrl {
 /// Which certificate an HTTPS endpoint must have.
 #[derive(Clone, Debug)]
 pub(super) enum Trust {
-    /// Any node's: the cluster lists its nodes by IP address, while their certificates may name hosts.
+    /// Any node's that names a host: the cluster lists its nodes by IP address, while their certificates may name hosts.
     AnyNode,
     /// One for the URL's host, as an SDK would demand.
     Host(Arc<ClientConfig>),
@@ -177,7 +177,11 @@ impl Api {
         Ok(match &self.trust {
             _ if !self.url.is_https => Box::new(stream),
             Trust::AnyNode => {
-                Box::new(admin_client::certificates().ok_or_else(missing)?.wrap(stream)?)
+                let stream = admin_client::certificates().ok_or_else(missing)?.wrap(stream)?;
+                if !stream.names_host() {
+                    return Err(io::Error::other(crate::common::certs::NO_HOST));
+                }
+                Box::new(stream)
             }
             Trust::Host(config) => {
                 let tls =

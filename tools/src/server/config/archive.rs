@@ -25,6 +25,8 @@ pub(crate) struct FileArchive {
     copy_bytes_per_second: Option<ByteSize>,
     verify_seconds: Option<u32>,
     verify_bytes_per_second: Option<ByteSize>,
+    #[serde(default)]
+    allowed_buckets: Vec<String>,
 }
 
 /// What a node knows about the archive before it asks its cluster.
@@ -34,16 +36,29 @@ pub(crate) struct ArchiveConfig {
     pub(crate) settings: Option<ArchiveSettings>,
     /// The file with its credentials, which never leave the node.
     pub(crate) credentials: Option<PathBuf>,
+    /// The URLs below which the DynamoDB API may export and import.
+    pub(crate) allowed_buckets: Vec<String>,
+    /// For `dev`: what it proposes once a call needs an archive.
+    pub(crate) on_demand: Option<ArchiveSettings>,
 }
 
 /// A backlog must hold a few of the largest writes, and a slice of the base.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 const RATE_MIN: u64 = 64 << 10;
 
+/// An entry of `allowed_buckets`.
+pub(crate) fn bucket_url(text: &str) -> Result<String, String> {
+    absolute_url(text)
+        .map_err(|_| format!("the bucket '{text}' must be s3://BUCKET/PREFIX or a directory"))
+}
+
 impl FileArchive {
     pub(crate) fn resolve(self) -> Result<ArchiveConfig, String> {
         let invalid = |problem: &str| format!("[archive]: {problem}");
         let url = self.url.as_deref().map(absolute_url).transpose().map_err(|it| invalid(&it))?;
+        let allowed_buckets = self.allowed_buckets.iter().map(|it| bucket_url(it));
+        let allowed_buckets =
+            allowed_buckets.collect::<Result<_, _>>().map_err(|it| invalid(&it))?;
         let defaults = default_settings(url.clone().unwrap_or_default());
         let bytes = |size: Option<ByteSize>, default| size.map_or(default, |size| size.0);
         let settings = ArchiveSettings {
@@ -98,9 +113,12 @@ impl FileArchive {
         ];
         match rules.iter().find(|(holds, _)| !holds) {
             Some((_, problem)) => Err(invalid(problem)),
-            None => {
-                Ok(ArchiveConfig { settings: url.map(|_| settings), credentials: self.credentials })
-            }
+            None => Ok(ArchiveConfig {
+                settings: url.map(|_| settings),
+                credentials: self.credentials,
+                allowed_buckets,
+                on_demand: None,
+            }),
         }
     }
 }

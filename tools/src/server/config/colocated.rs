@@ -5,15 +5,18 @@
 //! and uses the node's certificate.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use forebay_net::node::config::NodeConfig;
+use forebay_net::node::plan::Auto;
 use forebay_net::router::{RouterConfig, THREADS_MAX};
 use serde::Deserialize;
 
 use crate::common::address;
 use crate::server::canary::Targets;
 use crate::server::canary::dynamodb::ApiUrl;
+use crate::server::config::auto;
 use crate::server::config::dynamodb::FileDynamoDb;
 use crate::server::config::roles::{Address, GAC_PORT, MEMDS_PORT, ROUTER_PORT};
 
@@ -26,17 +29,29 @@ const NODE_PORT: u16 = 4700;
 pub(crate) struct FileRouter {
     #[serde(default, deserialize_with = "address::read_some")]
     native: Option<SocketAddr>,
-    threads: Option<u16>,
+    #[serde(default, deserialize_with = "auto::read")]
+    pub(super) threads: Option<Auto<u16>>,
     connections_max: Option<u32>,
     busy_poll_microseconds: Option<u32>,
 }
 
-/// The section `[memds]` or `[gac]`.
+/// The section `[memds]`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct FileServer {
+pub(crate) struct FileMemds {
     #[serde(default, deserialize_with = "address::read_some")]
     native: Option<SocketAddr>,
+    #[serde(default, deserialize_with = "auto::read")]
+    pub(super) threads: Option<Auto<u16>>,
+}
+
+/// The section `[gac]`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FileGac {
+    #[serde(default, deserialize_with = "address::read_some")]
+    native: Option<SocketAddr>,
+    servers: Option<NonZeroUsize>,
 }
 
 /// The section `[canary]`.
@@ -54,8 +69,8 @@ pub(crate) struct FileCanary {
 #[derive(Debug)]
 pub(crate) struct Sections {
     pub(crate) router: Option<FileRouter>,
-    pub(crate) memds: Option<FileServer>,
-    pub(crate) gac: Option<FileServer>,
+    pub(crate) memds: Option<FileMemds>,
+    pub(crate) gac: Option<FileGac>,
     pub(crate) dynamodb: Option<FileDynamoDb>,
     pub(crate) canary: Option<FileCanary>,
 }
@@ -67,8 +82,12 @@ pub(crate) struct ColocatedConfig {
     pub(crate) router: Option<RouterConfig>,
     /// Where the MemDS server listens.
     pub(crate) memds: Option<SocketAddr>,
+    /// 0 without a MemDS server.
+    pub(crate) memds_threads: u16,
     /// Where the GAC server listens.
     pub(crate) gac: Option<SocketAddr>,
+    /// How many of the cluster's nodes have an active GAC server. None: this one is always active.
+    pub(crate) gac_servers: Option<NonZeroUsize>,
     pub(crate) canary: Option<Targets>,
 }
 
@@ -92,6 +111,9 @@ impl Sections {
             }
             Ok(at)
         };
+        let memds_threads =
+            self.memds.as_ref().map_or(Ok(0), |file| threads("[memds]", file.threads))?;
+        let gac_servers = self.gac.as_ref().and_then(|file| file.servers);
         let memds = self.memds.map(|file| listen("memds", file.native, MEMDS_PORT)).transpose()?;
         let gac = self.gac.map(|file| listen("gac", file.native, GAC_PORT)).transpose()?;
         let canary = self.canary.map(|FileCanary { probe, routers, dynamodb }| Targets {
@@ -106,20 +128,32 @@ impl Sections {
                         .to_owned(),
                 );
             }
-            return Ok(ColocatedConfig { router: None, memds, gac, canary });
+            return Ok(ColocatedConfig {
+                router: None,
+                memds,
+                memds_threads,
+                gac,
+                gac_servers,
+                canary,
+            });
         };
         check_memds_for_router(node, memds)?;
         let mut router = RouterConfig::new(listen("router", file.native, ROUTER_PORT)?, Vec::new());
-        router.threads = file.threads.unwrap_or(router.threads);
-        if !(1..=THREADS_MAX).contains(&router.threads) {
-            return Err(format!("[router]: threads must be 1 to {THREADS_MAX}"));
-        }
+        router.threads = threads("[router]", file.threads)?;
         router.connections_max = file.connections_max.unwrap_or(router.connections_max);
         router.busy_poll = Duration::from_micros(file.busy_poll_microseconds.unwrap_or(0).into());
         router.zone = node.cluster.map(|place| place.az);
         router.tls.clone_from(&node.tls);
         router.dynamodb = self.dynamodb.map(|api| api.resolve(node.tls.as_ref())).transpose()?;
-        Ok(ColocatedConfig { router: Some(router), memds, gac, canary })
+        Ok(ColocatedConfig { router: Some(router), memds, memds_threads, gac, gac_servers, canary })
+    }
+}
+
+/// A role's configured threads: 1 by default, and until the plan has replaced `"auto"`.
+pub(super) fn threads(role: &str, configured: Option<Auto<u16>>) -> Result<u16, String> {
+    match configured.and_then(Auto::fixed).unwrap_or(1) {
+        threads @ 1..=THREADS_MAX => Ok(threads),
+        _ => Err(format!("{role}: threads must be 1 to {THREADS_MAX}, or \"auto\"")),
     }
 }
 

@@ -59,6 +59,7 @@ impl FileDynamoDb {
             may_move: false,
             enforce_capacity,
             is_dev: false,
+            is_like_local: false,
             allowed_origins,
             https,
         })

@@ -4,8 +4,10 @@
 //! an error that names the line and the key.
 
 pub(crate) mod archive;
+pub(crate) mod auto;
 pub(crate) mod colocated;
 pub(crate) mod dynamodb;
+pub(crate) mod ports;
 pub(crate) mod roles;
 pub(crate) mod samples;
 
@@ -14,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use forebay_core::text;
 use forebay_net::node::config::{ClusterPlace, ConfigError, DurableMode, NodeConfig};
+use forebay_net::node::plan::Auto;
 use forebay_net::tls::TlsFiles;
 use serde::Deserialize;
 
@@ -22,7 +25,8 @@ use crate::common::disk_profile::DiskProfile;
 use crate::common::exit::{Exit, Failure};
 use crate::common::logging::Format;
 use archive::{ArchiveConfig, FileArchive};
-use colocated::{ColocatedConfig, FileCanary, FileRouter, FileServer, Sections};
+use auto::{AutoKeys, Planned};
+use colocated::{ColocatedConfig, FileCanary, FileGac, FileMemds, FileRouter, Sections};
 use dynamodb::FileDynamoDb;
 use forebay_core::size::ByteSize;
 
@@ -31,6 +35,7 @@ use forebay_core::size::ByteSize;
 pub(crate) struct NodeFile {
     pub(crate) node: NodeConfig,
     pub(crate) colocated: ColocatedConfig,
+    pub(crate) planned: Planned,
     pub(crate) archive: ArchiveConfig,
     pub(crate) log_format: Format,
 }
@@ -40,12 +45,14 @@ pub(crate) struct NodeFile {
 struct FileConfig {
     #[serde(default, rename = "role")]
     _role: NodeRole,
-    data: PathBuf,
-    shards: Option<u16>,
+    data: DataDirs,
+    #[serde(default, deserialize_with = "auto::read")]
+    shards: Option<Auto<u16>>,
     #[serde(default, deserialize_with = "address::read_some")]
     native: Option<SocketAddr>,
     http: Option<HttpAt>,
-    memory: Option<ByteSize>,
+    #[serde(default, deserialize_with = "auto::read")]
+    memory: Option<Auto<ByteSize>>,
     overlay_bytes: Option<ByteSize>,
     log_segment_bytes: Option<ByteSize>,
     log_segments: Option<u32>,
@@ -63,6 +70,7 @@ struct FileConfig {
     checkpoint_slice_microseconds: Option<u32>,
     checkpoint_rest_microseconds: Option<u32>,
     snapshot_bytes_per_second: Option<ByteSize>,
+    rebuild_bytes_per_second: Option<ByteSize>,
     scrub_seconds: Option<u32>,
     compare_seconds: Option<u32>,
     split_bytes: Option<ByteSize>,
@@ -78,10 +86,27 @@ struct FileConfig {
     cluster: Option<FileCluster>,
     archive: Option<FileArchive>,
     router: Option<FileRouter>,
-    memds: Option<FileServer>,
-    gac: Option<FileServer>,
+    memds: Option<FileMemds>,
+    gac: Option<FileGac>,
     canary: Option<FileCanary>,
     dynamodb: Option<FileDynamoDb>,
+}
+
+/// One directory, or one for each drive.
+#[derive(Debug, Deserialize)]
+#[serde(try_from = "toml::Value")]
+struct DataDirs(Vec<PathBuf>);
+
+impl TryFrom<toml::Value> for DataDirs {
+    type Error = &'static str;
+
+    fn try_from(value: toml::Value) -> Result<DataDirs, &'static str> {
+        let values = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
+        let paths: Option<Vec<_>> =
+            values.iter().map(|it| it.as_str().map(PathBuf::from)).collect();
+        let paths = paths.filter(|paths| !paths.is_empty());
+        paths.map(DataDirs).ok_or("expected a directory, or a list with one for each drive")
+    }
 }
 
 /// The only role that has data.
@@ -124,6 +149,7 @@ struct FileCluster {
     #[serde(default)]
     az: u16,
     replace_after_seconds: Option<u32>,
+    rebuild_after_seconds: Option<u32>,
     balance: Option<bool>,
     stop_wait_seconds: Option<u32>,
 }
@@ -188,7 +214,7 @@ pub(crate) fn parse(text: &str) -> Result<NodeFile, String> {
             Some((line, words)) => format!("line {line}: {words}"),
             None => error.to_string().trim_end().to_owned(),
         })?;
-    let profile = DiskProfile::read(&file.data).map_err(|failure| failure.message)?;
+    let profile = DiskProfile::read_any(&file.data.0).map_err(|failure| failure.message)?;
     let (insecure, log_format) = (file.insecure, file.log_format);
     let archive = file.archive.take().map(FileArchive::resolve).transpose()?.unwrap_or_default();
     let sections = Sections {
@@ -198,11 +224,19 @@ pub(crate) fn parse(text: &str) -> Result<NodeFile, String> {
         canary: file.canary.take(),
         dynamodb: file.dynamodb.take(),
     };
-    let node = file.resolve(profile.as_ref());
+    let keys = AutoKeys {
+        shards: file.shards == Some(Auto::Planned),
+        memory: file.memory == Some(Auto::Planned),
+        router: sections.router.as_ref().is_some_and(|it| it.threads == Some(Auto::Planned)),
+        memds: sections.memds.as_ref().is_some_and(|it| it.threads == Some(Auto::Planned)),
+    };
+    let mut node = file.resolve(profile.as_ref());
     check_security(&node, insecure)?;
+    let mut colocated = sections.resolve(&node, insecure)?;
+    let planned = Planned::here(keys, &mut node, &mut colocated);
     node.validate().map_err(|error| with_line(text, &error))?;
-    let colocated = sections.resolve(&node, insecure)?;
-    Ok(NodeFile { node, colocated, archive, log_format })
+    planned.check()?;
+    Ok(NodeFile { node, colocated, planned, archive, log_format })
 }
 
 /// Prevents exposing a node without TLS by accident.
@@ -247,16 +281,17 @@ fn with_line(text: &str, error: &ConfigError) -> String {
 
 impl FileConfig {
     fn resolve(self, profile: Option<&DiskProfile>) -> NodeConfig {
-        let mut config = NodeConfig::new(self.data);
+        let mut config = NodeConfig::new(self.data.0[0].clone());
+        config.more_data_dirs = self.data.0[1..].to_vec();
         apply_profile(&mut config, profile);
         let bytes = |size: Option<ByteSize>| size.map(|ByteSize(bytes)| bytes);
-        config.shards = self.shards;
+        config.shards = self.shards.and_then(Auto::fixed);
         config.overlay_bytes = bytes(self.overlay_bytes);
         config.log_segment_bytes = bytes(self.log_segment_bytes);
         config.log_segments = self.log_segments;
         set(&mut config.native, self.native);
         set(&mut config.http, self.http.map(|HttpAt(at)| at));
-        set(&mut config.memory_bytes, bytes(self.memory));
+        set(&mut config.memory_bytes, bytes(self.memory.and_then(Auto::fixed)));
         set(&mut config.batches_in_flight, self.batches_in_flight);
         set(&mut config.durable_mode, self.durable_mode.map(|ModeName(mode)| mode));
         config.advertise_port = self.advertise_port;
@@ -269,10 +304,18 @@ impl FileConfig {
             let FileCluster { peer, advertise, az, .. } = file;
             config.cluster = Some(ClusterPlace { az, peer, advertise });
             set(&mut config.replace_after_seconds, file.replace_after_seconds);
+            // By itself, `replace_after_seconds` is also when the copies begin.
+            let delay =
+                config.rebuild_after_seconds.filter(|_| file.replace_after_seconds.is_none());
+            config.rebuild_after_seconds = file.rebuild_after_seconds.or(delay);
             set(&mut config.balance, file.balance);
             set(&mut config.stop_wait_seconds, file.stop_wait_seconds);
         }
         config.snapshot_bytes_per_second = bytes(self.snapshot_bytes_per_second);
+        // By itself, a shard's fixed rate is the only limit.
+        let budget =
+            config.rebuild_bytes_per_second.filter(|_| self.snapshot_bytes_per_second.is_none());
+        config.rebuild_bytes_per_second = bytes(self.rebuild_bytes_per_second).or(budget);
         set(&mut config.scrub_seconds, self.scrub_seconds);
         set(&mut config.compare_seconds, self.compare_seconds);
         set(&mut config.split_bytes, bytes(self.split_bytes));
@@ -332,7 +375,7 @@ mod tests {
 
     #[test]
     fn changed_files_are_read_or_refused_and_never_panic() {
-        let shown = SAMPLE.replace("# memory", "memory").replace("# http", "http");
+        let shown = SAMPLE.replace("# overlay", "overlay").replace("# http", "http");
         let mut mutator = mutate::Mutator::new(vec![SAMPLE.into(), shown.into()], 3);
         assert!(mutator.seeds().iter().all(|seed| parse(str::from_utf8(seed).unwrap()).is_ok()));
         for _ in 0..3_000 {
@@ -344,9 +387,14 @@ mod tests {
 
     #[test]
     fn the_sample_is_the_defaults_with_and_without_its_comments() {
-        let expected = NodeConfig::new("/var/lib/forebay".into());
-        assert_eq!(parse(SAMPLE).unwrap(), expected);
-        let shown: String = SAMPLE
+        let expected =
+            NodeConfig { split_by_load: true, ..NodeConfig::new("/var/lib/forebay".into()) };
+        let sample = SAMPLE
+            .replace("shards = \"auto\"", "# shards = 1")
+            .replace("memory = \"auto\"", "# memory = \"512MiB\"")
+            .replace("threads = \"auto\"", "# threads = 1");
+        assert_eq!(parse(&sample).unwrap(), expected);
+        let shown: String = sample
             .lines()
             .map(|line| match line.strip_prefix("# ") {
                 Some(rest)
@@ -386,6 +434,15 @@ mod tests {
     }
 
     #[test]
+    fn an_explicit_time_of_replacement_has_no_delay_unless_one_is_set() {
+        let head = "data = \"d\"\ninsecure = true\n[cluster]\npeer = \"127.0.0.1:4800\"\n";
+        let delay = |lines| parse(&format!("{head}{lines}")).unwrap().rebuild_after_seconds;
+        assert_eq!(delay(""), Some(600));
+        assert_eq!(delay("replace_after_seconds = 5"), None);
+        assert_eq!(delay("replace_after_seconds = 5\nrebuild_after_seconds = 9"), Some(9));
+    }
+
+    #[test]
     fn errors_name_the_line_and_the_field() {
         for (text, needles) in [
             ("data = \"d\"\nshard = 2", ["line 2", "shard"]),
@@ -395,6 +452,7 @@ mod tests {
             ("data = \"d\"\nbatches_in_flight = 64", ["line 2", "batches_in_flight"]),
             ("data = \"d\"\n  log_segments=1", ["line 2", "log_segments"]),
             ("data = \"d\"\nshards = -1", ["line 2", "shards"]),
+            ("data = []", ["line 1", "each drive"]),
             ("shards = 1", ["missing field", "data"]),
             ("data = ", ["line 1", "data"]),
             ("data = \"d\"\nnative = \"4700\"", ["line 2", "HOST:PORT"]),

@@ -5,6 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
+use forebay_net::node::hardware::Hardware;
+use forebay_net::node::plan::{Auto, threads_alone};
 use forebay_net::role::RoleConfig;
 use forebay_net::router::RouterConfig;
 use forebay_net::tls::TlsFiles;
@@ -14,7 +16,7 @@ use crate::common::address;
 use crate::common::exit::Failure;
 use crate::common::logging::Format;
 use crate::server::config::dynamodb::FileDynamoDb;
-use crate::server::config::{FileTls, HttpAt, about, text_of};
+use crate::server::config::{FileTls, HttpAt, about, auto, colocated, ports, text_of};
 
 /// A router's default port. Its default HTTP port is ten lower.
 pub(crate) const ROUTER_PORT: u16 = 4500;
@@ -26,8 +28,8 @@ pub(crate) const GAC_PORT: u16 = 4650;
 pub(crate) enum Role {
     /// A router.
     Router(RouterConfig),
-    /// A MemDS server.
-    Memds(RoleConfig),
+    /// A MemDS server, with so many threads.
+    Memds(RoleConfig, u16),
     /// A GAC server.
     Gac(RoleConfig),
 }
@@ -57,7 +59,8 @@ struct RouterFile {
     memds: Vec<Address>,
     native: Option<Address>,
     http: Option<HttpAt>,
-    threads: Option<u16>,
+    #[serde(default, deserialize_with = "auto::read")]
+    threads: Option<Auto<u16>>,
     az: Option<u16>,
     connections_max: Option<u32>,
     busy_poll_microseconds: Option<u32>,
@@ -77,6 +80,8 @@ struct ServerFile {
     #[serde(rename = "role")]
     _role: String,
     nodes: Vec<Address>,
+    #[serde(default, deserialize_with = "auto::read")]
+    threads: Option<Auto<u16>>,
     native: Option<Address>,
     http: Option<HttpAt>,
     #[serde(default)]
@@ -97,14 +102,23 @@ pub(crate) fn parse(text: &str) -> Result<Option<(Role, Format)>, String> {
     match role.as_deref() {
         Some("router") => router(text).map(Some),
         Some("memds") => {
-            let (config, format) = server("MemDS server", MEMDS_PORT, text)?;
-            Ok(Some((Role::Memds(config), format)))
+            let (config, configured, format) = server("MemDS server", MEMDS_PORT, text)?;
+            Ok(Some((Role::Memds(config, threads("MemDS", configured, u16::MAX)?), format)))
         }
         Some("gac") => {
-            let (config, format) = server("GAC server", GAC_PORT, text)?;
+            let (config, None, format) = server("GAC server", GAC_PORT, text)? else {
+                return Err("a GAC server has one thread: remove `threads`".to_owned());
+            };
             Ok(Some((Role::Gac(config), format)))
         }
         _ => Ok(None),
+    }
+}
+
+fn threads(role: &str, configured: Option<Auto<u16>>, ports: u16) -> Result<u16, String> {
+    match configured {
+        Some(Auto::Planned) => Ok(threads_alone(&Hardware::here(&[], &[]), ports)),
+        _ => colocated::threads(role, configured),
     }
 }
 
@@ -125,7 +139,8 @@ fn router(text: &str) -> Result<(Role, Format), String> {
     config.http = file.http.map_or(Some(local(ROUTER_PORT - 10)), |HttpAt(at)| at);
     config.dynamodb = file.dynamodb.map(|api| api.resolve(tls.as_ref())).transpose()?;
     config.tls = tls;
-    config.threads = file.threads.unwrap_or(config.threads);
+    let ports = ports::available(&ports::of_router(&config), &ports::OF_ROUTER);
+    config.threads = threads("router", file.threads, ports)?;
     config.zone = file.az;
     config.connections_max = file.connections_max.unwrap_or(config.connections_max);
     config.busy_poll = Duration::from_micros(file.busy_poll_microseconds.unwrap_or(0).into());
@@ -134,7 +149,11 @@ fn router(text: &str) -> Result<(Role, Format), String> {
     Ok((Role::Router(config), file.log_format))
 }
 
-fn server(role: &str, port: u16, text: &str) -> Result<(RoleConfig, Format), String> {
+fn server(
+    role: &str,
+    port: u16,
+    text: &str,
+) -> Result<(RoleConfig, Option<Auto<u16>>, Format), String> {
     let file: ServerFile = file_of(role, text)?;
     let listen = file.native.map_or(local(port), |Address(at)| at);
     let tls = certificates(role, listen, file.insecure, file.tls)?;
@@ -144,7 +163,7 @@ fn server(role: &str, port: u16, text: &str) -> Result<(RoleConfig, Format), Str
     }
     let nodes = file.nodes.iter().map(|Address(at)| *at).collect();
     let http = file.http.map_or(Some(local(port - 10)), |HttpAt(at)| at);
-    Ok((RoleConfig { listen, http, nodes, tls }, file.log_format))
+    Ok((RoleConfig { listen, http, nodes, tls }, file.threads, file.log_format))
 }
 
 fn local(port: u16) -> SocketAddr {
@@ -193,7 +212,9 @@ mod tests {
         assert_eq!((config.listen, config.memds.len()), (local(4500), 2));
         assert_eq!((config.http, config.zone), (Some(local(4490)), Some(2)));
         let text = "role = \"memds\"\nnodes = [\"10.0.0.1:4700\"]\n";
-        let Some((Role::Memds(config), _)) = parse(text).unwrap() else { panic!("a MemDS server") };
+        let Some((Role::Memds(config, 1), _)) = parse(text).unwrap() else {
+            panic!("a MemDS server")
+        };
         assert_eq!((config.listen, config.http), (local(4600), Some(local(4590))));
         let text = "role = \"gac\"\nnodes = [\"10.0.0.1:4700\"]\n";
         let Some((Role::Gac(config), _)) = parse(text).unwrap() else { panic!("a GAC server") };
@@ -204,7 +225,8 @@ mod tests {
             ("role = \"router\"\nmemds = []", ["memds", "two"]),
             ("role = \"memds\"\nnodes = []", ["nodes", "discovers"]),
             ("role = \"memds\"\nmemds = []", ["MemDS", "line 2"]),
-            ("role = \"gac\"\nthreads = 2", ["GAC", "line 2"]),
+            ("role = \"gac\"\naz = 2", ["GAC", "line 2"]),
+            ("role = \"gac\"\nnodes = [\"10.0.0.1:1\"]\nthreads = 2", ["GAC", "threads"]),
             ("role = \"router\"\nmemds = [\"nowhere\"]", ["line 2", "HOST:PORT"]),
         ] {
             let error = refused(text);
@@ -227,7 +249,7 @@ mod tests {
             assert!(refused(&format!("{outside}{tls}plain_text = true\n")).contains("plain_text"));
             let tls = match parse(&format!("{outside}{tls}")).unwrap().unwrap().0 {
                 Role::Router(config) => config.tls,
-                Role::Memds(config) | Role::Gac(config) => config.tls,
+                Role::Memds(config, _) | Role::Gac(config) => config.tls,
             };
             assert_eq!(tls.unwrap().certificate, Path::new("a"));
         }

@@ -17,11 +17,13 @@ pub(super) const NODE: &str = r#"# Configuration of `forebay node`. Values that 
 # What runs here. For a separate router, MemDS or GAC server: `forebay node --print-sample-config router`.
 # role = "node"
 
-# The data directory: ext4 or xfs on a local disk. Required.
+# The data directory: ext4 or xfs on a local disk. Required. For several drives, list an existing directory on
+# each: ["/mnt/a/forebay", "/mnt/b/forebay"].
 data = "/var/lib/forebay"
 
-# Shards (event loops), one per core. Fixed when the directory is created.
-# shards = 1
+# Shards (event loops), one per core. "auto" suits a new directory to the machine, and keeps an existing one's number.
+# `forebay check` shows what each "auto" means here. Default: the directory's number, or 1.
+shards = "auto"
 
 # The client address of shard 0; shard n listens on this port plus n.
 # native = "127.0.0.1:4700"
@@ -34,7 +36,8 @@ data = "/var/lib/forebay"
 # http = "127.0.0.1:4690"
 
 # Memory for the recent writes and page caches of all shards. The process uses up to 64 MiB more per shard.
-# memory = "512MiB"
+# With "auto", the node takes three quarters of the memory of the machine or the container. Default: 512MiB.
+memory = "auto"
 
 # The part of that for each shard's recent writes (the overlay, or memtable). Default: a quarter of the shard's
 # share, at most 4GiB.
@@ -54,7 +57,8 @@ data = "/var/lib/forebay"
 # pin_cores = true
 
 # One core for each shard, then one for all other threads. Give each node on a server its own cores. Default: the
-# lowest cores that the process may use; under a CPU quota, nothing is pinned.
+# lowest cores that the process may use, or with any "auto" a physical core near each shard's drive. Under a CPU
+# quota, nothing is pinned.
 # cores = []
 
 # How long an idle shard polls before it sleeps. Polling saves the wake-up latency, but uses the whole core.
@@ -77,6 +81,9 @@ data = "/var/lib/forebay"
 # While clients write, a non-urgent checkpoint pauses this long between its steps; 0 disables the pauses.
 # checkpoint_rest_microseconds = 4000
 
+# In a cluster, the most that the node sends and receives per second, in total, to rebuild or move replicas.
+# rebuild_bytes_per_second = "512MiB"
+
 # In a cluster, the most that each shard sends, and receives, per second to rebuild or move replicas. Default: the
 # rate adapts to the need. A low limit leaves groups short of a replica for longer.
 # snapshot_bytes_per_second = "64MiB"
@@ -93,8 +100,8 @@ data = "/var/lib/forebay"
 # split_bytes = "10GiB"
 
 # Split a partition that is near its throughput limit or dominates its shard, at the key that halves its load.
-# If this is false, `forebay admin heat` only shows where the split would be.
-# split_by_load = false
+# On-demand tables need this to grow. If it is false, the default, `forebay admin heat` only shows the split.
+split_by_load = true
 
 # A partition's throughput limit in DynamoDB's units per second, unless its table is unmetered
 # (`forebay admin table`). Use the same values on all nodes.
@@ -132,11 +139,13 @@ data = "/var/lib/forebay"
 # advertise = "192.0.2.1:4800"
 # The availability zone. A group's replicas are placed in different zones if there are enough.
 # az = 0
-# After a node has been unreachable for this long, its replicas are rebuilt on other nodes (but see
-# `forebay admin maintenance`). Until then, its groups have two of three replicas. Use the same value on all nodes.
+# After a node has been unreachable for this long, log replicas on other nodes vote in place of its replicas. If you
+# set this without the next key, its data is copied at the same time. Use the same values on all nodes.
 # replace_after_seconds = 5
+# After this long, its data is copied too (but see `forebay admin maintenance`).
+# rebuild_after_seconds = 600
 # Rebalance replicas and leadership across the nodes automatically, so that a new node gets its share.
-# snapshot_bytes_per_second limits the transfers. Use the same value on all nodes.
+# rebuild_bytes_per_second limits the transfers. Use the same value on all nodes.
 # balance = true
 # After a stop signal, the node keeps serving until its groups can continue without it, for at most this long;
 # 0 disables the wait. A second signal stops the node immediately.
@@ -149,7 +158,8 @@ data = "/var/lib/forebay"
 [router]
 # Where its first thread listens; thread n takes this port plus n. Default: the node's port minus 200.
 # native = "127.0.0.1:4500"
-# threads = 1
+# Event loops. Default: 1.
+threads = "auto"
 # connections_max = 4096
 # busy_poll_microseconds = 0
 
@@ -157,11 +167,16 @@ data = "/var/lib/forebay"
 [memds]
 # Default: the node's port minus 100. Keep that distance the same on all nodes: routers find the servers by it.
 # native = "127.0.0.1:4600"
+# Event loops, which share that port. Default: 1.
+threads = "auto"
 
 # The GAC server distributes each table's capacity among the shards.
 [gac]
 # Default: the node's port minus 50.
 # native = "127.0.0.1:4650"
+# Only so many of the cluster's nodes have an active server, in different zones; the others are on standby. Then
+# every node needs this section. Default: this server is always active.
+servers = 3
 
 # The canary probes every node, and each node's router and DynamoDB API, as a client in this zone. It raises alarms,
 # and stores its results and this node's own counts for `forebay availability`.
@@ -198,6 +213,8 @@ pub(super) const ARCHIVE: &str = r#"
 # How often each table is rebuilt from the archive and compared with the live replicas, and at what rate.
 # verify_seconds = 3600
 # verify_bytes_per_second = "32MiB"
+# Where the DynamoDB API may export and import tables. Each node needs this list. Default: nowhere.
+# allowed_buckets = ["s3://my-exports", "s3://my-bucket/imports"]
 "#;
 
 const ROUTER: &str = r#"# A router in a process of its own. Values that are commented out show their defaults.
@@ -212,8 +229,8 @@ memds = ["127.0.0.1:4600"]
 # Operator HTTP (health, metrics, status), or "off". It has no authentication.
 # http = "127.0.0.1:4490"
 
-# Event loops, one for each core.
-# threads = 1
+# Event loops, one for each CPU. Default: 1.
+threads = "auto"
 
 # Eventually consistent reads stay in this availability zone if it has a replica. Default: none.
 # az = 1
@@ -253,6 +270,12 @@ pub(crate) fn sample(role: RoleName) -> String {
 
 fn server(role: &str, title: &str, port: u16) -> String {
     let (http_port, common) = (port - 10, common(role));
+    let threads = match role {
+        "memds" => {
+            "\n# Event loops, which share that port, or \"auto\" for one on each CPU.\n# threads = 1\n"
+        }
+        _ => "",
+    };
     format!(
         r#"# A {title} server in a process of its own. Values that are commented out show their defaults.
 role = "{role}"
@@ -262,7 +285,7 @@ nodes = ["127.0.0.1:4700"]
 
 # Where it listens.
 # native = "127.0.0.1:{port}"
-
+{threads}
 # Operator HTTP (health, metrics, status), or "off". It has no authentication.
 # http = "127.0.0.1:{http_port}"
 {common}"#

@@ -13,7 +13,7 @@ use super::super::clauses::Clauses;
 use super::super::index_read::IndexRead;
 use super::super::statement::Prepared;
 use super::super::{Context, Next, Operation};
-use super::{Page, Progress, Range, Stage};
+use super::{Bound, Page, Progress, Range, Stage};
 use crate::error::{Error, Result};
 use crate::json::ObjectWriter;
 use crate::native::NativeReply;
@@ -58,6 +58,7 @@ impl Select {
             projection: None,
             stage: Stage::Reading,
             lookups: 0,
+            is_admitted: false,
             progress: Progress::default(),
         };
         Select {
@@ -93,7 +94,7 @@ impl Select {
             Some(it) => &it.index.schema,
             // The page finds out why the index is missing, and then fails or has the call start again.
             None if statement.index.is_some() => return self.page.start(context),
-            None => &context.tables[0].schema,
+            None => &context.tables[0].schema.clone().into(),
         };
         self.ranges = partiql::plan(statement.condition.as_ref(), order, schema)?;
         let mut attributes = Vec::new();
@@ -139,7 +140,8 @@ impl Select {
         let is_one_item = self.page.index.is_none() && self.range().is_some_and(|it| it.is_one_key);
         self.position.last_key = read.last_key.filter(|_| !is_one_item);
         self.position.range += u8::from(self.position.last_key.is_none());
-        let is_full = self.total.item_bytes >= PAGE_ITEM_BYTES_MAX
+        let is_full = self.position.last_key.is_some()
+            || self.total.item_bytes >= PAGE_ITEM_BYTES_MAX
             || self.limit.is_some_and(|limit| self.total.scanned_count >= limit);
         match is_full || self.is_finished() {
             true => Ok(self.respond(context)),
@@ -162,7 +164,7 @@ impl Select {
     fn read_range(&mut self, context: &Context) -> Result<Next> {
         (self.page.range, self.page.clauses.key) = match self.range().cloned() {
             Some(KeyRange { condition, is_descending: descending, .. }) => {
-                let range = Range::Query { descending, partition_key: Vec::new(), sort_key: None };
+                let range = Range::Query { descending, bound: Bound::default() };
                 (range, Some(condition))
             }
             None => (WHOLE_TABLE, None),

@@ -26,7 +26,7 @@ use forebay_core::transaction::{
     self, Coordinator, Located, Outcome, ReadOutcome, Reader, Request, Response,
 };
 
-use super::capacity::Report;
+use super::capacity::{Consumed, Report};
 use super::clauses::Containers;
 use super::collection_metrics::CollectionMetrics;
 use super::statement::Prepared;
@@ -118,6 +118,9 @@ impl Operation for Transaction {
             self.machine = Some(Machine::Read(reader));
             return self.follow(context, next, Transaction::read);
         }
+        if self.report.is_wanted() {
+            self.round.metered_tables = context.index_keys.iter().map(|(id, _)| id.0).collect();
+        }
         let request = Request {
             actions: self.locate(&partitions, Member::to_action),
             token: self.token.as_deref(),
@@ -142,7 +145,7 @@ impl Operation for Transaction {
         }
         match self.round.reply(index, reply) {
             Some(responses) => self.advance(context, responses),
-            None => Ok(Next::Wait),
+            None => Ok(self.round.resume().unwrap_or(Next::Wait)),
         }
     }
 
@@ -273,6 +276,7 @@ impl Transaction {
             self.body.literal("Responses", "[]");
         }
         if is_replay {
+            self.round.index_units.clear();
             let units = self.members.iter().map(Member::replay_units).enumerate();
             self.report_units("ReadCapacityUnits", units.collect());
         } else {
@@ -288,9 +292,11 @@ impl Transaction {
 
     /// Adds up the members' units, given by position, for each table.
     fn report_units(&mut self, kind: &str, units: Vec<(usize, Units)>) {
-        let mut sums = vec![Units::ZERO; self.table_count()];
+        let mut sums = vec![Consumed::default(); self.table_count()];
         for (position, units) in units {
-            self.targets.get(position).into_iter().for_each(|(table, _)| sums[*table] += units);
+            let Some((table, _)) = self.targets.get(position) else { continue };
+            let indexes = self.round.index_units.remove(&(position as u8));
+            sums[*table].add(&Consumed::new(units, indexes.unwrap_or_default()));
         }
         self.report.write_for_transaction(&mut self.body, &self.table_names, &sums, kind);
     }

@@ -156,7 +156,7 @@ impl Transaction {
 }
 
 fn token(params: &mut Params<'_>) -> Result<Option<String>> {
-    Ok(params.sized_text("ClientRequestToken", 1..=36)?.map(String::from))
+    Ok(params.sized_text("ClientRequestToken", 1..=36)?.map(|it| params.namespace.qualify(&it)))
 }
 
 fn check_statement(prepared: Prepared) -> Result<Prepared> {

@@ -4,10 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use forebay_archive::{Archive, ClusterId, Error, LocalBoxFuture};
-use forebay_core::archive::{ArchiveCommand, ArchiveState, Claims, ClusterArchive};
+use forebay_archive::{Archive, ClusterId, Error, LocalBoxFuture, Runtime};
+use forebay_core::archive::{ArchiveCommand, ArchiveState, Claim, Claims, ClusterArchive};
 
+use super::model::TABLE;
 use super::world::World;
+use super::{PATIENCE, Setup};
 use crate::archiver::{Admin, Shards, claiming};
 use crate::{CallError, Reply, Request, Transport};
 
@@ -93,4 +95,30 @@ fn a_copy_of_a_running_machine_forks_although_it_has_the_same_token() {
     write().unwrap();
     system.claims.replace(snapshot);
     assert!(write().is_err() && system.has_forked.get());
+}
+
+#[test]
+fn an_adopted_folder_expires_a_retention_after_its_last_claim_and_keeps_its_backups() {
+    let setup = Setup::new(3);
+    let Setup { archive, world, .. } = &setup;
+    setup.run(async |_| {
+        setup.settle().await;
+        setup
+            .finish(&archive.begin_backup(setup.table().await, "kept", None).await.unwrap())
+            .await
+            .unwrap();
+    });
+    world.block_on(async {
+        world.sleep(2 * PATIENCE).await;
+        archive
+            .put_claim(TABLE.cluster, Claim { micros: world.now_micros(), ..Claim::default() })
+            .await
+            .unwrap();
+        for expected in [setup.paths("/tables/"), Vec::new()] {
+            archive.expire_folder(TABLE.cluster, PATIENCE).await.unwrap();
+            assert_eq!(setup.paths("/tables/"), expected);
+            world.sleep(2 * PATIENCE).await;
+        }
+        archive.verify_backup(&archive.backups(None).await.unwrap()[0]).await.unwrap();
+    });
 }

@@ -146,21 +146,26 @@ fn times_that_were_skipped_before_a_restart_are_named_too() {
 }
 
 #[test]
-fn a_backup_that_was_cut_by_the_wall_clock_at_a_skipped_time_is_reported() {
+fn a_backup_is_proved_complete_only_if_this_release_has_finished_it() {
     let setup = Setup::new(27);
     setup.run(async |_| {
         setup.settle().await;
-        setup.stamp_two_days_ahead(0);
-        setup.watch().await;
-        let (table, now_micros) = (setup.table().await, setup.write_for(1000).await);
-        let cut = setup.archive.begin_backup(table, "old", Some(now_micros)).await.unwrap();
-        for (begun, is_short) in [(cut, true), (setup.begin().await, false)] {
-            assert_eq!(setup.backed_up(&begun).await != setup.written(), is_short);
-            let mut backup = setup.archive.backup(None, &begun.id).await.unwrap();
-            assert!(!setup.archive.may_be_short(&backup).await.unwrap());
-            backup.marked_micros = None;
-            assert_eq!(setup.archive.may_be_short(&backup).await.unwrap(), is_short);
-        }
+        let begun = setup.archive.begin_backup(setup.table().await, "old", None).await.unwrap();
+        let mut backup = setup.finish(&begun).await.unwrap();
+        let source = crate::backup::Source {
+            name: String::new(),
+            key: TABLE,
+            time_micros: 0,
+            backup: Some(begun.id),
+        };
+        assert!(!source.is_unmarked(&setup.archive).await.unwrap());
+        backup.marked_micros = None;
+        setup
+            .archive
+            .put_verified(&setup.paths(".complete")[0], &serde_json::to_vec(&backup).unwrap())
+            .await
+            .unwrap();
+        assert!(source.is_unmarked(&setup.archive).await.unwrap());
     });
 }
 
@@ -188,6 +193,9 @@ fn marks_wait_for_a_partition_that_is_out_of_reach() {
         let error = mark(&setup.client(0..1), runtime, TABLE.id, PATIENCE).await.unwrap_err();
         assert!(error.to_string().contains("a partition has no leader"), "{error}");
         mark(&setup.client(0..NODES), runtime, TABLE.id, PATIENCE).await.unwrap();
+        for (nodes, is_partial) in [(1, true), (NODES, false)] {
+            assert_eq!(backlog(&setup.client(0..nodes), runtime, TABLE.id).await.1, is_partial);
+        }
     });
 }
 

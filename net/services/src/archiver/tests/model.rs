@@ -13,7 +13,10 @@ use forebay_core::feed::{
 };
 use forebay_core::ids::{GroupId, Slot, TableId};
 use forebay_core::key::KeyBuf;
-use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest, PartitionFeed};
+use forebay_core::message::{
+    ChangeReply, ChangeRequest, ErrorCode, FeedCommand, FeedReply, FeedRequest, PartitionFeed,
+    PartitionQueue,
+};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableSettings, TableStatus};
 
@@ -393,6 +396,24 @@ impl Transport for Client {
                 Request::Settings(_) => {
                     let bytes = self.model.definition.borrow().as_ref().map(Definition::to_bytes);
                     bytes.map(Reply::Settings).ok_or(ErrorCode::UnknownTable)
+                }
+                Request::Change(ChangeRequest::ListFrom { .. }) => {
+                    let all = self.model.partitions.borrow();
+                    let led = all.iter().filter(|it| address(it.leader) == shard).map(|it| {
+                        PartitionQueue {
+                            table: it.table,
+                            table_name: String::new(),
+                            group: it.group,
+                            first: it.range.first().as_bytes().to_vec(),
+                            end: it.range.end().map(|end| end.as_bytes().to_vec()),
+                            status: None,
+                            is_heir: false,
+                        }
+                    });
+                    Ok(Reply::Change(ChangeReply {
+                        partitions: led.collect(),
+                        ..ChangeReply::default()
+                    }))
                 }
                 other => panic!("the archiver has sent {other:?}"),
             };

@@ -5,7 +5,11 @@
 #[cfg(test)]
 mod tests;
 
-use forebay_archive::{Archive, ClusterId, Definition, Error, TableKey};
+use std::collections::BTreeMap;
+
+use forebay_archive::{
+    Archive, ArchivedTable, ClusterId, Definition, Error, TableKey, TableList, Window,
+};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::table::TableStatus;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
@@ -49,7 +53,7 @@ pub struct Selection {
 }
 
 /// The tables to restore.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Plan {
     /// Their common time.
     pub time_micros: u64,
@@ -59,6 +63,12 @@ pub struct Plan {
     pub tables: Vec<Planned>,
     /// The other tables that the cluster may have had then or later, each with the reason.
     pub left_out: Vec<(String, String)>,
+    /// The restored tables that the cluster has deleted after the time.
+    pub deleted_later: Vec<String>,
+    /// The time of the tables whose timestamps are in the future, if they have none in common with the others.
+    pub ahead_micros: Option<u64>,
+    /// Each reason why a transaction may be restored only in part.
+    pub caveats: Vec<String>,
 }
 
 /// One table of a [`Plan`].
@@ -79,48 +89,123 @@ impl Selection {
         target: &SystemClient,
         show: impl FnMut(u64, u64),
     ) -> Result<Plan> {
-        let tables = self.read(archive, show).await?;
+        let (tables, is_listed) = self.read(archive, show).await?;
         let lookups =
             stream::iter(&tables).map(async |it| target.definition(&self.name_of(it)).await);
         let existing: Vec<_> = lookups.buffered(READS_MAX).try_collect().await?;
-        self.decide(tables, &existing)
+        let mut plan = self.decide(tables, &existing)?;
+        plan.caveats.extend(self.skipped.iter().map(|it| format!("table {it} is skipped")));
+        if !is_listed {
+            let words = "the archive has no current list of the cluster's tables, so check that none is missing";
+            plan.caveats.push(words.to_owned());
+        }
+        Ok(plan)
     }
 
     fn name_of(&self, history: &History) -> String {
         format!("{}{}", self.prefix, history.table.name())
     }
 
+    /// Also returns whether the cluster had no other tables for certain.
     async fn read(
         &self,
         archive: &Archive,
         mut show: impl FnMut(u64, u64),
-    ) -> Result<Vec<History>> {
+    ) -> Result<(Vec<History>, bool)> {
+        let is_skipped = |it: &ArchivedTable| self.skipped.iter().any(|word| is_named(it, word));
         let read = async |key: TableKey| {
             let table = match archive.table(key).await {
-                Ok(table) if self.skipped.iter().any(|it| it == table.name()) => return Ok(None),
+                Ok(table) if is_skipped(&table) => {
+                    return Ok(Some((table, Vec::new(), Vec::new())));
+                }
                 table => table,
             };
             let windows = archive.timeline(key).await?.windows().to_vec();
             match table {
                 // Retention is deleting it.
-                Err(Error::UnknownTable(_)) if windows.is_empty() => Ok(None),
-                table => table.map(|table| Some((table, windows))),
+                Err(Error::UnknownTable(_)) if windows.is_empty() => Ok::<_, Error>(None),
+                table => Ok(Some((table?, windows, archive.skipped(key).await?))),
             }
         };
-        let mut keys = archive.table_keys(self.cluster).await.map_err(of_archive)?;
-        keys.retain(|key| !self.skipped.contains(&format!("{:016x}", key.id)));
-        let (mut reads, mut tables) =
-            (stream::iter(&keys).map(|key| read(*key)).buffered(READS_MAX), Vec::new());
+        let keys = archive.table_keys(self.cluster).await.map_err(of_archive)?;
+        let (unread, keys): (Vec<_>, Vec<_>) =
+            keys.into_iter().partition(|key| self.skipped.contains(&id_of(*key)));
+        let mut reads = stream::iter(&keys).map(|key| read(*key)).buffered(READS_MAX);
+        let (mut tables, mut skipped_times) = (Vec::new(), BTreeMap::new());
         for (done, key) in (1..).zip(&keys) {
             let table = reads.next().await.expect("each key has a result");
-            tables.extend(table.map_err(|error| unreadable(*key, error))?);
+            if let Some((table, windows, skipped)) =
+                table.map_err(|error| unreadable(*key, error))?
+            {
+                tables.push((table, windows));
+                skipped_times.insert(*key, skipped);
+            }
             show(done, keys.len() as u64);
         }
-        Ok(histories(tables))
+        // It is read last, so that it is newer than the records even if the cluster still runs.
+        let list = archive.table_list(self.cluster).await.map_err(of_archive)?;
+        let is_listed = list.as_ref().is_some_and(|it| !it.is_outdated);
+        if let Some(list) = list {
+            add_listed(self.cluster, list, &mut tables);
+        }
+        let is_known = |word: &str| {
+            tables.iter().any(|it| is_named(&it.0, word))
+                || unread.iter().any(|it| id_of(*it) == word)
+        };
+        if let Some(word) = self.skipped.iter().find(|word| !is_known(word)) {
+            let message = format!(
+                "--skip {word} names no table of cluster {}; `forebay archive status --archive URL` lists them",
+                self.cluster
+            );
+            return Err(BackupError::new(BackupFault::NoTable, message));
+        }
+        tables.retain(|it| !is_skipped(&it.0));
+        let mut tables = histories(tables);
+        for history in &mut tables {
+            history.skipped = skipped_times.remove(&history.table.key).unwrap_or_default();
+        }
+        Ok((tables, is_listed))
     }
 
     /// `existing` has the target's table of each new name.
+    ///
+    /// If only some tables' timestamps are far in the future, a common time would lack all their writes since the clock
+    /// was wrong, so they get a time of their own. A transaction puts all its tables ahead. So one can span both sets
+    /// only if it came after the other tables' time.
     fn decide(&self, tables: Vec<History>, existing: &[Option<Definition>]) -> Result<Plan> {
+        let has_two_sets = |millis: &u64| {
+            let is_far = |it: &History| it.last_millis() > millis + SETBACK_MILLIS_MAX;
+            matches!(self.when, When::Latest)
+                && tables.iter().any(|it| it.is_ahead(*millis) && is_far(it))
+                && tables.iter().any(|it| !it.is_ahead(*millis) && it.is_restorable(*millis))
+        };
+        let Some(millis) = latest(&tables, u64::MAX).filter(has_two_sets) else {
+            return self.decide_together(tables, existing);
+        };
+        let pairs = tables.into_iter().zip(existing.iter().cloned());
+        let (ahead, others): ((Vec<_>, Vec<_>), _) = pairs.partition(|(it, _)| it.is_ahead(millis));
+        let mut plan = self.decide_together(others.0, &others.1)?;
+        let ahead = self.decide_together(ahead.0, &ahead.1)?;
+        plan.caveats.push(format!(
+            "{} table(s) have a time of their own, so a transaction after {} between them and the others has only \
+             their part",
+            ahead.tables.len(),
+            time(plan.time_micros)
+        ));
+        plan.ahead_micros = Some(ahead.time_micros);
+        plan.is_resumed |= ahead.is_resumed;
+        plan.tables.extend(ahead.tables);
+        plan.tables.sort_by(|a, b| a.name.cmp(&b.name));
+        plan.left_out.extend(ahead.left_out);
+        plan.caveats.extend(ahead.caveats);
+        Ok(plan)
+    }
+
+    fn decide_together(
+        &self,
+        tables: Vec<History>,
+        existing: &[Option<Definition>],
+    ) -> Result<Plan> {
         let mut pairs = tables.iter().zip(existing);
         let begun = pairs.find_map(|(it, existing)| {
             Some((self.name_of(it), restored_millis(it, existing.as_ref()?)?))
@@ -134,13 +219,17 @@ impl Selection {
             BackupError::new(BackupFault::InvalidTime, message)
         })?;
         let (time_micros, is_resumed) = (millis * 1000, begun.is_some());
-        let mut plan = Plan { time_micros, is_resumed, tables: Vec::new(), left_out: Vec::new() };
+        let mut plan = Plan { time_micros, is_resumed, ..Plan::default() };
         for (history, existing) in tables.into_iter().zip(existing) {
             let (name, source_name) = (self.name_of(&history), history.table.name().to_owned());
             if !history.is_restorable(millis) {
+                if (history.created_millis()..history.end_millis).contains(&millis) {
+                    plan.caveats.push(format!("table {source_name} is left out"));
+                }
                 plan.left_out.extend(why_left_out(&history, millis).map(|why| (source_name, why)));
                 continue;
             }
+            plan.deleted_later.extend(history.is_deleted().then(|| name.clone()));
             let time_micros = if planted::has(Flaw::RestoreToOwnLatest) {
                 history.last_millis() * 1000
             } else {
@@ -232,6 +321,33 @@ impl Planned {
         complete(target, name, &found.source, async { Ok(reader) }, show).await?;
         Ok(Some(totals.items))
     }
+}
+
+fn id_of(key: TableKey) -> String {
+    format!("{:016x}", key.id)
+}
+
+fn is_named(table: &ArchivedTable, word: &str) -> bool {
+    table.name() == word || id_of(table.key) == word
+}
+
+/// Adds the tables of which nothing has reached the archive, and the deletions that no definition shows.
+fn add_listed(cluster: ClusterId, list: TableList, tables: &mut Vec<(ArchivedTable, Vec<Window>)>) {
+    let mut listed = BTreeMap::from_iter(list.tables.into_iter().map(|it| (it.record.id.0, it)));
+    for (ArchivedTable { key, definition, deleted_micros }, _) in tables.iter_mut() {
+        match listed.remove(&key.id) {
+            Some(it) if it.record.status == TableStatus::Deleting => {
+                definition.record.status = TableStatus::Deleting;
+                definition.settings.history.deleted_unix_millis =
+                    it.settings.history.deleted_unix_millis;
+            }
+            None if !list.is_outdated && deleted_micros.is_none() => {
+                definition.record.status = TableStatus::Deleting
+            }
+            _ => {}
+        }
+    }
+    tables.extend(listed.into_values().map(|it| (ArchivedTable::new(cluster, it), Vec::new())));
 }
 
 /// The time of `existing`, if it is a restore of this table to a time, finished or not.

@@ -140,3 +140,43 @@ fn a_repeated_run_keeps_its_time_and_accepts_no_other_table() {
     // It was restored alone, and has half a millisecond more.
     assert!(plan(&users, When::Latest, restored(1_000_000)).contains("restored table orders"));
 }
+
+#[test]
+fn the_list_of_tables_shows_creations_and_deletions_that_no_definition_does() {
+    let with_list = |mut tables: Vec<Table>, listed: &[&Table], is_outdated| {
+        let listed = listed.iter().map(|it| it.0.definition.clone()).collect();
+        add_listed(CLUSTER, TableList { tables: listed, is_outdated }, &mut tables);
+        newest(&tables)
+    };
+    assert_eq!(with_list(Vec::new(), &[&table("users", 990, &[])], false), "988999 [10] [users]");
+
+    // Its feeds went on while its deletion waited for the store.
+    let (users, mut retired) = (table("users", 20, &[(21, 1005)]), table("users", 20, &[]));
+    retired.0.definition.record.status = TableStatus::Deleting;
+    retired.0.definition.settings.history.deleted_unix_millis = Some(900_000);
+    assert_eq!(with_list(vec![users], &[&retired], false), "999999 [10] []");
+
+    let abandoned = || vec![table("users", 20, &[(21, 900)])];
+    assert_eq!(with_list(abandoned(), &[], false), "999999 [10] [users]");
+    assert_eq!(with_list(abandoned(), &[], true), "899999 [10, 20] []");
+}
+
+#[test]
+fn tables_that_are_far_ahead_get_a_time_of_their_own_and_a_caveat() {
+    for (until, expected) in [(90_000, [999, 89_999, 89_999]), (1_100, [999; 3])] {
+        let ahead = [table("users", 20, &[(21, until)]), table("visits", 30, &[(31, until + 1)])];
+        let mut tables = histories([&ahead[..], &[orders()]].concat());
+        let skipped = Window { from_micros: 500_000_000, until_micros: until * 1_000_000 };
+        tables[1..].iter_mut().for_each(|it| it.skipped = vec![skipped]);
+        let selection = Selection {
+            cluster: CLUSTER,
+            when: When::Latest,
+            skipped: Vec::new(),
+            prefix: String::new(),
+        };
+        let plan = selection.decide(tables, &[None, None, None]).unwrap();
+        let seconds = plan.tables.iter().map(|it| it.found.source.time_micros / 1_000_000);
+        assert_eq!(Vec::from_iter(seconds), expected);
+        assert_eq!(plan.caveats.is_empty(), expected[0] == expected[1]);
+    }
+}

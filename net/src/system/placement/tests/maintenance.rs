@@ -11,12 +11,12 @@ impl World {
         self.placement.set_maintenance(until);
     }
 
-    fn pass(&mut self, seconds: u64) {
+    pub(super) fn pass(&mut self, seconds: u64) {
         (0..seconds * Nanos::PER_SECOND / STEP_NANOS).for_each(|_| self.step());
     }
 
     /// The nodes of the group's voters, and whether each is a storage replica.
-    fn voters(&self) -> Vec<(usize, bool)> {
+    pub(super) fn voters(&self) -> Vec<(usize, bool)> {
         let voters = self.groups[&GROUP].at.configuration.voters();
         voters.map(|member| (node_of(member.peer), member.role == MemberRole::Storage)).collect()
     }

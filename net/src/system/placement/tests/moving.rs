@@ -89,7 +89,7 @@ fn a_node_becomes_empty_whoever_plans_it_and_whatever_died_before() {
         world.steps_until_empty(0);
         // Reports may have been lost.
         (0..50).for_each(|_| world.step());
-        assert_eq!(world.placement.left_on(0), (0, 0), "seed {seed}");
+        assert_eq!(world.placement.left_on(0, 0), (0, 0), "seed {seed}");
         left += world.left;
     }
     assert!(left > 300, "{left} members left a node that lived");

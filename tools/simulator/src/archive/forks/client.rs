@@ -8,30 +8,26 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{
-    Archive, Batch, ClusterId, Error, GapCause, LocalBoxFuture, Runtime, timeout,
+use forebay_archive::{Archive, Batch, ClusterId, Error, GapCause, LocalBoxFuture, Runtime};
+use forebay_core::archive::{
+    ArchiveCommand, ArchiveSettings, ArchiveState, ArchiverReport, ClusterArchive,
 };
-use forebay_core::archive::{ArchiveCommand, ArchiveSettings, ArchiveState, ClusterArchive};
 use forebay_core::item::Item;
 use forebay_core::key::KeyRef;
-use forebay_core::message::{
-    CreateTableRequest, DeleteTableRequest, ErrorCode, PutRequest, ReturnValues,
-};
+use forebay_core::message::{CreateTableRequest, DeleteTableRequest, PutRequest, ReturnValues};
 use forebay_dynamodb::backup::RestorePoint;
 use forebay_services::archiver::{
     Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, claiming, flush_deleted,
 };
 use forebay_services::backup::{Catalog, SystemClient};
-use forebay_services::{CallError, Reply, Request, Transport};
 use futures_util::future::{join, select};
 
 use crate::archive::batches;
-use crate::process::{self, Host, START_MICROS};
+use crate::process::{Direct, Host, START_MICROS};
 
 const TABLE: &str = "forked";
 const WRITE_PAUSE: Duration = Duration::from_millis(40);
 const POLL_PAUSE: Duration = Duration::from_millis(300);
-const TIMEOUT: Duration = Duration::from_millis(500);
 /// No node's wall clock is further from the client's.
 const SKEW_MICROS: u64 = 500_000;
 
@@ -52,6 +48,9 @@ pub(super) struct History {
     pub(super) number: usize,
     /// By node.
     pub(super) shards: Vec<Vec<SocketAddr>>,
+    pub(super) node_ids: Vec<[u8; 16]>,
+    /// Differs from the original's if the files were copied, and not the disks.
+    pub(super) directory_id: u64,
     table: Option<u64>,
     /// By key: when the write was sent, and acknowledged.
     writes: BTreeMap<String, (u64, Option<u64>)>,
@@ -67,7 +66,12 @@ pub(super) struct History {
 impl History {
     /// For a copy of the cluster as it is now.
     pub(super) fn copy(&self) -> History {
-        History { table: self.table, writes: self.writes.clone(), ..History::default() }
+        History {
+            table: self.table,
+            writes: self.writes.clone(),
+            directory_id: self.directory_id,
+            ..History::default()
+        }
     }
 
     /// A write that was acknowledged before this time, and is not among `keys`.
@@ -90,21 +94,9 @@ impl History {
     }
 }
 
-impl Transport for Host<History> {
-    fn own_shards(&self) -> Vec<SocketAddr> {
-        self.shared.borrow().shards[self.node].clone()
-    }
-
-    fn all_shards(&self) -> Vec<SocketAddr> {
-        self.shared.borrow().shards.concat()
-    }
-
-    fn call<'a>(
-        &'a self,
-        shard: SocketAddr,
-        request: Request<'a>,
-    ) -> LocalBoxFuture<'a, Result<Reply, CallError>> {
-        Box::pin(self.request(shard, request))
+impl Direct for History {
+    fn shards(&self) -> &[Vec<SocketAddr>] {
+        &self.shards
     }
 }
 
@@ -135,11 +127,21 @@ impl Client {
         let start =
             ArchiveCommand::Start { settings: ArchiveSettings::default(), node_id: [1; 16] };
         let cluster = self.system.shards(ClusterId([0; 16]));
+        let (node_id, directory_id) = {
+            let it = self.host.shared.borrow();
+            (it.node_ids[self.host.node], it.directory_id)
+        };
+        let report = ArchiveCommand::Report(ArchiverReport {
+            node_id,
+            directory_id,
+            ..ArchiverReport::default()
+        });
         loop {
-            match cluster.ask(start.clone()).await {
+            match cluster.ask(report.clone()).await {
                 Ok(ArchiveState { archive: Some(archive), deleting, .. }) => {
                     return (archive, deleting);
                 }
+                Ok(_) if cluster.ask(start.clone()).await.is_ok() => {}
                 _ => self.host.sleep(POLL_PAUSE).await,
             }
         }
@@ -179,17 +181,6 @@ impl Client {
         }
     }
 
-    /// Offers a request to each shard, until it may have had an effect. Returns whether it was acknowledged.
-    async fn offer(&self, send: impl AsyncFn(SocketAddr) -> process::Reply) -> bool {
-        for shard in self.host.all_shards() {
-            match timeout(&*self.host, TIMEOUT, send(shard)).await {
-                Some(Err((code, _))) if code.is_some_and(ErrorCode::had_no_effect) => {}
-                reply => return matches!(reply, Some(Ok(_))),
-            }
-        }
-        false
-    }
-
     /// Returns the id of the table, once it is another than `old`, which it deletes.
     async fn replace(&self, old: Option<u64>) -> u64 {
         let create = CreateTableRequest {
@@ -203,12 +194,8 @@ impl Client {
         let delete = DeleteTableRequest { name: TABLE };
         loop {
             match self.system.definition(TABLE).await.map(|found| found.map(|it| it.record.id.0)) {
-                Ok(None) => {
-                    _ = self.offer(async |shard| self.host.send(shard, &create).await).await
-                }
-                Ok(id) if id == old => {
-                    _ = self.offer(async |shard| self.host.send(shard, &delete).await).await
-                }
+                Ok(None) => _ = self.host.offer(&create).await,
+                Ok(id) if id == old => _ = self.host.offer(&delete).await,
                 Ok(Some(id)) => return id,
                 Err(_) => {}
             }
@@ -235,7 +222,7 @@ impl Client {
                 return_values: ReturnValues::None,
                 return_old_on_failure: false,
             };
-            if self.offer(async |shard| host.send(shard, &put).await).await {
+            if host.offer(&put).await {
                 let mut history = host.shared.borrow_mut();
                 history.writes.insert(key, (sent_micros, Some(host.now_micros())));
                 if deleted.is_some() {
@@ -273,7 +260,7 @@ impl Client {
                 }
                 Some(key) => history.obstacle = format!("the latest time lacks {key}"),
                 None if task == Task::CheckUnforked && !stored.ancestors.is_empty() => {
-                    history.violation = Some("the cluster has forked without a copy".to_owned());
+                    history.violation = Some("the original has lost its folder".to_owned());
                 }
                 None => (history.task, asked_micros) = (None, None),
             }

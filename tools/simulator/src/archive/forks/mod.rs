@@ -18,7 +18,7 @@ use forebay_archive::{Archive, MemoryObjects};
 use forebay_storage::sim_disk::SimRandom;
 
 use super::store::FaultyObjects;
-use crate::node::{DataCopy, Down};
+use crate::node::{DataCopy, Down, Node};
 use crate::process::{Host, Process, unix_micros};
 use crate::queue::What;
 use crate::world::World;
@@ -60,6 +60,29 @@ pub(crate) fn run(options: &Options, worlds: &mut Vec<World>) {
     stats.restores = forks.histories.iter().map(|it| it.borrow().restores).sum();
 }
 
+impl World {
+    /// A script's world with this number, whose nodes have these disks, or empty ones. Nothing runs in it yet.
+    pub(crate) fn scripted(
+        options: &Options,
+        number: usize,
+        disks: Vec<DataCopy>,
+        now: u64,
+    ) -> World {
+        let mut world = World::new(options);
+        (world.now, world.archiving) = (now, None);
+        // A world expects an event ahead.
+        world.queue.push(u64::MAX / 2, What::Stage);
+        for (node, disk) in world.nodes.iter_mut().zip(disks) {
+            node.life = disk.life;
+            assert!(node.put_back(disk), "no node has lost its data");
+            // As a new process, it draws other random numbers than the original.
+            node.shell.incarnation = 1_000 * number as u32;
+        }
+        world.nodes.iter_mut().for_each(|node| node.disk.set_full(false));
+        world
+    }
+}
+
 impl Forks<'_> {
     fn play(&mut self) -> Option<()> {
         self.store.borrow_mut().has_faults = true;
@@ -67,6 +90,7 @@ impl Forks<'_> {
         self.pass(6_000, 7_000)?;
         self.cut_power(0)?;
         self.perform(0, Task::CheckUnforked)?;
+        self.run_copy_first()?;
         for round in 0..(self.options.nanos / FORK_NANOS).max(1) {
             self.fork(round == 0)?;
             self.pass(2_000, 5_000)?;
@@ -89,13 +113,31 @@ impl Forks<'_> {
         self.running[self.random.below(self.running.len())]
     }
 
-    /// Copies all disks of a running cluster at one moment, and starts a cluster from them.
-    fn fork(&mut self, is_first: bool) -> Option<()> {
-        let (source, keeps_files) = (self.pick(), self.random.chance(1, 2));
-        self.running = vec![source];
+    /// Copies a running cluster at one moment: its disks, or else its files.
+    fn copy(&mut self, source: usize, keeps_files: bool) -> (Vec<DataCopy>, History) {
+        let mut history = self.histories[source].borrow().copy();
+        history.directory_id += u64::from(!keeps_files);
         let nodes = self.worlds[source].nodes.iter();
-        let disks = nodes.map(|node| node.copy(keeps_files, &mut self.random)).collect();
-        let history = self.histories[source].borrow().copy();
+        (nodes.map(|node| node.copy(keeps_files, &mut self.random)).collect(), history)
+    }
+
+    /// A copy of the files uploads while the original is down, which must keep its folder.
+    fn run_copy_first(&mut self) -> Option<()> {
+        (0..self.options.nodes).for_each(|node| self.stop(0, node));
+        let (disks, history) = self.copy(0, false);
+        self.begin(disks, history);
+        self.perform(1, Task::CheckLatest)?;
+        self.running = vec![0];
+        (0..self.options.nodes).for_each(|node| self.start(0, node));
+        self.pass(2_000, 3_000)?;
+        self.perform(0, Task::CheckUnforked)
+    }
+
+    /// Starts a cluster from a copy. Only claims reveal the first.
+    fn fork(&mut self, is_first: bool) -> Option<()> {
+        let (source, keeps_files) = (self.pick(), is_first || self.random.chance(1, 2));
+        self.running = vec![source];
+        let (disks, history) = self.copy(source, keeps_files);
         // Otherwise the copy may be the first to upload.
         if is_first || self.random.chance(1, 3) {
             self.pass(2_500, 4_000)?;
@@ -114,16 +156,9 @@ impl Forks<'_> {
     }
 
     fn begin(&mut self, disks: Vec<DataCopy>, mut history: History) {
-        let (number, mut world) = (self.worlds.len(), World::new(&self.options));
-        (world.now, world.archiving) = (self.now, None);
-        // A world expects an event ahead.
-        world.queue.push(u64::MAX / 2, What::Stage);
-        for (node, disk) in world.nodes.iter_mut().zip(disks) {
-            assert!(node.put_back(disk), "no node has lost its data");
-            // As a new process, it draws other random numbers than the original.
-            node.shell.incarnation = 1_000 * number as u32;
-        }
-        world.nodes.iter_mut().for_each(|node| node.disk.set_full(false));
+        let number = self.worlds.len();
+        let world = World::scripted(&self.options, number, disks, self.now);
+        history.node_ids = world.nodes.iter().map(Node::node_id).collect();
         (history.number, history.shards) = (number, world.shards_by_node());
         self.worlds.push(world);
         self.histories.push(Rc::new(RefCell::new(history)));

@@ -31,7 +31,7 @@ fn add_index(settings: &mut TableSettings, name: &str, key: &str) {
     if settings.features.index(name).is_none() {
         settings.features.indexes.push(Index {
             name: name.to_owned(),
-            schema: KeySchema::partition_only(key, KeyType::N),
+            schema: KeySchema::partition_only(key, KeyType::N).into(),
             projected: Projected::KeysOnly,
             is_local: false,
             declared_capacity: None,

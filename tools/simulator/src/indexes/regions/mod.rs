@@ -14,6 +14,7 @@ mod definition;
 mod departure;
 mod model;
 mod operator;
+pub(crate) mod rollbacks;
 mod wan;
 
 use std::cell::RefCell;
@@ -69,7 +70,7 @@ impl Replicated {
 }
 
 /// What the regions share. Times are those of the true wall clock.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Globe {
     wan: Wan,
     model: Model,
@@ -108,6 +109,8 @@ impl Globe {
 pub(super) struct Site {
     region: usize,
     globe: Rc<RefCell<Globe>>,
+    /// In a run of [`rollbacks`], whose regions do lose writes and differ for a while.
+    user: Option<Rc<rollbacks::User>>,
 }
 
 impl Site {
@@ -118,7 +121,7 @@ impl Site {
     pub(super) fn applied(&self, entry: &ChosenEntry) -> bool {
         let globe = &mut *self.globe.borrow_mut();
         // If it learns of its removal, it goes on as an ordinary table.
-        if globe.lost == Some(self.region) {
+        if globe.lost == Some(self.region) || self.user.is_some() {
             return false;
         }
         globe.model.applied(self.region, entry).unwrap_or_else(|problem| {
@@ -137,6 +140,7 @@ impl Site {
             Some(ReplicaChange::Verified(peer, found)) => match found.first_difference {
                 // The plan has forged a replica's state.
                 Some(key) if !key.contains(model::KEY_PREFIX) => {}
+                Some(_) if self.user.is_some() => {}
                 Some(key) => {
                     let own = NAMES[self.region];
                     globe
@@ -203,7 +207,7 @@ pub(crate) fn worlds(options: &Options) -> Vec<World> {
         let standalone = Options { nanos, planted, trace, regions: true, ..standalone };
         let mut world = World::new(if region == 0 { options } else { &standalone });
         world.indexing.as_mut().expect("regions have indexers").site =
-            Some(Site { region, globe: Rc::clone(&globe) });
+            Some(Site { region, globe: Rc::clone(&globe), user: None });
         world
     };
     (0..NAMES.len()).map(world).collect()

@@ -40,6 +40,9 @@ pub(in crate::indexes) fn tasks(
     let operator = Operator { auditor: Auditor(Rc::clone(host)), site: site.clone() };
     let run = async move {
         operator.pair().await;
+        if let Some(user) = &operator.site.user {
+            return user.run(&operator).await;
+        }
         futures_util::future::join4(
             operator.change_replicas(),
             operator.write(),
@@ -127,7 +130,7 @@ impl Operator {
         self.until("the table", create).await;
     }
 
-    async fn change_replica(&self, action: ReplicaAction, region: usize) {
+    pub(super) async fn change_replica(&self, action: ReplicaAction, region: usize) {
         let change = async || {
             let table = self.auditor.describe(TABLE).await?.0.id.0;
             self.configure(ConfigureTarget::Replica { action, region: NAMES[region], table }, &[])

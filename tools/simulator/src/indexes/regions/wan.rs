@@ -167,6 +167,9 @@ pub(super) async fn run_gateway(host: Rc<Host<Shared>>, site: Site) {
             timeout(&*host, SILENCE, host.request(shard, Request::Change(&request))).await;
         site.globe.borrow_mut().wan.responses.entry(number).and_modify(|it| *it = response);
     };
+    if site.user.as_ref().is_some_and(|it| it.is_clone) {
+        return std::future::pending().await;
+    }
     let mut passing = FuturesUnordered::new();
     loop {
         let due = ..=(host.now_micros(), u64::MAX);

@@ -5,7 +5,6 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `rows` | splits text into rows and cells |
 //! | `header` | finds the header and the separator; the columns and their types |
 //! | `cell` | converts between cells and values |
 //! | `escape` | keeps a spreadsheet from evaluating a text |
@@ -16,17 +15,14 @@ mod cell;
 mod escape;
 mod header;
 mod read;
-mod rows;
 mod totals;
 mod write;
 
+use crate::common::formats::rows::{self, SEPARATORS};
 use cell::Kind;
 
 pub(super) use read::read;
 pub(super) use write::Layout;
-
-/// The separators that are detected anywhere, in order of preference.
-const SEPARATORS: [u8; 4] = *b",;\t|";
 
 // Options of `import`. A doc comment would replace the command's description.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]

@@ -87,7 +87,13 @@ fn every_declared_setting_is_read_back_and_what_does_not_fit_is_named() {
     let units = Capacity::Provisioned { read_units: 5, write_units: 7 };
     let index = |name: &str, projected, declared_capacity: Option<_>| {
         let (schema, is_local) = (by_id().with_sort(name, KeyType::B), declared_capacity.is_none());
-        Index { name: name.to_owned(), schema, projected, is_local, declared_capacity }
+        Index {
+            name: name.to_owned(),
+            schema: schema.into(),
+            projected,
+            is_local,
+            declared_capacity,
+        }
     };
     let indexes = vec![
         index("local", Projected::KeysOnly, None),
@@ -102,6 +108,7 @@ fn every_declared_setting_is_read_back_and_what_does_not_fit_is_named() {
         },
         tags: [("team".to_owned(), String::new())].into(),
         declared_capacity: Some(units),
+        extended: Some(Default::default()),
         deletion_protection: true,
         infrequent_access: true,
         archive_disabled: true,
@@ -113,7 +120,11 @@ fn every_declared_setting_is_read_back_and_what_does_not_fit_is_named() {
     assert_eq!(read(&text), definition);
     let two_partition_keys =
         text.replace(r#""all","KeyType":"RANGE""#, r#""all","KeyType":"HASH""#);
-    assert!(read(&two_partition_keys).omissions[0].starts_with("index all"));
+    let two = read(&two_partition_keys);
+    assert_eq!(two.settings.features.indexes[2].schema.partition.len(), 2);
+    assert_eq!(to_json(&Described::new("shop", &two)), two_partition_keys);
+    let no_role = text.replace(r#""all","KeyType":"RANGE""#, r#""all","KeyType":"OTHER""#);
+    assert!(read(&no_role).omissions[0].starts_with("index all"));
 
     definition.fit("shop", &by_id(), 3);
     assert!(!definition.settings.deletion_protection && !definition.settings.archive_disabled);

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::admission::Capacity;
 use forebay_core::table::{
-    Features, Index, KeyAttribute, KeySchema, KeyType, Projected, StreamView, TableSettings,
+    ExtendedSettings, Features, Index, IndexSchema, KeyAttribute, KeySchema, KeyType, Projected,
+    StreamView, TableSettings,
 };
 use serde::{Deserialize, Serialize};
 
@@ -18,18 +19,18 @@ const ENABLED: &str = "ENABLED";
 
 /// See the module's docs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Definition {
-    pub(super) schema: KeySchema,
+pub(crate) struct Definition {
+    pub(crate) schema: KeySchema,
     /// The enforced one.
-    pub(super) capacity: Capacity,
+    pub(crate) capacity: Capacity,
     /// The file has only what users declare.
-    pub(super) settings: TableSettings,
+    pub(crate) settings: TableSettings,
     /// What the file describes and an import does not create, for people.
-    pub(super) omissions: Vec<String>,
+    pub(crate) omissions: Vec<String>,
 }
 
 impl Definition {
-    pub(super) fn new(
+    pub(crate) fn new(
         schema: KeySchema,
         capacity: Capacity,
         settings: TableSettings,
@@ -43,7 +44,7 @@ macro_rules! objects {
     ($($name:ident { $($member:ident: $kind:ty),+ $(,)? })+) => {$(
         #[derive(Default, PartialEq, Serialize, Deserialize)]
         #[serde(rename_all = "PascalCase", default)]
-        pub(super) struct $name {
+        pub(crate) struct $name {
             $(#[serde(skip_serializing_if = "is_default")] $member: $kind,)+
         }
     )+};
@@ -84,24 +85,24 @@ objects! {
     Replica { region_name: String }
     Ttl { time_to_live_status: String, attribute_name: String }
     Tag { key: String, value: String }
-    Extras { declared_capacity: Option<Capacity>, archive_disabled: bool }
+    Extras { declared_capacity: Option<Capacity>, archive_disabled: bool, extended: Option<ExtendedSettings> }
 }
 
 impl Described {
-    pub(super) fn new(name: &str, definition: &Definition) -> Described {
-        let TableSettings { features, tags, declared_capacity, archive_disabled, .. } =
+    pub(crate) fn new(name: &str, definition: &Definition) -> Described {
+        let TableSettings { features, tags, declared_capacity, archive_disabled, extended, .. } =
             definition.settings.clone();
         let ttl = |attribute_name| Ttl { time_to_live_status: ENABLED.to_owned(), attribute_name };
         Described {
             table: Table::new(name, definition),
             time_to_live_description: features.ttl_attribute.map(ttl),
             tags: tags.into_iter().map(|(key, value)| Tag { key, value }).collect(),
-            forebay: Extras { declared_capacity, archive_disabled },
+            forebay: Extras { declared_capacity, archive_disabled, extended },
         }
     }
 
     /// None if the table's key is missing or invalid.
-    pub(super) fn definition(self) -> Option<Definition> {
+    pub(crate) fn definition(self) -> Option<Definition> {
         let Described { table, time_to_live_description: ttl, tags, forebay } = self;
         let (mut features, mut omissions) = (Features::default(), Vec::new());
         let global = table.global_secondary_indexes.iter().map(|it| (it, false));
@@ -136,6 +137,7 @@ impl Described {
             features,
             tags: BTreeMap::from_iter(tags.into_iter().map(|it| (it.key, it.value))),
             declared_capacity: forebay.declared_capacity,
+            extended: forebay.extended,
             archive_disabled: forebay.archive_disabled,
             deletion_protection: table.deletion_protection_enabled,
             infrequent_access: table
@@ -148,7 +150,8 @@ impl Described {
             (Some(billing), _) if billing.billing_mode == ON_DEMAND => Capacity::OnDemand,
             (_, units) => units.as_ref().and_then(Throughput::provisioned).unwrap_or_default(),
         };
-        Some(Definition { schema: table.schema(&table.key_schema)?, capacity, settings, omissions })
+        let schema = table.schema(&table.key_schema).filter(|it| !it.is_multi_attribute())?.into();
+        Some(Definition { schema, capacity, settings, omissions })
     }
 }
 
@@ -179,7 +182,7 @@ impl Table {
                 .filter(|key| seen.insert(&key.name))
                 .map(attribute)
                 .collect(),
-            key_schema: elements(schema),
+            key_schema: elements(&schema.clone().into()),
             billing_mode_summary: mode.map(|mode| Billing { billing_mode: mode.to_owned() }),
             provisioned_throughput: units,
             global_secondary_indexes: of_kind(false),
@@ -193,16 +196,18 @@ impl Table {
         }
     }
 
-    /// None unless each element is defined, and has a role of its own.
-    fn schema(&self, elements: &[Element]) -> Option<KeySchema> {
-        let attribute = |role: &str| {
-            let name = &elements.iter().find(|it| it.key_type == role)?.attribute_name;
+    /// None unless each element is defined and has a role, and one is a partition key.
+    fn schema(&self, elements: &[Element]) -> Option<IndexSchema> {
+        let attribute = |Element { attribute_name: name, .. }: &Element| {
             let defined =
                 self.attribute_definitions.iter().find(|it| it.attribute_name == *name)?;
             Some(KeyAttribute::new(name, KeyType::from_name(&defined.attribute_type)?))
         };
-        let schema = KeySchema { partition: attribute("HASH")?, sort: attribute("RANGE") };
-        (schema.keys().count() == elements.len()).then_some(schema)
+        let part = |role: &str| {
+            elements.iter().filter(|it| it.key_type == role).filter_map(attribute).collect()
+        };
+        let schema = IndexSchema { partition: part("HASH"), sort: part("RANGE") };
+        (schema.keys().count() == elements.len() && !schema.partition.is_empty()).then_some(schema)
     }
 
     fn index(&self, index: &SecondaryIndex, is_local: bool) -> Option<Index> {
@@ -258,10 +263,10 @@ impl Throughput {
     }
 }
 
-fn elements(schema: &KeySchema) -> Vec<Element> {
+fn elements(schema: &IndexSchema) -> Vec<Element> {
     let element = |(key, role): (&KeyAttribute, &str)| Element {
         attribute_name: key.name.clone(),
         key_type: role.to_owned(),
     };
-    schema.keys().zip(["HASH", "RANGE"]).map(element).collect()
+    schema.roles().map(element).collect()
 }

@@ -1,5 +1,7 @@
 //! A directory or an S3 bucket, through the crate `object_store`. S3 needs a tokio runtime with I/O and timers.
 
+mod foreign;
+
 use std::sync::Arc;
 use std::time::Duration;
 

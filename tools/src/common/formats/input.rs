@@ -13,8 +13,7 @@ use std::rc::Rc;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use flate2::read::MultiGzDecoder;
 
-use crate::cli::data::of_file;
-use crate::common::exit::{Exit, Failure};
+use crate::common::exit::{Exit, Failure, of_file};
 
 const CHUNK_BYTES: u64 = 1 << 16;
 
@@ -28,21 +27,21 @@ const UNSUPPORTED: [(&[u8], &str); 4] = [
 
 /// A regular file, which can be read several times.
 #[derive(Debug)]
-pub(super) struct Input {
-    pub(super) path: PathBuf,
+pub(crate) struct Input {
+    pub(crate) path: PathBuf,
     /// For messages.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// A byte-order mark overrides it.
-    pub(super) encoding: Option<&'static Encoding>,
+    pub(crate) encoding: Option<&'static Encoding>,
     read_bytes: Rc<Cell<u64>>,
 }
 
 impl Input {
-    pub(super) fn new(path: PathBuf) -> Input {
+    pub(crate) fn new(path: PathBuf) -> Input {
         Input { name: path.display().to_string(), path, encoding: None, read_bytes: Rc::default() }
     }
 
-    pub(super) fn open(&self) -> Result<Text<'_>, Failure> {
+    pub(crate) fn open(&self) -> Result<Text<'_>, Failure> {
         let file = File::open(&self.path).map_err(of_file(&self.path))?;
         self.read_bytes.set(0);
         let mut file = BufReader::new(Counted { file, bytes: Rc::clone(&self.read_bytes) });
@@ -53,12 +52,12 @@ impl Input {
     }
 
     /// Bytes of the file that were read since it was last opened.
-    pub(super) fn read_bytes(&self) -> u64 {
+    pub(crate) fn read_bytes(&self) -> u64 {
         self.read_bytes.get()
     }
 
     /// The failure for a line that is invalid or ambiguous.
-    pub(super) fn invalid(&self, line: u64, message: impl Display) -> Failure {
+    pub(crate) fn invalid(&self, line: u64, message: impl Display) -> Failure {
         Failure::new(Exit::Usage, format!("{}, line {line}: {message}", self.name))
     }
 }
@@ -77,7 +76,7 @@ impl Read for Counted {
 }
 
 /// An open input.
-pub(super) struct Text<'a> {
+pub(crate) struct Text<'a> {
     input: &'a Input,
     bytes: Box<dyn Read>,
     /// Chosen by the first chunk.
@@ -90,7 +89,7 @@ pub(super) struct Text<'a> {
 
 impl Text<'_> {
     /// Appends more text, and returns false at the end. `line` gives the line on which `out` ends.
-    pub(super) fn read(
+    pub(crate) fn read(
         &mut self,
         out: &mut String,
         line: impl FnOnce(&str) -> u64,
@@ -171,20 +170,20 @@ fn is_utf8(chunk: &[u8]) -> bool {
 
 /// Counts lines that end with LF, CR LF or CR.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Lines {
-    pub(super) current: u64,
-    pub(super) is_after_cr: bool,
+pub(crate) struct Lines {
+    pub(crate) current: u64,
+    pub(crate) is_after_cr: bool,
 }
 
 impl Lines {
-    pub(super) const FIRST: Lines = Lines { current: 1, is_after_cr: false };
+    pub(crate) const FIRST: Lines = Lines { current: 1, is_after_cr: false };
 
-    pub(super) fn count(&mut self, byte: u8) {
+    pub(crate) fn count(&mut self, byte: u8) {
         self.current += u64::from(byte == b'\r' || byte == b'\n' && !self.is_after_cr);
         self.is_after_cr = byte == b'\r';
     }
 
-    pub(super) fn after(mut self, text: &str) -> Lines {
+    pub(crate) fn after(mut self, text: &str) -> Lines {
         text.bytes().for_each(|byte| self.count(byte));
         self
     }

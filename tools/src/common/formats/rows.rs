@@ -3,43 +3,45 @@
 //! The `csv` crate accepts any input: an unclosed quote silently takes the following rows into one cell. This
 //! parser reports it, and counts lines for every kind of line end.
 
-use super::super::RECORD_BYTES_MAX;
-use super::super::input::{Input, Lines, Text};
-use super::SEPARATORS;
+use super::RECORD_BYTES_MAX;
+use super::input::{Input, Lines, Text};
 use crate::common::exit::Failure;
 
+/// The separators that are detected anywhere, in order of preference.
+pub(crate) const SEPARATORS: [u8; 4] = *b",;\t|";
+
 #[derive(Debug, Default)]
-pub(super) struct Row {
+pub(crate) struct Row {
     /// The line on which the row begins.
-    pub(super) line: u64,
-    pub(super) cells: Vec<String>,
-    pub(super) quoted_cells: usize,
+    pub(crate) line: u64,
+    pub(crate) cells: Vec<String>,
+    pub(crate) quoted_cells: usize,
     /// Cells after the first that began with a space.
-    pub(super) spaced_cells: usize,
+    pub(crate) spaced_cells: usize,
     /// Why the row's quoting is invalid.
-    pub(super) error: Option<String>,
+    pub(crate) error: Option<String>,
 }
 
 impl Row {
-    pub(super) fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         // DOS ended files with Ctrl-Z.
         let is_blank = |c: char| c.is_whitespace() || c == '\x1a';
         self.error.is_none() && self.cells.iter().all(|cell| cell.chars().all(is_blank))
     }
 
-    pub(super) fn is_all_quoted(&self) -> bool {
+    pub(crate) fn is_all_quoted(&self) -> bool {
         self.quoted_cells == self.cells.len()
     }
 
     /// The beginning of the row, for messages.
-    pub(super) fn excerpt(&self) -> String {
+    pub(crate) fn excerpt(&self) -> String {
         let cells = self.cells.iter().map(|cell| cell.trim()).filter(|cell| !cell.is_empty());
         cells.collect::<Vec<_>>().join(", ").chars().take(60).collect()
     }
 }
 
 /// Whether a cell must be quoted. Every common separator counts, so that detection cannot choose a wrong one.
-pub(super) fn needs_quotes(cell: &str, separator: u8) -> bool {
+pub(crate) fn needs_quotes(cell: &str, separator: u8) -> bool {
     cell.bytes().any(|it| it == separator || SEPARATORS.contains(&it) || b"\"\r\n".contains(&it))
 }
 
@@ -53,25 +55,25 @@ enum State {
     Closed,
 }
 
-pub(super) struct Rows<'a> {
+pub(crate) struct Rows<'a> {
     input: &'a Input,
     text: Text<'a>,
     buffer: String,
     consumed: usize,
     lines: Lines,
-    pub(super) separator: u8,
+    pub(crate) separator: u8,
     /// Whether spaces after a separator are padding, as in `a, b`.
-    pub(super) skips_spaces: bool,
+    pub(crate) skips_spaces: bool,
 }
 
 impl<'a> Rows<'a> {
-    pub(super) fn open(input: &'a Input, separator: u8) -> Result<Rows<'a>, Failure> {
+    pub(crate) fn open(input: &'a Input, separator: u8) -> Result<Rows<'a>, Failure> {
         let (text, buffer, lines) = (input.open()?, String::new(), Lines::FIRST);
         Ok(Rows { input, text, buffer, consumed: 0, lines, separator, skips_spaces: true })
     }
 
     /// The next row that is not blank.
-    pub(super) fn next(&mut self) -> Result<Option<Row>, Failure> {
+    pub(crate) fn next(&mut self) -> Result<Option<Row>, Failure> {
         while self.peek()?.is_some() {
             let row = self.row()?;
             if !row.is_blank() {

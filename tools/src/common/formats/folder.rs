@@ -24,10 +24,8 @@ use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 
 use super::definition::{Definition, Described};
-use super::write_whole;
-use crate::cli::data::json::without_position;
-use crate::cli::data::of_file;
-use crate::common::exit::{Exit, Failure};
+use super::{without_position, write_whole};
+use crate::common::exit::{Exit, Failure, of_file};
 
 const SUMMARY: &str = "manifest-summary.json";
 const FILES: &str = "manifest-files.json";
@@ -43,7 +41,7 @@ const ARN_PREFIX: &str = "forebay:table/";
 /// What the summary says. Further fields of DynamoDB's are passed over.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Summary {
+pub(crate) struct Summary {
     #[serde(default)]
     version: String,
     #[serde(default)]
@@ -53,20 +51,40 @@ pub(super) struct Summary {
     table_arn: String,
     /// The first moment of which something was read, in UTC.
     #[serde(default)]
-    pub(super) start_time: String,
+    pub(crate) start_time: String,
     /// The last one.
     #[serde(default)]
-    pub(super) end_time: String,
+    pub(crate) end_time: String,
     #[serde(default)]
     export_time: String,
-    pub(super) item_count: u64,
+    pub(crate) item_count: u64,
     #[serde(default, rename = "manifestFilesS3Key")]
     manifest_files: String,
 }
 
 impl Summary {
+    /// `prefix` precedes the keys of the export's objects.
+    pub(crate) fn new(
+        table_arn: String,
+        prefix: &str,
+        files: &[DataFile],
+        [start_time, end_time, export_time]: [String; 3],
+    ) -> Summary {
+        Summary {
+            version: VERSION.to_owned(),
+            export_type: Some("FULL_EXPORT".to_owned()),
+            output_format: JSON.to_owned(),
+            table_arn,
+            start_time,
+            end_time,
+            export_time,
+            item_count: files.iter().map(|file| file.item_count).sum(),
+            manifest_files: format!("{prefix}{FILES}"),
+        }
+    }
+
     /// Whether Forebay exported a table of this name.
-    pub(super) fn is_of(&self, table: &str) -> bool {
+    pub(crate) fn is_of(&self, table: &str) -> bool {
         self.table_arn.strip_prefix(ARN_PREFIX) == Some(table)
     }
 }
@@ -74,8 +92,8 @@ impl Summary {
 /// A data file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct DataFile {
-    pub(super) item_count: u64,
+pub(crate) struct DataFile {
+    pub(crate) item_count: u64,
     md5_checksum: String,
     #[serde(rename = "dataFileS3Key")]
     key: String,
@@ -83,35 +101,35 @@ pub(super) struct DataFile {
 
 /// How far an export is that has not ended.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Unfinished {
-    pub(super) table: String,
-    pub(super) created_unix_millis: u64,
-    pub(super) started_unix_seconds: u64,
+pub(crate) struct Unfinished {
+    pub(crate) table: String,
+    pub(crate) created_unix_millis: u64,
+    pub(crate) started_unix_seconds: u64,
     /// Where the scan goes on, in base64.
-    pub(super) resume: Option<String>,
-    pub(super) files: Vec<DataFile>,
+    pub(crate) resume: Option<String>,
+    pub(crate) files: Vec<DataFile>,
     /// The state in the archive that is exported, unless it is the live table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) source: Option<Source>,
+    pub(crate) source: Option<Source>,
 }
 
 /// A folder that has an export, or gets one.
 #[derive(Clone, Debug)]
-pub(super) struct Folder {
+pub(crate) struct Folder {
     path: PathBuf,
 }
 
 impl Folder {
-    pub(super) fn new(path: PathBuf) -> Folder {
+    pub(crate) fn new(path: PathBuf) -> Folder {
         Folder { path }
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// The one in which a finished export is: this one, or that which `aws s3 sync` laid below it.
-    pub(super) fn find(path: &Path) -> Result<Folder, Failure> {
+    pub(crate) fn find(path: &Path) -> Result<Folder, Failure> {
         if path.join(SUMMARY).is_file() {
             return Ok(Folder::new(path.to_owned()));
         }
@@ -141,12 +159,12 @@ impl Folder {
     }
 
     /// Whether there is a finished export.
-    pub(super) fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.path.join(SUMMARY).is_file()
     }
 
     /// How far the export in it is; None for an empty or a new folder.
-    pub(super) fn unfinished(&self) -> Result<Option<Unfinished>, Failure> {
+    pub(crate) fn unfinished(&self) -> Result<Option<Unfinished>, Failure> {
         let path = self.path.join(UNFINISHED);
         if path.is_file() {
             return self.read(UNFINISHED).map(Some);
@@ -160,44 +178,31 @@ impl Folder {
         }
     }
 
-    pub(super) fn remember(&self, unfinished: &Unfinished) -> Result<(), Failure> {
+    pub(crate) fn remember(&self, unfinished: &Unfinished) -> Result<(), Failure> {
         fs::create_dir_all(self.path.join(DATA)).map_err(of_file(&self.path))?;
         write_whole(&self.path.join(UNFINISHED), &json(unfinished))
     }
 
     /// Writes what makes the export whole.
-    pub(super) fn finish(
+    pub(crate) fn finish(
         &self,
         unfinished: &Unfinished,
         definition: &Definition,
         [start, end]: [String; 2],
     ) -> Result<Summary, Failure> {
-        let lines: String = unfinished
-            .files
-            .iter()
-            .map(|file| serde_json::to_string(file).expect("plain data serializes") + "\n")
-            .collect();
-        self.write_manifest(FILES, &lines)?;
-        write_whole(&self.path.join(TABLE), &json(&Described::new(&unfinished.table, definition)))?;
-        let summary = Summary {
-            version: VERSION.to_owned(),
-            export_type: Some("FULL_EXPORT".to_owned()),
-            output_format: JSON.to_owned(),
-            table_arn: format!("{ARN_PREFIX}{}", unfinished.table),
-            export_time: start.clone(),
-            start_time: start,
-            end_time: end,
-            item_count: unfinished.files.iter().map(|file| file.item_count).sum(),
-            manifest_files: FILES.to_owned(),
-        };
-        self.write_manifest(SUMMARY, &json(&summary))?;
+        let Unfinished { table, files, .. } = unfinished;
+        let summary =
+            Summary::new(format!("{ARN_PREFIX}{table}"), "", files, [start.clone(), end, start]);
+        for (name, text) in manifests(table, definition, files, &summary) {
+            write_whole(&self.path.join(name), &text)?;
+        }
         let path = self.path.join(UNFINISHED);
         fs::remove_file(&path).map_err(of_file(&path))?;
         Ok(summary)
     }
 
     /// The summary of an export that this program can read.
-    pub(super) fn summary(&self) -> Result<Summary, Failure> {
+    pub(crate) fn summary(&self) -> Result<Summary, Failure> {
         let summary: Summary = self.read(SUMMARY)?;
         let refused = |why: &str| {
             let message = format!("{}: {why}", self.path.display());
@@ -213,7 +218,7 @@ impl Folder {
     }
 
     /// The table's definition, if the folder has one.
-    pub(super) fn table(&self) -> Result<Option<Definition>, Failure> {
+    pub(crate) fn table(&self) -> Result<Option<Definition>, Failure> {
         if !self.path.join(TABLE).is_file() {
             return Ok(None);
         }
@@ -224,7 +229,7 @@ impl Folder {
     }
 
     /// The data files with their item counts, after a check that the export is complete and intact.
-    pub(super) fn data_files(&self) -> Result<Vec<(PathBuf, u64)>, Failure> {
+    pub(crate) fn data_files(&self) -> Result<Vec<(PathBuf, u64)>, Failure> {
         let expected = self.summary()?.item_count;
         for manifest in [SUMMARY, FILES].map(|name| self.path.join(name)) {
             // Earlier releases wrote no checksums of manifests.
@@ -254,19 +259,28 @@ impl Folder {
         Ok(files)
     }
 
-    /// The checksum comes first, because the summary marks the export as finished.
-    fn write_manifest(&self, name: &str, text: &str) -> Result<(), Failure> {
-        let path = self.path.join(name);
-        write_whole(&path.with_extension("md5"), &BASE64_STANDARD.encode(Md5::digest(text)))?;
-        write_whole(&path, text)
-    }
-
     fn read<T: for<'de> Deserialize<'de>>(&self, name: &str) -> Result<T, Failure> {
         let path = self.path.join(name);
         let text = fs::read_to_string(&path).map_err(of_file(&path))?;
         serde_json::from_str(&text)
             .map_err(|error| Failure::new(Exit::Damage, format!("{}: {error}", path.display())))
     }
+}
+
+/// The names and texts of all files but the data files. The summary comes last, because it marks the export as finished.
+pub(crate) fn manifests(
+    table: &str,
+    definition: &Definition,
+    files: &[DataFile],
+    summary: &impl Serialize,
+) -> Vec<(String, String)> {
+    let line = |file| serde_json::to_string(file).expect("plain data serializes") + "\n";
+    let mut all = vec![(TABLE.to_owned(), json(&Described::new(table, definition)))];
+    for (name, text) in [(FILES, files.iter().map(line).collect()), (SUMMARY, json(summary))] {
+        all.push((name.replace(".json", ".md5"), BASE64_STANDARD.encode(Md5::digest(&text))));
+        all.push((name.to_owned(), text));
+    }
+    all
 }
 
 fn json(value: &impl Serialize) -> String {
@@ -292,23 +306,21 @@ fn checksum(path: &Path) -> io::Result<String> {
     }
 }
 
-/// A data file under way.
-pub(super) struct DataWriter {
-    name: String,
-    path: PathBuf,
-    out: GzEncoder<Summed>,
+/// Compresses a data file's items into `W`.
+pub(crate) struct DataEncoder<W: Write> {
+    out: GzEncoder<Summed<W>>,
     items: u64,
-    /// Before they were made smaller.
-    json_bytes: u64,
+    /// Before compression.
+    pub(crate) json_bytes: u64,
 }
 
 /// A file, and the checksum of what went into it.
-struct Summed {
-    file: BufWriter<File>,
+struct Summed<W> {
+    file: W,
     digest: Md5,
 }
 
-impl Write for Summed {
+impl<W: Write> Write for Summed<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.digest.update(&bytes[..written]);
@@ -320,40 +332,58 @@ impl Write for Summed {
     }
 }
 
-impl DataWriter {
-    /// The export's file with this number, from its beginning.
-    pub(super) fn create(folder: &Folder, number: usize) -> Result<DataWriter, Failure> {
-        let name = format!("{number:05}.json.gz");
-        let path = folder.path.join(DATA).join(&name);
-        let file = File::create(&path).map_err(of_file(&path))?;
-        let summed = Summed { file: BufWriter::new(file), digest: Md5::new() };
-        let out = GzEncoder::new(summed, Compression::fast());
-        Ok(DataWriter { name, path, out, items: 0, json_bytes: 0 })
+impl<W: Write> DataEncoder<W> {
+    pub(crate) fn new(file: W) -> DataEncoder<W> {
+        let out = GzEncoder::new(Summed { file, digest: Md5::new() }, Compression::fast());
+        DataEncoder { out, items: 0, json_bytes: 0 }
     }
 
     /// Adds an item in DynamoDB's JSON.
-    pub(super) fn add(&mut self, item: &str) -> Result<(), Failure> {
-        writeln!(self.out, "{{\"Item\":{item}}}").map_err(of_file(&self.path))?;
+    pub(crate) fn add(&mut self, item: &str) -> io::Result<()> {
         self.items += 1;
         self.json_bytes += item.len() as u64;
-        Ok(())
+        self.out.write_all(format!("{{\"Item\":{item}}}\n").as_bytes())
     }
 
-    pub(super) fn json_bytes(&self) -> u64 {
-        self.json_bytes
+    /// Also returns the manifest's entry for the file with this key.
+    pub(crate) fn finish(self, key: String) -> io::Result<(W, DataFile)> {
+        let Summed { file, digest } = self.out.finish()?;
+        let md5_checksum = BASE64_STANDARD.encode(digest.finalize());
+        Ok((file, DataFile { item_count: self.items, md5_checksum, key }))
+    }
+}
+
+/// A data file under way.
+pub(crate) struct DataWriter {
+    key: String,
+    path: PathBuf,
+    encoder: DataEncoder<BufWriter<File>>,
+}
+
+impl DataWriter {
+    /// The export's file with this number, from its beginning.
+    pub(crate) fn create(folder: &Folder, number: usize) -> Result<DataWriter, Failure> {
+        let key = format!("{DATA}/{number:05}.json.gz");
+        let path = folder.path.join(&key);
+        let file = File::create(&path).map_err(of_file(&path))?;
+        Ok(DataWriter { key, path, encoder: DataEncoder::new(BufWriter::new(file)) })
+    }
+
+    /// Adds an item in DynamoDB's JSON.
+    pub(crate) fn add(&mut self, item: &str) -> Result<(), Failure> {
+        self.encoder.add(item).map_err(of_file(&self.path))
+    }
+
+    pub(crate) fn json_bytes(&self) -> u64 {
+        self.encoder.json_bytes
     }
 
     /// Ends it, on the disk.
-    pub(super) fn finish(self) -> Result<DataFile, Failure> {
+    pub(crate) fn finish(self) -> Result<DataFile, Failure> {
         let end = || {
-            let Summed { file, digest } = self.out.finish()?;
-            file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-            Ok(BASE64_STANDARD.encode(digest.finalize()))
+            let (file, entry) = self.encoder.finish(self.key)?;
+            file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all().map(|()| entry)
         };
-        Ok(DataFile {
-            item_count: self.items,
-            md5_checksum: end().map_err(of_file(&self.path))?,
-            key: format!("{DATA}/{}", self.name),
-        })
+        end().map_err(of_file(&self.path))
     }
 }

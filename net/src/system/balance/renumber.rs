@@ -1,0 +1,270 @@
+//! Chooses the moves between shard numbers, in this order: groups that have begun to change their number, members of
+//! draining shards, misaligned groups, and groups on a node's overloaded shards.
+//!
+//! ```text
+//!   A0 B0 C0 ─► A0 B3 C0 ─► A0 B3 C3 ─► A3 B3 C3      one member at a time, the leader last
+//! ```
+//!
+//! A group's new number is kept only in memory. The system group's next leader finds a misaligned group, and aligns
+//! it with the fewest moves. If that needs a dead shard, the group waits, so that one failed drive does not empty
+//! the same shard numbers on the other nodes.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::ids::GroupId;
+use forebay_core::liveness::Peer;
+use forebay_core::time::Nanos;
+
+use super::choose::{
+    BYTES, COMPARED, LEFT_NANOS, LOOKED_AT, MEMBERS_AT_ONCE, UNITS, UNITS_MIN, exceeds, gain,
+    weight,
+};
+use super::{Balance, Move, Sight, node_of, shard_of};
+
+/// The interval between two plans. Each compares the shards of one node.
+const PLAN_NANOS: u64 = 150 * Nanos::PER_MILLI;
+/// The most groups that change their number at a time.
+const TARGETS_MAX: usize = 256;
+
+/// See the module's docs.
+#[derive(Debug, Default)]
+pub(super) struct Renumbering {
+    /// The groups' new numbers.
+    targets: BTreeMap<GroupId, u16>,
+    /// Groups that stay where they are, and until when.
+    postponed: BTreeMap<GroupId, Nanos>,
+    plan_at: Nanos,
+    next_node: usize,
+    next_misaligned: GroupId,
+}
+
+/// The shards as they will be when all groups have their new numbers.
+struct Outlook<'a> {
+    hears: &'a dyn Fn(Peer) -> bool,
+    means: [u64; 2],
+    /// The bytes and units of the shards that gain or lose members.
+    loads: BTreeMap<Peer, [u64; 2]>,
+    /// The shards that gain one.
+    reserved: BTreeSet<Peer>,
+}
+
+impl Balance {
+    /// A shard has declined the group's new member.
+    pub(crate) fn postpone(&mut self, id: GroupId, until: Nanos) {
+        self.renumbering.targets.remove(&id);
+        self.renumbering.postponed.insert(id, until);
+    }
+
+    /// Whether the group is healthy, and no member is moving.
+    fn is_calm(&self, id: GroupId) -> bool {
+        let group = &self.groups[&id];
+        group.is_whole && group.incoming.is_none() && !self.begun.contains(&id)
+    }
+
+    /// Whether, in addition, no member is about to move.
+    pub(super) fn is_settled(&self, id: GroupId) -> bool {
+        self.is_calm(id) && !self.renumbering.targets.contains_key(&id)
+    }
+
+    fn may_renumber(&self, id: GroupId) -> bool {
+        id != GroupId::SYSTEM
+            && self.is_settled(id)
+            && !self.renumbering.postponed.contains_key(&id)
+    }
+
+    /// Appends the next moves between shard numbers.
+    pub(super) fn renumber(&mut self, now: Nanos, sight: &Sight<'_>, moves: &mut Vec<Move>) {
+        if !self.changes_numbers || now < self.renumbering.plan_at {
+            return;
+        }
+        self.renumbering.plan_at = now + PLAN_NANOS;
+        self.renumbering.postponed.retain(|_, until| now < *until);
+        let (loads, reserved) = Default::default();
+        let outlook = &mut Outlook { hears: sight.hears, means: self.means(), loads, reserved };
+        for (id, number) in std::mem::take(&mut self.renumbering.targets) {
+            if self.groups.contains_key(&id) && self.can_reach(outlook, id, number) {
+                self.aim(outlook, id, number);
+            }
+        }
+        self.evacuate(outlook, moves);
+        if sight.balances {
+            self.align(outlook);
+            self.spread(outlook, now);
+        }
+        for (&group, &number) in &self.renumbering.targets {
+            let is_leader = |(from, _): &(Peer, Peer)| self.groups[&group].leader == Some(*from);
+            let next = self.steps(group, number).min_by_key(is_leader);
+            if let Some((from, to)) = next.filter(|it| self.is_calm(group) && !self.is_busy(it.1)) {
+                moves.push(Move::Member { group, from, to });
+                self.begun.insert(group);
+            }
+        }
+    }
+
+    /// The moves that give the group this number.
+    fn steps(&self, id: GroupId, number: u16) -> impl Iterator<Item = (Peer, Peer)> {
+        let places = self.groups[&id].places().iter();
+        places.map(move |from| (*from, self.fold(node_of(*from), number))).filter(|it| it.0 != it.1)
+    }
+
+    fn is_busy(&self, peer: Peer) -> bool {
+        self.shard(peer).is_some_and(|shard| shard.incoming > 0)
+    }
+
+    fn can_take(&self, outlook: &Outlook<'_>, peer: Peer, id: GroupId) -> bool {
+        (outlook.hears)(peer) && self.takes_members(peer) && self.has_room_for(peer, id)
+    }
+
+    /// Whether the group has yet to move to this number, and the shards allow that.
+    fn can_reach(&self, outlook: &Outlook<'_>, id: GroupId, number: u16) -> bool {
+        let is_free = |to: Peer| self.can_take(outlook, to, id) && !outlook.reserved.contains(&to);
+        let mut places = self.groups[&id].places().iter();
+        self.renumbering.targets.len() < TARGETS_MAX
+            && places.all(|it| (outlook.hears)(*it) && self.is_kept(*it))
+            && self.steps(id, number).next().is_some()
+            && self.steps(id, number).all(|(_, to)| is_free(to))
+    }
+
+    fn expected(&self, outlook: &Outlook<'_>, peer: Peer) -> [u64; 2] {
+        let present = || self.shard(peer).map_or([0; 2], |shard| [shard.bytes, shard.units]);
+        outlook.loads.get(&peer).copied().unwrap_or_else(present)
+    }
+
+    fn expect(&self, outlook: &mut Outlook<'_>, id: GroupId, (from, to): (Peer, Peer)) {
+        let weight = weight(self.load(id));
+        let [less, more] = [from, to].map(|peer| self.expected(outlook, peer));
+        outlook.loads.insert(from, [BYTES, UNITS].map(|of| less[of] - weight[of]));
+        outlook.loads.insert(to, [BYTES, UNITS].map(|of| more[of] + weight[of]));
+        outlook.reserved.insert(to);
+    }
+
+    fn aim(&mut self, outlook: &mut Outlook<'_>, id: GroupId, number: u16) {
+        self.steps(id, number).for_each(|step| self.expect(outlook, id, step));
+        self.renumbering.targets.insert(id, number);
+    }
+
+    /// By how much this number would improve the balance of all the group's nodes together.
+    fn gain_of(&self, outlook: &Outlook<'_>, id: GroupId, number: u16) -> f64 {
+        let weight = weight(self.load(id));
+        let gains = self.steps(id, number).flat_map(|(from, to)| {
+            let [from, to] = [from, to].map(|peer| self.expected(outlook, peer));
+            [BYTES, UNITS].map(|of| gain(from[of], to[of], weight[of], outlook.means[of]))
+        });
+        gains.sum()
+    }
+
+    /// Moves one member off each draining shard, unless it can leave its node within its column.
+    fn evacuate(&mut self, outlook: &mut Outlook<'_>, moves: &mut Vec<Move>) {
+        for place in 0..self.nodes.len() {
+            let node = &self.nodes[place];
+            let first = if node.drains { 0 } else { node.size };
+            for from in (first..node.shards.len() as u16).map(|number| shard_of(place, number)) {
+                let movable = self.members_of(from).filter(|(id, _)| self.may_renumber(*id));
+                let found = movable
+                    .take(COMPARED)
+                    .find_map(|(id, _)| Some((id, self.refuge(outlook, id, from)?)));
+                let is_free = |to: Peer| !self.is_busy(to) && !outlook.reserved.contains(&to);
+                if let Some((group, to)) = found.filter(|(_, to)| is_free(*to)) {
+                    self.expect(outlook, group, (from, to));
+                    self.begun.insert(group);
+                    moves.push(Move::Member { group, from, to });
+                }
+            }
+        }
+    }
+
+    /// Where [`Balance::evacuate`] moves the group's member.
+    fn refuge(&self, outlook: &Outlook<'_>, id: GroupId, from: Peer) -> Option<Peer> {
+        let group = &self.groups[&id];
+        let beside = Vec::from_iter(group.places().iter().copied().filter(|it| *it != from));
+        let can_take = |peer: Peer| self.can_take(outlook, peer, id);
+        let best = |place: usize| self.best_shard(place, &beside, outlook.means, can_take);
+        if !self.drains(node_of(from)) {
+            return best(node_of(from));
+        }
+        let nodes = (0..self.nodes.len()).filter(|place| self.fits_node(group, from, *place));
+        let is_in_column =
+            |to| self.are_in_one_column(from, to) && can_take(to) && self.fits(id, group, from, to);
+        if self.is_kept(from) && nodes.clone().flat_map(|it| self.kept_shards(it)).any(is_in_column)
+        {
+            return None;
+        }
+        let rank = |to: &Peer| (self.misfits(*to, &beside), self.pressure(*to, outlook.means));
+        nodes.filter_map(best).min_by_key(rank)
+    }
+
+    /// Gives some misaligned groups the number of one of their members.
+    fn align(&mut self, outlook: &mut Outlook<'_>) {
+        let mut rest = self.misaligned.range(self.renumbering.next_misaligned..).copied();
+        let some = Vec::from_iter(rest.by_ref().take(LOOKED_AT));
+        self.renumbering.next_misaligned = rest.next().unwrap_or_default();
+        for id in some {
+            let rank = |number| {
+                (Reverse(self.steps(id, number).count()), self.gain_of(outlook, id, number))
+            };
+            let numbers = self.groups[&id].places().iter().map(|place| place.shard().0);
+            let best = numbers.reduce(|best, it| if rank(it) > rank(best) { it } else { best });
+            if let Some(number) = best
+                && self.may_renumber(id)
+                && self.can_reach(outlook, id, number)
+            {
+                self.aim(outlook, id, number);
+            }
+        }
+    }
+
+    /// Gives new numbers to groups on the overloaded shards of the next node.
+    fn spread(&mut self, outlook: &mut Outlook<'_>, now: Nanos) {
+        let count = self.nodes.len();
+        let mut in_turn = (0..count).map(|step| (self.renumbering.next_node + step) % count);
+        let Some(place) = in_turn.find(|place| self.nodes[*place].size > 1) else { return };
+        self.renumbering.next_node = place + 1;
+        for _ in 0..MEMBERS_AT_ONCE {
+            let next = |of: usize| self.next_spread(outlook, place, of);
+            let Some((id, number)) = next(BYTES).or_else(|| next(UNITS)) else { return };
+            let left = Vec::from_iter(self.steps(id, number).map(|(from, _)| (id, from)));
+            self.left.extend(left.into_iter().map(|key| (key, now + LEFT_NANOS)));
+            self.aim(outlook, id, number);
+        }
+    }
+
+    fn next_spread(
+        &self,
+        outlook: &Outlook<'_>,
+        place: usize,
+        of: usize,
+    ) -> Option<(GroupId, u16)> {
+        let live = self.kept_shards(place).filter(|it| (outlook.hears)(*it));
+        let mut shards = Vec::from_iter(live.map(|peer| (peer, self.expected(outlook, peer))));
+        shards.sort_unstable_by_key(|(peer, load)| (load[of], *peer));
+        let mean =
+            |of: usize| shards.iter().map(|it| it.1[of]).sum::<u64>() / shards.len().max(1) as u64;
+        let means = [mean(BYTES), mean(UNITS).max(UNITS_MIN)];
+        let is_free = |(peer, load): &&(Peer, [u64; 2])| {
+            load[of] <= means[of] && self.takes_members(*peer) && !outlook.reserved.contains(peer)
+        };
+        // A shard with only one large or hot member has nothing to give.
+        let can_give = |(peer, load): &&(Peer, [u64; 2])| {
+            let rest = |(_, member)| load[of].saturating_sub(weight(member)[of]);
+            self.members_of(*peer).map(rest).all(|rest| rest > shards[0].1[of])
+        };
+        let least = if of == UNITS { UNITS_MIN } else { 0 };
+        let has_more = |from: &(Peer, [u64; 2]), to: &(Peer, [u64; 2])| {
+            exceeds(from.1[of], to.1[of].max(least))
+        };
+        let fullest = shards.iter().rev().take_while(|it| has_more(it, &shards[0]));
+        fullest.filter(can_give).take(COMPARED).find_map(|from| {
+            let emptiest = shards.iter().filter(is_free).take(COMPARED);
+            emptiest.take_while(|to| has_more(from, to)).find_map(|to| {
+                let number = to.0.shard().0;
+                let may_move = |id| {
+                    self.may_renumber(id)
+                        && self.can_reach(outlook, id, number)
+                        && self.gain_of(outlook, id, number) > 0.0
+                };
+                Some((self.member_for([*from, *to], of, means, may_move)?, number))
+            })
+        })
+    }
+}

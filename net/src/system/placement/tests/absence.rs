@@ -1,0 +1,92 @@
+//! Nodes that are absent without an announcement.
+
+use super::*;
+
+fn with_delay(seconds: u64, mut world: World) -> World {
+    world.placement.set_moves(true, false);
+    world.placement.absences.rebuild_after_nanos = Some(seconds * Nanos::PER_SECOND);
+    world
+}
+
+/// One group on nodes 0 to 2 of four. Node 2 has been absent for a minute.
+fn during_absence() -> World {
+    let mut world = with_delay(600, World::new(3, &[0, 1, 2, 2], 1));
+    world.loses = false;
+    world.kill(2);
+    world.pass(7);
+    assert_eq!(world.voters(), [(0, true), (1, true), (3, false)]);
+    world.pass(53);
+    world
+}
+
+#[test]
+fn the_copy_begins_when_the_delay_ends_and_a_returning_replica_is_preferred_to_it() {
+    for (returns, third) in [(false, 3), (true, 2)] {
+        let mut world = during_absence();
+        world.pass(539);
+        assert_eq!(world.copies, 0);
+        for _ in 0..15 {
+            if world.copies == 0 {
+                world.step();
+            }
+        }
+        assert_eq!((world.copies, world.voters()[2]), (1, (3, false)));
+        if returns {
+            world.down[2] = None;
+        }
+        world.pass(3);
+        assert_eq!(world.voters(), [(0, true), (1, true), (third, true)]);
+        assert!(world.is_whole());
+    }
+}
+
+#[test]
+fn a_second_silent_replica_or_a_drain_ends_the_delay() {
+    let ends: [fn(&mut World); 2] =
+        [|world| world.kill(1), |world| world.placement.set_drains(&BTreeSet::from([2]))];
+    for end in ends {
+        let mut world = during_absence();
+        world.kill(1);
+        world.pass(1);
+        world.down[1] = None;
+        world.pass(5);
+        assert_eq!(world.copies, 0, "a pause is no reason");
+        end(&mut world);
+        world.pass(3);
+        assert!(world.voters().contains(&(3, true)), "{:?}", world.voters());
+    }
+}
+
+#[test]
+fn the_stand_in_gets_the_data_if_a_second_replica_is_lost_and_no_shard_is_free() {
+    let mut world = during_absence();
+    world.groups.get_mut(&GroupId(0)).unwrap().held.remove(&Peer(256));
+    world.placement.absences.note_driveless(Peer(256), world.now);
+    world.pass(1);
+    assert!(world.voters().contains(&(3, true)), "{:?}", world.voters());
+}
+
+#[test]
+fn every_group_becomes_complete_whatever_is_absent_for_how_long() {
+    let clusters: [&[u16]; 3] = [&[0, 1, 2, 0], &[0, 0, 1, 1, 2, 2], &[0; 5]];
+    for seed in 0..90 {
+        let azs = clusters[seed as usize % clusters.len()];
+        let mut world = with_delay(seed % 20, World::new(seed, azs, 5));
+        for _ in 0..600 {
+            let node = world.random.below(azs.len());
+            match world.random.below(30) {
+                0 => world.down[node] = None,
+                1 if !world.kills_quorum(node) => world.kill(node),
+                _ => {}
+            }
+            world.step();
+        }
+        world.loses = false;
+        world.down.fill(None);
+        world.steps_until_whole(400);
+    }
+}
+
+forebay_core::catches! {
+    RebuildAtOnce => the_copy_begins_when_the_delay_ends_and_a_returning_replica_is_preferred_to_it,
+}

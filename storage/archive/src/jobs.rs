@@ -1,0 +1,86 @@
+//! The records of jobs that outlive a node: exports and imports. Their contents are opaque here.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::archive::{Archive, REQUESTS_MAX};
+use crate::error::Error;
+use crate::layout::ClusterId;
+
+/// One cluster's jobs of one kind. A late write of a job's previous runner cannot undo its end.
+pub struct JobRecords {
+    archive: Archive,
+    stem: String,
+}
+
+impl JobRecords {
+    /// `kind` is `export` or `import`.
+    #[must_use]
+    pub fn new(archive: &Archive, cluster: ClusterId, kind: &str) -> JobRecords {
+        JobRecords { archive: archive.clone(), stem: format!("{cluster}/{kind}") }
+    }
+
+    fn path(&self, id: &str, has_ended: bool) -> String {
+        format!("{}s/{id}.{}", self.stem, if has_ended { "ended" } else { "begun" })
+    }
+
+    fn steps_folder(&self, id: &str) -> String {
+        format!("{}-steps/{id}", self.stem)
+    }
+
+    /// The ids, each with whether its job has ended.
+    pub async fn list(&self) -> Result<BTreeMap<String, bool>, Error> {
+        let mut ids = BTreeMap::new();
+        for entry in self.archive.list(&format!("{}s", self.stem)).await? {
+            if let Some((id, state @ ("begun" | "ended"))) = entry.name.rsplit_once('.') {
+                *ids.entry(id.to_owned()).or_default() |= state == "ended";
+            }
+        }
+        Ok(ids)
+    }
+
+    /// A job's last record.
+    pub async fn get<T: DeserializeOwned>(&self, id: &str) -> Result<Option<T>, Error> {
+        for has_ended in [true, false] {
+            match self.archive.get_json(&self.path(id, has_ended)).await {
+                Err(Error::Missing { .. }) => {}
+                found => return found.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Stores a job's first record.
+    pub async fn begin(&self, id: &str, record: &impl Serialize) -> Result<(), Error> {
+        self.archive.put_json(&self.path(id, false), record).await
+    }
+
+    /// Stores its last record, and deletes its steps.
+    pub async fn end(&self, id: &str, record: &impl Serialize) -> Result<(), Error> {
+        self.archive.put_json(&self.path(id, true), record).await?;
+        self.archive.clear(&self.steps_folder(id)).await
+    }
+
+    /// Deletes a job that has ended.
+    pub async fn delete(&self, id: &str) -> Result<(), Error> {
+        self.archive.clear(&self.steps_folder(id)).await?;
+        self.archive.delete(&self.path(id, false)).await?;
+        self.archive.delete(&self.path(id, true)).await
+    }
+
+    /// Records a step that need not be repeated.
+    pub async fn add_step(&self, id: &str, name: &str, step: &impl Serialize) -> Result<(), Error> {
+        self.archive.put_json(&format!("{}/{name}", self.steps_folder(id)), step).await
+    }
+
+    /// A job's steps, in the order of their names.
+    pub async fn steps<T: DeserializeOwned>(&self, id: &str) -> Result<Vec<T>, Error> {
+        let folder = self.steps_folder(id);
+        let steps = stream::iter(self.archive.list(&folder).await?)
+            .map(async |entry| self.archive.get_json(&format!("{folder}/{}", entry.name)).await);
+        steps.buffered(REQUESTS_MAX).try_collect().await
+    }
+}

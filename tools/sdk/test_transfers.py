@@ -1,0 +1,115 @@
+"""ExportTableToPointInTime and ImportTable, with a directory as the bucket."""
+
+import functools
+import gzip
+import json
+import shutil
+import time
+from pathlib import Path
+
+from copying import contents, fill, item
+from support import Case, Dev, definition, dev_directory, eventually, forebay
+
+
+def ended(dev, description):
+    """The last description of an export or import."""
+    kind, member = ("Export", "ExportDescription") if "ExportArn" in description else ("Import", "ImportTableDescription")
+    describe = lambda: getattr(dev.client, f"describe_{kind.lower()}")(**{f"{kind}Arn": description[f"{kind}Arn"]})[member]
+    eventually(lambda: describe()[f"{kind}Status"] != "IN_PROGRESS" or time.sleep(0.1))
+    return describe()
+
+
+class Transfers(Case):
+    @classmethod
+    def setUpClass(cls):
+        cls.bucket = Path(dev_directory())
+        cls.addClassCleanup(shutil.rmtree, cls.bucket, ignore_errors=True)
+        cls.dev = Dev("--allow-bucket", cls.bucket)
+        cls.addClassCleanup(cls.dev.remove)
+
+    def setUp(self):
+        self.client = self.dev.client
+
+    def restart(self):
+        self.dev.kill()
+        self.dev.start()
+        self.setUp()
+
+    def export(self, **more):
+        return self.client.export_table_to_point_in_time(**{"S3Bucket": self.bucket.name} | more)["ExportDescription"]
+
+    def load(self, table, prefix, **more):
+        source = {"S3Bucket": self.bucket.name, "S3KeyPrefix": prefix}
+        request = {"S3BucketSource": source, "InputFormat": "DYNAMODB_JSON", "TableCreationParameters": definition(table, "N")}
+        return self.client.import_table(**request | more)["ImportTableDescription"]
+
+    def imported(self, table):
+        eventually(lambda: self.client.describe_table(TableName=table)["Table"]["TableStatus"] == "ACTIVE")
+        return contents(self.client, table)
+
+    def test_an_export_of_one_moment_survives_a_kill_and_both_imports_read_it(self):
+        arn = self.client.create_table(**definition("orders", "N"))["TableDescription"]["TableArn"]
+        fill(self.client, "orders", 300)
+        export, expected = functools.partial(self.export, TableArn=arn), contents(self.client, "orders")
+        present = ended(self.dev, export(S3Prefix="now"))
+        self.assertEqual((present["ExportStatus"], present["ItemCount"]), ("COMPLETED", 300))
+        second = int(time.time()) + 1
+        eventually(lambda: time.time() > second + 0.1)
+        self.client.put_item(TableName="orders", Item=item(1000))
+        begun = export(S3Prefix="a b/", ExportTime=second, ClientToken="once")
+        self.restart()
+        self.assertEqual(export(S3Prefix="a b/", ExportTime=second, ClientToken="once")["ExportArn"], begun["ExportArn"])
+        self.fails("ExportConflictException", "other parameters", export, ClientToken="once")
+        self.fails("InvalidExportTimeException", "until now", export, ExportTime=second + 86400)
+        self.fails("TableNotFoundException", "orders2", export, TableArn=arn + "2")
+        self.fails("ValidationException", "allowed_buckets", export, S3Bucket="other")
+        self.fails("ValidationException", "`..`", export, S3Prefix="a/../b")
+        self.fails("ValidationException", "does not support", export, ExportFormat="ION")
+        self.fails("ExportNotFoundException", "no export", self.client.describe_export, ExportArn=begun["ExportArn"].replace("orders", "other"))
+        manifest = Path(ended(self.dev, begun)["ExportManifest"])
+        first = self.client.list_exports(TableArn=arn, MaxResults=1)
+        rest = self.client.list_exports(TableArn=arn, NextToken=first["NextToken"])
+        listed = [it["ExportArn"] for it in first["ExportSummaries"] + rest["ExportSummaries"]]
+        self.assertEqual(listed, [begun["ExportArn"], present["ExportArn"]])
+
+        forebay("import", "by-command", self.bucket / "a b", "--node", self.dev.node).check_returncode()
+        self.assertEqual(self.imported("by-command"), expected)
+        self.fails("ResourceInUseException", "orders", self.load, table="orders", prefix="now")
+        self.fails("ValidationException", "No object", self.load, table="never", prefix="absent")
+        begun = self.load("by-api", f"{manifest.parent}/data/", InputCompressionType="GZIP")
+        self.restart()
+        done = ended(self.dev, begun)
+        self.assertEqual((done["ImportStatus"], done["ImportedItemCount"], done["ProcessedItemCount"]), ("COMPLETED", 300, 300))
+        self.assertEqual(self.imported("by-api"), expected)
+        self.assertIn("exists (an import)", forebay("restore", "orders", "--to", "by-api", "--node", self.dev.node).stderr)
+        table = self.client.describe_table(TableName="by-api")["Table"]
+        self.assertEqual((table["TableId"], table.get("RestoreSummary")), (done["TableId"], None))
+        [summary] = self.client.list_imports(TableArn=table["TableArn"])["ImportSummaryList"]
+        self.assertEqual(summary["ImportArn"], begun["ImportArn"])
+
+    def test_csv_has_text_except_for_keys_and_its_indexes_are_built(self):
+        (self.bucket / "rows-1.csv").write_text('a;1;7;"x;\n""y"""\r\nb;2;; 007\n')
+        (self.bucket / "rows-2.csv").write_text("c;3;9;")
+        table = definition("rows", "N")
+        table["AttributeDefinitions"].append({"AttributeName": "rank", "AttributeType": "N"})
+        schema = [{"AttributeName": "rank", "KeyType": "HASH"}]
+        table["GlobalSecondaryIndexes"] = [{"IndexName": "ranks", "KeySchema": schema, "Projection": {"ProjectionType": "ALL"}}]
+        options = {"Csv": {"Delimiter": ";", "HeaderList": ["pk", "sk", "rank", "note"]}}
+        begun = self.load("rows", "rows-", InputFormat="CSV", InputFormatOptions=options, TableCreationParameters=table)
+        self.assertEqual(ended(self.dev, begun)["ImportStatus"], "COMPLETED")
+        found = [(it.get("rank"), it.get("note")) for _, it in sorted(self.imported("rows").items())]
+        self.assertEqual(found, [({"N": "7"}, {"S": 'x;\n"y"'}), (None, {"S": " 007"}), ({"N": "9"}, None)])
+        eventually(lambda: "CREATING" not in str(self.client.describe_table(TableName="rows")))
+        self.assertEqual(self.client.scan(TableName="rows", IndexName="ranks")["Count"], 2)
+
+    def test_invalid_items_and_objects_are_counted_and_fail_the_import(self):
+        line = lambda key, **more: json.dumps({"Item": {"pk": key, "sk": {"N": "1"}, **more}})
+        large = line({"S": "c"}, text={"S": "x" * 410_000})
+        lines = [line({"S": "a"}), line({"N": "1"}), "{", large, line({"S": "d"}, **{"": {"N": "1"}}), line({"S": "a"}), line({"S": "b"})]
+        (self.bucket / "bad-1.json").write_text("\n".join(lines))
+        (self.bucket / "bad-2.json.gz").write_bytes(gzip.compress(large.encode())[:-20])
+        done = ended(self.dev, self.load("bad", "bad"))
+        counts = [done[it] for it in ["ImportStatus", "ErrorCount", "ProcessedItemCount", "ImportedItemCount"]]
+        self.assertEqual(counts, ["FAILED", 5, 7, 2])
+        self.assertIn("bad-1.json, line 2: invalid key", done["FailureMessage"])
+        self.assertEqual(sorted(self.imported("bad")), [("a", "1"), ("b", "1")])

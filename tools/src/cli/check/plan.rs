@@ -1,0 +1,60 @@
+//! The lines of `check` that show the machine, and how the node divides it.
+
+use forebay_core::size::ByteSize;
+use forebay_net::node::config::NodeConfig;
+use forebay_net::node::cores::{self, Unpinned};
+
+use super::{Found, good, improve};
+use crate::server::config::auto::Planned;
+
+pub(super) fn points(config: &NodeConfig, planned: &Planned) -> [(&'static str, Found); 4] {
+    let Planned { hardware, plan, .. } = planned;
+    let quota =
+        hardware.quota_cpus.map_or_else(String::new, |cpus| format!(" (a quota of {cpus})"));
+    let machine = format!(
+        "{} core(s), {} CPU(s){quota}, {} NUMA node(s), {}, {} drive(s)",
+        hardware.cores.len(),
+        hardware.cpus(),
+        hardware.numa_nodes().len(),
+        ByteSize(hardware.memory_bytes),
+        hardware.drives.len()
+    );
+    let summary = match planned.advice() {
+        Some(advice) => improve(format!("{}; {advice}", planned.summary())),
+        None => good(planned.summary()),
+    };
+    let [of_shards, of_router] = plan.handshake_threads;
+    let services = format!(
+        "allow {} core(s); with TLS, {of_shards} handshake thread(s) for the shards and {of_router} for the router",
+        plan.service_cores
+    );
+    let pinning = pinning(config, plan.shards.into());
+    [
+        ("machine", good(machine)),
+        ("plan", summary),
+        ("services", good(services)),
+        ("cores", pinning),
+    ]
+}
+
+fn pinning(config: &NodeConfig, shards: usize) -> Found {
+    match cores::plan(config, shards) {
+        Ok(cpus) => {
+            let spare = cores::spare(config, shards).unwrap_or_default();
+            good(format!("shards on {}, other threads on {}", list(&cpus[..shards]), list(&spare)))
+        }
+        Err(Unpinned::Off) => good(Unpinned::Off.to_string()),
+        Err(why) => {
+            improve(format!("{why}: nothing is pinned, so other processes can affect latency"))
+        }
+    }
+}
+
+/// As `taskset -c` takes them: `0-3,8`.
+fn list(cpus: &[usize]) -> String {
+    let run = |run: &[usize]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    };
+    cpus.chunk_by(|cpu, next| cpu + 1 == *next).map(run).collect::<Vec<_>>().join(",")
+}

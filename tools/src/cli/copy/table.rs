@@ -1,0 +1,214 @@
+//! Reads and writes one table's items. They stay JSON text, unless they are compared.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Instant;
+
+use forebay_core::item::{ItemRef, ItemWriter};
+use forebay_dynamodb::{item_from_json, item_to_json};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use super::Result;
+use super::endpoint::Endpoint;
+use crate::common::exit::{Exit, Failure};
+
+const WRITES_MAX: usize = 25;
+const READS_MAX: usize = 100;
+/// For each page.
+const BATCHES_IN_FLIGHT: usize = 4;
+
+/// Encoded items, which are equal if their values are, by their keys in canonical JSON.
+pub(super) type Items = BTreeMap<String, Vec<u8>>;
+
+/// See the module's docs.
+pub(super) struct Table<'a> {
+    pub(super) endpoint: &'a Endpoint,
+    pub(super) name: String,
+    /// From DescribeTable, when the command began.
+    pub(super) description: Value,
+    /// Sorted.
+    key_names: Vec<String>,
+    /// Consumed so far.
+    pub(super) read_units: Cell<f64>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Page {
+    pub(super) items: Vec<Box<RawValue>>,
+    pub(super) last_evaluated_key: Option<Value>,
+    #[serde(default)]
+    consumed_capacity: Value,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct BatchResponse {
+    responses: BTreeMap<String, Vec<Box<RawValue>>>,
+    unprocessed_items: BTreeMap<String, Vec<Value>>,
+    unprocessed_keys: BTreeMap<String, Value>,
+    consumed_capacity: Value,
+}
+
+pub(super) fn put(item: &str) -> String {
+    format!(r#"{{"PutRequest":{{"Item":{item}}}}}"#)
+}
+
+pub(super) fn delete(key: &str) -> String {
+    format!(r#"{{"DeleteRequest":{{"Key":{key}}}}}"#)
+}
+
+/// The elements of a list that may be absent.
+pub(super) fn elements(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+impl fmt::Display for Table<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "table {} at {}", self.name, self.endpoint.url)
+    }
+}
+
+impl<'a> Table<'a> {
+    /// Waits while the table is being created or deleted.
+    pub(super) async fn find(endpoint: &'a Endpoint, name: &str) -> Result<Option<Table<'a>>> {
+        let began = Instant::now();
+        let description = loop {
+            let table = match endpoint.ask("DescribeTable", &json!({ "TableName": name })).await {
+                Err(error) if error.kind == "ResourceNotFound" => return Ok(None),
+                described => described?["Table"].clone(),
+            };
+            let Some(status @ ("CREATING" | "DELETING")) = table["TableStatus"].as_str() else {
+                break table;
+            };
+            endpoint.pause(began, &format!("table {name} is {status}")).await?;
+        };
+        let keys = elements(&description["KeySchema"]);
+        let mut key_names =
+            Vec::from_iter(keys.filter_map(|key| Some(key["AttributeName"].as_str()?.to_owned())));
+        key_names.sort();
+        let (name, read_units) = (name.to_owned(), Cell::new(0.0));
+        Ok(Some(Table { endpoint, name, description, key_names, read_units }))
+    }
+
+    /// Tells the table from any other, also from a later one of its name.
+    pub(super) fn identity(&self) -> String {
+        ["TableName", "TableId", "CreationDateTime"]
+            .map(|it| self.description[it].to_string())
+            .join(" ")
+    }
+
+    /// An operation that takes `TableName`.
+    pub(super) async fn ask(&self, operation: &str, mut body: Value) -> Result<Value> {
+        body["TableName"] = json!(self.name);
+        Ok(self.endpoint.ask(operation, &body).await?)
+    }
+
+    /// The key and the encoding of an item, or of a key.
+    pub(super) fn decode(&self, json: &RawValue) -> Result<(String, Vec<u8>)> {
+        let invalid = |why: String| {
+            let message = format!("{self} has an invalid item ({why}): {:.200}", json.get());
+            Failure::new(Exit::Other, message)
+        };
+        let (item, mut key) = (item_from_json(json).map_err(invalid)?, Vec::new());
+        let mut writer = ItemWriter::new(&mut key);
+        for name in &self.key_names {
+            let value = ItemRef::trusted(&item).get_encoded(name);
+            let value = value.ok_or_else(|| invalid(format!("it lacks {name}")))?;
+            writer.push_encoded(name, value).map_err(|it| invalid(it.to_string()))?;
+        }
+        writer.finish().map_err(|it| invalid(it.to_string()))?;
+        Ok((item_to_json(ItemRef::trusted(&key)), item))
+    }
+
+    /// A strongly consistent page.
+    pub(super) async fn scan(&self, mut request: Value) -> Result<Page> {
+        request["TableName"] = json!(self.name);
+        request["ConsistentRead"] = json!(true);
+        request["ReturnConsumedCapacity"] = json!("TOTAL");
+        let text = self.endpoint.call("Scan", &request.to_string()).await?;
+        let page: Page = self.endpoint.parse(&text)?;
+        self.count(&page.consumed_capacity, text.len().div_ceil(4096));
+        Ok(page)
+    }
+
+    /// Emulators may report nothing.
+    fn count(&self, consumed: &Value, estimated_units: usize) {
+        let units = consumed["CapacityUnits"].as_f64().unwrap_or(estimated_units as f64);
+        self.read_units.update(|sum| sum + units);
+    }
+
+    /// Reads the items of distinct keys with strong consistency, and passes each batch's keys and items to `visit`.
+    pub(super) async fn get(
+        &self,
+        keys: &[String],
+        visit: impl AsyncFn(&[String], Items) -> Result<()>,
+    ) -> Result<()> {
+        let batches = stream::iter(keys.chunks(READS_MAX));
+        let visits =
+            batches.map(async |keys| visit(keys, self.get_batch(keys.to_vec()).await?).await);
+        visits.buffer_unordered(BATCHES_IN_FLIGHT).try_collect().await
+    }
+
+    pub(super) async fn get_batch(&self, mut keys: Vec<String>) -> Result<Items> {
+        let (mut items, mut since) = (Items::new(), Instant::now());
+        while !keys.is_empty() {
+            let request = format!(r#"{{"ConsistentRead":true,"Keys":[{}]}}"#, keys.join(","));
+            let response = self.batch("BatchGetItem", &request, "TOTAL").await?;
+            self.count(&response.consumed_capacity[0], keys.len());
+            for item in response.responses.values().flatten() {
+                items.extend([self.decode(item)?]);
+            }
+            let left = response.unprocessed_keys.values().flat_map(|it| elements(&it["Keys"]));
+            self.keep_unprocessed(&mut keys, left, &mut since).await?;
+        }
+        Ok(items)
+    }
+
+    /// Applies [`put`]s and [`delete`]s of distinct keys, in any order.
+    pub(super) async fn write(&self, writes: &[String]) -> Result<()> {
+        let batches = stream::iter(writes.chunks(WRITES_MAX));
+        let written = batches.map(|writes| self.write_batch(writes.to_vec()));
+        written.buffer_unordered(BATCHES_IN_FLIGHT).try_collect().await
+    }
+
+    async fn write_batch(&self, mut writes: Vec<String>) -> Result<()> {
+        let mut since = Instant::now();
+        while !writes.is_empty() {
+            let request = format!("[{}]", writes.join(","));
+            let response = self.batch("BatchWriteItem", &request, "NONE").await?;
+            let left = response.unprocessed_items.values().flatten();
+            self.keep_unprocessed(&mut writes, left, &mut since).await?;
+        }
+        Ok(())
+    }
+
+    async fn batch(&self, operation: &str, request: &str, units: &str) -> Result<BatchResponse> {
+        let name = json!(self.name);
+        let body = format!(
+            r#"{{"ReturnConsumedCapacity":"{units}","RequestItems":{{{name}:{request}}}}}"#
+        );
+        Ok(self.endpoint.parse(&self.endpoint.call(operation, &body).await?)?)
+    }
+
+    /// Replaces `sent` with what is `left`, and pauses if that is anything.
+    async fn keep_unprocessed(
+        &self,
+        sent: &mut Vec<String>,
+        left: impl Iterator<Item = &Value>,
+        progressed_at: &mut Instant,
+    ) -> Result<()> {
+        let before = std::mem::replace(sent, left.map(Value::to_string).collect());
+        if sent.len() < before.len() {
+            *progressed_at = Instant::now();
+        }
+        if !sent.is_empty() {
+            self.endpoint.pause(*progressed_at, &format!("{self} is throttled")).await?;
+        }
+        Ok(())
+    }
+}
