@@ -20,6 +20,7 @@ pub mod global;
 pub mod ids;
 pub mod item;
 pub mod key;
+pub mod keyring;
 pub mod limits;
 pub mod liveness;
 pub mod message;

@@ -59,6 +59,8 @@ impl ClusterVersion {
     pub const TRANSFERS: ClusterVersion = ClusterVersion(13);
     /// From it on shards link only to those that share a group, and shard 0 relays for its node.
     pub const SPARSE_LINKS: ClusterVersion = ClusterVersion(13);
+    /// From it on a [cluster key](crate::keyring) may encrypt the archive and the stored secrets.
+    pub const ENCRYPTION: ClusterVersion = ClusterVersion(13);
     /// A shard reports that its drive has failed.
     pub const DRIVES: ClusterVersion = ClusterVersion(13);
     /// From it on groups move between shard numbers, and nodes change their shard counts.

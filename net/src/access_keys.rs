@@ -27,6 +27,7 @@ pub(crate) struct KeyCache {
 struct Copy {
     revision: u64,
     keys: Vec<AccessKey>,
+    drives_encrypted: bool,
     /// The copy had this age at that time. A clock that has just started cannot name an earlier moment.
     age: (u64, Nanos),
 }
@@ -35,6 +36,10 @@ impl KeyCache {
     /// None before the first list.
     pub(crate) fn revision(&self) -> Option<u64> {
         self.copy.as_ref().map(|copy| copy.revision)
+    }
+
+    pub(crate) fn drives_encrypted(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.drives_encrypted)
     }
 
     pub(crate) fn age_nanos(&self, now: Nanos) -> Option<u64> {
@@ -65,7 +70,12 @@ impl KeyCache {
                 return None;
             }
         }
-        let copy = Copy { revision: list.revision, keys: list.keys?, age: (age_nanos, now) };
+        let copy = Copy {
+            revision: list.revision,
+            keys: list.keys?,
+            drives_encrypted: list.drives_encrypted,
+            age: (age_nanos, now),
+        };
         Some(&self.copy.insert(copy).keys)
     }
 
@@ -73,7 +83,11 @@ impl KeyCache {
     pub(crate) fn list(&self, revision: Option<u64>, now: Nanos) -> Option<KeyList> {
         let (copy, age_nanos) = self.copy.as_ref().zip(self.age_nanos(now))?;
         let age_millis = age_nanos.div_ceil(Nanos::PER_MILLI);
-        Some(KeyList { age_millis, ..KeyList::since(revision, copy.revision, &copy.keys) })
+        Some(KeyList {
+            age_millis,
+            drives_encrypted: copy.drives_encrypted,
+            ..KeyList::since(revision, copy.revision, &copy.keys)
+        })
     }
 }
 
@@ -83,7 +97,13 @@ mod tests {
 
     fn offer(cache: &mut KeyCache, revision: u64, age_millis: u64, at_millis: u64) -> bool {
         let now = Nanos(at_millis * Nanos::PER_MILLI);
-        cache.update(KeyList { revision, age_millis, keys: Some(Vec::new()) }, now, now).is_some()
+        cache
+            .update(
+                KeyList { revision, age_millis, keys: Some(Vec::new()), drives_encrypted: false },
+                now,
+                now,
+            )
+            .is_some()
     }
 
     #[test]
@@ -111,7 +131,11 @@ mod tests {
             cache.list(Some(7), at(300)).map(|it| (it.age_millis, it.keys)),
             Some((5_200, None))
         );
-        cache.update(KeyList { revision: 7, age_millis: 10, keys: None }, at(400), at(450));
+        cache.update(
+            KeyList { revision: 7, age_millis: 10, keys: None, drives_encrypted: false },
+            at(400),
+            at(450),
+        );
         offer(&mut cache, 7, 9_000, 460);
         assert_eq!(cache.age_nanos(at(500)), Some(110 * Nanos::PER_MILLI));
     }

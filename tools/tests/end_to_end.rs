@@ -18,6 +18,7 @@ mod directory_gone;
 mod disk_full;
 mod drain;
 mod drives;
+mod encryption;
 mod flow_control;
 mod forks;
 mod gray;

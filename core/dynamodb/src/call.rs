@@ -27,8 +27,8 @@ use crate::operations::{self, Context, IndexTable, Next, Operation};
 /// How a router serves the API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// `SSESpecification` is accepted and described, although nothing is encrypted. Only `dev` sets it.
-    pub pretend_encryption: bool,
+    /// `SSESpecification` is accepted and described: all nodes' drives are encrypted, or this is `dev`.
+    pub accepts_encryption: bool,
     /// Enabling recovery starts an archive, if the cluster has never had one. Only `dev` sets it.
     pub starts_archive: bool,
     /// As in DynamoDB Local, each access key and region has its own tables, and `GET /` gets status 400.

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 pub use claims::{Claim, Claims};
 
+use crate::keyring::KeyId;
+
 /// Ancestors that a cluster remembers. `--archive` finds the older ones.
 const ANCESTORS_MAX: usize = 32;
 
@@ -113,6 +115,33 @@ pub struct ArchiverReport {
     /// The node runs with `--accept-copy`.
     #[serde(default)]
     pub accepts_copy: bool,
+    /// Its keys and drives.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub encryption: EncryptionReport,
+}
+
+/// What a node has for encryption.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EncryptionReport {
+    /// The keys in its key file, oldest first.
+    pub keys: Vec<KeyId>,
+    /// All its data directories are on encrypted drives.
+    pub drives_encrypted: bool,
+}
+
+/// What the cluster has concluded from its nodes' [`EncryptionReport`]s. Since cluster version 13.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EncryptionState {
+    /// The active cluster key.
+    pub key: Option<KeyId>,
+    /// All nodes' drives are encrypted.
+    pub drives_encrypted: bool,
+    /// Why the system group's leader cannot unwrap or wrap the secrets.
+    pub problem: Option<String>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Only for the shard that leads the system group. Each command can be repeated.
@@ -188,4 +217,7 @@ pub struct ArchiveState {
     /// In response to [`ArchiveCommand::Definitions`].
     #[serde(default)]
     pub definitions: DefinitionsPage,
+    /// It does not depend on an archive.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub encryption: EncryptionState,
 }

@@ -247,6 +247,8 @@ pub struct NodeConfig {
     pub accept_copy: bool,
     /// A start compares the clock with that of the last run. `dev` does not, because it is often off for days.
     pub recalls_clock: bool,
+    /// Its cluster keys, and whether its drives are encrypted.
+    pub encryption: crate::replication::NodeEncryption,
 }
 
 /// A value that cannot be; correct it and start again.
@@ -307,6 +309,7 @@ impl NodeConfig {
             registered_bytes: 2 << 20,
             accept_copy: false,
             recalls_clock: false,
+            encryption: Default::default(),
         }
     }
 

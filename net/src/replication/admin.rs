@@ -184,12 +184,20 @@ pub struct KeyList {
     pub age_millis: u64,
     /// None if the caller has this revision.
     pub keys: Option<Vec<AccessKey>>,
+    /// All nodes' drives are encrypted. It changes only with the revision.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drives_encrypted: bool,
 }
 
 impl KeyList {
     /// The current list, for a caller that has the revision `known`.
     pub(crate) fn since(known: Option<u64>, revision: u64, keys: &[AccessKey]) -> KeyList {
-        KeyList { revision, age_millis: 0, keys: (known != Some(revision)).then(|| keys.to_vec()) }
+        KeyList {
+            revision,
+            age_millis: 0,
+            keys: (known != Some(revision)).then(|| keys.to_vec()),
+            drives_encrypted: false,
+        }
     }
 
     /// None if the frame is anything else, such as an error.

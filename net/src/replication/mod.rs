@@ -117,6 +117,7 @@ use member::Members;
 use shutdown::Shutdown;
 use snapshot::Snapshots;
 
+pub use crate::system::encryption::NodeEncryption;
 pub use crate::system::pairings::{Pairing, Pairings, PeerLoad, RegionCommand, RegionTls};
 pub use crate::system::protocol::*;
 pub use admin::*;

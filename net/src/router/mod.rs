@@ -189,7 +189,7 @@ impl Router {
     /// Configures the DynamoDB API, which is served on the thread's second listener.
     fn serve_dynamodb(&mut self, config: &DynamoDbConfig) {
         self.http.options = forebay_dynamodb::Options {
-            pretend_encryption: config.is_dev,
+            accepts_encryption: config.is_dev,
             starts_archive: config.is_dev,
             is_like_local: config.is_like_local,
             enforce_capacity: config.enforce_capacity,

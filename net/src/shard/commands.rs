@@ -276,6 +276,11 @@ impl Shard {
         self.control.system.balances = balances;
     }
 
+    /// Sets the keys that wrap secrets while this shard leads the system group. Call it before the first turn.
+    pub fn set_encryption(&mut self, encryption: crate::replication::NodeEncryption) {
+        self.control.system.encryption = encryption;
+    }
+
     /// Names the lowest shard on this shard's drive, so that a drain counts each drive's free space once.
     pub fn set_drive(&mut self, first_shard: u16) {
         self.control.loads.drive = first_shard;

@@ -31,7 +31,7 @@ const DIRECTORIES_MAX: usize = 16;
 pub(super) struct Archiving {
     pub(super) stored: Option<ClusterArchive>,
     /// By node id, with the time of arrival.
-    reports: BTreeMap<[u8; 16], (Nanos, ArchiverReport)>,
+    pub(super) reports: BTreeMap<[u8; 16], (Nanos, ArchiverReport)>,
     /// In this term, a node has shown that the cluster's files are no copy.
     is_original: bool,
     /// Random for each term.
@@ -45,6 +45,12 @@ pub(super) struct Archiving {
 impl Archiving {
     pub(super) fn new(token: u64) -> Archiving {
         Archiving { token, ..Archiving::default() }
+    }
+
+    /// The node's report, unless it is outdated.
+    pub(super) fn recent(&self, node: &[u8; 16], now: Nanos) -> Option<&ArchiverReport> {
+        let (at, report) = self.reports.get(node)?;
+        (now.since(*at) < REPORT_AGE_NANOS_MAX).then_some(report)
     }
 
     /// Notes that a table has changed, or is gone.
@@ -73,6 +79,7 @@ impl SystemState {
             claims: claims.filter(|_| self.check_version(ClusterVersion::COMPLETENESS).is_ok()),
             generation: Some((self.archiving.token, self.archiving.changes)),
             definitions: Vec::new(),
+            encryption: self.encryption_state(),
         }
     }
 
@@ -84,10 +91,8 @@ impl SystemState {
     ) -> Result<(), String> {
         let sender = report.node_id;
         self.archiving.reports.insert(sender, (now, report));
-        let days_of = |node: &[u8; 16]| {
-            let (at, report) = self.archiving.reports.get(node)?;
-            report.retention_days.filter(|_| now.since(*at) < REPORT_AGE_NANOS_MAX)
-        };
+        self.settle_encryption(now);
+        let days_of = |node: &[u8; 16]| self.archiving.recent(node, now)?.retention_days;
         let nodes = self.topology.iter().flat_map(|list| &list.nodes).filter(|it| !it.is_gone());
         let nodes = nodes.map(|node| &node.node_id);
         let longest =

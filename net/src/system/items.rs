@@ -12,6 +12,9 @@
 //! | `/archive` | | `json`: the [archive's location and settings](ClusterArchive). Since version 9 |
 //! | `/regions` | | `json`: the [pairings](Pairings) with other regions, with their private keys. Since version 12 |
 //!
+//! Once `/keys` names a cluster key, the secrets and private keys are [wrapped](forebay_core::keyring), with the access
+//! key's id or the region's name as their owner.
+//!
 //! A table's name cannot contain a slash. A table's partition items are adjacent, and in key order except for those
 //! that share a hash. A partition keeps its item's key when it splits.
 //!

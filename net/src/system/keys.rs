@@ -2,6 +2,7 @@
 
 use forebay_core::ids::TableId;
 use forebay_core::key::KeyBuf;
+use forebay_core::keyring::KeyId;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::AccessKey;
@@ -18,6 +19,12 @@ pub(crate) struct AccessKeys {
     pub(crate) revision: u64,
     /// In the order of their creation.
     pub(crate) keys: Vec<AccessKey>,
+    /// The active cluster key. Since cluster version 13, like the next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_key: Option<KeyId>,
+    /// All nodes' drives are encrypted. Routers receive this with the keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) drives_encrypted: bool,
 }
 
 impl SystemState {
@@ -49,6 +56,7 @@ impl SystemState {
             }
             None => keys.push(key),
         }
+        self.check_new_secret()?;
         self.store_keys(keys, now)
     }
 
@@ -63,9 +71,18 @@ impl SystemState {
     }
 
     fn store_keys(&mut self, keys: Vec<AccessKey>, now: Nanos) -> Result<(), String> {
+        self.store_keys_item(AccessKeys { keys, ..self.access_keys }, now)
+    }
+
+    /// Stores the item with a new revision.
+    pub(super) fn store_keys_item(
+        &mut self,
+        mut next: AccessKeys,
+        now: Nanos,
+    ) -> Result<(), String> {
         let unix_millis = self.unix_millis_at_zero + now.0 / Nanos::PER_MILLI;
-        let next = AccessKeys { revision: unix_millis.max(self.access_keys.revision + 1), keys };
-        let item = access_keys_item(&next)
+        next.revision = unix_millis.max(self.access_keys.revision + 1);
+        let item = access_keys_item(&self.wrapped(&next, next.cluster_key)?)
             .ok_or("all access keys together must fit into 400 KB; revoke some first")?;
         let mut key = KeyBuf::new();
         system_key(ACCESS_KEYS_KEY, &mut key);

@@ -78,11 +78,11 @@ impl SystemState {
                 Ok((1, None))
             }
             Known::AccessKeys(keys) => {
-                self.access_keys = keys;
+                self.access_keys = self.unwrapped(keys);
                 Ok((1, None))
             }
             Known::Pairings(pairings) => {
-                self.pairings = pairings;
+                self.pairings = self.unwrapped(pairings);
                 Ok((1, None))
             }
             Known::Archive(archive) => {

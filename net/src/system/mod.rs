@@ -28,6 +28,7 @@
 //! | `maintenance` | nodes in announced maintenance |
 //! | `pairings`, `regions`, `replicas` | pairings with other regions, and the replicas of global tables |
 //! | `keys` | the access keys of the DynamoDB API |
+//! | `encryption` | the active cluster key, and the wrapping of secrets |
 //! | `archive` | the archive's location, settings and claims |
 //! | `retired` | deleted tables that wait for the archive |
 //! | `protocol` | the admin commands about the archive and restores |
@@ -51,6 +52,7 @@ mod capacity;
 mod catalog;
 mod changes;
 mod drains;
+pub(crate) mod encryption;
 mod features;
 mod items;
 mod keys;
@@ -236,6 +238,10 @@ pub(crate) struct SystemState {
     pairings: pairings::Pairings,
     /// The regions that have greeted this leader. It is not stored, because a copy of the cluster must not have it.
     contacts: std::collections::BTreeSet<String>,
+    /// This node's own. Set it before the items are loaded.
+    pub(crate) encryption: encryption::NodeEncryption,
+    /// Why no key could be activated at this revision of the access keys.
+    encryption_failure: Option<(u64, String)>,
     archiving: Archiving,
     unflushed: BTreeMap<TableId, retired::Unflushed>,
     deriving: Deriving,
@@ -277,6 +283,8 @@ impl SystemState {
             access_keys: AccessKeys::default(),
             pairings: pairings::Pairings::default(),
             contacts: Default::default(),
+            encryption: Default::default(),
+            encryption_failure: None,
             archiving: Archiving::new(random::next(&mut !begin.random_seed)),
             unflushed: BTreeMap::new(),
             deriving: Deriving::new(begin.random_seed),

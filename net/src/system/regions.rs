@@ -3,6 +3,7 @@
 use forebay_core::global::check_region_name;
 use forebay_core::ids::TableId;
 use forebay_core::key::KeyBuf;
+use forebay_core::keyring::KeyId;
 use forebay_core::version::ClusterVersion;
 
 use super::items::{REGIONS_KEY, pairings_item};
@@ -27,15 +28,29 @@ impl SystemState {
     }
 
     pub(crate) fn change_pairings(&mut self, command: RegionCommand) -> Result<(), NotStored> {
+        match &command {
+            RegionCommand::Fetch => self.check_unwrapped(),
+            RegionCommand::Add(_, pairing) if pairing.tls.is_some() => self.check_new_secret(),
+            _ => Ok(()),
+        }
+        .map_err(NotStored::Invalid)?;
         let mut next = self.pairings.clone();
         self.edit(&mut next, command).map_err(NotStored::Invalid)?;
         if next == self.pairings {
             return Ok(());
         }
         self.check_version(ClusterVersion::GLOBAL_TABLES)?;
-        let too_large =
-            || NotStored::Invalid("all pairings together must fit into 400 KB".to_owned());
-        let (item, mut key) = (Some(pairings_item(&next).ok_or_else(too_large)?), KeyBuf::new());
+        self.store_pairings(next, self.access_keys.cluster_key).map_err(NotStored::Invalid)
+    }
+
+    pub(super) fn store_pairings(
+        &mut self,
+        next: Pairings,
+        cluster_key: Option<KeyId>,
+    ) -> Result<(), String> {
+        let item = pairings_item(&self.wrapped(&next, cluster_key)?)
+            .ok_or("all pairings together must fit into 400 KB")?;
+        let (item, mut key) = (Some(item), KeyBuf::new());
         system_key(REGIONS_KEY, &mut key);
         self.writes.push_back(Write { key, item, table: TableId(0), then: None, shows: true });
         self.pairings = next;

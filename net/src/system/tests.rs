@@ -3,6 +3,7 @@
 
 mod archive;
 mod drains;
+mod encryption;
 mod features;
 mod founders;
 mod keys;

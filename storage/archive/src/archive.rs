@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
-use crate::format::{self, FormatError};
+use crate::format::{FormatError, Keys};
 use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
 use crate::objects::{Entry, ObjectError, Objects};
 use crate::runtime::{Runtime, Throttle};
@@ -26,7 +26,8 @@ const RETRY_PERIOD: Duration = Duration::from_secs(10);
 const VERSIONS_KEPT: usize = 3;
 
 /// The folders whose objects say something about the live cluster. All other objects follow from these.
-const GUARDED: [&str; 5] = ["/log/", "/definitions/", "/expired/", "/skipped/", "/backups/"];
+const GUARDED: [&str; 6] =
+    ["/access-keys/", "/log/", "/definitions/", "/expired/", "/skipped/", "/backups/"];
 
 /// What a [guarded](Archive::guarded) archive asks before it writes (**Rule (fork)**).
 pub trait Guard {
@@ -60,13 +61,28 @@ pub struct Archive {
     throttle: Option<Rc<Throttle>>,
     read_bytes: Rc<Cell<u64>>,
     guard: Option<Rc<dyn Guard>>,
+    pub(crate) keys: Rc<Keys>,
 }
 
 impl Archive {
     /// The archive in `objects`.
     pub fn new(objects: Rc<dyn Objects>, runtime: Rc<dyn Runtime>) -> Archive {
         let (limits, read_bytes) = (Limits::default(), Rc::default());
-        Archive { objects, runtime, limits, throttle: None, read_bytes, guard: None }
+        Archive {
+            objects,
+            runtime,
+            limits,
+            throttle: None,
+            read_bytes,
+            guard: None,
+            keys: Rc::default(),
+        }
+    }
+
+    /// The same archive, whose objects these keys encrypt and decrypt.
+    #[must_use]
+    pub fn with_keys(self, keys: Keys) -> Archive {
+        Archive { keys: Rc::new(keys), ..self }
     }
 
     /// The same archive with other limits.
@@ -151,7 +167,10 @@ impl Archive {
     pub(crate) async fn put(&self, path: &str, body: &[u8]) -> Result<u64, Error> {
         self.pay(body.len()).await;
         self.admit(path).await?;
-        let object = format::seal(path, body);
+        let object = self
+            .keys
+            .seal(path, body)
+            .map_err(|source| Error::Key { path: path.to_owned(), source })?;
         self.request(path, || self.objects.put(path, object.clone())).await?;
         Ok(object.len() as u64)
     }
@@ -173,8 +192,9 @@ impl Archive {
     pub(crate) async fn get(&self, path: &str) -> Result<Vec<u8>, Error> {
         let object = self.request(path, || self.objects.get(path)).await?;
         self.read_bytes.set(self.read_bytes.get() + object.len() as u64);
-        let body = format::unseal(path, &object).map_err(|source| match source {
+        let body = self.keys.unseal(path, &object).map_err(|source| match source {
             FormatError::Version(version) => Error::Newer { path: path.to_owned(), version },
+            FormatError::Key(source) => Error::Key { path: path.to_owned(), source },
             source => Error::Corrupt { path: path.to_owned(), source },
         })?;
         drop(object);

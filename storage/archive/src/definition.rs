@@ -111,7 +111,9 @@ impl Archive {
             while let Some(table) = found.next().await {
                 match table {
                     Ok(table) => tables.push(table),
-                    Err(error @ (Error::Store { .. } | Error::Newer { .. })) => return Err(error),
+                    Err(
+                        error @ (Error::Store { .. } | Error::Newer { .. } | Error::Key { .. }),
+                    ) => return Err(error),
                     Err(Error::UnknownTable(_)) => {}
                     Err(error) => tracing::warn!(%error, "skipping a table without a definition"),
                 }

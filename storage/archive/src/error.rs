@@ -3,7 +3,7 @@
 use forebay_core::calendar::utc;
 use forebay_core::routing::KeyRange;
 
-use crate::format::{FormatError, Mark, RunId, json};
+use crate::format::{FormatError, KeyError, Mark, RunId, json};
 use crate::objects::ObjectError;
 use crate::run::{GapCause, Window};
 
@@ -31,6 +31,22 @@ pub enum Error {
         path: String,
         /// How.
         source: FormatError,
+    },
+    /// The keys do not fit the object. Unlike corruption, this is never stored as a finding or bypassed.
+    #[error("cannot use the archive object {path}: {source}")]
+    Key {
+        /// The object.
+        path: String,
+        /// Why.
+        source: KeyError,
+    },
+    /// A corrupt object ends the restorable times before the wanted one.
+    #[error("{cause}{}", until_micros.map_or(String::new(), |it| format!("; the last restorable time before it is {}", time(it / 1000 * 1000))))]
+    CutShort {
+        /// The object's error.
+        cause: String,
+        /// Where the restorable times end.
+        until_micros: Option<u64>,
     },
     /// A later release wrote the object.
     #[error("the archive object {path} has format version {version}; use a newer release")]

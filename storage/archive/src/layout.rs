@@ -13,6 +13,7 @@
 //! | `tables/TABLE/skipped/FROM-UNTIL` | a wrong clock made the timestamps skip these times | maintenance |
 //! | `claims/NUMBER-TOKEN-TIME` | empty; shows which history writes to the folder. Since cluster version 13 | every writer |
 //! | `table-lists/NAME` | the cluster's tables; the newest counts. In place of a time, the name has twice a claim's number, plus one if the list is outdated. Since cluster version 13 | every writer |
+//! | `access-keys/NAME` | the access keys, always encrypted; the newest counts. In place of a time, the name has their revision. Since cluster version 13 | maintenance |
 //! | `requests/KEY` | asks the pumps for a new base or a temporary run | verification, backups |
 //! | `backups/ID.begun`, `backups/ID.complete` | a backup's definition and manifest | backups |
 //! | `backup-chunks/ID/NAME/NUMBER` | its items | backups |

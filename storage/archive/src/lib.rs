@@ -9,7 +9,7 @@
 //!
 //! | to | use |
 //! |---|---|
-//! | open an archive | [`Bucket`] or [`MemoryObjects`], then [`Archive::new`] |
+//! | open an archive | [`Bucket`] or [`MemoryObjects`], then [`Archive::new`] and [`Archive::with_keys`] |
 //! | archive a node's partitions | `forebay_services::archiver` |
 //! | find a table and its restorable times | [`Archive::tables`], [`Archive::timeline`], [`Archive::status`] |
 //! | read a table as it was | [`Archive::replay`], [`Archive::replay_backup`] |
@@ -23,6 +23,7 @@
 //! Times are microseconds since 1970. [`layout`] names the objects, and [`mod@format`] defines their bytes.
 #![forbid(unsafe_code)]
 
+mod access_keys;
 mod archive;
 mod backup;
 mod claims;
@@ -54,7 +55,7 @@ pub use backup::{Backup, Marked};
 pub use definition::{ArchivedTable, Definition};
 pub use error::Error;
 pub use findings::Mismatch;
-pub use format::Batch;
+pub use format::{Batch, Keys};
 pub use futures_util::future::LocalBoxFuture;
 pub use jobs::JobRecords;
 pub use layout::{ClusterId, TableKey};

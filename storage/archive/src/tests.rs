@@ -1,5 +1,6 @@
 //! Tests that need no cluster. Those with a model cluster are in `forebay_services::archiver`.
 
+mod encryption;
 mod formats;
 
 use std::cell::Cell;

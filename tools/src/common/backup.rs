@@ -1,6 +1,6 @@
 //! Connects [backups and restores](forebay_services::backup) to real archives and threads.
 
-use forebay_archive::{Archive, Bucket, ObjectError};
+use forebay_archive::{Archive, Bucket, Keys, ObjectError};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_net::replication::ArchiveSettings;
 use forebay_services::backup::{Reader, Result, Source};
@@ -17,12 +17,13 @@ pub(crate) struct Access {
     pub(crate) variables: Vec<(String, String)>,
     /// See [`Bucket::requiring`].
     pub(crate) marker: Option<String>,
+    pub(crate) keys: Keys,
 }
 
 impl Access {
-    /// With the key in the environment.
-    pub(crate) fn new(settings: ArchiveSettings) -> Access {
-        Access { settings, variables: credentials(None).unwrap_or_default(), marker: None }
+    /// With the AWS key in the environment.
+    pub(crate) fn new(settings: ArchiveSettings, keys: Keys) -> Access {
+        Access { settings, variables: credentials(None).unwrap_or_default(), marker: None, keys }
     }
 
     pub(crate) fn bucket(&self) -> std::result::Result<Bucket, ObjectError> {
@@ -33,7 +34,7 @@ impl Access {
     pub(crate) fn open(&self) -> Result<Archive> {
         let unavailable =
             |error: ObjectError| BackupError::new(BackupFault::Unavailable, error.to_string());
-        self.bucket().map(open).map_err(unavailable)
+        Ok(open(self.bucket().map_err(unavailable)?).with_keys(self.keys.clone()))
     }
 
     /// Replays `source` on a thread of its own. See [`Reader::prepare`].

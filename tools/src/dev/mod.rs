@@ -451,6 +451,7 @@ impl Args {
         let archives_on_demand = self.local_archive().is_some();
         let mut config = NodeConfig::new(self.data);
         config.archives_on_demand = archives_on_demand;
+        config.encryption.keys = self.archive.keys()?.keyring;
         apply_profile(&mut config, profile.as_ref());
         config.has_start_allowance = self.throttle;
         config.shards = self.shards;

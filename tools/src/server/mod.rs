@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`config`] | the configuration file and its samples |
-//! | [`preflight`], [`clock_source`], `directory_check`, [`huge_pages`] | checks and preparations at startup |
+//! | [`preflight`], [`clock_source`], `directory_check`, [`dm_crypt`], [`huge_pages`] | checks and preparations at startup |
 //! | [`lifecycle`] | opens the data directories, prints the ready line, handles signals, stops |
 //! | [`standalone`], `cluster_node`, `stateless`, `colocated` | the kinds of server, each a [`lifecycle::Running`] |
 //! | `archive`, `indexer`, `background` | each node's threads for the archive, and for indexes, streams and TTL |
@@ -19,6 +19,7 @@ mod cluster_node;
 mod colocated;
 pub(crate) mod config;
 mod directory_check;
+pub(crate) mod dm_crypt;
 pub(crate) mod huge_pages;
 mod indexer;
 pub(crate) mod lifecycle;
@@ -100,6 +101,7 @@ impl Args {
                 logging::begin(self.log_format.unwrap_or(file.log_format))?;
                 file.node.accept_copy = self.accept_copy;
                 file.node.recalls_clock = true;
+                file.node.encryption = file.encryption.load(&file.node.data_dirs())?;
                 Ok(Some(Configured::Node(Box::new(file))))
             }
             _ => {

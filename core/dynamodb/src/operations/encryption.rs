@@ -1,5 +1,5 @@
-//! `SSESpecification`. Forebay encrypts nothing with KMS keys. `dev` stores and describes the setting, so that
-//! production definitions work in tests. Other routers reject it, and never describe a stored one.
+//! `SSESpecification`. Forebay encrypts nothing with KMS keys. A router accepts and describes the setting only while
+//! all nodes' drives are encrypted. `dev` always does, so that production definitions work in tests.
 
 use forebay_core::table::TableSettings;
 use serde_json::{Value, json};
@@ -39,9 +39,9 @@ impl Encryption {
                     "SSEType and KMSMasterKeyId need Enabled to be true",
                 ));
             }
-            _ if !context.options.pretend_encryption => {
+            _ if !context.options.accepts_encryption => {
                 return Err(Error::unsupported(
-                    "encryption with KMS keys (SSESpecification); omit it, and encrypt the nodes' drives",
+                    "encryption (SSESpecification) until all nodes' drives are encrypted; see `forebay admin encryption`",
                 ));
             }
             (_, Some("AES256"), _) => {
@@ -59,7 +59,7 @@ impl Encryption {
 /// Adds the `SSEDescription` to a table's description.
 pub(super) fn describe(settings: &TableSettings, description: &mut Value, context: &Context) {
     let arn = settings.extended.as_ref().map_or("", |it| &it.kms_key);
-    if context.options.pretend_encryption && !arn.is_empty() {
+    if context.options.accepts_encryption && !arn.is_empty() {
         description["SSEDescription"] =
             json!({ "Status": "ENABLED", "SSEType": "KMS", "KMSMasterKeyArn": arn });
     }

@@ -128,6 +128,7 @@ impl Catalog {
             }
         }
         let timeline = self.archive.timeline(table.key).await.map_err(of_archive)?;
+        self.archive.check_unaltered(&timeline, time_micros).map_err(of_archive)?;
         let time_micros = restorable(&table, &timeline, time_micros)?;
         let source = Source { name: name.to_owned(), key: table.key, time_micros, backup: None };
         Ok(Found { source, table, estimated_bytes: timeline.estimated_bytes() })

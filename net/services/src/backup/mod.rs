@@ -56,7 +56,7 @@ pub fn of_archive(error: Error) -> BackupError {
         Error::UnknownTable(_) => BackupFault::NoTable,
         Error::UnknownBackup(_) => BackupFault::NoBackup,
         Error::IncompleteBackup(_) => BackupFault::BackupInUse,
-        Error::Newer { .. } => BackupFault::Invalid,
+        Error::Newer { .. } | Error::Key { .. } => BackupFault::Invalid,
         Error::Store { .. } => BackupFault::Unavailable,
         error if error.is_transient() => BackupFault::Unavailable,
         _ => BackupFault::Corrupt,

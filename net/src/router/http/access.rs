@@ -77,5 +77,7 @@ impl Router {
                 self.http.offload(0, |state| state.verifier = verifier, |_, (), _| {});
             }
         }
+        self.http.options.accepts_encryption =
+            self.http.access.as_ref().is_some_and(|it| it.cache.drives_encrypted());
     }
 }

@@ -148,8 +148,14 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage() {
     };
     assert_eq!(statuses(&mut world), [503; 3], "without a list, no key is called unknown");
     let publish = |world: &mut World, revision, keys| {
-        world.memds[1].keys = Some(KeyList { revision, age_millis: 0, keys: Some(keys) });
+        world.memds[1].keys = Some(KeyList {
+            revision,
+            age_millis: 0,
+            keys: Some(keys),
+            drives_encrypted: revision == 2,
+        });
         world.run_for(260 * MILLI);
+        assert_eq!(world.router.http.options.accepts_encryption, revision == 2);
     };
     publish(&mut world, 1, vec![key.clone()]);
     let polls = world.memds[0].polls;

@@ -29,6 +29,8 @@ impl Control {
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
+        // A standalone node may send no reports.
+        lead.settle_encryption(groups.now);
         let stored = lead.access_keys();
         let answer = match command {
             KeyCommand::Create(key) => accepted(lead.create_key(*key, groups.now)),
@@ -36,9 +38,13 @@ impl Control {
             KeyCommand::List => {
                 AdminAnswer::KeyInfos(stored.keys.iter().map(|key| key.info.clone()).collect())
             }
-            KeyCommand::Fetch { revision } => {
-                AdminAnswer::Keys(KeyList::since(revision, stored.revision, &stored.keys))
-            }
+            KeyCommand::Fetch { revision } => match lead.check_unwrapped() {
+                Ok(()) => AdminAnswer::Keys(KeyList {
+                    drives_encrypted: stored.drives_encrypted,
+                    ..KeyList::since(revision, stored.revision, &stored.keys)
+                }),
+                Err(reason) => AdminAnswer::Refused(reason),
+            },
         };
         Ok(match self.leads_system(groups, requests)? {
             (_, Some(behind)) => Outcome::Wait(Wait::Chosen(behind), None),

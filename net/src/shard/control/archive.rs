@@ -31,7 +31,7 @@ impl Control {
         }
         let (mut begun, mut definitions) = (Ok(()), Vec::new());
         match command {
-            ArchiveCommand::Describe => {}
+            ArchiveCommand::Describe => lead.settle_encryption(now),
             ArchiveCommand::Report(report) => {
                 begun = lead
                     .note_archiver(report, now)

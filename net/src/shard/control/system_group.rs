@@ -91,6 +91,7 @@ pub(in crate::shard) struct System {
     pub(in crate::shard) balances: bool,
     /// Divides the delays before rebalancing.
     pub(in crate::shard) haste: u64,
+    pub(in crate::shard) encryption: crate::replication::NodeEncryption,
     random_seed: u64,
 }
 
@@ -114,6 +115,7 @@ impl System {
             rebuild_after_nanos: None,
             balances: false,
             haste: 1,
+            encryption: Default::default(),
             random_seed,
         }
     }
@@ -300,6 +302,7 @@ impl Control {
         self.system.random_seed = self.system.random_seed.wrapping_mul(0x5851_f42d_4c95_7f2d) | 1;
         let mut lead = SystemState::new(begin);
         lead.placement.hasten(self.system.haste);
+        lead.encryption = self.system.encryption.clone();
         if let Some(replication) = replication {
             let peers = replication.members_of(group).map(|member| member.peer);
             lead.placement.absences.rebuild_after_nanos = self.system.rebuild_after_nanos;

@@ -1,16 +1,8 @@
 //! How JSON bodies write the types of `forebay_core`, for `#[serde(with)]`.
 
+pub(crate) use forebay_core::keyring::{from_hex, to_hex};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    (0..text.len()).step_by(2).map(byte).collect()
-}
 
 /// The first key and the end, in hexadecimal; the end is null if the range has none.
 pub(crate) mod range {

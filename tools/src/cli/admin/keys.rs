@@ -120,6 +120,11 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
             })?;
             change(&cluster, KeyCommand::Revoke { id: id.clone() })?;
             console::print(&format!("revoked the key {name} ({id})\n"));
+            if let Some(problem) =
+                super::encryption::state(&cluster).ok().and_then(|it| it.encryption.problem)
+            {
+                console::note(&format!("routers may still accept the key: {problem}"));
+            }
         }
     }
     Ok(())

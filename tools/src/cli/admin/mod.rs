@@ -10,10 +10,12 @@
 //! | `drain`, `maintenance` | `drain`, `moves`; `maintenance` |
 //! | `keys` | the access keys of the DynamoDB API |
 //! | `regions` | the pairings with other regions |
+//! | `encryption` | the cluster keys and the drives |
 //! | `cluster_changes` | `finish-upgrade`, `end-plain-text`, `forget` |
 
 mod cluster_changes;
 mod drain;
+mod encryption;
 mod groups;
 mod heat;
 mod init;
@@ -166,6 +168,14 @@ enum Command {
     },
     /// List the cluster's nodes with their addresses, supported versions and reachability
     Nodes {
+        #[command(flatten)]
+        node: AnyNode,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the active cluster key, and each node's keys and drive encryption
+    Encryption {
         #[command(flatten)]
         node: AnyNode,
         /// Print JSON
@@ -332,6 +342,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             Ok(())
         }
         Command::Nodes { node, json } => nodes::show(&node.choose(), *json),
+        Command::Encryption { node, json } => encryption::show(&node.choose(), *json),
         Command::FinishUpgrade { node } => cluster_changes::finish_upgrade(first_reachable(node)),
         Command::EndPlainText { node } => cluster_changes::end_plain_text(first_reachable(node)),
         Command::Forget { node, cluster } => {

@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, TableKey};
+use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, Keys, TableKey};
+use forebay_core::keyring::KeyId;
 use forebay_core::message::{PartitionFeed, list_feeds};
 use forebay_core::version::ClusterVersion;
 use forebay_net::client::availability::is_internal_table;
@@ -198,6 +199,7 @@ struct Live {
     node: NodeDescription,
     archive: ClusterArchive,
     shards: Shards,
+    active_key: Option<KeyId>,
 }
 
 impl Live {
@@ -208,7 +210,9 @@ impl Live {
         let is_member = !node.clustered || node.topology.is_some();
         let state = (is_member && active >= ClusterVersion::FEEDS)
             .then(|| ask(address, &node, ArchiveCommand::Describe));
-        let archive = state.transpose()?.and_then(|state| state.archive).ok_or_else(|| {
+        let state = state.transpose()?;
+        let active_key = state.as_ref().and_then(|state| state.encryption.key);
+        let archive = state.and_then(|state| state.archive).ok_or_else(|| {
             let message = format!(
                 "the cluster of {address} has no archive; add an [archive] section to its nodes, or start `forebay dev` \
                  with --archive. If you have, `forebay status` shows why it is not in use"
@@ -216,7 +220,7 @@ impl Live {
             Failure::new(Exit::Usage, message)
         })?;
         let shards = archived_cluster(ClusterId(archive.cluster_id), all_shards(address, &node));
-        Ok(Live { address, node, archive, shards })
+        Ok(Live { address, node, archive, shards, active_key })
     }
 
     fn ask(&self, command: ArchiveCommand) -> Result<ArchiveState, Failure> {
@@ -255,16 +259,20 @@ fn ask(
 struct Source {
     settings: ArchiveSettings,
     live: Option<Live>,
+    keys: Keys,
 }
 
 impl Source {
     fn new(args: &Args, named: &ArchiveArgs) -> Result<Source, Failure> {
         match named.settings() {
-            Some(settings) if args.node.is_none() => Ok(Source { settings, live: None }),
-            named => {
+            Some(settings) if args.node.is_none() => {
+                Ok(Source { settings, live: None, keys: named.keys()? })
+            }
+            settings => {
                 let live = Live::connect(args)?;
                 Ok(Source {
-                    settings: named.unwrap_or_else(|| live.archive.settings.clone()),
+                    keys: named.keys_of_cluster(live.active_key, args.certificates.as_deref())?,
+                    settings: settings.unwrap_or_else(|| live.archive.settings.clone()),
                     live: Some(live),
                 })
             }
@@ -272,7 +280,7 @@ impl Source {
     }
 
     fn open(&self) -> Result<Archive, Failure> {
-        bucket(&self.settings, None, false).map(open)
+        Ok(open(bucket(&self.settings, None, false)?).with_keys(self.keys.clone()))
     }
 
     /// The archived tables, each with its definition or the reason why that is lost. An unknown name is an error.
@@ -305,7 +313,9 @@ impl Source {
         for cluster in clusters {
             for key in archive.table_keys(cluster).await? {
                 match archive.table(key).await {
-                    Err(error @ (Error::Store { .. } | Error::Newer { .. })) => {
+                    Err(
+                        error @ (Error::Store { .. } | Error::Newer { .. } | Error::Key { .. }),
+                    ) => {
                         return Err(error.into());
                     }
                     Ok(table) if name.is_some_and(|name| name != table.name()) => {}

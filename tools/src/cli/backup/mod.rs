@@ -3,6 +3,7 @@
 //! `backup` sends the same calls as the DynamoDB API, so the nodes do the work and the command needs no access to the
 //! archive. With `--archive` it serves the calls itself. `restore` always reads the archive itself.
 
+mod access_keys;
 pub(crate) mod moment;
 pub(crate) mod restore;
 mod restore_all;
@@ -90,9 +91,9 @@ impl Server {
         connection: &Connection,
         archive: Option<&ArchiveArgs>,
     ) -> Result<Server, Failure> {
-        Ok(match archive.and_then(ArchiveArgs::settings) {
-            Some(settings) => Server::Here(Catalog {
-                archive: Access::new(settings).open()?,
+        Ok(match archive.and_then(ArchiveArgs::settings).zip(archive) {
+            Some((settings, archive)) => Server::Here(Catalog {
+                archive: Access::new(settings, archive.keys()?).open()?,
                 own: None,
                 only: None,
             }),

@@ -100,21 +100,23 @@ impl Moment {
 
     /// Opens the named archive, which needs no cluster, or else the cluster's.
     pub(crate) async fn open(&self, connection: &Connection) -> Result<(Access, Catalog), Failure> {
-        let (settings, own) = match self.archive.settings() {
-            Some(settings) => (settings, None),
+        let (settings, keys, own) = match self.archive.settings() {
+            Some(settings) => (settings, self.archive.keys()?, None),
             None => {
                 let cluster = connection.connect_as_operator().await?;
                 let describe = AdminCommand::Archive(Box::new(ArchiveCommand::Describe));
-                let stored = match cluster.admin(&describe).await? {
-                    AdminAnswer::Archive(state) => state.archive,
-                    _ => None,
+                let (stored, active) = match cluster.admin(&describe).await? {
+                    AdminAnswer::Archive(state) => (state.archive, state.encryption.key),
+                    _ => (None, None),
                 };
                 let message = "this cluster has no archive; name one with --archive";
                 let stored = stored.ok_or_else(|| Failure::new(Exit::Usage, message))?;
-                (stored.settings, Some((cluster, ClusterId(stored.cluster_id))))
+                let keys =
+                    self.archive.keys_of_cluster(active, connection.certificates.as_deref())?;
+                (stored.settings, keys, Some((cluster, ClusterId(stored.cluster_id))))
             }
         };
-        let access = Access::new(settings);
+        let access = Access::new(settings, keys);
         let archive = access.open()?;
         let own = own.filter(|(_, id)| self.cluster_id.is_none_or(|only| only == *id));
         Ok((access, Catalog { archive, own, only: self.cluster_id }))

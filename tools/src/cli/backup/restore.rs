@@ -41,16 +41,21 @@ pub(crate) struct Args {
     /// With --all, leave this table out; may be repeated
     #[arg(long, value_name = "TABLE", conflicts_with = "table")]
     skip: Vec<String>,
+    /// With --all, leave the access keys out
+    #[arg(long, conflicts_with = "table")]
+    skip_keys: bool,
     #[command(flatten)]
     moment: Moment,
     #[command(flatten)]
     connection: Connection,
 }
 
-pub(crate) fn run(Args { table, to, skip, moment, connection, .. }: &Args) -> Result<(), Failure> {
+pub(crate) fn run(
+    Args { table, to, skip, skip_keys, moment, connection, .. }: &Args,
+) -> Result<(), Failure> {
     match table.as_ref().zip(to.as_ref()) {
         Some((table, to)) => block_on(restore(table, to, moment, connection)),
-        None => block_on(super::restore_all::run(skip, moment, connection)),
+        None => block_on(super::restore_all::run(skip, *skip_keys, moment, connection)),
     }
 }
 

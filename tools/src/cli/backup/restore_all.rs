@@ -24,6 +24,7 @@ const NAMES_SHOWN: usize = 3;
 
 pub(super) async fn run(
     skipped: &[String],
+    skips_keys: bool,
     moment: &Moment,
     connection: &Connection,
 ) -> Result<(), Failure> {
@@ -43,6 +44,11 @@ pub(super) async fn run(
             .update(done, 0);
     };
     let plan = selection.plan(&archive, &target, show).await?;
+    let keys = if skips_keys { Ok(None) } else { archive.access_keys(cluster).await };
+    let keys = keys.map_err(|error| {
+        let Failure { exit, message, .. } = Failure::from(error);
+        Failure::new(exit, format!("{message}; to restore only the tables, add --skip-keys"))
+    })?;
     let what = format!(
         "{} table(s) of cluster {cluster} at {}",
         plan.tables.len(),
@@ -97,9 +103,13 @@ pub(super) async fn run(
         );
     }
     plan.tables.iter().for_each(|it| note_ttl(&it.found.table.definition, &it.name));
-    console::note(
-        "access keys are not archived: create them again with `forebay admin keys create`",
-    );
+    match keys {
+        Some(keys) => super::access_keys::restore(keys, &target).await?,
+        None if skips_keys => {}
+        None => console::note(
+            "access keys are not archived without a cluster key: create them again with `forebay admin keys create`",
+        ),
+    }
     let backups =
         Server::Here(Catalog { archive, own: None, only: Some(cluster) }).list("").await?;
     if backups.is_empty() {

@@ -4,6 +4,7 @@
 
 mod device;
 mod drives;
+mod encryption;
 mod plan;
 
 use std::net::{SocketAddr, TcpListener};
@@ -40,7 +41,7 @@ const EXAMPLES: &str = "Examples:
 /// About how many file descriptors a shard needs besides its connections.
 const FILES_BESIDE: u64 = 300;
 
-/// Check that this machine can run a node: kernel, clock, memory, limits, disk, ports, certificates, archive
+/// Check that this machine can run a node: kernel, clock, memory, limits, disk, ports, certificates, encryption, archive
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
@@ -95,6 +96,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             None => {
                 let file = config::read(path)?;
                 let mut points = look(&file.node, &file.colocated, &file.planned, root);
+                points.extend(encryption::points(&file.encryption, &file.node.data_dirs(), root));
                 points.extend(archive(&file.archive));
                 ("node", points)
             }
@@ -103,7 +105,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             let mut config = NodeConfig::new(data.clone().unwrap_or_default());
             let mut colocated = ColocatedConfig::default();
             let planned = Planned::here(AutoKeys::default(), &mut config, &mut colocated);
-            ("node", look(&config, &colocated, &planned, root))
+            let mut points = look(&config, &colocated, &planned, root);
+            points.extend(encryption::points(&Default::default(), &config.data_dirs(), root));
+            ("node", points)
         }
     };
     if args.json {

@@ -45,7 +45,7 @@ pub(crate) struct Connection {
     node: String,
     /// For TLS: the directory with authority.pem, client.pem and client.key from `forebay certs`
     #[arg(long, value_name = "DIR", global = true)]
-    certificates: Option<PathBuf>,
+    pub(crate) certificates: Option<PathBuf>,
 }
 
 /// The option that selects the JSON notation.

@@ -1,9 +1,9 @@
 //! `generate cluster`: the configuration and the certificates of each server of a new cluster.
 //!
 //! ```text
-//!   DIR/HOST/           forebay.toml, authority.pem, NAME.pem, NAME.key: the server's /etc/forebay
+//!   DIR/HOST/           forebay.toml, authority.pem, NAME.pem, NAME.key, cluster-key: the server's /etc/forebay
 //!   DIR/client/         authority.pem, client.pem, client.key
-//!   DIR/certificates/   the operator's: everything that `forebay certs` makes, with the CA's key
+//!   DIR/certificates/   the operator's: everything that `forebay certs` makes, with the CA's key, and cluster-key
 //! ```
 
 use std::fs::{self, DirBuilder};
@@ -17,12 +17,13 @@ use forebay_net::node::config::{NodeConfig, SHARDS_MAX};
 use forebay_net::node::plan::Auto;
 
 use crate::common::archive::ArchiveArgs;
-use crate::common::certs;
 use crate::common::exit::{Exit, Failure};
+use crate::common::{certs, key_file};
 
 pub(super) const OPERATOR: &str = "certificates";
 pub(super) const FILE: &str = "forebay.toml";
 const CLIENT: &str = "client";
+const KEY_FILE: &str = "/etc/forebay/cluster-key";
 const AWS_CREDENTIALS: &str = "/etc/forebay/aws-credentials";
 
 #[derive(Debug, clap::Args)]
@@ -109,6 +110,11 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
     })?;
     let nodes = servers.iter().map(|server| (server.name.as_str(), server.host));
     let written = certs::make_for_hosts(&args.out.join(OPERATOR), nodes).and_then(|()| {
+        let key = args.out.join(OPERATOR).join(key_file::NAME);
+        match &args.archive.cluster_key {
+            Some(existing) => key_file::copy(existing, &key)?,
+            None => key_file::create(&key, false)?,
+        }
         write_folders(&args.out, &servers, |server| {
             server.configuration(&args.size) + &archive_section(args)
         })
@@ -173,6 +179,10 @@ pub(super) fn bracketed(host: &str) -> String {
 impl Server<'_> {
     pub(super) fn write_folder(&self, out: &Path, configuration: &str) -> std::io::Result<()> {
         copy_certificates(out, self.host, &self.name)?;
+        let key = out.join(OPERATOR).join(key_file::NAME);
+        if key.exists() && configuration.contains(KEY_FILE) {
+            fs::copy(key, out.join(self.host).join(key_file::NAME))?;
+        }
         fs::write(out.join(self.host).join(FILE), configuration)
     }
 
@@ -215,6 +225,10 @@ az = {az}
 certificate = "/etc/forebay/{name}.pem"
 key = "/etc/forebay/{name}.key"
 authority = "/etc/forebay/authority.pem"
+
+[encryption]
+# The archive is useless without this file.
+key_file = "{KEY_FILE}"
 
 [router]
 threads = "auto"
@@ -261,8 +275,11 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
     let mut text = format!(
         "# Wrote {out}, for nodes with shards = {shards} and memory = {memory}.\n\
          # Keep {out}/{OPERATOR} off the servers: it has the CA's key. Port 4690 has no authentication.\n\
+         # {out}/{OPERATOR}/{} encrypts the archive and the stored secrets.\n# {}\n\
          {}\
          # With the package installed on each server, these commands remain:\n",
+        key_file::NAME,
+        key_file::WARNING,
         archive_advice(args)
     );
     text.extend(servers.iter().map(|server| server.start_commands(&out)));
@@ -345,7 +362,10 @@ mod tests {
                 file.colocated.gac.is_some() && file.colocated.router.unwrap().dynamodb.is_some()
             );
             assert!(file.colocated.canary.unwrap().probe);
-            assert_eq!(fs::read_dir(&folder).unwrap().count(), 4);
+            assert_eq!(fs::read_dir(&folder).unwrap().count(), 5);
+            let keys = key_file::read(&folder.join(key_file::NAME)).unwrap();
+            assert!(keys.requires_encryption && file.encryption.key_file.is_some());
+            assert_eq!(keys, key_file::read(&out.join(OPERATOR).join(key_file::NAME)).unwrap());
             assert_eq!(tls::hosts(&folder.join(format!("{name}.pem"))).unwrap(), [host]);
             let key = fs::metadata(folder.join(format!("{name}.key"))).unwrap();
             assert_eq!(key.permissions().mode() & 0o777, 0o600);

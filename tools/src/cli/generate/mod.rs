@@ -19,12 +19,13 @@ use std::path::{Path, PathBuf};
 
 use clap_complete::Shell;
 
-use crate::common::console;
 use crate::common::exit::{Exit, Failure};
+use crate::common::{console, key_file};
 
 const EXAMPLES: &str = "Examples:
   forebay generate cluster 10.0.0.1 10.0.0.2 10.0.0.3   then run the commands that it prints
   forebay generate node 10.0.0.4                        later, for a further server
+  forebay generate key cluster-key --rotate             add a new cluster key
   forebay generate prometheus 10.0.0.1:4690 10.0.0.2:4690 10.0.0.3:4690 > prometheus.yml
   forebay generate alerts > forebay-alerts.yml          in the same directory
   forebay generate dashboard > forebay.json             for Grafana: Dashboards, New, Import
@@ -44,6 +45,14 @@ enum Command {
     Cluster(cluster::Args),
     /// The configuration and the certificate of a further server of that cluster
     Node(node::Args),
+    /// A key file for an existing cluster, which encrypts its archive and secrets
+    Key {
+        /// The file to create
+        file: PathBuf,
+        /// Add a new key to the existing file
+        #[arg(long)]
+        rotate: bool,
+    },
     /// A Prometheus configuration that scrapes these servers
     Prometheus {
         /// Each server's HTTP address (`http` in its configuration)
@@ -72,6 +81,7 @@ pub(crate) fn run(args: &Args, mut program: clap::Command) -> Result<(), Failure
     match &args.what {
         Command::Cluster(args) => console::print(&cluster::write(args)?),
         Command::Node(args) => console::print(&node::write(args)?),
+        Command::Key { file, rotate } => console::print(&key(file, *rotate)?),
         Command::Prometheus { targets } => console::print(&alerts::prometheus(targets)),
         Command::Alerts => console::print(&alerts::rules()),
         Command::Dashboard => console::print(&dashboard::json()),
@@ -83,6 +93,18 @@ pub(crate) fn run(args: &Args, mut program: clap::Command) -> Result<(), Failure
         }
     }
     Ok(())
+}
+
+fn key(file: &Path, rotates: bool) -> Result<String, Failure> {
+    if rotates { key_file::rotate(file) } else { key_file::create(file, true) }?;
+    let id = key_file::read(file)?.ids().pop().expect("a key file has a key");
+    Ok(format!(
+        "Wrote the cluster key {id} to {}.\n{}\n\
+         Then copy it to every server, name it as key_file in [encryption], and restart the nodes one by one.\n\
+         `forebay admin encryption` shows when the key is active.\n",
+        file.display(),
+        key_file::WARNING
+    ))
 }
 
 fn man(program: clap::Command, to: &Path) -> Result<(), Failure> {

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 use super::cluster::{FILE, OPERATOR, Server, Size, bracketed, check_host, name, shell_word};
-use crate::common::certs;
 use crate::common::exit::{Exit, Failure};
+use crate::common::{certs, key_file};
 use crate::server::config::{about, text_of};
 
 #[derive(Debug, clap::Args)]
@@ -139,6 +139,7 @@ fn adapt(mut file: Table, server: &Server<'_>, size: &Size) -> Option<Table> {
 
 /// A shell script.
 fn remaining_commands(out: &Path, server: &Server<'_>, like: &str, file: &Table) -> String {
+    let has_key = out.join(server.host).join(key_file::NAME).exists();
     let (out, Server { host, az, .. }) = (shell_word(&out.display().to_string()), server);
     let mut text = format!(
         "# Wrote {out}/{host}, for zone {az} (--az), with the settings of {like} (--like).\n"
@@ -152,6 +153,12 @@ fn remaining_commands(out: &Path, server: &Server<'_>, like: &str, file: &Table)
         let path = file.get(section).and_then(|section| section.get(key)?.as_str());
         let path = path.filter(|path| path.starts_with('/'));
         text.extend(path.map(|path| format!("# The server also needs {path}, for [{section}].\n")));
+    }
+    for key in ["key_file", "key_credential"] {
+        let value = file.get("encryption").and_then(|it| it.get(key)).filter(|_| !has_key);
+        text.extend(
+            value.map(|it| format!("# The server also needs the cluster key, as {key} = {it}.\n")),
+        );
     }
     let port = file.get("native").and_then(port).unwrap_or(4700);
     format!(
@@ -204,6 +211,7 @@ mod tests {
             let commands = generate(&out, &format!("node {host}{more}")).unwrap();
             assert!(commands.contains("needs /etc/forebay/aws-credentials"), "{commands}");
             let folder = out.join(host);
+            key_file::read(&folder.join(key_file::NAME)).unwrap();
             assert!(!fs::read_to_string(folder.join(FILE)).unwrap().contains("10.0.0.1"));
             let config::NodeFile { node, colocated, .. } =
                 config::read(&folder.join(FILE)).unwrap();

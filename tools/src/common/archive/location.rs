@@ -1,11 +1,15 @@
 //! Names an archive, on the command line or as a cluster stores it, and finds its credentials.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use forebay_archive::Location;
+use forebay_archive::{Keys, Location};
+use forebay_core::keyring::KeyId;
 use forebay_core::text;
 use forebay_net::replication::ArchiveSettings;
 use forebay_services::archiver::{MaintenanceOptions, PumpOptions};
+
+use crate::common::exit::Failure;
+use crate::common::key_file;
 
 /// The options that name an archive.
 #[derive(Clone, Debug, clap::Args)]
@@ -22,9 +26,30 @@ pub(crate) struct ArchiveArgs {
     /// Use the credentials of this EC2 instance's role
     #[arg(long, requires = "archive")]
     instance_credentials: bool,
+    /// The file with the cluster keys, which encrypt the archive
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cluster_key: Option<PathBuf>,
 }
 
 impl ArchiveArgs {
+    /// The keys in `--cluster-key`, if it is given.
+    pub(crate) fn keys(&self) -> Result<Keys, Failure> {
+        self.keys_of_cluster(None, None)
+    }
+
+    /// The same for a running cluster's own archive. If a key is active, the file may be beside the certificates.
+    pub(crate) fn keys_of_cluster(
+        &self,
+        active: Option<KeyId>,
+        certificates: Option<&Path>,
+    ) -> Result<Keys, Failure> {
+        let beside =
+            active.and(certificates).map(|dir| dir.join(key_file::NAME)).filter(|it| it.exists());
+        let keyring =
+            self.cluster_key.as_deref().or(beside.as_deref()).map(key_file::read).transpose()?;
+        Ok(Keys { keyring: keyring.unwrap_or_default(), active })
+    }
+
     /// The named archive with default settings; None without `--archive`.
     pub(crate) fn settings(&self) -> Option<ArchiveSettings> {
         Some(ArchiveSettings {

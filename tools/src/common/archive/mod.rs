@@ -116,8 +116,10 @@ impl From<Error> for Failure {
             Error::Store { source, .. } => exit_of(source),
             Error::Missing { .. }
             | Error::Corrupt { .. }
+            | Error::CutShort { .. }
             | Error::LostRecords { .. }
             | Error::Conflict { .. } => Exit::Damage,
+            Error::Key { .. } => Exit::Usage,
             Error::Newer { .. } => Exit::Newer,
             _ => Exit::Other,
         };

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use forebay_archive::Keys;
+use forebay_core::keyring::Keyring;
 use forebay_core::liveness::SHARDS_PER_NODE;
 use forebay_net::replication::{
     ArchiveCommand, ArchiveSettings, ArchiveState, ArchiverReport, ClusterArchive, NodeDescription,
@@ -39,6 +41,8 @@ pub(super) struct Follower {
     report: Arc<Report>,
     /// What all its reports say about its files.
     files: ArchiverReport,
+    /// The node's key file, and the key that the cluster has activated.
+    keys: Keys,
     /// See [`ArchiverReport::retention_days`].
     retention_days: Option<u32>,
     /// The cluster has answered the offer of the node's section.
@@ -54,6 +58,7 @@ impl Follower {
         shards: Vec<SocketAddr>,
         definitions: Keeper,
         files: ArchiverReport,
+        keyring: Keyring,
         report: Arc<Report>,
     ) -> Follower {
         if let Some(settings) = &config.settings {
@@ -65,6 +70,7 @@ impl Follower {
             definitions,
             report,
             files,
+            keys: Keys { keyring, active: None },
             retention_days: None,
             has_offered: false,
             leader: None,
@@ -79,7 +85,9 @@ impl Follower {
                 // The pump goes on without a leader.
                 self.leader = None;
                 self.workers.iter_mut().for_each(|workers| workers.set_maintenance(false));
-                let is_wanted = self.config.settings.is_some() || self.workers.is_some();
+                let is_wanted = self.config.settings.is_some()
+                    || self.workers.is_some()
+                    || !self.keys.keyring.is_empty();
                 let problem =
                     (is_wanted && !rejection.is_temporary).then_some(rejection.failure.message);
                 let pause =
@@ -115,13 +123,18 @@ impl Follower {
             node_id: node.node_id,
             problems: self.report.problems(),
             retention_days: self.retention_days,
-            ..self.files
+            ..self.files.clone()
         };
         let state = leader.ask(ArchiveCommand::Report(report))?;
         if node.clustered {
             self.definitions.update(&mut leader, &state)?;
         }
-        let ArchiveState { archive, deleting, .. } = state;
+        let ArchiveState { archive, deleting, encryption, .. } = state;
+        self.keys.active = encryption.key;
+        // With an archive, this is the reason why no workers start.
+        let is_reported = archive.as_ref().is_some_and(|it| it.is_on);
+        let missing = encryption.key.and(self.keys.check().err()).filter(|_| !is_reported);
+        self.report.set_problem("key", missing.map(|error| error.to_string()));
         self.report.set_problem("cluster", None);
         let Some(archive) = archive else { return Ok(POLL_INTERVAL_LONG) };
         self.follow(archive);
@@ -155,16 +168,24 @@ impl Follower {
         }
     }
 
-    /// Starts the workers, or replaces them if the settings or the credentials have changed.
+    /// Starts the workers, or replaces them if the settings, the credentials or the active key have changed.
     fn start_workers(&mut self, archive: ClusterArchive) -> Result<(), String> {
         directory::check(&archive)?;
+        self.keys.check().map_err(|error| error.to_string())?;
         let variables = credentials(self.config.credentials.as_deref())?;
         let current = self.workers.as_ref().map(Workers::target);
-        if current.is_some_and(|it| it.archive == archive && it.access.variables == variables) {
+        if current.is_some_and(|it| {
+            it.archive == archive && it.access.variables == variables && it.access.keys == self.keys
+        }) {
             return Ok(());
         }
         let marker = directory::required_marker(&archive);
-        let access = Access { settings: archive.settings.clone(), variables, marker };
+        let access = Access {
+            settings: archive.settings.clone(),
+            variables,
+            marker,
+            keys: self.keys.clone(),
+        };
         let bucket = access.bucket().map_err(|error| error.to_string())?;
         if current.is_none_or(|it| it.archive != archive) {
             let ArchiveSettings { url, retention_days, .. } = &archive.settings;

@@ -12,11 +12,13 @@
 //! | `workers` | the threads of the pump and of maintenance |
 //! | `jobs` | backups and restores, on the thread "archive-jobs" of the leader's node |
 //! | `transfers` | exports and imports, on the same thread |
+//! | `access_keys` | archives the access keys, on the thread of maintenance |
 //! | `definitions` | keeps a copy of the tables' definitions, with or without an archive |
 //! | `directory` | makes sure that all nodes see the same directory |
 //! | `chores` | commands to the node's shards: ends feeds, transfers leaderships |
 //! | `report` | health, status and metrics |
 
+mod access_keys;
 mod chores;
 mod definitions;
 mod directory;
@@ -86,6 +88,7 @@ impl Archivers {
         }
         // A process with all nodes sees whether there is an archive. Any other has to ask.
         self.is_needed |= node_config.cluster.is_some() && !server.is_dev()
+            || !node_config.encryption.keys.is_empty()
             || server.metrics().iter().any(|shard| shard.archive_configured.get() > 0);
         if !self.is_needed {
             return;
@@ -137,8 +140,10 @@ impl Archiver {
             ArchiverReport {
                 directory_id: directory_id(node.directory().path()),
                 accepts_copy: node_config.accept_copy,
+                encryption: node_config.encryption.report(),
                 ..ArchiverReport::default()
             },
+            node_config.encryption.keys.clone(),
             Arc::clone(&report),
         );
         let _span = log_span(natives[0]).entered();

@@ -17,7 +17,7 @@ use futures_util::future::select;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::report::Report;
-use super::{jobs, spawn};
+use super::{access_keys, jobs, spawn};
 use crate::common::archive::{archived_cluster, block_on, open};
 use crate::common::backup::Access;
 use crate::common::exit::Failure;
@@ -121,7 +121,7 @@ impl Target {
     }
 
     fn open(&self) -> Archive {
-        claiming(open(self.bucket.clone()), self.own_node())
+        claiming(open(self.bucket.clone()).with_keys(self.access.keys.clone()), self.own_node())
     }
 
     fn own_node(&self) -> Rc<Shards> {
@@ -223,8 +223,10 @@ async fn maintain(
     tokio::select! {
         () = maintenance.run(|| true) => {}
         () = every_interval(|| report.set_maintenance(maintenance.statuses(), maintenance.last_error())) => {}
+        () = access_keys::keep(target, target.open(), report), if target.access.keys.active.is_some() => {}
         _ = stop => {}
     }
+    report.set_problem(access_keys::SOURCE, None);
     report.set_maintenance(Vec::new(), None);
     Ok(())
 }

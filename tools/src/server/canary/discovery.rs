@@ -22,7 +22,7 @@ use crate::common::exit::{Exit, Failure};
 use crate::common::{address, blocking};
 
 /// The access key that canaries in nodes share.
-const KEY_NAME: &str = "forebay-canary";
+pub(crate) const KEY_NAME: &str = "forebay-canary";
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between two rounds of [`leaders::spread`]: shorter than the rebalancer's minute.
 const SPREAD_INTERVAL: Duration = Duration::from_secs(15);

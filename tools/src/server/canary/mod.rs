@@ -17,6 +17,8 @@ mod probe;
 mod reports;
 mod state;
 
+pub(crate) use discovery::KEY_NAME;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};

@@ -7,6 +7,7 @@ pub(crate) mod archive;
 pub(crate) mod auto;
 pub(crate) mod colocated;
 pub(crate) mod dynamodb;
+pub(crate) mod encryption;
 pub(crate) mod ports;
 pub(crate) mod roles;
 pub(crate) mod samples;
@@ -28,6 +29,7 @@ use archive::{ArchiveConfig, FileArchive};
 use auto::{AutoKeys, Planned};
 use colocated::{ColocatedConfig, FileCanary, FileGac, FileMemds, FileRouter, Sections};
 use dynamodb::FileDynamoDb;
+use encryption::FileEncryption;
 use forebay_core::size::ByteSize;
 
 /// What a node's file describes.
@@ -37,6 +39,7 @@ pub(crate) struct NodeFile {
     pub(crate) colocated: ColocatedConfig,
     pub(crate) planned: Planned,
     pub(crate) archive: ArchiveConfig,
+    pub(crate) encryption: FileEncryption,
     pub(crate) log_format: Format,
 }
 
@@ -85,6 +88,7 @@ struct FileConfig {
     tls: Option<FileTls>,
     cluster: Option<FileCluster>,
     archive: Option<FileArchive>,
+    encryption: Option<FileEncryption>,
     router: Option<FileRouter>,
     memds: Option<FileMemds>,
     gac: Option<FileGac>,
@@ -217,6 +221,7 @@ pub(crate) fn parse(text: &str) -> Result<NodeFile, String> {
     let profile = DiskProfile::read_any(&file.data.0).map_err(|failure| failure.message)?;
     let (insecure, log_format) = (file.insecure, file.log_format);
     let archive = file.archive.take().map(FileArchive::resolve).transpose()?.unwrap_or_default();
+    let encryption = file.encryption.take().unwrap_or_default();
     let sections = Sections {
         router: file.router.take(),
         memds: file.memds.take(),
@@ -236,7 +241,7 @@ pub(crate) fn parse(text: &str) -> Result<NodeFile, String> {
     let planned = Planned::here(keys, &mut node, &mut colocated);
     node.validate().map_err(|error| with_line(text, &error))?;
     planned.check()?;
-    Ok(NodeFile { node, colocated, planned, archive, log_format })
+    Ok(NodeFile { node, colocated, planned, archive, encryption, log_format })
 }
 
 /// Prevents exposing a node without TLS by accident.

@@ -130,6 +130,15 @@ split_by_load = true
 # `forebay admin end-plain-text` ends that phase.
 # plain_text = false
 
+# Encryption of the archive and of stored secrets. The node reads the keys when it starts.
+# [encryption]
+# The file from `forebay generate key`, the same on all nodes. The archive is useless without it. Default: none.
+# key_file = "/etc/forebay/cluster-key"
+# In place of key_file, the name of a systemd credential with that file's contents.
+# key_credential = "cluster-key"
+# Declares that this node's drives are encrypted, where `forebay check` finds no dm-crypt.
+# drives_encrypted = false
+
 # With this section the node can be part of a cluster (`forebay admin init`). Without it, the node is standalone.
 # [cluster]
 # The peer address of shard 0, for the other nodes; shard n listens on this port plus n.

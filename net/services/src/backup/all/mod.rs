@@ -113,6 +113,10 @@ impl Selection {
         mut show: impl FnMut(u64, u64),
     ) -> Result<(Vec<History>, bool)> {
         let is_skipped = |it: &ArchivedTable| self.skipped.iter().any(|word| is_named(it, word));
+        let wanted_micros = match self.when {
+            When::Latest => None,
+            When::Exactly(millis) | When::Relative(millis) => Some(millis.saturating_mul(1000)),
+        };
         let read = async |key: TableKey| {
             let table = match archive.table(key).await {
                 Ok(table) if is_skipped(&table) => {
@@ -120,7 +124,9 @@ impl Selection {
                 }
                 table => table,
             };
-            let windows = archive.timeline(key).await?.windows().to_vec();
+            let timeline = archive.timeline(key).await?;
+            archive.check_unaltered(&timeline, wanted_micros)?;
+            let windows = timeline.windows().to_vec();
             match table {
                 // Retention is deleting it.
                 Err(Error::UnknownTable(_)) if windows.is_empty() => Ok::<_, Error>(None),
@@ -388,7 +394,7 @@ fn taken(name: &str, source: &Source) -> BackupError {
 fn unreadable(key: TableKey, error: Error) -> BackupError {
     let problem = match error {
         Error::UnknownTable(_) => "the archive has lost a table's definition".to_owned(),
-        Error::Missing { .. } | Error::Corrupt { .. } => error.to_string(),
+        Error::Missing { .. } | Error::Corrupt { .. } | Error::CutShort { .. } => error.to_string(),
         error => return of_archive(error),
     };
     BackupError::new(

@@ -1,0 +1,155 @@
+//! Which cluster key is active, and whether all drives are encrypted. Both are stored with the access keys.
+//!
+//! A key becomes active when it is the last in every node's key file, so no node writes what another cannot read.
+//! Secrets are wrapped as their items are written, and unwrapped as they are loaded. A leader that lacks the key keeps
+//! them wrapped: it can list and remove them, but neither send nor add any.
+
+use forebay_core::keyring::{KeyId, Keyring, is_wrapped};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use super::SystemState;
+use super::keys::AccessKeys;
+use super::pairings::Pairings;
+use super::protocol::{EncryptionReport, EncryptionState};
+
+const KEY_MISSING: &str = "the system group's leader lacks the cluster key of the stored secrets; add it to the node's \
+                           key file, and restart the node (see `forebay admin encryption`)";
+/// The commands repeat a request after these last words.
+const KEY_NOT_ACTIVE: &str = "no cluster key is active until all nodes run with the same key file (see `forebay admin \
+                              encryption`); try again";
+
+/// What a node has read at its start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeEncryption {
+    /// Its key file.
+    pub keys: Keyring,
+    /// All its data directories are on dm-crypt, or the operator has declared them encrypted.
+    pub drives_encrypted: bool,
+}
+
+impl NodeEncryption {
+    /// The same without the keys themselves.
+    #[must_use]
+    pub fn report(&self) -> EncryptionReport {
+        EncryptionReport { keys: self.keys.ids(), drives_encrypted: self.drives_encrypted }
+    }
+}
+
+/// An item with secrets.
+pub(super) trait Secrets: Clone {
+    /// Calls `replace` with each owner and its secret, and keeps the secret for None.
+    fn replace_secrets(&mut self, replace: impl FnMut(&str, &str) -> Option<String>);
+}
+
+impl Secrets for AccessKeys {
+    fn replace_secrets(&mut self, mut replace: impl FnMut(&str, &str) -> Option<String>) {
+        for key in &mut self.keys {
+            if let Some(secret) = replace(&key.info.id, key.secret.expose()) {
+                key.secret = secret.as_str().into();
+            }
+        }
+    }
+}
+
+impl Secrets for Pairings {
+    fn replace_secrets(&mut self, mut replace: impl FnMut(&str, &str) -> Option<String>) {
+        for (region, pairing) in &mut self.peers {
+            if let Some(tls) = &mut pairing.tls
+                && let Some(key) = replace(region, &tls.key)
+            {
+                tls.key = key;
+            }
+        }
+    }
+}
+
+impl SystemState {
+    pub(super) fn unwrapped<T: Secrets>(&self, mut item: T) -> T {
+        item.replace_secrets(|owner, secret| self.encryption.keys.unwrap_secret(owner, secret));
+        item
+    }
+
+    /// The item as it is stored while `key` is active.
+    pub(super) fn wrapped<T: Secrets>(&self, item: &T, key: Option<KeyId>) -> Result<T, String> {
+        let (mut item, mut lacks_key) = (item.clone(), false);
+        item.replace_secrets(|owner, secret| {
+            let key = key.filter(|_| !is_wrapped(secret))?;
+            let wrapped = self.encryption.keys.wrap_secret(key, owner, secret);
+            lacks_key |= wrapped.is_err();
+            wrapped.ok()
+        });
+        if lacks_key { Err(KEY_MISSING.to_owned()) } else { Ok(item) }
+    }
+
+    /// Fails if this leader could not unwrap the secrets.
+    pub(crate) fn check_unwrapped(&self) -> Result<(), String> {
+        let of_keys = self.access_keys.keys.iter().map(|it| it.secret.expose());
+        let of_regions =
+            self.pairings.peers.values().flat_map(|it| &it.tls).map(|it| it.key.as_str());
+        if of_keys.chain(of_regions).any(is_wrapped) { Err(KEY_MISSING.to_owned()) } else { Ok(()) }
+    }
+
+    /// Fails if a new secret would reach the WAL unwrapped, although a node has a key.
+    pub(super) fn check_new_secret(&self) -> Result<(), String> {
+        let has_key = !self.encryption.keys.is_empty()
+            || self.archiving.reports.values().any(|(_, it)| !it.encryption.keys.is_empty());
+        let is_pending = has_key
+            && self.access_keys.cluster_key.is_none()
+            && self.check_version(ClusterVersion::ENCRYPTION).is_ok();
+        if is_pending { Err(KEY_NOT_ACTIVE.to_owned()) } else { Ok(()) }
+    }
+
+    /// Stores what follows from the nodes' reports. A node without a recent report keeps both values as they are.
+    pub(crate) fn settle_encryption(&mut self, now: Nanos) {
+        if self.check_version(ClusterVersion::ENCRYPTION).is_err() {
+            return;
+        }
+        let own = self.encryption.report();
+        let nodes = self.topology.iter().flat_map(|list| &list.nodes).filter(|it| !it.is_gone());
+        let reports = nodes.map(|it| Some(&self.archiving.recent(&it.node_id, now)?.encryption));
+        let reports: Vec<_> = reports.chain([Some(&own)]).collect();
+        let stored = &self.access_keys;
+        let drives_encrypted =
+            reports.iter().all(|it| it.map_or(stored.drives_encrypted, |it| it.drives_encrypted));
+        let is_agreed =
+            reports.iter().all(|it| it.is_some_and(|it| it.keys.last() == own.keys.last()));
+        let key =
+            own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
+        let mut result = Ok(());
+        if drives_encrypted != stored.drives_encrypted {
+            let next = AccessKeys { drives_encrypted, ..stored.clone() };
+            result = self.store_keys_item(next, now);
+        }
+        // What has failed fails again until the keys change, and wrapping them all takes milliseconds.
+        let revision = self.access_keys.revision;
+        if let Some(key) = key.filter(|_| self.check_unwrapped().is_ok())
+            && self.encryption_failure.as_ref().is_none_or(|(failed, _)| *failed != revision)
+        {
+            result = self.activate(key, now);
+        }
+        if let Err(problem) = result {
+            self.encryption_failure = Some((revision, problem));
+        }
+    }
+
+    fn activate(&mut self, key: KeyId, now: Nanos) -> Result<(), String> {
+        // The access keys come last, so that the next leader repeats an interrupted activation.
+        if self.pairings.peers.values().any(|it| it.tls.is_some()) {
+            self.store_pairings(self.pairings.clone(), Some(key))?;
+        }
+        self.store_keys_item(
+            AccessKeys { cluster_key: Some(key), ..self.access_keys.clone() },
+            now,
+        )?;
+        tracing::info!("the cluster key {key} is active");
+        Ok(())
+    }
+
+    pub(super) fn encryption_state(&self) -> EncryptionState {
+        let AccessKeys { cluster_key, drives_encrypted, revision, .. } = self.access_keys;
+        let failure = self.encryption_failure.clone().filter(|(failed, _)| *failed == revision);
+        let problem = self.check_unwrapped().err().or(failure.map(|(_, problem)| problem));
+        EncryptionState { key: cluster_key, drives_encrypted, problem }
+    }
+}
