@@ -61,6 +61,8 @@ impl ClusterVersion {
     pub const SPARSE_LINKS: ClusterVersion = ClusterVersion(13);
     /// From it on a [cluster key](crate::keyring) may encrypt the archive and the stored secrets.
     pub const ENCRYPTION: ClusterVersion = ClusterVersion(13);
+    /// From it on the system group holds the audit log, and the rights of certificates.
+    pub const AUDIT: ClusterVersion = ClusterVersion(13);
     /// A shard reports that its drive has failed.
     pub const DRIVES: ClusterVersion = ClusterVersion(13);
     /// From it on groups move between shard numbers, and nodes change their shard counts.

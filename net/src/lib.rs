@@ -9,6 +9,7 @@ pub use forebay_client as client;
 pub use forebay_client::frame;
 
 mod access_keys;
+pub mod audit;
 mod clients;
 pub mod control;
 pub mod gac;
@@ -20,6 +21,7 @@ pub mod metrics;
 pub mod node;
 mod refusals;
 pub mod replication;
+pub mod rights;
 pub mod ring;
 pub mod role;
 pub mod router;

@@ -24,6 +24,7 @@ use std::os::fd::OwnedFd;
 use forebay_core::time::Nanos;
 use forebay_storage::block::{DiskDone, DiskOp};
 
+use crate::audit::Sender;
 pub use crate::frame::SendBuf;
 
 /// Identifies an open connection. A reused slot has a new generation, so a stale id never matches a later
@@ -92,6 +93,8 @@ pub trait Machine {
     }
     /// The peer of a connection that just opened presented a certificate that is not a node certificate.
     fn restrict(&mut self, _conn: ConnId) {}
+    /// The client of a connection that was just adopted.
+    fn identify(&mut self, _conn: ConnId, _sender: Sender) {}
     /// The connection asked for under `token` could not be opened.
     fn connect_failed(&mut self, _token: u64, _errno: i32, _now: Nanos) {
         unreachable!("{NO_SOCKETS}");

@@ -5,6 +5,7 @@
 //!     forebay.lock        held (flock) by the one process that uses the directory
 //!     node.toml           identity, format version, shards, log geometry, state
 //!     disk.toml           written by `forebay probe-disk`; not needed
+//!     rights              the restricted and revoked certificates, if any; recreated if missing
 //!     definitions         a cluster's table definitions, for `forebay recover`; recreated if missing
 //!     clock               the last time of day that the node trusted; recreated if missing
 //!     shard-0/log         preallocated and prewritten ring of segments; never changes its size
@@ -78,7 +79,7 @@ use serde::{Deserialize, Serialize};
 use crate::block::{BLOCK_BYTES, BlockBuf};
 use crate::log::LogConfig;
 use crate::portable;
-pub use drives::{DEFINITIONS, mark_replacement};
+pub use drives::{DEFINITIONS, RIGHTS, mark_replacement};
 pub use error::DirectoryError;
 pub use files::{ShardFiles, execute};
 pub use layout::drive_of_shard;

@@ -22,8 +22,8 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use cli::{
-    admin, archive, availability, backup, certs, check, copy, data, generate, inspect, probe_disk,
-    recover, replace_drive, simulate, status, top, transfer,
+    admin, archive, audit, availability, backup, certs, check, copy, data, generate, inspect,
+    probe_disk, recover, replace_drive, simulate, status, top, transfer,
 };
 use common::exit::{self, Failure};
 use common::logging;
@@ -48,6 +48,7 @@ enum Command {
     Availability(availability::Args),
     Canary(canary::command::Args),
     Admin(admin::Args),
+    Audit(audit::Args),
     Tables(data::TablesArgs),
     Get(data::GetArgs),
     Put(data::PutArgs),
@@ -132,6 +133,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Availability(args) => availability::run(&args),
         Command::Canary(args) => canary::command::run(args),
         Command::Admin(args) => admin::run(&args),
+        Command::Audit(args) => audit::run(&args),
         Command::Tables(args) => data::tables(&args),
         Command::Get(args) => data::get(&args),
         Command::Put(args) => data::put(&args),

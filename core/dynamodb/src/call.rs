@@ -17,7 +17,7 @@ use forebay_core::message::transact::Address;
 use forebay_core::table::{Derived, IndexKey, TableRecord};
 use forebay_core::time::Nanos;
 
-use crate::auth::KeyInfo;
+use crate::auth::{KeyInfo, Right};
 use crate::error::{Error, Exception, Result};
 use crate::http::{Request, Response};
 use crate::namespace::Namespace;
@@ -105,6 +105,7 @@ pub struct Call {
     resolving: Vec<Option<Result<Arc<TableRecord>>>>,
     is_fresh: bool,
     ignored: Vec<String>,
+    administrator: Option<String>,
 }
 
 impl Call {
@@ -112,8 +113,7 @@ impl Call {
     pub fn new(request: Request, options: Options) -> std::result::Result<Call, Response> {
         let namespace =
             if options.is_like_local { Namespace::of(&request) } else { Namespace::default() };
-        Call::parse(request, options, namespace, None)
-            .map_err(|error| namespace.hide(error.response()))
+        Call::parse(request, options, namespace, None).map_err(|error| namespace.hide(error))
     }
 
     /// The same for a request that this key has signed: it must have the right for every table.
@@ -123,7 +123,6 @@ impl Call {
         key: &KeyInfo,
     ) -> std::result::Result<Call, Response> {
         Call::parse(request, options, Namespace::default(), Some(key))
-            .map_err(|error| error.response())
     }
 
     fn parse(
@@ -131,10 +130,11 @@ impl Call {
         options: Options,
         namespace: Namespace,
         key: Option<&KeyInfo>,
-    ) -> Result<Call> {
+    ) -> std::result::Result<Call, Response> {
         let mut ignored = Vec::new();
         let (operation, right) =
-            operations::parse(&request.target, &request.body, namespace, &mut ignored)?;
+            operations::parse(&request.target, &request.body, namespace, &mut ignored)
+                .map_err(|error| error.response())?;
         let operation = operations::await_stream(operation, &request, options);
         let context = Context {
             options,
@@ -153,10 +153,25 @@ impl Call {
             // An operation that fails to name its tables is denied.
             if forbidden.is_some() || operation.resources().is_empty() {
                 let table = forbidden.map_or("*", |(_, table)| table.as_str());
-                return Err(denied(key, &request.target, &context.table_arn(table)));
+                let error = denied(key, &request.target, &context.table_arn(table));
+                return Err(error.denial(Some(&key.name), &request.target, table));
             }
         }
-        Ok(Call { operation, context, resolving: Vec::new(), is_fresh: false, ignored })
+        let administrator = key.filter(|_| right == Some(Right::Admin)).map(|it| it.name.clone());
+        Ok(Call {
+            operation,
+            context,
+            resolving: Vec::new(),
+            is_fresh: false,
+            ignored,
+            administrator,
+        })
+    }
+
+    /// The name of the key that has signed the request, if that needs the admin right.
+    #[must_use]
+    pub fn administrator(&self) -> Option<&str> {
+        self.administrator.as_deref()
     }
 
     /// The names of the request's unknown members, for the log.

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use crate::auth::Denial;
 use crate::http::Response;
 use crate::json::ObjectWriter;
 
@@ -137,6 +138,14 @@ impl Error {
             object.member("Item").extend_from_slice(item);
         }
         object
+    }
+
+    /// The response that denies the request with this `X-Amz-Target`.
+    pub(crate) fn denial(&self, key: Option<&str>, target: &str, table: &str) -> Response {
+        let action = target.rsplit('.').next().unwrap_or_default().to_owned();
+        let (key, table) = (key.map(str::to_owned), table.to_owned());
+        let denial = Denial { key, action, table, reason: self.code() };
+        Response { denial: Some(Box::new(denial)), ..self.response() }
     }
 
     pub(crate) fn response(&self) -> Response {

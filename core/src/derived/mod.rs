@@ -65,6 +65,28 @@ pub fn kind_of(name: &str) -> Option<Kind> {
     (hash.len() == 16 && hash.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(kind)
 }
 
+/// The names that this derived table's base table may have; none for any other table. The hash leaves only one, unless a
+/// name was shortened. `*` then stands for its lost end.
+#[must_use]
+pub fn base_names(table: &str) -> Vec<String> {
+    let Some(kind) = kind_of(table) else { return Vec::new() };
+    let prefix = if kind == Kind::Index { INDEX_PREFIX } else { STREAM_PREFIX };
+    let (text, _) = table[prefix.len()..].rsplit_once('.').unwrap_or_default();
+    let mut readings: Vec<Vec<&str>> = match kind {
+        _ if text.len() > 2 * NAME_BYTES_MAX + 1 => Vec::new(),
+        Kind::Index => {
+            text.match_indices('.').map(|(at, _)| vec![&text[..at], &text[at + 1..]]).collect()
+        }
+        Kind::Stream => vec![vec![text]],
+    };
+    if let Some(parts) = readings.iter().find(|parts| name(prefix, parts) == table) {
+        return vec![parts[0].to_owned()];
+    }
+    readings.retain(|parts| parts.iter().map(|it| it.len()).max() == Some(NAME_BYTES_MAX));
+    let end = |base: &str| if base.len() == NAME_BYTES_MAX { "*" } else { "" };
+    readings.iter().map(|parts| [parts[0], end(parts[0])].concat()).collect()
+}
+
 /// The schema of every derived table. No row has these attributes.
 #[must_use]
 pub fn schema() -> KeySchema {

@@ -201,3 +201,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_derived_tables_name_gives_its_base_table_whatever_periods_the_names_have() {
+    use super::{base_names, index_table_name, stream_table_name};
+    assert_eq!(base_names(&index_table_name("shop.eu", "by.day")), ["shop.eu"]);
+    assert_eq!(base_names(&index_table_name("shop", "eu.by.day")), ["shop"]);
+    assert_eq!(base_names(&stream_table_name("shop.eu")), ["shop.eu"]);
+    let long = "x".repeat(120);
+    assert_eq!(base_names(&index_table_name("shop.eu", &long)), ["shop.eu"]);
+    assert_eq!(base_names(&stream_table_name(&long)), [format!("{}*", &long[..100])]);
+    assert!(
+        base_names("shop").is_empty() && base_names("forebay.index.0123456789abcdef").is_empty()
+    );
+}

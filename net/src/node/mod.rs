@@ -23,6 +23,7 @@ mod maintenance;
 pub mod memlock;
 pub mod plan;
 pub mod recover;
+mod rights_file;
 mod shard_thread;
 mod standalone;
 
@@ -89,6 +90,14 @@ pub enum NodeError {
     /// The maintenance lane could not open the WAL.
     #[error(transparent)]
     Maintenance(#[from] VerifierError),
+    /// The node's copy of the certificates' rights cannot be read.
+    #[error("{}: {source}; copy this file from another node, or delete it, and the node fetches it again", path.display())]
+    Rights {
+        /// The file.
+        path: std::path::PathBuf,
+        /// Why.
+        source: std::io::Error,
+    },
     /// A thread could not be started. Check the limits on processes and memory.
     #[error("starting a thread: {0}")]
     Thread(std::io::Error),
@@ -167,6 +176,7 @@ impl Node {
     pub fn start(config: &NodeConfig, directory: DataDirectory) -> Result<Node, NodeError> {
         let count = usize::from(directory.geometry().shards);
         let cores = cores::plan(config, count).ok();
+        let policy = rights_file::read(&directory)?;
         let tls = config.tls.as_ref().map(NodeTls::read).transpose()?.map(Arc::new);
         if let Some(tls) = &tls {
             tls.accept_plain_text(config.accept_plain_text);
@@ -228,6 +238,7 @@ impl Node {
                 geometry: node.directory.geometry(),
                 directory: Arc::clone(&node.directory),
                 unopened: Arc::clone(&unopened),
+                policy: Arc::clone(&policy),
                 siblings: siblings.clone(),
                 core: cores.as_ref().map(|cores| cores[index]),
                 listen: match &secured {

@@ -22,7 +22,7 @@ use super::config::{DurableMode, NodeConfig};
 use super::maintenance::{Maintenance, VERIFY_BYTES_PER_SECOND, VERIFY_JOBS};
 use super::standalone::{self, Unopened};
 use super::{Incoming, NodeError, Outgoing, log_span};
-use super::{driveless, memlock};
+use super::{driveless, memlock, rights_file};
 use crate::control::boottime_nanos;
 use crate::frame;
 use crate::lane::{Receiver, Waker, Wakeup};
@@ -56,6 +56,7 @@ pub(super) struct ShardPlan {
     pub(super) geometry: Geometry,
     pub(super) directory: Arc<DataDirectory>,
     pub(super) unopened: Arc<Unopened>,
+    pub(super) policy: Arc<crate::rights::Policy>,
     pub(super) siblings: crate::shard::Siblings,
     pub(super) core: Option<usize>,
     pub(super) listen: Vec<SocketAddr>,
@@ -146,6 +147,9 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
     };
     let verifier =
         (!plan.is_driveless).then(|| Verifier::start(config, move || waker.wake())).transpose()?;
+    let rights_file = (plan.shard == ShardId(0) && plan.certified.is_some())
+        .then(|| rights_file::Writer::start(&plan.directory, plan.policy.revision))
+        .transpose()?;
     let ring = make_ring(&plan, &wakeup)?;
     let (native, peer) = match &plan.tls {
         Some(secure) => (secure.native, secure.peer),
@@ -194,6 +198,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         metrics: Arc::clone(&plan.metrics),
         maintenance: verifier.map(Maintenance::new),
         joined: plan.joined.clone(),
+        rights_file,
     };
     loop {
         // The verifier's open file would keep a failed drive from being unmounted.
@@ -209,6 +214,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
             return Ok(());
         }
         let topology = machine.shard.replication().and_then(|known| known.topology().cloned());
+        plan.policy = Arc::clone(machine.shard.policy());
         // Drop the old shard and ring first: that closes the connections, frees the memory, and ends the last
         // writes.
         drop(machine.shard);
@@ -374,6 +380,8 @@ fn open_shard(
         shard.recall_clock(last, super::clock_file::boot_id());
         shard.set_wall_clock(unix_millis_at_zero());
     }
+    shard.enable_audit();
+    shard.deliver(ShardMessage::Policy(Arc::clone(&plan.policy)), Nanos(boottime_nanos()));
     shard.set_siblings(plan.siblings.clone());
     let drive = plan.directory.drive_path(plan.shard);
     let first = plan.directory.shards().find(|it| plan.directory.drive_path(*it) == drive);
@@ -452,6 +460,8 @@ struct Hosted {
     counters: Arc<ring::RingCounters>,
     metrics: Arc<ShardMetrics>,
     maintenance: Option<Maintenance>,
+    /// On shard 0, with TLS.
+    rights_file: Option<rights_file::Writer>,
     directory: Arc<DataDirectory>,
     joined: mpsc::Sender<Joined>,
 }
@@ -549,6 +559,9 @@ impl Machine for Hosted {
             tls.after_turn(&mut self.shard, now, fx);
         }
         self.send_messages(fx);
+        if let Some(file) = &mut self.rights_file {
+            file.follow(self.shard.policy());
+        }
         fx.stop |= driveless::is_due(self.shard.store(), &self.metrics, &self.directory);
         if let Some(joined) = self.shard.take_joined() {
             // The receiver is gone only while the node stops.

@@ -17,7 +17,9 @@ use forebay_dynamodb::backup::{BackupCall, BackupResult};
 use serde::{Deserialize, Serialize};
 
 use super::{ArchiveCommand, ArchiveState, ComparisonStatus, CopyStatus, Topology, TopologyNode};
+use crate::audit::{AuditCommand, Record};
 use crate::frame::{self, Frame, SendBuf};
+use crate::rights::{Policy, RightsCommand};
 
 /// Bytes of a command or an answer, at most.
 pub const ADMIN_BYTES_MAX: usize = 1 << 20;
@@ -127,6 +129,10 @@ pub enum AdminCommand {
     Archive(Box<ArchiveCommand>),
     /// About the cluster's name and the regions that it is paired with. Only for the shard that leads the system group.
     Regions(Box<super::RegionCommand>),
+    /// About the rights of certificates.
+    Rights(RightsCommand),
+    /// About the audit log.
+    Audit(AuditCommand),
 }
 
 impl AdminCommand {
@@ -605,6 +611,10 @@ pub enum AdminAnswer {
     Archive(Box<ArchiveState>),
     /// To [`AdminCommand::Regions`].
     Regions(Box<super::Pairings>),
+    /// To [`AdminCommand::Rights`].
+    Rights(Policy),
+    /// To [`AuditCommand::Read`].
+    Audit(Vec<Record>),
     /// It is being done; ask again to see when it has happened.
     Accepted,
     /// To [`AdminCommand::Restore`].

@@ -45,7 +45,7 @@ pub(super) struct ApiPort {
 /// How one thread gets the port's connections.
 #[derive(Debug, Default)]
 pub(super) struct ApiShare {
-    /// Plain HTTP on the only thread: its ring accepts them.
+    /// Plain HTTP on the only thread of `dev`: its ring accepts them.
     pub(super) listener: Option<TcpListener>,
     /// Otherwise it adopts them from the handshaker.
     pub(super) role_tls: Option<RoleTls>,
@@ -60,7 +60,8 @@ impl ApiPort {
         let endpoint = Some(DynamoDbEndpoint { addr, is_https: https.is_some() });
         let (handshaker, per_thread) = match &https {
             Some(https) => https.accept(listener, super::http::LISTENER, wakers)?,
-            None if wakers.len() > 1 => {
+            // The ring does not learn the clients' addresses, which the audit log needs.
+            None if wakers.len() > 1 || !config.is_dev => {
                 RoleTls::share_plain(listener, super::http::LISTENER, wakers)?
             }
             None => {

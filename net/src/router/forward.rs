@@ -20,6 +20,7 @@ use super::routes::Route;
 use super::upstreams::{At, Ended, Upstreams};
 use crate::frame::{self, Frame, SIGN_OF_LIFE};
 use crate::machine::SendBuf;
+use crate::rights::TAGGED;
 
 /// The router passes a busy shard's rejection on, because the client knows its own deadline. It searches for a
 /// leader until the request's deadline.
@@ -188,8 +189,15 @@ impl Router {
                 let correlation = request.next_correlation(slot);
                 let (caller, payload) = (request.caller, &request.payload);
                 let number = self.upstreams.append(to, now, |out| {
-                    append(out, caller.kind as u16, caller.version, correlation, payload);
+                    let (start, mut version) = (frame::begin(out), caller.version);
+                    out.extend_from_slice(payload);
+                    if let Some(tag) = &request.sender {
+                        out.extend_from_slice(tag);
+                        version |= TAGGED;
+                    }
+                    frame::seal(out, start, caller.kind as u16, version, correlation);
                 });
+                self.senders.shard = Some(to);
                 match number {
                     Some(number) => {
                         (request.stage, request.until) = (Stage::Sent { at: to, number }, until);
@@ -273,6 +281,9 @@ impl Router {
             return;
         }
         self.upstreams.answered(at);
+        if frame.correlation == super::senders::POLL {
+            return self.policy_polled(at, frame);
+        }
         let Some(slot) = self.requests.answered(at, frame.correlation) else { return };
         let refusal = match answer(frame, self.upstreams.address(at).ip()) {
             // An error that this binary cannot decode is passed on, because the client may understand it.
@@ -289,6 +300,10 @@ impl Router {
             Some(Answer::Refused(refusal)) => refusal,
         };
         let code = refusal.code;
+        if code == ErrorCode::UnsupportedVersion && self.requests.at(slot).sender.take().is_some() {
+            self.senders.tag_rejected(self.now);
+            return self.start(slot);
+        }
         let leader = refusal.leader.and_then(|leader| self.upstreams.shard(leader));
         let event = Event::Refused(routing::Refusal {
             code,
@@ -353,6 +368,7 @@ impl Router {
         };
         let parts: Vec<_> = parts.into_iter().map(cut).collect();
         (request.stage, request.until) = (Stage::Parts, Nanos(u64::MAX));
+        let sender = request.sender.clone();
         for (numbers, (route, key), payload) in parts {
             let part = Part { slot, ticket, numbers };
             let payload = match payload {
@@ -370,6 +386,7 @@ impl Router {
             let request = self.requests.at(own);
             (request.table, request.needs_leader) = (table, needs_leader);
             (request.route, request.key) = (route, key);
+            request.sender.clone_from(&sender);
             request.part = Some(Box::new(part));
             self.start(own);
         }

@@ -20,6 +20,7 @@
 //! | `discovery` | the current list of MemDS servers |
 //! | `batch` | batches that span several partitions |
 //! | `upstreams` | connections to shards and MemDS servers |
+//! | `senders` | clients' identities, for rights and the audit log |
 //! | `limit` | the limit on client connections |
 //! | `requests` | the table of requests in flight |
 //! | `describe` | table descriptions for clients |
@@ -44,6 +45,7 @@ mod refusal;
 mod requests;
 mod resolve;
 mod routes;
+mod senders;
 mod server;
 mod status;
 #[cfg(test)]
@@ -61,6 +63,7 @@ use forebay_core::message::{DescribeNodeReply, ShardAddress};
 use forebay_core::random;
 use forebay_core::time::Nanos;
 
+use crate::audit::Sender;
 use crate::clients::{self, Clients};
 use crate::frame::{Frame, PROTOCOL_VERSION};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
@@ -125,6 +128,7 @@ pub struct Router {
     ring: Arc<RingCounters>,
     http: Http,
     names: Names,
+    senders: senders::Senders,
     upstreams: Upstreams,
     routes: Routes,
     lookups: Lookups,
@@ -163,6 +167,7 @@ impl Router {
             ring: Arc::default(),
             http: Http::default(),
             names: Names::default(),
+            senders: senders::Senders::default(),
             routes: Routes::new(context.zone, context.forget_nanos),
             complete: vec![false; servers.len()],
             lookups: Lookups::new(servers, context.random_seed),
@@ -289,6 +294,8 @@ impl Router {
             }
         }
         self.late = late;
+        self.poll_policy();
+        self.report_denials();
         self.is_calm = self.requests.count() == 0 && !self.upstreams.is_busy();
         self.report_refused();
         self.observe();
@@ -365,6 +372,10 @@ impl Machine for Router {
         }
     }
 
+    fn identify(&mut self, conn: ConnId, sender: Sender) {
+        self.add_sender(conn, sender);
+    }
+
     fn connect_failed(&mut self, token: u64, _errno: i32, now: Nanos) {
         (self.now, self.is_calm) = (now, false);
         let random = self.random();
@@ -395,6 +406,7 @@ impl Machine for Router {
     }
 
     fn closed(&mut self, conn: ConnId, _reason: CloseReason, now: Nanos) {
+        self.senders.closed(conn);
         (self.now, self.is_calm) = (now, false);
         match self.upstreams.of(conn) {
             Some(at) => {

@@ -113,6 +113,8 @@ pub(super) struct Request {
     pub(super) caller: Caller,
     pub(super) stage: Stage,
     pub(super) payload: SendBuf,
+    /// The [tag](crate::rights) with its client's identity.
+    pub(super) sender: Option<Arc<[u8]>>,
     pub(super) table: u64,
     pub(super) needs_leader: bool,
     pub(super) key: KeyBuf,
@@ -168,6 +170,7 @@ impl Requests {
                 caller,
                 stage: Stage::Free,
                 payload: SendBuf::new(),
+                sender: None,
                 table: 0,
                 needs_leader: true,
                 key: KeyBuf::new(),
@@ -247,6 +250,7 @@ impl Requests {
         }
         (request.route, request.attempt, request.batch, request.part) = (None, None, None, None);
         request.search = Search::default();
+        request.sender = None;
         self.free.push(slot);
     }
 

@@ -56,8 +56,13 @@ impl Router {
 
     fn take_in(&mut self, caller: Caller, frame: &Frame<'_>) -> Result<(), Refusal> {
         let kind = match caller.kind {
-            // A router's own certificate would lend the last two an operator's rights.
-            Kind::ErrorReply | Kind::Lookup | Kind::Feed | Kind::Restore | Kind::Change => {
+            // A router's own certificate would lend the last four an operator's rights.
+            Kind::ErrorReply
+            | Kind::Lookup
+            | Kind::Feed
+            | Kind::Restore
+            | Kind::Change
+            | Kind::Grants => {
                 let words = format!("a router does not serve message kind {}", frame.kind);
                 return Err(Refusal::new(ErrorCode::UnknownKind, words));
             }
@@ -91,13 +96,15 @@ impl Router {
 
     /// Routes a request of either origin. Exactly one reply is delivered for it.
     pub(super) fn submit(&mut self, caller: Caller, payload: &[u8]) {
-        if payload.len() > PAYLOAD_BYTES_MAX {
+        let sender = self.senders.tag(&caller, self.now);
+        if payload.len() + sender.as_ref().map_or(0, |tag| tag.len()) > PAYLOAD_BYTES_MAX {
             let words =
                 "the request exceeds 16 MB in the item encoding; send fewer items at a time";
             return self
                 .deliver_refusal(&caller, &Refusal::constant(ErrorCode::InvalidRequest, words));
         }
         if let Some(slot) = self.begin(caller, payload) {
+            self.requests.at(slot).sender = sender;
             self.locate(slot);
         }
     }

@@ -1,6 +1,8 @@
 //! The methods that the node, tests and the simulator call on a shard between turns: settings,
 //! queries and commands.
 
+use std::sync::Arc;
+
 use forebay_core::admission::{Admission, Caps};
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
@@ -13,6 +15,7 @@ use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
 use crate::machine::ConnId;
 use crate::replication::snapshot::CopyBudget;
 use crate::replication::{Joined, NotDivided, Replication, TopologyNode};
+use crate::rights::Policy;
 
 impl Shard {
     /// Transfers the group's leadership from this shard to its member on shard `to`.
@@ -37,6 +40,7 @@ impl Shard {
     /// Supplies the system clock. From the first call on, the shard [checks it](forebay_core::clock) against its peers'.
     pub fn set_wall_clock(&mut self, unix_millis_at_zero: u64) {
         self.groups.set_system_clock(unix_millis_at_zero);
+        self.requests.recorder.unix_millis_at_zero = self.groups.context.unix_millis_at_zero;
     }
 
     /// Splits the partition of a group that this shard leads. The keys from `cut` on go to a new
@@ -220,6 +224,18 @@ impl Shard {
     pub fn certify(&mut self, name: String) {
         assert!(self.groups.cluster().is_none(), "links are made with what they demand of peers");
         self.control.certified = Some(name);
+    }
+
+    /// Records changes and denials in the audit log, as every node's shards do.
+    pub fn enable_audit(&mut self) {
+        self.requests.recorder.is_on = true;
+        self.requests.recorder.unix_millis_at_zero = self.groups.context.unix_millis_at_zero;
+    }
+
+    /// The policy of certificates that the shard enforces. The node must persist it.
+    #[must_use]
+    pub fn policy(&self) -> &Arc<Policy> {
+        &self.requests.policy
     }
 
     /// Also accepts peers without a certificate, until the cluster has ended plain text.

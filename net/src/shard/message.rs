@@ -6,6 +6,8 @@ use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::table::TableDescription;
 
+use crate::audit::Record;
+use crate::rights::Policy;
 use crate::system::{CapacityNotice, Topology};
 
 /// A message to another shard of the node.
@@ -98,6 +100,26 @@ pub enum ShardMessage {
         /// The capacity.
         notice: CapacityNotice,
     },
+    /// Append these records to the audit log.
+    Audit {
+        /// The batch's id.
+        id: u64,
+        /// All are of one log.
+        records: Vec<Record>,
+        /// The shard to notify if they are chosen.
+        from: Peer,
+    },
+    /// The batch with this id is chosen.
+    Audited(u64),
+    /// Asks for the policy of certificates.
+    AskPolicy {
+        /// The revision that the sender has.
+        revision: u64,
+        /// The sender.
+        from: Peer,
+    },
+    /// Sets the policy, if it is newer.
+    Policy(Arc<Policy>),
     /// Sets the cluster's topology.
     Topology {
         /// All nodes.

@@ -197,6 +197,8 @@ pub struct Shown<'a> {
     pub is_node: bool,
     /// It is the region of that name, and may only replicate.
     pub is_region: bool,
+    /// Its address.
+    pub source: Option<SocketAddr>,
 }
 
 impl Machine for Shard {
@@ -262,6 +264,8 @@ impl Shard {
         self.requests.connections.opened(conn);
         if let Some(shown) = shown {
             self.requests.connections.limit_to(conn, shown);
+            self.requests.now = now;
+            self.requests.apply_policy(conn);
         }
         if is_peer {
             // The shard does not know the topology yet, so it cannot accept peers.

@@ -150,11 +150,13 @@ impl Shard {
     /// Runs the control plane's periodic work. Returns when to run it again.
     fn run_control_plane(&mut self, now: Nanos) -> Option<Nanos> {
         let partitions_at = self.maintain_partitions(now);
+        self.control.follow_policy(&mut self.groups, &mut self.requests, now);
+        let audit_at = self.control.send_records(&mut self.groups, &mut self.requests, now);
         let system_at = self.control.run_system(&mut self.groups, &mut self.requests, now);
         self.apply_capacities();
         let warm_at = self.items.metering.warm.run(&mut self.groups, now);
         let relay_at = self.control.run_relay(&self.groups, &mut self.requests, now);
-        earliest([partitions_at, system_at, warm_at, relay_at])
+        earliest([partitions_at, system_at, warm_at, relay_at, audit_at])
     }
 
     /// Replaces lost replicas, reports loads, and starts and reports splits.

@@ -167,6 +167,7 @@ impl SystemState {
     /// Begins to create a table, of a name that no other has.
     pub(crate) fn create(&mut self, new: NewTable) -> TableId {
         let id = TableId(self.random() | 1);
+        self.audit.bind_creation(id, &new.name);
         let mut hash_seed = [0; 16];
         hash_seed[..8].copy_from_slice(&self.random().to_le_bytes());
         hash_seed[8..].copy_from_slice(&self.random().to_le_bytes());

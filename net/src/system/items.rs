@@ -14,6 +14,10 @@
 //!
 //! Once `/keys` names a cluster key, the secrets and private keys are [wrapped](forebay_core::keyring), with the access
 //! key's id or the region's name as their owner.
+//! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13, like the next |
+//! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`] |
+//!
+//! An item that a request has changed may also have that request's record, as JSON in its attribute `audit`.
 //!
 //! A table's name cannot contain a slash. A table's partition items are adjacent, and in key order except for those
 //! that share a hash. A partition keeps its item's key when it splits.
@@ -39,6 +43,8 @@ use super::catalog::Partitions;
 use super::keys::AccessKeys;
 use super::pairings::Pairings;
 use super::protocol::{ClusterArchive, retired_name};
+use crate::audit::{Log, Record};
+use crate::rights::Policy;
 
 /// Key of the list of nodes.
 pub(crate) const NODES_KEY: &str = "/nodes";
@@ -52,6 +58,10 @@ pub(super) const ACCESS_KEYS_KEY: &str = "/keys";
 pub(crate) const ARCHIVE_KEY: &str = "/archive";
 /// Key of the pairings.
 pub(super) const REGIONS_KEY: &str = "/regions";
+/// Key of the policy.
+pub(super) const RIGHTS_KEY: &str = "/rights";
+/// Partition key of the audit records.
+pub(super) const AUDIT_KEY: &str = "/audit";
 const PARTITIONS_KEY: &str = "/partitions/";
 const JSON: &str = "json";
 const NAME: &str = "name";
@@ -72,6 +82,25 @@ pub(crate) fn partition_key(record: &PartitionRecord, key: &mut KeyBuf) {
     sort[8..].copy_from_slice(&record.group.0.to_be_bytes());
     let name = format!("{PARTITIONS_KEY}{:016x}", record.table.0);
     key.set(&SEED, name.as_bytes(), &sort).expect("both are short");
+}
+
+/// The key of an audit record. The newest comes first, because a new leader needs only that.
+pub(crate) fn audit_key(log: Log, sequence: u64) -> KeyBuf {
+    let (mut key, sort) = (KeyBuf::new(), [&[log as u8][..], &(!sequence).to_be_bytes()].concat());
+    key.set(&SEED, AUDIT_KEY.as_bytes(), &sort).expect("both are short");
+    key
+}
+
+/// If this is an audit record's key: a key after all records of its log.
+pub(crate) fn audit_end(key: &[u8]) -> Option<KeyBuf> {
+    KeyRef::validate(key).ok().filter(|key| key.partition_key() == AUDIT_KEY.as_bytes())?;
+    Log::ALL.into_iter().map(|log| audit_key(log, 0)).find(|end| key <= end.as_bytes())
+}
+
+/// An item with a value in JSON; None if it does not fit.
+pub(super) fn json_item(name: &str, value: &impl serde::Serialize) -> Option<Vec<u8>> {
+    let json = serde_json::to_vec(value).expect("plain data serializes");
+    Item::new().with(NAME, name).with(JSON, json).to_bytes().ok()
 }
 
 /// The item of a partition.
@@ -135,6 +164,10 @@ pub(crate) enum Known {
     Archive(ClusterArchive),
     /// The pairings with other regions.
     Pairings(Pairings),
+    /// The rights of certificates.
+    Policy(Policy),
+    /// A record of the audit log.
+    Audit(Record),
     /// A table, whose partitions have items of their own.
     Table(TableRecord),
     /// A table with its partitions.
@@ -172,6 +205,12 @@ pub(crate) fn read(key: &[u8], item: &[u8]) -> Option<Known> {
     if name == Some(REGIONS_KEY.as_bytes()) {
         return read_json(item).map(Known::Pairings);
     }
+    if name == Some(RIGHTS_KEY.as_bytes()) {
+        return read_json(item).map(Known::Policy);
+    }
+    if name == Some(AUDIT_KEY.as_bytes()) {
+        return read_json(item).map(Known::Audit);
+    }
     if is_partition(key) {
         let Some(ValueRef::B(record)) = item.as_map().get(RECORD) else { return None };
         return PartitionRecord::from_bytes(record).map(Known::Partition);
@@ -198,6 +237,8 @@ pub(crate) fn read_tables<'a>(
             | Known::Maintenance(_)
             | Known::AccessKeys(_)
             | Known::Pairings(_)
+            | Known::Policy(_)
+            | Known::Audit(_)
             | Known::Archive(_) => {}
             Known::Table(record) => _ = tables.insert(record.id, record),
             Known::Partition(record) => add(record),

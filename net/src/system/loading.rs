@@ -56,6 +56,7 @@ impl SystemState {
         let malformed = Malformed { item: loading.items };
         let settings = || TableSettings::from_item(ItemRef::trusted(item)).map_err(|_| malformed);
         let known = read(key, item).ok_or(malformed)?;
+        self.audit.load_carried(ItemRef::trusted(item));
         if let Known::Table(TableRecord { id, .. }) | Known::Whole(TableDescription { id, .. }) =
             &known
         {
@@ -87,6 +88,14 @@ impl SystemState {
             }
             Known::Archive(archive) => {
                 self.archiving.stored = Some(archive);
+                Ok((1, None))
+            }
+            Known::Policy(policy) => {
+                self.policy = policy.into();
+                Ok((1, None))
+            }
+            Known::Audit(record) => {
+                self.audit.load_filed(&record);
                 Ok((1, None))
             }
             Known::Table(record) => {
@@ -127,6 +136,7 @@ impl SystemState {
                     self.free_name(id, &name);
                 }
                 self.loading = None;
+                self.file_carried();
                 return Ok(true);
             };
             let mut partitions = loading.partitions.remove(&id).unwrap_or_default();

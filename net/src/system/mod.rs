@@ -29,6 +29,7 @@
 //! | `pairings`, `regions`, `replicas` | pairings with other regions, and the replicas of global tables |
 //! | `keys` | the access keys of the DynamoDB API |
 //! | `encryption` | the active cluster key, and the wrapping of secrets |
+//! | `rights`, `audit` | the rights of certificates; the audit log |
 //! | `archive` | the archive's location, settings and claims |
 //! | `retired` | deleted tables that wait for the archive |
 //! | `protocol` | the admin commands about the archive and restores |
@@ -47,6 +48,7 @@
 //! the waiting clients.
 
 mod archive;
+mod audit;
 mod balance;
 mod capacity;
 mod catalog;
@@ -68,6 +70,7 @@ mod replicas;
 mod resize;
 mod restores;
 mod retired;
+mod rights;
 mod settings;
 mod splits;
 #[cfg(test)]
@@ -95,8 +98,8 @@ pub(crate) use changes::NewTable;
 use changes::{Change, Creation, Due};
 use features::Deriving;
 pub(crate) use items::{
-    ARCHIVE_KEY, Known, NODES_KEY, archive_item, is_partition, items_of, nodes_item, part_bytes,
-    read, read_definition, read_part, read_tables, system_key,
+    ARCHIVE_KEY, Known, NODES_KEY, archive_item, audit_end, audit_key, is_partition, items_of,
+    nodes_item, part_bytes, read, read_definition, read_part, read_tables, system_key,
 };
 use keys::AccessKeys;
 pub(crate) use loading::Malformed;
@@ -243,6 +246,8 @@ pub(crate) struct SystemState {
     /// Why no key could be activated at this revision of the access keys.
     encryption_failure: Option<(u64, String)>,
     archiving: Archiving,
+    pub(crate) audit: audit::Auditing,
+    policy: Arc<crate::rights::Policy>,
     unflushed: BTreeMap<TableId, retired::Unflushed>,
     deriving: Deriving,
     unix_millis_at_zero: u64,
@@ -286,6 +291,8 @@ impl SystemState {
             encryption: Default::default(),
             encryption_failure: None,
             archiving: Archiving::new(random::next(&mut !begin.random_seed)),
+            audit: audit::Auditing::default(),
+            policy: Arc::default(),
             unflushed: BTreeMap::new(),
             deriving: Deriving::new(begin.random_seed),
             unix_millis_at_zero: begin.unix_millis_at_zero,
@@ -335,7 +342,8 @@ impl SystemState {
 
     /// Does one slice of the pending work.
     pub(crate) fn work(&mut self, now: Nanos) {
-        if self.is_loading() || !self.writes.is_empty() {
+        // A request's record must not be bound to a write of this work.
+        if self.is_loading() || !self.writes.is_empty() || self.audit.request.is_some() {
             return;
         }
         self.derive_some(now);

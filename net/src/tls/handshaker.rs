@@ -126,6 +126,13 @@ pub(crate) struct Adopted {
     pub(crate) secured: Option<Secured>,
 }
 
+impl Adopted {
+    /// The other side's address. It cannot be read once the ring has the descriptor.
+    pub(super) fn source(&self) -> Option<SocketAddr> {
+        socket2::SockRef::from(&self.descriptor).peer_addr().ok()?.as_socket()
+    }
+}
+
 /// The result of a TLS handshake.
 #[derive(Debug)]
 pub(crate) struct Secured {

@@ -12,7 +12,7 @@
 //! While a cluster [enables TLS](NodeTls::accepts_plain_text), adopted connections may be plaintext. They pass through
 //! too, and are closed when that phase ends.
 //!
-//! Shards use [`super::ShardTls`] instead, which also passes on the name in the certificate.
+//! Shards use [`super::ShardTls`] instead.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -27,6 +27,7 @@ use super::handshaker::{
 };
 use super::layer::Layer;
 use super::{NodeTls, Refusal, Refusals, Role, TlsError};
+use crate::audit::{ANONYMOUS, Sender};
 use crate::lane::{Receiver, Waker, channel};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::ring::{RingConfig, RingError, listen};
@@ -41,6 +42,7 @@ struct Adopting {
     /// The machine's token, if it asked for the connection.
     dialed: Option<u64>,
     secured: Option<Secured>,
+    source: Option<SocketAddr>,
 }
 
 /// The TLS state of one router, MemDS or GAC thread.
@@ -128,6 +130,7 @@ impl RoleTls {
         while let Ok(arrival) = self.arrivals.try_recv() {
             match arrival {
                 Arrival::Connection(adopted) => {
+                    let source = adopted.source();
                     let Adopted { descriptor, listener, dialed, secured } = *adopted;
                     if let Some(Secured { role: None, name, .. }) = &secured {
                         let words = || format!("the region {name} may connect only to nodes");
@@ -135,7 +138,8 @@ impl RoleTls {
                         continue;
                     }
                     self.next_token += 1;
-                    self.adopting.insert(self.next_token, Adopting { listener, dialed, secured });
+                    self.adopting
+                        .insert(self.next_token, Adopting { listener, dialed, secured, source });
                     fx.adopt.push((self.next_token, descriptor));
                 }
                 Arrival::DialFailed { token } => {
@@ -195,16 +199,24 @@ impl<M: Machine> Machine for WithTls<M> {
             let listener = listener + usize::from(role_tls.dials.is_some());
             return self.machine.connected(conn, listener, token, now);
         };
-        let Adopting { listener, dialed, secured } = adopting;
-        let Some(Secured { records, early, role, .. }) = secured else {
+        let Adopting { listener, dialed, secured, source } = adopting;
+        let Some(Secured { records, early, role, name }) = secured else {
             role_tls.plain.insert(conn);
-            return self.machine.connected(conn, listener, dialed, now);
+            self.machine.connected(conn, listener, dialed, now);
+            return self.machine.identify(conn, Sender::new(ANONYMOUS, source));
         };
         role_tls.layer.opened(conn, records, early);
         self.machine.connected(conn, listener, dialed, now);
+        // An HTTPS client has no certificate.
+        let identity = role.filter(|_| !name.is_empty()).map(|it| [it.prefix(), &name].concat());
+        self.machine.identify(conn, Sender::new(identity.as_deref().unwrap_or(ANONYMOUS), source));
         if role != Some(Role::Node) {
             self.machine.restrict(conn);
         }
+    }
+
+    fn identify(&mut self, conn: ConnId, sender: Sender) {
+        self.machine.identify(conn, sender);
     }
 
     fn restrict(&mut self, conn: ConnId) {

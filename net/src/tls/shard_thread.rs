@@ -33,6 +33,7 @@ struct Adopting {
     listener: usize,
     dialed: Option<u64>,
     secured: Option<Secured>,
+    source: Option<SocketAddr>,
 }
 
 /// See the module's docs.
@@ -84,14 +85,14 @@ impl ShardTls {
     /// The ring has taken a connection over.
     pub(crate) fn connected(&mut self, shard: &mut Shard, conn: ConnId, token: u64, now: Nanos) {
         let adopting = self.adopting.remove(&token).expect("the ring returns each token once");
-        let Adopting { listener, dialed, secured } = adopting;
+        let Adopting { listener, dialed, secured, source } = adopting;
         let Some(Secured { role, name, records, early }) = secured else {
             self.plain.insert(conn);
             return shard.connected(conn, listener, dialed, now);
         };
         self.layer.opened(conn, records, early);
         let (operates, is_node) = (role.is_some_and(Role::operates), role == Some(Role::Node));
-        let shown = Shown { name: &name, operates, is_node, is_region: role.is_none() };
+        let shown = Shown { name: &name, operates, is_node, is_region: role.is_none(), source };
         shard.connected_as(conn, listener, dialed, Some(shown), now);
     }
 
@@ -146,10 +147,11 @@ impl ShardTls {
         while let Ok(arrival) = self.arrivals.try_recv() {
             match arrival {
                 Arrival::Connection(adopted) => {
+                    let source = adopted.source();
                     let Adopted { descriptor, listener, dialed, secured } = *adopted;
                     let token = self.next_token;
                     self.next_token += 1;
-                    self.adopting.insert(token, Adopting { listener, dialed, secured });
+                    self.adopting.insert(token, Adopting { listener, dialed, secured, source });
                     fx.adopt.push((token, descriptor));
                 }
                 Arrival::DialFailed { token } => {

@@ -25,6 +25,7 @@
 
 mod access_keys;
 mod archive;
+mod audit;
 mod backup;
 mod claims;
 mod definition;

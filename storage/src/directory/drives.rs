@@ -32,8 +32,10 @@ use crate::notice;
 
 /// The file with a cluster's table definitions.
 pub const DEFINITIONS: &str = "definitions";
+/// The file with the rights of certificates.
+pub const RIGHTS: &str = "rights";
 /// The files that every drive has, in the order in which they are written.
-const MIRRORED: [&str; 3] = [DEFINITIONS, CLUSTER, NODE];
+const MIRRORED: [&str; 4] = [DEFINITIONS, RIGHTS, CLUSTER, NODE];
 /// The marker of [`mark_replacement`].
 pub(super) const REPLACEMENT: &str = "replaces-failed-drive";
 /// How long a change that one drive has stored waits for each of the others.

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod admin_client;
 pub(crate) mod archive;
+pub(crate) mod audit;
 pub(crate) mod availability;
 pub(crate) mod backup;
 pub(crate) mod certs;

@@ -96,6 +96,15 @@ impl Rights {
     }
 }
 
+impl fmt::Display for Rights {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rights = [("read", &self.read), ("write", &self.write), ("admin", &self.admin)];
+        let given = rights.iter().filter(|(_, patterns)| !patterns.is_empty());
+        let given = given.map(|(right, all)| format!("{right} {}", all.join(",")));
+        f.write_str(&Vec::from_iter(given).join("; "))
+    }
+}
+
 fn matches(pattern: &str, name: &str) -> bool {
     let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == name };
     let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));

@@ -44,7 +44,8 @@ impl Verifier {
         request: &Request,
         now_unix_seconds: u64,
     ) -> std::result::Result<&KeyInfo, Response> {
-        self.signer(request, now_unix_seconds).map_err(|error| error.response())
+        self.signer(request, now_unix_seconds)
+            .map_err(|error| error.denial(None, &request.target, ""))
     }
 
     fn signer(&mut self, request: &Request, now_unix_seconds: u64) -> Result<&KeyInfo> {

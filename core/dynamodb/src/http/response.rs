@@ -45,17 +45,24 @@ pub struct Response {
     pub content_type: &'static str,
     /// The body, uncompressed.
     pub body: Vec<u8>,
+    /// For the audit log; it is not sent.
+    pub denial: Option<Box<crate::auth::Denial>>,
 }
 
 impl Response {
     pub(crate) fn json(status: u16, body: Vec<u8>) -> Response {
-        Response { status, content_type: "application/x-amz-json-1.0", body }
+        Response { status, content_type: "application/x-amz-json-1.0", body, denial: None }
     }
 
     /// The response to a health check of a router that serves.
     #[must_use]
     pub fn healthy() -> Response {
-        Response { status: 200, content_type: "text/plain", body: b"healthy: forebay\n".to_vec() }
+        Response {
+            status: 200,
+            content_type: "text/plain",
+            body: b"healthy: forebay\n".to_vec(),
+            denial: None,
+        }
     }
 
     /// What DynamoDB Local responds instead, and its test harnesses wait for.

@@ -34,6 +34,14 @@ pub enum StepKind {
     Retire = 16,
     /// Its groups have logged that; or, with a body, most replicas of one that it leads have full disks.
     Retired = 17,
+    /// A batch of audit records in JSON, with its id in place of a table. Since cluster version 13, like the next three.
+    Audit = 24,
+    /// The batch with this id is chosen.
+    Audited = 25,
+    /// The sender has the policy of certificates with this revision. Answered only if there is a newer one.
+    AskPolicy = 26,
+    /// That policy, in JSON.
+    Policy = 27,
 }
 
 impl StepKind {
@@ -49,6 +57,10 @@ impl StepKind {
             StepKind::Opened,
             StepKind::Retire,
             StepKind::Retired,
+            StepKind::Audit,
+            StepKind::Audited,
+            StepKind::AskPolicy,
+            StepKind::Policy,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }

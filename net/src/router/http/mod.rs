@@ -327,6 +327,7 @@ impl Router {
             Err(response) => return self.respond(conn, response, framing, fx),
         };
         self.http.log_ignored_members(&call);
+        self.senders.sign(conn, call.administrator());
         let step = call.begin();
         self.http.update(conn, |connection| {
             connection.begin_call(call, framing);
@@ -347,8 +348,10 @@ impl Router {
                     let caller = self.caller(Origin::Http, conn, index);
                     self.resolve(caller, &name, is_fresh);
                 }
+                // A change does not wait, because its sender is known only while the connection is open.
                 Task::Send(request)
-                    if self.http.turn_bytes >= TURN_BYTES
+                    if !super::senders::is_audited(request.kind)
+                        && self.http.turn_bytes >= TURN_BYTES
                         && request.payload.len() > SMALL_BYTES =>
                 {
                     self.http.unsent.push_back((conn, index, request));
@@ -395,6 +398,9 @@ impl Router {
 
     fn respond(&mut self, conn: ConnId, response: Response, framing: Framing, fx: &mut Effects) {
         self.http.end_orphan(conn);
+        if let Some(denial) = &response.denial {
+            self.senders.deny(conn, denial);
+        }
         let metrics = &self.context.metrics;
         metrics.dynamodb_responses.add(1);
         metrics.dynamodb_client_errors.add((400..500).contains(&response.status).into());

@@ -153,6 +153,12 @@ impl Control {
             AdminCommand::Archive(command) => {
                 return self.archive_command(groups, requests, caller, *command);
             }
+            AdminCommand::Rights(command) => {
+                return self.rights_command(groups, requests, caller, command);
+            }
+            AdminCommand::Audit(command) => {
+                return self.audit_command(groups, requests, caller, command);
+            }
             AdminCommand::Moves => match self.describe_moves(groups) {
                 Some(moves) => AdminAnswer::Moves(moves),
                 None => AdminAnswer::Refused(NOT_SYSTEM_LEADER.to_owned()),
@@ -402,6 +408,7 @@ impl Control {
 
 impl Requests {
     pub(super) fn answer_admin(&mut self, caller: Caller, answer: &AdminAnswer) -> Outcome {
+        self.recorder.note_answer(answer);
         let answer = serde_json::to_vec(answer).expect("plain data serializes");
         self.connections.reply(caller.conn, caller.correlation, &AdminReply { answer: &answer });
         self.answered(caller);

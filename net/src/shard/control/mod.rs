@@ -12,12 +12,14 @@
 //! | [`nodes`], [`certificates`] | the cluster's node list and version; the migration to TLS |
 //! | [`restores`] | tables that are being restored; relays the DynamoDB API's backup calls |
 //! | [`closed_tables`] | keeps such tables closed on this shard |
+//! | [`rights`], [`audit`] | distributes the rights of certificates; records changes and denials |
 //! | [`routes`] | publishes routes to MemDS servers |
 //! | [`admin`], [`access_keys`], [`archive`], [`regions`] | admin commands |
 
 mod access_keys;
 mod admin;
 mod archive;
+pub(super) mod audit;
 mod catalog;
 mod certificates;
 mod closed_tables;
@@ -26,6 +28,7 @@ pub(super) mod nodes;
 mod regions;
 mod replacement;
 mod restores;
+mod rights;
 mod routes;
 mod split_reports;
 mod splits;
@@ -76,6 +79,7 @@ pub(super) struct Control {
     pub(super) routes: Option<Box<Routes>>,
     pub(super) relay: Relay,
     ask_closed_at: Nanos,
+    ask_policy_at: Nanos,
     /// A new or changed topology that the node has yet to persist.
     pub(super) joins: Option<Joined>,
     /// Messages for other shards of the node.
@@ -104,6 +108,7 @@ impl Control {
             routes: None,
             relay: Relay::default(),
             ask_closed_at: Nanos(0),
+            ask_policy_at: Nanos(0),
             joins: None,
             outbox: Vec::new(),
             capacities: Vec::new(),
@@ -241,6 +246,19 @@ impl Control {
             ShardMessage::Capacity { table, notice } => {
                 replication.send_table(to, StepKind::Capacity, table, &notice.to_bytes());
             }
+            ShardMessage::Audit { id, records, .. } => {
+                let json = serde_json::to_vec(&records).expect("plain data serializes");
+                replication.send_table(to, StepKind::Audit, TableId(id), &json);
+            }
+            ShardMessage::Audited(id) => {
+                replication.send_table(to, StepKind::Audited, TableId(id), &[])
+            }
+            ShardMessage::AskPolicy { revision, .. } => {
+                replication.send_table(to, StepKind::AskPolicy, TableId(revision), &[]);
+            }
+            ShardMessage::Policy(policy) => {
+                replication.send_table(to, StepKind::Policy, TableId(0), &policy.to_json());
+            }
             ShardMessage::Topology { .. } | ShardMessage::Leave => {
                 unreachable!("the node tells its shards itself")
             }
@@ -286,6 +304,16 @@ impl Control {
                 is_disk_full: !description.is_empty(),
                 from,
             },
+            StepKind::Audit => {
+                let Ok(records) = serde_json::from_slice(description) else { return };
+                ShardMessage::Audit { id: table.0, records, from }
+            }
+            StepKind::Audited => ShardMessage::Audited(table.0),
+            StepKind::AskPolicy => ShardMessage::AskPolicy { revision: table.0, from },
+            StepKind::Policy => {
+                let Ok(policy) = serde_json::from_slice(description) else { return };
+                ShardMessage::Policy(Arc::new(policy))
+            }
             StepKind::Capacity => {
                 let Some(notice) = CapacityNotice::from_bytes(description) else { return };
                 ShardMessage::Capacity { table, notice }

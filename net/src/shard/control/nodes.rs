@@ -172,11 +172,14 @@ impl Control {
         let bytes = nodes_item(&list)?;
         let mut key = KeyBuf::default();
         system_key(NODES_KEY, &mut key);
+        let stamped = self.system.leader().and_then(|lead| lead.audit.stamp(&key, &bytes));
+        let bytes = stamped.unwrap_or(bytes);
         let group = self.system.group.ok_or(NOT_SYSTEM_LEADER)?;
         match groups
             .claiming(Claim::Release, |groups| groups.propose(group, key.as_bytes(), Some(&bytes)))
         {
             Ok(Some(mark)) => {
+                self.system.leader_mut().into_iter().for_each(|lead| lead.proposed(&key));
                 self.system.writing_nodes = Some(list);
                 requests.step_later(mark, Step::NodesWritten);
                 Ok(())

@@ -21,6 +21,7 @@ use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFaul
 use super::Control;
 use super::system_group::check_name_is_free;
 use super::table_settings::{definition_of, partitions_for};
+use crate::audit::{Record, Verdict};
 use crate::replication::{AdminAnswer, RestoreCommand, RestoreState};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -45,6 +46,8 @@ struct Pending {
     /// None once a worker has it.
     call: Option<BackupCall>,
     starts_archive: bool,
+    /// For the audit log, in case the call fails.
+    record: Option<Record>,
 }
 
 /// See the module's docs. Both queues are in order of arrival.
@@ -93,7 +96,14 @@ impl Control {
         // Ids follow the wall clock, so a result for an earlier leader matches no call here.
         let id = (self.relay.last_id + 1).max(groups.unix_millis(caller) << 16);
         self.relay.last_id = id;
-        self.relay.calls.push_back(Pending { id, caller, call: Some(call), starts_archive });
+        let record = requests.recorder.running.clone();
+        self.relay.calls.push_back(Pending {
+            id,
+            caller,
+            call: Some(call),
+            starts_archive,
+            record,
+        });
         Ok(Outcome::Done)
     }
 
@@ -144,6 +154,9 @@ impl Control {
             RestoreCommand::Respond { id, result } => {
                 let at = self.relay.calls.iter().position(|call| call.id == id);
                 if let Some(call) = at.and_then(|at| self.relay.calls.remove(at)) {
+                    if let (Some(record), Err(error)) = (call.record, &result) {
+                        requests.record(record.refused(Verdict::Failed, &error.message));
+                    }
                     requests.answer_admin(call.caller, &AdminAnswer::Backup(result));
                 }
                 None
@@ -234,6 +247,9 @@ impl Control {
             let code =
                 if late.call.is_some() { ErrorCode::Overloaded } else { ErrorCode::LeadershipLost };
             let words = "the archive's worker did not respond; see `forebay archive status`";
+            if let Some(record) = late.record.filter(|_| late.call.is_some()) {
+                requests.record(record.refused(Verdict::Failed, words));
+            }
             requests.refuse(late.caller, &Refusal::constant(code, words));
         }
         let poll_at = polls.front().map(|poll| poll.arrived_at + POLL_NANOS);

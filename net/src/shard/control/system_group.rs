@@ -37,6 +37,7 @@ use forebay_storage::store::{GroupOrdinal, PageId, RangeEnd, Visit};
 
 use super::Control;
 use super::table_changes::{Dropping, Step};
+use crate::audit::Verdict;
 use crate::shard::groups::Groups;
 use crate::shard::groups::Mark;
 use crate::shard::message::ShardMessage;
@@ -47,7 +48,7 @@ use crate::shard::request::waiting::{Request, Then, Wait};
 use crate::shard::{Caller, Unreadable};
 use crate::system::{
     Answer, Begin, CLOSED, DEAD_AFTER_NANOS, Malformed, NewTable, NotStored, Order, SystemState,
-    Topology,
+    Topology, audit_end,
 };
 
 /// Names in one ListTables page at most.
@@ -144,6 +145,12 @@ impl System {
         self.lead.as_deref_mut()
     }
 
+    /// Whether this shard leads, and all its writes that requests can see are chosen.
+    pub(super) fn is_chosen(&self, groups: &Groups) -> bool {
+        self.leader().is_some_and(|lead| !lead.has_writes())
+            && self.last_write.is_none_or(|last| groups.is_settled(last))
+    }
+
     fn is_busy(&self, now: Nanos) -> bool {
         let lead = self.lead.as_deref();
         let reads = self.load_waits.is_none() && self.read_at <= now;
@@ -152,6 +159,11 @@ impl System {
             || drops
             || !self.former.is_empty()
     }
+}
+
+pub(super) fn no_space_for_records() -> Refusal {
+    Refusal::constant(ErrorCode::Overloaded, "there is no room to store table records right now")
+        .retry_after(50 * Nanos::PER_MILLI)
 }
 
 fn key_type(letter: u8) -> Result<KeyType, Refusal> {
@@ -190,11 +202,7 @@ impl Control {
                 .retry_after(50 * Nanos::PER_MILLI));
         };
         if lead.has_writes() {
-            return Err(Refusal::constant(
-                ErrorCode::Overloaded,
-                "there is no room to store table records right now",
-            )
-            .retry_after(50 * Nanos::PER_MILLI));
+            return Err(no_space_for_records());
         }
         Ok((lead, behind))
     }
@@ -334,8 +342,9 @@ impl Control {
                 Err(error) => malformed = Some(error),
             }
             upto.clear();
-            upto.extend_from_slice(key);
-            let goes_on = malformed.is_none() && read < READ_AT_ONCE;
+            let skipped = audit_end(key);
+            upto.extend_from_slice(skipped.as_ref().map_or(key, |end| end.as_bytes()));
+            let goes_on = malformed.is_none() && read < READ_AT_ONCE && skipped.is_none();
             if goes_on { Visit::Continue } else { Visit::Stop }
         });
         self.system.read_upto = upto;
@@ -460,16 +469,20 @@ impl Control {
     }
 
     /// Proposes the state machine's pending writes while the store has space.
-    fn write_system(&mut self, groups: &mut Groups, requests: &mut Requests) {
+    pub(super) fn write_system(&mut self, groups: &mut Groups, requests: &mut Requests) {
         let Some(group) = self.system.group else { return };
+        self.system.leader_mut().into_iter().for_each(SystemState::bind_request);
         while let Some(write) = self.system.leader_mut().and_then(SystemState::next_write) {
             let claim = self.system.leader().map(|lead| lead.claim_of(&write)).unwrap_or_default();
+            let item = write.item.as_deref();
+            let stamped = self.system.leader().and_then(|lead| lead.audit.stamp(&write.key, item?));
             let begun = groups.claiming(claim, |groups| {
-                groups.propose(group, write.key.as_bytes(), write.item.as_deref())
+                groups.propose(group, write.key.as_bytes(), stamped.as_deref().or(item))
             });
             let Some(lead) = self.system.leader_mut() else { return };
             let refusal = match begun {
                 Ok(Some(mark)) => {
+                    lead.proposed(&write.key);
                     if write.shows {
                         self.system.last_write = Some(mark);
                     }
@@ -484,6 +497,9 @@ impl Control {
                 Ok(None) | Err(_) => return lead.write_later(write),
             };
             let Some(table) = lead.no_room(write) else { return };
+            if let Some(record) = lead.audit.unbind(table) {
+                requests.record(record.refused(Verdict::Failed, &refusal.message));
+            }
             requests.fail_queue(Wait::Table(table), &refusal, &refusal);
         }
     }

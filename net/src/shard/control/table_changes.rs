@@ -119,6 +119,19 @@ impl Control {
                 }
             }
             ShardMessage::Capacity { table, notice } => self.capacities.push((table, notice)),
+            ShardMessage::Audit { id, records, from } => {
+                if self.take_records(groups, (from, id), records, now) {
+                    self.post(groups, requests, from, ShardMessage::Audited(id), now);
+                }
+            }
+            ShardMessage::Audited(id) => requests.recorder.confirm(id),
+            ShardMessage::AskPolicy { revision, from } => {
+                if revision < requests.policy.revision {
+                    let message = ShardMessage::Policy(requests.policy.clone());
+                    self.post(groups, requests, from, message, now);
+                }
+            }
+            ShardMessage::Policy(policy) => self.adopt_policy(groups, requests, &policy),
             ShardMessage::Topology { topology, bootstrap } => {
                 self.learn_topology(groups, topology, bootstrap, now);
             }

@@ -8,13 +8,16 @@
 
 use std::ops::{Deref, DerefMut};
 
+use forebay_client::tls::{REGION_PREFIX, Role};
 use forebay_core::admission::Units;
 use forebay_core::message::{ErrorCode, ErrorReply, Message};
 use forebay_core::time::Nanos;
 
+use crate::audit::{ANONYMOUS, Sender};
 use crate::clients::{Clients, Kept};
 use crate::frame::{self, FrameSerializer, Inbox, SIGN_OF_LIFE, Template};
 use crate::machine::ConnId;
+use crate::rights::Tag;
 use crate::shard::Caller;
 use crate::shard::admission::error_pacing::Pacing;
 use crate::shard::admission::large_frames::{FrameMemory, KEEPALIVE_NANOS, SMALL_BYTES};
@@ -38,6 +41,10 @@ pub(in crate::shard) struct Connection {
     denies_secrets: bool,
     /// The client's certificate is this region's.
     region: Option<Box<str>>,
+    /// None in plain text.
+    sender: Option<Box<Sender>>,
+    /// The certificate is a region's, or the policy names it.
+    is_limited: bool,
     /// Writes that wait for space in the store.
     stalled: u32,
     /// Memory reserved for the large frame that the client is sending.
@@ -105,6 +112,38 @@ impl Connections {
         let connection = self.clients.kept_mut(conn).expect("it was just opened");
         (connection.denies_commands, connection.denies_secrets) = (!shown.operates, !shown.is_node);
         connection.region = shown.is_region.then(|| shown.name.into());
+        let prefix = match shown {
+            _ if shown.is_region => REGION_PREFIX,
+            _ if shown.is_node => Role::Node.prefix(),
+            _ if shown.operates => Role::Operator.prefix(),
+            _ => Role::Client.prefix(),
+        };
+        connection.sender =
+            Some(Box::new(Sender::new([prefix, shown.name].concat(), shown.source)));
+    }
+
+    pub(in crate::shard) fn set_limited(&mut self, conn: ConnId, is_in_policy: bool) {
+        if let Some(connection) = self.clients.kept_mut(conn) {
+            connection.is_limited = is_in_policy || connection.region.is_some();
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_limited(&self, conn: ConnId) -> bool {
+        self.clients.kept(conn).is_some_and(|connection| connection.is_limited)
+    }
+
+    pub(in crate::shard) fn identity(&self, conn: ConnId) -> &str {
+        let sender = self.clients.kept(conn).and_then(|it| it.sender.as_deref());
+        sender.map_or(ANONYMOUS, |it| &it.identity)
+    }
+
+    /// The origin of a request. Only a router's tag counts.
+    pub(in crate::shard) fn sender(&self, conn: ConnId, tag: Option<Tag<'_>>) -> Sender {
+        let own = self.clients.kept(conn).and_then(|it| it.sender.as_deref().cloned());
+        let own = own.unwrap_or_else(|| Sender::new(ANONYMOUS, None));
+        let Some(tag) = tag.filter(|_| self.is_node(conn)) else { return own };
+        Sender { router: Some(own.identity), ..Sender::new(tag.identity, tag.source.parse().ok()) }
     }
 
     /// The region that the connection's certificate is for.

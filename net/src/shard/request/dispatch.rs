@@ -2,7 +2,7 @@
 //! request's handler.
 //!
 //! ```text
-//!   frame ─► kind, version ─► admit ─► throttle ─► fair queue ─► handler ─► Outcome
+//!   frame ─► kind, version ─► rights ─► admit ─► throttle ─► fair queue ─► handler ─► Outcome
 //! ```
 //!
 //! Responses on one connection can be sent in any order. Writes start in the order in which they
@@ -33,12 +33,13 @@ use rkyv::rancor::Failure;
 
 use super::caller::Trailer;
 use super::refusal::Refusal;
-use super::regions;
 use super::waiting::{CHOSEN_MAX, HELD_BYTES_MAX};
 use super::waiting::{Request, Wait};
+use crate::audit::Sender;
 use crate::frame::Frame;
 use crate::machine::{ConnId, SendBuf};
 use crate::metrics::table_of;
+use crate::rights::{TAGGED, untag};
 use crate::shard::groups::Mark;
 use crate::shard::groups::holds::Hold;
 use crate::shard::items::feed;
@@ -66,7 +67,7 @@ impl Outcome {
     }
 
     /// Turns a temporary refusal into a wait, so that the client does not see it.
-    pub(super) fn wait_if_temporary(refusal: Refusal) -> Result<Outcome, Refusal> {
+    pub(in crate::shard) fn wait_if_temporary(refusal: Refusal) -> Result<Outcome, Refusal> {
         match refusal.fence {
             Some(group) => Ok(Outcome::Wait(Wait::Fence(group), None)),
             None if refusal.is_temporary => Ok(Outcome::Wait(Wait::Space, None)),
@@ -89,6 +90,8 @@ pub(in crate::shard) enum Progress {
     Condition(Evaluation, Option<Hold>),
     /// A step of a transaction.
     Transact(Slices, Option<Hold>),
+    /// A request that may get an audit record.
+    Audited(Sender),
 }
 
 impl Progress {
@@ -97,7 +100,7 @@ impl Progress {
             Progress::Page(page) => page.held_bytes(),
             Progress::Gets(gets) => gets.items.len(),
             Progress::Transact(slices, _) => slices.held_bytes(),
-            Progress::Writes(_) | Progress::Condition(..) => 0,
+            Progress::Writes(_) | Progress::Condition(..) | Progress::Audited(_) => 0,
         }
     }
 
@@ -165,8 +168,15 @@ impl Shard {
     }
 
     /// Handles one complete frame.
-    pub(super) fn handle_frame(&mut self, conn: ConnId, frame: Frame<'_>, now: Nanos) {
+    pub(super) fn handle_frame(&mut self, conn: ConnId, mut frame: Frame<'_>, now: Nanos) {
         self.requests.connections.asked(conn);
+        let mut tag = None;
+        if frame.message_version >= TAGGED
+            && let Some((payload, found)) = untag(frame.payload)
+        {
+            (frame.message_version, frame.payload) = (frame.message_version - TAGGED, payload);
+            tag = Some(found);
+        }
         let kind = Kind::from_wire(frame.kind).filter(|kind| kind.is_request());
         let (layout, reports_consumed) = layout_of(frame.message_version);
         let table = kind.map_or(0, |kind| table_of(kind, frame.message_version, frame.payload));
@@ -196,14 +206,14 @@ impl Shard {
                 frame.message_version,
                 versions_of(kind)
             );
-            return self
-                .requests
-                .refuse(caller, &Refusal::new(ErrorCode::UnsupportedVersion, words));
+            // After `UnsupportedVersion`, a router repeats the request without its tag.
+            let code = tag.map_or(ErrorCode::UnsupportedVersion, |_| ErrorCode::InvalidRequest);
+            return self.requests.refuse(caller, &Refusal::new(code, words));
         }
-        if let Some(region) = self.requests.connections.region(conn)
-            && let Err(refusal) = regions::authorize(&self.groups, region, kind, frame.payload)
+        if (tag.is_some() || self.requests.connections.is_limited(conn))
+            && !self.authorize(caller, tag, frame.payload)
         {
-            return self.requests.refuse(caller, &refusal);
+            return;
         }
         if let Err(refusal) = self.admit(kind) {
             return self.requests.refuse(caller, &refusal);
@@ -220,6 +230,10 @@ impl Shard {
             }
             Kind::Put if !is_saturated && requests.waiting.counts().space == 0 => {
                 items.throttle_and_put(groups, requests, caller, frame.payload)
+            }
+            _ if requests.recorder.watches(kind, frame.payload) => {
+                let progress = Progress::Audited(requests.connections.sender(conn, tag));
+                return self.run(caller, Payload::Arrived(frame.payload), Some(Box::new(progress)));
             }
             _ => return self.throttle_and_run(caller, frame.payload, is_saturated),
         };
@@ -308,6 +322,9 @@ impl Shard {
         payload: &[u8],
         mut progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
+        if let Some(Progress::Audited(sender)) = progress.as_deref_mut() {
+            return self.run_audited(caller, payload, std::mem::take(sender));
+        }
         if let Some(Progress::Condition(_, hold) | Progress::Transact(_, hold)) =
             progress.as_deref_mut()
         {
@@ -329,7 +346,7 @@ impl Shard {
         outcome
     }
 
-    fn call_handler(
+    pub(in crate::shard) fn call_handler(
         &mut self,
         caller: Caller,
         payload: &[u8],

@@ -4,13 +4,14 @@
 //! |---|---|
 //! | [`connections`] | client connections and backpressure |
 //! | [`dispatch`] | from a frame to its handler |
-//! | [`regions`] | what another region may ask |
+//! | [`access`], [`regions`] | what a restricted certificate and another region may ask |
 //! | [`waiting`] | the table of requests that cannot finish yet |
 //! | [`resume`] | suspending and resuming those requests |
 //! | [`caller`], [`refusal`] | a response's recipient; errors |
 //!
 //! [`Requests`] owns this state, and sends responses and errors.
 
+mod access;
 pub(super) mod caller;
 mod connections;
 pub(super) mod dispatch;
@@ -27,11 +28,14 @@ use forebay_core::message::{
 };
 use forebay_core::time::Nanos;
 
+use crate::audit::{Record, Verdict};
 use crate::frame::{FrameError, Template};
 use crate::machine::{ConnId, SendBuf};
 use crate::metrics::{ShardMetrics, TableCounter};
+use crate::rights::Policy;
 use crate::shard::Caller;
 use crate::shard::admission::fair_queue::FairQueue;
+use crate::shard::control::audit::Recorder;
 use crate::shard::observe::{METRIC_NAMES, reply_index, request_index};
 use connections::Connections;
 use dispatch::Payload;
@@ -45,6 +49,8 @@ pub(super) struct Requests {
     pub(super) connections: Connections,
     pub(super) waiting: Waiting,
     pub(super) fair: FairQueue,
+    pub(super) policy: Arc<Policy>,
+    pub(super) recorder: Recorder,
     /// The reply to a write that returns nothing.
     written: Template,
     metrics: Arc<ShardMetrics>,
@@ -55,9 +61,9 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn new(metrics: Arc<ShardMetrics>, now: Nanos) -> Requests {
-        let (connections, waiting, fair, by_table) = Default::default();
+        let (connections, waiting, fair, by_table, policy, recorder) = Default::default();
         let written = Template::of(&WriteReply { attributes: None });
-        Requests { connections, waiting, fair, written, metrics, by_table, now }
+        Requests { connections, waiting, fair, policy, recorder, written, metrics, by_table, now }
     }
 
     /// Acknowledges a write that returns no attributes.
@@ -76,6 +82,16 @@ impl Requests {
     }
 
     pub(super) fn refuse(&mut self, caller: Caller, refusal: &Refusal) {
+        if refusal.code == ErrorCode::AccessDenied {
+            let sender = self.connections.sender(caller.conn, None);
+            let record = Record { sender, ..Record::new(&format!("{:?}", caller.kind), "", "") };
+            self.record(record.refused(Verdict::Denied, &refusal.message));
+        }
+        self.send_refusal(caller, refusal);
+    }
+
+    /// Like [`Requests::refuse`], without an audit record.
+    pub(super) fn send_refusal(&mut self, caller: Caller, refusal: &Refusal) {
         self.count_refusal(caller, refusal.code);
         if let Some(outcome) = refusal.outcome() {
             self.by_table.count(caller.table, caller.kind, outcome);

@@ -24,7 +24,7 @@ In a pattern, * stands for any characters; quote it. No right includes another. 
 shows the secret.";
 
 /// MemDS servers and routers each poll four times a second.
-const PROPAGATION: Duration = Duration::from_secs(1);
+pub(super) const PROPAGATION: Duration = Duration::from_secs(1);
 
 /// Create, list and revoke the access keys of the DynamoDB API
 #[derive(Debug, clap::Args)]
@@ -81,7 +81,7 @@ fn key_name(text: &str) -> Result<String, String> {
     check_key_name(text).map(|()| text.to_owned())
 }
 
-fn pattern(text: &str) -> Result<String, String> {
+pub(super) fn pattern(text: &str) -> Result<String, String> {
     check_pattern(text).map(|()| text.to_owned())
 }
 
@@ -173,11 +173,7 @@ fn table(keys: &[KeyInfo]) -> String {
         format!("{name:width$}  {id:20}  {created:20}  {rights}\n")
     };
     let row = |KeyInfo { id, name, created_unix_seconds, rights }: &KeyInfo| {
-        let rights = [("read", &rights.read), ("write", &rights.write), ("admin", &rights.admin)];
-        let given = rights.iter().filter(|(_, patterns)| !patterns.is_empty());
-        let given: Vec<_> =
-            given.map(|(right, all)| format!("{right} {}", all.join(","))).collect();
-        line(name, id, &calendar::utc(*created_unix_seconds), &given.join("; "))
+        line(name, id, &calendar::utc(*created_unix_seconds), &rights.to_string())
     };
     line("name", "id", "created", "rights") + &keys.iter().map(row).collect::<String>()
 }

@@ -9,6 +9,7 @@
 //! | `rebuild_index` | `rebuild-index` |
 //! | `drain`, `maintenance` | `drain`, `moves`; `maintenance` |
 //! | `keys` | the access keys of the DynamoDB API |
+//! | `rights` | the rights of certificates |
 //! | `regions` | the pairings with other regions |
 //! | `encryption` | the cluster keys and the drives |
 //! | `cluster_changes` | `finish-upgrade`, `end-plain-text`, `forget` |
@@ -24,6 +25,7 @@ mod maintenance;
 mod nodes;
 mod rebuild_index;
 mod regions;
+mod rights;
 mod routes;
 mod split;
 mod table;
@@ -235,6 +237,7 @@ enum Command {
         cluster: Option<String>,
     },
     Keys(keys::Args),
+    Rights(rights::Args),
     Regions(regions::Args),
     /// Show replica moves in progress, drains and totals
     Moves {
@@ -376,6 +379,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Command::Split { node, table, at } => split::split(&node.choose(), table, at),
         Command::MoveLeader { node, group, to } => groups::move_leader(&node.choose(), *group, to),
         Command::Keys(args) => keys::run(args),
+        Command::Rights(args) => rights::run(args),
         Command::Regions(args) => regions::run(args),
     }
 }

@@ -14,11 +14,13 @@
 //! | `transfers` | exports and imports, on the same thread |
 //! | `access_keys` | archives the access keys, on the thread of maintenance |
 //! | `definitions` | keeps a copy of the tables' definitions, with or without an archive |
+//! | `audit` | uploads the audit log, on the thread of `jobs` |
 //! | `directory` | makes sure that all nodes see the same directory |
 //! | `chores` | commands to the node's shards: ends feeds, transfers leaderships |
 //! | `report` | health, status and metrics |
 
 mod access_keys;
+mod audit;
 mod chores;
 mod definitions;
 mod directory;

@@ -17,7 +17,7 @@ use futures_util::future::select;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::report::Report;
-use super::{access_keys, jobs, spawn};
+use super::{access_keys, audit, jobs, spawn};
 use crate::common::archive::{archived_cluster, block_on, open};
 use crate::common::backup::Access;
 use crate::common::exit::Failure;
@@ -86,9 +86,16 @@ impl Workers {
                 block_on(maintain(&target, &report, stopped))
             });
             let (target, (stop_jobs, stopped)) = (Arc::clone(&self.target), oneshot::channel());
+            let report = Arc::clone(&self.report);
             spawn("archive-jobs", &self.report, move || {
                 block_on(async {
-                    select(pin!(jobs::run(&target)), stopped).await;
+                    let cluster = Nodes::around(target.shards.clone()).into_system_client();
+                    tokio::select! {
+                        _ = jobs::run(&target) => {}
+                        () = audit::run(target.open(), target.id(), cluster, &report) => {}
+                        _ = stopped => {}
+                    }
+                    report.set_problem("audit", None);
                     Ok(())
                 })
             });

@@ -1,0 +1,287 @@
+//! Records requests in the [audit log](crate::audit), and reads it. [`describe`] decides which requests are changes.
+//!
+//! A record that no entry of the system group carries goes to that group's leader in a batch. The shard repeats the
+//! batch until it is chosen, so a change of leader can record it twice.
+
+mod describe;
+
+use std::ops::Bound;
+
+use forebay_core::liveness::Peer;
+use forebay_core::message::{ArchivedChangeRequest, ErrorCode, Kind};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+use forebay_storage::store::{RangeEnd, Visit};
+
+use super::Control;
+use super::system_group::no_space_for_records;
+use crate::audit::{AuditCommand, Log, Queue, Record, Sender, Verdict};
+use crate::replication::AdminAnswer;
+use crate::shard::groups::Groups;
+use crate::shard::message::ShardMessage;
+use crate::shard::request::Requests;
+use crate::shard::request::dispatch::{Outcome, Progress, message};
+use crate::shard::request::refusal::Refusal;
+use crate::shard::request::waiting::Wait;
+use crate::shard::{Caller, Shard};
+use crate::system::{self, Known, audit_key};
+use describe::{Recorded, describe};
+
+const REPEAT_NANOS: u64 = 100 * Nanos::PER_MILLI;
+const PAGE_RECORDS: usize = 128;
+
+/// A shard's records on their way to the system group.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Recorder {
+    pub(in crate::shard) is_on: bool,
+    /// Follows the shard's wall clock.
+    pub(in crate::shard) unix_millis_at_zero: u64,
+    /// By log.
+    outboxes: [Outbox; 2],
+    last_id: u64,
+    /// The record of the request whose handler is running.
+    pub(super) running: Option<Record>,
+    /// The error in that handler's response.
+    failure: Option<String>,
+}
+
+#[derive(Debug, Default)]
+struct Outbox {
+    queue: Queue,
+    /// The batch that is not confirmed yet, with its id.
+    sent: Option<(u64, Vec<Record>)>,
+    repeat_at: Nanos,
+}
+
+impl Recorder {
+    /// Whether the request may be a change.
+    #[inline]
+    pub(in crate::shard) fn watches(&self, kind: Kind, payload: &[u8]) -> bool {
+        self.is_on
+            && match kind {
+                Kind::CreateTable | Kind::DeleteTable | Kind::ConfigureTable | Kind::Admin => true,
+                Kind::Change => matches!(message(payload), Ok(ArchivedChangeRequest::Catalog(_))),
+                _ => false,
+            }
+    }
+
+    pub(super) fn note_answer(&mut self, answer: &AdminAnswer) {
+        self.failure = match answer {
+            AdminAnswer::Refused(words) => Some(words.clone()),
+            AdminAnswer::Backup(Err(error)) => Some(error.message.clone()),
+            _ => None,
+        };
+    }
+
+    pub(super) fn confirm(&mut self, id: u64) {
+        for outbox in &mut self.outboxes {
+            outbox.sent.take_if(|sent| sent.0 == id);
+        }
+    }
+}
+
+impl Requests {
+    /// Queues the record of a request that is being handled.
+    pub(in crate::shard) fn record(&mut self, record: Record) {
+        let recorder = &mut self.recorder;
+        if recorder.is_on {
+            let unix_millis = recorder.unix_millis_at_zero + self.now.0 / Nanos::PER_MILLI;
+            recorder.outboxes[record.log() as usize].queue.push(Record { unix_millis, ..record });
+        }
+    }
+}
+
+/// Whether the client repeats the request by itself.
+fn is_repeated(code: ErrorCode) -> bool {
+    use ErrorCode::{NotLeader, Overloaded, ShuttingDown, WrongPartition};
+    matches!(code, NotLeader | Overloaded | ShuttingDown | WrongPartition)
+}
+
+impl Shard {
+    /// Runs a request's handler once, and records what it does.
+    pub(in crate::shard) fn run_audited(
+        &mut self,
+        caller: Caller,
+        payload: &[u8],
+        sender: Sender,
+    ) -> Result<Outcome, Refusal> {
+        let outcome = match describe(caller.kind, payload, &sender, &self.control, &self.groups) {
+            Some((recorded, record)) => {
+                let unix_millis = self.groups.unix_micros() / 1000;
+                let record = Record { sender: sender.clone(), unix_millis, ..record };
+                self.run_change(caller, payload, recorded, record)
+            }
+            None => self.call_handler(caller, payload, None),
+        };
+        // The connection may close while the request waits.
+        Ok(match outcome.or_else(Outcome::wait_if_temporary)? {
+            Outcome::Wait(wait, _) => {
+                Outcome::Wait(wait, Some(Box::new(Progress::Audited(sender))))
+            }
+            outcome => outcome,
+        })
+    }
+
+    fn run_change(
+        &mut self,
+        caller: Caller,
+        payload: &[u8],
+        recorded: Recorded,
+        record: Record,
+    ) -> Result<Outcome, Refusal> {
+        self.control.write_system(&mut self.groups, &mut self.requests);
+        let lead = self.control.system.leader_mut().filter(|it| {
+            recorded != Recorded::Always && it.check_version(ClusterVersion::AUDIT).is_ok()
+        });
+        if let Some(lead) = lead {
+            if lead.has_writes() {
+                return Err(no_space_for_records());
+            }
+            lead.audit.request = Some(record.clone());
+        }
+        (self.requests.recorder.running, self.requests.recorder.failure) = (Some(record), None);
+        let outcome = self.call_handler(caller, payload, None);
+        if let Some(lead) = self.control.system.leader_mut() {
+            lead.bind_request();
+            lead.audit.request = None;
+        }
+        let requests = &mut self.requests;
+        let record = requests.recorder.running.take().expect("handlers only read it");
+        match (&outcome, requests.recorder.failure.take()) {
+            (Err(refusal), _) if refusal.code == ErrorCode::AccessDenied => {
+                requests.record(record.refused(Verdict::Denied, &refusal.message));
+                requests.send_refusal(caller, refusal);
+                return Ok(Outcome::Done);
+            }
+            _ if recorded == Recorded::IfWritten => {}
+            (Err(refusal), _) if !is_repeated(refusal.code) => {
+                requests.record(record.refused(Verdict::Failed, &refusal.message));
+            }
+            (_, Some(words))
+                if !words.contains("try again") && !words.contains("does not lead") =>
+            {
+                requests.record(record.refused(Verdict::Failed, &words));
+            }
+            (Ok(Outcome::Done), None) if recorded == Recorded::Always => requests.record(record),
+            _ => {}
+        }
+        outcome
+    }
+}
+
+impl Control {
+    /// Sends the batches that are due. Returns when to run again.
+    pub(in crate::shard) fn send_records(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Option<Nanos> {
+        let mut wake_at = None;
+        for log in Log::ALL {
+            let Recorder { outboxes, last_id, .. } = &mut requests.recorder;
+            let outbox = &mut outboxes[log as usize];
+            if outbox.sent.is_none() && outbox.queue.is_empty() {
+                continue;
+            }
+            let leader = self.auditing_leader(groups)?;
+            wake_at = Some(now + REPEAT_NANOS);
+            if outbox.sent.is_some() && now < outbox.repeat_at {
+                continue;
+            }
+            // Ids follow the wall clock, so that they differ from those before a restart.
+            *last_id = groups.unix_micros().max(*last_id + 1);
+            let (id, records) =
+                outbox.sent.get_or_insert_with(|| (*last_id, outbox.queue.take())).clone();
+            outbox.repeat_at = now + REPEAT_NANOS;
+            let message = ShardMessage::Audit { id, records, from: groups.me() };
+            self.post(groups, requests, leader, message, now);
+        }
+        wake_at
+    }
+
+    /// The system group's leader, if the cluster's version has the audit log and the policy.
+    pub(super) fn auditing_leader(&self, groups: &Groups) -> Option<Peer> {
+        match groups.cluster() {
+            _ if groups.stopping || groups.store.failure().is_some() => None,
+            Some(cluster) if cluster.version() < ClusterVersion::AUDIT => None,
+            Some(_) => self.system_leader(groups),
+            None => (!groups.is_clustered()).then_some(Peer(0)),
+        }
+    }
+
+    /// Returns whether a shard's batch is chosen.
+    pub(super) fn take_records(
+        &mut self,
+        groups: &Groups,
+        (from, id): (Peer, u64),
+        records: Vec<Record>,
+        now: Nanos,
+    ) -> bool {
+        // Anyone can cause denials, so they must not use the space that is reserved for deletions.
+        let must_wait = records.iter().any(|it| it.log() == Log::Refusals)
+            && self.system.group.is_some_and(|group| groups.lacks_space(group));
+        let lead = self.system.leader_mut();
+        let lead = lead.filter(|it| !must_wait && it.check_version(ClusterVersion::AUDIT).is_ok());
+        lead.is_some_and(|it| it.file_batch(from, id, records, now))
+            && self.system.is_chosen(groups)
+    }
+
+    pub(super) fn audit_command(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        command: AuditCommand,
+    ) -> Result<Outcome, Refusal> {
+        let records = match command {
+            AuditCommand::Read { log, after } => {
+                return self.read_records(groups, requests, caller, log, after);
+            }
+            AuditCommand::Report(records) if requests.connections.is_node(caller.conn) => records,
+            AuditCommand::Report(_) => {
+                return Err(Refusal::constant(
+                    ErrorCode::AccessDenied,
+                    "only routers report denials",
+                ));
+            }
+        };
+        for mut record in records {
+            record.bound();
+            record.outcome = Verdict::Denied;
+            record.sender.router = Some(requests.connections.identity(caller.conn).to_owned());
+            requests.recorder.outboxes[Log::Refusals as usize].queue.push(record);
+        }
+        Ok(requests.answer_admin(caller, &AdminAnswer::Accepted))
+    }
+
+    fn read_records(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        log: Log,
+        after: u64,
+    ) -> Result<Outcome, Refusal> {
+        if let (_, Some(behind)) = self.leads_system(groups, requests)? {
+            return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+        }
+        let (group, mut records) = (self.system.group.expect("this shard leads it"), Vec::new());
+        let [newest, known] = [u64::MAX, after].map(|sequence| audit_key(log, sequence));
+        let (from, to) = (Bound::Included(newest.as_bytes()), Bound::Excluded(known.as_bytes()));
+        let end = groups.store.range(group, from, to, true, &mut |key, item| {
+            if let Some(Known::Audit(record)) = system::read(key, item) {
+                records.push(record);
+            }
+            if records.len() < PAGE_RECORDS { Visit::Continue } else { Visit::Stop }
+        });
+        match end {
+            RangeEnd::Wait(page) if records.is_empty() => Ok(Outcome::Fetch(page, None)),
+            RangeEnd::Damaged if records.is_empty() => Err(Refusal::constant(
+                ErrorCode::Damaged,
+                "the audit log is corrupt on this node; wait for its repair, or read it with --archive",
+            )),
+            _ => Ok(requests.answer_admin(caller, &AdminAnswer::Audit(records))),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Changes and distributes the [policy](crate::rights) of certificates, and closes revoked connections.
+
+use std::sync::Arc;
+
+use forebay_core::ids::ShardId;
+use forebay_core::message::{ErrorCode, ErrorReply};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use super::Control;
+use super::admin::accepted;
+use crate::audit::{Record, Verdict};
+use crate::machine::ConnId;
+use crate::replication::AdminAnswer;
+use crate::rights::{Limit, Policy, REVOKED, RightsCommand};
+use crate::shard::groups::Groups;
+use crate::shard::request::Requests;
+use crate::shard::request::dispatch::Outcome;
+use crate::shard::request::refusal::Refusal;
+use crate::shard::request::waiting::Wait;
+use crate::shard::{Caller, Envelope, ShardMessage};
+
+const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
+
+impl Control {
+    /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
+    pub(super) fn rights_command(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        caller: Caller,
+        command: RightsCommand,
+    ) -> Result<Outcome, Refusal> {
+        if !matches!(command, RightsCommand::Poll(_)) {
+            if let (_, Some(behind)) = self.leads_system(groups, requests)? {
+                return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+            }
+            self.follow_policy(groups, requests, groups.now);
+        }
+        let answer = match command {
+            RightsCommand::Poll(known) if known >= requests.policy.revision => {
+                AdminAnswer::Accepted
+            }
+            RightsCommand::Poll(_) | RightsCommand::List => {
+                AdminAnswer::Rights(Policy::clone(&requests.policy))
+            }
+            RightsCommand::Set { name, .. }
+                if name == requests.connections.identity(caller.conn) =>
+            {
+                let words = "this command uses that certificate; use another operator's (`forebay certs --operator`)";
+                AdminAnswer::Refused(words.to_owned())
+            }
+            RightsCommand::Set { name, limit } => {
+                let (lead, _) = self.leads_system(groups, requests)?;
+                lead.check_version(ClusterVersion::AUDIT)?;
+                // After `forebay recover`, the node's copy may be newer than the system group's.
+                let next = requests.policy.with(&name, limit, groups.unix_millis(caller));
+                let begun = next.and_then(|next| next.map_or(Ok(()), |it| lead.store_policy(it)));
+                if let (_, Some(behind)) = self.leads_system(groups, requests)? {
+                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+                }
+                accepted(begun)
+            }
+        };
+        Ok(requests.answer_admin(caller, &answer))
+    }
+
+    /// Takes the chosen policy from the system group, here or on its leader. Heartbeats provide the turns.
+    pub(in crate::shard) fn follow_policy(
+        &mut self,
+        groups: &mut Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) {
+        let revision = requests.policy.revision;
+        if let Some(policy) = self.system.leader().map(|lead| lead.policy()) {
+            if policy.revision > revision && self.system.is_chosen(groups) {
+                self.adopt_policy(groups, requests, &Arc::clone(policy));
+            }
+        } else if self.certified.is_some()
+            && groups.context.shard == ShardId(0)
+            && now >= self.ask_policy_at
+            && let Some(leader) = self.auditing_leader(groups)
+        {
+            self.ask_policy_at = now + POLL_NANOS;
+            let message = ShardMessage::AskPolicy { revision, from: groups.me() };
+            self.post(groups, requests, leader, message, now);
+        }
+    }
+
+    pub(super) fn adopt_policy(
+        &mut self,
+        groups: &Groups,
+        requests: &mut Requests,
+        policy: &Arc<Policy>,
+    ) {
+        if policy.revision <= requests.policy.revision {
+            return;
+        }
+        // Shards would contend for a shared reference count.
+        requests.policy = Arc::new(Policy::clone(policy));
+        for slot in 0..requests.connections.slots() {
+            requests.apply_policy(requests.connections.at(slot));
+        }
+        if groups.context.shard == ShardId(0) {
+            let envelope = |to| Envelope {
+                to: ShardId(to),
+                message: ShardMessage::Policy(Arc::clone(policy)),
+            };
+            self.outbox.extend((1..groups.context.ports.len() as u16).map(envelope));
+        }
+    }
+}
+
+impl Requests {
+    /// Restricts, frees or closes a connection.
+    pub(in crate::shard) fn apply_policy(&mut self, conn: ConnId) {
+        let limit = self.policy.limit(self.connections.identity(conn));
+        self.connections.set_limited(conn, limit.is_some());
+        if limit == Some(&Limit::Revoked) {
+            let sender = self.connections.sender(conn, None);
+            self.record(
+                Record { sender, ..Record::new("Connect", "", "") }
+                    .refused(Verdict::Denied, REVOKED),
+            );
+            let code = ErrorCode::AccessDenied as u16;
+            self.connections.refuse(
+                conn,
+                &ErrorReply { code, retry_after_micros: 0, message: REVOKED, item: None },
+            );
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! `admin rights`: restricts and revokes certificates.
+
+use std::path::Path;
+
+use forebay_core::version::ClusterVersion;
+use forebay_dynamodb::auth::Rights;
+use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::rights::{Limit, RightsCommand, check_name};
+use forebay_net::tls;
+
+use super::keys::{PROPAGATION, pattern};
+use crate::common::admin_client::{Cluster, describe, resolve, unexpected};
+use crate::common::exit::{Exit, Failure};
+use crate::common::{address, console};
+
+const EXAMPLES: &str = "Examples:
+  forebay admin --certificates certificates rights restrict client.shop --read 'shop-*' --write 'shop-*'
+  forebay admin --certificates certificates rights revoke certificates/shop.pem --yes
+  forebay admin --certificates certificates rights list
+
+Name a certificate as `forebay certs DIR --list` does, or by its .pem file. A command applies to all certificates of
+that name, also to future ones. In a pattern, * stands for any characters; quote it. No right includes another.";
+
+/// Give client certificates rights by table, and revoke certificates
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    /// Any node of the cluster, or a standalone node [default: $FOREBAY_NODE, or 127.0.0.1:4700]
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    #[arg(default_value_t = address::default_nodes(), hide_default_value = true)]
+    cluster: String,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Replace a client certificate's rights, also on its open connections
+    #[command(after_help = EXAMPLES)]
+    #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true))]
+    Restrict {
+        /// The certificate's name or file
+        #[arg(value_parser = name)]
+        certificate: String,
+        /// Tables whose items, indexes and streams it may read; may be repeated
+        #[arg(long, value_name = "PATTERN", group = "rights", value_delimiter = ',', value_parser = pattern)]
+        read: Vec<String>,
+        /// Tables whose items it may put, update and delete; may be repeated
+        #[arg(long, value_name = "PATTERN", group = "rights", value_delimiter = ',', value_parser = pattern)]
+        write: Vec<String>,
+        /// Tables that it may create, change and delete; may be repeated
+        #[arg(long, value_name = "PATTERN", group = "rights", value_delimiter = ',', value_parser = pattern)]
+        admin: Vec<String>,
+    },
+    /// Give a restricted certificate all rights for all tables again
+    Unrestrict {
+        /// The certificate's name or file
+        #[arg(value_parser = name)]
+        certificate: String,
+    },
+    /// Revoke a client's, operator's or region's certificate permanently, and close its connections
+    Revoke {
+        /// The certificate's name or file
+        #[arg(value_parser = name)]
+        certificate: String,
+        /// Confirm it
+        #[arg(long)]
+        yes: bool,
+    },
+    /// List the restricted and the revoked certificates
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+fn name(text: &str) -> Result<String, String> {
+    let name = match text.ends_with(".pem") {
+        true => tls::full_name(Path::new(text)).map_err(|it| it.to_string())?.unwrap_or_default(),
+        false => text.to_owned(),
+    };
+    check_name(&name)?;
+    Ok(name)
+}
+
+fn line(name: &str, limit: Option<&Limit>) -> String {
+    match limit {
+        Some(Limit::Restricted(rights)) => format!("{name}: {rights}\n"),
+        Some(Limit::Revoked) => format!("{name}: revoked\n"),
+        None => format!("{name}: unrestricted\n"),
+    }
+}
+
+pub(super) fn run(args: &Args) -> Result<(), Failure> {
+    let node = resolve(address::first_reachable(&args.cluster))?;
+    let cluster = Cluster::requiring(node, "rights of certificates", ClusterVersion::AUDIT)?;
+    if describe(node)?.certified.is_none() {
+        console::note(&format!("{node} does not use TLS, so its clients have all rights"));
+    }
+    let (name, limit) = match &args.command {
+        Command::List { json } => return list(&cluster, *json),
+        Command::Restrict { certificate, read, write, admin } => {
+            let rights = Rights { read: read.clone(), write: write.clone(), admin: admin.clone() };
+            (certificate, Some(Limit::Restricted(rights)))
+        }
+        Command::Unrestrict { certificate } => (certificate, None),
+        Command::Revoke { certificate, yes: true } => (certificate, Some(Limit::Revoked)),
+        Command::Revoke { certificate, .. } => {
+            let message = format!(
+                "this permanently revokes every certificate named {certificate}; confirm with --yes"
+            );
+            return Err(Failure::new(Exit::NotAgreed, message));
+        }
+    };
+    let result = line(name, limit.as_ref());
+    cluster.ask(&AdminCommand::Rights(RightsCommand::Set { name: name.clone(), limit }))?;
+    std::thread::sleep(PROPAGATION);
+    console::print(&result);
+    Ok(())
+}
+
+fn list(cluster: &Cluster, json: bool) -> Result<(), Failure> {
+    let limits = match cluster.ask(&AdminCommand::Rights(RightsCommand::List))? {
+        (_, AdminAnswer::Rights(policy)) => policy.certificates,
+        (leader, _) => return Err(unexpected(leader)),
+    };
+    console::print(&match json {
+        true => serde_json::to_string_pretty(&limits).expect("plain data serializes") + "\n",
+        false => {
+            let lines = limits.iter().map(|(name, limit)| line(name, Some(limit)));
+            lines.chain([line("any other certificate", None)]).collect()
+        }
+    });
+    Ok(())
+}
