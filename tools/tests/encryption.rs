@@ -104,6 +104,7 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
     well(run(&node, "backup create orders monday"));
     wait_for("the keys' upload", || lists() > before);
     let active = state(&node)["active_key"].as_str().unwrap().to_owned();
+    wait_for("audited", || well(run(&node, "audit")).contains(&active));
     node.stop();
 
     assert_eq!(MARKERS.map(|it| files_with(&archive, it).is_empty()), [false, true, true]);

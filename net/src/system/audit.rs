@@ -93,6 +93,14 @@ impl SystemState {
         }
     }
 
+    /// Binds a record to the write that was queued last, which no request has asked for.
+    pub(super) fn bind_own_change(&mut self, action: &str, detail: &str, now: Nanos) {
+        let unix_millis = self.unix_millis_at_zero + now.0 / Nanos::PER_MILLI;
+        let sender = crate::audit::Sender::new("cluster", None);
+        let record = Record { unix_millis, sender, ..Record::new(action, "", detail) };
+        self.audit.bound.extend(self.writes.back().map(|it| (it.key.clone(), it.table, record)));
+    }
+
     /// Files the record that the item of this key has just been proposed with.
     pub(crate) fn proposed(&mut self, key: &KeyBuf) {
         let bound = self.audit.bound.extract_if(.., |it| it.0 == *key).next().map(|it| it.2);

@@ -142,6 +142,7 @@ impl SystemState {
             AccessKeys { cluster_key: Some(key), ..self.access_keys.clone() },
             now,
         )?;
+        self.bind_own_change("ActivateClusterKey", &key.to_string(), now);
         tracing::info!("the cluster key {key} is active");
         Ok(())
     }

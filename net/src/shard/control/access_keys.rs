@@ -29,8 +29,10 @@ impl Control {
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
-        // A standalone node may send no reports.
-        lead.settle_encryption(groups.now);
+        // A standalone node may send no reports. A change's audit record must not bind to this write.
+        if matches!(command, KeyCommand::Fetch { .. }) {
+            lead.settle_encryption(groups.now);
+        }
         let stored = lead.access_keys();
         let answer = match command {
             KeyCommand::Create(key) => accepted(lead.create_key(*key, groups.now)),
