@@ -67,6 +67,14 @@ class WithArchive(Case):
         self.assertEqual((table["OnDemandThroughput"], table["SSEDescription"]["Status"]), (maximum, "ENABLED"))
         wait_for(lambda: is_indexed(self.client, "redated"))
 
+    def test_a_provisioned_table_is_not_restored_with_an_on_demand_maximum(self):
+        billing = {"BillingMode": "PROVISIONED", "ProvisionedThroughput": {"ReadCapacityUnits": 5, "WriteCapacityUnits": 5}}
+        self.client.create_table(**definition("fixed") | billing)
+        wait_for(lambda: "EarliestRestorableDateTime" in self.recovery("fixed"))
+        names = {"SourceTableName": "fixed", "TargetTableName": "never", "UseLatestRestorableTime": True}
+        restore, maximum = self.client.restore_table_to_point_in_time, {"MaxReadRequestUnits": 7}
+        self.fails("ValidationException", "BillingModeOverride", restore, **names, OnDemandThroughputOverride=maximum)
+
     def test_a_table_is_restored_to_a_time_between_two_writes(self):
         tags = [{"Key": "team", "Value": "shop"}]
         source = self.client.create_table(**definition("orders", Tags=tags))["TableDescription"]["TableArn"]

@@ -19,6 +19,15 @@ def ended(dev, description):
     return describe()
 
 
+def ranked(name: str) -> dict:
+    """A table with an index on the number `rank`."""
+    table = definition(name, "N")
+    table["AttributeDefinitions"].append({"AttributeName": "rank", "AttributeType": "N"})
+    schema = [{"AttributeName": "rank", "KeyType": "HASH"}]
+    table["GlobalSecondaryIndexes"] = [{"IndexName": "ranks", "KeySchema": schema, "Projection": {"ProjectionType": "ALL"}}]
+    return table
+
+
 class Transfers(Case):
     @classmethod
     def setUpClass(cls):
@@ -90,12 +99,8 @@ class Transfers(Case):
     def test_csv_has_text_except_for_keys_and_its_indexes_are_built(self):
         (self.bucket / "rows-1.csv").write_text('a;1;7;"x;\n""y"""\r\nb;2;; 007\n')
         (self.bucket / "rows-2.csv").write_text("c;3;9;")
-        table = definition("rows", "N")
-        table["AttributeDefinitions"].append({"AttributeName": "rank", "AttributeType": "N"})
-        schema = [{"AttributeName": "rank", "KeyType": "HASH"}]
-        table["GlobalSecondaryIndexes"] = [{"IndexName": "ranks", "KeySchema": schema, "Projection": {"ProjectionType": "ALL"}}]
         options = {"Csv": {"Delimiter": ";", "HeaderList": ["pk", "sk", "rank", "note"]}}
-        begun = self.load("rows", "rows-", InputFormat="CSV", InputFormatOptions=options, TableCreationParameters=table)
+        begun = self.load("rows", "rows-", InputFormat="CSV", InputFormatOptions=options, TableCreationParameters=ranked("rows"))
         self.assertEqual(ended(self.dev, begun)["ImportStatus"], "COMPLETED")
         found = [(it.get("rank"), it.get("note")) for _, it in sorted(self.imported("rows").items())]
         self.assertEqual(found, [({"N": "7"}, {"S": 'x;\n"y"'}), (None, {"S": " 007"}), ({"N": "9"}, None)])
@@ -106,10 +111,11 @@ class Transfers(Case):
         line = lambda key, **more: json.dumps({"Item": {"pk": key, "sk": {"N": "1"}, **more}})
         large = line({"S": "c"}, text={"S": "x" * 410_000})
         lines = [line({"S": "a"}), line({"N": "1"}), "{", large, line({"S": "d"}, **{"": {"N": "1"}}), line({"S": "a"}), line({"S": "b"})]
+        lines.append(line({"S": "e"}, rank={"S": "no number"}))
         (self.bucket / "bad-1.json").write_text("\n".join(lines))
         (self.bucket / "bad-2.json.gz").write_bytes(gzip.compress(large.encode())[:-20])
-        done = ended(self.dev, self.load("bad", "bad"))
+        done = ended(self.dev, self.load("bad", "bad", TableCreationParameters=ranked("bad")))
         counts = [done[it] for it in ["ImportStatus", "ErrorCount", "ProcessedItemCount", "ImportedItemCount"]]
-        self.assertEqual(counts, ["FAILED", 5, 7, 2])
+        self.assertEqual(counts, ["FAILED", 6, 8, 2])
         self.assertIn("bad-1.json, line 2: invalid key", done["FailureMessage"])
         self.assertEqual(sorted(self.imported("bad")), [("a", "1"), ("b", "1")])

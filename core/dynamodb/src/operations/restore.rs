@@ -119,6 +119,9 @@ impl Operation for Restore {
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
         if std::mem::replace(&mut self.is_created, true) {
             let mut table = Table::from_reply(reply, &self.target.name)?;
+            if self.target.on_demand_max.iter().flatten().any(|units| *units > 0) {
+                table.check_extended()?;
+            }
             // A small table may be complete already, but only DescribeTable checks that routers serve it.
             table.record.status = TableStatus::Creating;
             return Ok(Next::json(&json!({ "TableDescription": table.to_json(context) })));

@@ -2,6 +2,7 @@
 //! the work on a backup's or a table's items is left to the worker of the system group's leader.
 
 use forebay_archive::{ArchivedTable, Backup};
+use forebay_core::admission::Capacity;
 use forebay_core::table::{TableSettings, TableStatus};
 use forebay_dynamodb::backup::{
     BackupAction, BackupCall, BackupError, BackupFault, BackupInfo, BackupReply, RestorePoint,
@@ -85,6 +86,15 @@ impl Catalog {
                     }
                     definition.settings.declared_capacity = capacity;
                     definition.record.capacity = capacity.filter(|_| enforce_capacity);
+                }
+                let billing = definition.settings.declared_capacity.or(definition.record.capacity);
+                if matches!(billing, Some(Capacity::Provisioned { .. }))
+                    && on_demand_max.iter().flatten().any(|units| *units > 0)
+                {
+                    let message = format!(
+                        "table {table} is provisioned, so OnDemandThroughputOverride needs the BillingModeOverride PAY_PER_REQUEST"
+                    );
+                    return Err(BackupError::new(BackupFault::Invalid, message));
                 }
                 let mut throughput = definition.settings.throughput(None);
                 throughput.on_demand_max =

@@ -8,7 +8,7 @@ use std::pin::pin;
 
 use forebay_archive::{ArchivedTable, Definition, TableKey};
 use forebay_core::key::KeyRef;
-use forebay_core::table::{TableRecord, TableStatus};
+use forebay_core::table::TableStatus;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::transfer::{CANCELLED, Outcome, Transfer};
 use futures_util::future::{Either, select, try_join};
@@ -96,7 +96,7 @@ impl Transfers {
     pub async fn import<F: Future<Output = Result<()>>>(
         &self,
         mut import: Transfer,
-        read: impl FnOnce(TableRecord, Cursor, mpsc::Sender<Chunk>) -> F,
+        read: impl FnOnce(Definition, Cursor, mpsc::Sender<Chunk>) -> F,
     ) -> Result<Transfer> {
         let Some((table, Some(_))) = self.imported_table(&import).await? else {
             let words = "the new table was deleted, or could not be created";
@@ -109,7 +109,7 @@ impl Transfers {
             let loader = Loader::new(&self.cluster, &lease).await?;
             let (mut cursor, (sender, mut chunks)) =
                 (Cursor::of(&lease.job.borrow()), mpsc::channel(1));
-            let reading = read(table.record.clone(), cursor.clone(), sender);
+            let reading = read(table.clone(), cursor.clone(), sender);
             let chunks = stream::poll_fn(|context| chunks.poll_recv(context));
             let batches =
                 chunks.flat_map(|chunk| stream::iter(batches(chunk, &mut cursor))).map(Ok);

@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsRawFd as _;
 
-use forebay_archive::Bucket;
+use forebay_archive::{Bucket, Definition};
+use forebay_core::derived::index::check_item;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
 use forebay_core::table::TableRecord;
@@ -55,7 +56,7 @@ pub(super) async fn objects(
 pub(super) async fn read(
     bucket: &Bucket,
     request: &TransferRequest,
-    table: TableRecord,
+    table: Definition,
     cursor: Cursor,
     chunks: mpsc::Sender<Chunk>,
 ) -> Result<()> {
@@ -85,7 +86,7 @@ pub(super) async fn read(
 }
 
 struct Reader {
-    table: TableRecord,
+    table: Definition,
     cursor: Cursor,
     chunks: mpsc::Sender<Chunk>,
     items: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -150,12 +151,15 @@ impl Reader {
     }
 
     async fn add(&mut self, input: &Input, (line, bytes): (u64, usize), item: Parsed) {
-        let (TableRecord { schema, hash_seed, .. }, mut key) = (&self.table, KeyBuf::new());
+        let (TableRecord { schema, hash_seed, .. }, mut key) = (&self.table.record, KeyBuf::new());
         let checked = item.and_then(|item| {
             let valid = ItemRef::validate_new(&item).map_err(|it| format!("invalid item: {it}"))?;
             schema
                 .extract_from_item(hash_seed, valid, &mut key)
                 .map_err(|it| format!("invalid key: {it}"))?;
+            for index in &self.table.settings.features.indexes {
+                check_item(&index.name, &index.schema, valid)?;
+            }
             Ok(item)
         });
         self.chunk_bytes += bytes.max(checked.as_ref().map_or(0, Vec::len)) as u64;

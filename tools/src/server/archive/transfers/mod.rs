@@ -55,9 +55,7 @@ impl Runner {
             running: RefCell::default(),
             places: Semaphore::new(AT_ONCE),
         });
-        if !runner.allowed_buckets.is_empty() {
-            spawn_local(Rc::clone(&runner).resume());
-        }
+        spawn_local(Rc::clone(&runner).resume());
         runner
     }
 
@@ -109,13 +107,19 @@ impl Runner {
 
     async fn resume(self: Rc<Runner>) {
         loop {
+            let mut is_listed = true;
             for direction in [Direction::Export, Direction::Import] {
                 let _beginning = self.beginning.lock().await;
                 // The pump reports a failing store.
                 let ids = async { self.transfers(direction)?.unfinished().await }.await;
+                is_listed &= ids.is_ok();
                 for id in ids.unwrap_or_default() {
                     spawn_local(Rc::clone(&self).finish(direction, id));
                 }
+            }
+            // One search lets other nodes' transfers report that this node does not allow their buckets.
+            if is_listed && self.allowed_buckets.is_empty() {
+                return;
             }
             sleep(SEARCH_INTERVAL).await;
         }
