@@ -117,11 +117,7 @@ impl Sink for Arrival<'_> {
     }
 
     fn remembered(&mut self, from: Peer, remembered: Remembered) {
-        let Remembered { incarnation, durable_lsn } = remembered;
-        if incarnation > 0 {
-            self.store
-                .compare_with(from, marks::Seen { incarnation, durable_lsn: Lsn(durable_lsn) });
-        }
+        self.members.witnesses.compare(self.store, from, remembered);
         self.members.witnesses.has_heard(from);
     }
 }

@@ -18,10 +18,13 @@
 
 use std::collections::BTreeMap;
 
+use forebay_core::ids::Lsn;
 use forebay_core::liveness::Peer;
-use forebay_core::message::peer::{ClockStep, MeshStep};
+use forebay_core::message::peer::{ClockStep, MeshStep, Remembered};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
+use forebay_storage::marks::Seen;
+use forebay_storage::store::Store;
 
 use super::{Replication, Topology};
 use crate::link::is_backbone;
@@ -154,16 +157,28 @@ impl Replication {
     }
 
     /// Handles the received steps, and sends those that are due.
-    pub(super) fn run_mesh(&mut self, now: Nanos) {
+    pub(super) fn run_mesh(&mut self, store: &mut Store, now: Nanos) {
         for (from, step) in std::mem::take(&mut self.mesh.inbox) {
             match step {
                 MeshStep::Wanted => _ = self.want(from, now),
-                MeshStep::AskPartners => {
-                    if let Some(partners) = self.local_partners_of(from, now) {
-                        self.links.send_routed(from, &MeshStep::Partners(partners));
+                MeshStep::AskWitnesses => {
+                    if let Some(witnesses) = self.local_witnesses_of(from, now) {
+                        self.links.send_routed(from, &MeshStep::Witnesses(witnesses));
                     }
                 }
-                MeshStep::Partners(partners) => self.add_witnesses(from, &partners, now),
+                MeshStep::Witnesses(witnesses) => self.add_witnesses(from, &witnesses, now),
+                MeshStep::AskPosition => {
+                    let Seen { incarnation, durable_lsn: Lsn(durable_lsn) } =
+                        store.marks.remembered(from);
+                    self.links.send_routed(from, &MeshStep::Position { incarnation, durable_lsn });
+                }
+                MeshStep::Position { incarnation, durable_lsn } => {
+                    self.members.witnesses.compare(
+                        store,
+                        from,
+                        Remembered { incarnation, durable_lsn },
+                    );
+                }
                 news => self.update_roster(from, news, now),
             }
         }
@@ -177,14 +192,12 @@ impl Replication {
             self.mesh.repeat_at = now + REPEAT_NANOS;
             self.renew_links(now);
         }
-        self.send_roster(repeats, now);
-        self.ask_for_partners(now);
+        self.send_roster(store, repeats, now);
+        self.ask_missing_witnesses(repeats, now);
     }
 
     fn renew_links(&mut self, now: Nanos) {
-        for peer in
-            Vec::from_iter(self.members.partners.iter().chain(self.members.witnesses.missing()))
-        {
+        for peer in Vec::from_iter(self.members.partners.iter()) {
             self.need(peer, now);
         }
         for (peer, _) in self.mesh.kept_until.extract_if(.., |_, until| now >= *until) {

@@ -644,7 +644,7 @@ impl Replication {
             self.link_changed(peer, now);
             self.members.pair_effects.push(PairEffect::Changed { peer });
         }
-        self.run_mesh(now);
+        self.run_mesh(store, now);
         for effect in std::mem::take(&mut self.members.pair_effects) {
             match effect {
                 PairEffect::Send { to, message } => self.links.send_pair(to, &message),

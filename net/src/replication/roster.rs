@@ -1,7 +1,7 @@
 //! The roster: what a shard knows of the shards with which it has no heartbeats. It travels once per node.
 //!
 //! ```text
-//!   shard ── Shard: its partners ──► shard 0 ── Node: absent shards ──► shard 0 of every node
+//!   shard ── Shard: its report ────► shard 0 ── Node: absent shards ──► shard 0 of every node
 //!     ▲                                 │             and all reports ─► the system group's leader
 //!     └── Cluster: absences, leader ────┘
 //! ```
@@ -16,6 +16,7 @@ use forebay_core::ids::Ballot;
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_core::message::peer::{Absence, MeshStep, ShardReport};
 use forebay_core::time::Nanos;
+use forebay_storage::store::Store;
 
 use super::Replication;
 use super::membership::Watcher;
@@ -28,14 +29,14 @@ struct Report {
     incarnation: u64,
     /// The partners that it does not reach, and since when.
     unreached: Vec<(Peer, Nanos)>,
-    /// Known only within its node.
-    partners: Vec<u32>,
+    /// The shards that it is a [witness](super::witness) of. Known only within its node.
+    witnessed: Vec<u32>,
 }
 
 impl Report {
-    fn from_wire(report: &ShardReport, partners: Vec<u32>, now: Nanos) -> Report {
+    fn from_wire(report: &ShardReport, witnessed: Vec<u32>, now: Nanos) -> Report {
         let unreached = report.unreached.iter().map(|it| began(it, now)).collect();
-        Report { incarnation: report.incarnation, unreached, partners }
+        Report { incarnation: report.incarnation, unreached, witnessed }
     }
 
     fn to_wire(&self, peer: Peer, now: Nanos) -> ShardReport {
@@ -133,24 +134,24 @@ impl Replication {
         }
     }
 
-    /// The shards of this node that may have `peer` as a partner. None while a shard has yet to report.
-    pub(super) fn local_partners_of(&self, peer: Peer, now: Nanos) -> Option<Vec<u32>> {
-        let mut partners = Vec::from_iter(self.watches(peer).then_some(self.me.peer.0));
-        for shard in self.represented() {
+    /// The shards of this node that may be witnesses of `peer`. None while a shard has yet to report.
+    pub(super) fn local_witnesses_of(&self, peer: Peer, now: Nanos) -> Option<Vec<u32>> {
+        let mut witnesses = Vec::new();
+        for shard in self.represented().chain([self.me.peer]) {
             let is_absent = self.roster.absent_nanos(shard, now) > 0;
-            if is_absent || self.roster.reports.get(&shard)?.partners.contains(&peer.0) {
-                partners.push(shard.0);
+            if is_absent || self.roster.reports.get(&shard)?.witnessed.contains(&peer.0) {
+                witnesses.push(shard.0);
             }
         }
-        Some(partners)
+        Some(witnesses)
     }
 
     /// Takes in a message, as far as its sender is the source for it.
     pub(super) fn update_roster(&mut self, from: Peer, step: MeshStep, now: Nanos) {
         let (me, roster) = (self.me.peer, &mut self.roster);
         match step {
-            MeshStep::Shard { report, partners } if from.first_shard() == me => {
-                let report = Report::from_wire(&report, partners, now);
+            MeshStep::Shard { report, witnessed } if from.first_shard() == me => {
+                let report = Report::from_wire(&report, witnessed, now);
                 let (before, after) = (roster.unreached_by(from).iter(), report.unreached.iter());
                 let is_same = before.map(|it| it.0).eq(after.map(|it| it.0));
                 roster.has_news |= !is_same || roster.incarnation_of(from) != report.incarnation;
@@ -181,8 +182,9 @@ impl Replication {
     }
 
     /// Sends what has changed, or everything if it `repeats`.
-    pub(super) fn send_roster(&mut self, repeats: bool, now: Nanos) {
+    pub(super) fn send_roster(&mut self, store: &Store, repeats: bool, now: Nanos) {
         let (me, partners) = (self.me.peer, &self.members.partners);
+        let former = store.marks.peers().filter(|it| !partners.contains(*it) && self.is_peer(*it));
         let report = Report {
             incarnation: self.members.liveness.incarnation(),
             unreached: self
@@ -191,13 +193,13 @@ impl Replication {
                 .copied()
                 .filter(|it| partners.contains(it.0))
                 .collect(),
-            partners: partners.iter().map(|peer| peer.0).collect(),
+            witnessed: partners.iter().chain(former).map(|peer| peer.0).collect(),
         };
         let is_new = self.roster.reports.get(&me) != Some(&report);
         if !me.is_first_shard() && (is_new || repeats) {
             let step = MeshStep::Shard {
                 report: report.to_wire(me, now),
-                partners: report.partners.clone(),
+                witnessed: report.witnessed.clone(),
             };
             self.links.send_routed(me.first_shard(), &step);
         }

@@ -133,6 +133,8 @@ struct Node {
     away: bool,
     /// Of its disk, in a turn.
     disk_ops: usize,
+    /// Its disk was restored from a backup, so its store may fail.
+    is_stale: bool,
 }
 
 impl Node {
@@ -150,6 +152,7 @@ impl Node {
             sent,
             away,
             disk_ops: 8,
+            is_stale: false,
         }
     }
 
@@ -266,7 +269,7 @@ impl World {
         node.replication.propose_all(&mut node.store, now);
         node.store.turn(now, &mut node.fx.disk);
         node.replication.end_turn(now, &mut node.fx);
-        assert_eq!(node.store.failure(), None);
+        assert_eq!(node.store.failure().filter(|_| !node.is_stale), None);
         let fx = std::mem::take(&mut node.fx);
         fx.disk.into_iter().for_each(|op| node.disk.submit(op));
         for (conn, buffer) in fx.send {

@@ -17,8 +17,10 @@
 //! [`PATIENCE_NANOS`] for the remaining peers, because one may be gone and two of three must be able to
 //! continue. A late report still counts.
 //!
-//! Only [partners](super::partners) rely on a WAL, but a stale directory may not know all of its partners. So the shard
-//! also asks shard 0 of every node which shards there have it as a partner, and waits for those too.
+//! A *witness* is a [partner](super::partners), or any shard that remembers a position. A former partner may be the only
+//! one that knows of a membership change, without which the stale member and another outdated one would be a quorum. A
+//! stale directory does not know its witnesses, so shard 0 of every node names those on its node. They are asked through
+//! the relay until they respond, which needs no link.
 //!
 //! A directory that is detectably a copy waits for all of them, or until an operator accepts it.
 //!
@@ -30,6 +32,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use forebay_core::ids::Lsn;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{MeshStep, Remembered, Standing};
 use forebay_core::planted::{self, Flaw};
@@ -50,13 +53,13 @@ const NAMED_MAX: usize = 8;
 pub(super) struct Witnesses {
     /// When this shard began to ask. None if it has no past to check.
     asks_since: Option<Nanos>,
-    /// The peers that have reported.
+    /// The peers that have reported on a link.
     heard: HashSet<Peer>,
     /// Those among them that are not sent this shard's position yet.
     just_heard: Vec<Peer>,
-    /// The peers whose reports the members wait for.
+    /// The witnesses that have yet to report.
     missing: BTreeSet<Peer>,
-    /// Shard 0 of each node that has yet to name this shard's partners there.
+    /// Shard 0 of each node that has yet to name this shard's witnesses there.
     missing_nodes: BTreeSet<Peer>,
     /// The members may not act yet.
     waits: bool,
@@ -84,13 +87,17 @@ impl Witnesses {
     pub(super) fn has_heard(&mut self, peer: Peer) {
         if self.asks_since.is_some() {
             self.heard.insert(peer);
-            self.missing.remove(&peer);
             self.just_heard.push(peer);
         }
     }
 
-    pub(super) fn missing(&self) -> impl Iterator<Item = Peer> + '_ {
-        self.missing.iter().copied()
+    /// Fails the store if its WAL lacks what the witness has seen.
+    pub(super) fn compare(&mut self, store: &mut Store, witness: Peer, remembered: Remembered) {
+        let Remembered { incarnation, durable_lsn } = remembered;
+        if incarnation > 0 {
+            store.compare_with(witness, Seen { incarnation, durable_lsn: Lsn(durable_lsn) });
+        }
+        self.missing.remove(&witness);
     }
 }
 
@@ -105,10 +112,10 @@ impl Replication {
         }
     }
 
-    /// Lists the shards and nodes of the current topology that the members wait for.
+    /// Lists the shards and nodes to ask. A stale directory learns of some only from a later topology.
     pub(super) fn list_witnesses(&mut self) {
         let witnesses = &self.members.witnesses;
-        if !witnesses.waits {
+        if witnesses.asks_since.is_none() {
             return;
         }
         let missing =
@@ -119,26 +126,39 @@ impl Replication {
         (self.members.witnesses.missing, self.members.witnesses.missing_nodes) = (missing, nodes);
     }
 
-    /// Asks the nodes that have not named this shard's partners yet.
-    pub(super) fn ask_for_partners(&mut self, now: Nanos) {
+    /// Repeats the requests that have no response yet. Until [`PATIENCE_NANOS`], every call asks the nodes.
+    pub(super) fn ask_missing_witnesses(&mut self, repeats: bool, now: Nanos) {
+        if repeats {
+            for peer in self.members.witnesses.missing.clone() {
+                self.ask_position(peer, now);
+            }
+        } else if self.members.witnesses.next_due().is_none() {
+            return;
+        }
         for node in self.members.witnesses.missing_nodes.clone() {
             if node != self.me.peer {
-                self.links.send_routed(node, &MeshStep::AskPartners);
-            } else if let Some(partners) = self.local_partners_of(node, now) {
-                self.add_witnesses(node, &partners, now);
+                self.links.send_routed(node, &MeshStep::AskWitnesses);
+            } else if let Some(witnesses) = self.local_witnesses_of(node, now) {
+                self.add_witnesses(node, &witnesses, now);
             }
         }
     }
 
-    /// Waits also for the partners that a node's shard 0 has named.
-    pub(super) fn add_witnesses(&mut self, node: Peer, partners: &[u32], now: Nanos) {
+    fn ask_position(&mut self, witness: Peer, now: Nanos) {
+        if self.missed_nanos(witness, now) == 0 {
+            self.links.send_routed(witness, &MeshStep::AskPosition);
+        }
+    }
+
+    /// Asks the witnesses that a node's shard 0 has named.
+    pub(super) fn add_witnesses(&mut self, node: Peer, witnesses: &[u32], now: Nanos) {
         if !self.members.witnesses.missing_nodes.remove(&node) {
             return;
         }
-        for peer in partners.iter().copied().map(Peer) {
+        for peer in witnesses.iter().copied().map(Peer) {
             if self.is_peer(peer) && !self.members.witnesses.knows(peer) {
                 self.members.witnesses.missing.insert(peer);
-                self.need(peer, now);
+                self.ask_position(peer, now);
             }
         }
     }
@@ -195,8 +215,6 @@ impl Replication {
                 tracing::info!("shard {}: its members have rejoined their groups", self.me.shard);
             }
             witnesses.waits = false;
-            witnesses.missing.clear();
-            witnesses.missing_nodes.clear();
             store.marks.accept_files();
         } else if is_late && !witnesses.said {
             witnesses.said = true;

@@ -288,6 +288,11 @@ impl MarkWriter {
         self.has_news |= self.marks.remember(peer, seen);
     }
 
+    /// The peers that have reported a position.
+    pub fn peers(&self) -> impl Iterator<Item = Peer> + '_ {
+        self.marks.peers.iter().map(|(peer, _)| *peer)
+    }
+
     /// The last position that the peer reported.
     #[must_use]
     pub fn remembered(&self, peer: Peer) -> Seen {

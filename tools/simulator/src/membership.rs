@@ -280,8 +280,6 @@ impl World {
         let Some(place) = place else { return false };
         let peer = Peer(place as u32 * SHARDS_PER_NODE + u32::from(node.part.0));
         let shards = self.nodes.iter().filter_map(|other| other.shard.as_ref());
-        // A former partner relies on nothing, and is not asked.
-        let shards = shards.filter(|it| it.replication().is_some_and(|it| it.watches(peer)));
         let mut remembered = shards.map(|shard| shard.store().marks.remembered(peer));
         remembered
             .any(|last| (last.incarnation, last.durable_lsn) > (seen.incarnation, seen.durable_lsn))

@@ -1,6 +1,7 @@
 //! Nodes with many shards: which of them have links, what that costs, and what shard 0 relays.
 
 use forebay_core::message::peer::MeshStep;
+use forebay_storage::store::StoreFailure;
 
 use super::*;
 
@@ -226,6 +227,39 @@ fn a_restarted_shard_waits_for_partners_that_its_directory_does_not_know() {
     world.nodes[7].away = false;
     world.idle(500);
     assert!(!world.nodes[3].replication.waits_for_witnesses(), "before its patience has ended");
+}
+
+#[test]
+fn a_former_partner_reveals_a_stale_restore_even_if_it_responds_late() {
+    for absent in [&[][..], &[7, 5], &[1, 4, 7, 2, 5, 8]] {
+        let mut world = World::of_shards(3, store_config());
+        world.idle(1_000);
+        let backup = world.nodes[3].disk.after_process_crash(&mut world.random);
+        world.found(0, [3, 7, 5]);
+        world.idle(1_000);
+        [3, 7, 5].into_iter().for_each(|it| world.nodes[it].replication.remove(GroupOrdinal(0)));
+        world.idle(10_000);
+        assert_eq!(world.links_of(3), [0]);
+
+        absent.iter().chain(&[3]).for_each(|index| world.stop(*index));
+        let node = &mut world.nodes[3];
+        let topology = Arc::clone(node.replication.topology().unwrap());
+        (node.disk, node.is_stale, node.away) = (backup, true, false);
+        node.store = open(3, store_config(), &mut node.disk, world.now);
+        node.replication = start_shard(3, &node.store, &topology, world.now);
+        if !absent.is_empty() {
+            world.idle(10_000);
+            assert_eq!(world.nodes[3].store.failure(), None);
+            absent.iter().for_each(|index| world.nodes[*index].away = false);
+        }
+        let is_revealed = (0..3_000).any(|_| {
+            assert_eq!(world.nodes[3].replication.waits_for_witnesses(), absent.is_empty());
+            world.idle(2);
+            matches!(world.nodes[3].store.failure(), Some(StoreFailure::Forgotten { .. }))
+        });
+        assert!(is_revealed, "after an absence of {absent:?}");
+        assert_eq!(world.links_of(3), [0]);
+    }
 }
 
 forebay_core::catches! {
