@@ -216,6 +216,7 @@ macro_rules! shard_metrics {
             refusal_details: Mutex<RefusalDetails>,
             partitions: Mutex<Vec<PartitionStatus>>,
             risks: Mutex<Vec<RiskNote>>,
+            nodes_down: Mutex<Vec<[u8; 16]>>,
             heat: Mutex<Vec<TableHeat>>,
             leave: Mutex<LeaveNote>,
             moves: Mutex<Option<MovesStatus>>,
@@ -241,6 +242,7 @@ macro_rules! shard_metrics {
                     refusal_details: Mutex::default(),
                     partitions: Mutex::new(Vec::new()),
                     risks: Mutex::new(Vec::new()),
+                    nodes_down: Mutex::default(),
                     heat: Mutex::default(),
                     leave: Mutex::default(),
                     moves: Mutex::default(),
@@ -631,6 +633,19 @@ impl ShardMetrics {
     #[must_use]
     pub fn risks(&self) -> Vec<RiskNote> {
         self.risks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Publishes the ids of the nodes that are down. Never blocks, like the others.
+    pub fn publish_nodes_down(&self, nodes: Vec<[u8; 16]>) {
+        if let Ok(mut held) = self.nodes_down.try_lock() {
+            *held = nodes;
+        }
+    }
+
+    /// The nodes that are down, as last published. Only shard 0 publishes them.
+    #[must_use]
+    pub fn nodes_down(&self) -> Vec<[u8; 16]> {
+        self.nodes_down.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Publishes what was used of tables in the last second. Never blocks, like the others.

@@ -68,12 +68,17 @@ async fn roles_find_each_other_through_the_cluster_and_survive_a_server() {
         put_patiently(&table, &Item::new().with("id", format!("k{number}"))).await;
     }
     wait_for_two_memds(nodes.node(3));
-    let polled = || nodes.node(3).metric("forebay_gac_shards_whole{}");
-    wait_for("on standby", || nodes.node(3).metric("forebay_gac_standby{}") == 1 && polled() == 0);
+    let polled = |nodes: &Nodes| nodes.node(3).metric("forebay_gac_shards_whole{}");
+    wait_for("granting while a node is down", || polled(&nodes) == shards);
+    nodes.restart(1);
+    wait_for("on standby", || {
+        nodes.node(3).metric("forebay_gac_standby{}") == 1 && polled(&nodes) == 0
+    });
     wait_for("healthy", || http::get(nodes.node(3).http(), "/health").code == 200);
 
+    nodes.kill(1);
     wait_for("removed", || code(&nodes.admin(&["forget", &lost, "--cluster", &first])) == 0);
-    wait_for("granting in its place", || polled() == shards);
+    wait_for("granting in its place", || polled(&nodes) == shards);
     wait_for("dropped", || known_memds(&nodes, 0) == memds_of(&nodes, &[0, 2, 3]));
     wait_for_two_memds(nodes.node(0));
     nodes.stop();

@@ -175,6 +175,7 @@ impl Gac {
             self.is_standby = !self.is_standby;
             self.sources.reset(self.is_standby, self.now);
             self.grants = GrantServer::default();
+            self.exchanges.clear();
         }
         self.is_whole = self.is_standby || self.grants.distribute(self.now);
         self.tables = self.grants.tables();

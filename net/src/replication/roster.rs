@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::ids::Ballot;
+use forebay_core::ids::{Ballot, ShardId};
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_core::message::peer::{Absence, MeshStep, ShardReport};
 use forebay_core::time::Nanos;
@@ -21,7 +21,10 @@ use forebay_storage::store::Store;
 use super::Replication;
 use super::membership::Watcher;
 use crate::link::is_backbone;
-use crate::system::node_of;
+use crate::system::{node_of, peer_of};
+
+/// A node that is missed for less may only have stalled.
+const DOWN_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
 /// A shard's last report.
 #[derive(Debug, PartialEq, Eq)]
@@ -105,6 +108,13 @@ impl Replication {
         }
         let missed = |peer| direct(peer).max(self.roster.absent_nanos(peer, now));
         missed(peer).max(missed(peer.first_shard()))
+    }
+
+    /// The ids of the nodes that have been missed for [`DOWN_NANOS`].
+    pub(crate) fn nodes_down(&self, now: Nanos) -> Vec<[u8; 16]> {
+        let nodes = self.topology.iter().flat_map(|it| it.nodes.iter().enumerate());
+        let is_down = |place| self.missed_nanos(peer_of(place, ShardId(0)), now) >= DOWN_NANOS;
+        nodes.filter(|(place, _)| is_down(*place)).map(|(_, node)| node.node_id).collect()
     }
 
     /// On shard 0, the node's other shards.

@@ -182,12 +182,14 @@ impl Roles {
         }
     }
 
-    /// Puts the GAC server on standby unless this node is one of the few that need one.
+    /// Puts the GAC server on standby unless this node is among the first few that are up.
     fn choose_gac(&self, node: &Node, topology: &Topology) {
         if let (Some(gac), Some(servers), Some(own)) =
             (&self.gac, self.gac_servers, node.topology_node())
         {
-            let nodes = topology.nodes.iter().filter(|node| !node.is_gone());
+            let down = node.metrics()[0].nodes_down();
+            let nodes =
+                topology.nodes.iter().filter(|it| !it.is_gone() && !down.contains(&it.node_id));
             let order = across_zones(nodes.map(|node| (node.az, node.node_id)));
             gac.set_standby(!order.take(servers.get()).any(|id| id == own.node_id));
         }

@@ -133,6 +133,9 @@ impl Shard {
         if let Some(replication) = cluster {
             leaderless = observe_members(metrics, replication, self.groups.now);
             observe_links(metrics, replication.links());
+            if replication.me().peer.is_first_shard() {
+                metrics.publish_nodes_down(replication.nodes_down(self.groups.now));
+            }
             observe_risks(metrics, replication, &mut self.observer.risks_told, self.groups.now);
             replication.take_refusals(&mut self.observer.refusal_details);
             metrics.publish_refusals(&mut self.observer.refusal_details);
