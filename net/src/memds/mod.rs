@@ -282,8 +282,12 @@ impl Memds {
                 if self.clients.kept(conn).is_none_or(|client| client.denies_secrets) {
                     return Err((ErrorCode::AccessDenied, SECRETS_DENIED));
                 }
+                // Every router thread polls, and a waiting writer would hold up all lookups.
+                if self.shared.read().keys.is_none() {
+                    self.shared.write().keys.get_or_insert_default();
+                }
                 let list =
-                    self.shared.write().keys.get_or_insert_default().list(revision, self.now);
+                    self.shared.read().keys.as_ref().and_then(|it| it.list(revision, self.now));
                 let not_yet = || AdminAnswer::Refused("no access keys have arrived yet".to_owned());
                 list.map_or_else(not_yet, AdminAnswer::Keys)
             }
