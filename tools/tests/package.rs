@@ -235,7 +235,7 @@ fn the_service_starts_as_an_ordinary_user_and_tells_systemd() {
         ("data = \"/var/lib/forebay\"", format!("data = {:?}", dir.path().join("data"))),
         ("# native = \"127.0.0.1:4700\"", "native = \"127.0.0.1:0\"".to_owned()),
         ("# http = \"127.0.0.1:4690\"", "http = \"off\"".to_owned()),
-        ("# memory = \"512MiB\"", "memory = \"64MiB\"".to_owned()),
+        ("memory = \"auto\"", "memory = \"64MiB\"".to_owned()),
         ("# log_segments = 16", "log_segments = 4".to_owned()),
     ] {
         assert!(changed.contains(sample), "the sample has no {sample}");
