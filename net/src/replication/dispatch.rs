@@ -103,6 +103,11 @@ impl Sink for Arrival<'_> {
     }
 
     fn mesh(&mut self, from: Peer, step: MeshStep) {
+        // A stale store fails before any further message is handled.
+        if let MeshStep::Position { incarnation, durable_lsn } = step {
+            let remembered = Remembered { incarnation, durable_lsn };
+            return self.members.witnesses.compare(self.store, from, remembered);
+        }
         self.mesh.inbox.push((from, step));
     }
 

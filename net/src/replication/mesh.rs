@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 use forebay_core::ids::Lsn;
 use forebay_core::liveness::Peer;
-use forebay_core::message::peer::{ClockStep, MeshStep, Remembered};
+use forebay_core::message::peer::{ClockStep, MeshStep};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::marks::Seen;
@@ -157,7 +157,7 @@ impl Replication {
     }
 
     /// Handles the received steps, and sends those that are due.
-    pub(super) fn run_mesh(&mut self, store: &mut Store, now: Nanos) {
+    pub(super) fn run_mesh(&mut self, store: &Store, now: Nanos) {
         for (from, step) in std::mem::take(&mut self.mesh.inbox) {
             match step {
                 MeshStep::Wanted => _ = self.want(from, now),
@@ -171,13 +171,6 @@ impl Replication {
                     let Seen { incarnation, durable_lsn: Lsn(durable_lsn) } =
                         store.marks.remembered(from);
                     self.links.send_routed(from, &MeshStep::Position { incarnation, durable_lsn });
-                }
-                MeshStep::Position { incarnation, durable_lsn } => {
-                    self.members.witnesses.compare(
-                        store,
-                        from,
-                        Remembered { incarnation, durable_lsn },
-                    );
                 }
                 news => self.update_roster(from, news, now),
             }
