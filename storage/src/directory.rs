@@ -66,7 +66,7 @@ mod tests;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -249,15 +249,6 @@ fn parse_id(digits: &str) -> Option<u128> {
     u128::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 32)
 }
 
-/// A number that changes when a data directory's files are copied, but not when it is renamed; 0 if it is unreadable.
-#[must_use]
-pub fn directory_id(path: &Path) -> u64 {
-    // No other file is certain to stay. Its inode number may change with a mount, so its time of birth comes first.
-    let Ok(lock) = fs::metadata(path.join(LOCK)) else { return 0 };
-    let born = lock.created().ok().and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
-    born.filter(|it| !it.is_zero()).map_or(lock.ino(), |it| it.as_nanos() as u64)
-}
-
 impl DataDirectory {
     /// Opens the directory, or creates it and its shards. `progress` is called during creation.
     pub fn open_or_create(
@@ -326,6 +317,7 @@ impl DataDirectory {
         }
         check_limits(&directory.path, &geometry, request)?;
         reassign::check(&directory)?;
+        directory.drives().map_or(Ok(()), |drives| drives.check_no_copies(geometry.shards))?;
         directory.replace_drives(progress)?;
         Ok(directory)
     }
@@ -363,7 +355,7 @@ impl DataDirectory {
         let mark = Mutex::new((ClusterVersion::RELEASED, None));
         let directory = DataDirectory { path, lock, node_id, geometry, created: true, mark };
         directory.write_node(&mut node)?;
-        directory.drives().map_or(Ok(()), |drives| drives.assign(geometry.shards))?;
+        directory.drives().map_or(Ok(()), |drives| drives.assign(0..geometry.shards))?;
         directory.create_shards(progress).inspect_err(|_| {
             // Give the space back: a full disk is the likely reason, and nothing here ever served.
             for shard in directory.shards() {

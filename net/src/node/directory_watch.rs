@@ -59,8 +59,15 @@ fn look(
             let _ = gone.send(error);
             return;
         }
+        // A drive that has become read-only passes the check, and its lock would keep it from being unmounted.
+        if !metrics.is_empty() && metrics.iter().all(|it| driveless::is_marked(it)) {
+            if !directory.give_up(presence) {
+                let _ = gone.send(DirectoryError::DriveMissing { path: presence.path.clone() });
+            }
+            return;
+        }
         super::clock_file::update(&presence.path, metrics, &mut saved_clock);
-        for metrics in metrics {
+        for metrics in metrics.iter().filter(|it| !driveless::is_marked(it)) {
             // 0 means unknown, so a full disk reports 1.
             let available =
                 directory.available_bytes(metrics.shard()).map_or(0, |bytes| bytes.max(1));

@@ -31,7 +31,7 @@ pub(super) fn mark(metrics: &ShardMetrics) {
     metrics.disk_available_bytes.set(0);
 }
 
-fn is_marked(metrics: &ShardMetrics) -> bool {
+pub(super) fn is_marked(metrics: &ShardMetrics) -> bool {
     metrics.drive_failed_since_boottime_nanoseconds.get() > 0
 }
 

@@ -11,7 +11,7 @@
 //! | a configured directory | result |
 //! |---|---|
 //! | has a drive of this node | used |
-//! | has another node's data, or a second copy of a drive | error |
+//! | has another node's data, or a second copy of a drive or of a shard | error |
 //! | is empty, and no drive is missing | added; it gets shards when the node gains some |
 //! | is empty, and a drive is missing | untouched, because it may be a mount point |
 //! | has the marker of [`mark_replacement`] | gets empty shards in place of a missing drive's |
@@ -19,11 +19,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
 use super::layout::{self, Layout, ShardEntry};
+use super::reassign::BEFORE;
 use super::{
     CLUSTER, DirectoryError, NODE, State, at, check_direct_io, lock, random_id, read_if_there,
     read_node, refuse_foreign_files, remove_if_there, replace_file, sync_directory,
@@ -62,6 +64,10 @@ fn new_id() -> Result<String, DirectoryError> {
 
 fn folder(drive: &Path, shard: u16) -> PathBuf {
     drive.join(format!("shard-{shard}"))
+}
+
+fn conflict<T>(one: &Path, other: &Path, problem: &'static str) -> Result<T, DirectoryError> {
+    Err(DirectoryError::DriveConflict { one: one.to_owned(), other: other.to_owned(), problem })
 }
 
 /// What every drive stores.
@@ -157,6 +163,8 @@ pub(super) struct Drives {
     pub(super) newest: PathBuf,
     /// The directories that no node uses.
     unused: Vec<PathBuf>,
+    /// All directories that the configuration lists.
+    configured: Vec<PathBuf>,
     mirror: Mutex<Mirror>,
     /// The last generation that a drive has stored.
     saved: Mutex<u64>,
@@ -172,13 +180,6 @@ impl Drives {
     pub(super) fn find(configured: &[PathBuf]) -> Result<Drives, DirectoryError> {
         let canonical = |path: &PathBuf| path.canonicalize().unwrap_or_else(|_| path.clone());
         let paths: Vec<PathBuf> = configured.iter().map(canonical).collect();
-        let conflict = |one: &Path, other: &Path, problem| {
-            Err(DirectoryError::DriveConflict {
-                one: one.to_owned(),
-                other: other.to_owned(),
-                problem,
-            })
-        };
         let (mut used, mut unused, mut errors) = (Vec::new(), Vec::new(), Vec::new());
         for (index, path) in paths.iter().enumerate() {
             if let Some(other) =
@@ -231,7 +232,31 @@ impl Drives {
             found.push(Drive::new(own.drive, path.clone(), lock));
         }
         follow_moves(layout, &found, &paths);
-        Ok(Drives { found, newest, unused, mirror: Mutex::new(mirror), saved: Mutex::new(0) })
+        check_one_node(&found, &newest)?;
+        let (mirror, saved) = (Mutex::new(mirror), Mutex::new(0));
+        Ok(Drives { found, newest, unused, configured: paths, mirror, saved })
+    }
+
+    /// Rejects a shard that was copied instead of moved. Deleting the original later would roll the shard back.
+    pub(super) fn check_no_copies(&self, count: u16) -> Result<(), DirectoryError> {
+        for shard in 0..count {
+            let Some(own) = self.drive_of(shard).map(|it| folder(&it.path, shard)) else {
+                continue;
+            };
+            let mut folders = self.found.iter().map(|it| folder(&it.path, shard));
+            if let Some(copy) = folders.find(|it| *it != own && it.join("pages").exists()) {
+                let problem =
+                    "are copies of one shard, and the node last used the first: keep only one";
+                return conflict(&own, &copy, problem);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless every drive has the current files. One that missed a new node id would count as another node's.
+    pub(super) fn store_on_all(&self) -> Result<(), DirectoryError> {
+        let mirror = held(&self.mirror).clone();
+        self.found.iter().try_for_each(|drive| drive.store(&mirror))
     }
 
     /// Adds the unused directories that cannot be a missing drive's mount point.
@@ -294,13 +319,19 @@ impl Drives {
             .is_none_or(|it| matches!(folder(&it.path, shard).try_exists(), Ok(false)))
     }
 
-    /// Gives each new shard, up to `count`, the drive with the fewest shards.
-    pub(super) fn assign(&self, count: u16) -> Result<(), DirectoryError> {
+    /// Gives each of these new shards the drive that still has its folder, or else the one with the fewest shards.
+    pub(super) fn assign(&self, new: Range<u16>) -> Result<(), DirectoryError> {
         self.change(|layout| {
-            while layout.shards.len() < count.into() {
-                let emptiest = self.found.iter().min_by_key(|it| layout.shards_on(&it.id).len());
-                let drive = emptiest.expect("an open node has a drive").id.clone();
-                layout.shards.push(ShardEntry { drive, incarnation: 0 });
+            for shard in new {
+                let best = self.found.iter().min_by_key(|it| {
+                    let lower = layout.shards_on(&it.id).partition_point(|other| *other < shard);
+                    (!folder(&it.path, shard).exists(), lower)
+                });
+                let drive = best.expect("an open node has a drive").id.clone();
+                match layout.shards.get_mut(usize::from(shard)) {
+                    Some(entry) => entry.drive = drive,
+                    None => layout.shards.push(ShardEntry { drive, incarnation: 0 }),
+                }
             }
         })
     }
@@ -328,14 +359,11 @@ impl Drives {
         shards.retain(|shard| *shard < count && self.is_lost(*shard));
         if !shards.is_empty() || missing.iter().any(|(_, path)| *path == drive.path) {
             missing.retain(|(_, path)| *path == drive.path);
+        } else if missing.iter().any(|(_, path)| !self.configured.contains(path)) {
+            missing.retain(|(_, path)| !self.configured.contains(path));
         } else if let [(_, one), (_, other), ..] = &missing[..] {
-            let problem =
-                "are both missing, so a replacement needs the path of the drive that it replaces";
-            return Err(DirectoryError::DriveConflict {
-                one: one.clone(),
-                other: other.clone(),
-                problem,
-            });
+            let problem = "are both missing: remove the drives that `replace-drive` is to give up from `data`";
+            return conflict(one, other, problem);
         }
         shards.extend(missing.iter().flat_map(|(id, _)| layout.shards_on(id)));
         Ok(Some((drive, shards)))
@@ -444,6 +472,22 @@ impl Drives {
             }
         }
         Err(error)
+    }
+}
+
+/// Rejects drives from before and after a `forebay recover`, such as an original's and its clone's. They share their
+/// `set`, and mirroring would overwrite one's node id.
+fn check_one_node(found: &[Arc<Drive>], newest: &Path) -> Result<(), DirectoryError> {
+    // An interrupted recovery may have given only some drives the new id.
+    if found.iter().any(|it| it.path.join(BEFORE).exists()) {
+        return Ok(());
+    }
+    let id =
+        |path: &Path| Some(read_node(path).ok()?.filter(|it| it.state == State::Ready)?.node_id);
+    let Some(own) = id(newest) else { return Ok(()) };
+    match found.iter().find(|it| id(&it.path).is_some_and(|other| other != own)) {
+        Some(other) => conflict(newest, &other.path, "belong to different nodes"),
+        None => Ok(()),
     }
 }
 

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use forebay_core::ids::ShardId;
 
@@ -33,6 +34,19 @@ fn identity(metadata: &Metadata) -> Identity {
 }
 
 impl DataDirectory {
+    /// A number that changes when the node's files are copied, but not when its directories are renamed, reordered or
+    /// added to; 0 if they are unreadable.
+    #[must_use]
+    pub fn directory_id(&self) -> u64 {
+        // No other file is certain to stay. Its inode number may change with a mount, so its time of birth comes first.
+        let of = |path: &PathBuf| {
+            let lock = fs::metadata(path.join(LOCK)).ok()?;
+            let born = lock.created().ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+            Some(born.filter(|it| !it.is_zero()).map_or(lock.ino(), |it| it.as_nanos() as u64))
+        };
+        self.paths().into_iter().filter_map(of).min().unwrap_or(0)
+    }
+
     /// Records the lock and the shards' files of each drive. Call it when they have just been opened.
     #[must_use]
     pub fn presences(&self) -> Vec<Presence> {
@@ -50,10 +64,7 @@ impl DataDirectory {
                 .collect();
             Presence { path: path.clone(), shards, files }
         };
-        match self.drives() {
-            Some(drives) => drives.found.iter().map(|drive| of(&drive.path)).collect(),
-            None => vec![of(&self.path)],
-        }
+        self.paths().into_iter().map(of).collect()
     }
 
     /// Reads a block from the device, so that a drive whose shards are idle is not missed when it fails.

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::block::BlockBuf;
 
-const BEFORE: &str = "before-recover";
+pub(super) const BEFORE: &str = "before-recover";
 const BEFORE_NEW: &str = "before-recover.new";
 const PLAN: &str = "plan.toml";
 pub(super) const CLUSTER: &str = "cluster.json";
@@ -291,7 +291,7 @@ impl Reassignment {
         let saved = before.join(NODE);
         let node = fs::read(&saved).map_err(at(&saved))?;
         self.directory.set_file(NODE, Some(&node))?;
-        forget(path)
+        forget(&self.directory)
     }
 
     fn pages(&self, shard: ShardId) -> Result<File, DirectoryError> {
@@ -306,7 +306,7 @@ impl Reassignment {
 
 /// The directory that has the plan, or would get it.
 fn plan_home(directory: &DataDirectory) -> &PathBuf {
-    let mut paths = directory.drives().into_iter().flat_map(|it| &it.found).map(|it| &it.path);
+    let mut paths = directory.paths().into_iter();
     paths.find(|path| path.join(BEFORE).exists()).unwrap_or(&directory.path)
 }
 
@@ -316,13 +316,15 @@ pub(super) fn check(directory: &DataDirectory) -> Result<(), DirectoryError> {
     let (path, node_id) = (plan_home(directory), directory.node_id);
     match read_plan(path)? {
         None => Ok(()),
-        Some(plan) if plan.node_id == node_id => forget(path),
+        Some(plan) if plan.node_id == node_id => forget(directory),
         Some(_) => Err(DirectoryError::Unfinished { path: path.to_owned() }),
     }
 }
 
 /// Forgets the plan, first of all that there is one.
-fn forget(path: &Path) -> Result<(), DirectoryError> {
+fn forget(directory: &DataDirectory) -> Result<(), DirectoryError> {
+    directory.drives().map_or(Ok(()), Drives::store_on_all)?;
+    let path = plan_home(directory);
     let (before, gone) = (path.join(BEFORE), path.join(BEFORE_NEW));
     if gone.exists() {
         fs::remove_dir_all(&gone).map_err(at(&gone))?;

@@ -7,6 +7,7 @@
 //! that number unless it continues from there.
 
 use std::fs;
+use std::path::PathBuf;
 
 use forebay_core::ids::ShardId;
 use forebay_core::liveness::SHARDS_PER_NODE;
@@ -35,7 +36,7 @@ impl DataDirectory {
         (count, listed): (u16, u16),
         progress: &mut dyn FnMut(Progress),
     ) -> Result<DataDirectory, DirectoryError> {
-        self.drives().map_or(Ok(()), |drives| drives.assign(count))?;
+        self.drives().map_or(Ok(()), |drives| drives.assign(self.geometry.shards..count))?;
         let new = (self.geometry.shards.max(listed)..count).map(ShardId);
         let log_bytes = self.geometry.log_bytes();
         let total_bytes = log_bytes * new.len() as u64;
@@ -69,9 +70,7 @@ impl DataDirectory {
         if !path.exists() {
             return Ok(());
         }
-        // Several drives have the incarnation in their layout.
-        if self.drives().is_none()
-            && let Some(bytes) = read_if_there(&path.join("marks"))?
+        if let Some(bytes) = read_if_there(&path.join("marks"))?
             && let Some((first, second)) = bytes.split_at_checked(marks::SLOT_BYTES)
             && let Some(marks) = marks::choose([first, second], shard, self.log_id())
         {
@@ -86,7 +85,9 @@ impl DataDirectory {
 
     /// The last incarnation of a deleted shard of this number; 0 if there was none.
     pub(super) fn removed_incarnation(&self, shard: ShardId) -> u64 {
-        let text = fs::read_to_string(self.drive_path(shard).join(removed(shard)));
-        text.ok().and_then(|text| text.parse().ok()).unwrap_or(0)
+        let read = |path: &PathBuf| {
+            fs::read_to_string(path.join(removed(shard))).ok()?.parse::<u64>().ok()
+        };
+        self.paths().into_iter().filter_map(read).max().unwrap_or(0)
     }
 }

@@ -51,6 +51,14 @@ impl DataDirectory {
         }
     }
 
+    /// The directories of the drives that were found.
+    pub(super) fn paths(&self) -> Vec<&PathBuf> {
+        match self.drives() {
+            Some(drives) => drives.found.iter().map(|drive| &drive.path).collect(),
+            None => vec![&self.path],
+        }
+    }
+
     /// Whether the node continues without a failed drive. A standalone node has no other replicas, so it does not.
     #[must_use]
     pub fn survives_drive_failure(&self) -> bool {

@@ -97,6 +97,72 @@ fn a_node_with_one_directory_gains_a_drive_and_its_shards_can_be_moved_there() {
 }
 
 #[test]
+fn reordered_and_added_drives_do_not_look_like_a_copy() {
+    let Some(dir) = scratch() else { return };
+    let [a, b] = directories(&dir);
+    let id = open(&a).unwrap().directory_id();
+    for paths in [[&a, &b], [&b, &a]] {
+        assert_eq!(open_on(&paths).unwrap().directory_id(), id);
+    }
+}
+
+#[test]
+fn a_shard_that_was_copied_instead_of_moved_is_rejected() {
+    let Some(dir) = scratch() else { return };
+    let [a, b] = directories(&dir);
+    drop(open(&a).unwrap());
+    fs::create_dir(b.join("shard-1")).unwrap();
+    for file in ["shard-1/log", "shard-1/pages"] {
+        fs::copy(a.join(file), b.join(file)).unwrap();
+    }
+    assert!(matches!(open_on(&[&a, &b]), Err(DirectoryError::DriveConflict { .. })));
+    fs::remove_dir_all(a.join("shard-1")).unwrap();
+    assert_eq!(usable(&open_on(&[&a, &b]).unwrap()), [Some(a), Some(b)]);
+}
+
+#[test]
+fn a_drive_from_before_a_recovery_does_not_overwrite_the_new_identity() {
+    let Some(dir) = scratch() else { return };
+    let [a, b] = directories(&dir);
+    drop(open_on(&[&a, &b]).unwrap());
+    let mut recovery = Reassignment::open_on(std::slice::from_ref(&b)).unwrap();
+    let plan = recovery.begin().unwrap();
+    recovery.replace_lost(|_, _| Ok::<(), DirectoryError>(())).unwrap();
+    recovery.finish(None).unwrap();
+    drop(open(&b).unwrap());
+    // Each failed start raises the old drive's generation.
+    (0..6).for_each(|_| assert!(open(&a).is_err()));
+    assert!(matches!(open_on(&[&a, &b]), Err(DirectoryError::DriveConflict { .. })));
+    assert_eq!(open(&b).unwrap().node_id(), plan.node_id);
+}
+
+#[test]
+fn one_drive_takes_the_shards_of_two_that_are_no_longer_listed() {
+    let Some(dir) = scratch() else { return };
+    let [a, b, c] = directories(&dir);
+    open_on(&[&a, &b, &c]).unwrap().set_file(CLUSTER, Some(b"list")).unwrap();
+    fs::remove_dir_all(&a).unwrap();
+    fs::remove_dir_all(&b).unwrap();
+    mark_replacement(&c).unwrap();
+    assert!(matches!(open_on(&[&a, &b, &c]), Err(DirectoryError::DriveConflict { .. })));
+    assert_eq!(usable(&open(&c).unwrap()), [Some(c.clone()), Some(c)]);
+}
+
+#[test]
+fn a_removed_shard_returns_on_the_emptiest_drive_with_its_incarnation() {
+    for has_layout in [false, true] {
+        let Some(dir) = scratch() else { return };
+        let [a, b] = directories(&dir);
+        drop(open(&a).unwrap());
+        let before = if has_layout { open_on(&[&a, &b]) } else { open(&a) };
+        before.unwrap().resize((1, 2), &mut |_| {}).unwrap().delete_surplus_shards().unwrap();
+        fs::write(a.join("shard-1.removed"), "7").unwrap();
+        let grown = open_on(&[&a, &b]).unwrap().resize((2, 1), &mut |_| {}).unwrap();
+        assert_eq!((usable(&grown), grown.last_incarnation(ShardId(1))), ([Some(a), Some(b)], 7));
+    }
+}
+
+#[test]
 fn golden_bytes_of_the_layout() {
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout {

@@ -36,7 +36,6 @@ use forebay_net::node::config::NodeConfig;
 use forebay_net::node::{Node, cores, log_span};
 use forebay_net::replication::ArchiverReport;
 use forebay_net::ring;
-use forebay_storage::directory::directory_id;
 
 use crate::common::address::local;
 use crate::common::exit::Failure;
@@ -135,7 +134,7 @@ impl Archiver {
             natives.iter().copied().map(local).collect(),
             definitions::Keeper::new(Arc::downgrade(node.directory())),
             ArchiverReport {
-                directory_id: directory_id(node.directory().path()),
+                directory_id: node.directory().directory_id(),
                 accepts_copy: node_config.accept_copy,
                 ..ArchiverReport::default()
             },
