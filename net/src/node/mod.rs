@@ -200,7 +200,7 @@ impl Node {
             joins,
         };
         let unopened = Arc::new(standalone::Unopened::new(count));
-        let copy_budget = CopyBudget::new(config.rebuild_bytes_per_second);
+        let copy_budget = CopyBudget::new(config.rebuild_bytes_per_second, count);
         let siblings = crate::shard::Siblings::default();
         let mut go = Vec::new();
         for (index, wakeup) in wakeups.into_iter().enumerate() {

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use forebay_core::message::peer::ranges::RESPONSE_BYTES;
 use forebay_core::time::Nanos;
 
 use super::super::Replication;
@@ -20,15 +21,20 @@ const SAVED_NANOS: u64 = 50 * Nanos::PER_MILLI;
 pub struct CopyBudget {
     bytes_per_second: Option<u64>,
     paid_at: Arc<AtomicU64>,
+    /// The time in which every shard sends one response and receives one. A source with the same budget may be
+    /// silent for so long.
+    pub(super) round_nanos: u64,
     /// This user's next response waits until then.
     pub(super) next_at: Nanos,
 }
 
 impl CopyBudget {
-    /// A budget of this rate. None: no limit.
+    /// A budget of this rate for so many shards. None: no limit.
     #[must_use]
-    pub fn new(bytes_per_second: Option<u64>) -> CopyBudget {
-        CopyBudget { bytes_per_second, ..CopyBudget::default() }
+    pub fn new(bytes_per_second: Option<u64>, shards: usize) -> CopyBudget {
+        let round_nanos =
+            bytes_per_second.map_or(0, |rate| nanos_of(2 * shards * RESPONSE_BYTES, rate));
+        CopyBudget { bytes_per_second, round_nanos, ..CopyBudget::default() }
     }
 
     /// The lower of a shard's rate and the node's.
@@ -36,7 +42,7 @@ impl CopyBudget {
         bytes_per_second.min(self.bytes_per_second.unwrap_or(u64::MAX))
     }
 
-    pub(super) fn spend(&mut self, bytes: usize, now: Nanos) {
+    pub(in crate::replication) fn spend(&mut self, bytes: usize, now: Nanos) {
         let Some(bytes_per_second) = self.bytes_per_second else { return };
         let nanos = nanos_of(bytes, bytes_per_second);
         self.paid_at.fetch_max(now.0.saturating_sub(SAVED_NANOS), Relaxed);
@@ -59,7 +65,7 @@ mod tests {
     #[test]
     fn any_number_of_shards_share_the_rate_evenly() {
         for count in [1, 4, 62] {
-            let mut shards = vec![(CopyBudget::new(Some(100_000)), 0_usize); count];
+            let mut shards = vec![(CopyBudget::new(Some(100_000), count), 0_usize); count];
             for millis in 5_000..15_000 {
                 let now = Nanos(millis * Nanos::PER_MILLI);
                 for (budget, responses) in shards.iter_mut().filter(|(it, _)| it.next_at <= now) {

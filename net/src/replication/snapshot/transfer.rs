@@ -121,7 +121,8 @@ impl Retries {
         }
         self.silent += u32::from(self.sent_at.replace(now).is_some());
         shard.agenda.wake_by(now + silent_nanos);
-        if self.silent > SILENT_MAX { Err(Interruption::Silent) } else { Ok(true) }
+        let silent_max = SILENT_MAX + (shard.budget.round_nanos / silent_nanos) as u32;
+        if self.silent > silent_max { Err(Interruption::Silent) } else { Ok(true) }
     }
 
     /// The source has said that it is not ready.

@@ -2,7 +2,7 @@
 
 use forebay_storage::store::InstallStage;
 
-use super::super::snapshot::Want;
+use super::super::snapshot::{CopyBudget, Want};
 use super::*;
 
 /// The copy of the 1.2 MB that a world holds takes about four seconds, and its logs reach back a fraction of one.
@@ -85,6 +85,22 @@ fn a_replica_is_rebuilt_from_a_log_that_is_far_shorter_than_the_copy() {
     let kept_slots = world.status(leader).figures.chosen_slot.0 - trimmed.0;
     assert!(trimmed.0 > begun_at.0 + 4 * kept_slots, "{begun_at} {trimmed} {kept_slots}");
     world.finish_rebuild(away, true);
+}
+
+#[test]
+fn a_source_that_waits_for_its_nodes_budget_is_not_given_up() {
+    let (mut world, away) = World::with_returning_node(1);
+    world.run_until(true, |world| world.received_bytes(away) > 0);
+    let before = world.copy(away).expect("it has begun").interruption;
+    for index in 0..NODES {
+        let mut budget = CopyBudget::new(Some(1 << 20), 62);
+        world.nodes[index].replication.set_copy_budget(&budget);
+        if index != away {
+            // The responses of the node's other shards.
+            budget.spend(61 << 17, world.now);
+        }
+    }
+    assert_eq!(world.finish_rebuild(away, false).interruption, before);
 }
 
 #[test]
