@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use forebay_core::item::Item;
-use forebay_core::message::ErrorCode;
 use forebay_net::client::{Client, ClientConfig};
 
 use crate::support::disk::{FileSystem, SmallDisk};
@@ -63,17 +62,14 @@ async fn of_two_drives_one_fills_and_one_fails_and_is_replaced() {
     wait_for("full", || (1..1 << 20).contains(&metric(&nodes, 1, "disk_available_bytes")));
     let filler = "x".repeat(100_000);
     // More than the shard's file has room for.
-    let mut fillers = Vec::new();
-    for number in 0..metric(&nodes, 1, "pages_file_bytes") * 3 / 100_000 {
-        let item = Item::new().with("id", number.to_string()).with("text", filler.as_str());
-        match table.put(&item).send().await {
-            Ok(_) => fillers.push(number),
-            // A full leader rejects writes between its attempts to transfer leadership.
-            Err(error) if error.code() == Some(ErrorCode::DiskFull) => {}
-            Err(error) => assert!(error.outcome_unknown(), "{error}"),
-        }
+    let fillers = 0..metric(&nodes, 1, "pages_file_bytes") * 3 / 100_000;
+    for number in fillers.clone() {
+        put_patiently(
+            &table,
+            &Item::new().with("id", format!("{number}")).with("text", filler.as_str()),
+        )
+        .await;
     }
-    assert!(!fillers.is_empty());
     assert!(metric(&nodes, 0, "disk_available_bytes") > 1 << 20);
     wait_for_writes(&nodes, 0);
     fs::remove_file(ballast).unwrap();
@@ -104,7 +100,7 @@ async fn of_two_drives_one_fills_and_one_fails_and_is_replaced() {
     nodes.wait_until_whole(3);
     wait_for("used again", || metric(&nodes, 0, "members") > 0);
     check(&table, &written).await;
-    for key in fillers.iter().map(|number| Item::new().with("id", number.to_string())) {
+    for key in fillers.map(|number| Item::new().with("id", number.to_string())) {
         assert!(table.get(&key).consistent(true).send().await.unwrap().is_some());
     }
     nodes.stop();
@@ -182,4 +178,34 @@ async fn offline_commands_find_the_shards_and_recover_what_one_drive_has() {
     assert!(run(&["recover", "--yes", "--drives-lost", b]).contains("shard 0: MISSING"));
     assert!((1..60).contains(&serve(false).await));
     assert_eq!(serve(false).await, 60);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn under_tls_a_node_without_a_spare_rebuilds_on_its_other_drive_and_gains_a_shard() {
+    let Some(dir) = scratch() else { return };
+    let drives = ["a", "b"].map(|name| directory(dir.path(), name));
+    let layout = Layout::with_shards(&[3, 2, 2]).starting_with(&[2; 3]).secured();
+    let mut nodes = layout.drives(vec![drives.to_vec()]).start(dir.path());
+    nodes.init(3);
+    let table = create(&nodes.connect_patiently().await, "ledger", 4).await;
+    let load = Load::begin(&table, 0);
+    wait_for_writes(&nodes, 1);
+    fs::remove_dir_all(drives[1].join("shard-1")).unwrap();
+    wait_for("rebuilt", || metric(&nodes, 0, "members") >= 5);
+    nodes.wait_until_whole(3);
+    let written = load.end_whatever().await;
+
+    nodes.kill(0);
+    nodes.restart(0);
+    let lock = drives[1].join("forebay.lock");
+    wait_for("released", || fs::File::open(&lock).unwrap().try_lock().is_ok());
+    run(&["replace-drive", text(&drives[1])]);
+    nodes.kill(0);
+    nodes.shape.shards[0] = 3;
+    nodes.restart(0);
+    assert!(!lacks_drive(nodes.node(0)));
+    nodes.wait_until_whole(3);
+    nodes.kill(1);
+    check(&table, &written).await;
+    nodes.stop();
 }

@@ -24,6 +24,10 @@ const YIELDS_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// time, up to [`FULL_AGAIN_NANOS_MAX`], because the others' disks may be as full.
 const OFFER_AGAIN_NANOS: u64 = Nanos::PER_SECOND;
 const FULL_AGAIN_NANOS_MAX: u64 = 64 * Nanos::PER_SECOND;
+/// If the other members are known to have space, the pauses begin this short, and writes wait through those up to
+/// [`FULL_WAIT_NANOS_MAX`].
+const FULL_SOON_NANOS: u64 = 50 * Nanos::PER_MILLI;
+const FULL_WAIT_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
 /// A new entry's part in the average size of a group's entries.
 const AVERAGE_OVER: u64 = 64;
 
@@ -132,22 +136,25 @@ impl Members {
     }
 
     /// Tries to transfer leadership after a full disk has rejected a write. Returns whether a transfer is in
-    /// progress.
+    /// progress, or is tried again soon.
     pub(super) fn yield_if_full(
         &mut self,
         store: &mut Store,
         ordinal: GroupOrdinal,
+        others_have_space: bool,
         now: Nanos,
     ) -> bool {
         let Some(member) = self.find(ordinal) else { return false };
         if member.replica.is_handing_over() {
             return true;
         }
+        let waits = others_have_space && member.ahead.full_nanos <= FULL_WAIT_NANOS_MAX;
         if !member.serves || now < member.hand_over_at {
-            return false;
+            return waits;
         }
+        let first_nanos = if others_have_space { FULL_SOON_NANOS } else { OFFER_AGAIN_NANOS };
         let ahead = &mut member.ahead;
-        ahead.full_nanos = (2 * ahead.full_nanos).clamp(OFFER_AGAIN_NANOS, FULL_AGAIN_NANOS_MAX);
+        ahead.full_nanos = (2 * ahead.full_nanos).clamp(first_nanos, FULL_AGAIN_NANOS_MAX);
         member.hand_over_at = now + member.ahead.full_nanos;
         for to in self.successors(ordinal, now) {
             let Members { liveness, list, effects, full_disks, .. } = self;
@@ -162,7 +169,7 @@ impl Members {
                 return true;
             }
         }
-        false
+        waits
     }
 
     /// Charges a proposed entry to flow control.

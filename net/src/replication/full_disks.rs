@@ -141,6 +141,15 @@ impl Replication {
         self.majority_needs(group, is_full, now)
     }
 
+    /// Whether the group is led here, and its other members are known to form a majority with free space.
+    pub(super) fn others_have_space(&self, group: GroupOrdinal, now: Nanos) -> bool {
+        let is_full =
+            |peer: Peer| peer == self.me.peer || self.members.full_disks.peers.contains_key(&peer);
+        self.version() >= ClusterVersion::COMPLETENESS
+            && self.lead(group).is_some()
+            && !self.majority_needs(group, is_full, now)
+    }
+
     fn majority_needs(
         &self,
         group: GroupOrdinal,

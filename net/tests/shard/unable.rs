@@ -3,6 +3,7 @@
 use forebay_core::message::{ArchivedErrorReply, ErrorCode, Kind};
 use forebay_core::time::Nanos;
 use forebay_net::machine::SendBuf;
+use forebay_net::replication::AdminCommand;
 
 use super::cluster::Cluster;
 use super::requests::{bytes, get, item, key, put};
@@ -96,6 +97,28 @@ fn a_leader_whose_disk_is_full_lets_one_lead_that_has_room() {
     cluster.fill_disk(leader, true);
     let longest_millis = write_until_another_leads(&mut cluster, table, leader, 20_000);
     assert!(longest_millis < 2_500, "{longest_millis} ms without a success");
+}
+
+#[test]
+fn one_full_leader_rejects_no_write_between_two_transfers() {
+    let mut cluster = Cluster::new(72, &[0, 1, 2], 3);
+    let table = cluster.create_table("ledger", 1).id.0;
+    let full = cluster.leader_of_last();
+    let group = cluster.members().iter().map(|(_, it)| it.group).max().expect("a group");
+    cluster.fill_disk(full, true);
+    let mut rows =
+        (0..2_000).map(|n| item(&format!("row-{n}"), n).with("filler", "x".repeat(20_000)));
+    for _ in 0..3 {
+        let reply = rows.find_map(|row| {
+            let (kind, _) = cluster.ask(full, &put(table, &bytes(&row))).expect("an answer");
+            (kind != Kind::WriteReply).then_some(kind)
+        });
+        assert_eq!(reply, Some(Kind::NotLeaderReply));
+        let next = cluster.leader_of_last();
+        cluster.admin(next, &AdminCommand::MoveLeader { group, to: 256 * full as u32 });
+        cluster.millis(30);
+        assert_eq!(cluster.leader_of_last(), full);
+    }
 }
 
 #[test]
