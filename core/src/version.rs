@@ -17,7 +17,7 @@
 //! | 10 | those in which tables have indexes, streams and TTL |
 //! | 11 | those that serve transactions |
 //! | 12 | those that replicate tables to other regions |
-//! | 13 | those whose logs prove a backup complete, and whose regions drain before they leave |
+//! | 13 | those that prove backups and regions complete, check clocks and forks, report full disks and failed drives, link shards only where needed, move groups between shard numbers, run exports and imports, and store extended settings |
 
 use serde::{Deserialize, Serialize};
 
@@ -59,7 +59,7 @@ impl ClusterVersion {
     pub const TRANSFERS: ClusterVersion = ClusterVersion(13);
     /// From it on shards link only to those that share a group, and shard 0 relays for its node.
     pub const SPARSE_LINKS: ClusterVersion = ClusterVersion(13);
-    /// A shard reports that its drive has failed.
+    /// From it on a shard [reports](crate::message::peer::MemberStep::NoDrive) that its drive has failed.
     pub const DRIVES: ClusterVersion = ClusterVersion(13);
     /// From it on groups move between shard numbers, and nodes change their shard counts.
     pub const SHARD_MOVES: ClusterVersion = ClusterVersion(13);
