@@ -28,6 +28,9 @@ use crate::changes::{push_part, take_part};
 pub const RETENTION_MICROS: u64 = 24 * 3_600 * 1_000_000;
 /// How long a reader may go on from a position that had not expired when it last read.
 pub const ITERATOR_LIFETIME_MICROS: u64 = 15 * 60 * 1_000_000;
+/// A reader that finds the cluster's time further behind its own keeps looking it up: after a long outage, that time
+/// catches up in one step.
+pub const CLOCK_LAG_MICROS_MAX: i64 = 60_000_000;
 /// How long a row is stored. A reader that has fallen behind thus finds the expired record, and reports it instead of
 /// skipping it. The last ten minutes allow for clock skew.
 pub const STORED_MICROS: u64 = RETENTION_MICROS + ITERATOR_LIFETIME_MICROS + 600 * 1_000_000;

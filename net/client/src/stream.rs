@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use forebay_core::derived::stream::{
-    Entry, Event, ITERATOR_LIFETIME_MICROS, RETENTION_MICROS, Record, Shard, ShardId, records_key,
-    shards_key,
+    CLOCK_LAG_MICROS_MAX, Entry, Event, ITERATOR_LIFETIME_MICROS, RETENTION_MICROS, Record, Shard,
+    ShardId, records_key, shards_key,
 };
 use forebay_core::derived::stream_table_name;
 use forebay_core::item::{Item, ItemRef, Value};
@@ -118,6 +118,14 @@ impl Follower {
             let has_open_shards = self.poll().await?;
             if !self.records.is_empty() || (self.is_complete && !has_open_shards) {
                 break;
+            }
+            if self.offset_micros < -CLOCK_LAG_MICROS_MAX
+                && let Ok((_, Some(now_micros))) = self.table.settings_and_time().await
+            {
+                // The poll has found no record, so the step skips none.
+                let step_micros = now_micros.wrapping_sub(self.now_micros()) as i64;
+                self.offset_micros = self.offset_micros.saturating_add(step_micros);
+                self.read_micros = self.read_micros.saturating_add_signed(step_micros);
             }
             if !has_open_shards {
                 let state = self.table.settings().await?.1.feature_state;

@@ -86,8 +86,8 @@ pub(super) fn trimmed() -> Error {
 
 /// **Rule (fork).** The consumer is ahead of the stream.
 pub(super) fn rolled_back() -> Error {
-    let message = "The shard has no record at this position, so the table was put back to an earlier state. Read the \
-                   table again, and continue at TRIM_HORIZON.";
+    let message = "The shard has no record at this position. If it once had, the table was put back to an earlier \
+                   state: read the table again, and continue at TRIM_HORIZON.";
     Error::new(Exception::TrimmedDataAccess, message)
 }
 
@@ -191,6 +191,10 @@ impl Operation for GetShardIterator {
                 })
             }
         };
+        let is_at = |row: &&[u8]| match Entry::parse(row) {
+            Some(Entry::Record(record)) => Some(record.time_micros) == after_micros,
+            _ => false,
+        };
         let iterator = ShardIterator {
             table: self.name.table.clone(),
             table_ids: [table.record.id.0, context.tables[0].id.0],
@@ -199,8 +203,8 @@ impl Operation for GetShardIterator {
             closed_micros: shard.closed_micros,
             after_micros,
             issued_micros: context.now_micros,
-is_at_record: rows.payloads.iter().any(|row| matches!(Entry::parse(row), Some(Entry::Record(it)) if Some(it.time_micros) == after_micros)),
-clock: self.clock,
+            is_at_record: rows.payloads.iter().any(is_at),
+            clock: self.clock,
         };
         Ok(Next::json(&json!({ "ShardIterator": iterator.encode() })))
     }

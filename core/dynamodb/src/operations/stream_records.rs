@@ -10,7 +10,8 @@ use serde_json::json;
 
 use super::stream_iterator::{rolled_back, trimmed};
 use super::stream_names::{ShardIterator, sequence_number};
-use super::stream_table::{RowQuery, Rows};
+use super::stream_table::{RowQuery, Rows, StreamClock};
+use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
 use crate::json::{ObjectWriter, Params};
@@ -27,6 +28,8 @@ struct GetRecords {
     limit: u32,
     /// The timestamp that the first row must have, until that row is read.
     expected_micros: Option<u64>,
+    /// The next reply has the cluster's time.
+    awaits_clock: bool,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
@@ -38,7 +41,13 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         return Err(Error::new(Exception::LimitExceeded, message));
     }
     let table_names = [iterator.table.clone(), stream_table_name(&iterator.table)];
-    Ok(Box::new(GetRecords { table_names, iterator, limit: limit as u32, expected_micros: None }))
+    Ok(Box::new(GetRecords {
+        table_names,
+        iterator,
+        limit: limit as u32,
+        expected_micros: None,
+        awaits_clock: false,
+    }))
 }
 
 impl GetRecords {
@@ -119,10 +128,21 @@ impl Operation for GetRecords {
         iterator.is_at_record &=
             iterator.after_micros >= Some(iterator.clock.horizon_micros(context));
         self.expected_micros = iterator.after_micros.filter(|_| iterator.is_at_record);
-        Ok(self.query(context, None))
+        self.awaits_clock = iterator.clock.lags();
+        Ok(if self.awaits_clock {
+            describe_request(&self.iterator.table)
+        } else {
+            self.query(context, None)
+        })
     }
 
     fn reply(&mut self, context: &Context, _: usize, reply: &NativeReply) -> Result<Next> {
+        if std::mem::take(&mut self.awaits_clock) {
+            if Table::from_reply(reply, &self.iterator.table).is_ok() {
+                self.iterator.clock = StreamClock::read(context, reply);
+            }
+            return Ok(self.query(context, None));
+        }
         let mut rows = Rows::read(context, reply, &self.iterator.table)?;
         if let Some(time) =
             self.expected_micros.take_if(|_| !rows.payloads.is_empty() || rows.resume.is_none())

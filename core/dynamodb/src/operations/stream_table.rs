@@ -1,6 +1,6 @@
 //! Finds a stream by its ARN, and reads rows of the [stream table](forebay_core::derived::stream).
 
-use forebay_core::derived::stream::{RETENTION_MICROS, Shard};
+use forebay_core::derived::stream::{CLOCK_LAG_MICROS_MAX, RETENTION_MICROS, Shard};
 use forebay_core::expression::SortKeyCondition;
 use forebay_core::message::{ArchivedSettingsReply, Kind, SettingsReply};
 use forebay_core::table::{Stream, TableRecord, from_json};
@@ -30,6 +30,11 @@ impl StreamClock {
         StreamClock {
             offset_micros: now_micros.map_or(0, |it| it.wrapping_sub(context.now_micros) as i64),
         }
+    }
+
+    /// See [`CLOCK_LAG_MICROS_MAX`].
+    pub(super) fn lags(self) -> bool {
+        self.offset_micros < -CLOCK_LAG_MICROS_MAX
     }
 
     pub(super) fn now_micros(self, context: &Context) -> u64 {

@@ -336,6 +336,25 @@ fn a_routers_wrong_clock_hides_no_stream_shard_or_record() {
 }
 
 #[test]
+fn an_iterator_follows_the_clusters_time_when_that_catches_up_after_an_outage() {
+    let mut world = World { error_seconds: 200_000, ..World::new() };
+    world.rows.remove(&(records_key(PARENT), CLOSED.to_be_bytes().to_vec()));
+    let (key, open) = (
+        (shards_key(CREATED), PARENT.to_bytes().to_vec()),
+        Shard { stream: CREATED, id: PARENT, parent: None, closed_micros: None },
+    );
+    world.rows.insert(key, to_json(&open).into_bytes());
+    let mut iterator = world.iterator("LATEST", &Value::Null);
+    (world.now_micros, world.error_seconds) = (world.now_micros + 200_000 * SECOND, 0);
+    for _ in 0..2 {
+        let page = world.call("GetRecords", &iterator);
+        assert_eq!(page["Records"], json!([]), "{page}");
+        iterator = json!({ "ShardIterator": page["NextShardIterator"] });
+        world.rows.retain(|(partition, _), _| *partition != records_key(PARENT));
+    }
+}
+
+#[test]
 fn a_consumer_whose_last_record_was_rolled_back_gets_an_error() {
     let mut world = World::new();
     let start = merged(world.iterator("TRIM_HORIZON", &Value::Null), &json!({ "Limit": 2 }));

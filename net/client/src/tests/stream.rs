@@ -16,8 +16,8 @@ const HOUR_MICROS: u64 = 3_600_000_000;
 /// The cluster's time. The follower's own clock is decades ahead.
 const NOW_MICROS: u64 = 100 * HOUR_MICROS;
 
-/// One open shard, which always returns a record of this time.
-fn serve(asked: &Asked, time_micros: u64) -> Act {
+/// One open shard, which always returns a record of `time_micros`.
+fn serve(asked: &Asked, now_micros: u64, time_micros: u64) -> Act {
     let table = description(1, 1);
     if asked.kind == Kind::DescribeSettings {
         let mut settings = TableSettings::default();
@@ -26,7 +26,7 @@ fn serve(asked: &Asked, time_micros: u64) -> Act {
         return asked.reply(&SettingsReply {
             table: &settings
                 .add_to(table.to_item())
-                .with(SettingsReply::NOW, NOW_MICROS)
+                .with(SettingsReply::NOW, now_micros)
                 .to_bytes()
                 .unwrap(),
         });
@@ -59,7 +59,7 @@ async fn follow(node: &FakeNode) -> Follower {
 async fn a_follower_fails_for_good_once_its_last_record_may_have_been_deleted() {
     for (age_hours, expected) in [(24, None), (25, Some(ErrorCode::TooStale))] {
         let time_micros = NOW_MICROS - age_hours * HOUR_MICROS;
-        let node = FakeNode::start(1, move |asked| serve(&asked, time_micros)).await;
+        let node = FakeNode::start(1, move |asked| serve(&asked, NOW_MICROS, time_micros)).await;
         let mut follower = follow(&node).await;
         assert_eq!(follower.next().await.unwrap().unwrap().time_micros, time_micros);
         for _ in 0..2 {
@@ -71,12 +71,29 @@ async fn a_follower_fails_for_good_once_its_last_record_may_have_been_deleted() 
 #[tokio::test]
 async fn a_follower_fails_when_another_record_has_replaced_its_last_one() {
     let time_micros = AtomicU64::new(NOW_MICROS);
-    let node =
-        FakeNode::start(1, move |asked| serve(&asked, time_micros.fetch_add(1, Ordering::Relaxed)))
-            .await;
+    let node = FakeNode::start(1, move |asked| {
+        serve(&asked, NOW_MICROS, time_micros.fetch_add(1, Ordering::Relaxed))
+    })
+    .await;
     let mut follower = follow(&node).await;
     follower.next().await.unwrap();
     for _ in 0..2 {
         assert!(follower.next().await.unwrap_err().to_string().contains("was put back"));
+    }
+}
+
+#[tokio::test]
+async fn a_follower_goes_on_when_the_clusters_time_catches_up_after_an_outage() {
+    let (later_micros, mut queries) = (NOW_MICROS + 48 * HOUR_MICROS, 0);
+    let node = FakeNode::start(1, move |asked| {
+        queries += u32::from(asked.kind == Kind::Query);
+        // A poll has two queries. The time steps after the first poll, and the sweep follows the second.
+        let after = |count| if queries > count { later_micros } else { NOW_MICROS };
+        serve(&asked, after(2), after(4))
+    })
+    .await;
+    let mut follower = follow(&node).await;
+    for time_micros in [NOW_MICROS, later_micros] {
+        assert_eq!(follower.next().await.unwrap().unwrap().time_micros, time_micros);
     }
 }
