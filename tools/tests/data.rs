@@ -148,7 +148,9 @@ fn indexes_ttl_and_tail_work_across_a_split() {
         shell.refuses(&["index", "create", copy, "by-city", "--key", "id:S"], 1, "another type");
         shell.says(&["index", "list", copy], &listed("age:N"));
         let create = ["index", "create", copy, "by-city", "--key", "city:S", "--sort", sort];
-        shell.says(&create, "");
+        let created = shell.run(&create);
+        let is_noted = stderr(&created).contains("imported index: by-city global city:S,age:N");
+        assert_eq!((code(&created), is_noted), (0, copy == "other"), "{created:?}");
         shell.refuses(&create, 1, "has this name");
         shell.says(&["index", "list", copy], &listed(sort));
     }

@@ -131,7 +131,14 @@ pub(crate) fn index(IndexArgs { connection, command }: &IndexArgs) -> Result<(),
                 };
                 let schema = IndexSchema { partition: key.clone(), sort: sort.clone() };
                 let table = open(connection, table).await?;
+                let mut before = table.indexes().await.map_err(failed)?.into_iter();
+                let replaced = before
+                    .find(|it| it.name == *name && (it.key != schema || it.projected != projected));
                 table.add_index_with_key(name, schema, projected).await.map_err(failed)?;
+                if let Some(old) = replaced {
+                    let old = index_line(&old).replace('\t', " ");
+                    console::note(&format!("replacing the imported index: {}", old.trim_end()));
+                }
                 let report = |percent| console::note(&format!("backfilling {name}: {percent} %"));
                 let wait = async || table.wait_for_index(name, report).await;
                 Retries::on_throttle_or_outage().run(wait).await
