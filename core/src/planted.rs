@@ -146,8 +146,8 @@ bugs! {
         TrustOwnClock,
         /// Checked clock: expiry follows a jump of the time at once.
         AcceptJump,
-/// Checked clock: a sweep expires items by the time for timestamps, which follows a jump.
-ExpireByStampTime,
+        /// Checked clock: a sweep expires items by the time for timestamps, which follows a jump.
+        ExpireByStampTime,
         /// Completeness: a backup's time is the wall clock's, not its partitions' greatest timestamp.
         BackupByWallClock,
         /// Completeness: a backup does not wait until its marks cover all keys.
@@ -260,18 +260,18 @@ ExpireByStampTime,
         LeaveUnfilledBehind,
         /// A region that was put back from a copy goes on as if it had everything.
         IgnoreRegionRollback,
-/// A region that was put back keeps the items whose tombstones its peers have purged.
-KeepPurgedDeletes,
-/// A region that was put back deletes an item that one peer lacks, although another has it.
-PruneByOnePeer,
-/// A repair restores the items that only some replicas have, although no operator has chosen that.
-RepairRevives,
-/// A copy of a region sends its writes to the original's peers.
-SendFromClone,
-/// A recovered partition takes writes before it has its configuration again, so they get no versions.
-WriteUnconfigured,
-/// A copy of a cluster's files keeps the original's folder in the archive if it uploads first.
-IgnoreCopiedFiles,
+        /// A region that was put back keeps the items whose tombstones its peers have purged.
+        KeepPurgedDeletes,
+        /// A region that was put back deletes an item that one peer lacks, although another has it.
+        PruneByOnePeer,
+        /// A repair restores the items that only some replicas have, although no operator has chosen that.
+        RepairRevives,
+        /// A copy of a region sends its writes to the original's peers.
+        SendFromClone,
+        /// A recovered partition takes writes before it has its configuration again, so they get no versions.
+        WriteUnconfigured,
+        /// A copy of a cluster's files keeps the original's folder in the archive if it uploads first.
+        IgnoreCopiedFiles,
         /// A change of a global table's TTL stays in its region.
         KeepTtlRegional,
     }

@@ -149,6 +149,10 @@ async fn a_recovered_copy_keeps_its_tables_definitions_and_leaves_the_originals_
     nodes.restart(3);
 
     let (original, copy) = (nodes.node(0), nodes.node(3));
+    // The first writes reach the stream, also those to the lost partitions.
+    let recovered = connect(copy).await.table("orders").await.unwrap();
+    let mut early = Vec::from_iter((0..24).map(|it| Item::new().with("id", it.to_string())));
+    futures_util::future::join_all(early.iter().map(|it| put_patiently(&recovered, it))).await;
     put_and_archive(copy, "copy");
     put_and_archive(original, "original");
     assert_eq!(restored(original, &[]), ["shared", "original"]);
@@ -157,7 +161,12 @@ async fn a_recovered_copy_keeps_its_tables_definitions_and_leaves_the_originals_
     assert_eq!(restored(copy, &["--time", &before.to_string()]), ["shared"]);
     assert_eq!((forks(original).len(), forks(copy).len()), (0, 1));
 
-    let recovered = connect(copy).await.table("orders").await.unwrap();
+    let mut follower = recovered.follow(StreamStart::Oldest).await.unwrap();
+    while !early.is_empty() {
+        let next = tokio::time::timeout(PATIENCE, follower.next()).await.expect("a record");
+        let key = next.unwrap().unwrap().key;
+        early.retain(|it| *it != key);
+    }
     assert_eq!(recovered.ttl().await.unwrap().as_deref(), Some("last-change"));
     assert_eq!(recovered.stream_view().await.unwrap(), Some(StreamView::KeysOnly));
     assert_eq!(recovered.indexes().await.unwrap()[0].name, "by-size");

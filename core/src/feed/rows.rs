@@ -74,6 +74,9 @@ pub fn feed_key(group: GroupId, position: u64) -> RowKey {
     key(group, FEED, position)
 }
 
+/// What `forebay recover` stores as the configuration of a partition whose writes must wait for the next one.
+pub const CONFIG_AWAITED: &[u8] = b"null";
+
 /// The key of the queue's [`Config`](changes::Config).
 #[must_use]
 pub fn config_key(group: GroupId) -> RowKey {

@@ -14,6 +14,8 @@
 //! precedence over those that are only listed, and newer ones over older ones. Each gets the part
 //! of its range that is still free. Any range that remains starts as an empty partition.
 
+use std::collections::BTreeSet;
+
 use super::{Founder, PartitionDescription, TableDescription, TableStatus, validate_table_name};
 use crate::ids::{GroupId, ShardId};
 use crate::routing::{KeyRange, PartitionRecord, Separator};
@@ -76,13 +78,22 @@ fn range_of(partition: &PartitionDescription) -> KeyRange {
     KeyRange::of_hashes(partition.hash_first, partition.hash_last)
 }
 
-/// All tables anew. `sole` is the only founder of a group on a shard; `draw` gives ids that nobody has.
+/// All tables anew. `sole` is the only founder of a group on a shard; `draw` gives candidates for new ids.
 pub fn recover_tables(
     listed: Vec<TableDescription>,
     here: &[LocalPartition],
     sole: &dyn Fn(GroupId, ShardId) -> Founder,
     draw: &mut dyn FnMut() -> GroupId,
 ) -> Vec<RecoveredTable> {
+    // An earlier recovery may have drawn the same ids.
+    let taken = listed.iter().flat_map(|table| &table.partitions).map(|it| it.group);
+    let taken = BTreeSet::from_iter(taken.chain(here.iter().map(|it| it.group)));
+    let draw = &mut || loop {
+        let group = draw();
+        if !taken.contains(&group) {
+            break group;
+        }
+    };
     let mut tables: Vec<(TableDescription, bool)> =
         listed.into_iter().map(|table| (table, true)).collect();
     for LocalPartition { table: found, .. } in here {
@@ -134,9 +145,10 @@ fn assemble(
         let partition = PartitionDescription { group, shard, epoch, ..*partition };
         Some(Piece { range, partition, is_here: true })
     };
-    let mut found: Vec<Piece> =
-        here.iter().filter(|here| here.table.id == table.id).filter_map(own).collect();
-    found.sort_by_key(|piece| std::cmp::Reverse(piece.partition.epoch));
+    let mut local = Vec::from_iter(here.iter().filter(|here| here.table.id == table.id));
+    // The others come last: they have yet to split, or replace a lost partition and know only its hashes.
+    local.sort_by_key(|here| std::cmp::Reverse(here.holds.as_ref().map(|(_, epoch)| *epoch)));
+    let mut found: Vec<Piece> = local.into_iter().filter_map(own).collect();
     let is_absent = |partition: &&PartitionDescription| {
         found.iter().all(|piece| piece.partition.group != partition.group)
     };
@@ -353,6 +365,14 @@ mod tests {
             }
             assert_eq!(partitions.len() - tables[0].absent.len(), kept.len());
         }
+    }
+
+    #[test]
+    fn a_second_recovery_gives_no_partition_an_id_that_the_first_has_drawn() {
+        let first = recover(&[], &[here(10, &table(1, "orders", &[10, 11]))]).remove(0);
+        let drawn = groups(&first)[1].0;
+        let second = recover(&[], &[here(drawn, &first.description)]).remove(0);
+        assert_eq!(Vec::from_iter(groups(&second).iter().map(|it| it.0)), [drawn + 1, drawn]);
     }
 
     #[test]

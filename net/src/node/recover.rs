@@ -283,7 +283,7 @@ pub fn make(
     let plan = remaking.begin()?;
     remaking.replace_lost(|shard, files| format(remaking.directory(), shard, files))?;
     let az = Az(found.az);
-    let tables = tables_of(
+    let mut tables = tables_of(
         &found.shards,
         found
             .tables
@@ -294,6 +294,7 @@ pub fn make(
         Some(plan),
         az,
     );
+    let held = plan_holds(&mut tables, found, &plan);
     let started = Instant::now();
     for ShardFound { shard, groups, .. } in found.shards.iter().rev().filter(|shard| !shard.is_done)
     {
@@ -313,6 +314,12 @@ pub fn make(
         if let Some(archive) = found.archive.clone().filter(|_| shard == ShardId(0)) {
             fork_archive(&mut remains, archive, &plan).map_err(failed)?;
         }
+        for Held { group, payload, .. } in held.iter().filter(|it| it.shard == shard) {
+            if let Some(payload) = payload {
+                remains.create(*group, payload);
+            }
+            remains.hold_writes(*group).map_err(failed)?;
+        }
         progress(Stage::Writing(shard), 0, 0);
         let identity = NewIdentity {
             node_id: plan.node_id,
@@ -329,6 +336,55 @@ pub fn make(
     let cluster = found.clustered.then(|| list_of_nodes(&plan, found, old_id, before.as_deref()));
     remaking.finish(cluster.as_deref())?;
     Ok(plan)
+}
+
+/// A partition whose writes wait for its configuration, because they would miss its stream or the other regions.
+struct Held {
+    shard: ShardId,
+    group: GroupId,
+    /// Its description, if it was lost. The system group would create it without the hold.
+    payload: Option<Vec<u8>>,
+}
+
+/// **Rule (resync).** The lost partitions among them get new ids, because a shard may still list a dropped replica.
+fn plan_holds(tables: &mut [RecoveredTable], found: &Found, plan: &Plan) -> Vec<Held> {
+    let mut held = Vec::new();
+    for RecoveredTable { description: table, absent, .. } in tables {
+        let Some((_, settings)) = found.definitions.get(&table.id) else { continue };
+        let state = &settings.feature_state;
+        let is_global = state.replicas.as_ref().is_some_and(|it| it.regions.has_peers());
+        let has_consumers = is_global || state.stream().is_some();
+        // A restore writes to its closed table, which gets no configuration.
+        if !has_consumers || table.status != TableStatus::Active || settings.is_closed() {
+            continue;
+        }
+        for index in 0..table.partitions.len() {
+            let (partition, is_lost) = (&mut table.partitions[index], absent.contains(&index));
+            if is_lost && !found.lacks_partitions() {
+                continue;
+            }
+            if is_lost {
+                let place =
+                    [table.id.0, partition.group.0, partition.hash_first].map(u64::to_be_bytes);
+                let group = GroupId(
+                    Digest::of(&plan.node_id.to_be_bytes(), place.as_flattened()).0 as u64 | 1,
+                );
+                partition.group = group;
+                partition
+                    .founders
+                    .iter_mut()
+                    .flatten()
+                    .for_each(|it| it.id = sole_member(plan, group));
+            }
+            let (shard, group) = (partition.shard, partition.group);
+            let payload = is_lost.then(|| {
+                let alone = table.alone(group).expect("the table has the partition");
+                alone.to_item().to_bytes().expect("a description of three ranges is a valid item")
+            });
+            held.push(Held { shard, group, payload });
+        }
+    }
+    held
 }
 
 /// Writes the first checkpoint of a shard that replaces a lost one.

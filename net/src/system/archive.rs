@@ -146,7 +146,9 @@ impl SystemState {
     pub(crate) fn adopt_folder(&mut self, cluster_id: [u8; 16]) -> Result<(), String> {
         let mut archive = self.archive().cloned().ok_or("this cluster has no archive")?;
         let ancestor = archive.ancestors.iter_mut().find(|it| it.cluster_id == cluster_id);
-        ancestor.ok_or("this cluster has not left that folder; see the FORK lines of `forebay archive status`")?.is_adopted = true;
+        let unknown =
+            "this cluster has not left that folder; see the FORK lines of `forebay archive status`";
+        ancestor.ok_or(unknown)?.is_adopted = true;
         self.store_archive(archive)
     }
 

@@ -307,7 +307,7 @@ fn disaster_recovery_ends_the_run_and_its_rows_are_trimmed() {
     rig.write_randomly(100);
     rig.checkpoint();
     rig.write_randomly(5);
-    rig.restart(Sim::after_recover);
+    rig.restart(|sim| sim.after_recover(None));
     let page = rig.sim.call(rig.client, &scan(rig.table.id.0)).page();
     assert!(page.items.iter().map(bytes).eq(rig.items.values().cloned()));
     let status = rig.status();

@@ -394,17 +394,19 @@ impl Sim {
         Sim::over(self.config, disks, seed)
     }
 
-    /// The node of one shard, after a kill and `forebay recover`.
-    pub(crate) fn after_recover(&mut self) -> Sim {
+    /// The node of one shard, after a kill and `forebay recover`, which holds the writes of this partition.
+    pub(crate) fn after_recover(&mut self, held: Option<forebay_core::ids::GroupId>) -> Sim {
         let mut disk = self.hosts[0].disk.after_process_crash(&mut self.random);
         let (store, old_id) = (self.config.store(0), self.config.node_id);
-        let salvage = Salvage::read(store, old_id, &mut Blocking(&mut disk), &mut |_| {});
+        let mut salvage =
+            Salvage::read(store, old_id, &mut Blocking(&mut disk), &mut |_| {}).unwrap();
+        held.into_iter().for_each(|group| salvage.hold_writes(group).unwrap());
         let node_id = old_id + 1;
         let me = ReplicationIdentity::alone(node_id.to_be_bytes(), ShardId(0));
         let member = &|group| me.sole_member(group).0;
         let identity =
             NewIdentity { node_id, log_id: node_id as u64, peer: me.peer, az: Az(0), member };
-        salvage.unwrap().refound(&identity, &mut Blocking(&mut disk), self.now).unwrap();
+        salvage.refound(&identity, &mut Blocking(&mut disk), self.now).unwrap();
         Sim::over(SimConfig { node_id, ..self.config }, vec![disk], self.random.bits())
     }
 

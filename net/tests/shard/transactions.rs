@@ -302,6 +302,31 @@ fn recovery_ends_what_a_coordinator_has_left() {
 }
 
 #[test]
+fn a_recovered_partition_holds_puts_commits_and_splits_until_it_is_configured() {
+    let mut bank = Bank::new(2);
+    let (group, now) = (bank.table.partitions[0].group, bank.sim.now);
+    bank.stopped_transfer("rent", 2);
+    bank.sim = bank.sim.after_recover(Some(group));
+    (bank.sim.now, bank.client) = (now.max(bank.sim.now), bank.sim.connect(0));
+    let (_, other) = bank.begin_puts(1).1.remove(0);
+    for _ in 0..2 {
+        bank.recover(100_000_000);
+        bank.assert_balances(100, 90);
+        assert!(matches!(bank.put(&other), Reply::Error(it) if it.message.contains("recovered")));
+    }
+    let cut = Separator::before_hash(1 << 62);
+    assert!(bank.sim.hosts[0].shard.split(group, cut, bank.sim.now).is_err());
+    bank.configure_queue(Limits::default());
+    bank.recover(2_000_000);
+    bank.assert_balances(110, 90);
+
+    // No configuration follows a recovery that has lost the table's definition.
+    bank.sim = bank.sim.after_recover(None);
+    bank.client = bank.sim.connect(0);
+    assert_eq!(bank.put(&other), Reply::Written(None));
+}
+
+#[test]
 fn a_split_waits_for_locks_and_its_child_finds_the_receipts() {
     let mut bank = Bank::new(1);
     let open = bank.stopped_transfer("rent", 1);

@@ -5,7 +5,6 @@
 use futures_util::TryStreamExt;
 
 use crate::archive::Archive;
-
 use crate::error::Error;
 use crate::layout::{Folder, HOUR_MICROS, TableKey};
 use crate::timeline::Window;

@@ -15,7 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use forebay_core::ids::{GroupId, Lsn, ShardId, Slot};
+use forebay_core::item::ItemRef;
 use forebay_core::paxos::MemberId;
+use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_net::metrics::ShardMetrics;
@@ -558,10 +560,17 @@ impl Node {
         }
     }
 
-    /// Does what `forebay recover` does to a shard of a standalone node that does not run.
-    pub(super) fn recover(&mut self, now: u64) -> Result<(), OpenError> {
+    /// Does what `forebay recover` does to a shard of a standalone node that does not run, and has this global table.
+    pub(super) fn recover(&mut self, table: &str, now: u64) -> Result<(), OpenError> {
         let (config, old_id) = (self.store_config(), node_id(self.place(), self.life));
-        let salvage = store::Salvage::read(config, old_id, &mut self.disk, &mut |_| {})?;
+        let mut salvage = store::Salvage::read(config, old_id, &mut self.disk, &mut |_| {})?;
+        for found in Vec::from_iter(salvage.groups()) {
+            let item = ItemRef::validate(&found.payload);
+            if item.is_ok_and(|it| TableDescription::from_item(it).is_ok_and(|it| it.name == table))
+            {
+                salvage.hold_writes(found.group)?;
+            }
+        }
         self.life += 1;
         let node_id = node_id(self.place(), self.life);
         let identity = store::NewIdentity {

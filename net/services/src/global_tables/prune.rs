@@ -72,7 +72,6 @@ pub(super) async fn prune(
 
 #[cfg(test)]
 mod tests {
-
     use std::net::SocketAddr;
     use std::rc::Rc;
 

@@ -78,7 +78,7 @@ impl Groups {
         {
             return Err(Refused::Overloaded.into());
         }
-        if self.is_heir(group) {
+        if self.is_heir(group) || self.awaits_config(group) {
             return Err(Refused::Overloaded.into());
         }
         let queue = self.queue(group).map(Queue::inheritance);

@@ -27,15 +27,12 @@ use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::refusal::{RETRY_NANOS, Refusal};
 use crate::shard::request::waiting::Wait;
 
-/// How long writes wait for a recovered partition's configuration. None comes if the table's definition was lost.
-const RECOVERED_WAIT_NANOS: u64 = 60 * Nanos::PER_SECOND;
-
 /// A partition's queue, as its leader has proposed it.
 #[derive(Debug)]
 pub(in crate::shard) enum LedQueue {
     /// It has no configuration. `forebay recover` leaves the records after `trimmed`, up to `head`.
-    /// Until `held_until` it takes no writes, which would miss its stream and the other regions.
-    Blank { trimmed: Place, head: Place, held_until: Nanos },
+    /// If it `is_held`, it takes no writes, which would miss its stream and the other regions.
+    Blank { trimmed: Place, head: Place, is_held: bool },
     /// A split's child that has not found its parent's configuration. It takes no writes.
     Heir,
     /// `is_watched`: a pump has read everything, and wants to hear of the next record.
@@ -88,6 +85,12 @@ impl Groups {
     /// Whether the group is a split's child that waits for its configuration.
     pub(in crate::shard) fn is_heir(&self, group: GroupOrdinal) -> bool {
         self.led(group).is_some_and(|led| matches!(led.queue, Some(LedQueue::Heir)))
+    }
+
+    /// Whether the group was recovered, and its writes wait for its configuration.
+    pub(in crate::shard) fn awaits_config(&self, group: GroupOrdinal) -> bool {
+        self.led(group)
+            .is_some_and(|led| matches!(led.queue, Some(LedQueue::Blank { is_held: true, .. })))
     }
 
     /// The queues that are loaded here. The node needs a pump if there is one.
@@ -147,9 +150,6 @@ impl Groups {
         let head = self.place_at(group, u64::MAX)?.unwrap_or_default();
         let state = self.stored_json::<State>(group, &rows::queue_state_key(id))?;
         let config = self.stored_json::<Config>(group, &rows::config_key(id))?;
-        let had_consumers = config
-            .as_ref()
-            .map(|it| it.base().is_some_and(|it| it.origin().is_some() || it.stream.is_some()));
         if let Some((state, config)) = state.zip(config) {
             let queue = Box::new(Queue::new(id.0, head, state, config));
             return Ok(LedQueue::Running { queue, is_watched: true });
@@ -166,9 +166,11 @@ impl Groups {
             trimmed = Place { position: position - 1, time_micros: 0, offset_bytes };
             Visit::Stop
         }))?;
-        let is_held = had_consumers.unwrap_or(inherits) && !planted::has(Flaw::WriteUnconfigured);
-        let held_until = if is_held { self.now + RECOVERED_WAIT_NANOS } else { Nanos(0) };
-        Ok(LedQueue::Blank { trimmed, head, held_until })
+        let is_held = matches!(
+            self.store.get(group, &rows::config_key(id)),
+            Read::Item(rows::CONFIG_AWAITED)
+        ) && !planted::has(Flaw::WriteUnconfigured);
+        Ok(LedQueue::Blank { trimmed, head, is_held })
     }
 
     /// For an heir: the configuration that the parent's replica on this shard has applied, if that will do.
@@ -296,7 +298,7 @@ impl Groups {
                 "the partition has just split, and waits for its indexes' definitions",
                 RETRY_NANOS,
             ),
-            Some(LedQueue::Blank { held_until, .. }) if self.now < *held_until => (
+            Some(LedQueue::Blank { is_held: true, .. }) => (
                 "the partition was recovered, and waits for its table's definition",
                 100 * Nanos::PER_MILLI,
             ),
@@ -318,7 +320,8 @@ impl Groups {
         cause: Cause,
     ) -> Option<Result<Option<Mark>, Refusal>> {
         // **Rule T12.** A commit was checked when it was prepared. An index that was added since skips an unfit key.
-        if !matches!(cause, Cause::Commit(_)) {
+        // But without a version, another region's older value would replace the commit's.
+        if !matches!(cause, Cause::Commit(_)) || self.awaits_config(group) {
             if cause != Cause::Remote
                 && let Err(refusal) = self.check_not_leaving(group)
             {

@@ -310,6 +310,13 @@ impl Salvage {
         Ok(())
     }
 
+    /// Has a partition reject writes until its change queue is configured again. It fails and panics like
+    /// [`Salvage::write`].
+    pub fn hold_writes(&mut self, group: GroupId) -> Result<(), OpenError> {
+        self.opening.groups.get_mut(self.found[&group].ordinal).has_reserved = true;
+        self.write(group, &rows::config_key(group), Some(rows::CONFIG_AWAITED))
+    }
+
     /// Makes this shard the only member of every group that is here, under new identities, with everything
     /// that was read. Before this ends well, the shard is what it was; after it, an ordinary opening under
     /// the new identity finds it.

@@ -9,9 +9,9 @@
 
 use std::collections::VecDeque;
 
+use forebay_core::entry;
 use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
 use forebay_core::split::{Lineage, Split};
-use forebay_core::{changes, entry};
 
 use super::{Entry, Salvage, stage};
 use crate::block::{BLOCK_BYTES, BlockBuf, DiskOp, OpId, ShardFile};
@@ -270,7 +270,6 @@ impl Salvage {
         if found.entries.get(&slot).is_some_and(|held| held.ballot > ballot) {
             return Ok(());
         }
-        let config_key = forebay_core::feed::rows::config_key(header.group);
         let (mut writes, mut split) = (Vec::new(), None);
         if header.kind == RecordKind::SPLIT {
             split = Split::from_bytes(record.payload).map(Box::new);
@@ -289,12 +288,6 @@ impl Salvage {
             Some(entry::Entry::Queued(record)) => {
                 self.opening.groups.get_mut(found.ordinal).has_reserved = true;
                 writes.extend(record.write());
-                // By its configuration, the recovered partition knows that its writes need records.
-                if let changes::Body::Control(control) = record.body()
-                    && !control.config.is_empty()
-                {
-                    writes.push(entry::Write { key: &config_key, item: Some(control.config) });
-                }
             }
             Some(_) => {}
             None => {

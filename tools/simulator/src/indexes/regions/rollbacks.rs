@@ -237,7 +237,7 @@ impl Script {
         let mut world = World::scripted(&options, self.started, disks, self.now);
         self.started += 1;
         for node in world.nodes.iter_mut().filter(|_| how == Start::Recovered) {
-            node.recover(self.now).map_err(|error| format!("a recovery fails: {error}"))?;
+            node.recover(TABLE, self.now).map_err(|error| format!("a recovery fails: {error}"))?;
         }
         let (ledger, (found, wants_repair)) = (Rc::clone(&self.ledger), Default::default());
         let user = Rc::new(User { ledger, is_clone: how == Start::Clone, found, wants_repair });
