@@ -10,10 +10,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::ids::{GroupId, Slot, TableId};
+use forebay_core::item::{Item, ItemRef, ValueRef};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupReport, MemberStep};
 use forebay_core::paxos::MemberId;
 use forebay_core::random;
+use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::table::{TableRecord, TableStatus};
 use forebay_core::time::Nanos;
 
@@ -21,6 +23,31 @@ use super::{Chosen, SLICE, Seen, SystemState, mark_closed};
 
 /// The minimum interval between writes of a table item that contains all its partitions.
 const WHOLE_NANOS: u64 = 100 * Nanos::PER_MILLI;
+
+/// Attributes of a new member's description, which otherwise has only hashes: the partition's boundaries, if they
+/// lie within a partition key. Older releases ignore them.
+const BOUNDARIES: [&str; 2] = ["first_key", "end_key"];
+
+fn with_boundaries(mut description: Item, range: &KeyRange) -> Item {
+    for (name, boundary) in BOUNDARIES.into_iter().zip([Some(range.first()), range.end()]) {
+        if let Some(boundary) = boundary.filter(|it| it.divides_hash()) {
+            description = description.with(name, boundary.as_bytes().to_vec());
+        }
+    }
+    description
+}
+
+/// Narrows the range of a member's `hashes` to the boundaries in its description. None if nothing remains.
+pub(crate) fn exact_range(description: ItemRef<'_>, hashes: &KeyRange) -> Option<KeyRange> {
+    let [first, end] = BOUNDARIES.map(|name| match description.as_map().get(name) {
+        Some(ValueRef::B(bytes)) => Separator::from_bytes(bytes),
+        _ => None,
+    });
+    KeyRange::new(
+        first.unwrap_or_else(|| hashes.first().clone()),
+        end.or_else(|| hashes.end().cloned()),
+    )
+}
 
 /// Tables in the old format, whose items contain their partitions.
 #[derive(Debug, Default)]
@@ -172,8 +199,8 @@ impl SystemState {
         }
         let Some((table, index)) = self.catalog.find(*group) else { return false };
         let description = table.record.describe_some(table.partitions.some(index, 1));
-        let item =
-            mark_closed(description.to_item(), self.closes_members(description.id)).to_bytes();
+        let item = with_boundaries(description.to_item(), &table.partitions.get(index).range);
+        let item = mark_closed(item, self.closes_members(description.id)).to_bytes();
         *payload = item.expect("a description of three ranges is a valid item");
         true
     }
@@ -193,5 +220,27 @@ impl SystemState {
         let newer = report.is_none_or(|report| report.at.slot >= slot);
         let is_known = !self.is_loading();
         is_known && newer && self.placement.may_drop(group, member, written.unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_member_learns_boundaries_within_a_partition_key() {
+        let key = |day: u8| vec![0, 0, 0, 0, 0, 0, 0, 7, day];
+        let at = |day| Separator::from_bytes(&key(day));
+        let range = |first: Option<Separator>, end| KeyRange::new(first.unwrap(), end).unwrap();
+        for (range, stored) in [
+            (KeyRange::of_hashes(7, 9), Item::new()),
+            (range(at(1), None), Item::new().with("first_key", key(1))),
+            (range(at(1), at(2)), Item::new().with("first_key", key(1)).with("end_key", key(2))),
+        ] {
+            assert_eq!(with_boundaries(Item::new(), &range), stored);
+            let ((first, last), bytes) = (range.hashes(), stored.to_bytes().unwrap());
+            let hashes = KeyRange::of_hashes(first, last);
+            assert_eq!(exact_range(ItemRef::trusted(&bytes), &hashes), Some(range));
+        }
     }
 }

@@ -47,7 +47,7 @@ use crate::shard::request::waiting::{Request, Then, Wait};
 use crate::shard::{Caller, Unreadable};
 use crate::system::{
     Answer, Begin, CLOSED, DEAD_AFTER_NANOS, Malformed, NewTable, NotStored, Order, SystemState,
-    Topology,
+    Topology, exact_range,
 };
 
 /// Names in one ListTables page at most.
@@ -241,7 +241,8 @@ impl Control {
             Some(lineage) => (lineage.range().clone(), lineage.epoch()),
             None => {
                 let own = description.partitions.iter().find(|partition| partition.group == id)?;
-                (KeyRange::of_hashes(own.hash_first, own.hash_last), own.epoch)
+                let hashes = KeyRange::of_hashes(own.hash_first, own.hash_last);
+                (exact_range(ItemRef::trusted(payload), &hashes)?, own.epoch)
             }
         };
         if groups.store.groups.lineage(group).is_some() {

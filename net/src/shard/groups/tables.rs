@@ -111,9 +111,12 @@ impl Table {
         if epoch != 0 && epoch < found.described {
             return Err(Refusal::outdated(epoch, found.epoch));
         }
-        // If the partition split in this turn, the range recorded here is too wide.
+        // The range recorded here is too wide if the partition has just split, or if an older release ordered this
+        // member: its orders round the range to whole hashes.
         match store.groups.lineage(found.group) {
-            Some(lineage) if lineage.epoch() != found.epoch => Err(Refusal::at_fence(found.group)),
+            Some(lineage) if lineage.epoch() != found.epoch || *lineage.range() != found.range => {
+                Err(Refusal::at_fence(found.group))
+            }
             _ => Ok((found.group, &found.range)),
         }
     }
@@ -320,13 +323,26 @@ impl Tables {
     /// Updates the group's range and epoch from the store. Splits that a member passed by snapshot
     /// produce no event.
     pub(in crate::shard) fn follow(&mut self, store: &Store, group: GroupOrdinal) {
-        if let Some(partition) = self.partition_mut(group)
+        if self.by_group.contains_key(&group)
             && let Some(lineage) = store.groups.lineage(group)
             && !planted::has(Flaw::KeepOldRange)
         {
-            (partition.range, partition.epoch) = (lineage.range().clone(), lineage.epoch());
-            self.announce(group);
+            self.set_range(group, lineage.range(), lineage.epoch());
         }
+    }
+
+    fn set_range(&mut self, group: GroupOrdinal, range: &KeyRange, epoch: u64) {
+        let Some(partition) = self.partition_mut(group) else { return };
+        let has_same_start = partition.range.first() == range.first();
+        (partition.range, partition.epoch) = (range.clone(), epoch);
+        if !has_same_start {
+            self.withdraw(group);
+            let (id, first) = self.by_group.get_mut(&group).expect("just found");
+            first.clone_from(range.first());
+            let partitions = &mut self.by_id.get_mut(&*id).expect("just found").partitions;
+            partitions.sort_by(|one, other| one.range.first().cmp(other.range.first()));
+        }
+        self.announce(group);
     }
 
     /// Applies a split: shrinks the parent's range, and adds `child` if it has a member on this
@@ -384,5 +400,47 @@ impl Tables {
 
     pub(in crate::shard) fn partition_count(&self) -> usize {
         self.by_id.values().map(|table| table.partitions.len()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus};
+
+    use super::*;
+
+    #[test]
+    fn a_rounded_range_that_becomes_exact_is_found_and_leaves_no_stale_redirect() {
+        let (id, siblings) = (TableId(1), Siblings::default());
+        let record = TableRecord {
+            id,
+            name: "days".to_owned(),
+            schema: KeySchema::partition_only("id", KeyType::S),
+            hash_seed: Default::default(),
+            status: TableStatus::Active,
+            created_unix_millis: 0,
+            founded: false,
+            capacity: None,
+        };
+        let description = record.with_partitions(Vec::new());
+        let key = |day: u8| [0, 0, 0, 0, 0, 0, 0, 7, day];
+        let at = |day| Separator::from_bytes(&key(day)).unwrap();
+        let days = |first, end| KeyRange::new(at(first), Some(at(end))).unwrap();
+        let mut tables = Tables { siblings: Some(siblings.clone()), ..Tables::default() };
+        tables.publish_at(([127, 0, 0, 1], 1).into());
+        let other = Publisher { siblings, address: ([127, 0, 0, 1], 2).into() };
+        let redirects = |day: u8| other.redirect(id, Position::At(&key(day)), 0).is_some();
+
+        let (early, late) = (GroupOrdinal(0), GroupOrdinal(1));
+        tables.add(&description, days(10, 20), 2, early);
+        tables.add(&description, KeyRange::of_hashes(7, 7), 4, late);
+        tables.set_range(late, &days(30, 40), 4);
+        let find = |day: u8| Some(tables.by_id[&id].find(Position::At(&key(day)))?.group);
+        assert_eq!([5, 15, 35].map(find), [None, Some(early), Some(late)]);
+        assert!(tables.publish());
+        assert_eq!([5, 15, 35].map(redirects), [false, true, true]);
+        tables.remove_group(late);
+        assert!(tables.publish());
+        assert_eq!([5, 15, 35].map(redirects), [false, true, false]);
     }
 }
