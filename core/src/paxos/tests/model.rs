@@ -317,8 +317,10 @@ impl Small {
             }
             // A member may be elected while its promotion is accepted and not yet known as chosen.
             let pending = (state.chosen.len() as u64 + 1..).map_while(|at| member.record(Slot(at)));
-            let mut known = pending.filter_map(|record| record.configuration).chain([newest]);
-            if known.all(|it| it.find(member.id).is_some_and(|it| it.role == MemberRole::Log)) {
+            let role = |known: Configuration| Some(known.find(member.id)?.role);
+            let mut roles = pending.filter_map(|record| role(record.configuration?));
+            let is_promoted = member.disk.keeps_state && roles.any(|it| it == MemberRole::Storage);
+            if role(newest) == Some(MemberRole::Log) && !is_promoted {
                 state.broken = Some("a log replica leads");
             }
             let at = At { now: Nanos(state.now), liveness: &member.liveness, random: 0 };
