@@ -258,10 +258,18 @@ impl Reassignment {
             |shard: &ShardId| layout.is_none() || self.saved(*shard, "superblocks").exists();
         let mut changed = self.directory.shards().filter(was_there);
         changed.try_for_each(|shard| self.directory.check_drive(shard))?;
+        // First, or a start after an interrupted undo would take the plan as finished, and remove the undo files.
+        let saved = before.join(NODE);
+        let node = fs::read(&saved).map_err(at(&saved))?;
+        self.directory.set_file(NODE, Some(&node))?;
         for shard in self.directory.shards().filter(|it| self.is_replaced(*it)) {
             if !self.is_lost(shard) {
                 let folder = self.directory.shard_path(shard);
-                fs::remove_dir_all(&folder).map_err(at(&folder))?;
+                // A folder that lacks some files would not open again.
+                let unfinished = folder.with_extension("new");
+                fs::rename(&folder, &unfinished).map_err(at(&folder))?;
+                sync_directory(&self.directory.drive_path(shard))?;
+                fs::remove_dir_all(&unfinished).map_err(at(&unfinished))?;
             }
             // Once the layout is restored, the shard's path leads to its original again.
             remove_if_there(&self.saved(shard, "created"))?;
@@ -288,9 +296,6 @@ impl Reassignment {
                 .map_err(at(&self.directory.shard_path(shard)))?;
         }
         self.directory.set_file(CLUSTER, read_if_there(&before.join(CLUSTER))?.as_deref())?;
-        let saved = before.join(NODE);
-        let node = fs::read(&saved).map_err(at(&saved))?;
-        self.directory.set_file(NODE, Some(&node))?;
         forget(&self.directory)
     }
 

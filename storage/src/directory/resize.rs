@@ -18,16 +18,16 @@ use super::{
 };
 use crate::marks;
 
-/// The marks come last, because they have the incarnation.
-const SHARD_FILES: [&str; 3] = ["log", "pages", "marks"];
+/// In the order of deletion. A shard without pages counts as deleted, and the marks have the incarnation.
+const SHARD_FILES: [&str; 3] = ["pages", "log", "marks"];
 
 fn removed(shard: ShardId) -> String {
     format!("shard-{shard}.removed")
 }
 
 impl DataDirectory {
-    /// Sets the number of shards. The first `listed` ones, which the cluster knows, keep their files. Further ones
-    /// begin empty. The caller must have checked that shards which go are drained.
+    /// Sets the number of shards. The first `listed` ones, which the cluster knows, keep their files, if they have
+    /// any. The others begin empty. The caller must have checked that shards which go are drained.
     ///
     /// # Errors
     /// The count is unchanged.
@@ -37,10 +37,11 @@ impl DataDirectory {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<DataDirectory, DirectoryError> {
         self.drives().map_or(Ok(()), |drives| drives.assign(self.geometry.shards..count))?;
-        let new = (self.geometry.shards.max(listed)..count).map(ShardId);
+        let added = (self.geometry.shards..count).map(ShardId);
+        let new = Vec::from_iter(added.filter(|it| it.0 >= listed || self.is_deleted(*it)));
         let log_bytes = self.geometry.log_bytes();
         let total_bytes = log_bytes * new.len() as u64;
-        let created = (0u64..).zip(new.clone()).try_for_each(|(index, shard)| {
+        let created = (0u64..).zip(&new).try_for_each(|(index, &shard)| {
             self.delete_shard(shard)?;
             create_shard(&self.shard_path(shard), log_bytes, &mut |bytes| {
                 progress(Progress { done_bytes: index * log_bytes + bytes, total_bytes });
@@ -48,7 +49,7 @@ impl DataDirectory {
             sync_directory(&self.drive_path(shard))
         });
         // Give the space back, because a full disk is the likely cause.
-        created.inspect_err(|_| new.for_each(|shard| _ = self.delete_shard(shard)))?;
+        created.inspect_err(|_| new.iter().for_each(|shard| _ = self.delete_shard(*shard)))?;
         self.geometry.shards = count;
         let (version, cluster) = *self.mark();
         self.write_ready(version, cluster)?;
@@ -62,6 +63,11 @@ impl DataDirectory {
     pub fn delete_surplus_shards(&self) -> Result<(), DirectoryError> {
         let surplus = (self.geometry.shards..SHARDS_PER_NODE as u16).map(ShardId);
         surplus.filter(|it| self.check_drive(*it).is_ok()).try_for_each(|it| self.delete_shard(it))
+    }
+
+    fn is_deleted(&self, shard: ShardId) -> bool {
+        let pages = self.check_drive(shard).map(|()| self.shard_path(shard).join("pages"));
+        pages.is_ok_and(|path| matches!(path.try_exists(), Ok(false)))
     }
 
     fn delete_shard(&self, shard: ShardId) -> Result<(), DirectoryError> {

@@ -63,6 +63,10 @@ fn a_lower_shard_count_deletes_nothing_until_the_cluster_has_recorded_it() {
     let small = resize((2, 4));
     small.delete_surplus_shards().unwrap();
     assert_eq!([1, 2, 3].map(|it| small.shard_path(ShardId(it)).exists()), [true, false, false]);
+    drop(small);
+    // The cluster has recorded four shards, and the node learns that only after it has deleted two.
+    drop(resize((4, 4)));
+    assert_eq!(open(dir.path()).unwrap().shards().count(), 4);
 }
 
 #[test]
@@ -394,7 +398,13 @@ fn a_directory_that_is_made_another_nodes_opens_for_neither_in_between_and_can_g
     remaking.finish(Some(b"cluster")).unwrap();
     let remaking = Reassignment::open(dir.path()).unwrap();
     assert!(remaking.is_finished() && remaking.directory().node_id() == plan.node_id);
-    remaking.go_back().unwrap();
+    // The undo is interrupted between two shards.
+    let saved = dir.path().join("before-recover/shard-1.superblocks");
+    fs::remove_file(&saved).unwrap();
+    remaking.go_back().unwrap_err();
+    assert!(matches!(open(dir.path()), Err(DirectoryError::Unfinished { .. })));
+    fs::write(&saved, &before).unwrap();
+    Reassignment::open(dir.path()).unwrap().go_back().unwrap();
     assert_eq!(superblocks(dir.path()), before);
     assert!(!dir.path().join("cluster.json").exists());
     assert_eq!(open(dir.path()).unwrap().node_id(), id);
