@@ -598,6 +598,16 @@ impl Placement {
         let dead = members.iter().enumerate().find(gone).map(|(_, member)| *member);
         let learner = members.iter().find(|member| configuration.is_learner(member.id)).copied();
         if let Some(lost) = learner.filter(|learner| dead.is_some_and(|d| d.id == learner.id)) {
+            // After an interrupted move within a node, it has the third copy. Once it is removed, its shard keeps
+            // that data and takes no new member, so it stays until another shard can.
+            let voters = Vec::from_iter(configuration.voters().copied());
+            if voters.len() < MEMBERS_WANTED
+                && self.balance.is_kept(lost.peer)
+                && !self.heard.contains(&lost.peer)
+                && self.choose(id, None, &voters).is_none()
+            {
+                return self.copy_without_spare(&voters).unwrap_or(Next::Wait);
+            }
             // A learner has no vote, so removing it does not affect the quorum.
             let order = MemberStep::Remove { group: id, slot, member: lost.id };
             return Next::Order(leader, order, RETRY_NANOS);
@@ -661,8 +671,11 @@ impl Placement {
 
     /// Whether a new member of the group may be on that shard, next to the members `left`.
     fn is_free(&self, group: GroupId, peer: Peer, left: &[Member]) -> bool {
-        let occupied = self.occupied.iter().any(|(id, at, _)| (*id, *at) == (group, peer));
-        self.heard.contains(&peer) && !occupied && self.fits_beside(peer, left)
+        self.heard.contains(&peer) && !self.is_occupied(group, peer) && self.fits_beside(peer, left)
+    }
+
+    fn is_occupied(&self, group: GroupId, peer: Peer) -> bool {
+        self.occupied.iter().any(|(id, at, _)| (*id, *at) == (group, peer))
     }
 
     /// Whether the shard shares no node with these members, and no AZ where there are enough.

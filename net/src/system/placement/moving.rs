@@ -235,8 +235,7 @@ impl Placement {
                     orders.extend(slot.map(|slot| (from, order(slot))));
                 }
                 Move::Member { group: id, from, to } => {
-                    let is_occupied =
-                        self.occupied.iter().any(|(group, at, _)| (*group, *at) == (id, to));
+                    let is_occupied = self.is_occupied(id, to);
                     let az = self.nodes[node_of(to)].az;
                     let Some(group) = self.groups.get_mut(&id).filter(|_| !is_occupied) else {
                         continue;

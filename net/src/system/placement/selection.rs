@@ -41,7 +41,8 @@ impl Placement {
             } else if id == GroupId::SYSTEM || !self.balance.changes_numbers {
                 Some(peer_of(place, self.groups[&id].shard))
             } else {
-                self.balance.best_shard(place, &beside, means, |peer| !self.is_dead(peer))
+                let is_usable = |peer| !self.is_dead(peer) && !self.is_occupied(id, peer);
+                self.balance.best_shard(place, &beside, means, is_usable)
             }
         };
         let rank = |(peer, az): &(Peer, Az)| {
@@ -125,7 +126,12 @@ impl Placement {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::DEAD_AFTER_NANOS;
+    use forebay_core::ids::{Ballot, Slot};
+    use forebay_core::message::peer::{GroupReport, Marks, MemberStep};
+    use forebay_core::paxos::{Change, Configuration, ConfigurationAt, MemberId};
+    use forebay_core::time::Nanos;
+
+    use super::super::{DEAD_AFTER_NANOS, Next};
     use super::*;
     use crate::system::balance::Load;
 
@@ -188,6 +194,33 @@ mod tests {
         assert_eq!(numbers(placement.founders_beside(0, |it| it.shard().0.into())), [0; 3]);
         placement.dead.extend([0, 1, 3].map(|number| peer_of(0, ShardId(number))));
         assert!(placement.founders(0).iter().all(|(peer, _)| !placement.is_dead(*peer)));
+    }
+
+    #[test]
+    fn a_group_that_a_move_has_left_with_two_voters_gets_its_third_node_back() {
+        let (mut placement, group) = (placement(&[(0, 2), (1, 2), (2, 2)]), GroupId(1));
+        let [a, b, old, new] =
+            [(0, 0), (1, 0), (2, 0), (2, 1)].map(|it| peer_of(it.0, ShardId(it.1)));
+        let voters = [(MemberId(1), a, Az(0)), (MemberId(2), b, Az(1))];
+        let two = Configuration::bootstrap(&voters, 2).unwrap();
+        let learner = Change::AddLearner { id: MemberId(4), peer: new, az: Az(2) };
+        let at = ConfigurationAt { slot: Slot(9), configuration: two.changed(learner, 3).unwrap() };
+        let mut report = GroupReport { group, ballot: Ballot(1), at, marks: Marks::default() };
+        placement.know(group, ShardId(0), [a, b, old].into_iter());
+
+        report.marks.set_unreached(2);
+        placement.reported(a, report);
+        (placement.heard, placement.apart) = ([a, b].into(), [(a, new), (b, new)].into());
+        assert!(matches!(placement.next(group, &mut || 5), Next::Wait));
+
+        placement.reported(a, GroupReport { marks: Marks::default(), ..report });
+        placement.heard.extend([old, new]);
+        let next = placement.next(group, &mut || 5);
+        assert!(matches!(next, Next::Order(_, MemberStep::Add { member: MemberId(4), .. }, _)));
+
+        // A replacement avoids the shard that keeps the old voter's data.
+        placement.occupied(group, old, Nanos(0));
+        assert_eq!(placement.choose(group, None, two.members()), Some((new, Az(2))));
     }
 
     #[test]
