@@ -104,15 +104,19 @@ async fn a_node_in_maintenance_gets_its_replicas_back_and_nothing_is_copied_else
         members_of(leader).into_iter().find(|(place, _)| *place == 3).map(|(_, keeps)| keeps)
     };
     nodes.wait_until("log replicas", |leader| spare_keeps(leader).is_some());
-    // The log replicas vote: the groups survive the loss of another node.
-    nodes.kill(2);
-    nodes.wait_for("a leader for each group", |groups| (copies(groups) == [2; 3]).then_some(()));
     wait_for("shown", || admin(&nodes, &["nodes", &names[0]], 0).contains("in maintenance for"));
-    nodes.restart(2);
     nodes.restart(1);
     nodes.wait_until("the old members", |leader| spare_keeps(leader).is_none());
     nodes.wait_until_whole(3);
     assert_eq!(metric(&nodes, 3, "snapshots_installed_total"), 0);
+    // The log replicas vote: the groups survive the loss of another node. That loss may start copies.
+    nodes.end(1);
+    nodes.wait_until("log replicas again", |leader| spare_keeps(leader).is_some());
+    nodes.kill(2);
+    nodes.wait_for("a leader for each group", |groups| (copies(groups).len() == 3).then_some(()));
+    nodes.restart(2);
+    nodes.restart(1);
+    nodes.wait_until_whole(3);
     admin(&nodes, &["maintenance", &names[1], "--end"], 0);
     assert!(!admin(&nodes, &["moves", &names[0]], 0).contains("maintenance"));
     check(&table, &load.end().await).await;
