@@ -8,7 +8,7 @@ use forebay_net::replication::{AdminAnswer, AdminCommand};
 
 use crate::split::{released, try_split};
 use crate::support::nodes::{Layout, Members, Nodes, ask, certificate_name, leads, wait_for};
-use crate::support::process::{code, stderr, stdout};
+use crate::support::process::{code, command, stderr, stdout};
 use crate::support::writers::{Load, check, create};
 use crate::support::{scratch, steady};
 
@@ -104,6 +104,10 @@ async fn resize(with_released_client: bool) {
     nodes.shape.shards[0] = 2;
     let (_, said) = nodes.try_start_as(0, &certificate_name(0)).unwrap_err();
     assert!(said.contains("--keep-shards 2"), "{said}");
+    let mut checks = command();
+    checks.args(["check", "--config"]).arg(dir.path().join("node-0.toml"));
+    let said = stdout(&checks.output().unwrap());
+    assert!(said.contains("--keep-shards 2"), "{said}");
     restart_with(&mut nodes, 0, 4);
     for (place, name) in names[..3].iter().enumerate() {
         admin(&nodes, &["drain", name, "--keep-shards", "2"]);
@@ -130,5 +134,17 @@ async fn resize(with_released_client: bool) {
         eprint!("{}", stdout(&output));
     }
     check(&ledger, &load.end().await).await;
+
+    // A follower that came by a move must not answer for other partitions of the same partition key.
+    let early = nodes.connect_to(3..4).await.table("early").await.unwrap();
+    nodes.wait_until_equal();
+    let mut counts = [0; 13];
+    for (index, count) in counts.iter_mut().enumerate() {
+        let mut items = early.query("user-1").consistent(index == 12).items();
+        while items.next().await.unwrap().is_some() {
+            *count += 1;
+        }
+    }
+    assert_eq!(counts, [counts[12]; 13]);
     nodes.stop();
 }

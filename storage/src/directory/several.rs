@@ -38,10 +38,19 @@ impl DataDirectory {
     /// The shard count of the node that has these directories, from any that is readable. It takes no lock.
     #[must_use]
     pub fn shards_of_any(paths: &[PathBuf]) -> Option<u16> {
+        Self::peek(paths).map(|(_, _, shards)| shards)
+    }
+
+    /// The readable directory with the newest files, the node's id, and its shard count. It takes no lock.
+    #[must_use]
+    pub fn peek(paths: &[PathBuf]) -> Option<(PathBuf, u128, u16)> {
         let generation = |path: &Path| Some(super::layout::Layout::read(path).ok()??.generation);
-        let counts =
-            paths.iter().filter_map(|path| Some((generation(path), Self::shards_of(path).ok()??)));
-        counts.max().map(|(_, shards)| shards)
+        let found = paths.iter().filter_map(|path| {
+            let node = read_node(path).ok()?.filter(|node| node.state == State::Ready)?;
+            let (id, geometry) = node.identity(path).ok()?;
+            Some((path.clone(), id, geometry.shards))
+        });
+        found.max_by_key(|(path, _, shards)| (generation(path), *shards))
     }
 
     pub(super) fn drives(&self) -> Option<&Drives> {

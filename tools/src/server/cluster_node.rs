@@ -98,6 +98,33 @@ pub(crate) fn open_directory(
     Ok(directory.resize((count, topology.nodes[place].peer.len() as u16), progress)?)
 }
 
+/// For `check`: the change of the shard count that is pending, if any. It takes no lock.
+///
+/// # Errors
+/// [`open_directory`] would reject the configured count.
+pub(crate) fn pending_resize(config: &NodeConfig) -> Result<Option<String>, Failure> {
+    let Some((path, node_id, found)) = DataDirectory::peek(&config.data_dirs()) else {
+        return Ok(None);
+    };
+    let count = config.shards.unwrap_or(found);
+    let stored = read(&path)?.filter(|stored| config.cluster.is_some() && !stored.recovered);
+    let listed =
+        stored.and_then(|it| Some((it.topology.place_of(&node_id.to_be_bytes())?, it.topology)));
+    if count == found {
+        let keeps = listed.and_then(|(place, topology)| topology.nodes[place].resize.keeps);
+        return Ok(keeps.filter(|keeps| *keeps < count).map(|keeps| {
+            format!("only {keeps} of {count} get replicas: after the drain, set `shards = {keeps}`")
+        }));
+    }
+    let Some((place, topology)) = listed else {
+        let (asked, found) = (count.into(), found.into());
+        return Err(DirectoryError::Geometry { path, field: "shards", asked, found }.into());
+    };
+    let allowed = topology.check_resize(place, count.into());
+    allowed.map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+    Ok(Some(format!("the next start changes from {found} to {count}")))
+}
+
 /// Starts the node, and passes it the stored node list, if there is one.
 pub(crate) fn start(
     config: NodeConfig,

@@ -15,7 +15,7 @@ mod archive;
 mod background;
 pub(crate) mod canary;
 pub(crate) mod clock_source;
-mod cluster_node;
+pub(crate) mod cluster_node;
 mod colocated;
 pub(crate) mod config;
 mod directory_check;

@@ -40,6 +40,12 @@ struct Line {
     /// What is left of its announced maintenance.
     #[serde(skip_serializing_if = "Option::is_none")]
     maintenance_seconds_left: Option<u64>,
+    /// The count that `drain --keep-shards` prepares, until the node restarts with it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keeps_shards: Option<u16>,
+    /// Its other shards are empty.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    shards_drained: bool,
 }
 
 /// What a node does for the cluster's groups.
@@ -131,6 +137,8 @@ fn line(place: usize, node: &TopologyNode, seen: Option<&NodeSeen>) -> Line {
         unreachable_millis: seen.missed_millis,
         roles: None,
         maintenance_seconds_left: None,
+        keeps_shards: node.resize.keeps.filter(|_| !node.is_gone()),
+        shards_drained: node.resize.is_drained && !node.is_gone(),
     }
 }
 
@@ -167,6 +175,11 @@ fn table(lines: &[Line], active: ClusterVersion) -> String {
         let state = match line.maintenance_seconds_left {
             Some(left) => format!("in maintenance for {} more; {state}", duration(left as f64)),
             None => state,
+        };
+        let state = match (line.keeps_shards, line.shards_drained) {
+            (Some(keeps), true) => format!("{state}; ready to restart with `shards = {keeps}`"),
+            (Some(keeps), false) => format!("{state}; draining all but {keeps} shard(s)"),
+            (None, _) => state,
         };
         let Line { place, az, node_id, .. } = line;
         text.push_str(&format!("{place:<5} {at:<22} {az:<4} {version:<7} {node_id} {state}\n"));
@@ -224,7 +237,9 @@ mod tests {
             resize: Default::default(),
             moves: 0,
         };
-        let nodes = vec![node(1), node(2), node(3)];
+        let mut nodes = vec![node(1), node(2), node(3)];
+        (nodes[0].resize.keeps, nodes[2].resize.keeps) = (Some(1), Some(2));
+        nodes[2].resize.is_drained = true;
         let version = ClusterVersion::RELEASED;
         let list =
             Topology { cluster_id: [9; 16], version, secured: false, nodes }.struck_out(1).unwrap();
@@ -244,6 +259,8 @@ mod tests {
             "removed",
             "in maintenance for 1 min 30 s more; unreachable for 2.3 s, since 20",
             "finish-upgrade",
+            "draining all but 1 shard(s)",
+            "ready to restart with `shards = 2`",
             leads,
         ] {
             assert!(text.contains(words), "no {words} in {text}");

@@ -152,6 +152,9 @@ fn look(
         add(about, found);
     }
     add("disk", disk(&dirs));
+    if let Some(resize) = crate::server::cluster_node::pending_resize(config).transpose() {
+        add("shard count", resize.map_or_else(|failure| bad(failure.message), good));
+    }
     let mut listeners = addresses(config, shards);
     listeners.extend(colocated.router.iter().flat_map(router_addresses));
     listeners.extend(colocated.memds.map(|at| ("MemDS", at)));

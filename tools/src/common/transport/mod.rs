@@ -141,7 +141,12 @@ impl Transport for Nodes {
     }
 
     fn shards_numbered(&self, wanted: ShardId) -> Vec<SocketAddr> {
-        self.select(|number| number == wanted.0)
+        let numbered = self.select(|number| number == wanted.0);
+        if numbered.len() >= self.select(|number| number == 0).len() {
+            return numbered;
+        }
+        // On a node that lacks this number, shard 0 redirects.
+        self.select(|number| number == wanted.0 || number == 0)
     }
 
     fn call<'a>(
