@@ -15,6 +15,7 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Store};
 
+use super::member::Members;
 use super::{Proposal, Replication};
 
 /// How often a shard with a full disk repeats its notice.
@@ -119,26 +120,37 @@ impl Replication {
         now: Nanos,
     ) -> bool {
         let full_disks = &self.members.full_disks;
-        if full_disks.peers.is_empty() {
+        if full_disks.peers.is_empty() || self.lead(group).is_none() {
             return false;
         }
         let claim = proposal.claim(store);
         let blocks = if claim == Claim::Growth { proposal.run_blocks() } else { 0 };
-        self.majority_needs(
+        self.members.majority_needs(
             group,
             |peer| full_disks.rejects(peer, claim) || full_disks.lacks_run(peer, blocks),
-            now,
+            |peer| !self.members.liveness.reaches(peer, now),
         )
     }
 
-    /// Whether the group is led here, and its majority needs a member whose disk is full.
+    /// Whether the group is led here, and its majority needs a member whose disk is full. A member that has been absent
+    /// for less than `patience_nanos` counts as one with space.
     #[must_use]
-    pub fn lacks_space(&self, store: &Store, group: GroupOrdinal, now: Nanos) -> bool {
+    pub fn lacks_space(
+        &self,
+        store: &Store,
+        group: GroupOrdinal,
+        patience_nanos: u64,
+        now: Nanos,
+    ) -> bool {
         let is_full = |peer: Peer| match peer == self.me.peer {
             true => store.pages.is_short_of_space(now),
             false => self.members.full_disks.peers.contains_key(&peer),
         };
-        self.majority_needs(group, is_full, now)
+        let is_absent = |peer| {
+            !self.members.liveness.reaches(peer, now)
+                && self.missed_nanos(peer, now) >= patience_nanos
+        };
+        self.lead(group).is_some() && self.members.majority_needs(group, is_full, is_absent)
     }
 
     /// Whether the group is led here, and its other members are known to form a majority with free space.
@@ -147,28 +159,23 @@ impl Replication {
             |peer: Peer| peer == self.me.peer || self.members.full_disks.peers.contains_key(&peer);
         self.version() >= ClusterVersion::COMPLETENESS
             && self.lead(group).is_some()
-            && !self.majority_needs(group, is_full, now)
+            && !self
+                .members
+                .majority_needs(group, is_full, |it| !self.members.liveness.reaches(it, now))
     }
+}
 
+impl Members {
     fn majority_needs(
         &self,
         group: GroupOrdinal,
         is_full: impl Fn(Peer) -> bool,
-        now: Nanos,
+        is_absent: impl Fn(Peer) -> bool,
     ) -> bool {
-        let members = &self.members;
-        let Some((_, _, at)) = self.lead(group) else { return false };
-        let (mut voters, mut full, mut available) = (0, 0, 0);
-        for voter in
-            at.configuration.members().iter().filter(|it| !at.configuration.is_learner(it.id))
-        {
-            voters += 1;
-            if is_full(voter.peer) {
-                full += 1;
-            } else if voter.peer == self.me.peer || members.liveness.reaches(voter.peer, now) {
-                available += 1;
-            }
-        }
-        full > 0 && 2 * available <= voters
+        let Some(at) = self.get(group).replica.configuration() else { return false };
+        let is_available =
+            |peer| !is_full(peer) && (peer == self.liveness.me() || !is_absent(peer));
+        at.configuration.voters().any(|it| is_full(it.peer))
+            && !at.configuration.has_quorum(|it| is_available(it.peer))
     }
 }

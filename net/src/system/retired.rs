@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A *retired* table's item is stored under [`retired_name`]. Its partitions serve only their feeds. A lost quorum or
-//! the end of archiving drops it without a flush, and so do full disks that keep a partition's majority from writing.
+//! the end of archiving drops it without a flush, and so do full disks on the majority of a partition's replicas.
 
 use std::collections::BTreeSet;
 

@@ -236,6 +236,10 @@ fn a_partition_asks_disabled_streams_to_give_way_only_when_its_majority_is_full(
             configure(&table, false, StreamView::KeysOnly),
         );
         cluster.ask_all(&request, Kind::ChangeReply);
+        if first == 0 {
+            // A brief absence changes nothing.
+            cluster.kill((leader + 1) % 3);
+        }
         for (offset, is_majority) in [(first, false), (2, true)] {
             let place = (leader + offset) % 3;
             cluster.fill_disk(place, true);
@@ -320,12 +324,14 @@ fn the_archive_claims_its_folder_on_a_full_disk() {
 }
 
 #[test]
-fn a_deleted_tables_unarchived_writes_outlast_one_full_disk_but_not_a_majority() {
+fn a_deleted_tables_unarchived_writes_outlast_a_full_disk_and_an_absence_but_not_two_full_disks() {
     let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
     let name = &retired_name(cluster.create_table("full", 1).id.0);
     let leader = cluster.leader_of_last();
     cluster.ask_all(&AdminRequest { command: &start_archive() }, Kind::AdminReply);
     (0..3).for_each(|place| _ = cluster.ask(place, &DeleteTableRequest { name: "full" }));
+    cluster.millis(4_000);
+    cluster.kill((leader + 2) % 3);
     for (place, is_kept) in [(leader, true), ((leader + 1) % 3, false)] {
         cluster.fill_disk(place, true);
         for _ in 0..40 {

@@ -323,7 +323,7 @@ impl Groups {
             return;
         }
         let mut groups: Vec<GroupOrdinal> = self.feeds.led.keys().copied().collect();
-        groups.retain(|group| self.lacks_space(*group) && !self.tables.is_retired(*group));
+        groups.retain(|group| self.lacks_space(*group, 0) && !self.tables.is_retired(*group));
         groups.sort_unstable();
         for group in groups {
             if let Some((queue, _)) = self.queue_mut(group) {

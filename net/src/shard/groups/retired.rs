@@ -34,10 +34,11 @@ impl Groups {
         open.is_empty()
     }
 
-    /// Whether full disks keep a partition of the table that is led here from taking writes.
+    /// Whether full disks alone keep a partition of the table that is led here from taking writes. No later copy makes
+    /// up for its backlog, so that never gives way to an absent replica.
     pub(in crate::shard) fn table_lacks_space(&self, table: TableId) -> bool {
         let mut held = self.tables.get(table.0).into_iter().flat_map(|table| table.partitions());
-        held.any(|(group, _)| self.lacks_space(group))
+        held.any(|(group, _)| self.lacks_space(group, u64::MAX))
     }
 
     fn retired_row(&self, group: GroupOrdinal) -> Read<'_> {

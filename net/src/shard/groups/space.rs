@@ -15,7 +15,9 @@ const CURSOR_LIMIT_PART: u64 = 1_024;
 
 #[cold]
 pub(super) fn followers_full() -> Refusal {
-    let words = format!("the disk is full on the partition's other replicas; {HOW_TO_FREE_SPACE}");
+    let words = format!(
+        "the disk is full on the partition's other replicas; start any node that is down, or {HOW_TO_FREE_SPACE}"
+    );
     Refusal::new(ErrorCode::DiskFull, words)
 }
 
@@ -39,12 +41,12 @@ impl Groups {
     }
 
     /// Whether the group is led here, and full disks keep it from taking writes. Only then may it give up data: one full
-    /// replica of three fails no write.
-    pub(in crate::shard) fn lacks_space(&self, group: GroupOrdinal) -> bool {
+    /// replica of three fails no write. An absent replica gets `patience_nanos` to return with space.
+    pub(in crate::shard) fn lacks_space(&self, group: GroupOrdinal, patience_nanos: u64) -> bool {
         // Earlier versions do not know their followers' disks.
         let cluster = self.cluster().filter(|it| it.version() >= ClusterVersion::COMPLETENESS);
         self.is_disk_full(group)
-            && cluster.is_none_or(|it| it.lacks_space(&self.store, group, self.now))
+            && cluster.is_none_or(|it| it.lacks_space(&self.store, group, patience_nanos, self.now))
     }
 
     /// Replaces the advice to delete items, where that frees nothing or has just failed.

@@ -269,6 +269,9 @@ fn prefetch<'a>(groups: &mut Groups, group: GroupOrdinal, keys: impl Iterator<It
     }
 }
 
+/// How long a disabled stream outlasts a full disk while another replica is absent: longer than a reboot.
+const PATIENCE_NANOS: u64 = 600 * forebay_core::time::Nanos::PER_SECOND;
+
 pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
     let (table, range) = (groups.tables.table_of(group)?, groups.unfenced_range(group)?);
     let status = groups.queue(group).map(|queue| {
@@ -277,7 +280,9 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
         status.final_position.take_if(|_| groups.locks(group).is_some_and(|it| it.count() > 0));
         // This deletes disabled streams, which one full replica must not do while writes go on.
         status.is_disk_full = groups.is_disk_full(group)
-            && groups.cluster().is_none_or(|it| it.lacks_space(&groups.store, group, groups.now));
+            && groups
+                .cluster()
+                .is_none_or(|it| it.lacks_space(&groups.store, group, PATIENCE_NANOS, groups.now));
         to_json(&status)
     });
     Some(PartitionQueue {
