@@ -283,6 +283,8 @@ impl Members {
                 let staged = self.stage(store, ordinal, from, &late.message, entries, now);
                 if staged.is_full
                     && let Some(member) = self.find(ordinal)
+                    // On a full disk, an earlier leader's entries would wait forever.
+                    && ballot_of(&late.message) >= Some(member.replica.figures().promised)
                 {
                     late.message = after(&late.message, staged.taken);
                     late.entries.drain(..staged.taken);

@@ -4,24 +4,34 @@
 //! later delete. A shard therefore notifies its peers while it rejects a [`Claim`], and a leader rejects that claim
 //! unless a majority without such shards is available. The reserve of [`Claim::Replication`] takes the entries that
 //! were in flight. Likewise, a shard whose free space is fragmented names the largest put that it takes.
+//!
+//! **A blocked log.** A burst can exceed that reserve before a notice arrives. The leader then *withdraws*: it steps
+//! aside, and ignores the election. The others form a majority that lacks the blocking entries, and their new leader
+//! overwrites them. To Paxos that is only a lost message, so no chosen entry is at risk.
 
 use std::collections::BTreeMap;
 
+use forebay_core::ids::Slot;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::MemberStep;
+use forebay_core::paxos::{At, MemberId, MemberRole, RoleName, Settings};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Store};
 
-use super::member::Members;
+use super::member::{A_MEMBER, Members};
 use super::{Proposal, Replication};
 
 /// How often a shard with a full disk repeats its notice.
 const REPEAT_NANOS: u64 = 200 * Nanos::PER_MILLI;
 /// How long a notice counts. No message ends it, so a disk at the threshold causes no flood.
 const VALID_NANOS: u64 = 3 * REPEAT_NANOS;
+/// Between two searches for blocked logs. A log is blocked if both find it waiting for the same slot.
+const BLOCKED_NANOS: u64 = 2 * Nanos::PER_SECOND;
+/// For so long after a withdrawal, deletes and deliveries too must fit the followers' runs.
+const CAUTION_NANOS: u64 = 30 * Nanos::PER_SECOND;
 
 /// What a shard with a full disk rejects; see [`MemberStep::DiskFull`].
 #[derive(Clone, Copy, Debug)]
@@ -40,11 +50,23 @@ pub(super) struct FullDisks {
     run_blocks_max: Option<u16>,
     /// When that was measured, and the blocks of the store's long run then.
     measured: (Nanos, u64),
+    searched_at: Nanos,
+    /// The chosen slots of the groups that then waited for full followers.
+    waiting: BTreeMap<GroupOrdinal, Slot>,
+    /// The recent withdrawals.
+    withdrawn_at: BTreeMap<GroupOrdinal, Nanos>,
 }
 
 impl FullDisks {
     pub(super) fn rejects(&self, peer: Peer, claim: Claim) -> bool {
         self.peers.get(&peer).is_some_and(|notice| Some(claim) <= notice.rejected)
+    }
+
+    /// Whether the member ignores candidates, which would learn the blocking entries from its promise.
+    pub(super) fn abstains(&self, group: GroupOrdinal, now: Nanos) -> bool {
+        self.withdrawn_at
+            .get(&group)
+            .is_some_and(|at| now.since(*at) < Settings::DEFAULT.give_up_nanos)
     }
 
     fn lacks_run(&self, peer: Peer, blocks: u64) -> bool {
@@ -124,7 +146,9 @@ impl Replication {
             return false;
         }
         let claim = proposal.claim(store);
-        let blocks = if claim == Claim::Growth { proposal.run_blocks() } else { 0 };
+        let needs_run = claim == Claim::Growth
+            || claim < Claim::Replication && full_disks.withdrawn_at.contains_key(&group);
+        let blocks = if needs_run { proposal.run_blocks() } else { 0 };
         self.members.majority_needs(
             group,
             |peer| full_disks.rejects(peer, claim) || full_disks.lacks_run(peer, blocks),
@@ -166,6 +190,63 @@ impl Replication {
 }
 
 impl Members {
+    /// Withdraws from the groups whose logs are blocked; see the module's docs.
+    pub(super) fn withdraw_if_blocked(&mut self, store: &mut Store, now: Nanos) {
+        let FullDisks { peers, searched_at, waiting, withdrawn_at, .. } = &mut self.full_disks;
+        if now.since(*searched_at) < BLOCKED_NANOS {
+            return;
+        }
+        *searched_at = now;
+        withdrawn_at.retain(|_, at| now.since(*at) < CAUTION_NANOS);
+        let waited = std::mem::take(waiting);
+        if peers.is_empty() {
+            return;
+        }
+        for group in (0..self.list.len() as u32).map(GroupOrdinal) {
+            let Some(figures) = self.find(group).map(|it| it.replica.figures()) else { continue };
+            let is_full = |peer| self.full_disks.peers.contains_key(&peer);
+            if figures.role != RoleName::Leading
+                || figures.chosen_slot == figures.last_slot
+                || !self.majority_needs(group, is_full, |_| false)
+            {
+                continue;
+            }
+            self.full_disks.waiting.insert(group, figures.chosen_slot);
+            if waited.get(&group) == Some(&figures.chosen_slot)
+                && let Some(to) = self.electable_by_others(group, now)
+            {
+                let Members { liveness, list, effects, full_disks, .. } = self;
+                let member = list[group.0 as usize].as_deref_mut().expect(A_MEMBER);
+                if member.replica.step_aside(to, At { now, liveness, random: 0 }, effects).is_ok() {
+                    tracing::warn!(
+                        "group {}: the other replicas have no disk space for {} unacknowledged writes; \
+                         transferring leadership to discard them",
+                        member.group.0,
+                        figures.last_slot.0 - figures.chosen_slot.0
+                    );
+                    full_disks.withdrawn_at.insert(group, now);
+                }
+                self.carry_out(store, group);
+            }
+        }
+    }
+
+    /// A follower that needs neither the leader's vote nor space for further entries to become the leader.
+    fn electable_by_others(&self, group: GroupOrdinal, now: Nanos) -> Option<MemberId> {
+        let member = self.get(group);
+        let configuration = &member.replica.configuration()?.configuration;
+        let durable = |other: &forebay_core::paxos::Member| {
+            let progress =
+                member.replica.progress_of(other.id).filter(|_| other.id != member.id)?;
+            self.liveness.reaches(other.peer, now).then_some(progress.durable)
+        };
+        let most = configuration.voters().filter_map(durable).max()?;
+        let successor = configuration.voters().find(|it| {
+            it.role == MemberRole::Storage && !member.is_incomplete(it) && durable(it) == Some(most)
+        })?;
+        configuration.has_quorum(|it| durable(it).is_some()).then_some(successor.id)
+    }
+
     fn majority_needs(
         &self,
         group: GroupOrdinal,

@@ -525,6 +525,9 @@ impl Members {
         if moves_log && store.receiver.is_committing(ordinal) {
             return;
         }
+        if matches!(message, Message::Prepare { .. }) && self.full_disks.abstains(ordinal, now) {
+            return;
+        }
         let count = entries.len();
         let (from, peer) = (route.from, from);
         if let Message::Trimmed { lineage, .. } = message {

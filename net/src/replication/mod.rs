@@ -674,6 +674,7 @@ impl Replication {
         self.continue_handoffs(store, now);
         self.members.look_at_logs(now);
         self.members.yield_if_slow(store, now);
+        self.members.withdraw_if_blocked(store, now);
         self.look_at_leaving(now);
     }
 

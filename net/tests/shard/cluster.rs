@@ -366,11 +366,16 @@ impl Cluster {
         if !self.is_up(place) {
             return None;
         }
-        let conn = self.opens(place, 0, None);
-        let id = self.wire([End::Node(place, conn), End::Test]);
         let mut bytes = SendBuf::new();
         frame::append(&mut bytes, 1, request);
-        self.wires.get_mut(&id).expect("just made").to[0].extend_from_slice(&bytes);
+        self.send(place, &bytes)
+    }
+
+    /// Sends frames to a running node at once, and waits for one response.
+    pub(crate) fn send(&mut self, place: usize, frames: &[u8]) -> Option<(Kind, Vec<u8>)> {
+        let conn = self.opens(place, 0, None);
+        let id = self.wire([End::Node(place, conn), End::Test]);
+        self.wires.get_mut(&id).expect("just made").to[0].extend_from_slice(frames);
         (self.answer, self.inbox) = (None, Inbox::default());
         for _ in 0..1000 {
             self.step();

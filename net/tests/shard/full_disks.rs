@@ -8,13 +8,14 @@ use forebay_core::message::{
 };
 use forebay_core::table::{FeatureState, Stream, StreamView, TableDescription, to_json};
 use forebay_core::version::ClusterVersion;
+use forebay_net::frame::{self, SendBuf};
 use forebay_net::replication::{
     AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, retired_name,
 };
 use forebay_storage::block::ShardFile;
 
 use super::cluster::Cluster;
-use super::requests::{bytes, delete, item, key, put};
+use super::requests::{bytes, delete, get, item, key, put};
 use super::shell::{Client, Reply, Sim, SimConfig, create_table};
 use super::unable::code_of;
 
@@ -272,8 +273,8 @@ fn a_file_that_an_earlier_release_has_filled_regains_its_reserves() {
     full.assert_has_space();
 }
 
-#[test]
-fn large_puts_for_which_fragmented_followers_have_no_run_do_not_block_the_log() {
+/// A cluster, its table, the leader, and the followers, whose disks are full and fragmented.
+fn fragmented_followers() -> (Cluster, u64, usize, [usize; 2]) {
     let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
     let table = cluster.create_table("full", 1).id.0;
     let leader = cluster.leader_of_last();
@@ -282,6 +283,34 @@ fn large_puts_for_which_fragmented_followers_have_no_run_do_not_block_the_log() 
         cluster.fill_disk(place, true);
         cluster.nodes[place].shard.as_mut().unwrap().occupy_blocks(u64::MAX, 5);
     }
+    (cluster, table, leader, followers)
+}
+
+#[test]
+fn a_leader_withdraws_a_burst_of_puts_that_blocks_its_followers() {
+    let (mut cluster, table, leader, _) = fragmented_followers();
+    let mut burst = SendBuf::new();
+    for number in 0..12 {
+        frame::append(&mut burst, number as u64, &put(table, &filler(number, 55_000)));
+    }
+    assert_eq!(cluster.send(leader, &burst).expect("a response").0, Kind::WriteReply);
+    cluster.millis(500);
+    assert!(
+        cluster.ask(leader, &put(table, &filler(99, 1))).is_none_or(|it| it.0 != Kind::WriteReply)
+    );
+    cluster.millis(5_000);
+    let successor = cluster.leader_of_last();
+    let (_, first) = cluster.ask(successor, &get(table, &key("0"))).expect("a response");
+    assert!(first.len() > 55_000, "the acknowledged put stays");
+    for number in 0..12 {
+        let deleted = cluster.ask(successor, &delete(table, &key(&number.to_string())));
+        assert_eq!(deleted.expect("a response").0, Kind::WriteReply);
+    }
+}
+
+#[test]
+fn large_puts_for_which_fragmented_followers_have_no_run_do_not_block_the_log() {
+    let (mut cluster, table, leader, followers) = fragmented_followers();
     let mut rejections = 0;
     for number in 0..30 {
         let large = cluster.ask(leader, &put(table, &filler(number, 40_000))).expect("a response");
