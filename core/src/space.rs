@@ -23,17 +23,24 @@ pub enum Claim {
     Deletion = 2,
     /// The rest of something that was accepted: an index's tombstone, or a feed's tick.
     Completion = 3,
-    /// Any entry at a follower, because the deletes behind it in the log wait for it; and a transaction's commit. Only
-    /// from this claim on may an entry use the space that locks have reserved.
+    /// Any entry at a follower, because the deletes behind it in the log wait for it.
     Replication = 4,
+    /// The write of a locked item, on every replica. It may use the space that locks have reserved.
+    Commit = 5,
     /// All of it: plain deletes, trims, dropped replicas, and changes of the catalog. It waits, and is never rejected.
-    Release = 5,
+    Release = 6,
 }
 
 impl Claim {
     /// The claims for which a leader rejects requests, ascending.
-    pub const REJECTABLE: [Claim; 5] =
-        [Claim::Growth, Claim::Delivery, Claim::Deletion, Claim::Completion, Claim::Replication];
+    pub const REJECTABLE: [Claim; 6] = [
+        Claim::Growth,
+        Claim::Delivery,
+        Claim::Deletion,
+        Claim::Completion,
+        Claim::Replication,
+        Claim::Commit,
+    ];
 
     /// Of a put or a delete without a record.
     #[inline]

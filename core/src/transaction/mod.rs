@@ -53,7 +53,7 @@ pub use locks::Locks;
 pub use participant::{Demand, Leader, serve, sweep};
 pub use parts::Located;
 pub use reader::{ReadOutcome, Reader};
-pub use rows::Inheritance;
+pub use rows::{Inheritance, locked_key};
 pub use slices::Slices;
 
 use crate::message::transact::{Failure, TransactReply, TransactRequest};

@@ -98,6 +98,15 @@ impl<'a> AttemptRow<'a> {
     }
 }
 
+/// The key that a row of the attempts' tree locks, if any.
+#[must_use]
+pub fn locked_key<'a>(row_key: &[u8], row: &'a [u8]) -> Option<&'a [u8]> {
+    match AttemptRow::parse(*row_key.last()?, row)?.body {
+        Body::Lock(key, _) => Some(key),
+        Body::Unfinished(_) => None,
+    }
+}
+
 /// The proof that an attempt has committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Receipt {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use forebay_core::feed::rows::{self, RowKey};
 use forebay_core::ids::GroupId;
 use forebay_core::planted::{self, Flaw};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::SpaceMap;
 use crate::block::BLOCK_BYTES;
@@ -19,6 +20,8 @@ const RECORD_OVERHEAD_BYTES: usize = 128;
 struct Reservation {
     group: GroupId,
     bytes: u64,
+    /// Of the locked key. It is unknown after a restart, because large rows are not read.
+    key_hash: Option<u64>,
     /// The last comparison did not find its row, which may have been in flight.
     is_doubtful: bool,
 }
@@ -39,6 +42,13 @@ impl SpaceMap {
         self.commits.bytes.div_ceil(BLOCK_BYTES as u64)
     }
 
+    /// Whether the group may have a lock on the key. Only the lock's commit writes such a key.
+    #[must_use]
+    pub fn may_be_locked(&self, group: GroupId, key: &[u8]) -> bool {
+        let ((first, end), hash) = (rows::lock_bounds(group), xxh3_64(key));
+        self.commits.locks.range(first..end).any(|(_, it)| it.key_hash.is_none_or(|it| it == hash))
+    }
+
     /// Reserves space for a lock whose row has `row_bytes`. Repeating it changes nothing.
     ///
     /// # Errors
@@ -47,6 +57,7 @@ impl SpaceMap {
         &mut self,
         group: GroupId,
         key: RowKey,
+        locked_key: Option<&[u8]>,
         row_bytes: usize,
     ) -> Result<(), u16> {
         if planted::has(Flaw::PrepareWithoutSpace) {
@@ -55,8 +66,11 @@ impl SpaceMap {
         // A record of a third of a block can take all of it.
         let record_bytes = row_bytes + RECORD_OVERHEAD_BYTES;
         let bytes = 2 * (3 * record_bytes).min(record_bytes + BLOCK_BYTES) as u64;
-        let earlier =
-            self.commits.locks.insert(key, Reservation { group, bytes, is_doubtful: false });
+        let key_hash = locked_key.map(xxh3_64).or_else(|| self.commits.locks.get(&key)?.key_hash);
+        let earlier = self
+            .commits
+            .locks
+            .insert(key, Reservation { group, bytes, key_hash, is_doubtful: false });
         self.commits.bytes = self.commits.bytes + bytes - earlier.as_ref().map_or(0, |it| it.bytes);
         if earlier.is_none() && record_bytes > BLOCK_BYTES {
             let blocks = 2 * record_bytes.div_ceil(BLOCK_BYTES) as u16;
@@ -102,7 +116,7 @@ impl SpaceMap {
         gone.iter().for_each(|key| self.release_commit(key));
         for (key, bytes) in stored {
             // The lock exists, with a run or without.
-            let _ = self.reserve_commit(group, *key, *bytes);
+            let _ = self.reserve_commit(group, *key, None, *bytes);
         }
     }
 }

@@ -195,7 +195,7 @@ impl SpaceMap {
     pub fn set_aside_for(&mut self, runs: Runs, claim: Claim) -> bool {
         let urgent = claim == Claim::Release;
         if self.set_aside(runs, urgent)
-            || claim == Claim::Replication
+            || claim == Claim::Commit
                 && self.free_commit_run(runs.longest())
                 && self.set_aside(runs, urgent)
             || claim > Claim::Growth && self.with_long_run(|map| map.set_aside(runs, urgent))

@@ -11,6 +11,7 @@ use forebay_core::feed::rows::Compound;
 use forebay_core::ids::Slot;
 use forebay_core::paxos::Handle;
 use forebay_core::space::Claim;
+use forebay_core::transaction::locked_key;
 
 use super::disk_queue::DiskQueue;
 use super::groups::MemberState;
@@ -136,7 +137,14 @@ impl<'a> GroupItems<'a> {
             return self.stage(write, runs, claim, unlogged_bytes);
         };
         let (id, space) = (self.groups.id(self.group), self.pages.space_mut());
-        let reserved = write.item.map_or(Ok(()), |row| space.reserve_commit(id, key, row.len()));
+        let reserved = write.item.map_or(Ok(()), |row| {
+            space.reserve_commit(
+                id,
+                key,
+                Some(locked_key(&key, row).unwrap_or_default()),
+                row.len(),
+            )
+        });
         let staged = match reserved {
             // A follower waits for its file to grow, but a full one must not block the log.
             Err(blocks) if claim == Claim::Growth || !self.pages.is_disk_full() => {
@@ -171,8 +179,14 @@ impl<'a> GroupItems<'a> {
         is_merged: bool,
         claim: Claim,
     ) -> Result<Handle, Refused> {
-        let (mut chain, claim) = (Chain::EMPTY, claim.max(Claim::of_record(record)));
+        let (mut chain, mut claim) = (Chain::EMPTY, claim.max(Claim::of_record(record)));
         if self.pages.is_disk_full() && claim < Claim::Release {
+            let write = match record {
+                Compound::Feed(record) => record.writes().next(),
+                Compound::Queue(record) => record.write(),
+            };
+            claim = write
+                .map_or(claim, |it| self.pages.claim_for(self.group, it.key, claim, self.groups));
             self.checkpointer.admit_record(record, claim, self.memtable, self.pages)?;
         }
         let staged = record.for_each(self.groups.id(self.group), |row| {
@@ -200,6 +214,7 @@ impl<'a> GroupItems<'a> {
 
     fn write_with(&mut self, slot: Slot, write: Write<'_>, claim: Claim) -> Result<(), Refused> {
         let (runs, claim) = (Runs::of(write.key, write.item), claim.max(Claim::of_write(write)));
+        let claim = self.pages.claim_for(self.group, write.key, claim, self.groups);
         self.admit(write, runs, claim)?;
         let handle = self.stage_write(write, runs, claim, 0)?;
         self.memtable.apply_direct(handle, slot, self.groups.get_mut(self.group));

@@ -294,6 +294,21 @@ impl PageStore {
         Err(self.lack_run(runs.longest(), claim))
     }
 
+    /// The claim of a write of this key. A follower recognizes a commit by its lock.
+    #[inline]
+    pub(super) fn claim_for(
+        &self,
+        group: GroupOrdinal,
+        key: &[u8],
+        claim: Claim,
+        groups: &Groups,
+    ) -> Claim {
+        let is_commit = claim == Claim::Replication
+            && self.is_disk_full()
+            && self.space.may_be_locked(groups.id(group), key);
+        if is_commit { Claim::Commit } else { claim }
+    }
+
     /// Has the file grow by a run that an entry needs, and returns the entry's error.
     pub(super) fn lack_run(&mut self, blocks: u64, claim: Claim) -> Refused {
         self.run_wanted = self.run_wanted.max(blocks);

@@ -134,6 +134,7 @@ impl Store {
         runs: Runs,
         claim: Claim,
     ) -> Result<Handle, Refused> {
+        let claim = self.pages.claim_for(group, key, claim, &self.groups);
         self.admit(key.len() + item.map_or(0, <[u8]>::len), runs, claim)?;
         let write = Write { key, item };
         let unlogged_bytes = record_bytes(Entry::Write(write).payload_bytes());

@@ -432,7 +432,7 @@ impl Leader for Leading<'_> {
         commit_micros: u64,
     ) -> Result<(), NotLogged> {
         let (group, cause) = (self.target.group, Cause::Commit(commit_micros));
-        let mark = self.groups.claiming(Claim::Replication, |groups| {
+        let mark = self.groups.claiming(Claim::Commit, |groups| {
             groups.propose_with_feed(group, Write { key, item }, cause)
         });
         let mark = mark.inspect_err(|refusal| self.groups.shed_backlogs(refusal))?;

@@ -74,11 +74,11 @@ fn kept_blocks(claim: Claim, memtable: &Memtable, pages: &PageStore) -> u64 {
         // An earlier release may have filled the file. What frees space shares the rest, and so regains the reserves.
         Some(free) if Claim::Growth < claim && claim < Claim::Release => {
             let each = free.saturating_sub(TRIM_BLOCKS) / SCARCE_PART;
-            TRIM_BLOCKS + each * (Claim::Replication as u64 - claim as u64)
+            TRIM_BLOCKS + shares_above(claim, each, pages)
         }
         _ => reserve_blocks(claim, memtable, pages),
     };
-    reserves + if claim < Claim::Replication { pages.space().commit_blocks() } else { 0 }
+    reserves + if claim < Claim::Commit { pages.space().commit_blocks() } else { 0 }
 }
 
 /// The reserves of the claims above `claim`.
@@ -87,7 +87,16 @@ fn reserve_blocks(claim: Claim, memtable: &Memtable, pages: &PageStore) -> u64 {
     let each = (pages.space().live_blocks() / CLAIM_PART).clamp(least, CLAIM_BLOCKS_MAX);
     match claim {
         Claim::Release => 0,
-        _ => each.max(DELETE_BLOCKS) + each * (Claim::Replication as u64 - claim as u64),
+        _ => each.max(DELETE_BLOCKS) + shares_above(claim, each, pages),
+    }
+}
+
+/// The blocks of the claims between `claim` and [`Claim::Release`], if a share has `each`.
+fn shares_above(claim: Claim, each: u64, pages: &PageStore) -> u64 {
+    match claim {
+        // Commits have half of this share, because they write each item before its lock frees as much.
+        Claim::Replication if pages.space().commit_blocks() > 0 => each / 2,
+        _ => each * (Claim::Replication as u64).saturating_sub(claim as u64),
     }
 }
 

@@ -343,7 +343,7 @@ fn each_claim_has_space_when_the_lower_ones_have_used_up_theirs() {
     rig.settle();
     rig.disk.set_bytes_max(ShardFile::Pages, rig.disk.file_bytes(ShardFile::Pages));
     let (mut count, short_key) = (0, |number| key(11 * number + 2));
-    for claim in Claim::REJECTABLE {
+    for claim in Claim::REJECTABLE.into_iter().filter(|it| *it != Claim::Commit) {
         rig.store.memtable.set_claim(claim);
         let before = count;
         work_until(&mut rig, "a lasting rejection", |rig| {
@@ -355,13 +355,52 @@ fn each_claim_has_space_when_the_lower_ones_have_used_up_theirs() {
                 && matches!(put, Err(Refused::DiskFull { .. }))
         });
         assert!(count > before + 30, "{claim:?} has space for {} items", count - before);
-        assert_eq!(rig.store.rejected_claim(), Some(claim));
+        // Without locks, nothing is reserved for commits.
+        let rejected = if claim == Claim::Replication { Claim::Commit } else { claim };
+        assert_eq!(rig.store.rejected_claim(), Some(rejected));
     }
     rig.store.memtable.set_claim(Claim::Growth);
     (0..count).for_each(|number| delete_patiently(&mut rig, group, &short_key(number)));
     all_merged(&mut rig);
     assert_eq!(rig.store.rejected_claim(), None);
     rig.reopen();
+}
+
+#[test]
+fn at_a_follower_only_the_locked_key_gets_the_space_of_its_lock() {
+    for is_fragmented in [false, true] {
+        let mut rig = Rig::new(roomy(), 1);
+        let group = rig.create();
+        rig.settle();
+        rig.disk.set_bytes_max(ShardFile::Pages, rig.disk.file_bytes(ShardFile::Pages));
+        let (id, short_key) = (GroupId(group), |number| key(11 * number + 2));
+        // It has no row, so it lasts only while it is repeated.
+        let lock = |rig: &mut Rig| {
+            let (row, _) = forebay_core::feed::rows::lock_bounds(id);
+            rig.store
+                .pages
+                .space_mut()
+                .reserve_commit(id, row, Some(&short_key(0)), 34_000)
+                .unwrap();
+        };
+        lock(&mut rig);
+        if is_fragmented {
+            rig.store.pages.space_mut().occupy(u64::MAX, 4);
+        }
+        rig.store.memtable.set_claim(Claim::Replication);
+        let mut count = 1;
+        work_until(&mut rig, "a lasting rejection", |rig| {
+            lock(rig);
+            rig.now.0 += Nanos::PER_MILLI;
+            let is_merged = rig.store.memtable.overlay().entries() + rig.model.pending.len() == 0;
+            let put = rig.put(group, &short_key(count), 34_000);
+            count += usize::from(put.is_ok());
+            is_merged
+                && rig.store.checkpointer.is_idle()
+                && matches!(put, Err(Refused::DiskFull { .. }))
+        });
+        rig.put(group, &short_key(0), 34_000).expect("the commit has space");
+    }
 }
 
 #[test]
