@@ -455,14 +455,6 @@ impl SpaceMap {
         self.make_live(id, blocks);
     }
 
-    /// Gives a borrowed extent back. Its page may be on its way to the disk: it can be reused when
-    /// that is over for sure.
-    pub fn return_borrowed(&mut self, id: u64, blocks: u16) {
-        self.borrowed_blocks -= u64::from(blocks);
-        self.deferred.entry(self.building).or_default().push(id, blocks);
-        self.deferred_blocks += u64::from(blocks);
-    }
-
     /// Blocks borrowed now.
     #[must_use]
     pub fn borrowed_blocks(&self) -> u64 {

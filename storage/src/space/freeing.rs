@@ -73,6 +73,19 @@ impl SpaceMap {
         self.replaced.add(std::mem::take(extents), blocks);
     }
 
+    /// Gives borrowed extents back. Their pages may still be unwritten, so they are deferred.
+    pub fn return_borrowed(&mut self, mut extents: Vec<(u64, u16)>) {
+        if extents.is_empty() {
+            return;
+        }
+        let blocks: u64 = extents.iter().map(|(_, blocks)| u64::from(*blocks)).sum();
+        self.borrowed_blocks -= blocks;
+        self.deferred_blocks += blocks;
+        let deferred = self.deferred.entry(self.building).or_default();
+        extents.append(&mut deferred.list);
+        *deferred = Extents { list: extents, blocks: deferred.blocks + blocks };
+    }
+
     fn count_freed(&mut self, blocks: u64) {
         assert!(self.sealing.is_none(), "the bitmaps of a closed checkpoint must not change");
         self.live_blocks -= blocks;

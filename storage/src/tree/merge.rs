@@ -243,11 +243,8 @@ impl Merge {
             open.frame.into_iter().for_each(|frame| cache.unpin(frame));
         }
         assert!(!self.borrows, "whoever borrowed gives back");
-        for (id, blocks) in self.allocated.drain(..) {
-            // Not at once reusable: a write may be in flight.
-            space.free(id, blocks);
-            cache.forget(id);
-        }
+        // They stay in the cache as replaced pages do, and are written before they can be reused.
+        space.free_all(&mut self.allocated, self.stats.blocks_written);
         self.freed.clear();
         self.replaced_blocks = 0;
         self.builders.iter_mut().for_each(Builder::clear);

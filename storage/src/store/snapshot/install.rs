@@ -333,11 +333,8 @@ impl SnapshotReceiver {
         let Some(mut install) = self.install.take() else { return };
         self.given_up += 1;
         self.wants_space |= error == InstallError::DiskFull;
-        install.pages.append(&mut install.merge.take_allocated());
-        for (id, blocks) in install.pages {
-            pages.cache_mut().forget(id);
-            pages.space_mut().return_borrowed(id, blocks);
-        }
+        pages.space_mut().return_borrowed(install.merge.take_allocated());
+        pages.space_mut().return_borrowed(install.pages);
         self.failed = Some((install.group, error));
     }
 

@@ -230,10 +230,16 @@ fn a_full_disk_stops_the_merge_and_abandoning_it_loses_nothing() {
         }
     };
     assert!(matches!(store.grow(blocks), Err(SpaceError::DiskFull { .. })));
+    let marked = |store: &Store| {
+        (0..store.space.file_blocks()).filter(|id| store.space.is_live(*id, 1)).count() as u64
+    };
+    let before = marked(&store);
     store.merge.abandon(&mut store.cache, &mut store.space);
+    assert_eq!(marked(&store), before, "the bits follow in slices");
     store.check(&model);
     // Deletes go through, and what they free comes back.
     store.checkpoint();
+    assert_eq!(marked(&store), store.space.live_blocks());
     store.checkpoint();
     let fewer: Batch = (0..1_500).map(|n| (numbered(n, true), None)).collect();
     store.merge(&fewer);
