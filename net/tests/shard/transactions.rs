@@ -525,6 +525,19 @@ fn a_prepare_reserves_the_records_of_its_commit_also_across_a_restart() {
 }
 
 #[test]
+fn a_transaction_commits_although_the_cache_cannot_hold_its_items_together() {
+    let mut bank = Bank::new(1);
+    let names = Vec::from_iter((0..100).map(|number| format!("large-{number}")));
+    for name in &names {
+        assert_eq!(bank.put(&item(name, "x".repeat(40_000))), Reply::Written(None));
+    }
+    bank.sim.steps(3_000);
+    let checks = names.iter().map(|name| bank.action(name, Verb::Check, Some(present()))).collect();
+    let open = bank.begin(checks, "cold");
+    bank.commit(open, false);
+}
+
+#[test]
 fn a_transaction_of_four_megabytes_is_logged_over_several_turns() {
     let mut bank = Bank::on(SimConfig::LARGE, 2);
     let ((mut coordinator, mut next), items) = bank.begin_puts(400_000);

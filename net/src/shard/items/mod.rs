@@ -56,13 +56,15 @@ pub(super) struct Items {
     evaluation: Evaluation,
     /// The same for the current step of a transaction.
     slices: Slices,
+    extents: transact::Extents,
 }
 
 impl Items {
     pub(super) fn new(now: Nanos) -> Items {
-        let (coalesced, old, scratch, pages, budget, evaluation, slices) = Default::default();
+        let (coalesced, old, scratch, pages, budget, evaluation, slices, extents) =
+            Default::default();
         let (metering, key) = (Metering::new(now), KeyBuf::with_room_for_any_key());
-        Items { metering, coalesced, key, old, scratch, pages, budget, evaluation, slices }
+        Items { metering, coalesced, key, old, scratch, pages, budget, evaluation, slices, extents }
     }
 
     /// Starts a run of a request; see [`TurnBudget::begin_request`].

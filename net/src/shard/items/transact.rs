@@ -1,10 +1,13 @@
 //! The handler for [steps of transactions](forebay_core::message::transact): runs the
 //! [participant](forebay_core::transaction::serve) on a partition that this shard leads.
 
+use std::collections::HashMap;
+
 use forebay_core::admission::{Operation, Units};
 use forebay_core::entry::Write;
 use forebay_core::expression::work::pass_steps;
 use forebay_core::feed::rows::{self, TransactionRow};
+use forebay_core::global::item_of;
 use forebay_core::ids::TableId;
 use forebay_core::message::transact::{
     Address, ArchivedStep, ArchivedTransactRequest, Failure, Reason, TransactReply,
@@ -17,6 +20,7 @@ use forebay_core::time::Nanos;
 use forebay_core::transaction::{self, Demand, Leader, Locks, Slices};
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Store, Visit};
+use forebay_storage::tree::PageRef;
 
 use super::Items;
 use super::feed::{NotLogged, STALLED, check_certificate, require_version};
@@ -45,6 +49,23 @@ const RECORD_OVERHEAD_BYTES: usize = 8 << 10;
 
 const WAITS_FOR_LOCKS: NotLogged = NotLogged::Later(Outcome::Wait(Wait::Locks, None));
 
+/// A step's own copies of large values. It needs all its items in one turn, and the cache may never hold them together.
+/// Extents are immutable, so a copy is valid wherever a read misses that page.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Extents {
+    /// A bit for each key that an earlier run has read.
+    read: u128,
+    /// The cache has evicted one of those. Until then nothing is copied.
+    is_thrashing: bool,
+    values: HashMap<PageRef, Vec<u8>>,
+}
+
+impl Extents {
+    pub(in crate::shard) fn bytes(&self) -> usize {
+        self.values.values().map(Vec::len).sum()
+    }
+}
+
 impl Items {
     pub(in crate::shard) fn transact(
         &mut self,
@@ -54,9 +75,9 @@ impl Items {
         request: &ArchivedTransactRequest,
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
-        self.slices = match progress.map(|progress| *progress) {
-            Some(Progress::Transact(slices, _)) => slices,
-            _ => Slices::default(),
+        (self.slices, self.extents) = match progress.map(|progress| *progress) {
+            Some(Progress::Transact(slices, extents, _)) => (slices, extents),
+            _ => Default::default(),
         };
         let mut units = Vec::new();
         let served = match &request.step {
@@ -73,6 +94,7 @@ impl Items {
             _ => self.take_step(groups, caller, request, &mut units),
         };
         let mut slices = std::mem::take(&mut self.slices);
+        let extents = std::mem::take(&mut self.extents);
         self.budget.charge(std::mem::take(&mut slices.steps));
         self.budget.charge(super::slices::write_steps(std::mem::take(&mut slices.bytes)));
         match served {
@@ -90,7 +112,7 @@ impl Items {
                 let keys = Some(slices.evaluated_keys()).filter(|keys| holds && !keys.is_empty());
                 let hold = keys.map(|keys| groups.holds.take(keys));
                 if let Outcome::Wait(_, progress) | Outcome::Fetch(_, progress) = &mut outcome {
-                    *progress = Some(Box::new(Progress::Transact(slices, hold)));
+                    *progress = Some(Box::new(Progress::Transact(slices, extents, hold)));
                 }
                 Ok(outcome)
             }
@@ -250,7 +272,11 @@ impl Leading<'_> {
                 Ok(Some(value))
             }
             Current::Absent { .. } => Ok(None),
-            Current::Wait(page) => Err(Unread::Wait(page)),
+            Current::Wait(page) => {
+                let value = self.items.extents.values.get(&page).ok_or(Unread::Wait(page))?;
+                self.items.budget.charge(pass_steps(value.len()));
+                Ok(item_of(value).map(<[u8]>::to_vec))
+            }
             Current::Damaged => Err(Unread::Damaged),
         }
     }
@@ -346,11 +372,22 @@ impl Leader for Leading<'_> {
             return Err(STALLED);
         }
         let (mut items, mut missing) = (Vec::new(), None);
-        for key in keys {
+        for (index, key) in keys.iter().enumerate() {
             match self.current(key) {
-                Ok(item) => items.push(item),
+                Ok(item) => {
+                    items.push(item);
+                    let extents = &mut self.items.extents;
+                    extents.read |= 1 << index;
+                    if extents.is_thrashing
+                        && let Some((page, value)) =
+                            self.groups.store.cached_extent(self.target.group, key)
+                    {
+                        extents.values.entry(page).or_insert_with(|| value.to_vec());
+                    }
+                }
                 // All missing pages are read at once.
                 Err(Unread::Wait(page)) => {
+                    self.items.extents.is_thrashing |= self.items.extents.read >> index & 1 == 1;
                     missing.replace(page).map(|earlier| self.groups.store.fetch(earlier));
                 }
                 Err(Unread::Damaged) => return Err(self.damaged()),

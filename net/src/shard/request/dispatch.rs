@@ -44,6 +44,7 @@ use crate::shard::groups::holds::Hold;
 use crate::shard::items::feed;
 use crate::shard::items::query::PageBuilder;
 use crate::shard::items::read::{Consistency, Gets};
+use crate::shard::items::transact::Extents;
 use crate::shard::items::write::BatchProgress;
 use crate::shard::{Caller, Shard};
 
@@ -88,7 +89,7 @@ pub(in crate::shard) enum Progress {
     /// Put, Delete, Update.
     Condition(Evaluation, Option<Hold>),
     /// A step of a transaction.
-    Transact(Slices, Option<Hold>),
+    Transact(Slices, Extents, Option<Hold>),
 }
 
 impl Progress {
@@ -96,7 +97,7 @@ impl Progress {
         match self {
             Progress::Page(page) => page.held_bytes(),
             Progress::Gets(gets) => gets.items.len(),
-            Progress::Transact(slices, _) => slices.held_bytes(),
+            Progress::Transact(slices, extents, _) => slices.held_bytes() + extents.bytes(),
             Progress::Writes(_) | Progress::Condition(..) => 0,
         }
     }
@@ -308,7 +309,7 @@ impl Shard {
         payload: &[u8],
         mut progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
-        if let Some(Progress::Condition(_, hold) | Progress::Transact(_, hold)) =
+        if let Some(Progress::Condition(_, hold) | Progress::Transact(.., hold)) =
             progress.as_deref_mut()
         {
             // A request does not wait for itself.
