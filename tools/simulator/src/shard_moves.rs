@@ -165,7 +165,10 @@ impl World {
                 watched.absent = others.map(|it| it.number).collect();
             }
             watched.absent.retain(|it| self.nodes[*it].shard.is_none());
-            let was_healthy = watched.was_healthy.unwrap_or(watched.absent.is_empty());
+            // A voter that has lost its drive is replaced, not moved.
+            let is_lost =
+                host(old.peer).is_some_and(|node| node.members().iter().all(|it| it.1 != old.id));
+            let was_healthy = watched.was_healthy.unwrap_or(is_lost || watched.absent.is_empty());
             watched.was_healthy = status.changing.then_some(was_healthy);
         }
         if let Some(message) = failure {
