@@ -22,6 +22,7 @@ use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
 use forebay_core::paxos::{Az, MemberId};
+use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::table::{
     Founder, LocalPartition, RecoveredTable, TableDescription, TableRecord, TableSettings,
     TableStatus, recover_tables,
@@ -39,8 +40,8 @@ use super::shard_thread::store_config;
 use crate::control::boottime_nanos;
 use crate::replication::{ClusterArchive, Topology, TopologyNode, peer_of};
 use crate::system::{
-    self, ARCHIVE_KEY, Known, NODES_KEY, archive_item, is_partition, items_of, read_definition,
-    read_tables, system_key,
+    self, ARCHIVE_KEY, Known, NODES_KEY, archive_item, exact_range, is_partition, items_of,
+    read_definition, read_tables, system_key, with_boundaries,
 };
 
 /// The result of inspecting one shard.
@@ -255,8 +256,12 @@ fn tables_of(
     let here = shards.iter().flat_map(|found| {
         found.groups.iter().filter_map(|group| {
             let table = description(&group.payload)?;
-            let (group, holds) = (group.group, group.holds.clone());
-            Some(LocalPartition { group, shard: found.shard, table, holds })
+            let holds = group.holds.clone().or_else(|| {
+                let own = table.partitions.iter().find(|it| it.group == group.group)?;
+                let hashes = KeyRange::of_hashes(own.hash_first, own.hash_last);
+                Some((exact_range(ItemRef::trusted(&group.payload), &hashes)?, own.epoch))
+            });
+            Some(LocalPartition { group: group.group, shard: found.shard, table, holds })
         })
     });
     let here: Vec<LocalPartition> = here.collect();
@@ -294,7 +299,7 @@ pub fn make(
         Some(plan),
         az,
     );
-    let held = plan_holds(&mut tables, found, &plan);
+    let prepared = prepare(&mut tables, found, &plan);
     let started = Instant::now();
     for ShardFound { shard, groups, .. } in found.shards.iter().rev().filter(|shard| !shard.is_done)
     {
@@ -314,11 +319,15 @@ pub fn make(
         if let Some(archive) = found.archive.clone().filter(|_| shard == ShardId(0)) {
             fork_archive(&mut remains, archive, &plan).map_err(failed)?;
         }
-        for Held { group, payload, .. } in held.iter().filter(|it| it.shard == shard) {
+        for Prepared { group, payload, is_held, .. } in
+            prepared.iter().filter(|it| it.shard == shard)
+        {
             if let Some(payload) = payload {
                 remains.create(*group, payload);
             }
-            remains.hold_writes(*group).map_err(failed)?;
+            if *is_held {
+                remains.hold_writes(*group).map_err(failed)?;
+            }
         }
         progress(Stage::Writing(shard), 0, 0);
         let identity = NewIdentity {
@@ -338,29 +347,37 @@ pub fn make(
     Ok(plan)
 }
 
-/// A partition whose writes wait for its configuration, because they would miss its stream or the other regions.
-struct Held {
+/// A partition that needs preparing before the node starts.
+struct Prepared {
     shard: ShardId,
     group: GroupId,
-    /// Its description, if it was lost. The system group would create it without the hold.
+    /// Its description, if it was lost. The system group would create it without the hold, and with a range of
+    /// whole hashes, which can hide a neighbour's items.
     payload: Option<Vec<u8>>,
+    /// Its writes wait for its configuration, because they would miss its stream or the other regions.
+    is_held: bool,
 }
 
 /// **Rule (resync).** The lost partitions among them get new ids, because a shard may still list a dropped replica.
-fn plan_holds(tables: &mut [RecoveredTable], found: &Found, plan: &Plan) -> Vec<Held> {
-    let mut held = Vec::new();
-    for RecoveredTable { description: table, absent, .. } in tables {
-        let Some((_, settings)) = found.definitions.get(&table.id) else { continue };
-        let state = &settings.feature_state;
-        let is_global = state.replicas.as_ref().is_some_and(|it| it.regions.has_peers());
-        let has_consumers = is_global || state.stream().is_some();
-        // A restore writes to its closed table, which gets no configuration.
-        if !has_consumers || table.status != TableStatus::Active || settings.is_closed() {
+fn prepare(tables: &mut [RecoveredTable], found: &Found, plan: &Plan) -> Vec<Prepared> {
+    let mut prepared = Vec::new();
+    for RecoveredTable { description: table, absent, ranges, .. } in tables {
+        if table.status != TableStatus::Active {
             continue;
         }
-        for index in 0..table.partitions.len() {
+        let is_held = found.definitions.get(&table.id).is_some_and(|(_, settings)| {
+            let state = &settings.feature_state;
+            let is_global = state.replicas.as_ref().is_some_and(|it| it.regions.has_peers());
+            // A restore writes to its closed table, which gets no configuration.
+            (is_global || state.stream().is_some()) && !settings.is_closed()
+        });
+        for (index, range) in ranges.iter().enumerate() {
             let (partition, is_lost) = (&mut table.partitions[index], absent.contains(&index));
-            if is_lost && !found.lacks_partitions() {
+            let is_narrow =
+                range.first().divides_hash() || range.end().is_some_and(Separator::divides_hash);
+            let is_needed =
+                if is_lost { found.lacks_partitions() && (is_held || is_narrow) } else { is_held };
+            if !is_needed {
                 continue;
             }
             if is_lost {
@@ -379,12 +396,13 @@ fn plan_holds(tables: &mut [RecoveredTable], found: &Found, plan: &Plan) -> Vec<
             let (shard, group) = (partition.shard, partition.group);
             let payload = is_lost.then(|| {
                 let alone = table.alone(group).expect("the table has the partition");
-                alone.to_item().to_bytes().expect("a description of three ranges is a valid item")
+                let item = with_boundaries(alone.to_item(), range);
+                item.to_bytes().expect("a description of three ranges is a valid item")
             });
-            held.push(Held { shard, group, payload });
+            prepared.push(Prepared { shard, group, payload, is_held });
         }
     }
-    held
+    prepared
 }
 
 /// Writes the first checkpoint of a shard that replaces a lost one.
@@ -478,6 +496,7 @@ fn list_of_nodes(plan: &Plan, found: &Found, old_id: [u8; 16], before: Option<&[
 #[cfg(test)]
 mod tests {
     use forebay_core::ids::Slot;
+    use forebay_core::table::{KeySchema, KeyType, PartitionDescription};
 
     use super::*;
 
@@ -518,5 +537,51 @@ mod tests {
         let ids =
             |found: ShardFound| found.groups.iter().map(|group| group.group.0).collect::<Vec<_>>();
         assert_eq!(shards.map(ids), [[2, 3], [1, 4]]);
+    }
+
+    #[test]
+    fn lost_partitions_of_one_partition_key_start_with_their_exact_ranges() {
+        let record = TableRecord {
+            id: TableId(1),
+            name: "days".to_owned(),
+            schema: KeySchema::partition_only("id", KeyType::S),
+            hash_seed: [0; 16],
+            status: TableStatus::Active,
+            created_unix_millis: 0,
+            founded: true,
+            capacity: None,
+        };
+        let table = record.with_partitions(vec![PartitionDescription {
+            group: GroupId(5),
+            shard: ShardId(0),
+            founders: Default::default(),
+            members: None,
+            hash_first: 0,
+            hash_last: u64::MAX,
+            epoch: 1,
+        }]);
+        let at = |day: u8| Separator::from_bytes(&[0, 0, 0, 0, 0, 0, 0, 7, day]);
+        let mut shards = vec![shard(0, &[(5, 9, true)])];
+        shards[0].groups[0].payload = table.to_item().to_bytes().unwrap();
+        shards[0].groups[0].holds = KeyRange::new(at(10).unwrap(), at(20)).zip(Some(3));
+        let plan = Plan { node_id: 1, cluster_id: 2 };
+        let mut tables = tables_of(&shards, Vec::new(), Some(plan), Az(0));
+        let mut found = Found {
+            shards,
+            clustered: true,
+            has_list: false,
+            tables: Vec::new(),
+            definitions: BTreeMap::new(),
+            archive: None,
+            az: 0,
+        };
+        for Prepared { group, payload, .. } in prepare(&mut tables, &found, &plan) {
+            let (groups, payload) = (&mut found.shards[0].groups, payload.unwrap());
+            groups.push(SalvagedGroup { group, payload, holds: None, ..groups[0].clone() });
+        }
+        // The ranges are read from the descriptions alone, as a shard does.
+        found.shards[0].groups.remove(0);
+        let again = tables_of(&found.shards, Vec::new(), Some(plan), Az(0)).remove(0);
+        assert_eq!((&again.ranges, again.absent), (&tables[0].ranges, vec![1]));
     }
 }

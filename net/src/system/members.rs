@@ -28,7 +28,7 @@ const WHOLE_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// lie within a partition key. Older releases ignore them.
 const BOUNDARIES: [&str; 2] = ["first_key", "end_key"];
 
-fn with_boundaries(mut description: Item, range: &KeyRange) -> Item {
+pub(crate) fn with_boundaries(mut description: Item, range: &KeyRange) -> Item {
     for (name, boundary) in BOUNDARIES.into_iter().zip([Some(range.first()), range.end()]) {
         if let Some(boundary) = boundary.filter(|it| it.divides_hash()) {
             description = description.with(name, boundary.as_bytes().to_vec());

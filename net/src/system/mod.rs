@@ -100,7 +100,7 @@ use keys::AccessKeys;
 pub(crate) use loading::Malformed;
 use loading::{Loading, Remains};
 use members::Whole;
-pub(crate) use members::exact_range;
+pub(crate) use members::{exact_range, with_boundaries};
 pub(crate) use nodes::{name_of, with_newest_version, with_node};
 use placement::Placement;
 pub(crate) use placement::{APART_NANOS, Seen, UnderWay, successor};
