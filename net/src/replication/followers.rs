@@ -42,12 +42,14 @@ pub(super) struct Ahead {
     acked: Vec<(MemberId, Slot)>,
     /// How long the lead was kept after it was offered for a full disk.
     full_nanos: u64,
+    /// The highest claim for which it was offered.
+    full_claim: Claim,
 }
 
 impl Ahead {
     fn wrote(&mut self, bytes: u64, takes_space: bool) {
         if takes_space {
-            self.full_nanos = 0;
+            (self.full_nanos, self.full_claim) = (0, Claim::Growth);
         }
         let entry_bytes = if self.entry_bytes == 0 { bytes } else { self.entry_bytes };
         self.entry_bytes = (entry_bytes * (AVERAGE_OVER - 1) + bytes) / AVERAGE_OVER;
@@ -141,12 +143,18 @@ impl Members {
         &mut self,
         store: &mut Store,
         ordinal: GroupOrdinal,
+        claim: Claim,
         others_have_space: bool,
         now: Nanos,
     ) -> bool {
         let Some(member) = self.find(ordinal) else { return false };
         if member.replica.is_handing_over() {
             return true;
+        }
+        if claim > member.ahead.full_claim {
+            // A disk that had no space for puts may still have its reserves.
+            (member.ahead.full_claim, member.ahead.full_nanos, member.hand_over_at) =
+                (claim, 0, now);
         }
         let waits = others_have_space && member.ahead.full_nanos <= FULL_WAIT_NANOS_MAX;
         if !member.serves || now < member.hand_over_at {
@@ -160,7 +168,7 @@ impl Members {
             let Members { liveness, list, effects, full_disks, .. } = self;
             let member = list[ordinal.0 as usize].as_deref_mut().expect("just looked");
             let successor = member.replica.configuration().and_then(|it| it.configuration.find(to));
-            if successor.is_some_and(|it| full_disks.rejects(it.peer, Claim::Growth)) {
+            if successor.is_some_and(|it| full_disks.rejects(it.peer, claim)) {
                 continue;
             }
             let begun = member.replica.hand_over(to, At { now, liveness, random: 0 }, effects);

@@ -680,9 +680,16 @@ impl Replication {
 
     /// Call it when a full disk has rejected a write. Returns whether leadership is moving to a member that may
     /// have space, in which case the write should wait.
-    pub fn yields_when_full(&mut self, store: &mut Store, group: GroupOrdinal, now: Nanos) -> bool {
+    pub fn yields_when_full(
+        &mut self,
+        store: &mut Store,
+        group: GroupOrdinal,
+        proposal: Proposal<'_>,
+        now: Nanos,
+    ) -> bool {
         let others_have_space = self.others_have_space(group, now);
-        self.members.yield_if_full(store, group, others_have_space, now)
+        let claim = proposal.claim(store);
+        self.members.yield_if_full(store, group, claim, others_have_space, now)
     }
 
     /// Whether clients' writes wait for a follower that would fall too far behind (module `flow`).

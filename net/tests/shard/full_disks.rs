@@ -257,6 +257,31 @@ fn a_partition_asks_disabled_streams_to_give_way_only_when_its_majority_is_full(
 }
 
 #[test]
+fn a_leader_without_its_reserve_yields_to_a_full_follower_that_has_it() {
+    let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
+    let table = cluster.create_table("full", 1);
+    let (id, leader) = (table.id.0, cluster.leader_of_last());
+    let request = configure(&table, false, StreamView::KeysOnly);
+    cluster.ask_all(
+        &ChangeRequest::Partition(table.partitions[0].group.0, request),
+        Kind::ChangeReply,
+    );
+    cluster.ask_all(&put(id, &filler(0, 100)), Kind::WriteReply);
+    for place in (0..3).cycle().take(12) {
+        cluster.fill_disk(place, true);
+        cluster.nodes[place].shard.as_mut().unwrap().occupy_free_space(0);
+        cluster.millis(200);
+    }
+    let shard = cluster.nodes[leader].shard.as_mut().unwrap();
+    shard.occupy_blocks(shard.store().stats().pages_free_blocks - 100, 1);
+    cluster.millis(500);
+    let (_, error) = cluster.ask(leader, &put(id, &filler(1, 100))).expect("a response");
+    assert_eq!(code_of(&error), ErrorCode::DiskFull);
+    cluster.ask_all(&delete(id, &key("0")), Kind::WriteReply);
+    assert_ne!(cluster.leader_of_last(), leader);
+}
+
+#[test]
 fn a_file_that_an_earlier_release_has_filled_regains_its_reserves() {
     let mut full = Full::new(40_000);
     full.configure(false);

@@ -232,7 +232,7 @@ impl Groups {
             Err(NotProposed::Refused(Refused::Overloaded) | NotProposed::Changing) => Ok(None),
             Err(NotProposed::Refused(Refused::Failed)) => Err(self.not_started()),
             Err(NotProposed::Refused(Refused::DiskFull { .. }))
-                if replication.yields_when_full(&mut self.store, group, self.now) =>
+                if replication.yields_when_full(&mut self.store, group, proposal, self.now) =>
             {
                 Ok(None)
             }
