@@ -103,7 +103,7 @@ fn the_package_has_all_that_a_server_needs_and_starts_nothing() {
         config.contains(&format!("\ndata = \"/var/lib/{}\"\n", unit["StateDirectory"])),
         "{config}"
     );
-    for name in ["postinst", "prerm", "postrm"] {
+    for name in ["preinst", "postinst", "prerm", "postrm"] {
         let script = format!("{PACKAGE}/scripts/{name}");
         assert!(Command::new("sh").args(["-n", &script]).status().unwrap().success());
         let script = fs::read_to_string(script).unwrap();
