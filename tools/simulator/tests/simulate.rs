@@ -8,7 +8,7 @@ mod planted;
 mod runs;
 
 use forebay_core::testing::or_soak;
-use forebay_simulator::{FailureKind, NANOS_MIN, Options, Outcome, Planted, minimise, run};
+use forebay_simulator::{FailureKind, Fault, NANOS_MIN, Options, Outcome, Planted, minimise, run};
 use runs::clean;
 
 fn short(seed: u64, nodes: usize) -> Options {
@@ -138,6 +138,22 @@ fn replicas_are_rebuilt_from_short_logs_whatever_happens_meanwhile() {
         outlasted += outcome.stats.long_rebuilds;
     }
     assert!(outlasted >= or_soak(1, 5), "{outlasted}");
+}
+
+#[test]
+fn every_shard_of_a_node_detects_a_stale_restore() {
+    // Amid other faults, the cluster is rarely healthy enough for a restore.
+    let runs = (0..or_soak(30, 200)).filter_map(|seed| {
+        let options = Options { shards: 3, partitions: 2, ..Options::new(seed, 4) };
+        let faults = options.plan().faults;
+        let restore = faults.iter().position(|it| matches!(it.fault, Fault::PutBack { .. }))?;
+        Some(clean(&Options { keep: Some(vec![restore]), ..options }))
+    });
+    let wanted = or_soak(1, 12);
+    assert_eq!(
+        runs.filter(|it| it.put_back == 3 && it.logs_lost >= 2).take(wanted).count(),
+        wanted
+    );
 }
 
 #[test]
