@@ -4,6 +4,7 @@
 mod abandoned;
 mod admission;
 mod archive;
+mod audit;
 mod availability;
 mod bad_input;
 mod bad_peers;

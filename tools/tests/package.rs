@@ -103,7 +103,7 @@ fn the_package_has_all_that_a_server_needs_and_starts_nothing() {
         config.contains(&format!("\ndata = \"/var/lib/{}\"\n", unit["StateDirectory"])),
         "{config}"
     );
-    for name in ["postinst", "prerm", "postrm"] {
+    for name in ["preinst", "postinst", "prerm", "postrm"] {
         let script = format!("{PACKAGE}/scripts/{name}");
         assert!(Command::new("sh").args(["-n", &script]).status().unwrap().success());
         let script = fs::read_to_string(script).unwrap();
@@ -235,7 +235,7 @@ fn the_service_starts_as_an_ordinary_user_and_tells_systemd() {
         ("data = \"/var/lib/forebay\"", format!("data = {:?}", dir.path().join("data"))),
         ("# native = \"127.0.0.1:4700\"", "native = \"127.0.0.1:0\"".to_owned()),
         ("# http = \"127.0.0.1:4690\"", "http = \"off\"".to_owned()),
-        ("# memory = \"512MiB\"", "memory = \"64MiB\"".to_owned()),
+        ("memory = \"auto\"", "memory = \"64MiB\"".to_owned()),
         ("# log_segments = 16", "log_segments = 4".to_owned()),
     ] {
         assert!(changed.contains(sample), "the sample has no {sample}");

@@ -103,6 +103,11 @@ impl Sink for Arrival<'_> {
     }
 
     fn mesh(&mut self, from: Peer, step: MeshStep) {
+        // A stale store fails before any further message is handled.
+        if let MeshStep::Position { incarnation, durable_lsn } = step {
+            let remembered = Remembered { incarnation, durable_lsn };
+            return self.members.witnesses.compare(self.store, from, remembered);
+        }
         self.mesh.inbox.push((from, step));
     }
 
@@ -117,11 +122,7 @@ impl Sink for Arrival<'_> {
     }
 
     fn remembered(&mut self, from: Peer, remembered: Remembered) {
-        let Remembered { incarnation, durable_lsn } = remembered;
-        if incarnation > 0 {
-            self.store
-                .compare_with(from, marks::Seen { incarnation, durable_lsn: Lsn(durable_lsn) });
-        }
+        self.members.witnesses.compare(self.store, from, remembered);
         self.members.witnesses.has_heard(from);
     }
 }

@@ -24,6 +24,10 @@ const YIELDS_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// time, up to [`FULL_AGAIN_NANOS_MAX`], because the others' disks may be as full.
 const OFFER_AGAIN_NANOS: u64 = Nanos::PER_SECOND;
 const FULL_AGAIN_NANOS_MAX: u64 = 64 * Nanos::PER_SECOND;
+/// If the other members are known to have space, the pauses begin this short, and writes wait through those up to
+/// [`FULL_WAIT_NANOS_MAX`].
+const FULL_SOON_NANOS: u64 = 50 * Nanos::PER_MILLI;
+const FULL_WAIT_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
 /// A new entry's part in the average size of a group's entries.
 const AVERAGE_OVER: u64 = 64;
 
@@ -38,12 +42,14 @@ pub(super) struct Ahead {
     acked: Vec<(MemberId, Slot)>,
     /// How long the lead was kept after it was offered for a full disk.
     full_nanos: u64,
+    /// The highest claim for which it was offered.
+    full_claim: Claim,
 }
 
 impl Ahead {
     fn wrote(&mut self, bytes: u64, takes_space: bool) {
         if takes_space {
-            self.full_nanos = 0;
+            (self.full_nanos, self.full_claim) = (0, Claim::Growth);
         }
         let entry_bytes = if self.entry_bytes == 0 { bytes } else { self.entry_bytes };
         self.entry_bytes = (entry_bytes * (AVERAGE_OVER - 1) + bytes) / AVERAGE_OVER;
@@ -132,28 +138,37 @@ impl Members {
     }
 
     /// Tries to transfer leadership after a full disk has rejected a write. Returns whether a transfer is in
-    /// progress.
+    /// progress, or is tried again soon.
     pub(super) fn yield_if_full(
         &mut self,
         store: &mut Store,
         ordinal: GroupOrdinal,
+        claim: Claim,
+        others_have_space: bool,
         now: Nanos,
     ) -> bool {
         let Some(member) = self.find(ordinal) else { return false };
         if member.replica.is_handing_over() {
             return true;
         }
-        if !member.serves || now < member.hand_over_at {
-            return false;
+        if claim > member.ahead.full_claim {
+            // A disk that had no space for puts may still have its reserves.
+            (member.ahead.full_claim, member.ahead.full_nanos, member.hand_over_at) =
+                (claim, 0, now);
         }
+        let waits = others_have_space && member.ahead.full_nanos <= FULL_WAIT_NANOS_MAX;
+        if !member.serves || now < member.hand_over_at {
+            return waits;
+        }
+        let first_nanos = if others_have_space { FULL_SOON_NANOS } else { OFFER_AGAIN_NANOS };
         let ahead = &mut member.ahead;
-        ahead.full_nanos = (2 * ahead.full_nanos).clamp(OFFER_AGAIN_NANOS, FULL_AGAIN_NANOS_MAX);
+        ahead.full_nanos = (2 * ahead.full_nanos).clamp(first_nanos, FULL_AGAIN_NANOS_MAX);
         member.hand_over_at = now + member.ahead.full_nanos;
         for to in self.successors(ordinal, now) {
             let Members { liveness, list, effects, full_disks, .. } = self;
             let member = list[ordinal.0 as usize].as_deref_mut().expect("just looked");
             let successor = member.replica.configuration().and_then(|it| it.configuration.find(to));
-            if successor.is_some_and(|it| full_disks.rejects(it.peer, Claim::Growth)) {
+            if successor.is_some_and(|it| full_disks.rejects(it.peer, claim)) {
                 continue;
             }
             let begun = member.replica.hand_over(to, At { now, liveness, random: 0 }, effects);
@@ -162,7 +177,7 @@ impl Members {
                 return true;
             }
         }
-        false
+        waits
     }
 
     /// Charges a proposed entry to flow control.

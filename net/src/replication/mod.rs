@@ -645,7 +645,7 @@ impl Replication {
             self.link_changed(peer, now);
             self.members.pair_effects.push(PairEffect::Changed { peer });
         }
-        self.run_mesh(now);
+        self.run_mesh(store, now);
         for effect in std::mem::take(&mut self.members.pair_effects) {
             match effect {
                 PairEffect::Send { to, message } => self.links.send_pair(to, &message),
@@ -675,13 +675,22 @@ impl Replication {
         self.continue_handoffs(store, now);
         self.members.look_at_logs(now);
         self.members.yield_if_slow(store, now);
+        self.members.withdraw_if_blocked(store, now);
         self.look_at_leaving(now);
     }
 
     /// Call it when a full disk has rejected a write. Returns whether leadership is moving to a member that may
     /// have space, in which case the write should wait.
-    pub fn yields_when_full(&mut self, store: &mut Store, group: GroupOrdinal, now: Nanos) -> bool {
-        self.members.yield_if_full(store, group, now)
+    pub fn yields_when_full(
+        &mut self,
+        store: &mut Store,
+        group: GroupOrdinal,
+        proposal: Proposal<'_>,
+        now: Nanos,
+    ) -> bool {
+        let others_have_space = self.others_have_space(group, now);
+        let claim = proposal.claim(store);
+        self.members.yield_if_full(store, group, claim, others_have_space, now)
     }
 
     /// Whether clients' writes wait for a follower that would fall too far behind (module `flow`).

@@ -147,7 +147,7 @@ impl Router {
                 self.senders.policy = policy;
                 (0..self.senders.clients.len()).for_each(|slot| self.apply_policy(slot));
             }
-            Some(AdminAnswer::Accepted) => {}
+            Some(AdminAnswer::Accepted | AdminAnswer::Rights(_)) => {}
             _ => return,
         }
         self.senders.fresh_until = self.now + FRESH_NANOS;

@@ -2,6 +2,7 @@
 //! only now and then, for the cluster.
 
 mod archive;
+mod audit;
 mod drains;
 mod encryption;
 mod features;

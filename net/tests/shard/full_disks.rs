@@ -8,13 +8,14 @@ use forebay_core::message::{
 };
 use forebay_core::table::{FeatureState, Stream, StreamView, TableDescription, to_json};
 use forebay_core::version::ClusterVersion;
+use forebay_net::frame::{self, SendBuf};
 use forebay_net::replication::{
     AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, retired_name,
 };
 use forebay_storage::block::ShardFile;
 
 use super::cluster::Cluster;
-use super::requests::{bytes, delete, item, key, put};
+use super::requests::{bytes, delete, get, item, key, put};
 use super::shell::{Client, Reply, Sim, SimConfig, create_table};
 use super::unable::code_of;
 
@@ -236,6 +237,10 @@ fn a_partition_asks_disabled_streams_to_give_way_only_when_its_majority_is_full(
             configure(&table, false, StreamView::KeysOnly),
         );
         cluster.ask_all(&request, Kind::ChangeReply);
+        if first == 0 {
+            // A brief absence changes nothing.
+            cluster.kill((leader + 1) % 3);
+        }
         for (offset, is_majority) in [(first, false), (2, true)] {
             let place = (leader + offset) % 3;
             cluster.fill_disk(place, true);
@@ -249,6 +254,31 @@ fn a_partition_asks_disabled_streams_to_give_way_only_when_its_majority_is_full(
             assert_eq!(is_full, is_majority, "node {place}, led by {leader}");
         }
     }
+}
+
+#[test]
+fn a_leader_without_its_reserve_yields_to_a_full_follower_that_has_it() {
+    let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
+    let table = cluster.create_table("full", 1);
+    let (id, leader) = (table.id.0, cluster.leader_of_last());
+    let request = configure(&table, false, StreamView::KeysOnly);
+    cluster.ask_all(
+        &ChangeRequest::Partition(table.partitions[0].group.0, request),
+        Kind::ChangeReply,
+    );
+    cluster.ask_all(&put(id, &filler(0, 100)), Kind::WriteReply);
+    for place in (0..3).cycle().take(12) {
+        cluster.fill_disk(place, true);
+        cluster.nodes[place].shard.as_mut().unwrap().occupy_free_space(0);
+        cluster.millis(200);
+    }
+    let shard = cluster.nodes[leader].shard.as_mut().unwrap();
+    shard.occupy_blocks(shard.store().stats().pages_free_blocks - 100, 1);
+    cluster.millis(500);
+    let (_, error) = cluster.ask(leader, &put(id, &filler(1, 100))).expect("a response");
+    assert_eq!(code_of(&error), ErrorCode::DiskFull);
+    cluster.ask_all(&delete(id, &key("0")), Kind::WriteReply);
+    assert_ne!(cluster.leader_of_last(), leader);
 }
 
 #[test]
@@ -268,8 +298,8 @@ fn a_file_that_an_earlier_release_has_filled_regains_its_reserves() {
     full.assert_has_space();
 }
 
-#[test]
-fn large_puts_for_which_fragmented_followers_have_no_run_do_not_block_the_log() {
+/// A cluster, its table, the leader, and the followers, whose disks are full and fragmented.
+fn fragmented_followers() -> (Cluster, u64, usize, [usize; 2]) {
     let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
     let table = cluster.create_table("full", 1).id.0;
     let leader = cluster.leader_of_last();
@@ -278,6 +308,34 @@ fn large_puts_for_which_fragmented_followers_have_no_run_do_not_block_the_log() 
         cluster.fill_disk(place, true);
         cluster.nodes[place].shard.as_mut().unwrap().occupy_blocks(u64::MAX, 5);
     }
+    (cluster, table, leader, followers)
+}
+
+#[test]
+fn a_leader_withdraws_a_burst_of_puts_that_blocks_its_followers() {
+    let (mut cluster, table, leader, _) = fragmented_followers();
+    let mut burst = SendBuf::new();
+    for number in 0..12 {
+        frame::append(&mut burst, number as u64, &put(table, &filler(number, 55_000)));
+    }
+    assert_eq!(cluster.send(leader, &burst).expect("a response").0, Kind::WriteReply);
+    cluster.millis(500);
+    assert!(
+        cluster.ask(leader, &put(table, &filler(99, 1))).is_none_or(|it| it.0 != Kind::WriteReply)
+    );
+    cluster.millis(5_000);
+    let successor = cluster.leader_of_last();
+    let (_, first) = cluster.ask(successor, &get(table, &key("0"))).expect("a response");
+    assert!(first.len() > 55_000, "the acknowledged put stays");
+    for number in 0..12 {
+        let deleted = cluster.ask(successor, &delete(table, &key(&number.to_string())));
+        assert_eq!(deleted.expect("a response").0, Kind::WriteReply);
+    }
+}
+
+#[test]
+fn large_puts_for_which_fragmented_followers_have_no_run_do_not_block_the_log() {
+    let (mut cluster, table, leader, followers) = fragmented_followers();
     let mut rejections = 0;
     for number in 0..30 {
         let large = cluster.ask(leader, &put(table, &filler(number, 40_000))).expect("a response");
@@ -320,12 +378,14 @@ fn the_archive_claims_its_folder_on_a_full_disk() {
 }
 
 #[test]
-fn a_deleted_tables_unarchived_writes_outlast_one_full_disk_but_not_a_majority() {
+fn a_deleted_tables_unarchived_writes_outlast_a_full_disk_and_an_absence_but_not_two_full_disks() {
     let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
     let name = &retired_name(cluster.create_table("full", 1).id.0);
     let leader = cluster.leader_of_last();
     cluster.ask_all(&AdminRequest { command: &start_archive() }, Kind::AdminReply);
     (0..3).for_each(|place| _ = cluster.ask(place, &DeleteTableRequest { name: "full" }));
+    cluster.millis(4_000);
+    cluster.kill((leader + 2) % 3);
     for (place, is_kept) in [(leader, true), ((leader + 1) % 3, false)] {
         cluster.fill_disk(place, true);
         for _ in 0..40 {

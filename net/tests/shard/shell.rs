@@ -16,7 +16,7 @@ use forebay_net::frame::{self, Frame, FrameSerializer, Inbox};
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::replication::ReplicationIdentity;
-use forebay_net::shard::{METRIC_NAMES, Shard, ShardContext};
+use forebay_net::shard::{METRIC_NAMES, Shard, ShardContext, Shown};
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, OpId, ShardFile};
 use forebay_storage::log::LogConfig;
 use forebay_storage::sim_disk::{SimDisk, SimRandom};
@@ -89,6 +89,7 @@ pub(crate) struct Sim {
 pub(crate) struct SimConfig {
     pub(crate) node_id: u128,
     pub(crate) shards: usize,
+    pub(crate) audits: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) segments: u32,
     pub(crate) record_bytes_max: u32,
@@ -103,6 +104,7 @@ impl SimConfig {
     pub(crate) const SMALL: SimConfig = SimConfig {
         node_id: 0x5eed,
         shards: 1,
+        audits: false,
         segment_bytes: 256 << 10,
         segments: 8,
         record_bytes_max: 60 << 10,
@@ -116,6 +118,7 @@ impl SimConfig {
     pub(crate) const LARGE: SimConfig = SimConfig {
         node_id: 0x5eed,
         shards: 1,
+        audits: false,
         segment_bytes: 16 << 20,
         segments: 4,
         record_bytes_max: forebay_storage::log::RECORD_BYTES_MAX as u32,
@@ -196,8 +199,12 @@ impl Host {
             metrics: Arc::clone(&metrics),
             cluster: None,
         };
+        let mut shard = Shard::new(context, store, now);
+        if config.audits {
+            shard.enable_audit();
+        }
         Host {
-            shard: Shard::new(context, store, now),
+            shard,
             disk,
             metrics,
             peers: BTreeMap::new(),
@@ -394,21 +401,35 @@ impl Sim {
         Sim::over(self.config, disks, seed)
     }
 
-    /// The node of one shard, after a kill and `forebay recover`.
-    pub(crate) fn after_recover(&mut self) -> Sim {
+    /// The node of one shard, after a kill and `forebay recover`, which holds the writes of this partition.
+    pub(crate) fn after_recover(&mut self, held: Option<forebay_core::ids::GroupId>) -> Sim {
         let mut disk = self.hosts[0].disk.after_process_crash(&mut self.random);
         let (store, old_id) = (self.config.store(0), self.config.node_id);
-        let salvage = Salvage::read(store, old_id, &mut Blocking(&mut disk), &mut |_| {});
+        let mut salvage =
+            Salvage::read(store, old_id, &mut Blocking(&mut disk), &mut |_| {}).unwrap();
+        held.into_iter().for_each(|group| salvage.hold_writes(group).unwrap());
         let node_id = old_id + 1;
         let me = ReplicationIdentity::alone(node_id.to_be_bytes(), ShardId(0));
         let member = &|group| me.sole_member(group).0;
         let identity =
             NewIdentity { node_id, log_id: node_id as u64, peer: me.peer, az: Az(0), member };
-        salvage.unwrap().refound(&identity, &mut Blocking(&mut disk), self.now).unwrap();
+        salvage.refound(&identity, &mut Blocking(&mut disk), self.now).unwrap();
         Sim::over(SimConfig { node_id, ..self.config }, vec![disk], self.random.bits())
     }
 
     pub(crate) fn connect(&mut self, shard: usize) -> Client {
+        self.connect_as(shard, "")
+    }
+
+    /// With the certificate of a name such as `client.shop`.
+    pub(crate) fn connect_as(&mut self, shard: usize, name: &str) -> Client {
+        let shown = name.split_once('.').map(|(role, name)| Shown {
+            name,
+            operates: ["node", "operator"].contains(&role),
+            is_node: role == "node",
+            is_region: role == "region",
+            source: "10.0.0.9:9".parse().ok(),
+        });
         let host = &mut self.hosts[shard];
         // Slots are reused, as by the ring.
         let free = host.peers.iter().find(|(_, (_, peer))| peer.closed).map(|(slot, _)| *slot);
@@ -417,7 +438,7 @@ impl Sim {
         self.next_generation += 1;
         let peer = Peer { takes_replies: true, ..Peer::default() };
         host.peers.insert(slot, (conn.generation, peer));
-        host.shard.connected(conn, 0, None, self.now);
+        host.shard.connected_as(conn, 0, None, shown, self.now);
         Client { shard, conn }
     }
 

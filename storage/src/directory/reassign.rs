@@ -33,7 +33,7 @@ use super::{
 };
 use crate::block::BlockBuf;
 
-const BEFORE: &str = "before-recover";
+pub(super) const BEFORE: &str = "before-recover";
 const BEFORE_NEW: &str = "before-recover.new";
 const PLAN: &str = "plan.toml";
 pub(super) const CLUSTER: &str = "cluster.json";
@@ -258,10 +258,18 @@ impl Reassignment {
             |shard: &ShardId| layout.is_none() || self.saved(*shard, "superblocks").exists();
         let mut changed = self.directory.shards().filter(was_there);
         changed.try_for_each(|shard| self.directory.check_drive(shard))?;
+        // First, or a start after an interrupted undo would take the plan as finished, and remove the undo files.
+        let saved = before.join(NODE);
+        let node = fs::read(&saved).map_err(at(&saved))?;
+        self.directory.set_file(NODE, Some(&node))?;
         for shard in self.directory.shards().filter(|it| self.is_replaced(*it)) {
             if !self.is_lost(shard) {
                 let folder = self.directory.shard_path(shard);
-                fs::remove_dir_all(&folder).map_err(at(&folder))?;
+                // A folder that lacks some files would not open again.
+                let unfinished = folder.with_extension("new");
+                fs::rename(&folder, &unfinished).map_err(at(&folder))?;
+                sync_directory(&self.directory.drive_path(shard))?;
+                fs::remove_dir_all(&unfinished).map_err(at(&unfinished))?;
             }
             // Once the layout is restored, the shard's path leads to its original again.
             remove_if_there(&self.saved(shard, "created"))?;
@@ -288,10 +296,7 @@ impl Reassignment {
                 .map_err(at(&self.directory.shard_path(shard)))?;
         }
         self.directory.set_file(CLUSTER, read_if_there(&before.join(CLUSTER))?.as_deref())?;
-        let saved = before.join(NODE);
-        let node = fs::read(&saved).map_err(at(&saved))?;
-        self.directory.set_file(NODE, Some(&node))?;
-        forget(path)
+        forget(&self.directory)
     }
 
     fn pages(&self, shard: ShardId) -> Result<File, DirectoryError> {
@@ -306,7 +311,7 @@ impl Reassignment {
 
 /// The directory that has the plan, or would get it.
 fn plan_home(directory: &DataDirectory) -> &PathBuf {
-    let mut paths = directory.drives().into_iter().flat_map(|it| &it.found).map(|it| &it.path);
+    let mut paths = directory.paths().into_iter();
     paths.find(|path| path.join(BEFORE).exists()).unwrap_or(&directory.path)
 }
 
@@ -316,13 +321,15 @@ pub(super) fn check(directory: &DataDirectory) -> Result<(), DirectoryError> {
     let (path, node_id) = (plan_home(directory), directory.node_id);
     match read_plan(path)? {
         None => Ok(()),
-        Some(plan) if plan.node_id == node_id => forget(path),
+        Some(plan) if plan.node_id == node_id => forget(directory),
         Some(_) => Err(DirectoryError::Unfinished { path: path.to_owned() }),
     }
 }
 
 /// Forgets the plan, first of all that there is one.
-fn forget(path: &Path) -> Result<(), DirectoryError> {
+fn forget(directory: &DataDirectory) -> Result<(), DirectoryError> {
+    directory.drives().map_or(Ok(()), Drives::store_on_all)?;
+    let path = plan_home(directory);
     let (before, gone) = (path.join(BEFORE), path.join(BEFORE_NEW));
     if gone.exists() {
         fs::remove_dir_all(&gone).map_err(at(&gone))?;

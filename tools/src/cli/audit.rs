@@ -80,7 +80,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     };
     let read = block_on(async {
         match args.archive.settings() {
-            Some(settings) => read_archive(&Access::new(settings).open()?, &mut add).await,
+            Some(settings) => {
+                read_archive(&Access::new(settings, args.archive.keys()?).open()?, &mut add).await
+            }
             None => read_cluster(&args.connection, &mut add).await,
         }
     });

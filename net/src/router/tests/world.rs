@@ -118,6 +118,7 @@ pub(super) struct World {
     pub(super) partitions: Vec<Partition>,
     pub(super) nodes_up: Vec<bool>,
     pub(super) is_system_down: bool,
+    pub(super) guard: super::senders::Guard,
     /// The most requests that one turn has begun.
     pub(super) turn_requests_max: usize,
     /// Nodes that take everything and say nothing.
@@ -193,6 +194,7 @@ impl World {
             partitions: Vec::new(),
             nodes_up: vec![true; nodes],
             is_system_down: false,
+            guard: Default::default(),
             turn_requests_max: 0,
             mute: HashSet::new(),
             memds: Vec::new(),
@@ -548,6 +550,7 @@ impl World {
                 DescribeNodeReply { node_id: [1; 16], shards: Vec::new(), protocol_version: 1 };
             return frame::append(out, correlation, &reply);
         }
+        let Some(frame) = &self.guard.pass(frame, out) else { return };
         match Kind::from_wire(frame.kind).unwrap() {
             Kind::Put => {
                 let put = frame.message::<ArchivedPutRequest<'_>>().unwrap();

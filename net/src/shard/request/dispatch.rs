@@ -45,6 +45,7 @@ use crate::shard::groups::holds::Hold;
 use crate::shard::items::feed;
 use crate::shard::items::query::PageBuilder;
 use crate::shard::items::read::{Consistency, Gets};
+use crate::shard::items::transact::Extents;
 use crate::shard::items::write::BatchProgress;
 use crate::shard::{Caller, Shard};
 
@@ -89,7 +90,7 @@ pub(in crate::shard) enum Progress {
     /// Put, Delete, Update.
     Condition(Evaluation, Option<Hold>),
     /// A step of a transaction.
-    Transact(Slices, Option<Hold>),
+    Transact(Slices, Extents, Option<Hold>),
     /// A request that may get an audit record.
     Audited(Sender),
 }
@@ -99,7 +100,7 @@ impl Progress {
         match self {
             Progress::Page(page) => page.held_bytes(),
             Progress::Gets(gets) => gets.items.len(),
-            Progress::Transact(slices, _) => slices.held_bytes(),
+            Progress::Transact(slices, extents, _) => slices.held_bytes() + extents.bytes(),
             Progress::Writes(_) | Progress::Condition(..) | Progress::Audited(_) => 0,
         }
     }
@@ -325,7 +326,7 @@ impl Shard {
         if let Some(Progress::Audited(sender)) = progress.as_deref_mut() {
             return self.run_audited(caller, payload, std::mem::take(sender));
         }
-        if let Some(Progress::Condition(_, hold) | Progress::Transact(_, hold)) =
+        if let Some(Progress::Condition(_, hold) | Progress::Transact(.., hold)) =
             progress.as_deref_mut()
         {
             // A request does not wait for itself.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   DIR/HOST/           forebay.toml, authority.pem, NAME.pem, NAME.key, cluster-key: the server's /etc/forebay
-//!   DIR/client/         authority.pem, client.pem, client.key
+//!   DIR/client/         authority.pem, client.pem, client.key: the certificate client.app
 //!   DIR/certificates/   the operator's: everything that `forebay certs` makes, with the CA's key, and cluster-key
 //! ```
 
@@ -115,6 +115,8 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
             Some(existing) => key_file::copy(existing, &key)?,
             None => key_file::create(&key, false)?,
         }
+        let app = certs::client_name(APP).expect("the name is valid");
+        certs::make_for(&args.out.join(OPERATOR), &[app], certs::DAYS, false)?;
         write_folders(&args.out, &servers, |server| {
             server.configuration(&args.size) + &archive_section(args)
         })
@@ -154,13 +156,18 @@ fn servers(hosts: &[String]) -> Result<Vec<Server<'_>>, Failure> {
     Ok(servers)
 }
 
+/// The name of the applications' certificate and access key.
+const APP: &str = "app";
+
 fn write_folders(
     out: &Path,
     servers: &[Server<'_>],
     configuration: impl Fn(&Server<'_>) -> String,
 ) -> std::io::Result<()> {
     servers.iter().try_for_each(|server| server.write_folder(out, &configuration(server)))?;
-    copy_certificates(out, CLIENT, "client")
+    copy_certificates(out, CLIENT, APP)?;
+    let file = |name, end| out.join(CLIENT).join(format!("{name}.{end}"));
+    ["pem", "key"].into_iter().try_for_each(|end| fs::rename(file(APP, end), file("client", end)))
 }
 
 fn copy_certificates(out: &Path, folder: &str, name: &str) -> std::io::Result<()> {
@@ -289,7 +296,9 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
         (format!("forebay admin --certificates {out}/{OPERATOR}"), bracketed(servers[0].host));
     text + &format!(
         "{admin} init {}\n\
-         {admin} keys create app --read '*' --write '*' --admin '*' --cluster {first}:4700 \
+         # Applications may use the tables app-*; change the patterns to suit. Only the operator creates tables.\n\
+         {admin} rights restrict client.{APP} --read 'app-*' --write 'app-*' --cluster {first}:4700\n\
+         {admin} keys create {APP} --read 'app-*' --write 'app-*' --cluster {first}:4700 \
          > {out}/{CLIENT}/aws.env\n\
          # DynamoDB clients use the key in aws.env, AWS_ENDPOINT_URL=https://{first}:8000 and \
          AWS_CA_BUNDLE={out}/{CLIENT}/authority.pem\n\
@@ -371,6 +380,7 @@ mod tests {
             assert_eq!(key.permissions().mode() & 0o777, 0o600);
         }
         ClientTls::in_directory(&out.join(CLIENT)).unwrap();
+        assert_eq!(tls::full_name(&out.join("client/client.pem")).unwrap().unwrap(), "client.app");
         ClientTls::operator_in_directory(&out.join(OPERATOR)).unwrap();
     }
 

@@ -1,0 +1,89 @@
+//! Which requests carry their client's identity.
+
+use forebay_core::message::{AdminReply, GrantsRequest};
+
+use super::*;
+use crate::frame;
+use crate::replication::AdminAnswer;
+use crate::rights::{Limit, Policy, TAGGED, untag};
+use crate::router::refusal::Refusal;
+
+/// What the world's nodes know of identities.
+#[derive(Default)]
+pub(super) struct Guard {
+    /// None: they are of an earlier release.
+    policy: Option<Policy>,
+    /// Of each request that they have served: whether it had a tag.
+    tagged: Vec<bool>,
+}
+
+impl Guard {
+    /// The request without its tag, unless it is answered here.
+    pub(super) fn pass<'a>(&mut self, frame: &Frame<'a>, out: &mut SendBuf) -> Option<Frame<'a>> {
+        let (is_tagged, is_poll) =
+            (frame.message_version >= TAGGED, frame.kind == Kind::Admin as u16);
+        match &self.policy {
+            None if is_tagged || is_poll => {
+                frame::append(
+                    out,
+                    frame.correlation,
+                    &Refusal::constant(ErrorCode::UnsupportedVersion, "").reply(),
+                );
+            }
+            Some(policy) if is_poll => {
+                let answer = &serde_json::to_vec(&AdminAnswer::Rights(policy.clone())).unwrap();
+                frame::append(out, frame.correlation, &AdminReply { answer });
+            }
+            _ => {
+                self.tagged.push(is_tagged);
+                let payload =
+                    if is_tagged { untag(frame.payload).unwrap().0 } else { frame.payload };
+                return Some(Frame {
+                    payload,
+                    message_version: frame.message_version & !TAGGED,
+                    ..*frame
+                });
+            }
+        }
+        None
+    }
+}
+
+#[test]
+fn only_a_client_that_is_known_to_be_unrestricted_goes_without_tags() {
+    let mut world = World::new(1, 3, 4, None);
+    world.router.identify(world.client, Sender::new("client.app", None));
+    let items = Vec::from_iter((0..20).map(|id| item(&format!("k{id}"), id).to_bytes().unwrap()));
+    let write = |world: &mut World, id| {
+        let operations =
+            items.iter().map(|bytes| BatchOperation { delete: false, bytes }).collect();
+        world.ask(id, &BatchWriteRequest { table: TABLE, epoch: 0, operations });
+        world.run_until_answered([id]);
+        assert_eq!(world.replies[&id].code(), None);
+        std::mem::take(&mut world.guard.tagged)
+    };
+    let publish = |world: &mut World, revision, limit: Option<Limit>| {
+        let certificates = limit.map(|it| ("client.app".to_owned(), it)).into_iter().collect();
+        world.guard.policy = Some(Policy { revision, certificates });
+    };
+    assert_eq!(
+        write(&mut world, 1),
+        [false; 4],
+        "older nodes get each part again, without its tag"
+    );
+    world.run_for(2000 * MILLI);
+    publish(&mut world, 1, None);
+    assert_eq!(write(&mut world, 2), [true; 4], "the policy is not known");
+    world.run_for(300 * MILLI);
+    assert_eq!(write(&mut world, 3), [false; 4]);
+    publish(&mut world, 2, Some(Limit::Restricted(Default::default())));
+    world.run_for(1100 * MILLI);
+    assert_eq!(write(&mut world, 4), [true; 4]);
+
+    world.ask(5, &GrantsRequest { server: 1, nodes: 0, grants: Vec::new(), crowded: Vec::new() });
+    world.run_until_answered([5]);
+    assert_eq!(world.replies[&5].code(), Some(ErrorCode::UnknownKind));
+    publish(&mut world, 3, Some(Limit::Revoked));
+    world.run_for(1100 * MILLI);
+    assert!(!world.is_open(world.client));
+}

@@ -1,0 +1,130 @@
+//! What the audit log records, through power cuts and floods of denials.
+
+use forebay_core::message::{DeleteTableRequest, DescribeTableRequest, ErrorCode};
+use forebay_core::table::TableStatus;
+use forebay_core::time::Nanos;
+use forebay_dynamodb::auth::{AccessKey, Rights};
+use forebay_net::audit::{AuditCommand, Log, Record};
+use forebay_net::replication::{
+    AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, KeyCommand, RegionCommand,
+};
+
+use crate::requests::{key, put};
+use crate::rights::{admin, restricted, row, set};
+use crate::shell::{Reply, Sim, SimConfig, create_table};
+
+const CONFIG: SimConfig = SimConfig { audits: true, shards: 2, ..SimConfig::SMALL };
+
+fn records(sim: &mut Sim, log: Log) -> Vec<Record> {
+    let (operator, mut all) = (sim.connect_as(0, "operator.ada"), Vec::<Record>::new());
+    loop {
+        let after = all.last().map_or(0, |it| it.sequence);
+        match admin(sim, operator, &AdminCommand::Audit(AuditCommand::Read { log, after })) {
+            AdminAnswer::Audit(page) if page.is_empty() => break,
+            AdminAnswer::Audit(page) => all.extend(page),
+            other => panic!("{other:?}"),
+        }
+    }
+    assert!(all.iter().map(|it| it.sequence).eq(1..=all.len() as u64));
+    all
+}
+
+fn lines(sim: &mut Sim, log: Log) -> Vec<String> {
+    let line = |it: &Record| {
+        format!("{} {:?} {} {}{}", it.sender.identity, it.outcome, it.action, it.table, it.detail)
+    };
+    records(sim, log).iter().map(line).collect()
+}
+
+fn pass_seconds(sim: &mut Sim, seconds: u64) {
+    for _ in 0..10 * seconds {
+        sim.now = sim.now + 100 * Nanos::PER_MILLI;
+        sim.steps(10);
+    }
+}
+
+#[test]
+fn each_change_has_one_record_without_items_or_secrets() {
+    let sim = &mut Sim::new(CONFIG, 1);
+    let (client, operator) = (sim.connect_as(0, "client.app"), sim.connect_as(0, "operator.ada"));
+    let create = create_table("shop", b'S', None, 40);
+    let table = sim.call(client, &create).table().id.0;
+    assert_eq!(sim.call(client, &create).code(), Some(ErrorCode::TableExists));
+    set(sim, "client.app", restricted(["a", "b", "c"]));
+    sim.call(client, &put(table, &key("marker")));
+    row("", &DeleteTableRequest { name: "shop" }).is_denied(sim, "node.a", Some("key.deploy"));
+    let access = AccessKey::generate("app".to_owned(), Rights::default(), 0, || 0);
+    let settings =
+        ArchiveSettings { url: "/a".to_owned(), retention_days: 3, ..Default::default() };
+    for command in [
+        AdminCommand::Keys(KeyCommand::Create(Box::new(access.clone()))),
+        AdminCommand::Keys(KeyCommand::Revoke { id: access.info.id.clone() }),
+        AdminCommand::Regions(Box::new(RegionCommand::Name("eu".to_owned()))),
+        AdminCommand::Archive(Box::new(ArchiveCommand::Start { settings, node_id: [1; 16] })),
+        AdminCommand::Archive(Box::new(ArchiveCommand::Stop)),
+    ] {
+        (0..2).for_each(|_| drop(admin(sim, operator, &command)));
+    }
+    pass_seconds(sim, 2);
+    let sim = &mut sim.after_power_cut();
+    assert_eq!(
+        lines(sim, Log::Changes),
+        [
+            "client.app Accepted CreateTable shop",
+            "operator.ada Accepted RestrictCertificate client.app: read a; write b; admin c",
+            "key.deploy Accepted DeleteTable shop",
+            "operator.ada Accepted CreateKey app (FBAKAAAAAAAAAAAAAAAA): ",
+            "operator.ada Accepted RevokeKey app (FBAKAAAAAAAAAAAAAAAA)",
+            "operator.ada Accepted NameRegion eu",
+            "operator.ada Accepted StartArchive /a, for 3 day(s)",
+            "operator.ada Accepted StopArchive ",
+        ]
+    );
+    assert_eq!(
+        lines(sim, Log::Refusals),
+        ["client.app Failed CreateTable shop", "client.app Denied Put shop"]
+    );
+    let all = Log::ALL.map(|log| records(sim, log)).concat();
+    assert!(all.iter().all(|it| it.sender.source.is_some() && it.unix_millis > 1_700_000_000_000));
+    assert_eq!(all[2].sender.router.as_deref(), Some("node.a"));
+    let json = serde_json::to_string(&all).unwrap();
+    assert!(!json.contains("marker") && !json.contains(access.secret.expose()));
+}
+
+#[test]
+fn after_a_power_cut_a_deletion_is_recorded_exactly_if_it_has_happened() {
+    let (sim, mut seen) = (&mut Sim::new(CONFIG, 2), [false; 2]);
+    sim.create_table("shop", None, 2);
+    let client = sim.connect_as(0, "client.app");
+    let asked = sim.ask(client, &DeleteTableRequest { name: "shop" });
+    while sim.reply(client, asked).is_none() {
+        let cut = &mut sim.after_power_cut();
+        let reader = cut.connect(0);
+        let found = cut.call(reader, &DescribeTableRequest { name: "shop" });
+        let is_deleted = !matches!(found, Reply::Table(it) if it.status == TableStatus::Active);
+        let expected = is_deleted.then_some("client.app Accepted DeleteTable shop");
+        assert_eq!(&lines(cut, Log::Changes)[1..], expected.as_slice());
+        seen[usize::from(is_deleted)] = true;
+        sim.step();
+    }
+    assert_eq!(seen, [true; 2]);
+}
+
+#[test]
+fn a_flood_of_denials_is_counted_in_few_records_and_a_restart_continues_the_log() {
+    let mut sim = Sim::new(CONFIG, 3);
+    set(&mut sim, "client.app", restricted(["other"; 3]));
+    for round in 1..=2 {
+        let clients = [0, 1].map(|shard| sim.connect_as(shard, "client.app"));
+        for number in 0..3_000 {
+            sim.ask(clients[number % 2], &DeleteTableRequest { name: &format!("table-{number}") });
+            pass_seconds(&mut sim, (number % 100 == 0).into());
+        }
+        pass_seconds(&mut sim, 20);
+        sim.stop();
+        sim = sim.after_kill();
+        let records = records(&mut sim, Log::Refusals);
+        assert_eq!(records.iter().map(|it| it.count).sum::<u64>(), round * 3_000);
+        assert!((130..=250).contains(&(records.len() as u64 / round)), "{}", records.len());
+    }
+}
