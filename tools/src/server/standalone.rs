@@ -63,7 +63,7 @@ impl From<NodeError> for Failure {
             NodeError::Control(error) => return error.into(),
             NodeError::Tls(error) => return (*error).into(),
             NodeError::Open { ref source, .. } => exit_of_open(source),
-            NodeError::Unreadable { .. } => Exit::Damage,
+            NodeError::Unreadable { .. } | NodeError::Rights { .. } => Exit::Damage,
             NodeError::Thread(_) | NodeError::Stuck { .. } | NodeError::Maintenance(_) => {
                 Exit::Other
             }
