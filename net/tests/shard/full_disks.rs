@@ -130,6 +130,19 @@ fn deletes_with_old_images_free_a_full_disk() {
 }
 
 #[test]
+fn on_a_full_disk_large_records_are_delivered_one_at_a_time() {
+    let mut full = Full::new(40_000);
+    full.configure(false);
+    full.deliver();
+    (0..3).for_each(|number| assert_eq!(full.delete(number), None));
+    for _ in 0..3 {
+        let records = full.ask_queue(PartitionRequest::Read { delivered: None }).records;
+        assert_eq!(records.iter().filter_map(|it| Record::trusted(it).write()).count(), 1);
+        full.sim.steps(100);
+    }
+}
+
+#[test]
 fn expiry_frees_a_full_disk() {
     let mut full = Full::new(40_000);
     full.configure(false);

@@ -31,6 +31,9 @@ use crate::shard::request::waiting::{Request, Then, Wait};
 
 /// Bytes of records or rows in one response, about. More would make the turn long for clients.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
+/// The same for a pump on a full disk. A batch is stored twice until all of it is delivered, so the unfinished batches
+/// of a few partitions could hold the whole reserve.
+const FULL_READ_BYTES_MAX: usize = 4 << 10;
 /// Rows that one request reads or writes.
 pub(super) const ROWS_MAX: usize = 512;
 /// Trims that one request logs.
@@ -351,16 +354,13 @@ fn read(
             .filter(|it| (it.position, it.time_micros) == (position, time_micros))
             .unwrap_or(delivered);
     }
+    let bytes_max = if groups.lacks_space(group, 0) { FULL_READ_BYTES_MAX } else { READ_BYTES_MAX };
     let (mut bytes, mut next_micros) = (0, groups.unix_micros());
     let end = groups.store.queued(group, delivered.position + 1, false, &mut |record| {
         next_micros = next_micros.min(record.place().time_micros);
         bytes += record.bytes().len();
         records.push(record.bytes().to_vec());
-        if bytes < READ_BYTES_MAX && records.len() < ROWS_MAX {
-            Visit::Continue
-        } else {
-            Visit::Stop
-        }
+        if bytes < bytes_max && records.len() < ROWS_MAX { Visit::Continue } else { Visit::Stop }
     });
     if planted::has(Flaw::DeliverInFlight) && end == RangeEnd::Exhausted {
         let position = delivered.position + 1 + records.len() as u64;
