@@ -3,15 +3,13 @@
 use forebay_core::changes::{BaseConfig, Config, Limits, Record};
 use forebay_core::global::ReplicaChange;
 use forebay_core::message::{
-    AdminRequest, ChangeReply, ChangeRequest, DeleteTableRequest, DescribeSettingsRequest,
-    ErrorCode, FeedCommand, FeedRequest, Kind, PartitionRequest,
+    AdminRequest, ChangeReply, ChangeRequest, DeleteTableRequest, ErrorCode, FeedCommand,
+    FeedRequest, Kind, PartitionRequest,
 };
 use forebay_core::table::{FeatureState, Stream, StreamView, TableDescription, to_json};
 use forebay_core::version::ClusterVersion;
 use forebay_net::frame::{self, SendBuf};
-use forebay_net::replication::{
-    AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, retired_name,
-};
+use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings};
 use forebay_storage::block::ShardFile;
 
 use super::cluster::Cluster;
@@ -393,7 +391,7 @@ fn the_archive_claims_its_folder_on_a_full_disk() {
 #[test]
 fn a_deleted_tables_unarchived_writes_outlast_a_full_disk_and_an_absence_but_not_two_full_disks() {
     let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
-    let name = &retired_name(cluster.create_table("full", 1).id.0);
+    let group = cluster.create_table("full", 1).partitions[0].group.0;
     let leader = cluster.leader_of_last();
     cluster.ask_all(&AdminRequest { command: &start_archive() }, Kind::AdminReply);
     (0..3).for_each(|place| _ = cluster.ask(place, &DeleteTableRequest { name: "full" }));
@@ -405,9 +403,7 @@ fn a_deleted_tables_unarchived_writes_outlast_a_full_disk_and_an_absence_but_not
             cluster.nodes[place].shard.as_mut().unwrap().occupy_free_space(0);
             cluster.millis(1_000);
         }
-        let mut replies =
-            (0..3).filter_map(|place| cluster.ask(place, &DescribeSettingsRequest { name }));
-        assert_eq!(replies.any(|it| it.0 == Kind::SettingsReply), is_kept);
+        assert_eq!(cluster.members().iter().any(|(_, it)| it.group == group), is_kept);
     }
 }
 
