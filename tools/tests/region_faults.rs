@@ -61,8 +61,8 @@ fn catalog(node: &Node, request: CatalogRequest) -> Option<Replicas> {
             .unwrap()
     });
     let reply = received.message::<ArchivedChangeReply>(Kind::ChangeReply).unwrap();
-    let item = ItemRef::validate(reply.definitions.first()?).unwrap();
-    TableSettings::from_item(item).unwrap().feature_state.replicas
+    let mut items = reply.definitions.iter().map(|it| ItemRef::validate(it).unwrap());
+    items.find_map(|it| TableSettings::from_item(it).unwrap().feature_state.replicas)
 }
 
 fn replicas(node: &Node) -> Replicas {
