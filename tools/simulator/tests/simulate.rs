@@ -130,14 +130,12 @@ fn nodes_change_their_shard_counts_whatever_happens_meanwhile() {
 
 #[test]
 fn replicas_are_rebuilt_from_short_logs_whatever_happens_meanwhile() {
-    let mut outlasted = 0;
-    let runs = [(0, 3), (1, 3), (2, 3), (3, 4), (4, 4), (5, 3), (6, 3)];
-    for (seed, nodes) in runs.into_iter().take(or_soak(1, 7)) {
-        let outcome = run(&Options { rebuilds: true, ..Options::new(seed, nodes) });
-        assert_eq!(outcome.failure, None, "seed {seed}");
-        outlasted += outcome.stats.long_rebuilds;
-    }
-    assert!(outlasted >= or_soak(1, 5), "{outlasted}");
+    // Only about every second seed has a rebuild that outlasts the WAL.
+    let runs = (1..20).map(|seed| {
+        clean(&Options { rebuilds: true, ..Options::new(seed, if seed % 3 == 0 { 4 } else { 3 }) })
+    });
+    let wanted = or_soak(1, 5);
+    assert_eq!(runs.filter(|it| it.long_rebuilds > 0).take(wanted).count(), wanted);
 }
 
 #[test]
