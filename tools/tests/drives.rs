@@ -8,7 +8,7 @@ use forebay_core::item::Item;
 use forebay_net::client::{Client, ClientConfig};
 
 use crate::support::disk::{FileSystem, SmallDisk};
-use crate::support::http::health;
+use crate::support::http::{get, health};
 use crate::support::nodes::{Layout, Nodes, wait_for};
 use crate::support::process::{Node, code, forebay, refused, stderr, stdout};
 use crate::support::writers::{Load, check, create, put_patiently};
@@ -207,5 +207,19 @@ async fn under_tls_a_node_without_a_spare_rebuilds_on_its_other_drive_and_gains_
     nodes.wait_until_whole(3);
     nodes.kill(1);
     check(&table, &written).await;
+    nodes.stop();
+}
+
+#[test]
+fn an_idle_group_with_a_replica_on_a_failed_drive_is_at_risk() {
+    let Some(dir) = scratch() else { return };
+    let drives = ["a", "b"].map(|name| directory(dir.path(), name));
+    let nodes = Layout::with_shards(&[2; 3]).drives(vec![drives.to_vec()]).start(dir.path());
+    nodes.init(3);
+    nodes.wait_until_equal();
+    fs::remove_dir_all(drives[0].join("shard-0")).unwrap();
+    let reports =
+        |node| get(nodes.node(node).http(), "/health").body.contains("does not have its replica");
+    wait_for("at risk", || (1..3).any(reports));
     nodes.stop();
 }

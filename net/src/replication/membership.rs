@@ -106,6 +106,13 @@ impl Watched {
         self.removed || self.contradicted
     }
 
+    /// Whether the member's shard has just reported that it does not have it.
+    pub(super) fn is_missing(&self, member: MemberId, now: Nanos) -> bool {
+        self.absent
+            .iter()
+            .any(|(id, _, last)| *id == member && now.since(*last) < ABSENT_FRESH_NANOS)
+    }
+
     pub(super) fn is_lost(&self, member: MemberId, now: Nanos) -> bool {
         let lost = |(_, since, last): &(MemberId, Nanos, Nanos)| {
             last.since(*since) >= DEAD_AFTER_NANOS && now.since(*last) < ABSENT_FRESH_NANOS

@@ -51,12 +51,21 @@ pub enum Cause {
     Behind,
     /// The group has too few members.
     Few,
+    /// Its shard responds, but does not have it.
+    Missing,
 }
 
 impl Cause {
     /// In the order of their numbers, from 1 on.
-    const ALL: [Cause; 6] =
-        [Cause::Away, Cause::Stuck, Cause::Slow, Cause::Copying, Cause::Behind, Cause::Few];
+    const ALL: [Cause; 7] = [
+        Cause::Away,
+        Cause::Stuck,
+        Cause::Slow,
+        Cause::Copying,
+        Cause::Behind,
+        Cause::Few,
+        Cause::Missing,
+    ];
 
     /// As the shards of a cluster tell it to each other.
     pub(super) fn number(self) -> u8 {
@@ -81,6 +90,7 @@ impl Cause {
             Cause::Copying => format!("{node} is getting a copy of the data"),
             Cause::Behind => format!("{node} is catching up"),
             Cause::Few => "there are too few members".to_owned(),
+            Cause::Missing => format!("{node} does not have its replica"),
         }
     }
 }
@@ -184,6 +194,10 @@ impl Members {
         }
         if !self.liveness.reaches(other.peer, now) {
             return Some(Cause::Away);
+        }
+        // In an idle group, its last progress still looks current.
+        if leader.watched.is_missing(other.id, now) {
+            return Some(Cause::Missing);
         }
         let progress = leader.replica.progress_of(other.id)?;
         match self.flow.trouble(other.peer) {

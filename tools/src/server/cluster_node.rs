@@ -231,8 +231,8 @@ impl StoredTopology {
             let message = format!(
                 "node {node_id:032x} is no longer in cluster {cluster:032x}: it was removed with \
                  `forebay admin forget`, or it rejoined as a new node after losing its data. The \
-                 data in {} is obsolete. Empty that directory, start the node, and add it as a \
-                 new one: `forebay admin join THIS-NODE --cluster ANOTHER-NODE`",
+                 data in {} is obsolete. Empty that directory and any others in `data`, start \
+                 the node, and add it as a new one: `forebay admin join THIS-NODE --cluster ANOTHER-NODE`",
                 data.display()
             );
             return Err(Failure::new(Exit::Usage, message));

@@ -91,7 +91,8 @@ fn a_replica_is_rebuilt_from_a_log_that_is_far_shorter_than_the_copy() {
 fn a_source_that_waits_for_its_nodes_budget_is_not_given_up() {
     let (mut world, away) = World::with_returning_node(1);
     world.run_until(true, |world| world.received_bytes(away) > 0);
-    let before = world.copy(away).expect("it has begun").interruption;
+    world.run(200, false);
+    let (begun, before) = (world.now, world.copy(away).expect("it has begun").interruption);
     for index in 0..NODES {
         let mut budget = CopyBudget::new(Some(1 << 20), 62);
         world.nodes[index].replication.set_copy_budget(&budget);
@@ -101,6 +102,7 @@ fn a_source_that_waits_for_its_nodes_budget_is_not_given_up() {
         }
     }
     assert_eq!(world.finish_rebuild(away, false).interruption, before);
+    assert!(world.now.since(begun) > 7 * Nanos::PER_SECOND);
 }
 
 #[test]
