@@ -3,15 +3,13 @@
 use forebay_core::changes::{BaseConfig, Config, Limits, Record};
 use forebay_core::global::ReplicaChange;
 use forebay_core::message::{
-    AdminRequest, ChangeReply, ChangeRequest, DeleteTableRequest, DescribeSettingsRequest,
-    ErrorCode, FeedCommand, FeedRequest, Kind, PartitionRequest,
+    AdminRequest, ChangeReply, ChangeRequest, DeleteTableRequest, ErrorCode, FeedCommand,
+    FeedRequest, Kind, PartitionRequest,
 };
 use forebay_core::table::{FeatureState, Stream, StreamView, TableDescription, to_json};
 use forebay_core::version::ClusterVersion;
 use forebay_net::frame::{self, SendBuf};
-use forebay_net::replication::{
-    AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, retired_name,
-};
+use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings};
 use forebay_storage::block::ShardFile;
 
 use super::cluster::Cluster;
@@ -126,6 +124,19 @@ fn deletes_with_old_images_free_a_full_disk() {
         (0..full.count).for_each(|number| assert_eq!(full.delete(number), None, "{number}"));
         assert_eq!(full.deliver(), full.count);
         full.assert_has_space();
+    }
+}
+
+#[test]
+fn on_a_full_disk_large_records_are_delivered_one_at_a_time() {
+    let mut full = Full::new(40_000);
+    full.configure(false);
+    full.deliver();
+    (0..3).for_each(|number| assert_eq!(full.delete(number), None));
+    for _ in 0..3 {
+        let records = full.ask_queue(PartitionRequest::Read { delivered: None }).records;
+        assert_eq!(records.iter().filter_map(|it| Record::trusted(it).write()).count(), 1);
+        full.sim.steps(100);
     }
 }
 
@@ -380,7 +391,7 @@ fn the_archive_claims_its_folder_on_a_full_disk() {
 #[test]
 fn a_deleted_tables_unarchived_writes_outlast_a_full_disk_and_an_absence_but_not_two_full_disks() {
     let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
-    let name = &retired_name(cluster.create_table("full", 1).id.0);
+    let group = cluster.create_table("full", 1).partitions[0].group.0;
     let leader = cluster.leader_of_last();
     cluster.ask_all(&AdminRequest { command: &start_archive() }, Kind::AdminReply);
     (0..3).for_each(|place| _ = cluster.ask(place, &DeleteTableRequest { name: "full" }));
@@ -392,9 +403,7 @@ fn a_deleted_tables_unarchived_writes_outlast_a_full_disk_and_an_absence_but_not
             cluster.nodes[place].shard.as_mut().unwrap().occupy_free_space(0);
             cluster.millis(1_000);
         }
-        let mut replies =
-            (0..3).filter_map(|place| cluster.ask(place, &DescribeSettingsRequest { name }));
-        assert_eq!(replies.any(|it| it.0 == Kind::SettingsReply), is_kept);
+        assert_eq!(cluster.members().iter().any(|(_, it)| it.group == group), is_kept);
     }
 }
 
