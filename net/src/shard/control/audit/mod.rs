@@ -220,7 +220,7 @@ impl Control {
     ) -> bool {
         // Anyone can cause denials, so they must not use the space that is reserved for deletions.
         let must_wait = records.iter().any(|it| it.log() == Log::Refusals)
-            && self.system.group.is_some_and(|group| groups.lacks_space(group));
+            && self.system.group.is_some_and(|group| groups.lacks_space(group, 0));
         let lead = self.system.leader_mut();
         let lead = lead.filter(|it| !must_wait && it.check_version(ClusterVersion::AUDIT).is_ok());
         lead.is_some_and(|it| it.file_batch(from, id, records, now))
