@@ -4,6 +4,7 @@
 mod abandoned;
 mod admission;
 mod archive;
+mod audit;
 mod availability;
 mod bad_input;
 mod bad_peers;
@@ -18,6 +19,7 @@ mod directory_gone;
 mod disk_full;
 mod drain;
 mod drives;
+mod encryption;
 mod flow_control;
 mod forks;
 mod gray;

@@ -1,8 +1,6 @@
 //! An application of its own structs, as `tools/docs/install.md` shows it. Its cluster speaks TLS.
 
-use forebay_client::{
-    Client, ClientConfig, ClientTls, Item, KeySchema, KeyType, from_item, to_item,
-};
+use forebay_client::{Client, ClientConfig, ClientTls, Item, from_item, to_item};
 
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
 struct Order {
@@ -15,9 +13,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let tls = Some(ClientTls::in_directory("certificates".as_ref())?);
     let nodes = "10.0.0.1:4700,10.0.0.2:4700,10.0.0.3:4700";
     let client = Client::connect(nodes, ClientConfig { tls, ..ClientConfig::default() }).await?;
-    let schema = KeySchema::partition_only("id", KeyType::S);
-    // The first time. Afterwards: client.table("orders").await?
-    let orders = client.create_table("orders", schema).send().await?;
+    let orders = client.table("app-orders").await?;
 
     let order = Order { id: "a-1".to_owned(), total: 12.5 };
     orders.put(&to_item(&order)?).send().await?;

@@ -1,6 +1,8 @@
 //! The methods that the node, tests and the simulator call on a shard between turns: settings,
 //! queries and commands.
 
+use std::sync::Arc;
+
 use forebay_core::admission::{Admission, Caps};
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
@@ -13,6 +15,7 @@ use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
 use crate::machine::ConnId;
 use crate::replication::snapshot::CopyBudget;
 use crate::replication::{Joined, NotDivided, Replication, TopologyNode};
+use crate::rights::Policy;
 
 impl Shard {
     /// Transfers the group's leadership from this shard to its member on shard `to`.
@@ -37,6 +40,7 @@ impl Shard {
     /// Supplies the system clock. From the first call on, the shard [checks it](forebay_core::clock) against its peers'.
     pub fn set_wall_clock(&mut self, unix_millis_at_zero: u64) {
         self.groups.set_system_clock(unix_millis_at_zero);
+        self.requests.recorder.unix_millis_at_zero = self.groups.context.unix_millis_at_zero;
     }
 
     /// Splits the partition of a group that this shard leads. The keys from `cut` on go to a new
@@ -222,6 +226,18 @@ impl Shard {
         self.control.certified = Some(name);
     }
 
+    /// Records changes and denials in the audit log, as every node's shards do.
+    pub fn enable_audit(&mut self) {
+        self.requests.recorder.is_on = true;
+        self.requests.recorder.unix_millis_at_zero = self.groups.context.unix_millis_at_zero;
+    }
+
+    /// The policy of certificates that the shard enforces. The node must persist it.
+    #[must_use]
+    pub fn policy(&self) -> &Arc<Policy> {
+        &self.requests.policy
+    }
+
     /// Also accepts peers without a certificate, until the cluster has ended plain text.
     pub fn accept_plain_text(&mut self) {
         self.control.accepts_plain_text = true;
@@ -274,6 +290,11 @@ impl Shard {
     /// system group. Call it before the first turn.
     pub fn set_balance(&mut self, balances: bool) {
         self.control.system.balances = balances;
+    }
+
+    /// Sets the keys that wrap secrets while this shard leads the system group. Call it before the first turn.
+    pub fn set_encryption(&mut self, encryption: crate::replication::NodeEncryption) {
+        self.control.system.encryption = encryption;
     }
 
     /// Names the lowest shard on this shard's drive, so that a drain counts each drive's free space once.

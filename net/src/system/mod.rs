@@ -28,6 +28,8 @@
 //! | `maintenance` | nodes in announced maintenance |
 //! | `pairings`, `regions`, `replicas` | pairings with other regions, and the replicas of global tables |
 //! | `keys` | the access keys of the DynamoDB API |
+//! | `encryption` | the active cluster key, and the wrapping of secrets |
+//! | `rights`, `audit` | the rights of certificates; the audit log |
 //! | `archive` | the archive's location, settings and claims |
 //! | `retired` | deleted tables that wait for the archive |
 //! | `protocol` | the admin commands about the archive and restores |
@@ -46,11 +48,13 @@
 //! the waiting clients.
 
 mod archive;
+mod audit;
 mod balance;
 mod capacity;
 mod catalog;
 mod changes;
 mod drains;
+pub(crate) mod encryption;
 mod features;
 mod items;
 mod keys;
@@ -66,6 +70,7 @@ mod replicas;
 mod resize;
 mod restores;
 mod retired;
+mod rights;
 mod settings;
 mod splits;
 #[cfg(test)]
@@ -93,8 +98,8 @@ pub(crate) use changes::NewTable;
 use changes::{Change, Creation, Due};
 use features::Deriving;
 pub(crate) use items::{
-    ARCHIVE_KEY, Known, NODES_KEY, archive_item, is_partition, items_of, nodes_item, part_bytes,
-    read, read_definition, read_part, read_tables, system_key,
+    ARCHIVE_KEY, Known, NODES_KEY, archive_item, audit_end, audit_key, is_partition, items_of,
+    nodes_item, part_bytes, read, read_definition, read_part, read_tables, system_key,
 };
 use keys::AccessKeys;
 pub(crate) use loading::Malformed;
@@ -237,7 +242,13 @@ pub(crate) struct SystemState {
     pairings: pairings::Pairings,
     /// The regions that have greeted this leader. It is not stored, because a copy of the cluster must not have it.
     contacts: std::collections::BTreeSet<String>,
+    /// This node's own. Set it before the items are loaded.
+    pub(crate) encryption: encryption::NodeEncryption,
+    /// Why no key could be activated at this revision of the access keys.
+    encryption_failure: Option<(u64, String)>,
     archiving: Archiving,
+    pub(crate) audit: audit::Auditing,
+    policy: Arc<crate::rights::Policy>,
     unflushed: BTreeMap<TableId, retired::Unflushed>,
     deriving: Deriving,
     unix_millis_at_zero: u64,
@@ -278,7 +289,11 @@ impl SystemState {
             access_keys: AccessKeys::default(),
             pairings: pairings::Pairings::default(),
             contacts: Default::default(),
+            encryption: Default::default(),
+            encryption_failure: None,
             archiving: Archiving::new(random::next(&mut !begin.random_seed)),
+            audit: audit::Auditing::default(),
+            policy: Arc::default(),
             unflushed: BTreeMap::new(),
             deriving: Deriving::new(begin.random_seed),
             unix_millis_at_zero: begin.unix_millis_at_zero,
@@ -328,7 +343,8 @@ impl SystemState {
 
     /// Does one slice of the pending work.
     pub(crate) fn work(&mut self, now: Nanos) {
-        if self.is_loading() || !self.writes.is_empty() {
+        // A request's record must not be bound to a write of this work.
+        if self.is_loading() || !self.writes.is_empty() || self.audit.request.is_some() {
             return;
         }
         self.derive_some(now);

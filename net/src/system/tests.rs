@@ -2,7 +2,9 @@
 //! only now and then, for the cluster.
 
 mod archive;
+mod audit;
 mod drains;
+mod encryption;
 mod features;
 mod founders;
 mod keys;

@@ -6,6 +6,7 @@
 //! | `operations` | what every request does |
 //! | `refusals` | what bad requests and bad bytes get |
 //! | `released_phrases` | the wording that released binaries match in error messages |
+//! | `rights`, `audit` | who may send what; the audit log |
 //! | `in_flight` | replies wait for what they depend on; failed logs |
 //! | `waiting` | parked reads, stalled writes, slow peers |
 //! | `cluster` | several nodes in memory |
@@ -25,6 +26,7 @@
 //! | `unreadable` | checksummed bytes that say nothing end the shard by name |
 //! | `workload` | seeded random work against a model, with crashes in between |
 
+mod audit;
 mod cluster;
 mod fair;
 mod feeds;
@@ -41,6 +43,7 @@ mod released_phrases;
 mod replies;
 mod requests;
 mod restores;
+mod rights;
 mod routes;
 mod shell;
 mod slices;

@@ -16,7 +16,7 @@ use forebay_net::frame::{self, Frame, FrameSerializer, Inbox};
 use forebay_net::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::replication::ReplicationIdentity;
-use forebay_net::shard::{METRIC_NAMES, Shard, ShardContext};
+use forebay_net::shard::{METRIC_NAMES, Shard, ShardContext, Shown};
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, OpId, ShardFile};
 use forebay_storage::log::LogConfig;
 use forebay_storage::sim_disk::{SimDisk, SimRandom};
@@ -89,6 +89,7 @@ pub(crate) struct Sim {
 pub(crate) struct SimConfig {
     pub(crate) node_id: u128,
     pub(crate) shards: usize,
+    pub(crate) audits: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) segments: u32,
     pub(crate) record_bytes_max: u32,
@@ -103,6 +104,7 @@ impl SimConfig {
     pub(crate) const SMALL: SimConfig = SimConfig {
         node_id: 0x5eed,
         shards: 1,
+        audits: false,
         segment_bytes: 256 << 10,
         segments: 8,
         record_bytes_max: 60 << 10,
@@ -116,6 +118,7 @@ impl SimConfig {
     pub(crate) const LARGE: SimConfig = SimConfig {
         node_id: 0x5eed,
         shards: 1,
+        audits: false,
         segment_bytes: 16 << 20,
         segments: 4,
         record_bytes_max: forebay_storage::log::RECORD_BYTES_MAX as u32,
@@ -196,8 +199,12 @@ impl Host {
             metrics: Arc::clone(&metrics),
             cluster: None,
         };
+        let mut shard = Shard::new(context, store, now);
+        if config.audits {
+            shard.enable_audit();
+        }
         Host {
-            shard: Shard::new(context, store, now),
+            shard,
             disk,
             metrics,
             peers: BTreeMap::new(),
@@ -411,6 +418,18 @@ impl Sim {
     }
 
     pub(crate) fn connect(&mut self, shard: usize) -> Client {
+        self.connect_as(shard, "")
+    }
+
+    /// With the certificate of a name such as `client.shop`.
+    pub(crate) fn connect_as(&mut self, shard: usize, name: &str) -> Client {
+        let shown = name.split_once('.').map(|(role, name)| Shown {
+            name,
+            operates: ["node", "operator"].contains(&role),
+            is_node: role == "node",
+            is_region: role == "region",
+            source: "10.0.0.9:9".parse().ok(),
+        });
         let host = &mut self.hosts[shard];
         // Slots are reused, as by the ring.
         let free = host.peers.iter().find(|(_, (_, peer))| peer.closed).map(|(slot, _)| *slot);
@@ -419,7 +438,7 @@ impl Sim {
         self.next_generation += 1;
         let peer = Peer { takes_replies: true, ..Peer::default() };
         host.peers.insert(slot, (conn.generation, peer));
-        host.shard.connected(conn, 0, None, self.now);
+        host.shard.connected_as(conn, 0, None, shown, self.now);
         Client { shard, conn }
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod admin_client;
 pub(crate) mod archive;
+pub(crate) mod audit;
 pub(crate) mod availability;
 pub(crate) mod backup;
 pub(crate) mod certs;
@@ -11,6 +12,7 @@ pub(crate) mod dev_cluster_file;
 pub(crate) mod disk_profile;
 pub(crate) mod exit;
 pub(crate) mod formats;
+pub(crate) mod key_file;
 pub(crate) mod logging;
 pub(crate) mod region;
 pub(crate) mod signals;

@@ -2,6 +2,7 @@
 
 mod discovery;
 mod http;
+mod senders;
 mod unrouted;
 mod world;
 

@@ -9,11 +9,14 @@
 //! | `rebuild_index` | `rebuild-index` |
 //! | `drain`, `maintenance` | `drain`, `moves`; `maintenance` |
 //! | `keys` | the access keys of the DynamoDB API |
+//! | `rights` | the rights of certificates |
 //! | `regions` | the pairings with other regions |
+//! | `encryption` | the cluster keys and the drives |
 //! | `cluster_changes` | `finish-upgrade`, `end-plain-text`, `forget` |
 
 mod cluster_changes;
 mod drain;
+mod encryption;
 mod groups;
 mod heat;
 mod init;
@@ -22,6 +25,7 @@ mod maintenance;
 mod nodes;
 mod rebuild_index;
 mod regions;
+mod rights;
 mod routes;
 mod split;
 mod table;
@@ -172,6 +176,14 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Show the active cluster key, and each node's keys and drive encryption
+    Encryption {
+        #[command(flatten)]
+        node: AnyNode,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Activate the newest cluster version after a rolling upgrade; you cannot roll back afterwards
     #[command(after_help = FINISH_EXAMPLES)]
     FinishUpgrade {
@@ -225,6 +237,7 @@ enum Command {
         cluster: Option<String>,
     },
     Keys(keys::Args),
+    Rights(rights::Args),
     Regions(regions::Args),
     /// Show replica moves in progress, drains and totals
     Moves {
@@ -332,6 +345,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             Ok(())
         }
         Command::Nodes { node, json } => nodes::show(&node.choose(), *json),
+        Command::Encryption { node, json } => encryption::show(&node.choose(), *json),
         Command::FinishUpgrade { node } => cluster_changes::finish_upgrade(first_reachable(node)),
         Command::EndPlainText { node } => cluster_changes::end_plain_text(first_reachable(node)),
         Command::Forget { node, cluster } => {
@@ -365,6 +379,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Command::Split { node, table, at } => split::split(&node.choose(), table, at),
         Command::MoveLeader { node, group, to } => groups::move_leader(&node.choose(), *group, to),
         Command::Keys(args) => keys::run(args),
+        Command::Rights(args) => rights::run(args),
         Command::Regions(args) => regions::run(args),
     }
 }

@@ -1,9 +1,9 @@
 //! `generate cluster`: the configuration and the certificates of each server of a new cluster.
 //!
 //! ```text
-//!   DIR/HOST/           forebay.toml, authority.pem, NAME.pem, NAME.key: the server's /etc/forebay
-//!   DIR/client/         authority.pem, client.pem, client.key
-//!   DIR/certificates/   the operator's: everything that `forebay certs` makes, with the CA's key
+//!   DIR/HOST/           forebay.toml, authority.pem, NAME.pem, NAME.key, cluster-key: the server's /etc/forebay
+//!   DIR/client/         authority.pem, client.pem, client.key: the certificate client.app
+//!   DIR/certificates/   the operator's: everything that `forebay certs` makes, with the CA's key, and cluster-key
 //! ```
 
 use std::fs::{self, DirBuilder};
@@ -17,12 +17,13 @@ use forebay_net::node::config::{NodeConfig, SHARDS_MAX};
 use forebay_net::node::plan::Auto;
 
 use crate::common::archive::ArchiveArgs;
-use crate::common::certs;
 use crate::common::exit::{Exit, Failure};
+use crate::common::{certs, key_file};
 
 pub(super) const OPERATOR: &str = "certificates";
 pub(super) const FILE: &str = "forebay.toml";
 const CLIENT: &str = "client";
+const KEY_FILE: &str = "/etc/forebay/cluster-key";
 const AWS_CREDENTIALS: &str = "/etc/forebay/aws-credentials";
 
 #[derive(Debug, clap::Args)]
@@ -109,6 +110,13 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
     })?;
     let nodes = servers.iter().map(|server| (server.name.as_str(), server.host));
     let written = certs::make_for_hosts(&args.out.join(OPERATOR), nodes).and_then(|()| {
+        let key = args.out.join(OPERATOR).join(key_file::NAME);
+        match &args.archive.cluster_key {
+            Some(existing) => key_file::copy(existing, &key)?,
+            None => key_file::create(&key, false)?,
+        }
+        let app = certs::client_name(APP).expect("the name is valid");
+        certs::make_for(&args.out.join(OPERATOR), &[app], certs::DAYS, false)?;
         write_folders(&args.out, &servers, |server| {
             server.configuration(&args.size) + &archive_section(args)
         })
@@ -148,13 +156,18 @@ fn servers(hosts: &[String]) -> Result<Vec<Server<'_>>, Failure> {
     Ok(servers)
 }
 
+/// The name of the applications' certificate and access key.
+const APP: &str = "app";
+
 fn write_folders(
     out: &Path,
     servers: &[Server<'_>],
     configuration: impl Fn(&Server<'_>) -> String,
 ) -> std::io::Result<()> {
     servers.iter().try_for_each(|server| server.write_folder(out, &configuration(server)))?;
-    copy_certificates(out, CLIENT, "client")
+    copy_certificates(out, CLIENT, APP)?;
+    let file = |name, end| out.join(CLIENT).join(format!("{name}.{end}"));
+    ["pem", "key"].into_iter().try_for_each(|end| fs::rename(file(APP, end), file("client", end)))
 }
 
 fn copy_certificates(out: &Path, folder: &str, name: &str) -> std::io::Result<()> {
@@ -173,6 +186,10 @@ pub(super) fn bracketed(host: &str) -> String {
 impl Server<'_> {
     pub(super) fn write_folder(&self, out: &Path, configuration: &str) -> std::io::Result<()> {
         copy_certificates(out, self.host, &self.name)?;
+        let key = out.join(OPERATOR).join(key_file::NAME);
+        if key.exists() && configuration.contains(KEY_FILE) {
+            fs::copy(key, out.join(self.host).join(key_file::NAME))?;
+        }
         fs::write(out.join(self.host).join(FILE), configuration)
     }
 
@@ -215,6 +232,10 @@ az = {az}
 certificate = "/etc/forebay/{name}.pem"
 key = "/etc/forebay/{name}.key"
 authority = "/etc/forebay/authority.pem"
+
+[encryption]
+# The archive is useless without this file.
+key_file = "{KEY_FILE}"
 
 [router]
 threads = "auto"
@@ -261,8 +282,11 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
     let mut text = format!(
         "# Wrote {out}, for nodes with shards = {shards} and memory = {memory}.\n\
          # Keep {out}/{OPERATOR} off the servers: it has the CA's key. Port 4690 has no authentication.\n\
+         # {out}/{OPERATOR}/{} encrypts the archive and the stored secrets.\n# {}\n\
          {}\
          # With the package installed on each server, these commands remain:\n",
+        key_file::NAME,
+        key_file::WARNING,
         archive_advice(args)
     );
     text.extend(servers.iter().map(|server| server.start_commands(&out)));
@@ -272,7 +296,9 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
         (format!("forebay admin --certificates {out}/{OPERATOR}"), bracketed(servers[0].host));
     text + &format!(
         "{admin} init {}\n\
-         {admin} keys create app --read '*' --write '*' --admin '*' --cluster {first}:4700 \
+         # Applications may use the tables app-*; change the patterns to suit. Only the operator creates tables.\n\
+         {admin} rights restrict client.{APP} --read 'app-*' --write 'app-*' --cluster {first}:4700\n\
+         {admin} keys create {APP} --read 'app-*' --write 'app-*' --cluster {first}:4700 \
          > {out}/{CLIENT}/aws.env\n\
          # DynamoDB clients use the key in aws.env, AWS_ENDPOINT_URL=https://{first}:8000 and \
          AWS_CA_BUNDLE={out}/{CLIENT}/authority.pem\n\
@@ -345,12 +371,16 @@ mod tests {
                 file.colocated.gac.is_some() && file.colocated.router.unwrap().dynamodb.is_some()
             );
             assert!(file.colocated.canary.unwrap().probe);
-            assert_eq!(fs::read_dir(&folder).unwrap().count(), 4);
+            assert_eq!(fs::read_dir(&folder).unwrap().count(), 5);
+            let keys = key_file::read(&folder.join(key_file::NAME)).unwrap();
+            assert!(keys.requires_encryption && file.encryption.key_file.is_some());
+            assert_eq!(keys, key_file::read(&out.join(OPERATOR).join(key_file::NAME)).unwrap());
             assert_eq!(tls::hosts(&folder.join(format!("{name}.pem"))).unwrap(), [host]);
             let key = fs::metadata(folder.join(format!("{name}.key"))).unwrap();
             assert_eq!(key.permissions().mode() & 0o777, 0o600);
         }
         ClientTls::in_directory(&out.join(CLIENT)).unwrap();
+        assert_eq!(tls::full_name(&out.join("client/client.pem")).unwrap().unwrap(), "client.app");
         ClientTls::operator_in_directory(&out.join(OPERATOR)).unwrap();
     }
 
