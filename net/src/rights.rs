@@ -40,7 +40,17 @@ pub enum Limit {
     Revoked,
 }
 
-/// The system group and every node store this JSON, from cluster version 13 on.
+impl std::fmt::Display for Limit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Limit::Restricted(rights) if *rights == Rights::default() => f.write_str("no rights"),
+            Limit::Restricted(rights) => write!(f, "{rights}"),
+            Limit::Revoked => f.write_str("revoked"),
+        }
+    }
+}
+
+/// The system group, the archive and every node store this JSON, from cluster version 13 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// Grows with every change. It follows the wall clock, so that routers accept a recreated cluster's.

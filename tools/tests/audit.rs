@@ -126,6 +126,13 @@ async fn rights_hold_through_routers_and_on_a_node_that_starts_alone() {
         assert!(prices.get(&item).send().await.unwrap().is_some());
     }
 
+    let first = nodes.natives[0].to_string();
+    let mistyped = nodes.admin(&["rights", "unrestrict", "client.clent", "--cluster", &first]);
+    assert!(stderr(&mistyped).contains("no certificate named client.clent"));
+    let memds = SocketAddr::new(router.ip(), router.port() + 1);
+    let refused = Client::connect(memds, client_secured(&nodes.certificates())).await.unwrap_err();
+    assert_eq!(refused.code(), Some(ErrorCode::AccessDenied), "{refused}");
+
     admin(&nodes, "rights revoke client.client --yes");
     wait_for("stored", || is_stored(&nodes, "revoked"));
     assert!(routed.list_tables().await.is_err());

@@ -93,6 +93,15 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
     let node = start(dir.path(), "lost", &encrypted);
     let [app, revoked] = ["app", "revoked"].map(|name| create_key(&node, name));
     well(run(&node, "admin keys revoke revoked"));
+    for (before, change) in
+        ["restrict client.shop --read orders", "revoke client.stolen --yes"].iter().enumerate()
+    {
+        well(run(&node, &format!("admin rights {change}")));
+        wait_for("the rights' upload", || {
+            files_with(&archive, "/rights/").iter().filter(|it| !text(it).contains('#')).count()
+                > before
+        });
+    }
     write(&node, MARKERS[1]);
     node.stop();
     well(forebay(&["generate", "key", text(&key), "--rotate"]));
@@ -148,6 +157,8 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
     let namesake = create_key(&node, "app");
     (0..2).for_each(|_| drop(well(restore(&key))));
     assert_eq!((expected.lines().count(), well(run(&node, "export orders -"))), (3, expected));
+    let rights = well(run(&node, "admin rights list"));
+    assert!(rights.starts_with("client.shop: read orders\nclient.stolen: no rights\n"), "{rights}");
     let sse = json!({ "TableName": "orders", "SSESpecification": { "Enabled": true } });
     for key in [&early, &app, &namesake] {
         wait_for("a valid key", || is_accepted(&node, key, "UpdateTable", &sse));

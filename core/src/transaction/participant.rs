@@ -532,9 +532,10 @@ impl<L: Leader> Participant<'_, L> {
 
     fn commit(&mut self, attempt: Attempt, commit_micros: u64) -> Stepped<TransactReply, L> {
         self.check_time(commit_micros)?;
-        let locks = self.0.locks();
-        locks.clock_micros = locks.clock_micros.max(commit_micros);
         for position in self.positions(attempt) {
+            // Only a lock raises the clock. Otherwise the home table would pass any client's time on to all tables.
+            let locks = self.0.locks();
+            locks.clock_micros = locks.clock_micros.max(commit_micros);
             // A repeated large write would use up the space that the lock's deletion has waited for, again and again.
             if self.0.locks().held(attempt).is_some_and(|it| it.written == Some(position)) {
                 self.delete_attempt_row(attempt, position)?;

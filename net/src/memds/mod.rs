@@ -47,6 +47,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use forebay_client::tls::Role;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
     AdminReply, ArchivedAdminRequest, ArchivedErrorReply, ArchivedLookupRequest,
@@ -55,6 +56,7 @@ use forebay_core::message::{
 use forebay_core::time::Nanos;
 
 use crate::access_keys::KeyCache;
+use crate::audit::Sender;
 use crate::clients::{self, Clients, Kept};
 use crate::frame::{self, Frame};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
@@ -463,6 +465,16 @@ impl Machine for Memds {
             None => self.clients.opened(conn),
         }
         self.look_at = now;
+    }
+
+    /// Partitions' boundaries can be items' keys, and this server knows no rights by table.
+    fn identify(&mut self, conn: ConnId, sender: Sender) {
+        if sender.identity.starts_with(Role::Client.prefix()) {
+            self.metrics.requests_refused.add_shared(1);
+            let (code, message) = (ErrorCode::AccessDenied as u16, WHAT_IT_IS);
+            self.clients
+                .refuse(conn, &ErrorReply { code, retry_after_micros: 0, message, item: None });
+        }
     }
 
     fn restrict(&mut self, conn: ConnId) {

@@ -300,8 +300,11 @@ impl Router {
             Some(Answer::Refused(refusal)) => refusal,
         };
         let code = refusal.code;
-        if code == ErrorCode::UnsupportedVersion && self.requests.at(slot).sender.take().is_some() {
-            self.senders.tag_rejected(self.now);
+        if code == ErrorCode::UnsupportedVersion
+            && self.requests.at(slot).sender.is_some()
+            && self.senders.tag_rejected(self.now)
+        {
+            self.requests.at(slot).sender = None;
             return self.start(slot);
         }
         let leader = refusal.leader.and_then(|leader| self.upstreams.shard(leader));

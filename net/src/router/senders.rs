@@ -63,14 +63,17 @@ impl Senders {
 
     #[inline]
     pub(super) fn tag(&mut self, caller: &Caller, now: Nanos) -> Option<Arc<[u8]>> {
-        let (is_fresh, is_known) = (now < self.fresh_until, now >= self.untagged_until);
+        let is_fresh = now < self.fresh_until;
+        let is_known = self.policy.revision > 0 || now >= self.untagged_until;
         let client = self.client(caller.conn).filter(|_| is_known)?;
         let is_checked = client.is_limited || client.is_revocable && !is_fresh;
         client.tag.as_ref().filter(|_| is_checked || is_audited(caller.kind)).cloned()
     }
 
-    pub(super) fn tag_rejected(&mut self, now: Nanos) {
+    /// Returns whether requests may go without tags. A policy proves that the cluster's version has them.
+    pub(super) fn tag_rejected(&mut self, now: Nanos) -> bool {
         self.untagged_until = now + FRESH_NANOS;
+        self.policy.revision == 0
     }
 
     /// Names the access key of an HTTP connection's next call, if that is audited.

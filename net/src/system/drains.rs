@@ -69,7 +69,8 @@ impl SystemState {
         }
         let mut key = KeyBuf::new();
         system_key(DRAINS_KEY, &mut key);
-        let item = (!nodes.is_empty()).then(|| drains_item(&nodes));
+        // Even an empty list is stored, because a deletion cannot carry an audit record.
+        let item = Some(drains_item(&nodes));
         let (table, then, shows) = (TableId(0), None, true);
         self.writes.push_back(Write { key, item, table, then, shows });
         self.set_drains(nodes);

@@ -11,11 +11,11 @@
 //! | `/keys` | | `json`: the [access keys](AccessKeys), with their secrets. Since version 8 |
 //! | `/archive` | | `json`: the [archive's location and settings](ClusterArchive). Since version 9 |
 //! | `/regions` | | `json`: the [pairings](Pairings) with other regions, with their private keys. Since version 12 |
+//! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13, like the next |
+//! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`] |
 //!
 //! Once `/keys` names a cluster key, the secrets and private keys are [wrapped](forebay_core::keyring), with the access
 //! key's id or the region's name as their owner.
-//! | `/rights` | | `json`: the [`Policy`] of certificates. Since version 13, like the next |
-//! | `/audit` | 0 for changes or 1 for refusals; the inverted sequence number, big-endian | `json`: a [`Record`] |
 //!
 //! An item that a request has changed may also have that request's record, as JSON in its attribute `audit`.
 //!

@@ -50,7 +50,8 @@ impl SystemState {
         if nodes != self.maintenance {
             let mut key = KeyBuf::new();
             system_key(MAINTENANCE_KEY, &mut key);
-            let item = (!nodes.is_empty()).then(|| maintenance_item(&nodes));
+            // Even an empty list is stored, because a deletion cannot carry an audit record.
+            let item = Some(maintenance_item(&nodes));
             self.writes.push_back(Write { key, item, table: TableId(0), then: None, shows: true });
             self.maintenance = nodes;
             self.apply_maintenance();

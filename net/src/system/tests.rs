@@ -201,7 +201,13 @@ impl World {
                 groups.extend(members.map(|member| (record.group, member.peer)));
             }
         }
-        assert_eq!(self.items.len(), partitions + self.state.catalog.names().len());
+        let is_empty_list = |(key, item): &(&Vec<u8>, &Vec<u8>)| match read(key, item) {
+            Some(Known::Drains(nodes)) => nodes.is_empty(),
+            Some(Known::Maintenance(nodes)) => nodes.is_empty(),
+            _ => false,
+        };
+        let items = self.items.len() - self.items.iter().filter(is_empty_list).count();
+        assert_eq!(items, partitions + self.state.catalog.names().len());
         assert!(self.groups == groups, "{} of {} members", self.groups.len(), groups.len());
     }
 }

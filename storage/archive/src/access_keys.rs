@@ -1,4 +1,5 @@
-//! A cluster's access keys. They are never written or accepted unencrypted, because they grant access.
+//! A cluster's access keys, and the rights of its certificates. The keys are never written or accepted unencrypted,
+//! because they grant access.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,10 +16,9 @@ impl Archive {
         revision: u64,
         keys: &impl Serialize,
     ) -> Result<(), Error> {
-        let (folder, name) =
-            (format!("{cluster}/access-keys"), Name { micros: revision, random: 0 });
-        self.requiring_encryption().put_json(&format!("{folder}/{name}"), keys).await?;
-        self.prune(&folder).await
+        self.requiring_encryption()
+            .put_revision(&format!("{cluster}/access-keys"), revision, keys)
+            .await
     }
 
     /// The newest list. An older one may have revoked keys, so it does not stand in for a corrupt one.
@@ -26,9 +26,41 @@ impl Archive {
         &self,
         cluster: ClusterId,
     ) -> Result<Option<T>, Error> {
-        let folder = format!("{cluster}/access-keys");
-        let Some(name) = self.names(&folder).await?.pop() else { return Ok(None) };
-        self.requiring_encryption().get_json(&format!("{folder}/{name}")).await.map(Some)
+        self.requiring_encryption().last_revision(&format!("{cluster}/access-keys")).await
+    }
+
+    /// Stores which certificates are restricted or revoked.
+    pub async fn put_rights(
+        &self,
+        cluster: ClusterId,
+        revision: u64,
+        rights: &impl Serialize,
+    ) -> Result<(), Error> {
+        self.put_revision(&format!("{cluster}/rights"), revision, rights).await
+    }
+
+    /// Their newest revision.
+    pub async fn rights<T: DeserializeOwned>(
+        &self,
+        cluster: ClusterId,
+    ) -> Result<Option<T>, Error> {
+        self.last_revision(&format!("{cluster}/rights")).await
+    }
+
+    async fn put_revision(
+        &self,
+        folder: &str,
+        revision: u64,
+        value: &impl Serialize,
+    ) -> Result<(), Error> {
+        let name = Name { micros: revision, random: 0 };
+        self.put_json(&format!("{folder}/{name}"), value).await?;
+        self.prune(folder).await
+    }
+
+    async fn last_revision<T: DeserializeOwned>(&self, folder: &str) -> Result<Option<T>, Error> {
+        let Some(name) = self.names(folder).await?.pop() else { return Ok(None) };
+        self.get_json(&format!("{folder}/{name}")).await.map(Some)
     }
 
     fn requiring_encryption(&self) -> Archive {

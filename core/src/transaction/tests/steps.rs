@@ -89,6 +89,16 @@ fn a_commit_that_pauses_after_every_entry_writes_each_item_once() {
 }
 
 #[test]
+fn a_commit_without_a_lock_leaves_the_clock_alone() {
+    let (mut cluster, attempt) = (Cluster::new(), identity(address(X)).attempt);
+    let step = Step::Commit { attempt, commit_micros: START_MICROS + HOUR_MICROS };
+    assert_eq!(cluster.call(address(Z).request(step)), Ok(TransactReply::Done));
+    let reply = cluster.call(prepare(identity(address(X)), &[(0, Z)]));
+    let Ok(TransactReply::Prepared { time_micros, .. }) = reply else { panic!("{reply:?}") };
+    assert!(time_micros < START_MICROS + HOUR_MICROS);
+}
+
+#[test]
 fn reasons_have_the_positions_of_their_actions() {
     let mut cluster = Cluster::new();
     assert!(is_first_commit(&cluster.transact(request(adds([X, Z]), "a", 0))));

@@ -80,6 +80,14 @@ fn only_a_client_that_is_known_to_be_unrestricted_goes_without_tags() {
     world.run_for(1100 * MILLI);
     assert_eq!(write(&mut world, 4), [true; 4]);
 
+    world.guard.policy = None;
+    for id in [6, 7] {
+        let operations = vec![BatchOperation { delete: false, bytes: &items[0] }];
+        world.ask(id, &BatchWriteRequest { table: TABLE, epoch: 0, operations });
+        world.run_until_answered([id]);
+        assert!(world.guard.tagged.is_empty(), "no node's response lifts a restriction");
+    }
+
     world.ask(5, &GrantsRequest { server: 1, nodes: 0, grants: Vec::new(), crowded: Vec::new() });
     world.run_until_answered([5]);
     assert_eq!(world.replies[&5].code(), Some(ErrorCode::UnknownKind));

@@ -21,6 +21,8 @@ use crate::shard::request::waiting::Wait;
 use crate::shard::{Caller, Envelope, ShardMessage};
 
 const POLL_NANOS: u64 = 250 * Nanos::PER_MILLI;
+/// The other shards poll too, because they keep serving after shard 0 has failed.
+const FALLBACK_POLL_NANOS: u64 = 5 * Nanos::PER_SECOND;
 
 impl Control {
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
@@ -78,11 +80,11 @@ impl Control {
                 self.adopt_policy(groups, requests, &Arc::clone(policy));
             }
         } else if self.certified.is_some()
-            && groups.context.shard == ShardId(0)
             && now >= self.ask_policy_at
             && let Some(leader) = self.auditing_leader(groups)
         {
-            self.ask_policy_at = now + POLL_NANOS;
+            let is_first = groups.context.shard == ShardId(0);
+            self.ask_policy_at = now + if is_first { POLL_NANOS } else { FALLBACK_POLL_NANOS };
             let message = ShardMessage::AskPolicy { revision, from: groups.me() };
             self.post(groups, requests, leader, message, now);
         }

@@ -42,3 +42,21 @@ fn golden_bytes_of_a_records_key() {
     assert!(key.as_bytes().ends_with(b"/audit\x01\xff\xff\xff\xff\xff\xff\xff\xfd"));
     assert_eq!(audit_end(key.as_bytes()), Some(audit_key(Log::Refusals, 0)));
 }
+
+#[test]
+fn the_end_of_the_last_drain_or_maintenance_carries_its_record() {
+    let ends: [fn(&mut SystemState); 2] = [
+        |state| assert_eq!(state.drain(&[2; 16], true, &|_| true), Ok(true)),
+        |state| state.announce_maintenance(&[2; 16], Nanos(0), Nanos(0)).unwrap(),
+    ];
+    for end in ends {
+        let state = &mut World::new(ClusterVersion::NEWEST).state;
+        state.set_drains([[2; 16]].into());
+        state.maintenance.insert([2; 16], u64::MAX);
+        state.audit.request = Some(Record::new("End", "", ""));
+        end(state);
+        state.bind_request();
+        let Write { key, item, .. } = state.next_write().unwrap();
+        assert!(state.audit.stamp(&key, &item.unwrap()).is_some());
+    }
+}

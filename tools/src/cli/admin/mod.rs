@@ -379,7 +379,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Command::Split { node, table, at } => split::split(&node.choose(), table, at),
         Command::MoveLeader { node, group, to } => groups::move_leader(&node.choose(), *group, to),
         Command::Keys(args) => keys::run(args),
-        Command::Rights(args) => rights::run(args),
+        Command::Rights(rights) => rights::run(rights, args.certificates.as_deref()),
         Command::Regions(args) => regions::run(args),
     }
 }

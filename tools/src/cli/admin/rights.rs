@@ -86,13 +86,19 @@ fn name(text: &str) -> Result<String, String> {
 
 fn line(name: &str, limit: Option<&Limit>) -> String {
     match limit {
-        Some(Limit::Restricted(rights)) => format!("{name}: {rights}\n"),
-        Some(Limit::Revoked) => format!("{name}: revoked\n"),
+        Some(limit) => format!("{name}: {limit}\n"),
         None => format!("{name}: unrestricted\n"),
     }
 }
 
-pub(super) fn run(args: &Args) -> Result<(), Failure> {
+fn has_certificate(directory: &Path, name: &str) -> bool {
+    let paths = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path());
+    paths
+        .filter(|path| path.extension().is_some_and(|it| it == "pem"))
+        .any(|path| tls::full_name(&path).is_ok_and(|it| it.as_deref() == Some(name)))
+}
+
+pub(super) fn run(args: &Args, certificates: Option<&Path>) -> Result<(), Failure> {
     let node = resolve(address::first_reachable(&args.cluster))?;
     let cluster = Cluster::requiring(node, "rights of certificates", ClusterVersion::AUDIT)?;
     if describe(node)?.certified.is_none() {
@@ -113,6 +119,13 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
             return Err(Failure::new(Exit::NotAgreed, message));
         }
     };
+    // The cluster does not know which certificates exist, and a typing error would leave one with all rights.
+    if let Some(directory) = certificates.filter(|it| !has_certificate(it, name)) {
+        let directory = directory.display();
+        console::note(&format!(
+            "{directory} has no certificate named {name}; check the name with `forebay certs {directory} --list`"
+        ));
+    }
     let result = line(name, limit.as_ref());
     cluster.ask(&AdminCommand::Rights(RightsCommand::Set { name: name.clone(), limit }))?;
     std::thread::sleep(PROPAGATION);

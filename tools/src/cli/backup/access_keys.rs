@@ -1,7 +1,9 @@
-//! The part of `restore --all` that brings back the access keys.
+//! The part of `restore --all` that brings back the access keys and the rights of certificates.
 
-use forebay_dynamodb::auth::AccessKey;
+use forebay_dynamodb::auth::{AccessKey, Rights};
 use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, KeyCommand};
+use forebay_net::rights::{Limit, Policy, RightsCommand};
+use forebay_net::tls::Role;
 use forebay_services::backup::SystemClient;
 
 use super::unexpected;
@@ -46,6 +48,39 @@ pub(super) async fn restore(
         console::note(
             "this cluster has no active cluster key, so it stores the secrets unencrypted",
         );
+    }
+    Ok(())
+}
+
+/// Restricts the clients that the target has not restricted itself. It revokes nothing, because that is permanent, and a
+/// new CA may have issued the same names.
+pub(super) async fn restore_rights(lost: Policy, target: &SystemClient) -> Result<(), Failure> {
+    let AdminAnswer::Rights(own) = target.admin(&AdminCommand::Rights(RightsCommand::List)).await?
+    else {
+        return Err(unexpected());
+    };
+    for (name, limit) in lost.certificates {
+        let current = own.certificates.get(&name);
+        if limit == Limit::Revoked && current != Some(&limit) {
+            console::note(&format!(
+                "the lost cluster had revoked {name}; unless this cluster has a new CA, run `forebay admin rights \
+                 revoke {name} --yes`"
+            ));
+        }
+        if current.is_some() || !name.starts_with(Role::Client.prefix()) {
+            continue;
+        }
+        let rights = if let Limit::Restricted(rights) = limit { rights } else { Rights::default() };
+        let limit = Limit::Restricted(rights);
+        let done = format!("restricted {name}: {limit}");
+        let set = RightsCommand::Set { name: name.clone(), limit: Some(limit) };
+        match target.admin(&AdminCommand::Rights(set)).await? {
+            AdminAnswer::Accepted => console::note(&done),
+            AdminAnswer::Refused(reason) => {
+                return Err(Failure::new(Exit::Other, format!("cannot restrict {name}: {reason}")));
+            }
+            _ => return Err(unexpected()),
+        }
     }
     Ok(())
 }

@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// With --all, leave this table out; may be repeated
     #[arg(long, value_name = "TABLE", conflicts_with = "table")]
     skip: Vec<String>,
-    /// With --all, leave the access keys out
+    /// With --all, leave out the access keys and the rights of certificates
     #[arg(long, conflicts_with = "table")]
     skip_keys: bool,
     #[command(flatten)]

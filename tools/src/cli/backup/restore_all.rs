@@ -45,7 +45,8 @@ pub(super) async fn run(
     };
     let plan = selection.plan(&archive, &target, show).await?;
     let keys = if skips_keys { Ok(None) } else { archive.access_keys(cluster).await };
-    let keys = keys.map_err(|error| {
+    let rights = if skips_keys { Ok(None) } else { archive.rights(cluster).await };
+    let (keys, rights) = keys.and_then(|keys| Ok((keys, rights?))).map_err(|error| {
         let Failure { exit, message, .. } = Failure::from(error);
         Failure::new(exit, format!("{message}; to restore only the tables, add --skip-keys"))
     })?;
@@ -75,6 +76,10 @@ pub(super) async fn run(
             )),
             checked => checked?,
         }
+    }
+    // No table may open before its clients are restricted.
+    if let Some(rights) = rights {
+        super::access_keys::restore_rights(rights, &target).await?;
     }
     restore(&plan, &access, &target).await?;
 

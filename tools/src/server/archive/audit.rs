@@ -1,9 +1,11 @@
-//! Copies the audit log to the archive, on the node of the system group's leader.
+//! Copies the audit log and the rights of certificates to the archive, on the node of the system group's leader.
 
 use std::time::Duration;
 
 use forebay_archive::{Archive, ClusterId, Error};
 use forebay_net::audit::Log;
+use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_net::rights::RightsCommand;
 use forebay_services::backup::SystemClient;
 use futures_util::future::join;
 
@@ -18,12 +20,17 @@ const REFUSALS_PAUSE: Duration = Duration::from_secs(60);
 /// Never returns.
 pub(super) async fn run(archive: Archive, id: ClusterId, cluster: SystemClient, report: &Report) {
     let follow = async |log: Log| {
-        let mut last = None;
+        let (mut last, mut revision) = (None, 0);
         loop {
             let copied = copy(&archive, id, &cluster, log, &mut last).await;
             if log == Log::Changes {
+                let rights = copy_rights(&archive, id, &cluster, &mut revision).await;
                 // Another history's claim is no fault: the cluster moves to a new folder.
-                let error = copied.as_ref().err().filter(|it| !matches!(it, Error::Unclaimed(_)));
+                let error = copied
+                    .as_ref()
+                    .and(rights.as_ref())
+                    .err()
+                    .filter(|it| !matches!(it, Error::Unclaimed(_)));
                 report.set_problem(
                     "audit",
                     error.map(|_| {
@@ -59,4 +66,19 @@ async fn copy(
         *last = Some(newest.sequence);
     }
     Ok(records.len())
+}
+
+/// Uploads the policy if it is newer than `revision`.
+async fn copy_rights(
+    archive: &Archive,
+    id: ClusterId,
+    cluster: &SystemClient,
+    revision: &mut u64,
+) -> Result<(), Error> {
+    let poll = AdminCommand::Rights(RightsCommand::Poll(*revision));
+    if let Ok(AdminAnswer::Rights(policy)) = cluster.admin(&poll).await {
+        archive.put_rights(id, policy.revision, &policy).await?;
+        *revision = policy.revision;
+    }
+    Ok(())
 }
