@@ -208,6 +208,21 @@ impl PageStore {
         Read::Wait(missing)
     }
 
+    /// The extent in which the group's tree stores the key's value, and that value, if it is cached.
+    #[must_use]
+    pub fn cached_extent(
+        &self,
+        group: GroupOrdinal,
+        key: &[u8],
+        groups: &Groups,
+    ) -> Option<(PageRef, &[u8])> {
+        let cache = &self.cache;
+        match walk::lookup(cache, &groups.get(group).tree, key) {
+            Lookup::FoundOverflow(extent) => Some((extent.page, walk::overflow(cache, &extent)?)),
+            _ => None,
+        }
+    }
+
     /// Reads that succeeded but returned other bytes than the requested page.
     #[must_use]
     pub fn wrong_pages(&self) -> u64 {

@@ -104,16 +104,6 @@ impl Store {
         self.memtable.overlay().get(number, key, KeyHash::of(number, key))?.item
     }
 
-    /// The extent in which the group's tree stores the key's value, and that value, if it is cached.
-    #[must_use]
-    pub fn cached_extent(&self, group: GroupOrdinal, key: &[u8]) -> Option<(PageRef, &[u8])> {
-        let cache = self.pages.cache();
-        match walk::lookup(cache, &self.groups.get(group).tree, key) {
-            Lookup::FoundOverflow(extent) => Some((extent.page, walk::overflow(cache, &extent)?)),
-            _ => None,
-        }
-    }
-
     /// Reads up to [`TOGETHER_MAX`] chosen items with overlapping cache misses. `reads[i]` is the result of
     /// [`Store::get`] for `wanted[i]`.
     pub fn get_together<'s>(&'s self, wanted: &[(GroupOrdinal, &[u8])], reads: &mut [Read<'s>]) {

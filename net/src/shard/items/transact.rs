@@ -376,11 +376,11 @@ impl Leader for Leading<'_> {
             match self.current(key) {
                 Ok(item) => {
                     items.push(item);
-                    let extents = &mut self.items.extents;
+                    let (extents, store) = (&mut self.items.extents, &self.groups.store);
                     extents.read |= 1 << index;
                     if extents.is_thrashing
                         && let Some((page, value)) =
-                            self.groups.store.cached_extent(self.target.group, key)
+                            store.pages.cached_extent(self.target.group, key, &store.groups)
                     {
                         extents.values.entry(page).or_insert_with(|| value.to_vec());
                     }
