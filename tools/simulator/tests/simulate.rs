@@ -142,14 +142,14 @@ fn replicas_are_rebuilt_from_short_logs_whatever_happens_meanwhile() {
 fn every_shard_of_a_node_detects_a_stale_restore() {
     // Amid other faults, the cluster is rarely healthy enough for a restore.
     let runs = (0..or_soak(30, 200)).filter_map(|seed| {
-        let options = Options { shards: 3, partitions: 2, ..Options::new(seed, 4) };
+        let options = Options { shards: 3, partitions: 3, ..Options::new(seed, 3) };
         let faults = options.plan().faults;
         let restore = faults.iter().position(|it| matches!(it.fault, Fault::PutBack { .. }))?;
         Some(clean(&Options { keep: Some(vec![restore]), ..options }))
     });
-    let wanted = or_soak(1, 12);
+    let wanted = or_soak(1, 5);
     assert_eq!(
-        runs.filter(|it| it.put_back == 3 && it.logs_lost >= 2).take(wanted).count(),
+        runs.filter(|it| it.put_back == 3 && it.logs_lost == 3).take(wanted).count(),
         wanted
     );
 }
