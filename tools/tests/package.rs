@@ -111,7 +111,8 @@ fn the_package_has_all_that_a_server_needs_and_starts_nothing() {
         let lines: Vec<&str> = script.lines().filter(acts).collect();
         let starts = |line: &&&str| line.contains(" start ") || line.contains(" enable ");
         assert_eq!(lines.iter().find(starts), None, "{name}");
-        assert!(!lines.iter().any(|line| line.contains("rm ")), "{name} removes nothing");
+        let removes = |line: &&str| line.contains("rm ") && line.trim() != r#"rm -f "$file.kept""#;
+        assert!(!lines.iter().any(removes), "{name} removes nothing but its own copies");
     }
 }
 
