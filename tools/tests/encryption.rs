@@ -154,6 +154,22 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
     }
     fs::write(last, intact).unwrap();
 
+    // Readers bypass these objects when they are corrupt.
+    let definitions = files_with(&archive, "/definitions/");
+    let (manifests, backup) = (files_with(&archive, "/backups/"), format!("{one} --backup monday"));
+    let newest = &definitions[definitions.len() - 1..];
+    for (files, line, exit) in
+        [(newest, &one, 17), (&definitions[..], &one, 17), (&manifests[..], &backup, 2)]
+    {
+        let flip = |file: &PathBuf| {
+            let bytes: Vec<u8> = fs::read(file).unwrap().iter().map(|it| !it).collect();
+            fs::write(file, bytes).unwrap();
+        };
+        files.iter().for_each(flip);
+        refused_with(run(&node, line), exit, &["its checksum is wrong"]);
+        files.iter().for_each(flip);
+    }
+
     let namesake = create_key(&node, "app");
     (0..2).for_each(|_| drop(well(restore(&key))));
     assert_eq!((expected.lines().count(), well(run(&node, "export orders -"))), (3, expected));
@@ -183,6 +199,7 @@ fn a_node_without_the_active_key_is_named_and_uploads_nothing_unencrypted() {
     (0..3).for_each(|place| restart(&mut nodes, place, &with_key));
     nodes.init(3);
     let [_, secret] = create_key(nodes.node(0), "app");
+    refused_with(run(nodes.node(0), "archive verify"), 2, &["--cluster-key"]);
     well(run(nodes.node(0), "tables create orders --key id:S"));
 
     (0..3).for_each(|place| restart(&mut nodes, place, ""));

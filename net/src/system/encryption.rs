@@ -123,7 +123,7 @@ impl SystemState {
         }
         // What has failed fails again until the keys change, and wrapping them all takes milliseconds.
         let revision = self.access_keys.revision;
-        if let Some(key) = key.filter(|_| self.check_unwrapped().is_ok())
+        if let Some(key) = key.filter(|_| self.may_replace_key())
             && self.encryption_failure.as_ref().is_none_or(|(failed, _)| *failed != revision)
         {
             result = self.activate(key, now);
@@ -131,6 +131,14 @@ impl SystemState {
         if let Err(problem) = result {
             self.encryption_failure = Some((revision, problem));
         }
+    }
+
+    /// A file without the active key may be there by mistake. Once that is corrected, nobody could read the objects
+    /// with its key, and the feeds would have dropped their records.
+    fn may_replace_key(&self) -> bool {
+        let own = self.encryption.keys.ids();
+        let has_active = self.access_keys.cluster_key.is_none_or(|it| own.contains(&it));
+        self.check_unwrapped().is_ok() && (has_active || self.archive().is_none_or(|it| !it.is_on))
     }
 
     fn activate(&mut self, key: KeyId, now: Nanos) -> Result<(), String> {

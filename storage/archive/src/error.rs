@@ -40,7 +40,7 @@ pub enum Error {
         /// Why.
         source: KeyError,
     },
-    /// A corrupt object ends the restorable times before the wanted one.
+    /// A corrupt object hides the wanted time or definition.
     #[error("{cause}{}", until_micros.map_or(String::new(), |it| format!("; the last restorable time before it is {}", time(it / 1000 * 1000))))]
     CutShort {
         /// The object's error.

@@ -24,6 +24,7 @@
 #![forbid(unsafe_code)]
 
 mod access_keys;
+mod altered;
 mod archive;
 mod audit;
 mod backup;

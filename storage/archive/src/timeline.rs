@@ -88,25 +88,6 @@ impl Archive {
         self.refreshed_timeline(table, &mut index).await
     }
 
-    /// With keys, fails if a corrupt object hides the wanted time, or else the latest one. Altering an object must not
-    /// silently move a restore to an earlier time.
-    pub fn check_unaltered(
-        &self,
-        timeline: &Timeline,
-        wanted_micros: Option<u64>,
-    ) -> Result<(), Error> {
-        let (wanted_micros, windows) = (wanted_micros.unwrap_or(u64::MAX), &timeline.windows);
-        let until_micros =
-            windows.iter().rfind(|it| it.from_micros <= wanted_micros).map(|it| it.until_micros);
-        let is_hidden = until_micros.map_or(windows.is_empty(), |it| it < wanted_micros);
-        match timeline.index.corrupt.iter().find(|(name, _)| Some(name.micros) > until_micros) {
-            Some((_, cause)) if is_hidden && !self.keys.keyring.is_empty() => {
-                Err(Error::CutShort { cause: cause.clone(), until_micros })
-            }
-            _ => Ok(()),
-        }
-    }
-
     pub(crate) async fn stored_index(&self, table: TableKey) -> Result<Index, Error> {
         match self.newest(&table.folder(Folder::Indexes)).await {
             Err(Error::Corrupt { .. } | Error::Missing { .. }) => Ok(Index::default()),

@@ -128,7 +128,7 @@ impl Catalog {
             }
         }
         let timeline = self.archive.timeline(table.key).await.map_err(of_archive)?;
-        self.archive.check_unaltered(&timeline, time_micros).map_err(of_archive)?;
+        self.archive.check_unaltered(&timeline, time_micros).await.map_err(of_archive)?;
         let time_micros = restorable(&table, &timeline, time_micros)?;
         let source = Source { name: name.to_owned(), key: table.key, time_micros, backup: None };
         Ok(Found { source, table, estimated_bytes: timeline.estimated_bytes() })
@@ -150,6 +150,7 @@ impl Catalog {
             return Ok(live.clone());
         }
         let mut tables = self.archive.tables(folder).await.map_err(of_archive)?;
+        self.archive.check_listed(folder, &tables, id).await.map_err(of_archive)?;
         tables.retain(|table| table.name() == name && id.is_none_or(|id| id == table.key.id));
         if tables.is_empty() {
             return live.ok_or_else(|| self.no_table(name));
@@ -175,6 +176,17 @@ impl Catalog {
         &self,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<impl Stream<Item = Result<Backup>>> {
+        // `forebay archive verify` reports a corrupt one.
+        let is_shown =
+            |it: &Result<Backup>| !matches!(it, Err(it) if it.fault == BackupFault::Corrupt);
+        Ok(self.manifests(is_wanted).await?.filter(move |it| std::future::ready(is_shown(it))))
+    }
+
+    /// Like [`Catalog::backups`], with an error for each corrupt manifest.
+    async fn manifests(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<impl Stream<Item = Result<Backup>>> {
         let ancestors = self.ancestors().await?;
         let clusters = match self.cluster_id() {
             Some(own) => ancestors.iter().map(|it| ClusterId(it.cluster_id)).chain([own]).collect(),
@@ -189,8 +201,8 @@ impl Catalog {
         let read = async |(id, cluster): (String, ClusterId)| {
             match self.archive.backup(Some(cluster), &id).await {
                 Ok(backup) => Some(Ok(backup)),
-                // It is being deleted, or `forebay archive verify` reports it.
-                Err(Error::UnknownBackup(_) | Error::Corrupt { .. }) => None,
+                // It is being deleted.
+                Err(Error::UnknownBackup(_)) => None,
                 Err(error) => Some(Err(of_archive(error))),
             }
         };
@@ -201,13 +213,23 @@ impl Catalog {
 
     /// The table's backup that has this id, or else this name.
     pub async fn backup(&self, table: &str, wanted: &str) -> Result<Backup> {
+        let mut note = String::new();
         let mut backups = match self.archive.backup(self.cluster_id(), wanted).await {
             Ok(backup) => vec![backup],
             Err(Error::UnknownBackup(_)) => {
-                let is_named = |backup: &Backup| {
-                    std::future::ready(backup.name == wanted || backup.id == wanted)
-                };
-                self.backups(|_| true).await?.try_filter(is_named).try_collect().await?
+                let mut named = Vec::new();
+                let mut all = std::pin::pin!(self.manifests(|_| true).await?);
+                while let Some(backup) = all.next().await {
+                    match backup {
+                        Ok(it) if it.name == wanted || it.id == wanted => named.push(it),
+                        Ok(_) => {}
+                        Err(error) if error.fault == BackupFault::Corrupt => {
+                            note = format!(". That list lacks a backup: {}", error.message);
+                        }
+                        Err(error) => return Err(error),
+                    }
+                }
+                named
             }
             Err(error) => return Err(of_archive(error)),
         };
@@ -221,7 +243,7 @@ impl Catalog {
         }
         backups.pop().ok_or_else(|| {
             let message =
-                format!("table {table} has no backup {wanted}; see `forebay backup list`");
+                format!("table {table} has no backup {wanted}; see `forebay backup list`{note}");
             BackupError::new(BackupFault::NoBackup, message)
         })
     }

@@ -3,7 +3,11 @@
 use super::*;
 use crate::system::protocol::{ArchiveSettings, ArchiverReport, retired_name};
 
-fn start(world: &mut World, url: &str, retention_days: u32) -> Result<(String, u32), String> {
+pub(super) fn start(
+    world: &mut World,
+    url: &str,
+    retention_days: u32,
+) -> Result<(String, u32), String> {
     let settings = ArchiveSettings {
         url: url.to_owned(),
         endpoint: None,

@@ -104,6 +104,17 @@ fn a_leader_without_the_key_loses_no_secret_and_stores_none_unwrapped() {
 }
 
 #[test]
+fn a_file_without_the_active_key_gets_no_key_activated_until_the_archive_stops() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    super::archive::start(&mut world, "/a", 35).unwrap();
+    for (file, active) in [("1", "1"), ("12", "2"), ("1", "2"), ("3", "2")] {
+        assert_eq!(world.restart_with(&[file; 3].map(node)), id(active), "{file}");
+    }
+    world.state.stop_archive().unwrap();
+    assert_eq!(world.restart_with(&["3"; 3].map(node)), id("3"));
+}
+
+#[test]
 fn nothing_that_an_older_release_cannot_read_is_stored_before_the_upgrade() {
     let mut world = World::new(ClusterVersion::GLOBAL_TABLES);
     let nodes = ["1"; 3].map(|it| NodeEncryption { drives_encrypted: true, ..node(it) });

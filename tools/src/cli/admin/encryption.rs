@@ -35,7 +35,8 @@ pub(super) fn show(node: &str, as_json: bool) -> Result<(), Failure> {
         if let Some(report) = report {
             if encryption.key.is_some_and(|key| !report.keys.contains(&key)) {
                 problems.push(format!(
-                    "{at} lacks the active key; copy the key file there, and restart the node"
+                    "{at} lacks the active key; copy the key file there, and restart the node. If the key is lost, \
+                     see docs/encryption.md"
                 ));
             } else if reports
                 .iter()

@@ -159,7 +159,13 @@ async fn lost_cluster(
         _ => "the archive has several clusters; choose one:".to_owned(),
     };
     for cluster in clusters {
-        let mut tables = archive.tables(Some(cluster)).await?;
+        let mut tables = match archive.tables(Some(cluster)).await {
+            Err(forebay_archive::Error::Key { source, .. }) => {
+                message += &format!("\n  --cluster-id {cluster}  {source}");
+                continue;
+            }
+            tables => tables?,
+        };
         tables.retain(|it| it.deleted_micros.is_none());
         let (mut names, mut latest_micros) = (Vec::new(), None);
         for table in tables.iter().take(NAMES_SHOWN) {

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use forebay_archive::format::KeyError;
 use forebay_archive::{Keys, Location};
 use forebay_core::keyring::KeyId;
 use forebay_core::text;
 use forebay_net::replication::ArchiveSettings;
 use forebay_services::archiver::{MaintenanceOptions, PumpOptions};
 
-use crate::common::exit::Failure;
+use crate::common::exit::{Exit, Failure};
 use crate::common::key_file;
 
 /// The options that name an archive.
@@ -47,6 +48,10 @@ impl ArchiveArgs {
             active.and(certificates).map(|dir| dir.join(key_file::NAME)).filter(|it| it.exists());
         let keyring =
             self.cluster_key.as_deref().or(beside.as_deref()).map(key_file::read).transpose()?;
+        // Without keys, forged unencrypted objects would pass as the cluster's.
+        if let (None, Some(id)) = (&keyring, active) {
+            return Err(Failure::new(Exit::Usage, KeyError::Missing(id).to_string()));
+        }
         Ok(Keys { keyring: keyring.unwrap_or_default(), active })
     }
 

@@ -111,7 +111,8 @@ impl Archivers {
         let deadline = Instant::now() + START_WAIT;
         let is_stored = || server.metrics().iter().any(|shard| shard.archive_configured.get() > 0);
         self.step(server);
-        while server.is_dev() && self.is_needed && !is_stored() && Instant::now() < deadline {
+        let is_coming = self.config.as_ref().is_some_and(|(config, _)| config.settings.is_some());
+        while server.is_dev() && is_coming && !is_stored() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
     }

@@ -125,7 +125,7 @@ impl Selection {
                 table => table,
             };
             let timeline = archive.timeline(key).await?;
-            archive.check_unaltered(&timeline, wanted_micros)?;
+            archive.check_unaltered(&timeline, wanted_micros).await?;
             let windows = timeline.windows().to_vec();
             match table {
                 // Retention is deleting it.
