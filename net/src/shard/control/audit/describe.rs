@@ -3,6 +3,7 @@
 //!
 //! Records get only the fields that are named here: commands also hold secrets, and split points hold items' keys.
 
+use forebay_client::availability::CANARY_TABLE;
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::item::ItemRef;
 use forebay_core::liveness::Peer;
@@ -242,7 +243,9 @@ impl Names<'_> {
                 let to = list
                     .and_then(|it| it.native(Peer(to)))
                     .map_or(to.to_string(), |it| it.to_string());
+                // After every restart, canaries move one leader back to each shard.
                 always("MoveLeader", self.table_of(group), &format!("group {group} to {to}"))
+                    .filter(|it| !self.is_from_node || it.1.table != CANARY_TABLE)
             }
             AdminCommand::Split { group, .. } => {
                 always("SplitPartition", self.table_of(group), &format!("group {group}"))
