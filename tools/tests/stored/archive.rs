@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use forebay_core::item::Item;
 use forebay_net::client::Client;
 
+use super::security::key_options;
 use super::{addresses, all_items};
 use crate::support::nodes::PATIENCE;
 use crate::support::process::{Node, command, stderr, stdout};
@@ -17,7 +18,8 @@ pub(super) const BACKUP: [&str; 2] = ["visits", "stored"];
 
 /// Runs `forebay ARGUMENTS` in `dir`, and expects success.
 fn run(dir: &Path, arguments: &[&str]) {
-    let output = command().current_dir(dir).args(arguments).output().unwrap();
+    let output =
+        command().current_dir(dir).args(arguments).args(key_options(dir)).output().unwrap();
     assert!(output.status.success(), "{arguments:?}: {}{}", stdout(&output), stderr(&output));
 }
 

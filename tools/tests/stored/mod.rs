@@ -11,8 +11,10 @@
 mod archive;
 mod expected;
 mod features;
+mod games;
 mod placement;
 mod regions;
+mod security;
 mod transactions;
 mod write;
 
@@ -66,9 +68,13 @@ impl Case {
                 std::fs::write(&file, format!("{text}[archive]\nurl = {:?}\n", archive::URL))
                     .unwrap();
             }
+            if dir.join(security::KEY_FILE).exists() {
+                let (text, key) = (std::fs::read_to_string(&file).unwrap(), security::KEY_FILE);
+                std::fs::write(&file, format!("{text}[encryption]\nkey_file = {key:?}\n")).unwrap();
+            }
             program.arg("node").arg("--config").arg(file);
         } else {
-            program.arg("dev").arg("--data").arg(&data);
+            program.arg("dev").arg("--data").arg(&data).args(security::key_options(dir));
             if !data.exists() {
                 program.args(["--nodes", &self.nodes.to_string(), "--archive", archive::URL]);
             }
@@ -183,6 +189,12 @@ async fn opens_whole(case: Case) {
         placement.iter().for_each(|placement| placement.check(&node));
         if has_features {
             features::check(&node, &client).await;
+        }
+        if format.map(ClusterVersion) >= Some(ClusterVersion::AUDIT) {
+            security::check(dir.path(), &node);
+            if case.nodes > 1 {
+                games::check(&node);
+            }
         }
         if has_archive {
             archive::check_restores(dir.path(), &node, &client).await;

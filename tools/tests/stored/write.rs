@@ -13,9 +13,10 @@ use forebay_net::client::{Client, Table};
 
 use super::expected::{Expected, Key, State, digest, key_of};
 use super::placement::{Placement, call_on_table};
+use super::security::KEY_FILE;
 use super::{
     CLUSTER_CLOSED, CLUSTER_KILLED, Case, LONE_CLOSED, LONE_KILLED, addresses, archive, connect,
-    features, stored, transactions,
+    features, games, stored, transactions,
 };
 use crate::support::process::{Node, stderr};
 use crate::support::{self, http, text};
@@ -97,13 +98,15 @@ fn admin(node: &Node, command: &str, arguments: &str) {
     assert!(output.status.success(), "{command} {arguments}: {}", stderr(&output));
 }
 
-/// Splits two tables, one of them inside a partition key, sets a limit and creates an access key. In a cluster it
+/// Splits two tables, one of them inside a partition key, and sets a limit, an access key and rights. In a cluster it
 /// also tags a table, drains the first node and announces its maintenance.
 fn rearrange(case: Case, node: &Node) {
     admin(node, "split", "--table mixed");
     admin(node, "split", "--table visits --at grace 3");
     admin(node, "table", "visits --read-units 2000 --write-units 500");
     admin(node, "keys create app --read * --write v* --cluster", "");
+    admin(node, "rights restrict client.shop --read v* --cluster", "");
+    admin(node, "rights revoke client.old --yes --cluster", "");
     if case.nodes > 1 {
         let tags = serde_json::json!({"Tags": [{"Key": "owner", "Value": "ada"}]});
         let is_tagged = || call_on_table(node, "TagResource", "blobs", tags.clone()).is_some();
@@ -128,6 +131,7 @@ async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
     features::declare(&mixed.table).await;
     mixed.put(&features::lasting_item()).await;
     let orders = if case.nodes > 1 { Some(fill_orders(node, client).await) } else { None };
+    let games = if case.nodes > 1 { Some(fill_games(node, client).await) } else { None };
     let before = checkpoints(node);
     for round in 0..2 {
         let again = |number: u64| round == 0 || number.is_multiple_of(3);
@@ -162,7 +166,19 @@ async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
     }
     blobs.delete(&Item::new().with("hash", vec![1, 255])).await;
     client.delete_table("gone").await.expect("it is deleted");
-    [mixed, bank, visits, blobs].into_iter().chain(orders).collect()
+    [mixed, bank, visits, blobs].into_iter().chain(orders).chain(games).collect()
+}
+
+async fn fill_games(node: &Node, client: &Client) -> Book {
+    games::create(node);
+    let table = client.table(games::TABLE).await.expect("it is there");
+    let schema = table.description().schema.clone();
+    let mut book = Book { table, schema, items: BTreeMap::new() };
+    for item in games::items() {
+        book.put(&item).await;
+    }
+    games::check(node);
+    book
 }
 
 /// Fills the table with a local index. Some items move in the index, and some leave it.
@@ -224,6 +240,11 @@ async fn write(case: Case) {
     let format = stored().join(std::env::var_os("FOREBAY_STORED").expect("the directory's name"));
     std::fs::create_dir_all(&format).unwrap();
     let dir = support::scratch().expect("io_uring and O_DIRECT");
+    let mut packed = vec!["data", "archive"];
+    if [LONE_CLOSED.name, CLUSTER_KILLED.name].contains(&case.name) {
+        std::fs::write(dir.path().join(KEY_FILE), "01".repeat(32)).unwrap();
+        packed.push(KEY_FILE);
+    }
     let mut node = case.start(program(), dir.path());
     let client = connect(&node).await;
     let mut books = fill(case, &node, &client).await;
@@ -275,7 +296,7 @@ async fn write(case: Case) {
     let tables = tables.map(|book| (book.table.name().to_owned(), (book.schema, book.items)));
     let expected = Expected(tables.collect());
     std::fs::write(format.join(case.name).with_extension("items"), expected.to_text()).unwrap();
-    pack(dir.path(), &["data", "archive"], &format.join(case.name).with_extension("tar.gz"));
+    pack(dir.path(), &packed, &format.join(case.name).with_extension("tar.gz"));
 }
 
 pub(super) fn pack(dir: &std::path::Path, folders: &[&str], tarball: &std::path::Path) {
@@ -288,6 +309,8 @@ pub(super) fn pack(dir: &std::path::Path, folders: &[&str], tarball: &std::path:
     assert!(copy.status().expect("cp is there").success());
     let mut tar = Command::new("tar");
     tar.args(["--sparse", "--owner=0", "--group=0", "--numeric-owner"]);
+    // A node would take that file's age for a jump of the clock.
+    tar.arg("--exclude=clock");
     tar.arg("-C").arg(holes).args(["-czf", text(tarball)]).args(folders);
     assert!(tar.status().expect("tar is there").success());
 }
