@@ -20,7 +20,7 @@ CANCELED = "400 TransactionCanceledException"
 # Messages of faults that all servers detect, in the order in which Forebay checks for them.
 CHECKS = [
     "failed to satisfy constraint",
-    "element in the KeySchema have the same name",
+    "element in the KeySchema have the same name|The second KeySchemaElement is not",
     "Some index key attribute have no definition",
     "must both be specified when BillingMode|at most 50 tags",
     "ExpressionAttribute\\w+ contains invalid",
@@ -30,12 +30,15 @@ CHECKS = [
     "Invalid ProjectionExpression",
     "unused in expressions",
     "action.* is not supported for the type",
-    "cannot be converted to a numeric value|Number (under|over)flow|38 significant digits|contains duplicates",
+    "cannot be converted to a numeric value|Number (under|over)flow|38 significant digits|contains duplicates|Null attribute value types",
     "when choosing to get",
     "Requested resource not found|Table already exists",
     "does not have the specified index",
     "Cannot update attribute|can only contain non-primary key attributes",
     "The provided starting key",
+    "ALL_ATTRIBUTES is not supported for global",
+    "Condition parameter type does not match",
+    "sets should not be empty",
     "The conditional request failed",
 ]
 # What an update can find wrong with the item.
@@ -137,7 +140,7 @@ def not_contains(difference: Difference) -> bool:
     """Whether Forebay lets fewer items pass a legacy condition with NOT_CONTAINS."""
     if not request_has(difference, '"NOT_CONTAINS"'):
         return False
-    if "Count" in difference.forebay and difference.aspect in ("Count", "Items"):
+    if "Count" in difference.forebay and difference.aspect in ("Count", "Items", "order"):
         ours, theirs = (
             sum(count) if isinstance(count, list) else count
             for count in (difference.forebay["Count"], difference.oracles[0]["Count"])
@@ -204,7 +207,7 @@ def reads_unprojected(difference: Difference) -> bool:
 
 
 def is_syntax_error(message: str) -> bool:
-    return bool(re.search("wasn't well formed|Aliasing|Unexpected (path|from)|resolves to a boolean|needs a condition|Number of parameters|one value for each", message))
+    return bool(re.search("wasn't well formed|Unrecognized function: and |Aliasing|Unexpected (path|from)|resolves to a boolean|needs a condition|Number of parameters|one value for each", message))
 
 
 STATEMENT_REASONS = [
@@ -239,6 +242,10 @@ STATEMENT_REASONS = [
     only_we_report("a statement's key is not empty or too long, as the other operations do", "key attribute cannot contain an empty|Size of hashkey|size of all range keys"),
     only_we_report("the index projects the attributes under OR and NOT, too", "does not project one or more filter attributes"),
     only_we_report("a value follows each comma of a literal", r"Expected a value, found (>>|\])"),
+    in_statement(
+        "The oracles do not check the type of a key's prefix in a statement, as Query does",
+        lambda it: it.theirs == "200" and "wrong type for the key attribute" in our_message(it) and request_has(it, "begins_with"),
+    ),
     only_we_report("an INSERT is too large before it is a duplicate", "Item size has exceeded"),
 ]
 
@@ -280,6 +287,10 @@ TRANSACTION_REASONS = [
             and re.search("Invalid (Update|Condition)Expression|key attribute cannot contain an empty", our_message(it))
         ),
     ),
+    in_transaction(
+        "Forebay finds an update's empty index key in the resulting item, and so cancels the transaction instead of rejecting it",
+        lambda it: it.ours == CANCELED and "attempted to update a secondary index key" in their_message(it),
+    ),
     in_transaction("Forebay evaluates no member of a transaction that does not fit its tables' schemas", cancels_early),
     in_transaction(
         "The oracles do not check that a transaction leaves primary keys alone and keeps index keys within their size (API reference)",
@@ -314,7 +325,13 @@ REASONS = [
         lambda it: "document path; operator or function: size" in their_message(it) and request_has(it, r"size[\s(]+:"),
     ),
     missed("an index has an on-demand maximum only in an on-demand table", "OnDemandThroughput cannot be specified", "GlobalSecondaryIndex"),
-    missed("a local index's sort key has at most 1,024 bytes (developer guide)", "Size limit exceeded for Index Key", "local"),
+    missed("an index's keys have at most 2,048 and 1,024 bytes (developer guide)", "Size limit exceeded for Index Key", r"(.)\1{999}"),
+    missed("WarmThroughput is an object (service model)", "invalid type: .* expected an object", '"WarmThroughput": [^{]'),
+    missed("UpdateTable names a KMS key only with encryption enabled", "need Enabled to be true", '"Enabled": false'),
+    Reason(
+        "Forebay accepts an unchanged capacity beside a new WarmThroughput, which Dynoxide ignores",
+        lambda it: it.ours == "200" and "will not change" in their_message(it) and "WarmThroughput" in it.request.body,
+    ),
     missed("a warm throughput only rises (Terraform's AWS provider quotes the error)", "decreasing WarmThroughput is not supported"),
     missed("TagResource has a tag", "at least one tag"),
     missed("an attribute is defined and projected once", "Duplicate (AttributeName|element) in"),
@@ -422,8 +439,8 @@ REASONS = [
         "Syntax error",
     ),
     worded(
-        "A table without a sort key has no second key condition (wording of DynamoDB Local)",
-        "^Query key condition not supported",
+        "A Query has no more key conditions than its table has keys (wording of DynamoDB Local)",
+        "^(Query key condition not supported|Query condition missed key|Conditions can be of length)",
         "The number of query conditions",
     ),
     worded(
@@ -435,6 +452,7 @@ REASONS = [
         "Several indexes have the invalid key, and Forebay names another of them",
         lambda it: it.aspect == "message" and len({re.sub(r"IndexName: [\w-]+", "", text) for text in (it.ours, it.theirs)}) == 1,
     ),
+    worded("Two index keys are invalid, and Forebay names the other", "secondary index key is not supported", "Type mismatch for Index Key"),
     worded("ConditionalOperator is AND or OR (service model)", r"'conditionalOperator'.*\[AND, OR\]", r"\[ALL, OR\]"),
     Reason("Three paths overlap, and Forebay names another pair of them", names_other_paths),
     Reason(
