@@ -101,12 +101,12 @@ impl SystemState {
         self.audit.bound.extend(self.writes.back().map(|it| (it.key.clone(), it.table, record)));
     }
 
-    /// Files the record that the item of this key has just been proposed with.
+    /// Files the record that the item of this key has just been proposed with, and any other for that write. One that
+    /// stayed bound would take the place of the next change's.
     pub(crate) fn proposed(&mut self, key: &KeyBuf) {
-        let bound = self.audit.bound.extract_if(.., |it| it.0 == *key).next().map(|it| it.2);
-        if let Some(record) = bound.or_else(|| self.audit.request.take_if(|_| is_node_list(key))) {
-            self.file(vec![record]);
-        }
+        let bound = self.audit.bound.extract_if(.., |it| it.0 == *key).map(|it| it.2);
+        let records = bound.chain(self.audit.request.take_if(|_| is_node_list(key))).collect();
+        self.file(records);
     }
 
     /// Ends loading.

@@ -117,16 +117,17 @@ impl SystemState {
         let key =
             own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
         let mut result = Ok(());
-        if drives_encrypted != stored.drives_encrypted {
-            let next = AccessKeys { drives_encrypted, ..stored.clone() };
-            result = self.store_keys_item(next, now);
-        }
         // What has failed fails again until the keys change, and wrapping them all takes milliseconds.
         let revision = self.access_keys.revision;
         if let Some(key) = key.filter(|_| self.may_replace_key())
             && self.encryption_failure.as_ref().is_none_or(|(failed, _)| *failed != revision)
         {
             result = self.activate(key, now);
+        }
+        // Second, because the item's first write carries the activation's audit record.
+        if drives_encrypted != self.access_keys.drives_encrypted {
+            let next = AccessKeys { drives_encrypted, ..self.access_keys.clone() };
+            result = self.store_keys_item(next, now);
         }
         if let Err(problem) = result {
             self.encryption_failure = Some((revision, problem));

@@ -115,6 +115,25 @@ fn a_file_without_the_active_key_gets_no_key_activated_until_the_archive_stops()
 }
 
 #[test]
+fn the_report_that_activates_a_key_displaces_no_later_audit_record() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    let carried = |state: &mut SystemState, action: &str| {
+        state.audit.request = Some(crate::audit::Record::new(action, "", ""));
+        state.bind_request();
+        let mut items = Vec::new();
+        while let Some(Write { key, item, .. }) = state.next_write() {
+            items.extend(item.and_then(|it| state.audit.stamp(&key, &it)).unwrap_or_default());
+            state.proposed(&key);
+        }
+        String::from_utf8_lossy(&items).into_owned()
+    };
+    world.restart_with(&["1"; 3].map(node));
+    assert!(carried(&mut world.state, "FollowNode").contains("ActivateClusterKey"));
+    world.state.create_key(key(1), world.now).unwrap();
+    assert!(carried(&mut world.state, "CreateKey").contains("CreateKey"));
+}
+
+#[test]
 fn nothing_that_an_older_release_cannot_read_is_stored_before_the_upgrade() {
     let mut world = World::new(ClusterVersion::GLOBAL_TABLES);
     let nodes = ["1"; 3].map(|it| NodeEncryption { drives_encrypted: true, ..node(it) });
