@@ -281,7 +281,7 @@ impl Script {
     }
 
     fn common_items(&self) -> Result<BTreeSet<String>, String> {
-        let (expected, mut all) = (&self.ledger.borrow().expected, BTreeSet::new());
+        let (expected, mut all) = (&self.ledger.borrow().expected, Vec::new());
         for ((_, user), name) in self.running.iter().zip(NAMES) {
             let found = user.found.borrow().clone();
             let found = found
@@ -298,9 +298,16 @@ impl Script {
                     _ => {}
                 }
             }
-            all.insert(found);
+            all.push(found);
         }
-        all.pop_first().filter(|_| all.is_empty()).ok_or_else(|| "the regions differ".to_owned())
+        if let Some(key) = all.iter().find_map(|it| it.symmetric_difference(&all[0]).next()) {
+            let holders = NAMES.iter().zip(&all).filter(|it| it.1.contains(key)).map(|it| *it.0);
+            return Err(format!(
+                "the item {key} is only in {}",
+                Vec::from_iter(holders).join(" and ")
+            ));
+        }
+        Ok(all.swap_remove(0))
     }
 
     fn pass(&mut self, millis: u64) -> Result<(), String> {
