@@ -236,6 +236,9 @@ impl Script {
         let options = Options { seed, nodes, archive: false, ..self.options.clone() };
         let mut world = World::scripted(&options, self.started, disks, self.now);
         self.started += 1;
+        if how != Start::Clone {
+            self.globe.borrow_mut().wan.close_connections_to(region);
+        }
         for node in world.nodes.iter_mut().filter(|_| how == Start::Recovered) {
             node.recover(TABLE, self.now).map_err(|error| format!("a recovery fails: {error}"))?;
         }

@@ -54,6 +54,11 @@ impl Wan {
         Wan { cuts, delay_millis: between(random, 2, 100), ..Wan::default() }
     }
 
+    /// A new process gets no request that was sent to its predecessor.
+    pub(super) fn close_connections_to(&mut self, region: usize) {
+        self.inboxes[region].clear();
+    }
+
     fn is_cut(&self, from: usize, to: usize, now_micros: u64) -> bool {
         self.cuts.iter().any(|cut| (cut.0, cut.1) == (from, to) && cut.2.contains(&now_micros))
     }
