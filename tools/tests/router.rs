@@ -235,7 +235,10 @@ async fn with_certificates_everybody_speaks_tls() {
         let tls = ClientTls::read(&TlsFiles::in_directory(&nodes.certificates(), name)).unwrap();
         for at in [nodes.natives[0], front.node(MEMDS[1]).native()] {
             let answer = ask_on(tls.wrap(TcpStream::connect(at).unwrap()).unwrap(), &fetch);
-            let denied = answer.as_ref().is_err_and(|message| message.contains("certificate"));
+            // A MemDS server rejects every request of a client as misdirected.
+            let is_misdirected = name == "client" && at != nodes.natives[0];
+            let words = if is_misdirected { "send requests to a router" } else { "certificate" };
+            let denied = answer.as_ref().is_err_and(|message| message.contains(words));
             assert_eq!(denied, is_denied, "{name} at {at}: {answer:?}");
         }
     }
