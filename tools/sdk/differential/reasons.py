@@ -454,6 +454,14 @@ REASONS = [
     ),
     worded("Two index keys are invalid, and Forebay names the other", "secondary index key is not supported", "Type mismatch for Index Key"),
     worded("ConditionalOperator is AND or OR (service model)", r"'conditionalOperator'.*\[AND, OR\]", r"\[ALL, OR\]"),
+    Reason(
+        "Several tables of a batch have invalid projections, and Forebay names another of them",
+        lambda it: (
+            (it.request.operation, it.aspect) == ("BatchGetItem", "message")
+            and request_has(it, "ProjectionExpression.*ProjectionExpression")
+            and all("Invalid ProjectionExpression" in text for text in (it.ours, it.theirs))
+        ),
+    ),
     Reason("Three paths overlap, and Forebay names another pair of them", names_other_paths),
     Reason(
         "An operand may stand in parentheses, which also moves syntax errors to other tokens (DynamoDB Local)", parses_parentheses
