@@ -29,7 +29,7 @@ fn by_seed(bug: impl Into<Planted>, kind: fn(u64) -> Options, pinned: u64, words
 
 forebay_core::catches! {
     // No lower level catches these.
-    Planted::LyingDisk => by_seed(mixed, 0, "does not start"),
+    Planted::LyingDisk => by_seed(mixed, 1, "does not start"),
     Flaw::SkipSecondLook => by_seed(mixed, 4, "without its lease"),
     Flaw::TrimByOwnCheckpoint => by_seed(mixed, 0, "is still needed"),
     Flaw::ForgetDroppedPeer => by_seed(mixed, 1, "hold the lease"),
@@ -49,13 +49,13 @@ forebay_core::catches! {
     Flaw::ExpireByStampTime => by_seed(clock_jumps, 4, "lacks session"),
     Flaw::DropUnarchived => by_seed(forks, 0, "the deleted table's restore lacks"),
     Flaw::OldImageStale => by_seed(indexes, 0, "the index"),
-    Flaw::DeliverInFlight => by_seed(indexes, 11, "the index"),
+    Flaw::DeliverInFlight => by_seed(indexes, 6, "the index"),
     Flaw::IgnoreVersions => by_seed(indexes, 0, "two effects"),
     Flaw::IgnoreFloor => by_seed(indexes, 2, "two effects"),
     Flaw::ExpireStale => by_seed(indexes, 0, "lacks session"),
     Flaw::SkipBarrier => by_seed(indexes, 0, "a strong read"),
     Flaw::ChildSkipsBackfill => by_seed(indexes_and_splits, 0, "lacks"),
-    Flaw::KeepLastArrival => by_seed(regions, 0, "replaces"),
+    Flaw::KeepLastArrival => by_seed(regions, 1, "replaces"),
     Flaw::VersionByOwnClock => by_seed(regions, 0, "replaces"),
     Flaw::ReplicateBelowFloor => by_seed(regions, 0, "two effects"),
     Flaw::FloorOfOneRegion => by_seed(regions, 0, "differs"),
@@ -96,6 +96,6 @@ forebay_core::catches! {
     Flaw::ForgetLocks => by_seed(transactions, 2, "has had a lock"),
     Flaw::ReleaseAnyLock => by_seed(transactions, 0, "whose sum is not 0"),
     Flaw::SkipValidation => by_seed(transactions, 2, "flags that differ"),
-    Flaw::RestoreToOwnLatest => by_seed(restores, 0, "all tables gives the balances"),
-    Flaw::RestoreByRecordTime => by_seed(transactions_and_archive, 2, "gives the balances"),
+    Flaw::RestoreToOwnLatest => by_seed(restores, 1, "all tables gives the balances"),
+    Flaw::RestoreByRecordTime => by_seed(transactions_and_archive, 3, "gives the balances"),
 }
