@@ -516,7 +516,8 @@ impl World {
             return;
         };
         let mut random = SimRandom::new(mixed(self.options.seed, self.now));
-        if !random.chance(1, 4) {
+        // A leader transfer follows a split, which an outage's check would take for an election.
+        if !random.chance(1, 4) || self.options.outage {
             return;
         }
         let led = servers(&self.nodes, table, self.now);
