@@ -78,7 +78,7 @@ fn range_of(partition: &PartitionDescription) -> KeyRange {
     KeyRange::of_hashes(partition.hash_first, partition.hash_last)
 }
 
-/// All tables anew. `sole` is the only founder of a group on a shard; `draw` gives candidates for new ids.
+/// Rebuilds all tables. `sole` is the only founder of a group on a shard; `draw` gives candidates for new ids.
 pub fn recover_tables(
     listed: Vec<TableDescription>,
     here: &[LocalPartition],

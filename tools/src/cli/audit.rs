@@ -26,7 +26,7 @@ const EXAMPLES: &str = "Examples:
 /// Objects that are read at a time.
 const READS_MAX: usize = 16;
 
-/// Show who changed tables, keys, nodes, regions and the archive, and who was denied
+/// Show the audit log: changes and denied requests, with their identities
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
