@@ -37,4 +37,5 @@ pub mod testing;
 pub mod text;
 pub mod time;
 pub mod transaction;
+pub mod trim;
 pub mod version;

@@ -159,6 +159,8 @@ pub struct Checkpointer {
     hastened: bool,
     /// A caller waits for the changes to be in a checkpoint.
     wanted: bool,
+    /// What this shard's leaders have trimmed since the last freeze.
+    trimmed_bytes: u64,
 
     begun_at: Nanos,
     finished_at: Nanos,
@@ -217,6 +219,7 @@ impl Checkpointer {
             blocked: false,
             hastened: false,
             wanted: false,
+            trimmed_bytes: 0,
 
             begun_at: now,
             finished_at: now,
@@ -411,6 +414,7 @@ impl Checkpointer {
         self.cleared = false;
         self.hastened = false;
         self.wanted = false;
+        self.trimmed_bytes = 0;
         self.point = point;
         self.begun_at = now;
         self.frozen_entries = entries;

@@ -46,6 +46,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 const FOLLOWER_WINDOW_BYTES_MAX: u64 = 6 << 20;
 /// Writes after which their use of the log is known well enough.
 const WRITES_KNOWN: u64 = 1_000;
+/// Leaders may trim this many generations' bytes for each checkpoint: more than writes can add.
+const TRIMMED_GENERATIONS_MAX: u64 = 4;
 
 /// The WAL position and the counters at the checkpoint's start.
 #[derive(Clone, Copy, Debug, Default)]
@@ -75,6 +77,19 @@ impl Checkpointer {
         } else {
             Err(Refused::Overloaded)
         }
+    }
+
+    /// Whether a leader should propose a [trim](forebay_core::trim) of about `bytes` now, which are then counted. A merge
+    /// reads every trimmed leaf, so writes would wait for a checkpoint with too many. After a refusal, the next checkpoint
+    /// begins as soon as it can, and renews the budget.
+    pub fn admit_trim(&mut self, bytes: u64) -> bool {
+        let bytes_max = TRIMMED_GENERATIONS_MAX * self.config.overlay_generation_bytes as u64;
+        if self.trimmed_bytes >= bytes_max {
+            self.demand();
+            return false;
+        }
+        self.trimmed_bytes = self.trimmed_bytes.saturating_add(bytes);
+        true
     }
 
     /// To be called as a checkpoint begins.

@@ -1,0 +1,97 @@
+//! Trims: one write that deletes a prefix of a *sequence*, however many rows that has. Since cluster version 14.
+//!
+//! A sequence is one tree of a group's [reserved rows](crate::feed::rows), or the items of one partition key. A trim is
+//! encoded as the delete of a key that no row can have, so it is an entry by itself, or a row of a compound entry.
+//!
+//! | offset | bytes | field |
+//! |---|---|---|
+//! | 0 | 10 | zero, as in a reserved key |
+//! | 10 | 9 | all ones: no group has this tree |
+//! | 19 | .. | `end`: a reserved or an encoded key. The keys of its sequence before it are deleted |
+//!
+//! A trim has the effect of a delete of each such key that its group owns at its slot. A later write of one is stored as
+//! usual. Conditions see a trim only once it is applied.
+
+use crate::entry::Write;
+use crate::feed::rows;
+use crate::key::{KEY_HASH_BYTES, KEY_HEADER_BYTES};
+use crate::limits::ENCODED_KEY_BYTES_MAX;
+
+const HEAD: &[u8; 19] = b"\0\0\0\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\xff";
+
+/// About the most that a leader should delete with one trim, because one checkpoint reads all those leaves.
+pub const TRIM_BYTES_MAX: u64 = 256 << 20;
+
+/// The keys that a trim deletes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Trim<'a> {
+    /// Inclusive. All keys of the sequence begin with it.
+    pub first: &'a [u8],
+    /// Exclusive.
+    pub end: &'a [u8],
+}
+
+impl<'a> Trim<'a> {
+    /// The keys of `end`'s sequence before `end`. None if `end` is malformed, or too long for a trim.
+    #[must_use]
+    pub fn before(end: &'a [u8]) -> Option<Trim<'a>> {
+        let sequence_bytes = match u16::from_be_bytes(*end.get(KEY_HASH_BYTES..)?.first_chunk()?) {
+            0 => rows::is_reserved(end).then_some(end.len() - size_of::<u64>())?,
+            partition_key_bytes => KEY_HEADER_BYTES + usize::from(partition_key_bytes),
+        };
+        let first = end.get(..sequence_bytes)?;
+        (HEAD.len() + end.len() <= ENCODED_KEY_BYTES_MAX).then_some(Trim { first, end })
+    }
+
+    /// The key whose delete is this trim.
+    #[must_use]
+    pub fn key(self) -> Vec<u8> {
+        [&HEAD[..], self.end].concat()
+    }
+
+    /// The trim that this write is, if it is one.
+    #[inline]
+    #[must_use]
+    pub fn of(write: Write<'a>) -> Option<Trim<'a>> {
+        match write.item {
+            None => Trim::before(write.key.strip_prefix(HEAD)?),
+            Some(_) => None,
+        }
+    }
+
+    /// Whether it deletes the key.
+    #[must_use]
+    pub fn covers(self, key: &[u8]) -> bool {
+        self.first <= key && key < self.end
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::GroupId;
+
+    #[test]
+    fn the_layout_is_fixed() {
+        let trim = Trim::before(b"hashhash\0\x02pksort").unwrap();
+        assert_eq!(trim.first, b"hashhash\0\x02pk");
+        let key = trim.key();
+        assert_eq!(key, [&[0; 10][..], &[0xff; 9], b"hashhash\0\x02pksort"].concat());
+        assert_eq!(Trim::of(Write { key: &key, item: None }), Some(trim));
+        assert_eq!(Trim::of(Write { key: &key, item: Some(b"item") }), None);
+        assert_eq!(Trim::of(Write { key: trim.end, item: None }), None);
+    }
+
+    #[test]
+    fn a_trim_stays_in_its_sequence() {
+        let key = |position| rows::feed_key(GroupId(7), position);
+        let end = key(5);
+        let trim = Trim::before(&end).unwrap();
+        assert!(trim.covers(&key(0)) && trim.covers(&key(4)));
+        assert!(!trim.covers(&end) && !trim.covers(&rows::retired_key(GroupId(7))));
+        assert!(!rows::is_reserved(&trim.key()));
+        for end in [&b""[..], b"hashhash\0", b"hashhash\0\0pk", b"hashhash\0\x03pk"] {
+            assert_eq!(Trim::before(end), None);
+        }
+    }
+}
