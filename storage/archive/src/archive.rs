@@ -26,8 +26,20 @@ const RETRY_PERIOD: Duration = Duration::from_secs(10);
 const VERSIONS_KEPT: usize = 3;
 
 /// The folders whose objects say something about the live cluster. All other objects follow from these.
-const GUARDED: [&str; 7] =
-    ["/audit/", "/access-keys/", "/log/", "/definitions/", "/expired/", "/skipped/", "/backups/"];
+const GUARDED: &[&str] = &[
+    "/audit/",
+    "/access-keys/",
+    "/rights/",
+    "/exports/",
+    "/export-steps/",
+    "/imports/",
+    "/import-steps/",
+    "/log/",
+    "/definitions/",
+    "/expired/",
+    "/skipped/",
+    "/backups/",
+];
 
 /// What a [guarded](Archive::guarded) archive asks before it writes (**Rule (fork)**).
 pub trait Guard {
