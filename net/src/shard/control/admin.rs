@@ -285,6 +285,7 @@ impl Control {
             knows: ClusterVersion::NEWEST,
             seen: groups.describe_seen(),
             began_alone: groups.began_alone(),
+            cluster_keys: self.system.encryption.keys.ids(),
         }
     }
 

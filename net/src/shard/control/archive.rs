@@ -1,6 +1,6 @@
 //! Handlers for commands about the cluster's archive, on the shard that leads the system group.
 
-use forebay_core::ids::TableId;
+use forebay_core::ids::{GroupId, TableId};
 use forebay_core::message::ErrorCode;
 use forebay_core::space::Claim;
 use forebay_core::table::TableSettings;
@@ -29,10 +29,11 @@ impl Control {
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
-        let (mut begun, mut definitions) = (Ok(()), Vec::new());
+        let (mut begun, mut definitions, mut successor) = (Ok(()), Vec::new(), None);
         match command {
             ArchiveCommand::Describe => lead.settle_encryption(now),
             ArchiveCommand::Report(report) => {
+                successor = lead.successor_with_key(&report);
                 begun = lead
                     .note_archiver(report, now)
                     .and_then(|()| lead.check_directories(now_micros))
@@ -91,6 +92,10 @@ impl Control {
                 ..lead.archive_state(now)
             })),
         };
+        if let Some(successor) = successor {
+            // If that node has no member, or one that lags, a later report tries again.
+            let _ = groups.hand_over(GroupId::SYSTEM, successor, now);
+        }
         Ok(requests.answer_admin(caller, &answer))
     }
 }
