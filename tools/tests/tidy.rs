@@ -60,7 +60,6 @@ const UNSAFE: [(&str, &str); 19] = [
     ("storage/src/maintenance/priority.rs", "scheduling policy"),
     ("storage/src/prefetch.rs", "prefetch"),
     ("tools/src/cli/probe_disk/ring.rs", "disk operations in flight"),
-    ("tools/src/cli/top/keyboard.rs", "terminal settings"),
 ];
 
 /// Crates in which some top-level modules import each other in a cycle.
