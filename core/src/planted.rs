@@ -124,6 +124,12 @@ bugs! {
         OverwriteNewer,
         /// A rebuild keeps items that the source does not have.
         KeepDeleted,
+        /// A rebuild copies rows that the log has trimmed since the request.
+        RestoreTrimmed,
+        /// A trim deletes rows that a split has moved to another group.
+        TrimOtherHalf,
+        /// The digest at a slot lacks the rows that were trimmed later.
+        DigestAfterTrim,
         /// A rebuild goes on after a gap in its log, as if it had seen every entry.
         IgnoreGap,
         /// A rebuilt replica counts as complete whatever its digest is.

@@ -22,6 +22,16 @@ const HEAD: &[u8; 19] = b"\0\0\0\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\x
 /// About the most that a leader should delete with one trim, because one checkpoint reads all those leaves.
 pub const TRIM_BYTES_MAX: u64 = 256 << 20;
 
+/// What all keys of this key's sequence begin with. None if the key is malformed.
+#[must_use]
+pub fn sequence_of(key: &[u8]) -> Option<&[u8]> {
+    let bytes = match u16::from_be_bytes(*key.get(KEY_HASH_BYTES..)?.first_chunk()?) {
+        0 => rows::is_reserved(key).then_some(key.len() - size_of::<u64>())?,
+        partition_key_bytes => KEY_HEADER_BYTES + usize::from(partition_key_bytes),
+    };
+    key.get(..bytes)
+}
+
 /// The keys that a trim deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim<'a> {
@@ -35,11 +45,7 @@ impl<'a> Trim<'a> {
     /// The keys of `end`'s sequence before `end`. None if `end` is malformed, or too long for a trim.
     #[must_use]
     pub fn before(end: &'a [u8]) -> Option<Trim<'a>> {
-        let sequence_bytes = match u16::from_be_bytes(*end.get(KEY_HASH_BYTES..)?.first_chunk()?) {
-            0 => rows::is_reserved(end).then_some(end.len() - size_of::<u64>())?,
-            partition_key_bytes => KEY_HEADER_BYTES + usize::from(partition_key_bytes),
-        };
-        let first = end.get(..sequence_bytes)?;
+        let first = sequence_of(end)?;
         (HEAD.len() + end.len() <= ENCODED_KEY_BYTES_MAX).then_some(Trim { first, end })
     }
 

@@ -44,6 +44,7 @@
 //! has no right one, so at most one page a level stays small.
 
 mod input;
+mod trim;
 
 pub use input::{Change, MergeInput};
 
@@ -272,7 +273,7 @@ impl Merge {
                 }
             };
             match cost {
-                Ok(Some(cost)) => left = left.saturating_sub(cost),
+                Ok(Some(cost)) => left = left.saturating_sub(cost + input.take_cost()),
                 Ok(None) => {
                     self.read_ahead.start();
                     return MergeStep::Missing(self.missing);
@@ -527,6 +528,9 @@ impl Merge {
         if open.index < at {
             return Ok(passed);
         }
+        if let Change::Trim { .. } = change {
+            return Ok(passed + self.trim_leaf(input, cache));
+        }
         let old = same.then(|| view.value(at));
         let old_bytes = old.map(|old| old.item_bytes());
         let replaced = old.and_then(|old| match old {
@@ -551,6 +555,7 @@ impl Merge {
                 self.appending = appending;
             }
             Change::Delete => open.changed |= same,
+            Change::Trim { .. } => unreachable!("handled above"),
         }
         // Only now, when nothing can stop the change any more.
         if let Some((id, blocks)) = replaced {
@@ -601,6 +606,7 @@ impl Merge {
                 self.builders[0].push_item([key, &[]], &value, put.0);
             }
             input.advance(Digest::EMPTY, put);
+            cost += input.take_cost();
             self.stats.changes += 1;
         }
         Ok(Some(cost))

@@ -197,11 +197,23 @@ impl Cursor {
         self.path.clear();
     }
 
+    /// Continues beyond the keys from `first` on and before `end`, which include the last entry's.
+    pub fn skip(&mut self, first: &[u8], end: &[u8]) {
+        match self.direction {
+            Direction::Forward => end.clone_into(&mut self.lower),
+            Direction::Backward => first.clone_into(self.upper.get_or_insert_default()),
+        }
+        (self.started, self.positioned) = (false, false);
+    }
+
     /// The next entry of the range in `tree`.
     pub fn next<'k, 'c>(&'k mut self, cache: &'c PageCache, tree: &TreeRef) -> Step<'k, 'c> {
         let Some(root) = &tree.root else { return Step::End };
         if self.positioned && self.path.first().is_some_and(|(page, _)| *page != root.page) {
             self.positioned = false;
+        }
+        if !self.positioned && self.upper.as_ref().is_some_and(|upper| *upper <= self.lower) {
+            return Step::End;
         }
         if !self.positioned
             && let Err(missing) = self.seek(cache, root.page)

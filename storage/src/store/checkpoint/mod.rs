@@ -36,6 +36,7 @@
 //! [compactor](super::compactor) keeps long-lived entries from pinning it.
 
 mod commit;
+mod input;
 mod merge;
 mod pacer;
 mod pacing;
@@ -54,7 +55,6 @@ use super::{
 };
 use crate::block::OpId;
 use crate::log::{AppendError, LogPoint};
-use crate::overlay::FrozenCursor;
 use crate::space::SpaceRoot;
 use crate::superblock::Superblock;
 use crate::tree::merge::Merge;
@@ -121,7 +121,7 @@ pub struct Checkpointer {
     catalog: TreeRef,
     phase: Phase,
     merge: Merge,
-    cursor: Option<FrozenCursor>,
+    cursor: Option<input::Position>,
     replaced: Replaced,
     /// Pages that the merge needs soon; empty between turns.
     read_ahead: Vec<PageRef>,
@@ -405,7 +405,8 @@ impl Checkpointer {
     ) {
         let point = wal.log().durable_point();
         let bytes = self.active_single_bytes(memtable, pages);
-        let entries = memtable.overlay_mut().freeze().map_or(0, |frozen| frozen.entries);
+        let frozen = memtable.overlay_mut().freeze();
+        let (entries, visible_keys) = frozen.map_or((0, 0), |it| (it.entries, it.visible_keys));
         self.begin_reservation(entries as u64, bytes, pages);
         pages.space_mut().freeze_aside(memtable.staged().runs());
 
@@ -417,7 +418,7 @@ impl Checkpointer {
         self.trimmed_bytes = 0;
         self.point = point;
         self.begun_at = now;
-        self.frozen_entries = entries;
+        self.frozen_entries = visible_keys;
         self.merged_entries = 0;
         self.units_used = 0;
         self.parts.clear();

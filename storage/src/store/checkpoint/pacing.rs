@@ -222,7 +222,7 @@ impl Checkpointer {
         };
         let written = (self.written_bytes - self.begun.written_bytes) as f64;
         let unwritten = pages.cache().unwritten_bytes() as f64;
-        merged * (written + 1.0) / (written + unwritten + 1.0)
+        merged.min(1.0) * (written + 1.0) / (written + unwritten + 1.0)
     }
 
     /// The share of the headroom that writes have used since the checkpoint began.

@@ -29,7 +29,7 @@ use crate::tree::TreeRef;
 use split::Birth;
 
 pub use digest_mark::DigestAt;
-pub(super) use digest_mark::{DigestMark, apply_marked};
+pub(super) use digest_mark::{DigestMark, apply_row};
 pub(super) use member::{Accepted, MemberState};
 pub use split::Divided;
 pub(super) use split::{TreeSharing, Upper, borders, staged_split};
