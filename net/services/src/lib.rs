@@ -3,7 +3,9 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `indexes` | indexes, streams and TTL |
+//! | `indexes` | delivers changes to indexes and streams; backfills and verifies indexes |
+//! | `streams` | the rows of stream tables |
+//! | `ttl` | deletes expired items, tombstones and old stream records |
 //! | `global_tables` | replicates global tables to other regions, and verifies them |
 //! | `transactions` | on every node: commits or aborts the transactions that were abandoned in its partitions |
 //! | [`archiver`] | moves change feeds into the archive, and maintains it |
@@ -16,7 +18,9 @@ pub mod backup;
 mod global_tables;
 mod indexes;
 mod runtime;
+mod streams;
 mod transactions;
+mod ttl;
 
 pub use global_tables::PeerStats;
 pub use indexes::coordinator::{Coordinator, CoordinatorOptions, CoordinatorStats, IndexStats};

@@ -12,6 +12,7 @@
 //! | `contacts` | keeps a copy of a region from sending to the original's peers |
 
 mod contacts;
+pub(crate) mod copies;
 mod drain;
 mod expiry;
 mod overseer;

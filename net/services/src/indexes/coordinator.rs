@@ -314,7 +314,7 @@ impl Coordinator {
             && cover_all(of(streams).iter().copied().filter(|it| it.status.is_some()))
         {
             of(streams).iter().for_each(|it| _ = self.client.learn((*it).clone()));
-            super::orphans::close(&self.client, table, streams, of(id)).await?;
+            crate::streams::orphans::close(&self.client, table, streams, of(id)).await?;
             self.without_orphans.borrow_mut().insert(streams);
         }
         Ok(())

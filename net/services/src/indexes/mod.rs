@@ -9,14 +9,14 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `orphans` | closes the stream shards that `forebay recover` has left open |
+//! | `backfill` | copies the existing items into a new index |
 //! | `rows` | the rows that a change or an item gives |
 //! | `pump` | on every node: delivers, backfills and sweeps the partitions that it leads |
 //! | `coordinator` | on the system leader's node: configures partitions, and reports progress |
 //! | `verify` | compares an index with its table while both change |
 
+mod backfill;
 pub(crate) mod coordinator;
-mod orphans;
 pub(crate) mod pump;
 mod rows;
 mod verify;

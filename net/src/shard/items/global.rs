@@ -11,7 +11,8 @@ use forebay_storage::store::{Current, GroupOrdinal, Visit};
 
 use super::Items;
 use super::feed::{NotLogged, STALLED, unfit};
-use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, slice, store_rows, tidy, version};
+use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, store_rows, tidy, version};
+use super::sweep::slice;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;

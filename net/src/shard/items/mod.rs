@@ -8,6 +8,7 @@
 //! | [`query`] | Query, Scan |
 //! | [`feed`] | a pump's requests about change feeds |
 //! | [`queue`] | requests about change queues and derived tables |
+//! | [`sweep`] | slices of a partition, and the deletion of expired rows |
 //! | [`lists`] | the pages of both kinds of lists |
 //! | [`restore`] | loads a restored table |
 //! | [`transact`] | the steps of transactions |
@@ -24,6 +25,7 @@ pub(super) mod queue;
 pub(super) mod read;
 pub(super) mod restore;
 mod slices;
+mod sweep;
 pub(super) mod transact;
 pub(super) mod write;
 

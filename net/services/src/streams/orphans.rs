@@ -18,7 +18,7 @@ use crate::runtime::cluster::{Partition, cover_all};
 
 /// `partitions` are the base table's, from a survey before this call. It fails until all have delivered their
 /// configurations, and with them the ends of all shards that they have closed themselves.
-pub(super) async fn close(
+pub(crate) async fn close(
     client: &Client,
     table: &Table,
     stream_table: u64,

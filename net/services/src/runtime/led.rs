@@ -1,0 +1,140 @@
+//! The partitions that a pump's shards lead. Each part of the pump subscribes to their changes.
+
+use std::cell::{Ref, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::rc::{Rc, Weak};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use forebay_archive::Runtime;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::ClusterError;
+use super::client::{RETRY_PAUSE, Result};
+use super::cluster::Partition;
+
+/// The pause after work has failed.
+const FAILURE_PAUSE: Duration = Duration::from_millis(250);
+
+/// The ids of what has changed since its one reader last looked.
+#[derive(Default)]
+pub(crate) struct Inbox {
+    ids: RefCell<BTreeSet<u64>>,
+    reader: RefCell<Option<Waker>>,
+}
+
+impl Inbox {
+    pub(crate) fn push(&self, id: u64) {
+        self.ids.borrow_mut().insert(id);
+        self.reader.take().into_iter().for_each(Waker::wake);
+    }
+
+    pub(crate) fn take(&self) -> BTreeSet<u64> {
+        self.ids.take()
+    }
+
+    /// Waits until the inbox is not empty.
+    #[allow(dead_code)]
+    pub(crate) async fn changed(&self) {
+        poll_fn(|context| self.poll(context.waker())).await;
+    }
+
+    /// Runs `tasks` until one ends, or returns None when the inbox is not empty.
+    pub(crate) async fn or_next<F: Future>(
+        &self,
+        tasks: &mut FuturesUnordered<F>,
+    ) -> Option<F::Output> {
+        poll_fn(|context| match tasks.poll_next_unpin(context) {
+            Poll::Ready(Some(output)) => Poll::Ready(Some(output)),
+            _ => self.poll(context.waker()).map(|()| None),
+        })
+        .await
+    }
+
+    fn poll(&self, waker: &Waker) -> Poll<()> {
+        if !self.ids.borrow().is_empty() {
+            return Poll::Ready(());
+        }
+        self.reader.replace(Some(waker.clone()));
+        Poll::Pending
+    }
+}
+
+/// See the module's docs.
+#[derive(Default)]
+pub(crate) struct Led {
+    /// By group.
+    partitions: RefCell<BTreeMap<u64, Rc<Partition>>>,
+    inboxes: RefCell<Vec<Weak<Inbox>>>,
+    /// By group and kind of work.
+    errors: RefCell<BTreeMap<(u64, &'static str), String>>,
+    /// By table name.
+    pub(crate) expired_items: RefCell<BTreeMap<String, u64>>,
+}
+
+impl Led {
+    /// The inbox gets the group of each partition that is led now, and of each that arrives, changes or leaves.
+    pub(crate) fn subscribe(&self) -> Rc<Inbox> {
+        let inbox = Rc::new(Inbox::default());
+        self.all().keys().for_each(|group| inbox.push(*group));
+        self.inboxes.borrow_mut().push(Rc::downgrade(&inbox));
+        inbox
+    }
+
+    /// Fails if the partition has left.
+    pub(crate) fn get(&self, group: u64) -> Result<Rc<Partition>> {
+        self.all().get(&group).cloned().ok_or(ClusterError::Stale)
+    }
+
+    pub(crate) fn all(&self) -> Ref<'_, BTreeMap<u64, Rc<Partition>>> {
+        self.partitions.borrow()
+    }
+
+    /// Takes in a leader's report.
+    pub(crate) fn update(&self, partition: Partition) -> Rc<Partition> {
+        let partition = Rc::new(partition);
+        self.partitions.borrow_mut().insert(partition.group, Rc::clone(&partition));
+        self.notify(partition.group);
+        partition
+    }
+
+    pub(crate) fn remove(&self, group: u64) {
+        self.partitions.borrow_mut().remove(&group);
+        self.errors.borrow_mut().retain(|(failed, _), _| *failed != group);
+        self.notify(group);
+    }
+
+    fn notify(&self, group: u64) {
+        self.inboxes.borrow_mut().retain(|it| it.upgrade().inspect(|it| it.push(group)).is_some());
+    }
+
+    /// Records the result of some `work` on a partition for the node's health, and pauses after a failure.
+    pub(crate) async fn report(
+        &self,
+        runtime: &dyn Runtime,
+        group: u64,
+        work: &'static str,
+        result: Result<()>,
+    ) {
+        match result {
+            Ok(()) => _ = self.errors.borrow_mut().remove(&(group, work)),
+            Err(ClusterError::Stale) => runtime.sleep(RETRY_PAUSE * 3).await,
+            Err(ClusterError::Failed(error)) => {
+                if self.errors.borrow().is_empty() {
+                    tracing::warn!(work, group, %error, "work on indexes, streams, TTL or other regions failed, and will be retried");
+                }
+                if self.get(group).is_ok() {
+                    self.errors.borrow_mut().insert((group, work), error);
+                }
+                runtime.sleep(FAILURE_PAUSE).await;
+            }
+        }
+    }
+
+    /// A current failure.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.errors.borrow().values().next().cloned()
+    }
+}
