@@ -96,11 +96,7 @@ fn tracked() -> Vec<String> {
 fn sources() -> Vec<Source> {
     let read =
         |path: String| Source { text: fs::read_to_string(root().join(&path)).unwrap(), path };
-    let found: Vec<_> =
-        tracked().into_iter().filter(|path| path.ends_with(".rs")).map(read).collect();
-    let has_all = found.iter().any(|source| source.path.starts_with("bench/src/target/"));
-    assert!(has_all, "not every folder called target is build output");
-    found
+    tracked().into_iter().filter(|path| path.ends_with(".rs")).map(read).collect()
 }
 
 impl Source {

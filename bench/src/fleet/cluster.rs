@@ -20,7 +20,7 @@ use super::process::{OwnedDir, OwnedProcess};
 use super::spawn::shown;
 use super::{Member, Place, url};
 use crate::error::BenchError;
-use crate::target::TargetUrl;
+use crate::protocols::TargetUrl;
 
 /// Of the smallest cluster that outlives one member.
 const NODES: usize = 3;

@@ -30,8 +30,8 @@ use std::time::Duration;
 use forebay_net::ring::cores_allowed;
 
 use crate::error::BenchError;
+use crate::protocols::TargetUrl;
 use crate::sys;
-use crate::target::TargetUrl;
 pub(crate) use forebay::sibling_binary;
 use metrics::Metrics;
 use process::{OwnedDir, OwnedProcess};

@@ -46,54 +46,57 @@ macro_rules! with_target {
     ($url:expr, $setup:expr, |$target:ident| $body:expr) => {{
         use std::sync::Arc;
 
-        use $crate::target::{Scheme, Setup, TargetUrl};
+        use $crate::protocols::{Scheme, Setup, TargetUrl};
 
         let (url, setup): (&TargetUrl, &Setup<'_>) = ($url, $setup);
         match url.scheme {
             Scheme::Redis => {
                 let $target = Arc::new(
-                    $crate::target::redis::Redis::setup(url, setup.timeout)
+                    $crate::protocols::redis::Redis::setup(url, setup.timeout)
                         .map_err(|e| e.of(url))?,
                 );
                 $body
             }
             Scheme::Floor => {
                 let $target = Arc::new(
-                    $crate::target::floor::Floor::setup(url, setup.timeout)
+                    $crate::protocols::floor::Floor::setup(url, setup.timeout)
                         .map_err(|e| e.of(url))?,
                 );
                 $body
             }
             Scheme::Forebay => {
                 let $target = Arc::new(
-                    $crate::target::forebay::Forebay::setup(url, setup).map_err(|e| e.of(url))?,
+                    $crate::protocols::forebay::Forebay::setup(url, setup)
+                        .map_err(|e| e.of(url))?,
                 );
                 $body
             }
             Scheme::ForebayTls => {
                 let $target =
-                    Arc::new($crate::target::tls::forebay(url, setup).map_err(|e| e.of(url))?);
+                    Arc::new($crate::protocols::tls::forebay(url, setup).map_err(|e| e.of(url))?);
                 $body
             }
             Scheme::Etcd => {
-                let $target =
-                    Arc::new($crate::target::etcd::Etcd::setup(url, setup).map_err(|e| e.of(url))?);
+                let $target = Arc::new(
+                    $crate::protocols::etcd::Etcd::setup(url, setup).map_err(|e| e.of(url))?,
+                );
                 $body
             }
             Scheme::DynamoDb => {
                 let $target = Arc::new(
-                    $crate::target::dynamodb::DynamoDb::setup(url, setup).map_err(|e| e.of(url))?,
+                    $crate::protocols::dynamodb::DynamoDb::setup(url, setup)
+                        .map_err(|e| e.of(url))?,
                 );
                 $body
             }
             Scheme::DynamoDbTls => {
                 let $target =
-                    Arc::new($crate::target::tls::dynamodb(url, setup).map_err(|e| e.of(url))?);
+                    Arc::new($crate::protocols::tls::dynamodb(url, setup).map_err(|e| e.of(url))?);
                 $body
             }
             Scheme::Memcached => {
                 let $target = Arc::new(
-                    $crate::target::memcached::Memcached::setup(url, setup)
+                    $crate::protocols::memcached::Memcached::setup(url, setup)
                         .map_err(|e| e.of(url))?,
                 );
                 $body

@@ -209,7 +209,7 @@ fn prefix_end(prefix: &[u8], end: &mut Vec<u8>) {
 
 /// One call with an empty message over a blocking socket; the answer's message.
 fn ask(address: SocketAddr, path: &'static str, timeout: Duration) -> std::io::Result<Vec<u8>> {
-    let mut stream = crate::target::dial(address, timeout)?;
+    let mut stream = crate::protocols::dial(address, timeout)?;
     let mut grpc = GrpcConnection::new(&address.to_string());
     let mut out = SendBuf::new();
     grpc.call(path, &[], 0, &mut out);

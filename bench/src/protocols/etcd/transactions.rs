@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::{Etcd, TXN, answer_of, messages};
-use crate::target::grpc::GrpcConnection;
+use crate::protocols::grpc::GrpcConnection;
 
 /// A connection to the leader.
 #[derive(Debug)]
