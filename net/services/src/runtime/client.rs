@@ -22,6 +22,7 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::runtime::cluster::{Partition, Transport};
 use crate::runtime::routing::Members;
+use crate::runtime::scheduler::{Job, JobSpec, Scheduler};
 use crate::runtime::{CallError, ClusterError, Reply, Request};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -93,6 +94,7 @@ impl Walk {
 pub(crate) struct Client {
     pub(crate) cluster: Rc<dyn Transport>,
     pub(crate) runtime: Rc<dyn Runtime>,
+    scheduler: Scheduler,
     routes: RefCell<Routes>,
     /// Of the groups that are addressed by id.
     pub(super) leaders: RefCell<BTreeMap<GroupId, SocketAddr>>,
@@ -104,12 +106,18 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(cluster: Rc<dyn Transport>, runtime: Rc<dyn Runtime>) -> Client {
         let (routes, leaders, turn) = Default::default();
-        Client { cluster, runtime, routes, leaders, turn, timeout: REQUEST_TIMEOUT }
+        let scheduler = cluster.scheduler();
+        Client { cluster, runtime, scheduler, routes, leaders, turn, timeout: REQUEST_TIMEOUT }
     }
 
     /// The same client with another timeout for each response.
     pub(crate) fn with_timeout(self, timeout: Duration) -> Client {
         Client { timeout, ..self }
+    }
+
+    /// Adds a job to the node's scheduler.
+    pub(crate) fn job(&self, spec: JobSpec) -> Job {
+        self.scheduler.job(&self.runtime, spec)
     }
 
     /// A client of another region.

@@ -10,6 +10,7 @@ use forebay_core::ids::ShardId;
 use forebay_core::message::PartitionQueue;
 use forebay_core::table::from_json;
 
+use super::scheduler::{Budget, JobKind, JobSpec, Scheduler, hashes};
 use super::{CallError, Reply, Request};
 
 /// The addresses of a cluster's shards, and pipelined links to them: real or simulated.
@@ -33,6 +34,11 @@ pub trait Transport {
     /// The transport to a region that this cluster is paired with. It is the same object until the pairing changes.
     fn region(&self, _name: &str) -> Option<Rc<dyn Transport>> {
         None
+    }
+
+    /// The scheduler of this process's node. Without one, each client has its own.
+    fn scheduler(&self) -> Scheduler {
+        Scheduler::default()
     }
 
     /// Sends one request to one shard, at most once. Callers set deadlines by dropping the future.
@@ -65,6 +71,12 @@ impl Partition {
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.first[..] <= *key && self.end.as_ref().is_none_or(|end| *key < end[..])
+    }
+
+    /// A job for its keys, on its leader's budget.
+    pub(crate) fn job(&self, kind: JobKind) -> JobSpec {
+        let hashes = hashes(&self.first, self.end.as_deref());
+        JobSpec { hashes, ..JobSpec::new(kind, &self.table_name, Budget::Shard(self.shard)) }
     }
 
     /// Its configuration, if it is a base table's.

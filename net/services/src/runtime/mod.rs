@@ -8,6 +8,7 @@
 //! | `client` | finds the leaders of partitions, and sends rows and keys to them |
 //! | `routing` | its timeouts, redirects and retry delays |
 //! | `led` | the partitions that the node leads, and notifications of their changes |
+//! | `scheduler` | gives turns and budgets to background jobs |
 //! | `catalog` | the tables that have features, as the coordinator last read them |
 
 pub(crate) mod catalog;
@@ -17,6 +18,7 @@ mod error;
 pub(crate) mod led;
 mod message;
 mod routing;
+pub mod scheduler;
 #[cfg(test)]
 pub(crate) mod tests;
 
