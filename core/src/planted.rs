@@ -130,6 +130,10 @@ bugs! {
         TrimOtherHalf,
         /// The digest at a slot lacks the rows that were trimmed later.
         DigestAfterTrim,
+        /// The page mover writes the tree's item over a newer one in the overlay.
+        MoveOlderItem,
+        /// The page mover never begins a pass.
+        MoveNoPages,
         /// A rebuild goes on after a gap in its log, as if it had seen every entry.
         IgnoreGap,
         /// A rebuilt replica counts as complete whatever its digest is.

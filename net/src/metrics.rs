@@ -474,6 +474,8 @@ shard_metrics! {
     Gauge pages_free_blocks;
     /// Bytes of the pages file that were released to the file system.
     Gauge pages_returned_bytes;
+    /// Bytes of pages that were moved so that their space can be released.
+    Counter pages_moved_bytes;
     /// Free bytes on the shard's drive, which it shares with the other shards there; 0 if unknown.
     Gauge disk_available_bytes;
     /// Since when the shard has run without its drive; 0 if it has one.

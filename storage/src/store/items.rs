@@ -212,6 +212,15 @@ impl<'a> GroupItems<'a> {
         self.write_with(slot, Write { key, item }, Claim::Growth)
     }
 
+    /// Writes a row's own value again, so that the next checkpoint replaces its pages.
+    pub(super) fn rewrite(&mut self, row: Write<'_>) -> Result<(), Refused> {
+        let (runs, slot) = (Runs::of(row.key, row.item), self.member().applied());
+        self.admit(row, runs, Claim::Growth)?;
+        let handle = self.stage(row, runs, Claim::Growth, 0)?;
+        self.memtable.apply_direct(handle, slot, self.groups.get_mut(self.group));
+        Ok(())
+    }
+
     fn write_with(&mut self, slot: Slot, write: Write<'_>, claim: Claim) -> Result<(), Refused> {
         let (runs, claim) = (Runs::of(write.key, write.item), claim.max(Claim::of_write(write)));
         let claim = self.pages.claim_for(self.group, write.key, claim, self.groups);

@@ -24,6 +24,7 @@
 //! | `feed` | compound entries, and the rows of change feeds |
 //! | `lifecycle` | create, demote and drop members |
 //! | `transfer` | snapshots and rebuilds |
+//! | `page_mover` | empty the end of the pages file |
 //! | `recovery` | [`open`] a store |
 //! | this one | the turn, disk completions, shutdown |
 //!
@@ -46,6 +47,7 @@ mod lifecycle;
 mod lock_scan;
 mod mark_writer;
 mod memtable;
+mod page_mover;
 mod page_store;
 mod read;
 mod recovery;
@@ -353,6 +355,7 @@ impl Store {
         }
         if !self.disk.has_failed() {
             self.step_transfers(now, &mut work);
+            self.move_pages(now, &mut work);
             self.step_checkpoint(now, &mut work);
             let Store { groups, wal, memtable, pages, checkpointer, receiver, disk, .. } = self;
             // A write that waits for memory stages nothing, so nothing else would reclaim it.

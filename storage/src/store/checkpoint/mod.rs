@@ -159,6 +159,8 @@ pub struct Checkpointer {
     hastened: bool,
     /// A caller waits for the changes to be in a checkpoint.
     wanted: bool,
+    /// See [`Checkpointer::begin_early`].
+    is_early: bool,
     /// What this shard's leaders have trimmed since the last freeze.
     trimmed_bytes: u64,
 
@@ -219,6 +221,7 @@ impl Checkpointer {
             blocked: false,
             hastened: false,
             wanted: false,
+            is_early: false,
             trimmed_bytes: 0,
 
             begun_at: now,
@@ -247,6 +250,11 @@ impl Checkpointer {
     /// Lets the next checkpoint begin at once, whether anything has changed or not.
     pub(super) fn demand(&mut self) {
         self.format = true;
+    }
+
+    /// Like [`Checkpointer::demand`], but the checkpoint is not urgent.
+    pub(super) fn begin_early(&mut self) {
+        self.is_early = true;
     }
 
     /// Whether it waits for a corrupt page or for space on a full disk.
@@ -331,7 +339,7 @@ impl Checkpointer {
             || self.cleared
             || self.log_needs_checkpoint(groups, wal)
             || self.disk_needs_checkpoint(changed, now, work, memtable, pages);
-        if !(is_needed || changed && paced) {
+        if !(is_needed || self.is_early || changed && paced) {
             if changed && !config.checkpoints_off {
                 work.wake_by(due_at);
             }
@@ -415,6 +423,7 @@ impl Checkpointer {
         self.cleared = false;
         self.hastened = false;
         self.wanted = false;
+        self.is_early = false;
         self.trimmed_bytes = 0;
         self.point = point;
         self.begun_at = now;
@@ -496,6 +505,10 @@ impl Checkpointer {
 
     pub(super) fn force_blocked(&mut self, blocked: bool) {
         self.blocked = blocked;
+    }
+
+    pub(super) fn merged_entries(&self) -> usize {
+        self.merged_entries
     }
 
     pub(super) fn page_writes(&self) -> usize {

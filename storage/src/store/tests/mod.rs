@@ -28,11 +28,13 @@ mod repair;
 mod reservation;
 mod salvage;
 mod scrub;
+mod shrink;
 mod snapshot;
 mod space;
 mod split;
 mod split_states;
 mod three;
+mod trim;
 mod upgrade;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -42,6 +44,7 @@ use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::{GroupId, Lsn, ShardId, Slot};
 use forebay_core::paxos::{EntryKind, Handle};
 use forebay_core::time::Nanos;
+use forebay_core::trim::Trim;
 
 use super::*;
 use crate::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, OpId, ShardFile};
@@ -152,6 +155,14 @@ enum Change {
     Drop(u64),
 }
 
+/// A delete, which may be a trim.
+fn delete_from(items: &mut Items, key: &[u8]) {
+    match Trim::of(Write { key, item: None }) {
+        Some(trim) => items.retain(|key, _| !trim.covers(key)),
+        None => drop(items.remove(key)),
+    }
+}
+
 fn change(contents: &mut Contents, change: &Change) {
     match change {
         Change::Put(group, key, item) => {
@@ -159,7 +170,7 @@ fn change(contents: &mut Contents, change: &Change) {
             items.insert(key.clone(), item.clone());
         }
         Change::Delete(group, key) => {
-            contents.get_mut(group).expect("the group exists").remove(key);
+            delete_from(contents.get_mut(group).expect("the group exists"), key);
         }
         Change::Create(group) => {
             contents.insert(*group, Items::new());
