@@ -41,7 +41,7 @@ const RANKS: [(&str, u8); 12] = [
 ];
 
 /// The only files with unsafe code, and what for.
-const UNSAFE: [(&str, &str); 19] = [
+const UNSAFE: [(&str, &str); 18] = [
     ("bench/src/allocations.rs", "counting allocator"),
     ("bench/peers/src/lmdb.rs", "a memory map"),
     ("bench/src/sys.rs", "system calls of the load generator"),
