@@ -31,6 +31,7 @@ pub mod routing;
 pub mod size;
 pub mod space;
 pub mod split;
+pub mod sweep;
 pub mod table;
 #[cfg(any(test, feature = "planted-bugs"))]
 pub mod testing;

@@ -240,6 +240,10 @@ bugs! {
         RestoreToOwnLatest,
         /// F4: a sweep deletes an expired item although a write in flight renews it.
         ExpireStale,
+        /// A write does not make its partition's sweep due.
+        SweepMissesWrites,
+        /// Reads go on skipping a run of dead rows after a put into it.
+        KeepDeadRun,
         /// A strongly consistent read of an index does not wait for its table's backlog.
         SkipBarrier,
         /// A shard lists all its partitions in one response.

@@ -117,6 +117,9 @@ pub struct QueueStatus {
     /// Of a replica that is being removed: the position after which none of this region's writes can follow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub final_position: Option<u64>,
+    /// None unless a sweep is due. The shard fills this in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sweep: Option<crate::sweep::Urgency>,
 }
 
 impl QueueStatus {
@@ -250,6 +253,7 @@ impl Queue {
             lag_micros: self.lag_micros(now_micros),
             backlog_bytes: self.waiting_since.map_or(0, |_| self.backlog_bytes()),
             is_disk_full: false,
+            sweep: None,
             peers: self.peer_lags(now_micros).collect(),
             final_position: self
                 .is_leaving()

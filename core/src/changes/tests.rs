@@ -6,6 +6,7 @@ use crate::entry::{Entry, Write};
 use crate::feed::rows::Compound;
 use crate::ids::GroupId;
 use crate::item::Item;
+use crate::sweep::{Due, Horizon};
 use crate::table::{KeySchema, KeyType, Stream, StreamView, from_json};
 
 const SECOND: u64 = 1_000_000;
@@ -140,7 +141,10 @@ fn an_outdated_configuration_changes_nothing() {
 #[test]
 fn only_a_recent_number_expires_and_only_old_tombstones_go() {
     let now = 1_700_000_000u64;
-    let is_expired = |item: Item| config(5).is_expired(&item.to_bytes().unwrap(), now * SECOND);
+    let is_past = |config: &Config, value: &[u8], now_micros| {
+        Due::of(config, &[], value, now_micros).is_past(Horizon::of(config, now_micros))
+    };
+    let is_expired = |item: Item| is_past(&config(5), &item.to_bytes().unwrap(), now * SECOND);
     assert_eq!(
         [now - 1, now + 1, now * 1_000, 7].map(|ends| is_expired(Item::new().with("ends", ends))),
         [true, false, false, false]
@@ -148,9 +152,8 @@ fn only_a_recent_number_expires_and_only_old_tombstones_go() {
     assert!(!is_expired(Item::new().with("ends", "1699999999")));
 
     let index = Config::Index { floor: 10, oldest: 5 };
-    let goes = |(version, payload): (u64, &[u8])| {
-        index.is_expired(&Row { version, payload }.to_bytes(), 0)
-    };
+    let goes =
+        |(version, payload): (u64, &[u8])| is_past(&index, &Row { version, payload }.to_bytes(), 0);
     assert_eq!(
         [(9, &b""[..]), (10, b""), (9, b"row"), (4, b"row")].map(goes),
         [true, false, false, true]

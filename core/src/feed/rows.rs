@@ -83,6 +83,13 @@ pub fn config_key(group: GroupId) -> RowKey {
     key(group, CONFIG, 0)
 }
 
+/// The key of a row, beside the configuration, that holds the [sweep's](crate::sweep) cursor: an encoded key. Since
+/// cluster version 14.
+#[must_use]
+pub fn sweep_key(group: GroupId) -> RowKey {
+    key(group, CONFIG, 1)
+}
+
 /// The key of the queue's [`State`](changes::State).
 #[must_use]
 pub fn queue_state_key(group: GroupId) -> RowKey {

@@ -110,9 +110,10 @@ pub enum PartitionRequest {
         /// Encoded keys and [rows](crate::derived::Row).
         rows: Vec<(Vec<u8>, Vec<u8>)>,
     },
-    /// Deletes what [has expired](crate::changes::Config::is_expired) in the next slice.
+    /// Takes the next step of the partition's [sweep](crate::sweep). [`ChangeReply::version`] has the bytes that it has
+    /// read. Only the leader's own node sends it.
     Sweep {
-        /// The slice starts after this key.
+        /// Unused: the leader keeps the cursor.
         after: Vec<u8>,
         /// The time by most nodes' clocks. The leader takes its own if that is earlier (**Rule F6**).
         now_micros: u64,
@@ -179,7 +180,7 @@ pub struct ChangeReply {
     pub version: u64,
     /// Of a slice or a sweep: the key after which the next one starts; None at the partition's end.
     pub next: Option<Vec<u8>>,
-    /// The rows that an apply has dealt with, or that a sweep has deleted. See also [`CatalogRequest::Exists`].
+    /// The rows that an apply has dealt with, or the items that a sweep has expired. See also [`CatalogRequest::Exists`].
     /// Of a list: where the next page starts, or 0.
     pub count: u64,
 }

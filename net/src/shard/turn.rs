@@ -37,10 +37,11 @@ impl Shard {
         };
         let control_at = self.run_control_plane(now);
         self.serve_unpaused_connections(now);
+        let sweeps_at = self.groups.check_sweeps();
         let queues_at = earliest([self.groups.load_new_queues(), self.resume_queue_waits()]);
         let locks_at = self.resume_lock_waits();
         let store_at = self.write_proposals(now, fx);
-        fx.wake_at = earliest([store_at, control_at, fence_at, queues_at, locks_at]);
+        fx.wake_at = earliest([store_at, control_at, fence_at, sweeps_at, queues_at, locks_at]);
         self.run_again_if_work_remains(now, fx);
         self.stop_if_drained(now, fx);
         self.end_replicating(now, fx);

@@ -40,6 +40,7 @@
 
 mod arena;
 mod cursor;
+mod dead_runs;
 mod in_flight;
 mod index;
 mod points;
@@ -212,6 +213,7 @@ impl Generation {
 /// One shard's overlay; see the module's docs.
 pub struct Overlay {
     config: OverlayConfig,
+    pub(crate) dead_runs: dead_runs::DeadRuns,
     arena: Arena,
     active: Generation,
     /// Empty while `frozen_present` is false.
@@ -238,6 +240,7 @@ impl Overlay {
         };
         Overlay {
             config,
+            dead_runs: dead_runs::DeadRuns::default(),
             arena: Arena::new(config.chunk_bytes, 2 * config.generation_bytes_max),
             active: generation(),
             frozen: generation(),
@@ -317,9 +320,12 @@ impl Overlay {
     /// hash is handed in. Returns the entry that it covers in its generation.
     pub fn apply(&mut self, staged: Staged, hash: KeyHash) -> Option<Staged> {
         self.arena.unstage(staged);
-        let EntryRef { group, key, slot, .. } = self.arena.entry(staged);
+        let EntryRef { group, key, slot, item, .. } = self.arena.entry(staged);
         if self.active.trims.covering(group, key).is_some() {
             self.active.trims.remove(group, key, Some(&[key, &[0]].concat()));
+        }
+        if item.is_some() {
+            self.dead_runs.note_put(group, key);
         }
         let same_key = |other| self.arena.is_of(other, group, key);
         let covered = self.active.points.insert(hash, staged, same_key);
@@ -561,6 +567,7 @@ impl Overlay {
 
     /// The same, but the merge under way keeps what was frozen for it.
     pub fn drop_active_range(&mut self, group: u32, first: &[u8], end: Option<&[u8]>) {
+        self.dead_runs.forget(group);
         self.active.remove_range(&self.arena, group, (first, end));
     }
 

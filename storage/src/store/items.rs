@@ -78,7 +78,7 @@ impl<'a> GroupItems<'a> {
         cursor: &mut Cursor,
         visit: impl FnMut(&[u8], Value<'_>, Option<Digest>) -> Result<Visit, PageRef>,
     ) -> Result<RangeEnd, PageRef> {
-        self.memtable.walk_range(
+        self.memtable.walk_range::<false>(
             self.groups.tree(self.group),
             self.cache(),
             bounds,

@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `write` | admit, stage, log and apply entries |
 //! | `read` | point reads and range reads |
+//! | `long_reads` | skip dead rows, and read far ahead |
 //! | `feed` | compound entries, and the rows of change feeds |
 //! | `lifecycle` | create, demote and drop members |
 //! | `transfer` | snapshots and rebuilds |
@@ -45,6 +46,7 @@ mod hole_puncher;
 mod items;
 mod lifecycle;
 mod lock_scan;
+mod long_reads;
 mod mark_writer;
 mod memtable;
 mod page_mover;

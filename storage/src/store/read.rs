@@ -222,16 +222,25 @@ impl Store {
         descending: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
     ) -> RangeEnd {
-        if upper.as_ref().is_some_and(|upper| *upper <= lower) {
+        self.walk_rows::<false>(group, &lower, upper.as_deref(), descending, visit)
+    }
+
+    /// Like [`Store::walk`]. With `DELETES`, the overlay's deletes are empty items.
+    pub(super) fn walk_rows<const DELETES: bool>(
+        &mut self,
+        group: GroupOrdinal,
+        lower: &[u8],
+        upper: Option<&[u8]>,
+        descending: bool,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
+    ) -> RangeEnd {
+        if upper.is_some_and(|upper| upper <= lower) {
             return RangeEnd::Exhausted;
         }
         let direction = if descending { Direction::Backward } else { Direction::Forward };
-        let mut cursor = Cursor::new(&lower, upper.as_deref(), direction);
-        let bounds = (
-            Bound::Included(&lower[..]),
-            upper.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
-        );
-        let walked = self.memtable.walk_range(
+        let mut cursor = Cursor::new(lower, upper, direction);
+        let bounds = (Bound::Included(lower), upper.map_or(Bound::Unbounded, Bound::Excluded));
+        let walked = self.memtable.walk_range::<DELETES>(
             self.groups.tree(group),
             self.pages.cache(),
             bounds,

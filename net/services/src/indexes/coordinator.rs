@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use forebay_archive::{Runtime, Throttle};
 use forebay_core::changes::{BaseConfig, Config, IndexTarget, Limits, QueueStatus};
-use forebay_core::derived::stream::STORED_MICROS;
+use forebay_core::derived::stream::stored_micros;
 use forebay_core::global::{PeerState, ReplicaChange};
 use forebay_core::item::ItemRef;
 use forebay_core::key::hash_hint;
@@ -46,8 +46,6 @@ pub struct CoordinatorOptions {
     pub removal_timeout: Duration,
     /// The rate at which verification reads.
     pub verify_bytes_per_second: u64,
-    /// How long streams keep their records.
-    pub retention: Duration,
     /// Of each partition's queue.
     pub limits: Limits,
 }
@@ -62,7 +60,6 @@ impl Default for CoordinatorOptions {
             compare_pause: Duration::from_secs(60),
             removal_timeout: Duration::from_secs(20),
             verify_bytes_per_second: 4 << 20,
-            retention: Duration::from_micros(STORED_MICROS),
             limits: Limits::default(),
         }
     }
@@ -281,7 +278,7 @@ impl Coordinator {
             }
             offers.push((target.table, Config::Index { floor: floor.max(oldest), oldest }));
         }
-        let retention_micros = self.options.retention.as_micros() as u64;
+        let retention_micros = stored_micros(table.settings.stream_retention_micros());
         offers
             .extend(config.stream_table.map(|table| (table, Config::Stream { retention_micros })));
         offers.push((id, Config::Base(Box::new(config.clone()))));

@@ -21,7 +21,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::backfill::Backfills;
 use super::rows;
-use crate::global_tables::{PeerStats, Shipper, Task, TtlChecks, add_stats, copies};
+use crate::global_tables::{PeerStats, Shipper, Task, add_stats, copies};
 use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, RETRY_PAUSE, Result};
 use crate::runtime::cluster::{Partition, Transport};
@@ -36,12 +36,8 @@ pub struct PumpOptions {
     pub list_interval: Duration,
     /// The rate of all backfills together.
     pub backfill_bytes_per_second: u64,
-    /// The rate at which all sweeps together read.
-    pub sweep_bytes_per_second: u64,
-    /// The least pause between two sweeps of a table with a TTL. A long sweep is followed by a longer one.
+    /// The least pause between two sweeps of a partition.
     pub ttl_pause: Duration,
-    /// The same for a derived table.
-    pub purge_pause: Duration,
 }
 
 impl Default for PumpOptions {
@@ -49,9 +45,7 @@ impl Default for PumpOptions {
         PumpOptions {
             list_interval: Duration::from_secs(1),
             backfill_bytes_per_second: 16 << 20,
-            sweep_bytes_per_second: 8 << 20,
             ttl_pause: Duration::from_secs(1),
-            purge_pause: Duration::from_secs(300),
         }
     }
 }
@@ -88,8 +82,6 @@ enum Job {
     List(SocketAddr),
     Deliver(u64),
     Ship(Task),
-    /// Of the table with this id.
-    CheckTtl(u64),
 }
 
 impl Job {
@@ -115,7 +107,6 @@ pub struct Pump {
     led: Led,
     state: RefCell<State>,
     shipper: Shipper,
-    ttl_checks: TtlChecks,
 }
 
 impl Pump {
@@ -128,7 +119,6 @@ impl Pump {
             led: Led::default(),
             state: RefCell::default(),
             shipper: Shipper::default(),
-            ttl_checks: TtlChecks::default(),
         }
     }
 
@@ -137,7 +127,7 @@ impl Pump {
         let Pump { client, led, backfill_throttle: throttle, .. } = self;
         let backfills = Backfills { client, led, throttle };
         let copies = copies::run(client, led, &self.shipper, throttle);
-        let sweeps = Sweeps::new(client, led, &self.ttl_checks, self.options);
+        let sweeps = Sweeps::new(client, led, self.options.ttl_pause);
         join4(self.run_deliveries(), backfills.run(), copies, sweeps.run()).await;
     }
 
@@ -196,27 +186,19 @@ impl Pump {
             shards.flat_map(|shard| [Job::Watch(shard), Job::List(shard)]).collect();
         due.extend(state.stirred.iter().copied().map(Job::Deliver));
         due.extend(self.shipper.tasks().into_iter().map(Job::Ship));
-        due.extend(self.ttl_checks.tables().into_iter().map(Job::CheckTtl));
         due.retain(|job| !running.contains(job));
         due
     }
 
     /// Does a job, and rests after a list, a check or a failure.
     async fn work(&self, job: Job) {
-        let pause = if matches!(job, Job::List(_) | Job::CheckTtl(_)) {
-            self.options.list_interval
-        } else {
-            Duration::ZERO
-        };
+        let pause =
+            if matches!(job, Job::List(_)) { self.options.list_interval } else { Duration::ZERO };
         let result = match job {
             Job::Watch(shard) => self.watch(shard).await,
             Job::List(shard) => self.list(shard).await,
             Job::Deliver(group) => self.deliver(group).await,
             Job::Ship(task) => self.ship(task).await,
-            Job::CheckTtl(table) => {
-                self.ttl_checks.check(&self.client, table).await;
-                Ok(())
-            }
         };
         let pause = match result {
             Ok(()) => {
@@ -266,13 +248,12 @@ impl Pump {
         stirred.extend(listed.iter().filter(has_backlog).map(|it| it.group));
         listed.iter().for_each(|it| self.shipper.stir(it));
         self.shipper.retain(partitions);
-        self.ttl_checks.follow(partitions);
         stirred.retain(|group| partitions.contains_key(group));
         let tasks = BTreeSet::from_iter(self.shipper.tasks());
         errors.retain(|job, _| match job {
             Job::Deliver(group) => partitions.contains_key(group),
             Job::Ship(task) => tasks.contains(task),
-            Job::Watch(_) | Job::List(_) | Job::CheckTtl(_) => true,
+            Job::Watch(_) | Job::List(_) => true,
         });
         let names: BTreeSet<_> = partitions.values().map(|it| &it.table_name).collect();
         counts.retain(|name, _| names.contains(name));

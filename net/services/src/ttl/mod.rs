@@ -1,153 +1,110 @@
-//! Sweeps the partitions that are led here: expired items, an index's tombstones, a stream's old records.
+//! Runs the [sweeps](forebay_core::sweep) of the partitions that are led here: of expired items, tombstones, and a
+//! stream's old records.
+//!
+//! A partition's leader reports when a sweep is due, chooses its slices, and stores its progress. This service supplies
+//! the pace and the time.
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
-use std::rc::Rc;
+use std::cell::Cell;
 use std::time::Duration;
 
-use forebay_archive::Throttle;
-use forebay_core::changes::Config;
 use forebay_core::message::{ChangeRequest, PartitionRequest};
-use futures_util::future::{Either, join_all, select};
-use futures_util::stream::FuturesUnordered;
+use forebay_core::sweep::Urgency;
+use futures_util::future::{join_all, join3};
 
-use crate::PumpOptions;
 use crate::global_tables::TtlChecks;
 use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, Result};
 use crate::runtime::cluster::Partition;
 use crate::runtime::led::Led;
+use crate::runtime::scheduler::{Job, JobKind, JobSet, JobSpec};
 
-/// Sweeps at once.
-const SCANS_MAX: usize = 4;
-/// What the throttle counts for one slice of a sweep.
-const SLICE_BYTES: u64 = 256 << 10;
+/// A pass that would take longer gets a larger budget.
+const PASS_DEADLINE: Duration = Duration::from_secs(6 * 3_600);
+/// What a step costs at least: one page.
+const STEP_BYTES_MIN: u64 = 4 << 10;
 /// Clocks are compared this often, while the node sweeps.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(10);
-
-/// A partition's next slice to sweep.
-#[derive(Clone, Default, PartialEq)]
-struct Sweep {
-    due: Duration,
-    after: Vec<u8>,
-    /// Those before it in this sweep.
-    slices: u32,
-}
 
 /// See the module's docs.
 pub(crate) struct Sweeps<'a> {
     client: &'a Client,
     led: &'a Led,
-    ttl_checks: &'a TtlChecks,
-    options: PumpOptions,
-    throttle: Throttle,
+    /// Between two passes over a partition.
+    pause: Duration,
+    ttl_checks: TtlChecks,
     /// When the clocks were compared, and what most of them showed when `Runtime::elapsed` was zero.
     clock: Cell<Option<(Duration, i64)>>,
-    /// By group.
-    sweeps: RefCell<BTreeMap<u64, Sweep>>,
+}
+
+fn urgency(partition: &Partition) -> Option<Urgency> {
+    partition.status.as_ref()?.sweep
 }
 
 impl<'a> Sweeps<'a> {
-    pub(crate) fn new(
-        client: &'a Client,
-        led: &'a Led,
-        ttl_checks: &'a TtlChecks,
-        options: PumpOptions,
-    ) -> Sweeps<'a> {
-        let throttle = Throttle::new(options.sweep_bytes_per_second);
-        let (clock, sweeps) = Default::default();
-        Sweeps { client, led, ttl_checks, options, throttle, clock, sweeps }
+    pub(crate) fn new(client: &'a Client, led: &'a Led, pause: Duration) -> Sweeps<'a> {
+        Sweeps { client, led, pause, ttl_checks: TtlChecks::default(), clock: Cell::default() }
     }
 
     /// Never returns.
     pub(crate) async fn run(&self) {
-        let (inbox, runtime) = (self.led.subscribe(), &*self.client.runtime);
-        let (mut known, mut running) = (BTreeMap::new(), BTreeSet::new());
-        let mut tasks = FuturesUnordered::new();
-        loop {
-            for group in inbox.take() {
-                if let Ok(partition) = self.led.get(group) {
-                    self.schedule(
-                        known.insert(group, Rc::clone(&partition)).as_deref(),
-                        &partition,
-                    );
-                } else {
-                    known.remove(&group);
-                    self.sweeps.borrow_mut().remove(&group);
+        let (inbox, groups, tables) = (self.led.subscribe(), JobSet::default(), JobSet::default());
+        let follow = async {
+            loop {
+                inbox.changed().await;
+                for group in inbox.take() {
+                    match self.led.get(group) {
+                        Ok(partition) if urgency(&partition).is_some() => {
+                            groups.start(group);
+                            if TtlChecks::is_needed(&partition) {
+                                tables.start(partition.table);
+                            }
+                        }
+                        Ok(_) => {}
+                        Err(_) => groups.cancel(&group),
+                    }
                 }
             }
-            let mut due: Vec<_> =
-                self.sweeps.borrow().iter().map(|(group, it)| (it.due, *group)).collect();
-            due.retain(|(due, group)| *due <= runtime.elapsed() && !running.contains(group));
-            due.sort_unstable();
-            for (_, group) in due.into_iter().take(SCANS_MAX - running.len()) {
-                running.insert(group);
-                tasks.push(async move {
-                    self.led.report(runtime, group, "sweep", self.sweep(group).await).await;
-                    group
-                });
-            }
-            let next = pin!(inbox.or_next(&mut tasks));
-            if let Either::Left((Some(group), _)) =
-                select(next, runtime.sleep(self.options.list_interval / 2)).await
-            {
-                running.remove(&group);
-            }
+        };
+        join3(
+            follow,
+            groups.run(|group| self.sweep(group)),
+            tables.run(|table| self.check_ttl(table)),
+        )
+        .await;
+    }
+
+    /// Has a global table's peers confirm its TTL, for as long as one of its partitions is due.
+    async fn check_ttl(&self, table: u64) {
+        let is_due =
+            |it: &Partition| it.table == table && urgency(it).is_some() && TtlChecks::is_needed(it);
+        let find_due = || self.led.all().values().find(|it| is_due(it)).cloned();
+        while let Some(partition) = find_due() {
+            self.ttl_checks.check(self.client, &partition).await;
+            self.client.runtime.sleep(self.pause).await;
+        }
+        self.ttl_checks.forget(table);
+    }
+
+    /// Runs passes for as long as the partition is due.
+    async fn sweep(&self, group: u64) {
+        while let Some(partition) = self.led.get(group).ok().filter(|it| urgency(it).is_some()) {
+            let has_ttl = partition.base().is_some_and(|it| it.ttl_attribute.is_some());
+            let spec = partition.job(if has_ttl { JobKind::Ttl } else { JobKind::Purge });
+            let job = self.client.job(JobSpec { deadline: Some(PASS_DEADLINE), ..spec });
+            while job.step(self.step(&job, group)).await.unwrap_or(true) {}
+            drop(job);
+            self.client.runtime.sleep(self.pause).await;
         }
     }
 
-    fn schedule(&self, before: Option<&Partition>, partition: &Partition) {
-        let (mut sweeps, now) = (self.sweeps.borrow_mut(), self.client.runtime.elapsed());
-        let oldest_before = match before.and_then(|it| it.status.as_ref()).map(|it| &it.config) {
-            Some(Config::Index { oldest, .. }) => Some(*oldest),
-            _ => None,
-        };
-        let first_sweep = match partition.status.as_ref().map(|status| &status.config) {
-            Some(Config::Base(base)) if base.ttl_attribute.is_some() => {
-                // A purge that is due later must not keep a new TTL waiting.
-                if before.and_then(|it| it.base()).is_some_and(|it| it.ttl_attribute.is_none()) {
-                    sweeps.remove(&partition.group);
-                }
-                Some(now)
-            }
-            Some(Config::Base(base)) => {
-                base.regions.as_ref().map(|_| now + self.options.purge_pause)
-            }
-            Some(Config::Index { floor: 0, .. }) | None => None,
-            // What a rebuild has left over is wrong, and must not wait.
-            Some(Config::Index { oldest, .. }) if oldest_before.is_none_or(|it| it < *oldest) => {
-                sweeps.remove(&partition.group);
-                Some(now)
-            }
-            Some(_) => Some(now + self.options.purge_pause),
-        };
-        match first_sweep {
-            Some(due) => {
-                _ = sweeps.entry(partition.group).or_insert(Sweep { due, ..Sweep::default() })
-            }
-            None => _ = sweeps.remove(&partition.group),
-        }
-    }
-
-    /// Sweeps one slice, so that large partitions take turns with small ones.
-    async fn sweep(&self, group: u64) -> Result<()> {
-        let (partition, runtime) = (self.led.get(group)?, &*self.client.runtime);
-        let sweep = {
-            let sweeps = &mut self.sweeps.borrow_mut();
-            let sweep = sweeps.get_mut(&group).ok_or(ClusterError::Stale)?;
-            // If it fails, the others come first.
-            sweep.due = runtime.elapsed();
-            sweep.clone()
-        };
+    /// Returns whether the pass continues.
+    async fn step(&self, job: &Job, group: u64) -> Result<bool> {
         let now_micros = self.common_time().await?;
-        let request = PartitionRequest::Sweep {
-            after: sweep.after.clone(),
-            now_micros: self.ttl_checks.expiry_micros(&partition, runtime.elapsed(), now_micros),
-        };
-        let (reply, _) = self.client.ask(&partition, request).await?;
-        let has_ttl = partition.base().is_some_and(|it| it.ttl_attribute.is_some());
-        if has_ttl {
+        let (partition, now) = (self.led.get(group)?, self.client.runtime.elapsed());
+        let now_micros = self.ttl_checks.expiry_micros(&partition, now, now_micros);
+        let request = PartitionRequest::Sweep { after: Vec::new(), now_micros };
+        let (reply, reported) = self.client.ask(&partition, request).await?;
+        if reply.count > 0 {
             *self
                 .led
                 .expired_items
@@ -155,23 +112,13 @@ impl<'a> Sweeps<'a> {
                 .entry(partition.table_name.clone())
                 .or_default() += reply.count;
         }
-        let pause = match has_ttl {
-            true => self.options.ttl_pause * (sweep.slices / 8).clamp(1, 600),
-            false => self.options.purge_pause,
-        };
-        // The last slice, which is all of a small partition, is mostly short.
-        self.throttle
-            .pay(runtime, if reply.next.is_some() { SLICE_BYTES } else { SLICE_BYTES / 8 })
-            .await;
-        let next = match reply.next {
-            Some(after) => Sweep { due: runtime.elapsed(), after, slices: sweep.slices + 1 },
-            None => Sweep { due: runtime.elapsed() + pause, ..Sweep::default() },
-        };
-        // A new configuration may have restarted the sweep.
-        if let Some(known) = self.sweeps.borrow_mut().get_mut(&group).filter(|it| **it == sweep) {
-            *known = next;
-        }
-        Ok(())
+        let urgency = urgency(&reported);
+        // The partition may have left meanwhile.
+        self.led.get(group)?;
+        self.led.update(reported);
+        job.charge(reply.version.max(STEP_BYTES_MIN));
+        job.set_behind(urgency == Some(Urgency::Behind));
+        Ok(reply.next.inspect(|key| job.reach(key)).is_some() && urgency.is_some())
     }
 
     /// The median of the shards' clocks, so that one fast clock deletes nothing early (**Rule F6**).

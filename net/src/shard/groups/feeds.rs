@@ -194,6 +194,16 @@ impl Groups {
         write: Write<'_>,
         cause: Cause,
     ) -> Result<Option<Mark>, Refusal> {
+        let mark = self.propose_with_records(group, write, cause)?;
+        Ok(mark.inspect(|mark| self.note_for_sweeps(write, *mark)))
+    }
+
+    fn propose_with_records(
+        &mut self,
+        group: GroupOrdinal,
+        write: Write<'_>,
+        cause: Cause,
+    ) -> Result<Option<Mark>, Refusal> {
         if self.leads(group) {
             if !self.load_queue(group)? {
                 return Ok(None);

@@ -23,6 +23,7 @@ pub(super) mod queues;
 mod retired;
 pub(super) mod siblings;
 mod space;
+pub(super) mod sweepers;
 pub(super) mod tables;
 
 use forebay_core::entry::Write;
@@ -91,6 +92,7 @@ pub(super) struct Groups {
     pub(super) tables: Tables,
     pub(super) feeds: Feeds,
     pub(super) queues: Queues,
+    pub(super) sweepers: sweepers::Sweepers,
     pub(super) lock_waits: LockWaits,
     pub(super) holds: holds::Holds,
     clock: clock::Timekeeping,
@@ -119,6 +121,7 @@ impl Groups {
             tables,
             feeds,
             queues,
+            sweepers: sweepers::Sweepers::default(),
             lock_waits,
             holds: holds::Holds::default(),
             clock: clock::Timekeeping::default(),

@@ -127,6 +127,7 @@ impl Groups {
     }
 
     fn set_queue(&mut self, group: GroupOrdinal, queue: LedQueue) {
+        self.check_sweep_soon(group);
         self.queues.stirred.insert(group);
         self.queues.has_news = true;
         self.led_mut(group).expect("the feed is loaded").queue = Some(queue);

@@ -56,7 +56,7 @@ impl Items {
             }
             GlobalRequest::Hashes { after } => {
                 reply.version = version(groups, group)?;
-                reply.next = slice(groups, group, &after, |key, value| {
+                reply.next = slice(groups, caller, group, &after, |key, value| {
                     let (value, mut hashed) = (Versioned::of(value), Vec::new());
                     let hash = value.item().map(|item| Digest::of(key, item).to_bytes());
                     let content = hash.as_ref().map_or(value.content, |hash| Content::Item(hash));

@@ -15,8 +15,6 @@
 //! page ends at a boundary and the range does not, the response says where to continue. Each item
 //! is therefore returned once, even while partitions split.
 
-use std::ops::Bound;
-
 use forebay_core::admission::Units;
 use forebay_core::derived::{self, Row};
 use forebay_core::digest::Digest;
@@ -49,7 +47,7 @@ use crate::shard::request::waiting::Wait;
 
 /// Builders kept for the next Query or Scan.
 const PAGES_KEPT: usize = 16;
-/// A page ends early after so many tombstones, so that the turn stays short.
+/// A page ends early after so many tombstones, so that the turn stays short. Later reads skip them.
 const TOMBSTONES_MAX: u32 = 4_096;
 /// How long a read waits for a partition's indexes.
 const DELIVERY_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
@@ -447,8 +445,6 @@ impl Items {
             Some(border) => to = Some(border.as_bytes().to_vec()),
             None => {}
         }
-        let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let from = Bound::Included(&from[..]);
         let totals =
             (page.budget.content == PageContent::Totals).then(|| groups.store.groups.stats(group));
         if totals.is_some() && walk.filter.is_some() {
@@ -474,7 +470,12 @@ impl Items {
             _ => {
                 let filter = walk.filter.map(ArchivedCondition::work).unwrap_or_default();
                 let projection = walk.projection.map(ArchivedProjection::work).unwrap_or_default();
-                groups.store.range(group, from, to, walk.descending, &mut |key, item| {
+                let is_tombstone = |value: &[u8]| match derived {
+                    None => item_of(value).is_none(),
+                    Some(_) => Row::parse(value).is_none_or(|row| row.payload.is_empty()),
+                };
+                let range = (&from[..], to.as_deref());
+                groups.store.live_range(group, range, walk.descending, is_tombstone, |key, item| {
                     let bytes = item.len();
                     page.item_steps =
                         1 + pass_steps(bytes) + filter.steps(bytes) + projection.steps(bytes);

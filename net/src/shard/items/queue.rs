@@ -81,7 +81,9 @@ impl Items {
                     PartitionRequest::Global(it) => matches!(**it, GlobalRequest::Replicate { .. }),
                     it => matches!(
                         it,
-                        PartitionRequest::Apply { .. } | PartitionRequest::Configure(_)
+                        PartitionRequest::Apply { .. }
+                            | PartitionRequest::Sweep { .. }
+                            | PartitionRequest::Configure(_)
                     ),
                 };
                 match self.serve(groups, caller, group, request, &mut reply) {
@@ -132,6 +134,7 @@ impl Items {
                 if config.regions().is_some() {
                     require_version(groups, ClusterVersion::GLOBAL_TABLES, "a global table")?;
                 }
+                groups.check_sweep_soon(group);
                 groups.configure(group, &config)?
             }
             _ if groups.queue(group).is_none() => {
@@ -153,7 +156,7 @@ impl Items {
             }
             PartitionRequest::Slice { after } => {
                 reply.version = version(groups, group)?;
-                reply.next = slice(groups, group, &after, |key, value| {
+                reply.next = slice(groups, caller, group, &after, |key, value| {
                     reply.rows.push((key.into(), value.into()))
                 })?;
                 return Ok(());
@@ -175,8 +178,8 @@ impl Items {
             PartitionRequest::Global(request) => {
                 return self.serve_global(groups, caller, group, *request, reply);
             }
-            PartitionRequest::Sweep { after, now_micros } => {
-                return sweep(groups, group, after, now_micros, reply);
+            PartitionRequest::Sweep { now_micros, .. } => {
+                return sweep(groups, caller, group, now_micros, reply);
             }
         };
         logged.map(drop).ok_or(STALLED)
@@ -261,7 +264,11 @@ pub(super) fn check_key(
 }
 
 /// Starts to read the pages that the next request will need.
-fn prefetch<'a>(groups: &mut Groups, group: GroupOrdinal, keys: impl Iterator<Item = &'a [u8]>) {
+pub(super) fn prefetch<'a>(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    keys: impl Iterator<Item = &'a [u8]>,
+) {
     for key in keys.take(32) {
         if check_key(groups, group, key).is_ok()
             && let Read::Wait(page) = groups.store.get(group, key)
@@ -278,6 +285,7 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
     let (table, range) = (groups.tables.table_of(group)?, groups.unfenced_range(group)?);
     let status = groups.queue(group).map(|queue| {
         let mut status = queue.status(groups.unix_micros());
+        status.sweep = groups.sweep_urgency(group);
         // A prepared transaction may still commit.
         status.final_position.take_if(|_| groups.locks(group).is_some_and(|it| it.count() > 0));
         // This deletes disabled streams, which one full replica must not do while writes go on.

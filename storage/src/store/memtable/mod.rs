@@ -351,8 +351,8 @@ impl Memtable {
     }
 
     /// Visits the overlay's items and the tree's in key order. The tree's items come with their digests. The
-    /// error is a page that the cursor or the visitor needs.
-    pub(super) fn walk_range(
+    /// error is a page that the cursor or the visitor needs. With `DELETES`, the overlay's deletes are empty items.
+    pub(super) fn walk_range<const DELETES: bool>(
         &self,
         (number, tree): (u32, &TreeRef),
         cache: &PageCache,
@@ -382,7 +382,7 @@ impl Memtable {
                 }
                 let EntryRef { key, item, .. } = newer.next().expect("just peeked");
                 replaced |= order.is_eq();
-                if let Some(item) = item
+                if let Some(item) = item.or(DELETES.then_some(&[][..]))
                     && visit(key, Value::Inline(item), None)? == Visit::Stop
                 {
                     return Ok(RangeEnd::Stopped);

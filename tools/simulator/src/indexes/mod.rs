@@ -246,7 +246,6 @@ impl Indexing {
             backfill_bytes_per_second: 16 << 10,
             // Sweeps often meet a renewal in flight.
             ttl_pause: Duration::from_millis(50),
-            purge_pause: Duration::from_secs(1),
             ..PumpOptions::default()
         };
         let cluster: Rc<dyn Transport> = match &self.site {
