@@ -8,6 +8,7 @@
 //! | 0 | 10 | zero, as in a reserved key |
 //! | 10 | 9 | all ones: no group has this tree |
 //! | 19 | .. | `end`: a reserved or an encoded key. The keys of its sequence before it are deleted |
+//! | 46 | 27 | `first`, optional after a reserved `end`: the keys before it stay |
 //!
 //! A trim has the effect of a delete of each such key that its group owns at its slot. A later write of one is stored as
 //! usual. Conditions see a trim only once it is applied.
@@ -35,7 +36,7 @@ pub fn sequence_of(key: &[u8]) -> Option<&[u8]> {
 /// The keys that a trim deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim<'a> {
-    /// Inclusive. All keys of the sequence begin with it.
+    /// Inclusive. What all keys of the sequence begin with, or one of its reserved keys.
     pub first: &'a [u8],
     /// Exclusive.
     pub end: &'a [u8],
@@ -49,20 +50,29 @@ impl<'a> Trim<'a> {
         (HEAD.len() + end.len() <= ENCODED_KEY_BYTES_MAX).then_some(Trim { first, end })
     }
 
+    /// The reserved rows from `first` on and before `end`. None unless both are keys of one sequence.
+    #[must_use]
+    pub fn between(first: &'a [u8], end: &'a [u8]) -> Option<Trim<'a>> {
+        let is_inside = rows::is_reserved(first) && Trim::before(end)?.covers(first);
+        is_inside.then_some(Trim { first, end })
+    }
+
     /// The key whose delete is this trim.
     #[must_use]
     pub fn key(self) -> Vec<u8> {
-        [&HEAD[..], self.end].concat()
+        let first = if rows::is_reserved(self.first) { self.first } else { &[] };
+        [&HEAD[..], self.end, first].concat()
     }
 
     /// The trim that this write is, if it is one.
     #[inline]
     #[must_use]
     pub fn of(write: Write<'a>) -> Option<Trim<'a>> {
-        match write.item {
-            None => Trim::before(write.key.strip_prefix(HEAD)?),
-            Some(_) => None,
-        }
+        let keys = write.item.map_or_else(|| write.key.strip_prefix(HEAD), |_| None)?;
+        Trim::before(keys).or_else(|| {
+            let (end, first) = keys.split_at_checked(size_of::<rows::RowKey>())?;
+            Trim::between(first, end)
+        })
     }
 
     /// Whether it deletes the key.
@@ -86,6 +96,16 @@ mod tests {
         assert_eq!(Trim::of(Write { key: &key, item: None }), Some(trim));
         assert_eq!(Trim::of(Write { key: &key, item: Some(b"item") }), None);
         assert_eq!(Trim::of(Write { key: trim.end, item: None }), None);
+    }
+
+    #[test]
+    fn a_trim_of_reserved_rows_can_keep_the_earliest() {
+        let [kept, first, end] = [2, 3, 5].map(|position| rows::queue_key(GroupId(7), position));
+        let trim = Trim::between(&first, &end).unwrap();
+        assert!(!trim.covers(&kept) && trim.covers(&first));
+        assert_eq!(trim.key(), [&HEAD[..], &end, &first].concat());
+        assert_eq!(Trim::of(Write { key: &trim.key(), item: None }), Some(trim));
+        assert_eq!(Trim::between(&rows::feed_key(GroupId(7), 3), &end), None);
     }
 
     #[test]

@@ -71,11 +71,28 @@ pub struct Limits {
     pub backlog_bytes: u64,
     /// A stream shard is closed after so many bytes of records, so that no partition key grows without end.
     pub shard_bytes: u64,
+    /// A stream shard with records is closed at this age.
+    #[serde(default = "default_shard_micros", skip_serializing_if = "is_default_shard_micros")]
+    pub shard_micros: u64,
+}
+
+/// Four hours, as in DynamoDB.
+fn default_shard_micros() -> u64 {
+    4 * 3_600 * 1_000_000
+}
+
+fn is_default_shard_micros(micros: &u64) -> bool {
+    *micros == default_shard_micros()
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { lag_micros: 30_000_000, backlog_bytes: 1 << 30, shard_bytes: 1 << 30 }
+        Limits {
+            lag_micros: 30_000_000,
+            backlog_bytes: 1 << 30,
+            shard_bytes: 1 << 30,
+            shard_micros: default_shard_micros(),
+        }
     }
 }
 

@@ -21,21 +21,22 @@
 //! | `queue` | [`Queue`]: the leader's state machine |
 
 mod config;
+mod consumer;
 mod cursor;
 mod queue;
 mod record;
+mod search;
+mod status;
 #[cfg(test)]
 mod tests;
 
 pub use config::{BaseConfig, Config, IndexTarget, Limits, TTL_AGE_SECONDS_MAX};
+pub use consumer::{Consumer, LAG_THROTTLE, lagging_index};
 pub use cursor::{Cursor, Cursors};
-pub use queue::{Backfill, Inheritance, Lag, Queue, QueueStatus, State};
+pub use queue::{Backfill, Inheritance, Queue, Span, State, Tail};
 pub use record::{Body, Change, Control, Note, Place, Record, TRIM_ROWS_MAX};
-
-/// The message of a write that is throttled because its table's indexes or stream lag. It starts with a cause that
-/// released clients know.
-pub const LAG_THROTTLE: &str = "TableWriteProvisionedThroughputExceeded: the table's indexes or its stream lag behind; \
-     raise the indexes' capacity, or write more slowly";
+pub use search::Search;
+pub use status::{ConsumerStatus, Lag, QueueStatus};
 
 /// Appends the length in 4 bytes, and the bytes.
 pub(crate) fn push_part(part: &[u8], to: &mut Vec<u8>) {

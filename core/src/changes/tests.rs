@@ -98,7 +98,7 @@ fn a_child_continues_its_parents_time_and_shard() {
         (Some((7, last.position)), Some(shard.id))
     );
 
-    assert!(!parent.is_shard_over(1) && parent.is_shard_over(2));
+    assert!(!parent.is_shard_over(1, 1_000) && parent.is_shard_over(2, 1_000));
     let rolled = note(parent.configure(&config(5), 2, 1_000, &mut bytes));
     assert_eq!(
         (rolled.closed.unwrap().id, rolled.opened.unwrap().parent),
@@ -110,19 +110,19 @@ fn a_child_continues_its_parents_time_and_shard() {
 fn a_lag_slows_writes_and_a_full_backlog_rejects_them() {
     let (mut queue, _) = configured();
     let places = [(); 3].map(|()| write(&mut queue, 29 * SECOND));
-    assert!(queue.admits_change(29 * SECOND));
+    assert!(queue.throttled_by(29 * SECOND).is_none());
     write(&mut queue, 31 * SECOND);
-    assert!(!queue.admits_change(31 * SECOND) && queue.admits_change(32 * SECOND));
-    queue.note_delivered(places[0], 0);
-    assert!(queue.admits_change(31 * SECOND));
+    assert!(queue.throttled_by(31 * SECOND).is_some() && queue.throttled_by(32 * SECOND).is_none());
+    queue.note_delivered(Consumer::All, places[0], 0);
+    assert!(queue.throttled_by(31 * SECOND).is_none());
     write(&mut queue, 31 * SECOND);
-    assert!(!queue.admits_change(31 * SECOND));
+    assert!(queue.throttled_by(31 * SECOND).is_some());
 
     let last =
         (0..200).map(|_| write(&mut queue, 31 * SECOND)).max_by_key(|it| it.position).unwrap();
-    assert!(!queue.admits_change(40 * SECOND));
-    queue.note_delivered(last, 40 * SECOND);
-    assert!(queue.admits_change(40 * SECOND) && queue.status(50 * SECOND).lag_micros == 0);
+    assert!(queue.throttled_by(40 * SECOND).is_some());
+    queue.note_delivered(Consumer::All, last, 40 * SECOND);
+    assert!(queue.throttled_by(40 * SECOND).is_none() && queue.status(50 * SECOND).lag_micros == 0);
 }
 
 #[test]

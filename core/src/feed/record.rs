@@ -19,7 +19,7 @@
 //! | 2 | n | bytes of the state |
 //! | n | state | the [`State`] after this record |
 //! | 4 + m | range | the partition's keys: lengths of the first key and the end, then both |
-//! | 2 | trimmed rows | this record deletes so many rows, the last at [`State::trimmed`] |
+//! | 2 | trimmed rows | unless it is 0, this record deletes the rows up to [`State::trimmed`]: their number, or 64 for more |
 //! | 1 | flag | of begin and tick only: 1 if the next field is present |
 //! | 40 | inheritance | of begin: parent group, and its incarnation, position, time and budget |
 //! | 24 | digest | of tick: slot, and the content digest of the items at that slot |
@@ -117,7 +117,7 @@ pub struct Control {
     /// The partition's keys. Unless the feed is stopped, every write to them until now has a record, here or in an
     /// ancestor (**Rule F8**).
     pub range: KeyRange,
-    /// How many feed rows it deletes. The last one is at [`State::trimmed`].
+    /// How many feed rows it deletes, or [`TRIM_ROWS_MAX`] for more. The last one is at [`State::trimmed`].
     pub trimmed_rows: u16,
 }
 

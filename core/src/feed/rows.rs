@@ -18,6 +18,7 @@ use crate::entry::{Entry, Write};
 use crate::ids::GroupId;
 use crate::key::KEY_HEADER_BYTES;
 use crate::planted::{self, Flaw};
+use crate::trim::Trim;
 
 const STATE: u8 = 1;
 const FEED: u8 = 2;
@@ -205,16 +206,26 @@ impl<'a> Compound<'a> {
         })?;
         match record.body() {
             Body::Change(change) => match change.archived {
-                Some(archived) => for_each(group, archived, visit),
-                None => visit(change.write),
+                Some(archived) if archived.position() != record.shared_position() => {
+                    for_each(group, archived, visit)
+                }
+                _ => visit(change.write),
             },
-            Body::Control(changes::Control { trim: (after, last), state, config, .. }) => {
+            Body::Control(changes::Control {
+                trim: (after, last),
+                keeps_earlier,
+                state,
+                config,
+                ..
+            }) => {
                 visit(Write { key: &queue_state_key(group), item: Some(state) })?;
                 if !config.is_empty() {
                     visit(Write { key: &config_key(group), item: Some(config) })?;
                 }
-                (after + 1..=last)
-                    .try_for_each(|at| visit(Write { key: &queue_key(group, at), item: None }))
+                let (first, end) = (queue_key(group, after + 1), queue_key(group, last + 1));
+                let trim =
+                    if keeps_earlier { Trim::between(&first, &end) } else { Trim::before(&end) };
+                visit_trim(trim.filter(|_| after < last), visit)
             }
         }
     }
@@ -236,6 +247,14 @@ pub fn for_each<E>(
     if !planted::has(Flaw::ForgetFeedState) {
         visit(Write { key: &state_key(group), item: Some(&state.to_bytes()) })?;
     }
-    let mut trimmed = state.trimmed + 1 - u64::from(control.trimmed_rows)..=state.trimmed;
-    trimmed.try_for_each(|position| visit(Write { key: &feed_key(group, position), item: None }))
+    let end = feed_key(group, state.trimmed + 1);
+    visit_trim(Trim::before(&end).filter(|_| control.trimmed_rows > 0), visit)
+}
+
+/// Releases before cluster version 14 delete a record's few rows one by one. No earlier row exists, so that is equal.
+fn visit_trim<E>(
+    trim: Option<Trim<'_>>,
+    visit: impl FnOnce(Write<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    trim.map_or(Ok(()), |trim| visit(Write { key: &trim.key(), item: None }))
 }

@@ -9,6 +9,7 @@ use crate::entry::{Entry, Write};
 use crate::ids::{GroupId, Slot};
 use crate::key::KeyBuf;
 use crate::routing::KeyRange;
+use crate::trim::Trim;
 
 const GROUP: GroupId = GroupId(7);
 const KEY: &[u8] = b"hashhash\x00\x01k";
@@ -35,6 +36,9 @@ impl Leader {
         let record = Record::parse(&bytes).unwrap();
         self.feed.proposed(record);
         let Ok(()) = rows::for_each::<Infallible>(GROUP, record, |Write { key, item }| {
+            if let Some(trim) = Trim::of(Write { key, item }) {
+                self.rows.retain(|key, _| !trim.covers(key));
+            }
             match item {
                 Some(item) => self.rows.insert(key.to_vec(), item.to_vec()),
                 None => self.rows.remove(key),
@@ -61,7 +65,7 @@ impl Leader {
     }
 
     fn advance(&mut self, cursor: u64, rows_max: u16) {
-        let trimmed = self.feed.next_trimmed(cursor, rows_max);
+        let trimmed = self.feed.next_trimmed(cursor, rows_max.into());
         let trimmed = Record::parse(&self.records[trimmed as usize - 1]).unwrap().head();
         self.log(|feed| feed.advance(KeyRange::ALL, cursor, trimmed), &[]);
     }

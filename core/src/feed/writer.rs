@@ -13,7 +13,7 @@ use crate::ids::{GroupId, Slot};
 use crate::planted::{self, Flaw};
 use crate::routing::KeyRange;
 
-/// Rows that one record deletes at most. The space that a full disk keeps for deletes must hold them (**Rule F10**).
+/// Rows that one record deletes at most before cluster version 14.
 pub const TRIM_ROWS_MAX: u16 = 64;
 
 /// What the leader knows when it makes a record.
@@ -83,6 +83,19 @@ impl Feed {
         let backlog_bytes =
             |state: &State| self.head.offset_bytes.saturating_sub(state.trimmed_bytes);
         self.state.as_ref().is_some_and(|state| backlog_bytes(state) > state.budget_bytes)
+    }
+
+    /// See [`State::budget_bytes`]; 0 if there never was a feed.
+    #[inline]
+    #[must_use]
+    pub fn budget_bytes(&self) -> u64 {
+        self.state.as_ref().map_or(0, |state| state.budget_bytes)
+    }
+
+    /// The archive needs no record up to this position.
+    #[must_use]
+    pub fn released(&self) -> u64 {
+        self.status().filter(|it| !it.is_finished()).map_or(u64::MAX, |it| it.state.trimmed)
     }
 
     /// What a split proposed now passes to the child; None unless the feed runs.
@@ -203,11 +216,11 @@ impl Feed {
 
     /// The last position that [`Feed::advance`] deletes when the cursor moves to `cursor`.
     #[must_use]
-    pub fn next_trimmed(&self, cursor: u64, rows_max: u16) -> u64 {
+    pub fn next_trimmed(&self, cursor: u64, rows_max: u64) -> u64 {
         let Some(mut status) = self.status() else { return 0 };
         status.state.cursor = status.state.cursor.max(cursor.min(status.end()));
         let trimmed = status.state.trimmed;
-        status.trimmable().clamp(trimmed, trimmed + u64::from(rows_max.min(TRIM_ROWS_MAX)))
+        status.trimmable().clamp(trimmed, trimmed.saturating_add(rows_max))
     }
 
     /// Moves the cursor, and deletes the rows up to `trimmed`: the head at [`Feed::next_trimmed`].
@@ -219,6 +232,7 @@ impl Feed {
             state.trimmed = trimmed.position;
             state.trimmed_bytes = state.trimmed_bytes.max(trimmed.offset_bytes);
         });
-        Control { trimmed_rows: (trimmed.position - status.state.trimmed) as u16, ..control }
+        let rows = trimmed.position - status.state.trimmed;
+        Control { trimmed_rows: rows.min(TRIM_ROWS_MAX.into()) as u16, ..control }
     }
 }

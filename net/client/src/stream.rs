@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use forebay_core::changes::Consumer;
 use forebay_core::derived::stream::{
     CLOCK_LAG_MICROS_MAX, Entry, Event, Record, Shard, ShardId, iterator_lifetime_micros,
     records_key, shards_key,
@@ -137,7 +138,7 @@ impl Follower {
                     && state.stream().is_none_or(|enabled| enabled.created != self.stream)
                 {
                     // The child of a recent split may not have delivered its shard yet.
-                    self.table.scan().await_delivery().await?;
+                    self.table.scan().await_delivery(Consumer::Stream).await?;
                     self.is_complete = true;
                 }
             }

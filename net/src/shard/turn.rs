@@ -38,7 +38,11 @@ impl Shard {
         let control_at = self.run_control_plane(now);
         self.serve_unpaused_connections(now);
         let sweeps_at = self.groups.check_sweeps();
-        let queues_at = earliest([self.groups.load_new_queues(), self.resume_queue_waits()]);
+        let queues_at = earliest([
+            self.groups.load_new_queues(),
+            self.groups.tidy_logs(),
+            self.resume_queue_waits(),
+        ]);
         let locks_at = self.resume_lock_waits();
         let store_at = self.write_proposals(now, fx);
         fx.wake_at = earliest([store_at, control_at, fence_at, sweeps_at, queues_at, locks_at]);
@@ -89,6 +93,7 @@ impl Shard {
             match event {
                 Event::Applied(group, slot) => {
                     self.groups.stir(group);
+                    self.groups.tidy_soon(group);
                     self.resume_all(Wait::Chosen(Mark::Slot(group, slot, self.groups.term(group))));
                 }
                 Event::Leads(group) => {

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_core::changes::Consumer;
 use forebay_core::derived::Row;
 use forebay_core::derived::stream::{Shard, shards_key};
 use forebay_core::key::KeyBuf;
@@ -29,7 +30,7 @@ pub(crate) async fn close(
     let statuses =
         statuses.filter(|_| cover_all(partitions.iter().copied())).ok_or(ClusterError::Stale)?;
     let written = BTreeSet::from_iter(statuses.iter().filter_map(|it| Some(it.state.shard?.id)));
-    let times = || statuses.iter().map(|it| it.delivered.time_micros);
+    let times = || statuses.iter().map(|it| it.delivered_to(Consumer::Stream).time_micros);
     // A shard that the survey has missed was opened after its partition's, or its parent's, last delivery.
     let (known_micros, closed_micros) = (times().min().unwrap_or(0), times().max());
     // One partition's timestamps may be ahead of the others'.

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! [`tables`] maps keys to groups, and [`siblings`] to other shards of the node.
-//! [`feeds`] and [`queues`] add records to writes, [`locks`] keeps them off the keys of transactions, and
+//! [`feeds`] and [`queues`] add records to writes, and [`trims`] deletes them.
+//! [`locks`] keeps writes off the keys of transactions, and
 //! [`retired`] off deleted tables; [`space`] handles full disks, and [`divergence`] logs replicas that disagree.
 
 mod clock;
@@ -25,6 +26,7 @@ pub(super) mod siblings;
 mod space;
 pub(super) mod sweepers;
 pub(super) mod tables;
+mod trims;
 
 use forebay_core::entry::Write;
 use forebay_core::ids::{GroupId, Slot};

@@ -3,9 +3,9 @@
 //! No write is proposed before the leader has loaded the queue (**Rule F3**). The
 //! [handlers](crate::shard::items::queue) serve pumps and the coordinator.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
-use forebay_core::changes::{Change, Config, LAG_THROTTLE, Place, Queue, Record, State};
+use forebay_core::changes::{Change, Config, Place, Queue, Record, State, Tail};
 use forebay_core::derived::index::check_item;
 use forebay_core::entry::Write;
 use forebay_core::feed::rows;
@@ -15,11 +15,11 @@ use forebay_core::message::{ErrorCode, IndexUnits};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::table::from_json;
 use forebay_core::time::Nanos;
-use forebay_storage::store::{Current, GroupOrdinal, Read, Visit};
+use forebay_storage::store::{Current, GroupOrdinal, Read};
 use forebay_storage::tree::PageRef;
 use serde::de::DeserializeOwned;
 
-use super::feeds::{Cause, Unread, read};
+use super::feeds::{Cause, FULL_DISK_BUDGET_PART, Unread};
 use super::{Groups, Mark, Proposal};
 use crate::replication::PeerLoad;
 use crate::shard::items::read::damaged;
@@ -30,9 +30,9 @@ use crate::shard::request::waiting::Wait;
 /// A partition's queue, as its leader has proposed it.
 #[derive(Debug)]
 pub(in crate::shard) enum LedQueue {
-    /// It has no configuration. `forebay recover` leaves the records after `trimmed`, up to `head`.
+    /// It has no configuration. `forebay recover` leaves the records after `trimmed`, up to `tail`.
     /// If it `is_held`, it takes no writes, which would miss its stream and the other regions.
-    Blank { trimmed: Place, head: Place, is_held: bool },
+    Blank { trimmed: Place, tail: Tail, is_held: bool },
     /// A split's child that has not found its parent's configuration. It takes no writes.
     Heir,
     /// `is_watched`: a pump has read everything, and wants to hear of the next record.
@@ -49,6 +49,8 @@ pub(in crate::shard) struct Queues {
     versioned: Vec<u8>,
     /// The page with the old image that the last write lacked; see [`Groups::stall`].
     pub(super) missing_page: Option<PageRef>,
+    /// When each group's log is [tidied](Groups::tidy_soon) next, in that order.
+    pub(super) untidy: VecDeque<(Nanos, GroupOrdinal)>,
     /// Groups that have just become leaders here.
     pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
     /// The queues that the next watch lists.
@@ -113,6 +115,12 @@ impl Groups {
         let loaded = match self.led(group).and_then(|led| led.queue.as_ref()) {
             None => self.stored_queue(group).map(|queue| self.set_queue(group, queue)),
             Some(LedQueue::Heir) => Ok(()),
+            Some(LedQueue::Running { queue, .. })
+                if !queue.is_upgraded() && self.has_change_log() =>
+            {
+                self.queue_mut(group).expect("it runs").0.upgrade();
+                return Ok(true);
+            }
             Some(_) => return Ok(true),
         };
         match loaded.and_then(|()| self.parents_config(group)) {
@@ -126,11 +134,17 @@ impl Groups {
         }
     }
 
-    fn set_queue(&mut self, group: GroupOrdinal, queue: LedQueue) {
+    fn set_queue(&mut self, group: GroupOrdinal, mut queue: LedQueue) {
         self.check_sweep_soon(group);
+        if let LedQueue::Running { queue, .. } = &mut queue
+            && self.has_change_log()
+        {
+            queue.upgrade();
+        }
         self.queues.stirred.insert(group);
         self.queues.has_news = true;
         self.led_mut(group).expect("the feed is loaded").queue = Some(queue);
+        self.tidy_soon(group);
     }
 
     fn stored_json<T: DeserializeOwned>(
@@ -148,11 +162,11 @@ impl Groups {
 
     fn stored_queue(&mut self, group: GroupOrdinal) -> Result<LedQueue, Unread> {
         let id = self.store.groups.id(group);
-        let head = self.place_at(group, u64::MAX)?.unwrap_or_default();
+        let tail = self.store.tail(group)?;
         let state = self.stored_json::<State>(group, &rows::queue_state_key(id))?;
         let config = self.stored_json::<Config>(group, &rows::config_key(id))?;
         if let Some((state, config)) = state.zip(config) {
-            let queue = Box::new(Queue::new(id.0, head, state, config));
+            let queue = Box::new(Queue::resume(id.0, tail, state, config));
             return Ok(LedQueue::Running { queue, is_watched: true });
         }
         let inherits =
@@ -160,18 +174,13 @@ impl Groups {
         if inherits && matches!(self.store.get(group, &rows::queue_state_key(id)), Read::Absent) {
             return Ok(LedQueue::Heir);
         }
-        let mut trimmed = head;
-        read(self.store.queued(group, 0, false, &mut |first| {
-            let Place { position, offset_bytes, .. } = first.place();
-            let offset_bytes = offset_bytes - first.bytes().len() as u64;
-            trimmed = Place { position: position - 1, time_micros: 0, offset_bytes };
-            Visit::Stop
-        }))?;
+        let trimmed =
+            self.store.first_queued(group, 0, false, |first| first.start())?.unwrap_or(tail.place);
         let is_held = matches!(
             self.store.get(group, &rows::config_key(id)),
             Read::Item(rows::CONFIG_AWAITED)
         ) && !planted::has(Flaw::WriteUnconfigured);
-        Ok(LedQueue::Blank { trimmed, head, is_held })
+        Ok(LedQueue::Blank { trimmed, tail, is_held })
     }
 
     /// For an heir: the configuration that the parent's replica on this shard has applied, if that will do.
@@ -193,12 +202,7 @@ impl Groups {
         group: GroupOrdinal,
         position: u64,
     ) -> Result<Option<Place>, Unread> {
-        let mut place = None;
-        let end = self.store.queued(group, position, true, &mut |record| {
-            place = Some(record.place());
-            Visit::Stop
-        });
-        read(end).map(|()| place)
+        Ok(self.store.first_queued(group, position, true, |record| record.place())?)
     }
 
     /// Logs a configuration for a loaded queue, if it is news. None if that has to wait.
@@ -221,9 +225,13 @@ impl Groups {
                         queue.configure(&config, epoch, now, to)
                     });
                 }
-                (Some(&LedQueue::Blank { trimmed, head, .. }), _) => {
-                    let queue =
-                        Queue::new(id, head, State { trimmed, ..State::default() }, config.clone());
+                (Some(&LedQueue::Blank { trimmed, tail, .. }), _) => {
+                    let queue = Queue::resume(
+                        id,
+                        tail,
+                        State { trimmed, ..State::default() },
+                        config.clone(),
+                    );
                     let record = queue.configure(config, epoch, now_micros, &mut bytes);
                     (queue, record)
                 }
@@ -303,10 +311,11 @@ impl Groups {
                 "the partition was recovered, and waits for its table's definition",
                 100 * Nanos::PER_MILLI,
             ),
-            Some(LedQueue::Running { queue, .. })
-                if queues_changes(queue) && !queue.admits_change(self.unix_micros()) =>
-            {
-                (LAG_THROTTLE, 50 * Nanos::PER_MILLI)
+            Some(LedQueue::Running { queue, .. }) if queues_changes(queue) => {
+                let Some(consumer) = queue.throttled_by(self.unix_micros()) else { return Ok(()) };
+                let refusal =
+                    Refusal::new(ErrorCode::Overloaded, consumer.throttle_message(queue.config()));
+                return Err(refusal.retry_after(50 * Nanos::PER_MILLI));
             }
             _ => return Ok(()),
         };
@@ -442,8 +451,11 @@ impl Groups {
         } else {
             None
         };
+        // On a full disk, a delete's old image must not wait for the archive.
+        let may_share = archived.is_some() && !self.is_disk_full(group);
+        let held_bytes_max = may_share.then(|| feed.budget_bytes() / FULL_DISK_BUDGET_PART);
         let proposed = self.log_queued(group, |queue, _, to| {
-            queue.change(Change { archived, ..change }, time_micros, to)
+            queue.change_sharing(Change { archived, ..change }, held_bytes_max, time_micros, to)
         });
         if let (Ok(Some(_)), Some(archived)) = (&proposed, archived) {
             self.led_mut(group).expect("it is loaded").feed.proposed(archived);

@@ -164,8 +164,8 @@ impl Groups {
         self.update_sweeper(group);
         let queue = self.leads(group).then(|| self.queue(group))??;
         let horizon = Horizon::of(queue.config(), self.expiry_micros());
-        if queue.is_shard_over(self.epoch(group)) {
-            crate::shard::items::queue::tidy(self, group, 1);
+        if queue.is_shard_over(self.epoch(group), self.unix_micros()) {
+            self.tidy_log(group);
         }
         let is_due = self.sweep_urgency(group).is_some();
         let Some(led) = self.sweepers.led.get_mut(&group) else { return Some(IDLE_NANOS_MAX) };

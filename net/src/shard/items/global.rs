@@ -1,6 +1,6 @@
 //! Handlers for [the requests of global tables](GlobalRequest).
 
-use forebay_core::changes::{Body, TRIM_ROWS_MAX};
+use forebay_core::changes::Body;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
 use forebay_core::global::{Content, Resync, Versioned};
@@ -11,7 +11,7 @@ use forebay_storage::store::{Current, GroupOrdinal, Visit};
 
 use super::Items;
 use super::feed::{NotLogged, STALLED, unfit};
-use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, store_rows, tidy, version};
+use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, store_rows, version};
 use super::sweep::slice;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
@@ -41,6 +41,7 @@ impl Items {
             }
             GlobalRequest::Copied { peer, copy, up_to } => {
                 groups.queue_mut(group).expect("it runs").0.note_copied(peer, copy, up_to);
+                groups.tidy_soon(group);
                 Ok(())
             }
             GlobalRequest::Replicate { peer, rows } => {
@@ -149,6 +150,6 @@ fn ship(
         read(end)?;
         *groups.queue_mut(group).expect("it runs").1 = true;
     }
-    tidy(groups, group, TRIM_ROWS_MAX);
+    groups.trim_delivered(group);
     Ok(())
 }

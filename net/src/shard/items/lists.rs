@@ -84,7 +84,7 @@ pub(super) fn queues(
             if groups.queue(group).is_none() || groups.tables.is_retired(group) {
                 return 0;
             }
-            queue::tidy(groups, group, 1);
+            groups.tidy_log(group);
         }
         push_queue(groups, group, &mut page)
     })?;

@@ -16,6 +16,7 @@
 //! is therefore returned once, even while partitions split.
 
 use forebay_core::admission::Units;
+use forebay_core::changes::Consumer;
 use forebay_core::derived::{self, Row};
 use forebay_core::digest::Digest;
 use forebay_core::expression::work::{Evaluation, pass_steps};
@@ -151,8 +152,13 @@ impl PageBuilder {
         self.items.extend_from_slice(item);
     }
 
-    /// Whether the group's derived tables have the writes that it had proposed when the read first asked.
-    fn is_delivered(&mut self, groups: &mut Groups, group: GroupOrdinal) -> Result<bool, Refusal> {
+    /// Whether the barrier's consumer has the writes that the group had proposed when the read first asked.
+    fn is_delivered(
+        &mut self,
+        groups: &mut Groups,
+        group: GroupOrdinal,
+        is_query: bool,
+    ) -> Result<bool, Refusal> {
         if groups.has_feed(group) && !groups.load_queue(group)? {
             return Ok(false);
         }
@@ -161,7 +167,13 @@ impl PageBuilder {
         // A new leader's queue can end before a position that the last one had proposed.
         let position = awaited.map_or(u64::MAX, |(_, position)| position).min(queue.due());
         self.awaited = Some((group, position));
-        Ok(queue.delivered().position >= position || planted::has(Flaw::SkipBarrier))
+        // Released clients name no consumer, but their Query can only be for a local index.
+        let number = if is_query {
+            Consumer::LocalIndexes.barrier_number()
+        } else {
+            self.budget.item_bytes_max
+        };
+        Ok(queue.barrier_cursor(number).position >= position || planted::has(Flaw::SkipBarrier))
     }
 
     fn take(
@@ -241,6 +253,7 @@ pub(in crate::shard) enum Continuation {
 
 /// A walk over part of a table.
 struct Walk<'a> {
+    is_query: bool,
     table: u64,
     epoch: u64,
     consistency: Consistency,
@@ -332,6 +345,7 @@ impl Items {
             }
         }
         let walk = Walk {
+            is_query: true,
             table: request.table.to_native(),
             epoch: request.epoch.to_native(),
             consistency,
@@ -377,6 +391,7 @@ impl Items {
         let from = Separator::before_hash(hash_first);
         let to = hash_last.checked_add(1).map(Separator::before_hash);
         let walk = Walk {
+            is_query: false,
             table: request.table.to_native(),
             epoch: request.epoch.to_native(),
             consistency,
@@ -454,7 +469,7 @@ impl Items {
         if is_barrier {
             groups.readable(group)?;
             page.read_from = None;
-            if !page.is_delivered(groups, group)? {
+            if !page.is_delivered(groups, group, walk.is_query)? {
                 if groups.now.since(caller.arrived_at) < DELIVERY_NANOS_MAX && !groups.stopping {
                     return Ok(Outcome::Wait(Wait::Queues, Some(Box::new(Progress::Page(page)))));
                 }

@@ -1,6 +1,6 @@
 //! Handlers for [requests about change queues and derived tables](ChangeRequest).
 
-use forebay_core::changes::{Config, Place, TRIM_ROWS_MAX};
+use forebay_core::changes::{Config, Consumer};
 use forebay_core::derived::{self, Row};
 use forebay_core::feed::rows::queue_key;
 use forebay_core::ids::{GroupId, TableId};
@@ -35,8 +35,6 @@ pub(super) const READ_BYTES_MAX: usize = 256 << 10;
 const FULL_READ_BYTES_MAX: usize = 4 << 10;
 /// Rows that one request reads or writes.
 pub(super) const ROWS_MAX: usize = 512;
-/// Trims that one request logs.
-const TRIMS_MAX: usize = 16;
 /// How long a watch waits.
 const WATCH_NANOS: u64 = Nanos::PER_SECOND / 2;
 
@@ -306,65 +304,19 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
     })
 }
 
-/// Closes a stream shard that is over, and trims while at least `rows_min` are delivered. What the store does not take
-/// now is logged next time.
-pub(super) fn tidy(groups: &mut Groups, group: GroupOrdinal, rows_min: u64) {
-    let epoch = groups.epoch(group);
-    if groups.queue(group).is_some_and(|queue| queue.is_shard_over(epoch)) {
-        let _ = groups
-            .log_queued(group, |queue, now, to| queue.configure(queue.config(), epoch, now, to));
-    }
-    if let Some((queue, _)) = groups.queue_mut(group) {
-        queue.drop_cursors(1);
-    }
-    for _ in 0..TRIMS_MAX {
-        let Some(queue) = groups.queue(group) else { return };
-        let (trimmed, delivered) = (queue.state().trimmed, queue.trimmable());
-        if delivered < trimmed.position + rows_min {
-            if rows_min == 1 && queue.has_unlogged_progress() {
-                let _ = groups.log_queued(group, |queue, now, to| queue.trim(trimmed, now, to));
-            }
-            return;
-        }
-        let position = delivered.min(trimmed.position + TRIM_ROWS_MAX);
-        // `forebay recover` can leave positions without a row.
-        let place = match groups.place_at(group, position) {
-            Ok(place) => Place { position, ..place.unwrap_or(trimmed) },
-            Err(Unread::Wait(page)) => {
-                groups.store.fetch(page);
-                return;
-            }
-            Err(Unread::Damaged) => return,
-        };
-        if !matches!(
-            groups.log_queued(group, |queue, now, to| queue.trim(place, now, to)),
-            Ok(Some(_))
-        ) {
-            return;
-        }
-    }
-}
-
 fn read(
     groups: &mut Groups,
     group: GroupOrdinal,
     acknowledged: Option<(u64, u64)>,
     records: &mut Vec<Vec<u8>>,
 ) -> Result<(), NotLogged> {
-    let mut delivered = groups.queue(group).expect("it runs").delivered();
-    if let Some((position, time_micros)) =
-        acknowledged.filter(|(position, _)| *position > delivered.position)
-    {
-        // **Rule F5.** After `forebay recover`, a position can belong to another record.
-        let place = groups.place_at(group, position)?;
-        delivered = place
-            .filter(|it| (it.position, it.time_micros) == (position, time_micros))
-            .unwrap_or(delivered);
+    if let Some(acknowledged) = acknowledged {
+        groups.acknowledge(group, Consumer::All, acknowledged)?;
     }
+    let delivered = groups.queue(group).expect("it runs").delivered();
     let bytes_max = if groups.lacks_space(group, 0) { FULL_READ_BYTES_MAX } else { READ_BYTES_MAX };
-    let (mut bytes, mut next_micros) = (0, groups.unix_micros());
+    let mut bytes = 0;
     let end = groups.store.queued(group, delivered.position + 1, false, &mut |record| {
-        next_micros = next_micros.min(record.place().time_micros);
         bytes += record.bytes().len();
         records.push(record.bytes().to_vec());
         if bytes < bytes_max && records.len() < ROWS_MAX { Visit::Continue } else { Visit::Stop }
@@ -379,14 +331,7 @@ fn read(
     if records.is_empty() {
         crate::shard::groups::feeds::read(end)?;
     }
-    let (queue, is_watched) = groups.queue_mut(group).expect("it runs");
-    queue.note_delivered(delivered, next_micros);
-    *is_watched |= records.is_empty();
-    // On a full disk, the next deliveries need the space of these records.
-    let is_urgent = queue.state().trimmed.position < queue.due().min(queue.trimmable())
-        && groups.is_disk_full(group);
-    groups.queues.has_news = true;
-    tidy(groups, group, if is_urgent { 1 } else { TRIM_ROWS_MAX });
+    *groups.queue_mut(group).expect("it runs").1 |= records.is_empty();
     Ok(())
 }
 

@@ -13,7 +13,8 @@
 //! The source has applied at least what the receiver had when it made the request. So only keys that the log has
 //! written or trimmed since then are at risk, and the pass leaves those as they are.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
+use std::ops::Bound;
 
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
@@ -119,8 +120,8 @@ pub(super) struct Pass {
     ranges_wanted: usize,
     /// Keys that the log has written since the request.
     written: HashSet<KeyHash>,
-    /// The farthest end of each sequence's trims since the request.
-    trimmed: HashMap<Vec<u8>, Vec<u8>>,
+    /// The farthest end of the trims since the request, by their first key.
+    trimmed: BTreeMap<Vec<u8>, Vec<u8>>,
     /// It also reads the overflow extents, because the state had corrupt pages.
     reads_extents: bool,
     /// A full disk has rejected an item, so the pass ends with this error; and the bytes left out since the last delete.
@@ -137,7 +138,7 @@ impl Pass {
             ranges: Vec::new(),
             ranges_wanted: 1,
             written: HashSet::new(),
-            trimmed: HashMap::new(),
+            trimmed: BTreeMap::new(),
             reads_extents,
             skipped: None,
             done: Amount::default(),
@@ -311,8 +312,10 @@ impl Pass {
                     .is_some_and(|((_, digest), item)| *digest == Some(Digest::of(key, item)));
                 let is_newer =
                     written.contains(&items.key_hash(key)) && !planted::has(Flaw::OverwriteNewer);
-                let trimmed_to = trim::sequence_of(key).and_then(|sequence| trimmed.get(sequence));
-                let is_trimmed = trimmed_to.is_some_and(|end| key < &end[..]);
+                let is_trimmed = trim::sequence_of(key).is_some_and(|sequence| {
+                    let firsts = (Bound::Included(sequence), Bound::Included(key));
+                    trimmed.range::<[u8], _>(firsts).any(|(_, end)| key < &end[..])
+                });
                 let is_kept = item.is_none() && planted::has(Flaw::KeepDeleted);
                 let bytes = key.len() + item.map_or(0, <[u8]>::len);
                 if !(is_same || is_newer || is_trimmed || is_kept) {

@@ -164,7 +164,7 @@ impl Partition {
             }
             (FeedCommand::Begin { .. }, _) | (_, None) => return None,
             (FeedCommand::Advance { position }, _) => {
-                let trimmed = self.rows.get(&self.feed.next_trimmed(position, u16::MAX));
+                let trimmed = self.rows.get(&self.feed.next_trimmed(position, u64::MAX));
                 let position_only =
                     Head { position: self.feed.next_trimmed(position, 0), ..Head::default() };
                 let trimmed = trimmed.map_or(position_only, |row| Record::trusted(row).head());
