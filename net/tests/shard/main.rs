@@ -48,6 +48,7 @@ mod routes;
 mod shell;
 mod slices;
 mod splits;
+mod sweeps;
 mod throughput;
 mod transactions;
 mod unable;

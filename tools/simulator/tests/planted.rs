@@ -53,7 +53,6 @@ forebay_core::catches! {
     Flaw::IgnoreVersions => by_seed(indexes, 0, "two effects"),
     Flaw::IgnoreFloor => by_seed(indexes, 2, "two effects"),
     Flaw::SweepMissesWrites => by_seed(indexes, 0, "expired"),
-    Flaw::KeepDeadRun => by_seed(indexes, 0, "lacks"),
     Flaw::ExpireStale => by_seed(indexes, 0, "lacks session"),
     Flaw::SkipBarrier => by_seed(indexes, 0, "a strong read"),
     Flaw::ChildSkipsBackfill => by_seed(indexes_and_splits, 0, "lacks"),
