@@ -100,6 +100,7 @@ impl Shard {
                     self.groups.queues.unloaded.push(group);
                     self.groups.tables.follow(&self.groups.store, group);
                     self.control.leadership_changed(group);
+                    self.items.metering.leadership_changed(&self.groups, group);
                     self.groups.context.metrics.leads_won.add(1);
                     if self.control.system.group == Some(group) {
                         self.control.system.forget();
@@ -107,6 +108,7 @@ impl Shard {
                 }
                 Event::StepsDown(group) => {
                     self.control.leadership_changed(group);
+                    self.items.metering.leadership_changed(&self.groups, group);
                     self.groups.context.metrics.leads_lost.add(1);
                     self.on_step_down(group);
                 }
@@ -276,7 +278,7 @@ impl Shard {
     /// turn's changes become visible even if the shard then goes idle.
     fn publish_metrics(&mut self, now: Nanos, fx: &mut Effects) {
         self.observe();
-        if !self.published_at(now) {
+        if !self.published_at(now) || self.observer.owes_walk {
             fx.wake_at = earliest([fx.wake_at, Some(self.observer.publish_at)]);
         }
     }

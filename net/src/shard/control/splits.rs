@@ -162,7 +162,7 @@ impl Control {
             return Some(self.size_splits.look_at);
         }
         self.size_splits.look_at = now + LOOK_NANOS;
-        let checkpoint = groups.store.stats().checkpoint_number;
+        let checkpoint = groups.store.checkpointer.number();
         let places = groups.replication.as_deref().map_or(0, |replication| replication.places());
         let is_news =
             checkpoint != self.size_splits.checkpoint || !self.size_splits.pending.is_empty();

@@ -266,7 +266,8 @@ impl Checkpointer {
         matches!(self.phase, Phase::Idle)
     }
 
-    pub(super) fn number(&self) -> u64 {
+    #[must_use]
+    pub fn number(&self) -> u64 {
         self.number
     }
 
