@@ -20,6 +20,7 @@
 //! | `cursor` | how far each other region of a global table is |
 //! | `queue` | [`Queue`]: the leader's state machine |
 
+pub mod check;
 mod config;
 mod consumer;
 mod cursor;

@@ -324,6 +324,7 @@ impl Queue {
             backlog_bytes: consumers.clone().map(|it| it.lag.bytes).max().unwrap_or(0),
             by_consumer: consumers.filter(|it| it.consumer != Consumer::All).collect(),
             is_disk_full: false,
+            checks: None,
             sweep: None,
             peers: self.peer_lags(now_micros).collect(),
             final_position: self

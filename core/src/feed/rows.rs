@@ -97,6 +97,12 @@ pub fn queue_state_key(group: GroupId) -> RowKey {
     key(group, QUEUE_STATE, 0)
 }
 
+/// The key of the [`Findings`](changes::check::Findings) about the table `target`. Since cluster version 14.
+#[must_use]
+pub fn check_key(group: GroupId, target: u64) -> RowKey {
+    key(group, CONFIG, (1 << 63) | target)
+}
+
 /// The key of the queue's record at `position`.
 #[must_use]
 pub fn queue_key(group: GroupId, position: u64) -> RowKey {

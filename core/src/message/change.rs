@@ -120,6 +120,8 @@ pub enum PartitionRequest {
     },
     /// Of a global table. Needs cluster version 12. The box keeps the other requests' encoding.
     Global(Box<GlobalRequest>),
+    /// A [`CheckRequest`](crate::changes::check::CheckRequest), in JSON. Needs cluster version 14.
+    Check(String),
 }
 
 /// See [`PartitionRequest::Global`].
@@ -151,7 +153,8 @@ pub enum GlobalRequest {
         /// Encoded keys and values.
         rows: Vec<(Vec<u8>, Vec<u8>)>,
     },
-    /// Like [`PartitionRequest::Slice`], with a 128-bit hash in place of each item.
+    /// Like [`PartitionRequest::Slice`], with a 128-bit hash in place of each item. [`ChangeReply::count`] is the
+    /// bytes that were read, or 0 from older releases.
     Hashes {
         /// The slice starts after this key.
         after: Vec<u8>,

@@ -21,6 +21,7 @@ mod runtime;
 mod streams;
 mod transactions;
 mod ttl;
+mod verification;
 
 pub use global_tables::PeerStats;
 pub use indexes::coordinator::{Coordinator, CoordinatorOptions, CoordinatorStats, IndexStats};

@@ -197,6 +197,7 @@ fn control_rows(table: u64) -> Vec<Row> {
         row("NOG", &ChangeRequest::List { tables: Vec::new() }),
         row("NO", &ChangeRequest::Catalog(CatalogRequest::Read { known: 0, after: 0 })),
         row("NO", &ChangeRequest::Partition(1, PartitionRequest::Slice { after: Vec::new() })),
+        row("NO", &ChangeRequest::Partition(1, PartitionRequest::Check(String::new()))),
         command("NOG", AdminCommand::Describe),
         command("NO", AdminCommand::Keys(KeyCommand::List)),
         command("N", AdminCommand::Keys(KeyCommand::Fetch { revision: None })),

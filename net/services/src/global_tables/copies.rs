@@ -1,44 +1,88 @@
-//! Schedules the copies that the partitions led here owe to other regions.
+//! The jobs that copy the partitions led here to other regions: Slice, Replicate, Copied.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use forebay_archive::Throttle;
-use futures_util::stream::FuturesUnordered;
+use forebay_core::global::Versioned;
+use forebay_core::message::{GlobalRequest, PartitionRequest};
+use futures_util::future::join_all;
 
-use super::{Shipper, Task};
-use crate::runtime::client::{Client, RETRY_PAUSE};
+use super::shipper::cursors;
+use super::{Shipper, global};
+use crate::runtime::ClusterError;
+use crate::runtime::client::{Client, Result};
+use crate::runtime::cluster::Partition;
 use crate::runtime::led::Led;
+use crate::runtime::scheduler::{Job, JobKind, JobSpec, bytes_of};
 
-/// Copies at once to one peer. Each has its own share, so that one that is cut off keeps no other waiting.
-const SCANS_MAX: usize = 4;
+/// Slices that travel at once.
+const COPY_SLICES: usize = 8;
+const DEADLINE: Duration = Duration::from_secs(3_600);
+
+/// Each peer that needs a copy, and its revision. Until the configuration is applied, writes without versions may be
+/// in flight.
+fn owed(partition: &Partition) -> Vec<(u64, u64)> {
+    let is_settled = partition.status.as_ref().is_some_and(|it| it.is_settled);
+    let owed = cursors(partition)
+        .filter(|(_, it)| is_settled && it.copy_after.is_some() && it.delivered.is_some());
+    owed.map(|(peer, cursor)| (peer, cursor.copy)).collect()
+}
 
 /// Never returns.
-pub(crate) async fn run(client: &Client, led: &Led, shipper: &Shipper, throttle: &Throttle) {
-    let (inbox, mut tasks) = (led.subscribe(), FuturesUnordered::new());
-    let (mut owed, mut running) = (BTreeMap::new(), BTreeSet::<(u64, u64)>::new());
-    loop {
-        for group in inbox.take() {
-            match led.get(group).ok().filter(|it| Shipper::copies(it).next().is_some()) {
-                Some(partition) => owed.insert(group, partition),
-                None => owed.remove(&group),
-            };
-        }
-        for task in owed.values().flat_map(|it| Shipper::copies(it)) {
-            let (Task::Copy(key), Ok(partition)) = (task, led.get(task.group())) else { continue };
-            if running.iter().filter(|it| it.1 == key.1).count() < SCANS_MAX && running.insert(key)
-            {
-                tasks.push(async move {
-                    match shipper.work(client, throttle, &partition, task).await {
-                        Ok(reported) => reported.into_iter().for_each(|it| _ = led.update(it)),
-                        // Another region's outage shows as that peer's lag.
-                        Err(_) => client.runtime.sleep(RETRY_PAUSE * 10).await,
-                    }
-                    key
-                });
+pub(crate) async fn run(client: &Client, led: &Led, shipper: &Shipper) {
+    let task = |group, (peer, revision)| async move {
+        let partition = led.get(group)?;
+        let region = partition.regions().and_then(|it| it.region_of(peer));
+        let (target, deadline) = (region.unwrap_or_default().to_owned(), Some(DEADLINE));
+        let job = client.job(JobSpec { target, deadline, ..partition.job(JobKind::Copy) });
+        while let Some(now) = led.get(group).ok().filter(|it| owed(it).contains(&(peer, revision)))
+        {
+            // Another region's outage is no fault of this node, so only the job shows the error.
+            if let Ok(reported) = job.step(copy(shipper, client, &job, &now, peer)).await {
+                led.update(reported);
             }
         }
-        if let Some(key) = inbox.or_next(&mut tasks).await {
-            running.remove(&key);
+        Ok(())
+    };
+    led.run_jobs(owed, task).await;
+}
+
+/// Copies some slices, and notes the progress.
+async fn copy(
+    shipper: &Shipper,
+    local: &Client,
+    job: &Job,
+    partition: &Partition,
+    peer: u64,
+) -> Result<Partition> {
+    let (_, cursor) = cursors(partition).find(|(it, _)| *it == peer).ok_or(ClusterError::Stale)?;
+    job.reach(cursor.copy_after.as_deref().ok_or(ClusterError::Stale)?);
+    let (remote, table) = shipper.remote(local, partition, peer).await?;
+    let (mut up_to, mut slices) = (cursor.copy_after.clone(), Vec::new());
+    while slices.len() < COPY_SLICES
+        && let Some(after) = up_to.take()
+    {
+        let (mut slice, now) = local.ask(partition, PartitionRequest::Slice { after }).await?;
+        if !now.status.as_ref().is_some_and(|it| it.is_settled)
+            || now.regions().map(|it| it.copy) != Some(cursor.copy)
+        {
+            return Ok(now);
         }
+        job.charge(bytes_of(&slice.rows));
+        // The peer would ignore these. Its floor can fall, but only with a change of the members.
+        slice.rows.retain(|(key, value)| {
+            let target = remote.known(peer, key);
+            let both = target.as_ref().and_then(|it| it.regions()).zip(now.regions());
+            both.is_none_or(|(its, own)| {
+                Versioned::of(value).written_micros() >= its.floor_micros
+                    || its.takes_old_updates()
+                    || its.members != own.members
+            })
+        });
+        slices.push(slice.rows);
+        up_to = slice.next;
     }
+    let sent = join_all(slices.into_iter().map(|rows| remote.replicate(table, peer, rows))).await;
+    sent.into_iter().collect::<Result<()>>()?;
+    let request = global(GlobalRequest::Copied { peer, copy: cursor.copy, up_to });
+    Ok(local.ask(partition, request).await?.1)
 }

@@ -34,10 +34,11 @@ pub(crate) use expiry::TtlChecks;
 pub(crate) use overseer::Overseer;
 pub use shipper::PeerStats;
 pub(crate) use shipper::{Shipper, Task, add_stats};
+pub(crate) use verify::compare_slice;
 
 /// A client for each other region.
 #[derive(Default)]
-struct Remotes(RefCell<BTreeMap<String, Rc<Client>>>);
+pub(crate) struct Remotes(RefCell<BTreeMap<String, Rc<Client>>>);
 
 impl Remotes {
     fn get(&self, local: &Client, region: &str) -> Result<Rc<Client>> {

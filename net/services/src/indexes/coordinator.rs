@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{Runtime, Throttle};
+use forebay_archive::Runtime;
 use forebay_core::changes::{BaseConfig, Config, IndexTarget, Limits, QueueStatus};
 use forebay_core::derived::stream::stored_micros;
 use forebay_core::global::{PeerState, ReplicaChange};
@@ -22,9 +22,8 @@ use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
 use forebay_core::table::{IndexState, Progress, TableRecord, TableSettings, to_json};
 use futures_util::future::{join_all, join3};
 
-use super::verify::Verifier;
+use super::verifications;
 use crate::global_tables::Overseer;
-use crate::runtime::ClusterError;
 use crate::runtime::catalog::{Catalog, Table};
 use crate::runtime::client::{Client, Result};
 use crate::runtime::cluster::{Partition, Transport, cover_all};
@@ -44,8 +43,8 @@ pub struct CoordinatorOptions {
     pub compare_pause: Duration,
     /// How long a forced removal waits for an unreachable region.
     pub removal_timeout: Duration,
-    /// The rate at which verification reads.
-    pub verify_bytes_per_second: u64,
+    /// How often the indexes and replicas of a table without writes are verified.
+    pub idle_verify_interval: Duration,
     /// Of each partition's queue.
     pub limits: Limits,
 }
@@ -59,7 +58,7 @@ impl Default for CoordinatorOptions {
             verify_interval: Duration::from_secs(6 * 3_600),
             compare_pause: Duration::from_secs(60),
             removal_timeout: Duration::from_secs(20),
-            verify_bytes_per_second: 4 << 20,
+            idle_verify_interval: Duration::from_secs(7 * 86_400),
             limits: Limits::default(),
         }
     }
@@ -85,24 +84,11 @@ pub struct IndexStats {
     pub state: IndexState,
 }
 
-/// The last verification of an index by this coordinator.
-#[derive(Clone, Copy)]
-struct Verified {
-    /// It covers the writes up to this time.
-    began_micros: u64,
-    /// The time of the result before it, which a wrong clock may have put into the future.
-    replaced_micros: u64,
-    ended_at: Duration,
-    differences: u64,
-}
-
 /// See the module's docs.
 pub struct Coordinator {
     client: Client,
     options: CoordinatorOptions,
     catalog: RefCell<Rc<Catalog>>,
-    /// By an index's table and backfill.
-    verified: RefCell<BTreeMap<(u64, u64), Verified>>,
     /// The stream tables that have no orphaned shards. Only a recovery leaves any, and it restarts the process.
     without_orphans: RefCell<BTreeSet<u64>>,
 }
@@ -114,20 +100,15 @@ impl Coordinator {
         runtime: Rc<dyn Runtime>,
         options: CoordinatorOptions,
     ) -> Coordinator {
-        let (catalog, verified, without_orphans) = Default::default();
-        Coordinator {
-            client: Client::new(cluster, runtime),
-            options,
-            catalog,
-            verified,
-            without_orphans,
-        }
+        let (catalog, without_orphans) = Default::default();
+        Coordinator { client: Client::new(cluster, runtime), options, catalog, without_orphans }
     }
 
     /// Never returns. It works while its node leads the system group. The future may be dropped at any time.
     pub async fn run(&self) {
         let overseer = Overseer::new(&self.client, &self.catalog, self.options);
-        join3(self.run_rounds(), self.run_verifications(), overseer.run()).await;
+        let verifications = verifications::run(&self.client, &self.catalog, self.options);
+        join3(self.run_rounds(), verifications, overseer.run()).await;
     }
 
     /// The statistics now.
@@ -339,89 +320,11 @@ impl Coordinator {
                     (progress.backfilled, progress.percent) = (backfill, 100);
                 }
             }
-            if let Some(own) = self.verified.borrow().get(&(table, backfill))
-                && (own.began_micros > progress.verified_micros
-                    || own.replaced_micros == progress.verified_micros)
-            {
-                (progress.verified_micros, progress.differences) =
-                    (own.began_micros, own.differences);
-            }
             indexes.insert(index.name.clone(), progress);
         }
         let mut streams = config.stream_table.into_iter().flat_map(of);
         let is_stream_full = streams.any(|it| it.status.as_ref().is_some_and(|it| it.is_disk_full));
         Progress { revision: config.revision, applied, indexes, is_stream_full }
-    }
-
-    async fn run_verifications(&self) {
-        let (runtime, throttle) =
-            (&*self.client.runtime, Throttle::new(self.options.verify_bytes_per_second));
-        loop {
-            runtime.sleep(self.options.check_interval).await;
-            let catalog = Rc::clone(&self.catalog.borrow());
-            let configs = catalog
-                .bases()
-                .filter_map(|table| Some((table, catalog.config(table, self.options.limits)?)));
-            let configs: Vec<_> = configs.collect();
-            let current = |key: &(u64, u64)| {
-                configs
-                    .iter()
-                    .flat_map(|(_, it)| &it.indexes)
-                    .any(|it| (it.table, it.backfill) == *key)
-            };
-            self.verified.borrow_mut().retain(|key, _| current(key));
-            for (table, config) in &configs {
-                for target in &config.indexes {
-                    // One that fails is due again at once.
-                    let _ = self.verify(table, config, target, &throttle).await;
-                }
-            }
-            self.client.retain_routes(|_| false);
-        }
-    }
-
-    /// Verifies an index, if that is due.
-    async fn verify(
-        &self,
-        table: &Table,
-        config: &BaseConfig,
-        target: &IndexTarget,
-        throttle: &Throttle,
-    ) -> Result<()> {
-        let (runtime, key) = (&*self.client.runtime, (target.table, target.backfill));
-        let progress = &table.settings.feature_state.indexes[&target.index.name].progress;
-        let (interval, replaced_micros) = (self.options.verify_interval, progress.verified_micros);
-        let ended_at = self.verified.borrow().get(&key).map(|own| own.ended_at);
-        let is_due = |now_micros: u64| {
-            Duration::from_micros(now_micros.abs_diff(replaced_micros.max(target.backfill)))
-                >= interval
-                && ended_at.is_none_or(|at| runtime.elapsed() >= at + interval)
-        };
-        if progress.backfilled < target.backfill || !is_due(runtime.now_micros()) {
-            return Ok(());
-        }
-        // The shards' time counts, because this node's clock may be wrong.
-        let leader = self.client.cluster.system_leader().ok_or(ClusterError::Stale)?;
-        let began_micros =
-            self.client.call(leader, ChangeRequest::List { tables: vec![0] }).await?.now_micros;
-        if !is_due(began_micros) {
-            return Ok(());
-        }
-        let verifier =
-            Verifier { client: &self.client, throttle, table: table.record.id.0, config, target };
-        let differences = verifier.count_differences().await?;
-        self.client.cluster.system_leader().ok_or(ClusterError::Stale)?;
-        if differences > 0 {
-            let (table, index) = (&table.record.name, &target.index.name);
-            tracing::error!(
-                "the index {index} differs from its table {table} in {differences} row(s); run `forebay admin rebuild-index {table} --index {index}`"
-            );
-        }
-        self.verified.borrow_mut().insert(
-            key,
-            Verified { began_micros, replaced_micros, ended_at: runtime.elapsed(), differences },
-        );
-        Ok(())
     }
 }
 

@@ -13,10 +13,12 @@
 //! | `rows` | the rows that a change or an item gives |
 //! | `pump` | on every node: delivers, backfills and sweeps the partitions that it leads |
 //! | `coordinator` | on the system leader's node: configures partitions, and reports progress |
+//! | `verifications` | on the system leader's node: begins the verifications that are due, and reports them |
 //! | `verify` | compares an index with its table while both change |
 
 mod backfill;
 pub(crate) mod coordinator;
 pub(crate) mod pump;
 mod rows;
-mod verify;
+mod verifications;
+pub(crate) mod verify;

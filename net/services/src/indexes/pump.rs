@@ -12,14 +12,14 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{Runtime, Throttle};
+use forebay_archive::Runtime;
 use forebay_core::changes::Record;
 use forebay_core::message::{ChangeRequest, PartitionRequest};
 use futures_util::StreamExt;
-use futures_util::future::{join, join_all, join4};
+use futures_util::future::{join, join_all, join5};
 use futures_util::stream::FuturesUnordered;
 
-use super::backfill::Backfills;
+use super::backfill;
 use super::rows;
 use crate::global_tables::{PeerStats, Shipper, Task, add_stats, copies};
 use crate::runtime::ClusterError;
@@ -28,25 +28,20 @@ use crate::runtime::cluster::{Partition, Transport};
 use crate::runtime::led::Led;
 use crate::streams;
 use crate::ttl::Sweeps;
+use crate::verification;
 
 /// The pace of a [`Pump`].
 #[derive(Clone, Copy, Debug)]
 pub struct PumpOptions {
     /// How often the pump lists its partitions.
     pub list_interval: Duration,
-    /// The rate of all backfills together.
-    pub backfill_bytes_per_second: u64,
     /// The least pause between two sweeps of a partition.
     pub ttl_pause: Duration,
 }
 
 impl Default for PumpOptions {
     fn default() -> PumpOptions {
-        PumpOptions {
-            list_interval: Duration::from_secs(1),
-            backfill_bytes_per_second: 16 << 20,
-            ttl_pause: Duration::from_secs(1),
-        }
+        PumpOptions { list_interval: Duration::from_secs(1), ttl_pause: Duration::from_secs(1) }
     }
 }
 
@@ -103,7 +98,6 @@ struct State {
 pub struct Pump {
     client: Client,
     options: PumpOptions,
-    backfill_throttle: Throttle,
     led: Led,
     state: RefCell<State>,
     shipper: Shipper,
@@ -115,7 +109,6 @@ impl Pump {
         Pump {
             client: Client::new(cluster, runtime),
             options,
-            backfill_throttle: Throttle::new(options.backfill_bytes_per_second),
             led: Led::default(),
             state: RefCell::default(),
             shipper: Shipper::default(),
@@ -124,11 +117,12 @@ impl Pump {
 
     /// Never returns. The future may be dropped at any time.
     pub async fn run(&self) {
-        let Pump { client, led, backfill_throttle: throttle, .. } = self;
-        let backfills = Backfills { client, led, throttle };
-        let copies = copies::run(client, led, &self.shipper, throttle);
+        let Pump { client, led, .. } = self;
+        let backfills = backfill::run(client, led);
+        let verifications = verification::ranges::run(client, led);
+        let copies = copies::run(client, led, &self.shipper);
         let sweeps = Sweeps::new(client, led, self.options.ttl_pause);
-        join4(self.run_deliveries(), backfills.run(), copies, sweeps.run()).await;
+        join5(self.run_deliveries(), backfills, verifications, copies, sweeps.run()).await;
     }
 
     async fn run_deliveries(&self) {
@@ -268,8 +262,7 @@ impl Pump {
 
     async fn ship(&self, task: Task) -> Result<()> {
         let partition = self.led.get(task.group())?;
-        let reported =
-            self.shipper.work(&self.client, &self.backfill_throttle, &partition, task).await?;
+        let reported = self.shipper.work(&self.client, &partition, task).await?;
         reported.into_iter().for_each(|it| _ = self.led.update(it));
         Ok(())
     }

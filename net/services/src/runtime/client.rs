@@ -68,6 +68,16 @@ impl Walk {
         Walk { at: key.to_vec(), after: key.to_vec() }
     }
 
+    /// A walk over this key and those after it.
+    pub(crate) fn starting_at(key: &[u8]) -> Walk {
+        let after = match key.split_last() {
+            Some((last @ 1.., rest)) => [rest, &[last - 1], &[u8::MAX; 8]].concat(),
+            Some((_, rest)) => rest.to_vec(),
+            None => Vec::new(),
+        };
+        Walk { at: key.to_vec(), after }
+    }
+
     /// All keys before this one were read.
     pub(crate) fn first_unread(&self) -> Vec<u8> {
         if self.at == self.after { [&self.at[..], &[0]].concat() } else { self.at.clone() }

@@ -36,7 +36,6 @@ impl Inbox {
     }
 
     /// Waits until the inbox is not empty.
-    #[allow(dead_code)]
     pub(crate) async fn changed(&self) {
         poll_fn(|context| self.poll(context.waker())).await;
     }

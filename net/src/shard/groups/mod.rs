@@ -200,7 +200,7 @@ impl Groups {
     }
 
     /// Like [`Groups::propose`], for a reserved row, which gets no record.
-    pub(super) fn propose_row(
+    pub(in crate::shard) fn propose_row(
         &mut self,
         group: GroupOrdinal,
         key: &[u8],

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use forebay_core::changes::check::Order;
 use forebay_core::changes::{Change, Config, Place, Queue, Record, State, Tail};
 use forebay_core::derived::index::check_item;
 use forebay_core::entry::Write;
@@ -51,6 +52,8 @@ pub(in crate::shard) struct Queues {
     pub(super) missing_page: Option<PageRef>,
     /// When each group's log is [tidied](Groups::tidy_soon) next, in that order.
     pub(super) untidy: VecDeque<(Nanos, GroupOrdinal)>,
+    /// The orders of verifications, by group id and target, each with the time at which it lapses.
+    pub(in crate::shard) checks: BTreeMap<(u64, u64), (Order, Nanos)>,
     /// Groups that have just become leaders here.
     pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
     /// The queues that the next watch lists.
@@ -147,7 +150,7 @@ impl Groups {
         self.tidy_soon(group);
     }
 
-    fn stored_json<T: DeserializeOwned>(
+    pub(in crate::shard) fn stored_json<T: DeserializeOwned>(
         &self,
         group: GroupOrdinal,
         key: &[u8],

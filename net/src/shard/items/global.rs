@@ -58,6 +58,7 @@ impl Items {
             GlobalRequest::Hashes { after } => {
                 reply.version = version(groups, group)?;
                 reply.next = slice(groups, caller, group, &after, |key, value| {
+                    reply.count += (key.len() + value.len()) as u64;
                     let (value, mut hashed) = (Versioned::of(value), Vec::new());
                     let hash = value.item().map(|item| Digest::of(key, item).to_bytes());
                     let content = hash.as_ref().map_or(value.content, |hash| Content::Item(hash));

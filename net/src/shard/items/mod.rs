@@ -16,6 +16,7 @@
 //! Each handler finds the key's group, does what it can without waiting, and returns the rest as an
 //! [`Outcome`](crate::shard::request::dispatch::Outcome).
 
+mod check;
 mod coalesce;
 pub(super) mod feed;
 mod global;

@@ -138,6 +138,9 @@ impl Items {
             _ if groups.queue(group).is_none() => {
                 return Err(unfit("the partition has no configuration"));
             }
+            PartitionRequest::Check(json) => {
+                return super::check::serve(groups, group, &json, reply);
+            }
             PartitionRequest::Tick => {
                 groups.log_queued(group, |queue, now, to| queue.tick(now, to))?
             }
@@ -284,6 +287,7 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
     let status = groups.queue(group).map(|queue| {
         let mut status = queue.status(groups.unix_micros());
         status.sweep = groups.sweep_urgency(group);
+        status.checks = super::check::orders(groups, group);
         // A prepared transaction may still commit.
         status.final_position.take_if(|_| groups.locks(group).is_some_and(|it| it.count() > 0));
         // This deletes disabled streams, which one full replica must not do while writes go on.

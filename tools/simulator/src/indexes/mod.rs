@@ -39,6 +39,7 @@ use forebay_core::table::{
 };
 use forebay_core::time::Nanos;
 use forebay_net::machine::Machine;
+use forebay_services::scheduler::{Scheduler, SchedulerOptions};
 use forebay_services::{
     CallError, Coordinator, CoordinatorOptions, Pump, PumpOptions, Reply, Request, Transport,
 };
@@ -130,6 +131,11 @@ impl Transport for Host<Shared> {
 
     fn system_leader(&self) -> Option<SocketAddr> {
         self.shared.borrow().system_leaders[self.node]
+    }
+
+    fn scheduler(&self) -> Scheduler {
+        // A backfill lasts long enough for faults and splits.
+        Scheduler::new(SchedulerOptions { copy_bytes_per_second: 48 << 10, ..Default::default() })
     }
 
     fn call<'a>(
@@ -242,8 +248,6 @@ impl Indexing {
     ) -> Box<dyn Machine> {
         let host = Rc::new(Host::new(node, Rc::clone(&self.shared), seed, local, unix_micros(now)));
         let options = PumpOptions {
-            // A backfill lasts long enough for faults and splits.
-            backfill_bytes_per_second: 16 << 10,
             // Sweeps often meet a renewal in flight.
             ttl_pause: Duration::from_millis(50),
             ..PumpOptions::default()
@@ -263,6 +267,7 @@ impl Indexing {
             check_interval: Duration::from_millis(500),
             purge_interval: Duration::from_secs(1),
             verify_interval: Duration::from_secs(3),
+            idle_verify_interval: Duration::from_secs(4),
             compare_pause: Duration::from_secs(1),
             removal_timeout: Duration::from_secs(1),
             limits,

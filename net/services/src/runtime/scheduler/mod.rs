@@ -12,8 +12,10 @@
 //! | `spec` | describes a job, and its status |
 //! | `schedule` | the state machine: turns, budgets, back-off |
 //! | `set` | runs one task for each job that is due |
+//! | `partitions` | the same for the jobs that the led partitions need |
 //! | this one | shares the state machine between a node's threads, and does the waiting |
 
+mod partitions;
 mod schedule;
 mod set;
 mod spec;
@@ -30,6 +32,11 @@ use tokio::sync::Notify;
 use schedule::{JobId, Schedule, Turn};
 pub use set::JobSet;
 pub use spec::{Budget, JobKind, JobSpec, JobStatus, SchedulerOptions, hashes};
+
+/// What a job is charged for these keys and values.
+pub(crate) fn bytes_of(rows: &[(Vec<u8>, Vec<u8>)]) -> u64 {
+    rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
+}
 
 /// Clones share one schedule. All threads that use it need runtimes with the same [`Runtime::elapsed`].
 #[derive(Clone, Debug, Default)]
@@ -134,7 +141,7 @@ impl Job {
         result
     }
 
-    /// Counts bytes that were read. They delay the next turns on the job's budget.
+    /// Counts bytes that were read or written. They delay the next turns on the job's budget.
     pub fn charge(&self, bytes: u64) {
         self.update_and_wake(|schedule, id, now| schedule.charge(id, bytes, now));
     }

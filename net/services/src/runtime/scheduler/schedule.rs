@@ -262,7 +262,7 @@ impl Schedule {
 
     /// Returns how long the budget takes to cover what was charged.
     pub(super) fn charge(&mut self, id: JobId, bytes: u64, now: Duration) -> Duration {
-        let shard_rate = self.options.shard_bytes_per_second;
+        let shard_rate = self.jobs[&id].spec.kind.bytes_per_second(&self.options);
         let (job, pool) = self.entry(id);
         (job.bytes, job.step_bytes) = (job.bytes + bytes, job.step_bytes + bytes);
         if bytes > 0 && !job.is_on_shard() && job.step_bytes > job.failed_bytes {
@@ -270,7 +270,7 @@ impl Schedule {
         }
         job.review_boost(now);
         let rate = match job.spec.budget {
-            Budget::Shard(_) => shard_rate / job.spec.kind.weight(),
+            Budget::Shard(_) => shard_rate,
             Budget::Node { bytes_per_second } => bytes_per_second,
         };
         let rate = rate.max(1).saturating_mul(job.boost.0);

@@ -35,6 +35,11 @@ impl<K: Clone + Ord> JobSet<K> {
         });
     }
 
+    /// The tasks that have not ended.
+    pub fn count(&self) -> usize {
+        self.tasks.borrow().len()
+    }
+
     /// Cancels the key's task, if it runs.
     pub fn cancel(&self, key: &K) {
         self.tasks.borrow_mut().remove(key).inspect(AbortHandle::abort);

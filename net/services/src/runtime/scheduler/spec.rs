@@ -9,15 +9,24 @@ use serde::{Deserialize, Serialize};
 /// The limits of a node's jobs.
 #[derive(Clone, Copy, Debug)]
 pub struct SchedulerOptions {
-    /// The rate of a shard's backfills and copies while none is behind. Sweeps get half, verifications a quarter.
-    pub shard_bytes_per_second: u64,
+    /// A shard's rate while it runs only backfills and copies, and none is behind.
+    pub copy_bytes_per_second: u64,
+    /// The same for sweeps.
+    pub sweep_bytes_per_second: u64,
+    /// The same for verifications.
+    pub verify_bytes_per_second: u64,
     /// The jobs of one kind that run at once on [`Budget::Node`]. Each holds a replay's memory.
     pub node_steps_max: usize,
 }
 
 impl Default for SchedulerOptions {
     fn default() -> SchedulerOptions {
-        SchedulerOptions { shard_bytes_per_second: 16 << 20, node_steps_max: 2 }
+        SchedulerOptions {
+            copy_bytes_per_second: 32 << 20,
+            sweep_bytes_per_second: 8 << 20,
+            verify_bytes_per_second: 4 << 20,
+            node_steps_max: 2,
+        }
     }
 }
 
@@ -70,12 +79,12 @@ impl JobKind {
         }
     }
 
-    /// What a byte costs on a shard's budget. Work that recurs is slower than work that a user waits for.
-    pub(super) fn weight(self) -> u64 {
+    /// Its rate on a shard's budget. Work that recurs is slower than work that a user waits for.
+    pub(super) fn bytes_per_second(self, options: &SchedulerOptions) -> u64 {
         match self {
-            JobKind::VerifyIndex | JobKind::VerifyRegion => 4,
-            JobKind::Ttl | JobKind::Purge => 2,
-            _ => 1,
+            JobKind::VerifyIndex | JobKind::VerifyRegion => options.verify_bytes_per_second,
+            JobKind::Ttl | JobKind::Purge => options.sweep_bytes_per_second,
+            _ => options.copy_bytes_per_second,
         }
     }
 }
@@ -138,7 +147,7 @@ pub struct JobStatus {
     pub ranges: u64,
     /// The share of the table that is left, from 0 to 1.
     pub share_left: f64,
-    /// What those ranges have read.
+    /// What those ranges have read or written.
     pub bytes: u64,
     /// Their average rate.
     pub bytes_per_second: u64,
