@@ -3,7 +3,7 @@
 //! No write is proposed before the leader has loaded the queue (**Rule F3**). The
 //! [handlers](crate::shard::items::queue) serve pumps and the coordinator.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_core::changes::check::Order;
 use forebay_core::changes::{Change, Config, Place, Queue, Record, State, Tail};

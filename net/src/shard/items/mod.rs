@@ -9,6 +9,7 @@
 //! | [`feed`] | a pump's requests about change feeds |
 //! | [`queue`] | requests about change queues and derived tables |
 //! | [`sweep`] | slices of a partition, and the deletion of expired rows |
+//! | [`check`] | orders and findings of verifications |
 //! | [`lists`] | the pages of both kinds of lists |
 //! | [`restore`] | loads a restored table |
 //! | [`transact`] | the steps of transactions |
