@@ -470,6 +470,8 @@ shard_metrics! {
     Counter checkpoint_written_bytes;
     /// Size of the pages file.
     Gauge pages_file_bytes;
+    /// Bytes of the current trees' pages, without those that await reuse.
+    Gauge pages_live_bytes;
     /// Unused blocks in the pages file.
     Gauge pages_free_blocks;
     /// Bytes of the pages file that were released to the file system.

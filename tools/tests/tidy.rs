@@ -41,9 +41,10 @@ const RANKS: [(&str, u8); 12] = [
 ];
 
 /// The only files with unsafe code, and what for.
-const UNSAFE: [(&str, &str); 18] = [
+const UNSAFE: [(&str, &str); 19] = [
     ("bench/src/allocations.rs", "counting allocator"),
     ("bench/peers/src/lmdb.rs", "a memory map"),
+    ("bench/src/figures/librocksdb.rs", "RocksDB's C API"),
     ("bench/src/sys.rs", "system calls of the load generator"),
     ("net/src/lane/queue.rs", "single-producer queue"),
     ("net/src/lane/tests.rs", "its tests"),

@@ -247,8 +247,9 @@ fn ask_facts(mut stream: &TcpStream) -> std::io::Result<Vec<(String, String)>> {
     }
     let text = String::from_utf8_lossy(&text);
     let mut facts = Vec::new();
-    if let Some(version) = text.lines().find_map(|line| line.strip_prefix("redis_version:")) {
-        facts.push(("redis_version".to_owned(), version.to_owned()));
+    for name in ["redis_version", "valkey_version"] {
+        let version = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        facts.extend(version.map(|version| (name.to_owned(), version.to_owned())));
     }
     for setting in ["appendonly", "appendfsync"] {
         let mut lines = text.lines().skip_while(|line| *line != setting);

@@ -202,6 +202,7 @@ fn measure(
         scheme: Scheme::Floor,
         authority: server.address.to_string(),
         certificates: None,
+        attributes: None,
     };
     let target = Arc::new(Floor::setup(&url, CONNECT_TIMEOUT)?);
     let plan = Plan {

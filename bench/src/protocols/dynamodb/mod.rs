@@ -8,7 +8,8 @@
 //! A record is an item of `id` (S), `n` (S, where records have a sort key) and `v` (B, so base64 on
 //! the wire: a third more bytes, which is part of what this API costs). Gets are strongly consistent
 //! unless told otherwise. A scan is a `Scan` that starts behind the record; where records have a sort
-//! key it is a `Query`, since nobody who knows the partition key would scan.
+//! key it is a `Query`, since nobody who knows the partition key would scan. With `?attributes=N` in
+//! the URL, random texts `field1`, `field2`, … of the value's length make up N attributes.
 //!
 //! HTTP/1.1 answers one request at a time, and pipelining is not something that endpoints promise.
 //! So with a depth of more than one the rest waits in the connection's queue, as it would in an
@@ -23,9 +24,10 @@ mod sigv4;
 mod tests;
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine as _;
@@ -50,6 +52,14 @@ const TABLE_POLL: Duration = Duration::from_millis(500);
 const CONTENT_TYPE: &[u8] = b"application/x-amz-json-1.0";
 /// How many buffers of bodies are kept.
 const SPARE_MAX: usize = 1024;
+
+/// The access keys of the clusters that this process has started.
+static OWN_KEYS: Mutex<BTreeMap<SocketAddr, [String; 2]>> = Mutex::new(BTreeMap::new());
+
+/// Signs all requests to `address` with this id and secret, whatever the environment has.
+pub(crate) fn sign_with(address: SocketAddr, key: [String; 2]) {
+    OWN_KEYS.lock().expect("no holder panics").insert(address, key);
+}
 
 /// What is asked for: the last part of `X-Amz-Target`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +93,8 @@ struct Endpoint {
     /// As a JSON string, quotes included.
     table: String,
     sort_digits: usize,
+    /// Text attributes besides the key and the value.
+    fields: u8,
     consistent: bool,
 }
 
@@ -107,7 +119,14 @@ impl DynamoDb {
         open: impl FnOnce(TcpStream) -> Result<Box<dyn Stream>, BenchError>,
     ) -> Result<DynamoDb, BenchError> {
         let address = url.resolve()?;
-        let (credentials, whose) = credentials_from(|name| std::env::var(name).ok());
+        let (mut credentials, mut whose) = credentials_from(|name| std::env::var(name).ok());
+        if let Some([access_key, secret_key]) =
+            OWN_KEYS.lock().expect("no holder panics").get(&address).cloned()
+        {
+            credentials =
+                Credentials { access_key, secret_key, session_token: None, ..credentials };
+            whose = "a key of the cluster that this command started";
+        }
         // The port that a scheme means by itself is not said: what is signed is what is sent.
         let host = match url.scheme {
             Scheme::DynamoDbTls => url.authority.strip_suffix(":443").unwrap_or(&url.authority),
@@ -118,6 +137,7 @@ impl DynamoDb {
             credentials,
             table: serde_json::to_string(setup.table).expect("a string is JSON"),
             sort_digits: setup.sort_digits,
+            fields: url.attributes.map_or(0, |all| all - 2 - u8::from(setup.sort_digits > 0)),
             consistent: setup.consistent,
         };
         let stream = TcpStream::connect_timeout(&address, setup.timeout)
@@ -248,7 +268,9 @@ impl DynamoDbCodec {
                 let from = body.len();
                 body.resize(from + value.len().div_ceil(3) * 4, 0);
                 BASE64.encode_slice(value, &mut body[from..]).expect("the length is base64's");
-                body.extend_from_slice(b"\"}}");
+                body.extend_from_slice(b"\"}");
+                write_fields(self.endpoint.fields, request.key(), value, body);
+                body.push(b'}');
                 if let Request::PutExisting { .. } = request {
                     body.extend_from_slice(b",\"ConditionExpression\":\"attribute_exists(id)\"");
                 }
@@ -321,6 +343,25 @@ impl DynamoDbCodec {
         self.signer.authorize(&signed, &date, &mut push);
         push(b"\r\n\r\n");
         push(body);
+    }
+}
+
+/// Appends text attributes that depend on the key and the value.
+fn write_fields(count: u8, key: &[u8], value: &[u8], body: &mut Vec<u8>) {
+    if count == 0 {
+        return;
+    }
+    let mut state = u64::from(crc32fast::hash(key)) << 32 | u64::from(crc32fast::hash(value));
+    for number in 1..=count {
+        write!(body, r#","field{number}":{{"S":""#).expect("writing to memory succeeds");
+        let end = body.len() + value.len();
+        while body.len() < end {
+            // The 32 characters from `^` on need no escapes.
+            let random = forebay_core::random::next(&mut state).to_le_bytes();
+            body.extend_from_slice(&random.map(|byte| b'^' + byte % 32));
+        }
+        body.truncate(end);
+        body.extend_from_slice(b"\"}");
     }
 }
 

@@ -10,6 +10,7 @@ fn endpoint(sort_digits: usize) -> Endpoint {
         credentials,
         table: "\"t\"".to_owned(),
         sort_digits,
+        fields: 0,
         consistent: true,
     }
 }
@@ -67,6 +68,19 @@ fn bodies_are_those_of_the_api() {
     let create = create_body(&endpoint(2), &["id", "n"]);
     let create: serde_json::Value = serde_json::from_str(&create).unwrap();
     assert_eq!(create["KeySchema"][1], json!({"AttributeName": "n", "KeyType": "RANGE"}));
+}
+
+#[test]
+fn further_attributes_have_the_values_length_and_change_with_it() {
+    let [first, second] = [[1; 105], [2; 105]].map(|value| {
+        let (codec, mut body) =
+            (DynamoDbCodec::new(Endpoint { fields: 8, ..endpoint(0) }), Vec::new());
+        codec.write_body(Request::Put { key: b"user1", value: &value }, &mut body);
+        serde_json::from_slice::<serde_json::Value>(&body).unwrap()["Item"].take()
+    });
+    assert_eq!(first.as_object().unwrap().len(), 10);
+    assert_eq!(first["field8"]["S"].as_str().unwrap().len(), 105);
+    assert!(first["field1"] != second["field1"] && first["field1"] != first["field2"]);
 }
 
 fn answer(status: &str, body: &str) -> Vec<u8> {

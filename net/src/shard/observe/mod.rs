@@ -8,6 +8,7 @@ use forebay_core::message::{ErrorCode, Kind};
 use forebay_core::paxos::{MemberRole, RoleName};
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
+use forebay_storage::block::BLOCK_BYTES;
 use forebay_storage::store::{GroupOrdinal, StoreFailure, StoreStats};
 
 use crate::link::Links;
@@ -304,6 +305,7 @@ impl Groups {
             .checkpoint_written_pages
             .set_total(stats.checkpoint_written_bytes / stats.page_bytes);
         metrics.pages_file_bytes.set(stats.pages_file_bytes);
+        metrics.pages_live_bytes.set(stats.pages_live_blocks * BLOCK_BYTES as u64);
         metrics.pages_returned_bytes.set(stats.pages_returned_bytes);
         metrics.pages_moved_bytes.set_total(stats.pages_moved_bytes);
         metrics.pages_free_blocks.set(stats.pages_free_blocks);
