@@ -246,6 +246,12 @@ bugs! {
         KeepDeadRun,
         /// A strongly consistent read of an index does not wait for its table's backlog.
         SkipBarrier,
+        /// A change log is trimmed up to its fastest index's or stream's cursor.
+        TrimByFastest,
+        /// A change log is trimmed without regard to the shared rows that the archive needs.
+        TrimPastArchive,
+        /// When cluster version 14 becomes active, the consumers' cursors begin at the log's head.
+        SwitchSkipsBacklog,
         /// A shard lists all its partitions in one response.
         ListUnpaged,
         /// A request does all its work in one turn.

@@ -68,7 +68,7 @@ pub(super) fn wait_until_archived(table: &str, options: &[&str]) -> (u64, u64) {
     found.unwrap()
 }
 
-async fn connect(at: SocketAddr) -> Client {
+pub(super) async fn connect(at: SocketAddr) -> Client {
     let config = ClientConfig {
         request_timeout: PATIENCE,
         silence_max: PATIENCE,

@@ -6,6 +6,7 @@ mod admission;
 mod archive;
 mod audit;
 mod availability;
+mod backlogs;
 mod bad_input;
 mod bad_peers;
 mod certificates;

@@ -21,21 +21,21 @@ fn run(node: &Node, line: &str) -> Output {
 
 /// Returns both of the command's outputs.
 #[track_caller]
-fn well(node: &Node, line: &str) -> String {
+pub(super) fn well(node: &Node, line: &str) -> String {
     let output = run(node, line);
     assert_eq!(code(&output), 0, "{line}: {}", stderr(&output));
     stdout(&output) + &stderr(&output)
 }
 
-fn items(node: &Node) -> String {
+pub(super) fn items(node: &Node) -> String {
     stdout(&run(node, "scan things"))
 }
 
-fn start(dir: &Path, name: &str) -> Node {
+pub(super) fn start(dir: &Path, name: &str) -> Node {
     Node::dev(&dir.join(name), &["--routers", "0"])
 }
 
-fn pair(eu: &Node, us: &Node) {
+pub(super) fn pair(eu: &Node, us: &Node) {
     for (node, name, peer, other) in [(eu, "eu", us, "us"), (us, "us", eu, "eu")] {
         well(node, &format!("admin regions name {name}"));
         well(node, &format!("admin regions add {other} {}", peer.native()));

@@ -213,6 +213,9 @@ impl Queue {
     #[inline]
     pub fn upgrade(&mut self) {
         if !std::mem::replace(&mut self.is_upgraded, true) {
+            if planted::has(Flaw::SwitchSkipsBacklog) {
+                self.deliveries[0].cursor.position = self.head.position.saturating_sub(1);
+            }
             self.deliveries = consumer::follow(&[], &self.config, self.deliveries[0]);
         }
     }
@@ -355,7 +358,10 @@ impl Queue {
         let position = |place: &Place| place.position;
         let lower = |a, b| std::cmp::min_by_key(a, b, position);
         let peers = self.state.cursors.values().filter_map(|it| it.delivered);
-        let (after, last) = (self.state.trimmed, peers.fold(self.delivered(), lower));
+        let fastest = self.deliveries.iter().map(|it| it.cursor).max_by_key(position);
+        let delivered =
+            fastest.filter(|_| planted::has(Flaw::TrimByFastest)).unwrap_or(self.delivered());
+        let (after, last) = (self.state.trimmed, peers.fold(delivered, lower));
         match self.held {
             Some(held) if held.after.position <= after.position => {
                 Span { after: std::cmp::max_by_key(held.last, self.skipped, position), last }
@@ -380,7 +386,7 @@ impl Queue {
 
     /// The archive's cursor has moved, or a new leader has found it.
     pub fn set_held(&mut self, held: Option<Span>) {
-        self.held = held;
+        self.held = held.filter(|_| !planted::has(Flaw::TrimPastArchive));
     }
 
     /// Whether a new leader would repeat deliveries that [`Queue::progress`] can spare it.

@@ -1,5 +1,7 @@
 //! The leader's state machine, and what expires.
 
+mod cursors;
+
 use super::*;
 use crate::derived::Row;
 use crate::entry::{Entry, Write};

@@ -1,5 +1,7 @@
 //! A partition's change feed, replayed from nothing, gives the partition's items.
 
+mod shared;
+
 use std::collections::BTreeMap;
 
 use forebay_core::digest::Digest;

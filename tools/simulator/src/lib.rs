@@ -282,6 +282,8 @@ pub struct Options {
     pub disks: bool,
     /// The disks fill up, and a user frees them. With odd seeds, nodes crash meanwhile.
     pub full_disks: bool,
+    /// The cluster begins at version 12 or 13, and is upgraded while its indexers stand still.
+    pub backlogs: bool,
     /// Nothing happens but that nodes are restarted one after the other, and clients write on.
     pub restarts: bool,
     /// Nothing goes wrong but in the middle of splits.
@@ -334,6 +336,7 @@ impl Options {
             heavy: false,
             disks: false,
             full_disks: false,
+            backlogs: false,
             restarts: false,
             splits: false,
             moves: false,

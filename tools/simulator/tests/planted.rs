@@ -54,6 +54,8 @@ forebay_core::catches! {
     Flaw::IgnoreFloor => by_seed(indexes, 2, "two effects"),
     Flaw::SweepMissesWrites => by_seed(indexes, 0, "expired"),
     Flaw::ExpireStale => by_seed(indexes, 0, "lacks session"),
+    Flaw::TrimByFastest => by_seed(backlogs, 0, "the "),
+    Flaw::SwitchSkipsBacklog => by_seed(backlogs, 0, "the "),
     Flaw::SkipBarrier => by_seed(indexes, 0, "a strong read"),
     Flaw::ChildSkipsBackfill => by_seed(indexes_and_splits, 0, "lacks"),
     Flaw::KeepLastArrival => by_seed(regions, 1, "replaces"),

@@ -95,6 +95,10 @@ pub(crate) fn departures(seed: u64) -> Options {
     regions(2 * seed + 3)
 }
 
+pub(crate) fn backlogs(seed: u64) -> Options {
+    Options { backlogs: true, archive: true, ..indexes_and_splits(seed) }
+}
+
 pub(crate) fn indexes_and_splits(seed: u64) -> Options {
     Options { splits: true, ..indexes(seed) }
 }

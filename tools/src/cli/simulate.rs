@@ -119,6 +119,10 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds"])]
     #[arg(conflicts_with_all = ["indexes", "regions", "forks", "clocks", "restores", "heavy"])]
     full_disks: bool,
+    /// Begin at an earlier cluster version, and finish the upgrade while indexes and streams have a backlog
+    #[arg(long, requires = "indexes")]
+    #[arg(conflicts_with_all = ["gray", "disks", "restarts", "outage", "drives", "forks", "clocks", "shard_moves"])]
+    backlogs: bool,
     /// Archive the tables to an object store with faults, and compare restores with the history;
     /// combines with the other options
     #[arg(long)]
@@ -426,6 +430,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         disks: args.disks,
         drives: args.drives,
         full_disks: args.full_disks,
+        backlogs: args.backlogs,
         restarts: args.restarts,
         splits: args.splits,
         moves: args.moves || args.shard_moves,
@@ -684,6 +689,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.disks, " --disks"),
         (args.drives, " --drives"),
         (args.full_disks, " --full-disks"),
+        (args.backlogs, " --backlogs"),
         (args.restarts, " --restarts"),
         (args.splits, " --splits"),
         (args.moves, " --moves"),

@@ -82,6 +82,8 @@ struct Shared {
     has_faults: bool,
     /// The pumps find no shards of their own yet.
     are_pumps_late: bool,
+    /// Their requests wait for the end of an upgrade.
+    are_pumps_stalled: bool,
     /// A replica's state was forged, so verification may find a difference.
     is_forged: bool,
     /// Timestamps may be in the future, and tombstones stay until then.
@@ -144,6 +146,9 @@ impl Transport for Host<Shared> {
         request: Request<'a>,
     ) -> LocalBoxFuture<'a, Result<Reply, CallError>> {
         Box::pin(async move {
+            while self.shared.borrow().are_pumps_stalled {
+                self.sleep(auditor::RETRY).await;
+            }
             if let Request::Change(request) = request {
                 self.shared.borrow_mut().note_request(shard, request, self);
             }
@@ -212,7 +217,7 @@ impl Indexing {
         let stream_view = Some(StreamView::NewAndOldImages);
         let features = Features { indexes, stream_view, ttl_attribute: None };
         // New tables have elections, which a run of gray failures allows only at its start.
-        let latest = if options.gray { 0 } else { options.nanos / 2 };
+        let latest = if options.gray || options.backlogs { 0 } else { options.nanos / 2 };
         let times = (between(&mut random, 0, latest), options.nanos + QUIET_NANOS);
         let shard_bytes = [20 << 10, 200 << 10, Limits::default().shard_bytes][random.below(3)];
         let pumps_from = times.0 + [0, 3 * SECOND, 8 * SECOND][random.below(3)];
@@ -334,6 +339,8 @@ impl World {
         shared.table = self.work.table.as_ref().map(TableDescription::record);
         shared.has_faults = self.now < self.healed_at;
         shared.are_pumps_late = self.now < indexing.pumps_from;
+        shared.are_pumps_stalled =
+            self.upgrade.as_ref().is_some_and(|it| it.stalls_indexers(self.now));
         shared.is_forged = self.agreement.expects_differences();
         shared.keeps_tombstones = step_together(&self.options);
     }

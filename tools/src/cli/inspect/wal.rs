@@ -8,6 +8,7 @@
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
+use forebay_core::changes::{Body, Control};
 use forebay_core::entry::{self, Entry};
 use forebay_core::feed::Record;
 use forebay_core::paxos::Configuration;
@@ -188,7 +189,13 @@ fn show_record(record: &LogRecord<'_>, out: &mut dyn Write) -> io::Result<()> {
         },
         RecordKind::QUEUED => match forebay_core::changes::Record::parse(record.payload) {
             Some(queued) => {
-                let what = queued.write().map_or("control".to_owned(), |write| {
+                let control = match queued.body() {
+                    Body::Control(Control { trim: (after, last), .. }) if after < last => {
+                        format!("control, trims {} to {last}", after + 1)
+                    }
+                    _ => "control".to_owned(),
+                };
+                let what = queued.write().map_or(control, |write| {
                     format!(
                         "{} {}",
                         if write.item.is_some() { "put" } else { "delete" },
