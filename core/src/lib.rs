@@ -15,7 +15,6 @@ pub mod derived;
 pub mod digest;
 pub mod entry;
 pub mod expression;
-pub mod feed;
 pub mod global;
 pub mod ids;
 pub mod item;
@@ -40,3 +39,5 @@ pub mod time;
 pub mod transaction;
 pub mod trim;
 pub mod version;
+
+pub use changes::feed;

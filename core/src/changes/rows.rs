@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | 0 | 10 | zero: no item has a partition key of length 0 |
 //! | 10 | 8 | the group, big-endian |
-//! | 18 | 1 | the tree: 1 the feed's state, 2 the feed, 3 the queue's configuration, 4 its state, 5 the queue; 6 to 8 [transactions](TransactionRow) |
+//! | 18 | 1 | the tree: 1 the feed's state, 2 the feed's own records, 3 the queue's configuration, 4 its state, 5 the queue; 6 to 8 [transactions](TransactionRow) |
 //! | 19 | 8 | the position in the tree, big-endian; 0 in a tree of one row, except for [`retired_key`] |
 //!
 //! Reserved keys sort before every item, and each tree is a contiguous range in an order of its own. They share the
@@ -12,7 +12,7 @@
 //! one slot (**Rule F2**). They count for the content digest, but not as items or for a partition's size. No split cuts
 //! through them: the parent keeps its rows, and the child starts with none.
 
-use super::Record;
+use super::feed::Record;
 use crate::changes::{self, Body};
 use crate::entry::{Entry, Write};
 use crate::ids::GroupId;
@@ -57,7 +57,7 @@ pub fn bounds(group: GroupId) -> (RowKey, RowKey) {
     (key(group, 0, 0), key(group, u8::MAX, u64::MAX))
 }
 
-/// The key of the group's [`State`](super::State).
+/// The key of the group's [`State`](super::feed::State).
 #[must_use]
 pub fn state_key(group: GroupId) -> RowKey {
     key(group, STATE, 0)

@@ -1,10 +1,6 @@
-//! A partition's change feed: an append-only sequence of records that every storage replica derives from its log.
+//! The *feed*: the [change log](super) as the archive reads it, with its own positions and a running hash.
 //!
 //! ```text
-//!   leader: Feed ─► record ─► compound entry ─► Paxos ─► apply ─┬─► the items that it writes
-//!                                                               ├─► one feed row: the record itself
-//!                                                               └─► the state row, and trimmed rows deleted
-//!
 //!   position   1       2      3       4      5                6      7
 //!            Begin   Copy   Writes   Copy   Copy, complete   Tick   Writes …
 //!            └────────────── the base ────────────────────┘
@@ -18,16 +14,15 @@
 //! |---|---|
 //! | `record` | the format of records |
 //! | `state` | the replicated state: cursor, budget, progress of the base |
-//! | [`rows`] | where a group stores records and state, and which rows a record writes |
 //! | `writer` | [`Feed`]: the leader's state machine, which makes the records |
 
 mod record;
-pub mod rows;
 mod state;
 #[cfg(test)]
 mod tests;
 mod writer;
 
+pub use super::rows;
 pub use record::{Control, Event, Head, Inheritance, Record, Records, Times, Writes, push_record};
 pub(crate) use record::{push_numbers, take_numbers};
 pub use state::{Base, FeedStatus, State, Stop, StopReason};
