@@ -326,6 +326,7 @@ impl Queue {
             lag_micros: consumers.clone().map(|it| it.lag.micros).max().unwrap_or(0),
             backlog_bytes: consumers.clone().map(|it| it.lag.bytes).max().unwrap_or(0),
             by_consumer: consumers.filter(|it| it.consumer != Consumer::All).collect(),
+            tombstones: None,
             is_disk_full: false,
             checks: None,
             sweep: None,

@@ -21,6 +21,7 @@
 mod budget;
 mod change;
 mod consumed;
+mod delivery;
 mod error;
 mod eventual;
 mod feed;
@@ -45,6 +46,7 @@ pub use consumed::{
     INDEX_UNITS_VERSION, IndexUnits, StepIndexUnits, asking_version, consumed_bytes, has_budget,
     layout_of, split_consumed, versions_of,
 };
+pub use delivery::{JournalCursor, JournalPage, LogRead, ReadOutcome};
 pub use error::{
     ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCode, ErrorReply, NotLeaderReply,
 };

@@ -92,12 +92,14 @@ impl Shard {
         for event in events.drain(..) {
             match event {
                 Event::Applied(group, slot) => {
-                    self.groups.stir(group);
+                    self.groups.notify_followers(group);
+                    self.groups.queues.has_news |= self.control.system.group == Some(group);
                     self.groups.tidy_soon(group);
                     self.resume_all(Wait::Chosen(Mark::Slot(group, slot, self.groups.term(group))));
                 }
                 Event::Leads(group) => {
                     self.groups.queues.unloaded.push(group);
+                    self.groups.watch.touched.insert(group);
                     self.groups.tables.follow(&self.groups.store, group);
                     self.control.leadership_changed(group);
                     self.items.metering.leadership_changed(&self.groups, group);

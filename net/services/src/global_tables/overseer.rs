@@ -89,7 +89,7 @@ pub(crate) struct Overseer<'a> {
 
 fn global_tables(catalog: &Catalog) -> impl Iterator<Item = (&Table, &Replicas)> {
     catalog
-        .bases()
+        .global()
         .filter_map(|table| Some((table, table.settings.feature_state.replicas.as_ref()?)))
 }
 
@@ -139,6 +139,8 @@ impl<'a> Overseer<'a> {
                     });
                 }
             }
+            // While it is shared, each change copies it.
+            drop(catalog);
             let finish = async {
                 while let Some(id) = rounds.next().await {
                     running.remove(&id);

@@ -205,6 +205,15 @@ impl Shipper {
             }
             Ok(now)
         })?
+        .inspect(|_| {
+            // An idle link would cost time in every search for tasks.
+            if self.with_link(id, |it| {
+                !it.is_stirred && it.batches.is_empty() && it.delivered.is_none()
+            }) == Ok(true)
+            {
+                self.links.borrow_mut().remove(&id);
+            }
+        })
     }
 
     async fn send(

@@ -60,13 +60,19 @@ pub(crate) struct Partition {
     pub(crate) end: Option<Vec<u8>>,
     pub(crate) status: Option<QueueStatus>,
     pub(crate) is_heir: bool,
+    /// A later report from the same shard has a higher one.
+    pub(crate) serial: u64,
 }
 
 impl Partition {
     pub(crate) fn new(shard: SocketAddr, reported: PartitionQueue) -> Partition {
         let PartitionQueue { table, table_name, group, first, end, status, is_heir } = reported;
         let status = status.and_then(|json| from_json(json.as_bytes()));
-        Partition { shard, table, table_name, group, first, end, status, is_heir }
+        Partition { shard, table, table_name, group, first, end, status, is_heir, serial: 0 }
+    }
+
+    pub(crate) fn numbered(self, serial: u64) -> Partition {
+        Partition { serial, ..self }
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {

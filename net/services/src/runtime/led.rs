@@ -3,6 +3,7 @@
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -66,6 +67,8 @@ impl Inbox {
 pub(crate) struct Led {
     /// By group.
     partitions: RefCell<BTreeMap<u64, Rc<Partition>>>,
+    /// By group: the reports of other shards, which overlap while a partition moves within the node.
+    rivals: RefCell<BTreeMap<u64, Vec<Rc<Partition>>>>,
     inboxes: RefCell<Vec<Weak<Inbox>>>,
     /// By group and kind of work.
     errors: RefCell<BTreeMap<(u64, &'static str), String>>,
@@ -91,15 +94,58 @@ impl Led {
         self.partitions.borrow()
     }
 
-    /// Takes in a leader's report.
+    /// Takes in a leader's response, unless the partition has left or a later one has overtaken it.
     pub(crate) fn update(&self, partition: Partition) -> Rc<Partition> {
         let partition = Rc::new(partition);
-        self.partitions.borrow_mut().insert(partition.group, Rc::clone(&partition));
-        self.notify(partition.group);
+        if self
+            .get(partition.group)
+            .is_ok_and(|it| it.shard == partition.shard && it.serial <= partition.serial)
+        {
+            self.set(Rc::clone(&partition));
+        }
         partition
     }
 
-    pub(crate) fn remove(&self, group: u64) {
+    /// Takes in a report from a shard's journal.
+    pub(crate) fn insert(&self, partition: Partition) {
+        match self.get(partition.group) {
+            Ok(known) if known.shard == partition.shard => return drop(self.update(partition)),
+            Ok(known) => {
+                let mut rivals = self.rivals.borrow_mut();
+                let rivals = rivals.entry(known.group).or_default();
+                rivals.retain(|it| it.shard != partition.shard);
+                rivals.push(known);
+            }
+            Err(_) => {}
+        }
+        self.set(Rc::new(partition));
+    }
+
+    fn set(&self, partition: Rc<Partition>) {
+        self.notify(partition.group);
+        self.partitions.borrow_mut().insert(partition.group, partition);
+    }
+
+    /// The shard does not lead the group.
+    pub(crate) fn remove(&self, shard: SocketAddr, group: u64) {
+        let mut rivals = self.rivals.borrow_mut().remove(&group).unwrap_or_default();
+        rivals.retain(|it| it.shard != shard);
+        if self.get(group).is_ok_and(|it| it.shard == shard) {
+            match rivals.pop() {
+                Some(rival) => self.set(rival),
+                None => self.forget(group),
+            }
+        }
+        self.rivals.borrow_mut().extend((!rivals.is_empty()).then_some((group, rivals)));
+    }
+
+    /// The shard leads none of the groups that it has reported.
+    pub(crate) fn remove_all(&self, shard: SocketAddr) {
+        let groups = Vec::from_iter(self.all().keys().copied());
+        groups.into_iter().for_each(|group| self.remove(shard, group));
+    }
+
+    fn forget(&self, group: u64) {
         self.partitions.borrow_mut().remove(&group);
         self.errors.borrow_mut().retain(|(failed, _), _| *failed != group);
         self.notify(group);

@@ -13,6 +13,7 @@
 //! [`feeds`] and [`queues`] add records to writes, and [`trims`] deletes them.
 //! [`locks`] keeps writes off the keys of transactions, and
 //! [`retired`] off deleted tables; [`space`] handles full disks, and [`divergence`] logs replicas that disagree.
+//! [`watch`] notifies the services of changed queues.
 
 mod clock;
 mod contention;
@@ -27,6 +28,7 @@ mod space;
 pub(super) mod sweepers;
 pub(super) mod tables;
 mod trims;
+pub(super) mod watch;
 
 use forebay_core::entry::Write;
 use forebay_core::ids::{GroupId, Slot};
@@ -94,6 +96,7 @@ pub(super) struct Groups {
     pub(super) tables: Tables,
     pub(super) feeds: Feeds,
     pub(super) queues: Queues,
+    pub(super) watch: watch::Watch,
     pub(super) sweepers: sweepers::Sweepers,
     pub(super) lock_waits: LockWaits,
     pub(super) holds: holds::Holds,
@@ -117,6 +120,7 @@ impl Groups {
         });
         let (tables, feeds, queues, lock_waits, terms, new_children) = Default::default();
         Groups {
+            watch: watch::Watch::new(context.random_seed ^ now.0),
             context,
             store,
             replication,
@@ -264,6 +268,7 @@ impl Groups {
     /// Ends the current term, so that its marks are never reached.
     pub(super) fn end_term(&mut self, group: GroupOrdinal) {
         self.forget_feed(group);
+        self.report_status(group);
         let index = group.0 as usize;
         if self.terms.len() <= index {
             self.terms.resize(index + 1, Term::default());

@@ -56,10 +56,8 @@ pub(in crate::shard) struct Queues {
     pub(in crate::shard) checks: BTreeMap<(u64, u64), (Order, Nanos)>,
     /// Groups that have just become leaders here.
     pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
-    /// The queues that the next watch lists.
+    /// The groups whose status the [followers](super::watch) get at once.
     pub(in crate::shard) stirred: BTreeSet<GroupOrdinal>,
-    /// Where that watch starts.
-    pub(in crate::shard) watch_from: GroupOrdinal,
     /// A request that waits for the queues may be able to go on.
     pub(in crate::shard) has_news: bool,
     /// When those requests run again in any case.
@@ -475,20 +473,7 @@ impl Groups {
         }
     }
 
-    /// Notes that a watched queue may have new records.
-    #[inline]
-    pub(in crate::shard) fn stir(&mut self, group: GroupOrdinal) {
-        if !self.feeds.led.is_empty()
-            && let Some((queue, is_watched)) = self.queue_mut(group)
-            && queue.due() > queue.delivered().position
-            && std::mem::take(is_watched)
-        {
-            self.queues.stirred.insert(group);
-            self.queues.has_news = true;
-        }
-    }
-
-    fn may_have_queue(&self, group: GroupOrdinal) -> bool {
+    pub(super) fn may_have_queue(&self, group: GroupOrdinal) -> bool {
         let config = || self.store.get(group, &rows::config_key(self.store.groups.id(group)));
         let inherits =
             self.store.groups.lineage(group).is_some_and(|it| it.inherited_queue().is_some());

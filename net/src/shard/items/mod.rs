@@ -10,6 +10,7 @@
 //! | [`queue`] | requests about change queues and derived tables |
 //! | [`sweep`] | slices of a partition, and the deletion of expired rows |
 //! | [`check`] | orders and findings of verifications |
+//! | [`deliver`] | following the queues, and reading their records |
 //! | [`lists`] | the pages of both kinds of lists |
 //! | [`restore`] | loads a restored table |
 //! | [`transact`] | the steps of transactions |
@@ -19,6 +20,7 @@
 
 mod check;
 mod coalesce;
+pub(super) mod deliver;
 pub(super) mod feed;
 mod global;
 mod lists;

@@ -2,7 +2,6 @@
 
 use forebay_core::changes::{Config, Consumer};
 use forebay_core::derived::{self, Row};
-use forebay_core::feed::rows::queue_key;
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::key::KeyRef;
 use forebay_core::message::{
@@ -11,13 +10,12 @@ use forebay_core::message::{
 use forebay_core::planted::{self, Flaw};
 use forebay_core::space::Claim;
 use forebay_core::table::{from_json, to_json};
-use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
-use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Read, Visit};
+use forebay_storage::store::{Current, GroupOrdinal, Read};
 
 use super::feed::{NotLogged, STALLED, require_version, unfit};
 use super::sweep::{slice, sweep};
-use super::{Items, lists};
+use super::{Items, deliver, lists};
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
@@ -30,13 +28,8 @@ use crate::shard::request::waiting::{Request, Then, Wait};
 
 /// Bytes of records or rows in one response, about. More would make the turn long for clients.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
-/// The same for a pump on a full disk. A batch is stored twice until all of it is delivered, so the unfinished batches
-/// of a few partitions could hold the whole reserve.
-const FULL_READ_BYTES_MAX: usize = 4 << 10;
 /// Rows that one request reads or writes.
 pub(super) const ROWS_MAX: usize = 512;
-/// How long a watch waits.
-const WATCH_NANOS: u64 = Nanos::PER_SECOND / 2;
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -50,6 +43,7 @@ impl Items {
         request: ChangeRequest,
     ) -> Result<Outcome, Refusal> {
         let mut reply = ChangeReply { now_micros: groups.unix_micros(), ..ChangeReply::default() };
+        reply.generation = groups.watch.next_serial(groups.now);
         match request {
             ChangeRequest::Catalog(_) => unreachable!("the control plane handles it"),
             ChangeRequest::List { tables } => {
@@ -61,12 +55,20 @@ impl Items {
                 let (page, next) = lists::queues(groups, &tables, Some(from), region)?;
                 (reply.partitions, reply.count) = (page, next.unwrap_or(0));
             }
-            ChangeRequest::Watch => {
-                reply.partitions = lists::stirred(groups);
-                let has_time =
-                    groups.now.since(caller.arrived_at) < WATCH_NANOS && !groups.stopping;
-                if reply.partitions.is_empty() && has_time {
+            ChangeRequest::Watch => return Err(Refusal::malformed()),
+            ChangeRequest::Follow(cursor) => {
+                let page = deliver::follow(groups, cursor, &mut reply);
+                if page.cursor == cursor && deliver::may_wait(groups, caller) {
                     return Ok(Outcome::Wait(Wait::Queues, None));
+                }
+                reply.records.push(to_json(&page).into_bytes());
+            }
+            ChangeRequest::ChangedTables(cursor) => {
+                reply.records.push(to_json(&deliver::changed_tables(groups, cursor)).into_bytes());
+            }
+            ChangeRequest::Read(reads) => {
+                if let Some(page) = deliver::read_all(groups, caller, &reads, &mut reply) {
+                    return Ok(Outcome::Fetch(page, None));
                 }
             }
             ChangeRequest::Partition(group, request) => {
@@ -84,7 +86,9 @@ impl Items {
                             | PartitionRequest::Configure(_)
                     ),
                 };
+                let is_apply = matches!(request, PartitionRequest::Apply { .. });
                 match self.serve(groups, caller, group, request, &mut reply) {
+                    Ok(()) if is_apply => reply.partitions.extend(locate(groups, group)),
                     Ok(()) => reply.partitions.extend(describe(groups, group)),
                     Err(NotLogged::Later(outcome)) => return Ok(outcome),
                     Err(NotLogged::Refused(refusal)) => return Err(refusal),
@@ -133,6 +137,7 @@ impl Items {
                     require_version(groups, ClusterVersion::GLOBAL_TABLES, "a global table")?;
                 }
                 groups.check_sweep_soon(group);
+                groups.report_status(group);
                 groups.configure(group, &config)?
             }
             _ if groups.queue(group).is_none() => {
@@ -153,7 +158,8 @@ impl Items {
                 groups.log_queued(group, |queue, now, to| queue.backfilled(up_to, now, to))?
             }
             PartitionRequest::Read { delivered } => {
-                return read(groups, group, delivered, &mut reply.records);
+                deliver::acknowledge(groups, group, Consumer::All, delivered)?;
+                return deliver::read(groups, group, Consumer::All, &mut reply.records).map(drop);
             }
             PartitionRequest::Slice { after } => {
                 reply.version = version(groups, group)?;
@@ -221,6 +227,9 @@ impl Items {
         let claim = Claim::of_row(groups.tables.get(table.0)?.derived, row);
         groups.claiming(claim, |groups| groups.propose(group, key, Some(value)))?.ok_or(STALLED)?;
         self.metering.wrote(group, old_bytes, row.payload.len());
+        if row.payload.is_empty() {
+            groups.watch.note_tombstone(group, row.version, floor);
+        }
         Ok(())
     }
 }
@@ -270,7 +279,7 @@ pub(super) fn prefetch<'a>(
     group: GroupOrdinal,
     keys: impl Iterator<Item = &'a [u8]>,
 ) {
-    for key in keys.take(32) {
+    for key in keys.take(64) {
         if check_key(groups, group, key).is_ok()
             && let Read::Wait(page) = groups.store.get(group, key)
         {
@@ -283,11 +292,11 @@ pub(super) fn prefetch<'a>(
 const PATIENCE_NANOS: u64 = 600 * forebay_core::time::Nanos::PER_SECOND;
 
 pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
-    let (table, range) = (groups.tables.table_of(group)?, groups.unfenced_range(group)?);
     let status = groups.queue(group).map(|queue| {
         let mut status = queue.status(groups.unix_micros());
         status.sweep = groups.sweep_urgency(group);
         status.checks = super::check::orders(groups, group);
+        status.tombstones = groups.watch.tombstones(group, queue.config());
         // A prepared transaction may still commit.
         status.final_position.take_if(|_| groups.locks(group).is_some_and(|it| it.count() > 0));
         // This deletes disabled streams, which one full replica must not do while writes go on.
@@ -297,46 +306,21 @@ pub(super) fn describe(groups: &Groups, group: GroupOrdinal) -> Option<Partition
                 .is_none_or(|it| it.lacks_space(&groups.store, group, PATIENCE_NANOS, groups.now));
         to_json(&status)
     });
+    Some(PartitionQueue { status, ..locate(groups, group)? })
+}
+
+/// The partition without its status.
+fn locate(groups: &Groups, group: GroupOrdinal) -> Option<PartitionQueue> {
+    let (table, range) = (groups.tables.table_of(group)?, groups.unfenced_range(group)?);
     Some(PartitionQueue {
         table: table.0,
         table_name: groups.tables.name_of(group)?.to_owned(),
         group: groups.store.groups.id(group).0,
         first: range.first().as_bytes().to_vec(),
         end: range.end().map(|end| end.as_bytes().to_vec()),
-        status,
+        status: None,
         is_heir: groups.is_heir(group),
     })
-}
-
-fn read(
-    groups: &mut Groups,
-    group: GroupOrdinal,
-    acknowledged: Option<(u64, u64)>,
-    records: &mut Vec<Vec<u8>>,
-) -> Result<(), NotLogged> {
-    if let Some(acknowledged) = acknowledged {
-        groups.acknowledge(group, Consumer::All, acknowledged)?;
-    }
-    let delivered = groups.queue(group).expect("it runs").delivered();
-    let bytes_max = if groups.lacks_space(group, 0) { FULL_READ_BYTES_MAX } else { READ_BYTES_MAX };
-    let mut bytes = 0;
-    let end = groups.store.queued(group, delivered.position + 1, false, &mut |record| {
-        bytes += record.bytes().len();
-        records.push(record.bytes().to_vec());
-        if bytes < bytes_max && records.len() < ROWS_MAX { Visit::Continue } else { Visit::Stop }
-    });
-    if planted::has(Flaw::DeliverInFlight) && end == RangeEnd::Exhausted {
-        let position = delivered.position + 1 + records.len() as u64;
-        let (key, mut record) = (queue_key(groups.store.groups.id(group), position), Vec::new());
-        if let Current::Item { .. } = groups.store.current(group, &key, &mut record) {
-            records.push(record);
-        }
-    }
-    if records.is_empty() {
-        crate::shard::groups::feeds::read(end)?;
-    }
-    *groups.queue_mut(group).expect("it runs").1 |= records.is_empty();
-    Ok(())
 }
 
 /// See [`ChangeReply::version`].

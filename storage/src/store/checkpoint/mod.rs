@@ -266,6 +266,7 @@ impl Checkpointer {
         matches!(self.phase, Phase::Idle)
     }
 
+    /// The number of the last complete checkpoint.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number

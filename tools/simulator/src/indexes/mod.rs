@@ -112,7 +112,11 @@ impl Shared {
         }
         let has_effect = !matches!(
             request,
-            ChangeRequest::List { .. } | ChangeRequest::ListFrom { .. } | ChangeRequest::Watch
+            ChangeRequest::List { .. }
+                | ChangeRequest::ListFrom { .. }
+                | ChangeRequest::Follow(_)
+                | ChangeRequest::ChangedTables(_)
+                | ChangeRequest::Catalog(CatalogRequest::Follow(_))
         );
         if self.has_faults && has_effect && runtime.random().is_multiple_of(REPEATS.0) {
             let due_micros = runtime.now_micros() + runtime.random() % REPEATS.1;

@@ -208,7 +208,9 @@ impl Names<'_> {
                 routine("ReportProgress", self.table(table.to_native()), "")
                     .filter(|_| !self.is_from_node)
             }
-            ArchivedCatalogRequest::Read { .. } | ArchivedCatalogRequest::Exists { .. } => None,
+            ArchivedCatalogRequest::Read { .. }
+            | ArchivedCatalogRequest::Follow(_)
+            | ArchivedCatalogRequest::Exists { .. } => None,
         }
     }
 
