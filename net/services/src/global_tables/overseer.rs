@@ -42,7 +42,7 @@ use crate::verification::{STARTS_MAX, run_pass};
 
 /// A table gets so many times more rounds while a replica is leaving, because that replica rejects writes.
 const REMOVAL_SPEEDUP: u32 = 4;
-/// The pause between two rises of a counter, for each table in the catalog, which is read again after every rise.
+/// The pause between two rises of a counter, for each table in the catalog. Every rise is a write to the system group.
 const COUNTER_PAUSE: Duration = Duration::from_millis(50);
 /// A peer's problem is reworded at most this often, because the words may name another shard each time.
 const REWORD_PAUSE: Duration = Duration::from_secs(10);

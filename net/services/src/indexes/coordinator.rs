@@ -201,7 +201,6 @@ impl Coordinator {
         if cursor != known {
             let mut shared = self.catalog.borrow_mut();
             let catalog = Rc::make_mut(&mut *shared);
-            catalog.generation = cursor.journal.wrapping_add(cursor.after);
             for (id, table) in changes {
                 catalog.set(id, table);
                 match catalog.base_of(id) {
@@ -218,6 +217,7 @@ impl Coordinator {
         let mut cursors = BTreeMap::<SocketAddr, JournalCursor>::new();
         loop {
             self.client.runtime.sleep(self.options.check_interval).await;
+            self.client.retain_routes(|_| false);
             if self.client.cluster.system_leader().is_none() {
                 continue;
             }

@@ -123,10 +123,7 @@ impl Pump {
         }
         // Another region's outage is no fault of this node, and shows as that peer's lag.
         let error = self.errors.borrow().values().chain(tally.errors.values()).next().cloned();
-        PumpStats {
-            tables: tables.borrow().clone(),
-            last_error: error.or_else(|| self.led.error()),
-        }
+        PumpStats { tables: tables.borrow().clone(), last_error: error }
     }
 
     fn table_stats(&self, tally: &Tally) -> Vec<TableStats> {

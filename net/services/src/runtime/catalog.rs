@@ -16,8 +16,6 @@ pub(crate) struct Table {
 
 #[derive(Clone, Default)]
 pub(crate) struct Catalog {
-    /// It changes with the tables.
-    pub(crate) generation: u64,
     /// By name.
     pub(crate) tables: BTreeMap<String, Rc<Table>>,
     by_id: BTreeMap<u64, Rc<Table>>,

@@ -6,18 +6,13 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
-use std::time::Duration;
 
-use forebay_archive::Runtime;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::ClusterError;
-use super::client::{RETRY_PAUSE, Result};
+use super::client::Result;
 use super::cluster::Partition;
-
-/// The pause after work has failed.
-const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 
 /// The ids of what has changed since its one reader last looked.
 #[derive(Default)]
@@ -70,8 +65,6 @@ pub(crate) struct Led {
     /// By group: the reports of other shards, which overlap while a partition moves within the node.
     rivals: RefCell<BTreeMap<u64, Vec<Rc<Partition>>>>,
     inboxes: RefCell<Vec<Weak<Inbox>>>,
-    /// By group and kind of work.
-    errors: RefCell<BTreeMap<(u64, &'static str), String>>,
     /// By table name.
     pub(crate) expired_items: RefCell<BTreeMap<String, u64>>,
 }
@@ -147,39 +140,10 @@ impl Led {
 
     fn forget(&self, group: u64) {
         self.partitions.borrow_mut().remove(&group);
-        self.errors.borrow_mut().retain(|(failed, _), _| *failed != group);
         self.notify(group);
     }
 
     fn notify(&self, group: u64) {
         self.inboxes.borrow_mut().retain(|it| it.upgrade().inspect(|it| it.push(group)).is_some());
-    }
-
-    /// Records the result of some `work` on a partition for the node's health, and pauses after a failure.
-    pub(crate) async fn report(
-        &self,
-        runtime: &dyn Runtime,
-        group: u64,
-        work: &'static str,
-        result: Result<()>,
-    ) {
-        match result {
-            Ok(()) => _ = self.errors.borrow_mut().remove(&(group, work)),
-            Err(ClusterError::Stale) => runtime.sleep(RETRY_PAUSE * 3).await,
-            Err(ClusterError::Failed(error)) => {
-                if self.errors.borrow().is_empty() {
-                    tracing::warn!(work, group, %error, "work on indexes, streams, TTL or other regions failed, and will be retried");
-                }
-                if self.get(group).is_ok() {
-                    self.errors.borrow_mut().insert((group, work), error);
-                }
-                runtime.sleep(FAILURE_PAUSE).await;
-            }
-        }
-    }
-
-    /// A current failure.
-    pub(crate) fn error(&self) -> Option<String> {
-        self.errors.borrow().values().next().cloned()
     }
 }
