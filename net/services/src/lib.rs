@@ -27,6 +27,6 @@ pub use global_tables::PeerStats;
 pub use indexes::coordinator::{Coordinator, CoordinatorOptions, CoordinatorStats, IndexStats};
 pub use indexes::pump::{Pump, PumpOptions, PumpStats, TableStats};
 pub use runtime::cluster::Transport;
-pub use runtime::scheduler;
 pub use runtime::{CallError, ClusterError, Reply, Request};
+pub use runtime::{scheduler, supervisor};
 pub use transactions::{Recovery, RecoveryOptions, RecoveryStats};

@@ -100,6 +100,8 @@ pub enum AdminCommand {
     },
     /// How much is there to do at your shard?
     Load,
+    /// To shard 0: lists the node's background jobs.
+    Jobs,
     /// What is used of this table at your shard?
     Heat {
         /// Its name.
@@ -622,6 +624,8 @@ pub enum AdminAnswer {
     Heat(TableHeat),
     /// To [`AdminCommand::Load`].
     Load(ShardLoad),
+    /// To [`AdminCommand::Jobs`]: JSON, as the node's services have published it.
+    Jobs(String),
     /// To [`AdminCommand::Moves`].
     Moves(MovesStatus),
     /// To [`KeyCommand::List`].

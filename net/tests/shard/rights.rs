@@ -203,6 +203,7 @@ fn control_rows(table: u64) -> Vec<Row> {
         row("NO", &ChangeRequest::Partition(1, PartitionRequest::Slice { after: Vec::new() })),
         row("NO", &ChangeRequest::Partition(1, PartitionRequest::Check(String::new()))),
         command("NOG", AdminCommand::Describe),
+        command("NO", AdminCommand::Jobs),
         command("NO", AdminCommand::Keys(KeyCommand::List)),
         command("N", AdminCommand::Keys(KeyCommand::Fetch { revision: None })),
         command("N", AdminCommand::Regions(Box::new(RegionCommand::Fetch))),

@@ -1,13 +1,19 @@
 //! Connects [backups and restores](forebay_services::backup) to real archives and threads.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use forebay_archive::{Archive, Bucket, Keys, ObjectError};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_net::replication::ArchiveSettings;
 use forebay_services::backup::{Reader, Result, Source};
+use forebay_services::scheduler::Job;
 use tokio::sync::oneshot;
 
 use crate::common::archive::{block_on, credentials, location, open};
 use crate::common::exit::{Exit, Failure};
+
+const CHARGE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What any thread needs to open an archive.
 #[derive(Clone)]
@@ -63,6 +69,31 @@ impl From<BackupError> for Failure {
     }
 }
 
+/// [`on_thread`] for a scheduled job, which is charged for what the work reads from the archive.
+pub(crate) fn on_job_thread<
+    T: Send + 'static,
+    W: AsyncFnOnce(Archive, Job) -> Result<T> + Send + 'static,
+>(
+    access: &Access,
+    job: &Job,
+    work: W,
+) -> impl Future<Output = Result<T>> + use<T, W> {
+    let job = job.for_thread();
+    on_thread(access, async move |archive: Archive| {
+        let (job, mut charged) = (job(&archive.runtime), 0);
+        let mut work = pin!(work(archive.clone(), job.clone()));
+        loop {
+            let ended = tokio::time::timeout(CHARGE_INTERVAL, &mut work).await;
+            job.charge(
+                archive.read_bytes() - std::mem::replace(&mut charged, archive.read_bytes()),
+            );
+            if let Ok(result) = ended {
+                return result;
+            }
+        }
+    })
+}
+
 /// Starts `work` on a thread of its own, because a replay sorts for a long time without yielding. Dropping the
 /// returned future cancels the work.
 pub(crate) fn on_thread<
@@ -83,6 +114,11 @@ pub(crate) fn on_thread<
             Ok(())
         })
     });
-    let failed = |_| Err(BackupError::new(BackupFault::Unavailable, "cannot start a thread"));
+    let failed = |_| {
+        Err(BackupError::new(
+            BackupFault::Unavailable,
+            "the job's thread did not start, or panicked",
+        ))
+    };
     async move { receiver.await.unwrap_or_else(failed) }
 }

@@ -121,7 +121,7 @@ impl Control {
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
-        let mut definition = None;
+        let (mut definition, lists_all) = (None, command == RestoreCommand::List);
         let table = match command {
             RestoreCommand::Create { table, bytes } => {
                 let id = self.create_closed(groups, requests, caps, &table, bytes)?;
@@ -132,6 +132,7 @@ impl Control {
                 requests.reply_description(groups, caller, &description);
                 return Ok(Outcome::Done);
             }
+            RestoreCommand::List => None,
             RestoreCommand::Poll => {
                 self.relay.polls.push_back(caller);
                 return Ok(Outcome::Done);
@@ -164,6 +165,9 @@ impl Control {
         };
         let jobs = match self.leads_system(groups, requests)? {
             (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
+            (lead, None) if lists_all => {
+                lead.restoring_tables().filter_map(|id| lead.job(id)).collect()
+            }
             (lead, None) => table.and_then(|table| lead.job(table)).into_iter().collect(),
         };
         let state =

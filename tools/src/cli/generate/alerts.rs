@@ -287,6 +287,18 @@ const ALERTS: &[Alert] = &[
         "found missing or corrupt objects in the archive. `forebay archive status` names them.",
     ),
     soon(
+        "ForebayJobStalled",
+        "1m",
+        "<job_stalled_seconds> > 600",
+        "has a background job that has made no progress for ten minutes. `forebay jobs` shows its last error.",
+    ),
+    soon(
+        "ForebayServiceRestarted",
+        "0m",
+        "<services_restarted> > 0",
+        "has restarted a background service that failed. `forebay jobs` and the node's log show the cause.",
+    ),
+    soon(
         "ForebayIndexerFailing",
         "5m",
         "forebay_indexer_problems > 0",

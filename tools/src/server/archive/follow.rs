@@ -79,7 +79,7 @@ impl Follower {
     }
 
     /// Runs until `stop` disconnects, and then flushes.
-    pub(super) fn run(mut self, stop: &Receiver<()>) {
+    pub(super) fn run(&mut self, stop: &Receiver<()>) {
         loop {
             let pause = self.poll().unwrap_or_else(|rejection| {
                 // The pump goes on without a leader.
@@ -96,7 +96,7 @@ impl Follower {
                 pause
             });
             if stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
-                return self.workers.into_iter().for_each(Workers::finish);
+                return self.workers.take().into_iter().for_each(Workers::finish);
             }
         }
     }

@@ -27,7 +27,9 @@ const BOOST_INTERVAL: Duration = Duration::from_secs(2);
 const BOOST_MAX: u64 = 8;
 /// The first and the longest pause after a failure, on a shard's budget and on the node's.
 const SHARD_BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
-const NODE_BACKOFF: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(256)];
+const NODE_BACKOFF: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(16)];
+/// The latter grows by so many times the failed step's duration, because each attempt repeats its downloads.
+const REPEAT_FACTOR: u32 = 8;
 
 pub(super) type JobId = u64;
 type PoolKey = (Budget, Option<JobKind>);
@@ -303,9 +305,11 @@ impl Schedule {
 
     /// Notes a step's outcome.
     pub(super) fn finish(&mut self, id: JobId, error: Option<String>, now: Duration) {
-        let job = self.entry(id).0;
+        let (job, pool) = self.entry(id);
         if error.is_some() {
             let [first, longest] = if job.is_on_shard() { SHARD_BACKOFF } else { NODE_BACKOFF };
+            let began = pool.stepping.get(&id).filter(|_| !job.is_on_shard()).unwrap_or(&now);
+            let longest = longest + now.saturating_sub(*began) * REPEAT_FACTOR;
             job.retry_at = now + longest.min(first * (1 << job.failures.min(16)));
             job.failures = job.failures.saturating_add(1);
             job.failed_bytes = job.failed_bytes.max(job.step_bytes);

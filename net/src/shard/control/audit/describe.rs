@@ -295,6 +295,7 @@ impl Names<'_> {
             | AdminCommand::Routes { .. }
             | AdminCommand::Moves
             | AdminCommand::Load
+            | AdminCommand::Jobs
             | AdminCommand::Heat { .. } => None,
         }
     }
@@ -342,6 +343,7 @@ impl Names<'_> {
             RestoreCommand::Store { .. }
             | RestoreCommand::Describe { .. }
             | RestoreCommand::Read { .. }
+            | RestoreCommand::List
             | RestoreCommand::Poll
             | RestoreCommand::Respond { .. } => None,
         }
