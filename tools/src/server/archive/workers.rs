@@ -55,6 +55,8 @@ pub(super) struct Workers {
     report: Arc<Report>,
     orders: mpsc::UnboundedSender<Order>,
     pump_ended: Receiver<()>,
+    /// Dropping it ends the restores.
+    _restores: oneshot::Sender<()>,
     /// Dropping them ends maintenance and jobs.
     maintenance: Option<[oneshot::Sender<()>; 2]>,
     /// Deleted tables whose flush was ordered. Dropping a sender ends it.
@@ -63,29 +65,45 @@ pub(super) struct Workers {
 
 impl Workers {
     pub(super) fn start(target: Target, report: Arc<Report>) -> Workers {
-        let (target, (orders, ordered)) = (Arc::new(target), mpsc::unbounded_channel());
+        let (target, (orders, mut ordered)) = (Arc::new(target), mpsc::unbounded_channel());
         let shared = (Arc::clone(&target), Arc::clone(&report));
-        let pump_ended =
-            spawn("archive-pump", &report, move || block_on(pump(shared.0, &shared.1, ordered)));
-        Workers { target, report, orders, pump_ended, maintenance: None, flushing: BTreeMap::new() }
+        let pump_ended = spawn("archive-pump", &report, move || {
+            block_on(pump(Arc::clone(&shared.0), &shared.1, &mut ordered))
+        });
+        let (shared, (_restores, mut stopped)) = (Arc::clone(&target), oneshot::channel());
+        spawn("archive-restore", &report, move || {
+            block_on(async {
+                select(pin!(jobs::restore(&shared)), &mut stopped).await;
+                Ok(())
+            })
+        });
+        Workers {
+            target,
+            report,
+            orders,
+            pump_ended,
+            _restores,
+            maintenance: None,
+            flushing: BTreeMap::new(),
+        }
     }
 
     pub(super) fn target(&self) -> &Target {
         &self.target
     }
 
-    /// Starts or ends verification, snapshots, retention, backups and restores. They run while this node is the
+    /// Starts or ends verification, snapshots, retention, backups and transfers. They run while this node is the
     /// system group's leader.
     pub(super) fn set_maintenance(&mut self, leads: bool) {
         if !leads {
             self.maintenance = None;
         } else if self.maintenance.is_none() {
-            let (stop, stopped) = oneshot::channel();
+            let (stop, mut stopped) = oneshot::channel();
             let (target, report) = (Arc::clone(&self.target), Arc::clone(&self.report));
             spawn("archive-verify", &self.report, move || {
-                block_on(maintain(&target, &report, stopped))
+                block_on(maintain(&target, &report, &mut stopped))
             });
-            let (target, (stop_jobs, stopped)) = (Arc::clone(&self.target), oneshot::channel());
+            let (target, (stop_jobs, mut stopped)) = (Arc::clone(&self.target), oneshot::channel());
             let report = Arc::clone(&self.report);
             spawn("archive-jobs", &self.report, move || {
                 block_on(async {
@@ -93,7 +111,7 @@ impl Workers {
                     tokio::select! {
                         _ = jobs::run(&target) => {}
                         () = audit::run(target.open(), target.id(), cluster, &report) => {}
-                        _ = stopped => {}
+                        _ = &mut stopped => {}
                     }
                     report.set_problem("audit", None);
                     Ok(())
@@ -105,7 +123,8 @@ impl Workers {
 
     /// Flushes these tables, and no others.
     pub(super) fn flush_deleted(&mut self, tables: &[u64]) {
-        self.flushing.retain(|table, _| tables.contains(table));
+        // A restart of the pump's thread drops its flushes.
+        self.flushing.retain(|table, stop| tables.contains(table) && !stop.is_closed());
         for &table in tables {
             self.flushing.entry(table).or_insert_with(|| {
                 let (stop, stopped) = oneshot::channel();
@@ -165,7 +184,7 @@ async fn every_interval(mut publish: impl FnMut()) {
 async fn pump(
     target: Arc<Target>,
     report: &Report,
-    mut orders: mpsc::UnboundedReceiver<Order>,
+    orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<(), Failure> {
     let pump = Pump::new(target.open(), target.own_node(), target.pump_options());
     let places = Rc::new(Semaphore::new(FLUSHES_MAX));
@@ -213,7 +232,7 @@ async fn keep_flushing(target: &Target, table: u64, places: &Semaphore) {
 async fn maintain(
     target: &Target,
     report: &Report,
-    stop: oneshot::Receiver<()>,
+    stop: &mut oneshot::Receiver<()>,
 ) -> Result<(), Failure> {
     let (settings, defaults) = (&target.archive.settings, MaintenanceOptions::default());
     let verify_interval = Duration::from_secs(settings.verify_seconds);
