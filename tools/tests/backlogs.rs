@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::process::{Command, Stdio};
 
 use forebay_core::admission::Capacity;
 use forebay_core::item::Item;
@@ -18,7 +19,7 @@ use forebay_net::machine::SendBuf;
 use crate::archive::{run_well, wait_until_archived};
 use crate::region_faults::{items, pair, start, well};
 use crate::support::nodes::{Layout, Nodes, PATIENCE, wait_for};
-use crate::support::process::{code, forebay};
+use crate::support::process::{code, forebay, stdout};
 use crate::support::writers::put_patiently;
 use crate::support::{released, scratch};
 use crate::upgrade::replace;
@@ -200,4 +201,40 @@ async fn an_upgrade_with_a_backlog_for_every_consumer_loses_and_repeats_nothing(
     run_well(&["archive", "verify", TABLE], &at);
     run_well(&["restore", TABLE, "--to", "restored"], &at);
     assert!(run_well(&["scan", "restored"], &at) == expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: tools/upgrade runs it"]
+async fn the_last_release_reads_the_indexes_and_the_stream_of_a_new_table() {
+    let (old, Some(dir)) = (released("forebay"), scratch()) else { return };
+    let node = start(dir.path(), "data");
+    let mut things =
+        Things::create(&crate::archive::connect(node.native()).await, &[node.native()]).await;
+    things.write(2 * KEYS).await;
+    let command = |args: &[&str]| {
+        let mut command = Command::new("timeout");
+        command.arg(PATIENCE.as_secs().to_string()).arg(&old);
+        command.args(args).args(["--node", &things.node]).stdout(Stdio::piped());
+        command
+    };
+    for index in ["global", "local"] {
+        assert!(things.is_indexed(index, true).await);
+        for args in
+            [&["scan", TABLE, "--index", index][..], &["query", TABLE, "0", "--index", index]]
+        {
+            let expected = run_well(args, &["--node", &things.node]);
+            assert!(
+                !expected.is_empty() && stdout(&command(args).output().unwrap()) == expected,
+                "{args:?}"
+            );
+        }
+    }
+    let mut tail = command(&["tail", TABLE, "--from-start"]).spawn().unwrap();
+    let lines = BufReader::new(tail.stdout.take().unwrap()).lines().take(things.written.len());
+    let records =
+        lines.map(|line| serde_json::from_str::<serde_json::Value>(&line.unwrap()).unwrap());
+    let numbers = Vec::from_iter(records.filter_map(|it| it["new"]["number"].as_u64()));
+    forebay_launcher::signal(&tail, "TERM");
+    tail.wait().unwrap();
+    assert_eq!(numbers, Vec::from_iter(0..2 * KEYS));
 }

@@ -22,7 +22,7 @@ mod marks;
 mod pump;
 mod table_list;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod time;
 
 pub use claims::claiming;

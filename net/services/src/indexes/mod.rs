@@ -24,5 +24,7 @@ mod delivery;
 mod floors;
 pub(crate) mod pump;
 mod rows;
+#[cfg(test)]
+mod tests;
 mod verifications;
 pub(crate) mod verify;

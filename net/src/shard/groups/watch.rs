@@ -132,10 +132,9 @@ impl Groups {
         changed.append(&mut self.queues.stirred);
         for group in changed {
             let is_led = self.tables.table_of(group).is_some() && self.leads(group);
-            // A load fails on a full disk, for example.
+            // A load fails on a full disk, for example. It also makes a running queue follow the cluster version.
             let is_unloaded = is_led
-                && self.queue(group).is_none()
-                && self.may_have_queue(group)
+                && (self.queue(group).is_some() || self.may_have_queue(group))
                 && !self.load_queue(group).unwrap_or(false);
             let id = self.is_followed(group).then(|| self.store.groups.id(group).0);
             if is_unloaded || id.is_some() && self.queue(group).is_none_or(is_unfinished) {

@@ -140,6 +140,10 @@ fn read_one(
     // Acknowledging a record that only logs the cursors would cause another.
     if queue.behind().all(|it| it != wanted.consumer) {
         *is_watched = true;
+        // The pump does not know yet that the upgrade has given each consumer its own cursor.
+        if wanted.consumer == Consumer::All && queue.behind().next().is_some() {
+            groups.report_status(group);
+        }
         return Ok(RangeEnd::Exhausted);
     }
     read(groups, group, wanted.consumer, &mut reply.records)

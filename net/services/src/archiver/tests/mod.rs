@@ -7,7 +7,7 @@ mod features;
 mod histories;
 mod model;
 mod transactions;
-mod world;
+pub(crate) mod world;
 
 use std::pin::pin;
 use std::rc::Rc;

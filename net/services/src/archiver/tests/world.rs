@@ -18,7 +18,7 @@ use forebay_archive::{
 pub(super) const START_MICROS: u64 = 500_000 * 3_600_000_000 - 10_000_000;
 
 #[derive(Default)]
-pub(super) struct World {
+pub(crate) struct World {
     elapsed_micros: Cell<u64>,
     timers: RefCell<BTreeMap<(u64, u64), Waker>>,
     timer_count: Cell<u64>,
@@ -44,7 +44,7 @@ impl World {
         World { random: seed.into(), ..World::default() }
     }
 
-    pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         let (woken, mut future) = (Arc::new(Woken(false.into())), pin!(future));
         let waker = Waker::from(woken.clone());
         loop {
