@@ -162,6 +162,14 @@ bugs! {
         BackupByWallClock,
         /// Completeness: a backup does not wait until its marks cover all keys.
         MarkSomeKeys,
+        /// Idle: a heartbeat still vouches for a partition that has logged records since its last upload.
+        IdleDespiteWrite,
+        /// Idle: a heartbeat vouches for a partition in which a transaction holds a lock.
+        IdleDespiteLock,
+        /// Idle: a heartbeat vouches for keys that a split has given away.
+        IdleDespiteSplit,
+        /// Idle: maintenance deletes a heartbeat that neither records nor a later heartbeat replace.
+        DropLastHeartbeat,
         /// F8: a restore goes ahead although no partition's records cover some keys.
         IgnoreUncovered,
         /// F10: a full disk rejects the records that would free space.

@@ -115,6 +115,9 @@ pub struct ArchiverReport {
     /// The node runs with `--accept-copy`.
     #[serde(default)]
     pub accepts_copy: bool,
+    /// The node serves requests for verifications, as earlier releases do not.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub verifies: bool,
     /// Its keys and drives.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encryption: EncryptionReport,

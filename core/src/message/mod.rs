@@ -34,6 +34,7 @@ mod request;
 mod restore;
 mod routes;
 mod settings;
+mod survey;
 pub mod transact;
 
 pub use budget::{BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET, PageBudget, PageContent};
@@ -90,6 +91,7 @@ pub use settings::{
     ArchivedReplicaAction, ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget,
     DescribeSettingsRequest, ReplicaAction, SettingsReply,
 };
+pub use survey::{IDLE_MARGIN_MICROS, Standing, Survey, SurveyScope, survey_feeds};
 
 use transact::{TransactReply, TransactRequest};
 

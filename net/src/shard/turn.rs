@@ -103,6 +103,7 @@ impl Shard {
                     self.groups.tables.follow(&self.groups.store, group);
                     self.control.leadership_changed(group);
                     self.items.metering.leadership_changed(&self.groups, group);
+                    self.groups.feed_news.note(group, self.groups.now);
                     self.groups.context.metrics.leads_won.add(1);
                     if self.control.system.group == Some(group) {
                         self.control.system.forget();

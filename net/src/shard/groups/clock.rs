@@ -35,6 +35,12 @@ impl Groups {
         self.unix_micros().saturating_sub(jump_millis.unsigned_abs() * 1_000)
     }
 
+    /// Whether the time is unconfirmed, or has jumped and may jump back.
+    pub(in crate::shard) fn doubts_clock(&self) -> bool {
+        let is_doubtful = |it: &WallClock| it.steady_zero_millis() == 0 || it.jump_millis() != 0;
+        self.clock.last_run.is_some() || self.clock.wall.as_ref().is_some_and(is_doubtful)
+    }
+
     /// The nodes that may have a vote, including removed ones.
     fn clock_places(&self) -> std::ops::Range<usize> {
         let cluster = self.cluster().filter(|it| it.version() >= ClusterVersion::COMPLETENESS);

@@ -320,6 +320,7 @@ impl Groups {
         if let Ok(Some(mark)) = proposed {
             assert_eq!(mark, Mark::Slot(group, slot, self.term(group)), "a record names its slot");
             self.feeds.led.get_mut(&group).expect("it is loaded").feed.proposed(record);
+            self.feed_news.note(group, self.now);
         }
         self.feeds.record = bytes;
         proposed

@@ -21,6 +21,7 @@ mod divergence;
 pub(super) mod feeds;
 pub(super) mod holds;
 pub(super) mod locks;
+mod news;
 pub(super) mod queues;
 mod retired;
 pub(super) mod siblings;
@@ -100,6 +101,7 @@ pub(super) struct Groups {
     pub(super) sweepers: sweepers::Sweepers,
     pub(super) lock_waits: LockWaits,
     pub(super) holds: holds::Holds,
+    pub(super) feed_news: news::FeedNews,
     clock: clock::Timekeeping,
     /// Each group's current term, by ordinal.
     terms: Vec<Term>,
@@ -130,6 +132,7 @@ impl Groups {
             sweepers: sweepers::Sweepers::default(),
             lock_waits,
             holds: holds::Holds::default(),
+            feed_news: news::FeedNews::default(),
             clock: clock::Timekeeping::default(),
             terms,
             new_children,
@@ -269,6 +272,7 @@ impl Groups {
     pub(super) fn end_term(&mut self, group: GroupOrdinal) {
         self.forget_feed(group);
         self.report_status(group);
+        self.feed_news.note_loss(self.now);
         let index = group.0 as usize;
         if self.terms.len() <= index {
             self.terms.resize(index + 1, Term::default());

@@ -460,6 +460,7 @@ impl Groups {
         });
         if let (Ok(Some(_)), Some(archived)) = (&proposed, archived) {
             self.led_mut(group).expect("it is loaded").feed.proposed(archived);
+            self.feed_news.note(group, self.now);
         }
         self.feeds.record = bytes;
         proposed

@@ -7,6 +7,7 @@
 //! | [`coalesce`] | Gets that arrive together |
 //! | [`query`] | Query, Scan |
 //! | [`feed`] | a pump's requests about change feeds |
+//! | [`survey`] | the feeds that have changed, and those that are idle |
 //! | [`queue`] | requests about change queues and derived tables |
 //! | [`sweep`] | slices of a partition, and the deletion of expired rows |
 //! | [`check`] | orders and findings of verifications |
@@ -29,6 +30,7 @@ pub(super) mod queue;
 pub(super) mod read;
 pub(super) mod restore;
 mod slices;
+pub(super) mod survey;
 mod sweep;
 pub(super) mod transact;
 pub(super) mod write;

@@ -254,7 +254,7 @@ impl Archiving {
             let all = || Rc::new(Shards::new(CLUSTER, host.clone(), host.clone()).of_all_nodes());
             let cluster = if self.clocks.is_some() { all() } else { cluster };
             let maintenance = Maintenance::new(archive, cluster, options);
-            tasks.push(Box::pin(async move { maintenance.run(|| true).await }));
+            tasks.push(Box::pin(async move { maintenance.run().await }));
         }
         Box::new(Process::new(host, tasks))
     }

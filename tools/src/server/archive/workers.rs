@@ -247,7 +247,7 @@ async fn maintain(
     let maintenance = Maintenance::new(target.open(), target.all_nodes().await, options)
         .adopting(adopted.map(|it| ClusterId(it.cluster_id)).collect());
     tokio::select! {
-        () = maintenance.run(|| true) => {}
+        () = maintenance.run() => {}
         () = every_interval(|| report.set_maintenance(maintenance.statuses(), maintenance.last_error())) => {}
         () = access_keys::keep(target, target.open(), report), if target.access.keys.active.is_some() => {}
         _ = stop => {}

@@ -26,7 +26,7 @@ fn history(seed: u64) -> Vec<String> {
         ..MaintenanceOptions::default()
     };
     let maintain = async || {
-        Maintenance::new(archive.clone(), setup.client(0..NODES), options).run(|| true).await;
+        Maintenance::new(archive.clone(), setup.client(0..NODES), options).run().await;
     };
     // The last pump duplicates all others. Each dies at any step.
     let pumps = [0..1, 1..2, 2..3, 0..NODES].map(async |nodes| {
