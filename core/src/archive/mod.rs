@@ -193,6 +193,12 @@ pub enum ArchiveCommand {
         /// The folder.
         cluster_id: [u8; 16],
     },
+    /// Waits a moment, or until [`ArchiveState::deleting`] has another table. Only for the sender's own node, because
+    /// earlier releases do not know it.
+    AwaitDeletion {
+        /// The tables that the sender knows of, in order.
+        known: Vec<u64>,
+    },
     /// Reads a page of the tables' definitions. Only a leader that reports a generation knows it.
     Definitions {
         /// The generation whose definitions the sender has.

@@ -194,6 +194,7 @@ fn control_rows(table: u64) -> Vec<Row> {
         row("NOC", &RoutesRequest { list: 0, after: 0, nodes: 0, tables: false }),
         row("NO", &GrantsRequest { server: 1, nodes: 0, grants: Vec::new(), crowded: Vec::new() }),
         row("NO", &FeedRequest::List),
+        row("NO", &FeedRequest::Survey { scope: forebay_core::message::SurveyScope::All, from: 0 }),
         row("NOG", &ChangeRequest::List { tables: Vec::new() }),
         row("NO", &ChangeRequest::Follow(Default::default())),
         row("NO", &ChangeRequest::ChangedTables(Default::default())),

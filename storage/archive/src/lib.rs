@@ -63,7 +63,7 @@ pub use futures_util::future::LocalBoxFuture;
 pub use heartbeat::{Heartbeat, Heartbeats, Idle};
 pub use jobs::JobRecords;
 pub use layout::{ClusterId, TableKey};
-pub use objects::{Bucket, Entry, Location, MemoryObjects, ObjectError, Objects};
+pub use objects::{Bucket, Entry, Location, MemoryObjects, ObjectError, Objects, RenewableKey};
 pub use replay::{Items, Replay};
 pub use requests::Request;
 pub use run::GapCause;

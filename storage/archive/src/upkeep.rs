@@ -4,7 +4,7 @@ use crate::archive::Archive;
 use crate::error::Error;
 use crate::heartbeat::{Heartbeats, Idle};
 use crate::index::Index;
-use crate::layout::{ClusterId, Folder, HOUR_MICROS, TableKey};
+use crate::layout::{ClusterId, Folder, TableKey};
 use crate::timeline::Timeline;
 use crate::verify::Verification;
 
@@ -62,10 +62,13 @@ impl TableView {
         self.logged.unsnapshotted_since_micros()
     }
 
-    /// The stored size of the segments from the hour of this time on.
+    /// The stored size of the segments that have arrived since the last verification.
     #[must_use]
-    pub fn log_bytes_since(&self, micros: u64) -> u64 {
-        self.logged.index.log_bytes.range(micros / HOUR_MICROS..).map(|(_, bytes)| bytes).sum()
+    pub fn unverified_bytes(&self) -> u64 {
+        let last = self.verification.as_ref();
+        let recent_bytes =
+            self.logged.index.log_bytes_since(last.and_then(|it| it.time_micros).unwrap_or(0));
+        recent_bytes.saturating_sub(last.map_or(0, |it| it.recent_log_bytes))
     }
 
     /// About what a verification downloads.
@@ -74,8 +77,9 @@ impl TableView {
         let snapshots = &self.logged.index.snapshots;
         let (micros, bytes) =
             snapshots.last().map_or((0, 0), |it| (it.name.micros, it.stored_bytes));
-        let all = self.log_bytes_since(0) + snapshots.iter().map(|it| it.stored_bytes).sum::<u64>();
-        bytes + self.log_bytes_since(micros) + if reads_everything { all } else { 0 }
+        let all = self.logged.index.log_bytes_since(0)
+            + snapshots.iter().map(|it| it.stored_bytes).sum::<u64>();
+        bytes + self.logged.index.log_bytes_since(micros) + if reads_everything { all } else { 0 }
     }
 }
 

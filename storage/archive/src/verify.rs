@@ -52,9 +52,9 @@ pub struct Verification {
     pub everything_read_micros: Option<u64>,
     /// The time that it rebuilt, which for an idle table is that of its last records; None if no time is restorable.
     pub time_micros: Option<u64>,
-    /// The newest record that the archive had. Earlier releases do not store it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub newest_record_micros: Option<u64>,
+    /// The stored size of the segments from the hour of that time on. Earlier releases do not store it.
+    #[serde(default)]
+    pub recent_log_bytes: u64,
     /// Of the items then.
     pub totals: Totals,
     /// The partitions then.
@@ -102,8 +102,7 @@ impl Archive {
         let shared = self.heartbeats(table.cluster, 0).await?;
         let kept = self.kept_heartbeats(table).await?;
         let timeline = self.logged_timeline(table, &mut self.stored_index(table).await?).await?;
-        let newest_record_micros = timeline.newest_record_micros();
-        let result = Verification { newest_record_micros, ..Verification::default() };
+        let result = Verification::default();
         let mut verifier = Verifier { archive: self, options, timeline, result };
         if options.reads_everything {
             verifier.read_everything().await?;
@@ -116,6 +115,7 @@ impl Archive {
         }
         let Verifier { timeline, mut result, .. } = verifier;
         let timeline = timeline.with_heartbeats([&*shared, &kept]);
+        result.recent_log_bytes = timeline.index.log_bytes_since(result.time_micros.unwrap_or(0));
         result.mismatches = timeline.mismatches();
         result.problems.extend(timeline.problems());
         result.finished_micros = self.runtime.now_micros();

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Bucket, Keys, ObjectError};
+use forebay_archive::{Archive, Bucket, Keys, ObjectError, RenewableKey};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_net::replication::ArchiveSettings;
 use forebay_services::backup::{Reader, Result, Source};
@@ -21,6 +21,8 @@ pub(crate) struct Access {
     pub(crate) settings: ArchiveSettings,
     /// The `AWS_*` variables, with the key.
     pub(crate) variables: Vec<(String, String)>,
+    /// A node's current key, which replaces that one.
+    pub(crate) s3_key: RenewableKey,
     /// See [`Bucket::requiring`].
     pub(crate) marker: Option<String>,
     pub(crate) keys: Keys,
@@ -29,11 +31,21 @@ pub(crate) struct Access {
 impl Access {
     /// With the AWS key in the environment.
     pub(crate) fn new(settings: ArchiveSettings, keys: Keys) -> Access {
-        Access { settings, variables: credentials(None).unwrap_or_default(), marker: None, keys }
+        Access {
+            settings,
+            variables: credentials(None).unwrap_or_default(),
+            s3_key: RenewableKey::default(),
+            marker: None,
+            keys,
+        }
     }
 
     pub(crate) fn bucket(&self) -> std::result::Result<Bucket, ObjectError> {
-        let bucket = Bucket::open_with(&location(&self.settings), self.variables.clone())?;
+        let bucket = Bucket::open_renewable(
+            &location(&self.settings),
+            self.variables.clone(),
+            &self.s3_key,
+        )?;
         Ok(bucket.requiring(self.marker.as_deref()))
     }
 

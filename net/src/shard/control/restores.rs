@@ -56,6 +56,8 @@ pub(in crate::shard) struct Relay {
     calls: VecDeque<Pending>,
     polls: VecDeque<Caller>,
     last_id: u64,
+    /// The node's archiver, and the deletions that it knows.
+    pub(super) deletion_watch: Option<(Caller, Vec<u64>)>,
     /// A call that needs an archive waits for the process to start the first one.
     pub(in crate::shard) archives_on_demand: bool,
 }
@@ -218,9 +220,10 @@ impl Control {
         requests: &mut Requests,
         now: Nanos,
     ) -> Option<Nanos> {
+        let watch_at = self.end_deletion_watch(requests, now);
         let Relay { calls, polls, .. } = &mut self.relay;
         if calls.is_empty() && polls.is_empty() {
-            return None;
+            return watch_at;
         }
         let mut answer_poll = |poll: Caller, call| {
             // The jobs are only a hint: a worker claims one by storing it.
@@ -257,7 +260,11 @@ impl Control {
             requests.refuse(late.caller, &Refusal::constant(code, words));
         }
         let poll_at = polls.front().map(|poll| poll.arrived_at + POLL_NANOS);
-        poll_at.into_iter().chain(calls.front().map(|it| it.caller.arrived_at + CALL_NANOS)).min()
+        poll_at
+            .into_iter()
+            .chain(watch_at)
+            .chain(calls.front().map(|it| it.caller.arrived_at + CALL_NANOS))
+            .min()
     }
 }
 

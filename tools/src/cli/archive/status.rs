@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use forebay_archive::{Archive, GapCause, TableKey};
+use forebay_client::availability::is_internal_table;
 use forebay_core::calendar::utc;
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::feed::{Base, FeedStatus};
@@ -150,7 +151,10 @@ async fn tables(source: &Source, name: Option<&str>) -> Result<Vec<Table>, Failu
         Some(live) => live.partitions().await,
         None => Vec::new(),
     };
-    partitions.retain(|partition| name.is_none_or(|name| name == partition.table_name));
+    partitions.retain(|partition| match name {
+        Some(name) => name == partition.table_name,
+        None => !is_internal_table(&partition.table_name),
+    });
     let found = match partitions.is_empty() {
         true => source.tables(&archive, name).await?,
         false => source.tables_or_none(&archive, name).await?,

@@ -280,6 +280,12 @@ const ALERTS: &[Alert] = &[
         "forebay_archive_mismatches > 0",
         "found a partition that differs from its rebuild from the archive. Run `forebay archive verify`.",
     ),
+    soon(
+        "ForebayArchiveUnverified",
+        "5m",
+        "forebay_archive_verification_overdue_seconds > 86400",
+        "has a table whose verification or snapshot in the archive has been due for a day. See `forebay jobs`.",
+    ),
     urgent(
         "ForebayArchiveCorrupt",
         "0m",

@@ -11,15 +11,18 @@ use std::time::Duration;
 use forebay_archive::{Archive, Bucket, ClusterId};
 use forebay_net::replication::{ClusterArchive, retired_name};
 use forebay_services::archiver::{
-    Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, claiming, flush_deleted,
+    Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, VerificationTask, Verifier,
+    claiming, flush_deleted,
 };
+use forebay_services::backup::of_archive;
+use forebay_services::scheduler::Job;
 use futures_util::future::select;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::report::Report;
 use super::{access_keys, audit, jobs, spawn};
 use crate::common::archive::{archived_cluster, block_on, open};
-use crate::common::backup::Access;
+use crate::common::backup::{Access, on_thread};
 use crate::common::exit::Failure;
 use crate::common::transport::Nodes;
 
@@ -36,6 +39,7 @@ pub(super) struct Target {
     /// How `bucket` was opened.
     pub(super) access: Access,
     pub(super) bucket: Bucket,
+    pub(super) node_id: [u8; 16],
     /// For exports and imports.
     pub(super) allowed_buckets: Vec<String>,
     /// The node's own.
@@ -162,6 +166,18 @@ impl Target {
         Rc::new(nodes.into_system_client().shards(self.id()))
     }
 
+    fn maintenance_options(&self) -> MaintenanceOptions {
+        let (settings, defaults) = (&self.archive.settings, MaintenanceOptions::default());
+        let verify_interval = Duration::from_secs(settings.verify_seconds);
+        MaintenanceOptions {
+            retention: Duration::from_secs(u64::from(settings.retention_days) * 86_400),
+            index_interval: defaults.index_interval.min(verify_interval),
+            verify_interval,
+            bytes_per_second: settings.verify_bytes_per_second,
+            ..defaults
+        }
+    }
+
     fn pump_options(&self) -> PumpOptions {
         let settings = &self.archive.settings;
         PumpOptions {
@@ -187,6 +203,20 @@ async fn pump(
     orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<(), Failure> {
     let pump = Pump::new(target.open(), target.own_node(), target.pump_options());
+    let verifier = Verifier::new(
+        target.open(),
+        target.own_node(),
+        target.maintenance_options(),
+        target.node_id,
+    );
+    let verify = async |task: VerificationTask, job: Job| {
+        let job = job.for_thread();
+        let work = on_thread(&target.access, async move |archive: Archive| {
+            let job = job(&archive.runtime);
+            task.run(archive, job).await.map_err(of_archive)
+        });
+        work.await.map_err(|error| error.message)
+    };
     let places = Rc::new(Semaphore::new(FLUSHES_MAX));
     let obey = async {
         while let Some(order) = orders.recv().await {
@@ -205,8 +235,11 @@ async fn pump(
     tokio::select! {
         () = pump.run() => {}
         () = every_interval(|| report.set_pump(pump.stats())) => {}
+        () = verifier.run(verify) => {}
+        () = every_interval(|| report.set_problem("verification", verifier.last_error())) => {}
         () = obey => {}
     }
+    report.set_problem("verification", None);
     report.set_pump(Default::default());
     Ok(())
 }
@@ -234,25 +267,17 @@ async fn maintain(
     report: &Report,
     stop: &mut oneshot::Receiver<()>,
 ) -> Result<(), Failure> {
-    let (settings, defaults) = (&target.archive.settings, MaintenanceOptions::default());
-    let verify_interval = Duration::from_secs(settings.verify_seconds);
-    let options = MaintenanceOptions {
-        retention: Duration::from_secs(u64::from(settings.retention_days) * 86_400),
-        index_interval: defaults.index_interval.min(verify_interval),
-        verify_interval,
-        bytes_per_second: settings.verify_bytes_per_second,
-        ..defaults
-    };
+    let options = target.maintenance_options();
     let adopted = target.archive.ancestors.iter().filter(|it| it.is_adopted);
     let maintenance = Maintenance::new(target.open(), target.all_nodes().await, options)
         .adopting(adopted.map(|it| ClusterId(it.cluster_id)).collect());
     tokio::select! {
         () = maintenance.run() => {}
-        () = every_interval(|| report.set_maintenance(maintenance.statuses(), maintenance.last_error())) => {}
+        () = every_interval(|| report.set_maintenance(Some(&maintenance))) => {}
         () = access_keys::keep(target, target.open(), report), if target.access.keys.active.is_some() => {}
         _ = stop => {}
     }
     report.set_problem(access_keys::SOURCE, None);
-    report.set_maintenance(Vec::new(), None);
+    report.set_maintenance(None);
     Ok(())
 }

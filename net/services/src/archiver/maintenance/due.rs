@@ -26,11 +26,8 @@ impl MaintenanceOptions {
         };
         let rested = passed(last.finished_micros, self.verify_interval, now_micros)?;
         let bytes = view.verification_bytes(false);
-        let new_bytes = view.log_bytes_since(last.time_micros.unwrap_or(0));
-        let (newest_micros, latest_micros) =
-            (view.logged.newest_record_micros(), view.logged.latest_micros());
-        let has_changed =
-            (last.newest_record_micros, last.time_micros) != (newest_micros, latest_micros);
+        let (new_bytes, latest_micros) = (view.unverified_bytes(), view.logged.latest_micros());
+        let has_changed = new_bytes > 0 || last.time_micros != latest_micros;
         let is_worthwhile = has_changed && bytes <= self.small_bytes.max(new_bytes * READ_FACTOR);
         let snapshot_age_micros = (view.unsnapshotted_since_micros())
             .map(|since| latest_micros.unwrap_or(0).max(now_micros).saturating_sub(since));

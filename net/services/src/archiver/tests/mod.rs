@@ -5,6 +5,8 @@ mod clocks;
 mod corruption;
 mod features;
 mod histories;
+mod idle;
+mod maintenance;
 mod model;
 mod transactions;
 pub(crate) mod world;

@@ -27,6 +27,7 @@ pub(crate) struct World {
     pub(super) is_store_down: Cell<bool>,
     /// Of requests to the store and the shards: lost before or after their effect, or much delayed.
     pub(super) fault_percent: Cell<u64>,
+    pub(super) store_requests: Cell<u64>,
     pub(super) segment_gets: Cell<u64>,
     pub(super) scratch_files: Cell<u64>,
 }
@@ -89,6 +90,7 @@ impl World {
         &'a self,
         perform: LocalBoxFuture<'a, Result<T, ObjectError>>,
     ) -> LocalBoxFuture<'a, Result<T, ObjectError>> {
+        self.store_requests.set(self.store_requests.get() + 1);
         Box::pin(async move {
             let reply = if self.is_store_down.get() { None } else { self.request(perform).await };
             reply.unwrap_or(Err(ObjectError::Unavailable("no reply".into())))

@@ -322,6 +322,7 @@ impl Names<'_> {
                 always("DiscardUnarchived", self.table(table), "").filter(|_| !self.is_from_node)
             }
             ArchiveCommand::Describe
+            | ArchiveCommand::AwaitDeletion { .. }
             | ArchiveCommand::Claim { .. }
             | ArchiveCommand::Definitions { .. } => None,
         }
