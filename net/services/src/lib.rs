@@ -15,6 +15,7 @@
 
 pub mod archiver;
 pub mod backup;
+pub mod canary;
 mod global_tables;
 mod indexes;
 mod runtime;

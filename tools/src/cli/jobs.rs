@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::status::block;
 use crate::common::address::AnyNode;
-use crate::common::admin_client::survey::Survey;
+use crate::common::admin_client::survey::take_survey;
 use crate::common::admin_client::{resolve, use_operator_certificate};
 use crate::common::availability::printable;
 use crate::common::console;
@@ -35,7 +35,7 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     args.certificates.as_deref().map(use_operator_certificate).transpose()?;
-    let jobs = Jobs::gather(&Survey::take(&[resolve(&args.node.choose())?])?);
+    let jobs = Jobs::gather(&take_survey(&[resolve(&args.node.choose())?])?);
     console::print(&match args.json {
         true => format!("{:#}\n", serde_json::json!(jobs)),
         false => render(&jobs),

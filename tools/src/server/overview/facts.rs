@@ -10,7 +10,7 @@ use forebay_net::client::{Client, ClientConfig};
 use forebay_net::replication::{AdminAnswer, AdminCommand, GroupDescription};
 
 use crate::common::admin_client::heat::{Heat, merge_reports};
-use crate::common::admin_client::survey::{Survey, SurveyedNode};
+use crate::common::admin_client::survey::{Survey, SurveyedNode, take_survey};
 use crate::common::admin_client::{ask_all, client_certificates};
 use crate::common::availability::summary::{Availability, GOAL_PERCENT, Summary};
 use crate::common::jobs::Jobs;
@@ -56,7 +56,7 @@ pub(super) struct Risk {
 }
 
 pub(super) fn gather(native: SocketAddr) -> Facts {
-    let (now, survey) = (unix_seconds(), Survey::take(&[native]));
+    let (now, survey) = (unix_seconds(), take_survey(&[native]));
     let cluster = survey.map(|survey| cluster(native, survey, now));
     Facts { now, native, cluster: cluster.map_err(|failure| failure.message) }
 }

@@ -7,10 +7,8 @@
 use std::net::SocketAddr;
 
 use forebay_core::liveness::Peer;
-use forebay_net::replication::{AdminAnswer, AdminCommand};
 
-use crate::common::admin_client::survey::Survey;
-use crate::common::admin_client::{ask, ask_all};
+use super::{Environment, Survey};
 
 /// A partition of the canary's table.
 #[derive(Clone, Debug)]
@@ -22,7 +20,11 @@ pub(super) struct Partition {
 }
 
 /// Asks for the transfers. A refusal is harmless: the next call sees what is still missing.
-pub(super) fn spread(survey: &Survey, mut partitions: Vec<Partition>) {
+pub(super) fn spread(
+    environment: &dyn Environment,
+    survey: &Survey,
+    mut partitions: Vec<Partition>,
+) {
     let up = survey.nodes.iter().filter(|node| !node.is_down);
     let shards = up.flat_map(|node| node.shards.iter().copied().zip(node.peers.iter().copied()));
     let shards: Vec<(SocketAddr, Peer)> = shards.collect();
@@ -31,19 +33,16 @@ pub(super) fn spread(survey: &Survey, mut partitions: Vec<Partition>) {
         .copied()
         .filter(|(at, _)| !partitions.iter().any(|it| it.leader == *at))
         .unzip();
-    let (loads, before) = (ask_all(&addresses, &AdminCommand::Load), partitions.clone());
-    for (shard, load) in addresses.into_iter().zip(peers).zip(loads) {
+    let (leading, before) = (environment.are_leading(&addresses), partitions.clone());
+    for (shard, is_leading) in addresses.into_iter().zip(peers).zip(leading) {
         // A shard that leads nothing serves no writes, and may be draining or about to stop.
-        if let Ok(AdminAnswer::Load(load)) = load
-            && load.leads > 0
-            && load.phase == "serving"
-        {
+        if is_leading {
             assign(&mut partitions, shard, &shards, &mut Vec::new());
         }
     }
     for (old, new) in before.iter().zip(&partitions).filter(|(old, new)| old.leader != new.leader) {
-        if let Some((_, Peer(to))) = shards.iter().find(|(at, _)| *at == new.leader) {
-            let _ = ask(old.leader, &AdminCommand::MoveLeader { group: old.group, to: *to });
+        if let Some((_, to)) = shards.iter().find(|(at, _)| *at == new.leader) {
+            environment.move_leader(old.leader, old.group, *to);
         }
     }
 }

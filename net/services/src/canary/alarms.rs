@@ -11,9 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use forebay_net::client::availability::{Alarm, Counts, View};
-
-use super::explain;
+use forebay_client::availability::{Alarm, Counts, Outcome, Report, View, bucket_of};
 
 const SLICE_SECONDS: u64 = 10;
 const BAD_SLICES_TO_RAISE: usize = 4;
@@ -22,6 +20,36 @@ const GOOD_SLICES_TO_CLEAR: usize = 2;
 const MEMORY_SLICES: u64 = 9;
 /// The longest quotation of an error.
 const ERROR_BYTES_MAX: usize = 200;
+
+/// A report that has not changed for this long is from a canary that has stopped, and its alarms have lapsed.
+const FRESH_SECONDS: u64 = 60;
+
+/// The first bucket whose reports can have firing alarms.
+pub fn first_fresh_bucket(now: u64) -> u64 {
+    bucket_of(now.saturating_sub(FRESH_SECONDS))
+}
+
+/// Adds the report's firing alarms to `firing`. Several canaries raise the same alarm for a table; it is listed once.
+pub fn add_firing(firing: &mut Vec<Alarm>, report: &Report, now: u64) {
+    for alarm in report.alarms.iter().filter(|_| now.abs_diff(report.updated) <= FRESH_SECONDS) {
+        if alarm.is_firing && !firing.iter().any(|known| known.has_subject_of(alarm)) {
+            firing.push(alarm.clone());
+        }
+    }
+}
+
+/// A failure, for people.
+pub fn explain(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::Overloaded => "servers are overloaded",
+        Outcome::Timeout => "no response in time",
+        Outcome::Unreachable => "connections fail",
+        Outcome::NoLeader => "partitions have no leader",
+        Outcome::DiskFull => "a disk is full",
+        Outcome::WrongData => "a canary read wrong data",
+        _ => "server errors",
+    }
+}
 
 /// The requests that an alarm is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -207,7 +235,6 @@ fn describe(subject: &Subject, zone: Option<u16>, bad: &[&Slice], error: &str) -
 
 #[cfg(test)]
 mod tests {
-    use forebay_net::client::availability::Outcome;
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 

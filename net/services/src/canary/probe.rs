@@ -16,26 +16,26 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use forebay_core::key::partition_hash;
-use forebay_net::client::availability::{
+use forebay_client::availability::{
     CANARY_TABLE, Operation, Outcome, RequestCounts, Scope, View, lock, traced, unix_seconds,
 };
-use forebay_net::client::{
+use forebay_client::{
     Client, ClientConfig, ClientError, ClientTls, Item, Table, TableDescription, UpdateExpression,
     UpdateReturn, Value,
 };
+use forebay_core::key::partition_hash;
 
-use super::Shared;
+use super::alarms::{Clue, Subject};
 use super::discovery::Plan;
-use super::dynamodb::Api;
 use super::leaders::Partition;
-use crate::common::availability::alarms::{Clue, Subject};
+use super::{Api, Shared};
 
-/// The attributes of the canary's items.
-pub(super) const KEY: &str = "id";
-pub(super) const COUNTER: &str = "writes";
+/// The key attribute of the canary's items.
+pub const KEY: &str = "id";
+/// Their other attribute.
+pub const COUNTER: &str = "writes";
 /// The time for each try.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
+pub const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn client_config(tls: Option<ClientTls>) -> ClientConfig {
     let (request_timeout, silence_max) = (TIMEOUT, TIMEOUT / 2);
@@ -48,10 +48,14 @@ pub(super) fn client_config(tls: Option<ClientTls>) -> ClientConfig {
     }
 }
 
+/// One request of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub enum Step {
+    /// Adds 1 to the counter, and returns the new item.
     Write,
+    /// A strongly consistent Get.
     StrongRead,
+    /// An eventually consistent Get.
     EventualRead,
 }
 
@@ -79,11 +83,13 @@ impl Step {
 
 /// How a try failed.
 #[derive(Clone, Debug)]
-pub(super) struct Fault {
-    pub(super) outcome: Outcome,
-    pub(super) message: String,
+pub struct Fault {
+    /// What it counts as.
+    pub outcome: Outcome,
+    /// For people.
+    pub message: String,
     /// Nothing listens at the address.
-    pub(super) is_refused: bool,
+    pub is_refused: bool,
 }
 
 impl From<ClientError> for Fault {
@@ -148,7 +154,7 @@ pub(super) struct Endpoint {
 #[derive(Debug)]
 enum Protocol {
     Native { at: SocketAddr, config: ClientConfig, table: Mutex<Option<Table>> },
-    DynamoDb(Arc<Api>),
+    DynamoDb(Arc<dyn Api>),
 }
 
 pub(super) fn router_name(at: SocketAddr) -> String {
@@ -161,12 +167,8 @@ impl Endpoint {
         Endpoint::new(router_name(at), protocol, is_guess)
     }
 
-    pub(super) fn dynamodb(api: Api, is_guess: bool) -> Endpoint {
-        Endpoint::new(
-            format!("dynamodb {}", api.url()),
-            Protocol::DynamoDb(Arc::new(api)),
-            is_guess,
-        )
+    pub(super) fn dynamodb(api: Arc<dyn Api>, is_guess: bool) -> Endpoint {
+        Endpoint::new(format!("dynamodb {}", api.url()), Protocol::DynamoDb(api), is_guess)
     }
 
     fn new(name: String, protocol: Protocol, is_guess: bool) -> Endpoint {
@@ -181,7 +183,7 @@ impl Endpoint {
         let (at, config, table) = match (&self.protocol, &plan.access_key) {
             (Protocol::Native { at, config, table }, _) => (at, config, table),
             (Protocol::DynamoDb(api), key) => {
-                return api
+                return Arc::clone(api)
                     .request(step, id, key.clone().expect("rounds skip APIs without a key"))
                     .await;
             }
@@ -215,7 +217,7 @@ pub(super) fn start_round(shared: &Arc<Shared>, round: usize) {
     let mut state = lock(&shared.state);
     let Some(plan) = state.plan.clone() else {
         // A canary that starts during an outage sees that outage too.
-        let problem = state.problem.clone().filter(|_| shared.config.targets.probe);
+        let problem = state.problem.clone().filter(|_| shared.config.probes);
         drop(state);
         if let Some((error, Some(outcome))) = problem {
             let clue = Clue { leader_zone: None, error };

@@ -4,15 +4,14 @@ use std::collections::HashMap;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 
-use forebay_core::table::validate_table_name;
-use forebay_net::client::availability::{
+use forebay_client::availability::{
     BUCKET_SECONDS, OTHER_TABLES, Report, RequestCounts, Scope, View, is_internal_table, lock,
     unix_seconds,
 };
+use forebay_core::table::validate_table_name;
 
 use super::Shared;
-use crate::common::availability::alarms::{Clue, Subject};
-use crate::common::availability::{add_firing, first_fresh_bucket};
+use super::alarms::{Clue, Subject, add_firing, first_fresh_bucket};
 
 /// Counts by report and row.
 type Rows = HashMap<u64, Vec<(Scope, RequestCounts)>>;
@@ -70,7 +69,7 @@ impl Reports {
         let read = history.read(first_fresh_bucket(now), each).await;
         let mut state = lock(&shared.state);
         state.alarms_of_all = alarms;
-        if read.is_err() || !shared.config.targets.probe {
+        if read.is_err() || !shared.config.probes {
             return;
         }
         let known = self.known.take().filter(|(at, _)| now.abs_diff(*at) < BUCKET_SECONDS);

@@ -1,28 +1,16 @@
 //! Finds what a canary probes: the cluster's nodes, their endpoints, and a key in each partition of its table.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use forebay_client::availability::{CANARY_TABLE, History, Outcome, lock};
+use forebay_client::{Client, ClientConfig, ClientError, ErrorCode, KeySchema, KeyType, Table};
 use forebay_core::table::{RANGES_MAX, TableStatus};
-use forebay_dynamodb::auth::{AccessKey, Rights, Secret};
-use forebay_net::client::availability::{CANARY_TABLE, History, Outcome, lock, unix_seconds};
-use forebay_net::client::{
-    Client, ClientConfig, ClientError, ErrorCode, KeySchema, KeyType, Table,
-};
-use forebay_net::replication::{AdminAnswer, AdminCommand, KeyCommand};
-use rand::Rng as _;
+use forebay_dynamodb::auth::Secret;
 
-use super::dynamodb::{Api, ApiUrl, Trust};
 use super::probe::{self, Endpoint, Key};
-use super::{CanaryConfig, Port, Shared, leaders};
-use crate::common::admin_client::survey::{Survey, SurveyedNode};
-use crate::common::admin_client::{client_certificates, try_ask, unexpected};
-use crate::common::exit::{Exit, Failure};
-use crate::common::{address, blocking};
+use super::{Problem, Shared, Survey, Target, Via, leaders};
 
-/// The access key that canaries in nodes share.
-pub(crate) const KEY_NAME: &str = "forebay-canary";
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between two rounds of [`leaders::spread`]: shorter than the rebalancer's minute.
 const SPREAD_INTERVAL: Duration = Duration::from_secs(15);
@@ -50,42 +38,21 @@ pub(super) struct Discovery {
     layout: (u64, usize),
     spread_at: Instant,
     endpoints: Vec<Arc<Endpoint>>,
-    access_key: Option<(String, Secret)>,
-    /// The revision of the cluster's keys that had the canaries' own.
-    keys_revision: Option<u64>,
-    /// For the HTTPS endpoints that the configuration names.
-    trust: Trust,
 }
-
-/// Why a discovery is incomplete, and how a client would have failed.
-type Problem = (String, Option<Outcome>);
 
 fn of_client(error: ClientError) -> Problem {
     (error.to_string(), Some(Outcome::of_error(&error)).filter(|outcome| outcome.is_failure()))
 }
 
-fn of_admin(failure: Failure) -> Problem {
-    (failure.message, (failure.exit == Exit::Unreachable).then_some(Outcome::Unreachable))
-}
-
 impl Discovery {
-    pub(super) fn new(config: &CanaryConfig) -> Result<Discovery, Failure> {
-        Ok(Discovery {
-            survey: None,
-            client: None,
-            table: None,
-            layout: (0, 0),
-            spread_at: Instant::now(),
-            endpoints: Vec::new(),
-            keys_revision: None,
-            access_key: config.access_key.clone(),
-            trust: Trust::for_urls(&config.targets.dynamodb, config.authority.as_deref())?,
-        })
+    pub(super) fn new() -> Discovery {
+        let (survey, client, table, layout, endpoints) = Default::default();
+        Discovery { survey, client, table, layout, spread_at: Instant::now(), endpoints }
     }
 
     /// Updates the plan, and returns whether there is one. What cannot be found out stays as it was.
     pub(super) async fn refresh(&mut self, shared: &Shared) -> bool {
-        let mut problem = self.survey(&shared.config).await.err();
+        let mut problem = self.survey(shared).await.err();
         // At once: the steps below take long during an outage.
         self.publish(shared);
         if problem.is_none() {
@@ -100,58 +67,29 @@ impl Discovery {
         state.plan.is_some()
     }
 
-    async fn survey(&mut self, config: &CanaryConfig) -> Result<(), Problem> {
+    async fn survey(&mut self, shared: &Shared) -> Result<(), Problem> {
+        let config = &shared.config;
         let mut addresses = config.nodes.clone();
-        let known = self.survey.iter().filter(|_| config.targets.probe).flat_map(Survey::addresses);
+        let known = self.survey.iter().filter(|_| config.probes).flat_map(Survey::addresses);
         addresses.extend(known.filter(|at| !config.nodes.contains(at)));
-        self.survey = Some(blocking(move || Survey::take(&addresses)).await.map_err(of_admin)?);
+        self.survey = Some(shared.blocking(move |it| it.survey(&addresses)).await?);
         Ok(())
     }
 
     async fn prepare(&mut self, shared: &Shared) -> Result<(), Problem> {
         let survey = self.survey.clone().unwrap_or_default();
         let client = self.connect(shared, &survey).await.map_err(of_client)?;
-        if !shared.config.targets.probe {
+        if !shared.config.probes {
             return Ok(());
         }
-        self.open_table(&client, &survey).await.map_err(of_client)?;
-        let has_api = shared.config.host.as_ref().is_some_and(|host| host.api.is_some());
-        let needs_key = has_api || !shared.config.targets.dynamodb.is_empty();
-        if needs_key
-            && shared.config.access_key.is_none()
-            && let Some(leader) = survey.system_leader
-        {
-            let cannot =
-                |it: Failure| (format!("no key for the DynamoDB API: {}", it.message), None);
-            self.refresh_access_key(leader).await.map_err(cannot)?;
-        }
-        Ok(())
-    }
-
-    /// Fetches the canaries' key, and creates it if there is none.
-    async fn refresh_access_key(&mut self, leader: SocketAddr) -> Result<(), Failure> {
-        let ask = |command| {
-            blocking(move || try_ask(leader, &AdminCommand::Keys(command)).map_err(|it| it.failure))
-        };
-        let fetched = ask(KeyCommand::Fetch { revision: self.keys_revision }).await?;
-        let AdminAnswer::Keys(list) = fetched else { return Err(unexpected(leader)) };
-        let Some(keys) = list.keys else { return Ok(()) };
-        (self.access_key, self.keys_revision) = (None, None);
-        match keys.into_iter().find(|key| key.info.name == KEY_NAME) {
-            None => _ = ask(KeyCommand::Create(Box::new(new_access_key()))).await?,
-            // Routers need a second to learn of it.
-            Some(key) if unix_seconds().abs_diff(key.info.created_unix_seconds) <= 2 => {}
-            Some(key) => {
-                self.access_key = Some((key.info.id, key.secret));
-                self.keys_revision = Some(list.revision);
-            }
-        }
-        Ok(())
+        self.open_table(shared, &client, &survey).await.map_err(of_client)?;
+        let Some(leader) = survey.system_leader else { return Ok(()) };
+        shared.blocking(move |it| it.refresh_access_key(leader)).await
     }
 
     /// Connects anew when the certificates were reloaded, or plain text has ended.
     async fn connect(&mut self, shared: &Shared, survey: &Survey) -> Result<Client, ClientError> {
-        let config = probe::client_config(client_certificates());
+        let config = probe::client_config(shared.environment.client_tls());
         let identity =
             |config: &ClientConfig| config.tls.as_ref().map(|tls| Arc::as_ptr(&tls.config()));
         if let Some((client, _)) =
@@ -168,7 +106,12 @@ impl Discovery {
 
     /// The table has a partition for each shard. It is created anew when the cluster has grown, because the halves of
     /// a split would stay on their parent's shards.
-    async fn open_table(&mut self, client: &Client, survey: &Survey) -> Result<(), ClientError> {
+    async fn open_table(
+        &mut self,
+        shared: &Shared,
+        client: &Client,
+        survey: &Survey,
+    ) -> Result<(), ClientError> {
         // A description has no more partitions than this.
         let shards = survey.nodes.iter().flat_map(|node| &node.shards).take(RANGES_MAX).count();
         let patient = client.with_request_timeout(CREATE_TIMEOUT);
@@ -194,38 +137,25 @@ impl Discovery {
         if let Some(partitions) = partitions.filter(|_| Instant::now() >= self.spread_at) {
             self.spread_at = Instant::now() + SPREAD_INTERVAL;
             let survey = survey.clone();
-            blocking(move || leaders::spread(&survey, partitions)).await;
+            shared.blocking(move |it| leaders::spread(it, &survey, partitions)).await;
         }
         Ok(())
     }
 
     fn publish(&mut self, shared: &Shared) {
         let (Some(survey), Some((_, client))) = (&self.survey, &self.client) else { return };
-        let (config, host) = (&shared.config, shared.config.host.as_ref());
-        if config.targets.probe && self.table.is_none() {
+        let Shared { config, environment, .. } = shared;
+        if config.probes && self.table.is_none() {
             return;
         }
-        let router = |at: SocketAddr, is_guess| Endpoint::router(at, client.clone(), is_guess);
-        let api = |url, trust, is_guess| Endpoint::dynamodb(Api::new(url, trust), is_guess);
         let mut wanted: Vec<(Endpoint, bool)> = Vec::new();
-        let own_router = host.and_then(|host| Some(host.router.as_ref()?.0));
-        for (index, node) in survey.nodes.iter().enumerate() {
-            let is_own = index == survey.first;
-            let at = |port: Port| port.of(node, is_own);
-            wanted.extend(own_router.and_then(at).map(|at| (router(at, !is_own), node.is_down)));
-            if let Some((port, is_https)) = host.and_then(|host| host.api)
-                && let Some(at) = at(port)
-            {
-                let url = ApiUrl { authority: at.to_string(), is_https };
-                wanted.push((api(url, Trust::AnyNode, !is_own), node.is_down));
-            }
-        }
-        let routers = config.targets.routers.iter().map(|at| router(*at, false));
-        let apis =
-            config.targets.dynamodb.iter().map(|url| api(url.clone(), self.trust.clone(), false));
-        for named in routers.chain(apis) {
-            if !wanted.iter().any(|(known, _)| known.name == named.name) {
-                wanted.push((named, false));
+        for Target { via, is_guess, is_down } in environment.targets(survey) {
+            let endpoint = match via {
+                Via::Router(at) => Endpoint::router(at, client.clone(), is_guess),
+                Via::DynamoDb(api) => Endpoint::dynamodb(api, is_guess),
+            };
+            if !wanted.iter().any(|(known, _)| known.name == endpoint.name) {
+                wanted.push((endpoint, is_down));
             }
         }
         // An endpoint that is known already keeps its connections.
@@ -236,12 +166,12 @@ impl Discovery {
         let endpoints: Vec<_> = wanted.into_iter().map(reuse).collect();
         self.endpoints = endpoints.iter().map(|(endpoint, _)| endpoint.clone()).collect();
         let own = &survey.nodes[survey.first];
-        let own_router = own_router.and_then(|port| port.of(own, true));
+        let own_router = environment.own_router(own);
         let plan = Plan {
             survey: survey.clone(),
             table: self.table.clone(),
             endpoints,
-            access_key: self.access_key.clone(),
+            access_key: environment.access_key(),
             host_names: [Some(own.name()), own_router.map(probe::router_name)],
         };
         lock(&shared.state).plan = Some(Arc::new(plan));
@@ -255,19 +185,4 @@ async fn create(client: &Client, partitions: usize) -> Result<(), ClientError> {
         Err(error) if error.code() != Some(ErrorCode::TableExists) => Err(error),
         _ => Ok(()),
     }
-}
-
-impl Port {
-    fn of(self, node: &SurveyedNode, is_own: bool) -> Option<SocketAddr> {
-        match self {
-            Port::Shared { distance } => address::shifted(node.shards[0], distance),
-            Port::Private(at) => is_own.then_some(at),
-        }
-    }
-}
-
-fn new_access_key() -> AccessKey {
-    let (table, mut random) = (vec![CANARY_TABLE.to_owned()], rand::rng());
-    let rights = Rights { read: table.clone(), write: table, admin: Vec::new() };
-    AccessKey::generate(KEY_NAME.to_owned(), rights, unix_seconds(), || random.random())
 }
