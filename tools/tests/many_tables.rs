@@ -1,6 +1,7 @@
 //! What ten thousands of tables cost a node that starts, and a table of more partitions than clients are told
 //! of. Idle and deleted tables cost the background services nothing.
 
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
@@ -9,7 +10,7 @@ use serde_json::json;
 
 use crate::support::client::{Answer, Client, create_table};
 use crate::support::nodes::{Nodes, wait_for};
-use crate::support::process::{Node, cpu_seconds};
+use crate::support::process::{Node, command, cpu_seconds};
 use crate::support::writers::{create as create_one, delete, put_patiently};
 use crate::support::{SATURATING, http, scratch};
 
@@ -104,7 +105,12 @@ async fn a_table_of_more_partitions_than_clients_are_told_of_serves_them() {
 #[test]
 fn idle_tables_are_not_polled_and_deleted_ones_leave_no_threads_or_metrics() {
     let Some(dir) = scratch() else { return };
-    let node = Node::dev(&dir.path().join("data"), &["--shards", "1", "--dynamodb", "127.0.0.1:0"]);
+    let mut dev = command();
+    dev.arg("dev").arg("--data").arg(dir.path().join("data"));
+    dev.args(["--nodes", "1", "--shards", "1", "--memory", "64MiB", "--log", "64MiB"]);
+    dev.args(["--native", "127.0.0.1:0", "--http", "127.0.0.1:0", "--dynamodb", "127.0.0.1:0"]);
+    dev.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let node = Node::spawn(dev);
     let api = node.value("dynamodb").trim_start_matches("http://").parse().unwrap();
     let create = |name: &str| {
         let key = json!([{"AttributeName": "id", "KeyType": "HASH"}]);
