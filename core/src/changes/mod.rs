@@ -46,8 +46,10 @@
 //! | [`feed`] | the archive's records, runs and cursor |
 //! | `record`, [`rows`] | the format of the queue's records, and the rows that each record writes |
 //! | `search` | finds the archive's position among shared rows |
+//! | [`check`] | the verifications that a partition runs |
 //! | `config`, `status` | what the coordinator tells a partition, and what its leader reports |
 
+pub mod check;
 mod config;
 mod consumer;
 mod cursor;
