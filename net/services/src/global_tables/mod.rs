@@ -34,7 +34,6 @@ pub(crate) use expiry::TtlChecks;
 pub(crate) use overseer::Overseer;
 pub use shipper::PeerStats;
 pub(crate) use shipper::{Shipper, Task, add_stats};
-pub(crate) use verify::compare_slice;
 
 /// A client for each other region.
 #[derive(Default)]

@@ -12,11 +12,11 @@ use forebay_core::message::GlobalRequest;
 use forebay_core::planted::{self, Flaw};
 use futures_util::future::try_join_all;
 
-use super::global;
+use super::{Remotes, global};
 use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, Result, Walk};
 use crate::runtime::scheduler::{bytes_of, hashes};
-use crate::verification::ranges::Range;
+use crate::verification::ranges::{Comparer, Range};
 
 /// Differences that one verification logs for a partition.
 const LOGGED_MAX: u64 = 10;
@@ -83,62 +83,67 @@ impl<'a> Side<'a> {
     }
 }
 
-/// Compares the slices of both replicas that begin at `from`. Returns the first key that is left.
-pub(crate) async fn compare_slice(
-    range: &mut Range<'_>,
-    order: &Order,
-    from: &[u8],
-) -> Result<Option<Vec<u8>>> {
-    let Order { table_name: table, target_name: region, up_to_micros: watermark_micros, .. } =
-        order;
-    let (client, partition) = (range.client, range.partition);
-    let remote = range.remotes.get(client, region)?;
-    let mut sides =
-        [(client, order.table), (&*remote, order.pass.target)].map(|(client, table)| Side {
-            walk: Some(Walk::starting_at(from)),
-            ..Side::new(client, table, &[])
-        });
-    // The watermark holds for the members of its copy only.
-    let regions = partition.regions().filter(|it| it.copy == order.pass.revision);
-    let members = &regions.ok_or(ClusterError::Stale)?.members;
-    try_join_all(sides.iter_mut().map(|side| side.read(members))).await?;
-    range.job.charge(sides[0].bytes);
-    let (is_end, reached) = sides[0].progress().min(sides[1].progress());
-    let unread = (!is_end).then(|| reached.to_vec());
-    let [own, its] = sides.each_mut().map(|side| side.take_before(unread.as_deref()));
+impl Comparer for Remotes {
+    const IS_REGION: bool = true;
 
-    let (mut pending_keys, mut differing) = (0, Vec::new());
-    for key in own.keys().chain(its.keys().filter(|key| !own.contains_key(*key))) {
-        let values = [own.get(key), its.get(key)].map(|it| it.map(|it| Versioned::of(it)));
-        let items = values.map(|it| it.filter(|it| it.item().is_some()));
-        if items[0] == items[1] || !range.reaches(key) {
-            continue;
-        }
-        let is_late = values.iter().flatten().any(|it| it.written_micros() > *watermark_micros);
-        if is_late && !planted::has(Flaw::VerifyPastWatermark) {
-            pending_keys += 1;
-            continue;
-        }
-        // A later delete may have come and been purged between the two reads.
-        if sides.iter().any(|side| side.floor_micros > *watermark_micros) {
-            return Err(ClusterError::Stale);
-        }
-        differing.push(key);
-    }
+    async fn compare(
+        &self,
+        range: &mut Range<'_>,
+        order: &Order,
+        from: &[u8],
+    ) -> Result<Option<Vec<u8>>> {
+        let Order {
+            table_name: table, target_name: region, up_to_micros: watermark_micros, ..
+        } = order;
+        let (client, partition) = (range.client, range.partition);
+        let remote = self.get(client, region)?;
+        let mut sides =
+            [(client, order.table), (&*remote, order.pass.target)].map(|(client, table)| Side {
+                walk: Some(Walk::starting_at(from)),
+                ..Side::new(client, table, &[])
+            });
+        // The watermark holds for the members of its copy only.
+        let regions = partition.regions().filter(|it| it.copy == order.pass.revision);
+        let members = &regions.ok_or(ClusterError::Stale)?.members;
+        try_join_all(sides.iter_mut().map(|side| side.read(members))).await?;
+        range.job.charge(sides[0].bytes);
+        let (is_end, reached) = sides[0].progress().min(sides[1].progress());
+        let unread = (!is_end).then(|| reached.to_vec());
+        let [own, its] = sides.each_mut().map(|side| side.take_before(unread.as_deref()));
 
-    let (findings, (first, last)) =
-        (&mut range.findings, hashes(&partition.first, partition.end.as_deref()));
-    findings.pending_keys += pending_keys;
-    for key in differing {
-        findings.differences += 1;
-        if findings.differences <= LOGGED_MAX {
-            let key = key.get(KEY_HEADER_BYTES..).unwrap_or(key).escape_ascii();
-            let words = format!("key {key} in the hash range {first:016x} to {last:016x}");
-            tracing::error!(
-                "{table} differs from its replica in {region}: {words}; run `forebay replicas repair {table}`"
-            );
-            findings.first_difference.get_or_insert(words);
+        let (mut pending_keys, mut differing) = (0, Vec::new());
+        for key in own.keys().chain(its.keys().filter(|key| !own.contains_key(*key))) {
+            let values = [own.get(key), its.get(key)].map(|it| it.map(|it| Versioned::of(it)));
+            let items = values.map(|it| it.filter(|it| it.item().is_some()));
+            if items[0] == items[1] || !range.reaches(key) {
+                continue;
+            }
+            let is_late = values.iter().flatten().any(|it| it.written_micros() > *watermark_micros);
+            if is_late && !planted::has(Flaw::VerifyPastWatermark) {
+                pending_keys += 1;
+                continue;
+            }
+            // A later delete may have come and been purged between the two reads.
+            if sides.iter().any(|side| side.floor_micros > *watermark_micros) {
+                return Err(ClusterError::Stale);
+            }
+            differing.push(key);
         }
+
+        let (findings, (first, last)) =
+            (&mut range.findings, hashes(&partition.first, partition.end.as_deref()));
+        findings.pending_keys += pending_keys;
+        for key in differing {
+            findings.differences += 1;
+            if findings.differences <= LOGGED_MAX {
+                let key = key.get(KEY_HEADER_BYTES..).unwrap_or(key).escape_ascii();
+                let words = format!("key {key} in the hash range {first:016x} to {last:016x}");
+                tracing::error!(
+                    "{table} differs from its replica in {region}: {words}; run `forebay replicas repair {table}`"
+                );
+                findings.first_difference.get_or_insert(words);
+            }
+        }
+        Ok(unread)
     }
-    Ok(unread)
 }

@@ -27,4 +27,4 @@ mod rows;
 #[cfg(test)]
 mod tests;
 mod verifications;
-pub(crate) mod verify;
+mod verify;

@@ -16,12 +16,13 @@ use std::time::Duration;
 use forebay_archive::{Runtime, timeout};
 use forebay_core::message::{ChangeReply, ChangeRequest, JournalCursor, JournalPage};
 use futures_util::StreamExt;
-use futures_util::future::{join4, join5};
+use futures_util::future::{join, join4, join5};
 use futures_util::stream::FuturesUnordered;
 
 use super::backfill;
 use super::delivery::{Deliveries, Tally};
-use crate::global_tables::{PeerStats, Shipper, Task, add_stats, copies};
+use super::verify::WithIndex;
+use crate::global_tables::{PeerStats, Remotes, Shipper, Task, add_stats, copies};
 use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, RETRY_PAUSE};
 use crate::runtime::cluster::{Partition, Transport};
@@ -108,7 +109,10 @@ impl Pump {
         let own =
             join4(self.follow_all(&deliveries), deliveries.run(), self.ship_all(), self.forget());
         let backfills = backfill::run(client, led);
-        let verifications = verification::ranges::run(client, led);
+        let verifications = join(
+            verification::ranges::run(client, led, WithIndex),
+            verification::ranges::run(client, led, Remotes::default()),
+        );
         let copies = copies::run(client, led, &self.shipper);
         let sweeps = Sweeps::new(client, led, self.options.ttl_pause);
         join5(own, backfills, verifications, copies, sweeps.run()).await;

@@ -21,36 +21,44 @@ use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, Fetched, RETRY_PAUSE, Result, Rows, Walk};
 use crate::runtime::cluster::Partition;
 use crate::runtime::scheduler::bytes_of;
-use crate::verification::ranges::Range;
+use crate::verification::ranges::{Comparer, Range};
 
 /// Looks at a partition's deliveries before a step fails.
 const LOOKS_MAX: u32 = 500;
 
-/// Compares the slice of the table or of the index that begins at `from`. Returns the first key after it.
-pub(crate) async fn compare_slice(
-    range: &mut Range<'_>,
-    order: &Order,
-    from: &[u8],
-) -> Result<Option<Vec<u8>>> {
-    let (client, walk) = (range.client, Walk::starting_at(from));
-    let (mut slice, partition, next) =
-        client.walk(range.partition.table, walk, |after| PartitionRequest::Slice { after }).await?;
-    range.job.charge(bytes_of(&slice.rows));
-    slice.rows.retain(|(key, _)| range.reaches(key));
-    let is_base = partition.table == order.table;
-    let describe = |_: &Partition| PartitionRequest::Fetch { keys: Vec::new() };
-    let base =
-        if is_base { partition } else { client.send((order.table, from), describe).await?.1 };
-    let config = base.base().ok_or(ClusterError::Stale)?;
-    let is_meant =
-        |it: &&IndexTarget| (it.table, it.backfill) == (order.pass.target, order.pass.revision);
-    let target = config.indexes.iter().find(is_meant).ok_or(ClusterError::Stale)?;
-    let verifier = Verifier { client, table: order.table, config, target };
-    range.findings.differences += match is_base {
-        true => verifier.count_wrong(&base, &slice.rows, slice.version).await?,
-        false => verifier.count_left_over(&slice.rows).await?,
-    };
-    Ok(next.as_ref().map(Walk::first_unread))
+/// Compares a slice of the table with the index, or one of the index with the table.
+pub(crate) struct WithIndex;
+
+impl Comparer for WithIndex {
+    const IS_REGION: bool = false;
+
+    async fn compare(
+        &self,
+        range: &mut Range<'_>,
+        order: &Order,
+        from: &[u8],
+    ) -> Result<Option<Vec<u8>>> {
+        let (client, walk) = (range.client, Walk::starting_at(from));
+        let (mut slice, partition, next) = client
+            .walk(range.partition.table, walk, |after| PartitionRequest::Slice { after })
+            .await?;
+        range.job.charge(bytes_of(&slice.rows));
+        slice.rows.retain(|(key, _)| range.reaches(key));
+        let is_base = partition.table == order.table;
+        let describe = |_: &Partition| PartitionRequest::Fetch { keys: Vec::new() };
+        let base =
+            if is_base { partition } else { client.send((order.table, from), describe).await?.1 };
+        let config = base.base().ok_or(ClusterError::Stale)?;
+        let is_meant =
+            |it: &&IndexTarget| (it.table, it.backfill) == (order.pass.target, order.pass.revision);
+        let target = config.indexes.iter().find(is_meant).ok_or(ClusterError::Stale)?;
+        let verifier = Verifier { client, table: order.table, config, target };
+        range.findings.differences += match is_base {
+            true => verifier.count_wrong(&base, &slice.rows, slice.version).await?,
+            false => verifier.count_left_over(&slice.rows).await?,
+        };
+        Ok(next.as_ref().map(Walk::first_unread))
+    }
 }
 
 struct Verifier<'a> {

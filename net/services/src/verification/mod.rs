@@ -48,6 +48,7 @@ async fn ask(
 /// Has every partition of `tables` compared. It fails only when `order` has none any more.
 pub(crate) async fn run_pass(
     client: &Client,
+    comparer: &impl ranges::Comparer,
     mut tables: Vec<u64>,
     order: &dyn Fn() -> Option<Order>,
     check_interval: Duration,
@@ -61,7 +62,7 @@ pub(crate) async fn run_pass(
         }
         let findings = match partition.status.as_ref()?.checks {
             Some(_) => ask(client, &partition, CheckRequest::Order(order_now)).await.ok()?.0?,
-            None => ranges::compare_here(client, &partition, order).await.ok()?,
+            None => ranges::compare_here(client, &partition, comparer, order).await.ok()?,
         };
         findings.next.is_none().then_some(((partition.table, partition.first), findings))
     };

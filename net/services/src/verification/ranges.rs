@@ -5,8 +5,6 @@ use std::time::Duration;
 use forebay_core::changes::check::{CheckRequest, Findings, Order, Pass};
 
 use super::ask;
-use crate::global_tables::{self, Remotes};
-use crate::indexes;
 use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, Result};
 use crate::runtime::cluster::Partition;
@@ -17,20 +15,35 @@ use crate::runtime::scheduler::{Job, JobKind, JobSpec};
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
 const DEADLINE: Duration = Duration::from_secs(24 * 3_600);
 
+/// Compares a table with an index, or with a region.
+pub(crate) trait Comparer {
+    /// See [`Order::is_region`].
+    const IS_REGION: bool;
+
+    /// Adds the differences of the slice that begins at `from` to the findings. Returns the first key after it.
+    async fn compare(
+        &self,
+        range: &mut Range<'_>,
+        order: &Order,
+        from: &[u8],
+    ) -> Result<Option<Vec<u8>>>;
+}
+
 fn orders(partition: &Partition) -> impl Iterator<Item = &Order> {
     partition.status.iter().flat_map(|it| &it.checks).flatten()
 }
 
 /// Follows the orders of the partitions that are led here. Never returns.
-pub(crate) async fn run(client: &Client, led: &Led) {
-    let remotes = &Remotes::default();
-    let due = |it: &Partition| orders(it).map(|order| order.pass).collect();
-    led.run_jobs(due, |group, pass| follow_order(client, remotes, led, group, pass)).await;
+pub(crate) async fn run<C: Comparer>(client: &Client, led: &Led, comparer: C) {
+    let due = |it: &Partition| {
+        orders(it).filter(|order| order.is_region == C::IS_REGION).map(|order| order.pass).collect()
+    };
+    led.run_jobs(due, |group, pass| follow_order(client, &comparer, led, group, pass)).await;
 }
 
 async fn follow_order(
     client: &Client,
-    remotes: &Remotes,
+    comparer: &impl Comparer,
     led: &Led,
     group: u64,
     pass: Pass,
@@ -45,7 +58,7 @@ async fn follow_order(
         led.update(now);
         Ok::<_, ClusterError>(stored)
     };
-    let mut range = Range::new(client, remotes, &partition, &order()?);
+    let mut range = Range::new(client, &partition, &order()?);
     let (job, mut stored_at) = (range.job.clone(), None);
     loop {
         let order = order()?;
@@ -57,7 +70,7 @@ async fn follow_order(
                 }
                 stored_at = Some(now);
             }
-            let compared = range.compare_slice(&order).await;
+            let compared = range.compare_slice(comparer, &order).await;
             // Also after an error, because the response shows whether the order has lapsed.
             if range.findings.next.is_none() || stored_at <= now.checked_sub(STORE_INTERVAL) {
                 exchange(CheckRequest::Store(range.findings.clone())).await?;
@@ -75,14 +88,15 @@ async fn follow_order(
 pub(super) async fn compare_here(
     client: &Client,
     partition: &Partition,
+    comparer: &impl Comparer,
     order: &dyn Fn() -> Option<Order>,
 ) -> Result<Findings> {
-    let (remotes, order) = (Remotes::default(), || order().ok_or(ClusterError::Stale));
-    let mut range = Range::new(client, &remotes, partition, &order()?);
+    let order = || order().ok_or(ClusterError::Stale);
+    let mut range = Range::new(client, partition, &order()?);
     let job = range.job.clone();
     while range.findings.next.is_some() {
         // The scheduler shows the error, and backs off.
-        let _ = job.step(range.compare_slice(&order()?)).await;
+        let _ = job.step(range.compare_slice(comparer, &order()?)).await;
     }
     Ok(range.findings)
 }
@@ -90,19 +104,13 @@ pub(super) async fn compare_here(
 /// A comparison under way.
 pub(crate) struct Range<'a> {
     pub(crate) client: &'a Client,
-    pub(crate) remotes: &'a Remotes,
     pub(crate) partition: &'a Partition,
     pub(crate) job: Job,
     pub(crate) findings: Findings,
 }
 
 impl<'a> Range<'a> {
-    fn new(
-        client: &'a Client,
-        remotes: &'a Remotes,
-        partition: &'a Partition,
-        order: &Order,
-    ) -> Range<'a> {
+    fn new(client: &'a Client, partition: &'a Partition, order: &Order) -> Range<'a> {
         let kind = if order.is_region { JobKind::VerifyRegion } else { JobKind::VerifyIndex };
         let side = if partition.table == order.table { "" } else { " (its rows)" };
         let job = client.job(JobSpec {
@@ -119,7 +127,7 @@ impl<'a> Range<'a> {
             ..Findings::default()
         };
         client.learn(partition.clone());
-        Range { client, remotes, partition, job, findings }
+        Range { client, partition, job, findings }
     }
 
     /// Whether the key is before the range's end.
@@ -128,13 +136,10 @@ impl<'a> Range<'a> {
     }
 
     /// The findings stay as they are if it fails.
-    async fn compare_slice(&mut self, order: &Order) -> Result<()> {
+    async fn compare_slice(&mut self, comparer: &impl Comparer, order: &Order) -> Result<()> {
         let Some(from) = self.findings.next.clone() else { return Ok(()) };
         self.job.reach(&from);
-        let next = match order.is_region {
-            true => global_tables::compare_slice(self, order, &from).await?,
-            false => indexes::verify::compare_slice(self, order, &from).await?,
-        };
+        let next = comparer.compare(self, order, &from).await?;
         self.findings.next = next.filter(|key| self.reaches(key));
         self.findings.up_to_micros = self.findings.up_to_micros.min(order.up_to_micros);
         Ok(())

@@ -19,6 +19,8 @@ mod partitions;
 mod schedule;
 mod set;
 mod spec;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -168,11 +170,6 @@ impl Job {
     /// Says whether work arrives faster than the job does it. Its rate then rises, as before a missed deadline.
     pub fn set_behind(&self, is_behind: bool) {
         self.update(|schedule, id, _| schedule.set_behind(id, is_behind));
-    }
-
-    /// Between two steps: takes the next turns from another budget.
-    pub fn move_to(&self, budget: Budget) {
-        self.update(|schedule, id, _| schedule.move_to(id, budget));
     }
 
     /// A clone for another thread, which supplies its own runtime.

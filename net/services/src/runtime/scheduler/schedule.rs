@@ -170,14 +170,6 @@ impl Schedule {
         self.jobs.remove(&id);
     }
 
-    pub(super) fn move_to(&mut self, id: JobId, budget: Budget) {
-        if self.jobs[&id].spec.budget != budget {
-            self.leave_pool(id);
-            self.entry(id).0.spec.budget = budget;
-            self.join_pool(id);
-        }
-    }
-
     fn entry(&mut self, id: JobId) -> (&mut Entry, &mut Pool) {
         let job = self.jobs.get_mut(&id).expect("its handle exists");
         let pool = self.pools.entry(job.pool()).or_default();
