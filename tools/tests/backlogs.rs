@@ -98,6 +98,17 @@ impl Things {
         }
     }
 
+    /// Gives the global index a backlog of many minutes.
+    async fn stall_global_index(&mut self, nodes: &[&Node]) {
+        self.limit_global_index(1).await;
+        let throttled = "forebay_shard_writes_throttled_total{shard=\"0\"}";
+        while nodes.iter().all(|node| node.metric(throttled) == 0) {
+            assert!(self.written.len() < 2_000, "the index is never throttled");
+            self.write(1).await;
+        }
+        self.write(60).await;
+    }
+
     fn split(&self) {
         run_well(&["admin", "split", &self.node, "--table", TABLE, "--at", "3"], &[]);
     }
@@ -138,8 +149,7 @@ async fn a_slow_global_index_delays_no_local_index_and_no_stream_across_a_split(
     let node = start(dir.path(), "data");
     let mut things =
         Things::create(&crate::archive::connect(node.native()).await, &[node.native()]).await;
-    things.limit_global_index(1).await;
-    things.write(60).await;
+    things.stall_global_index(&[&node]).await;
     things.split();
     things.write(KEYS).await;
     things.assert_only_the_global_index_lags().await;
@@ -175,8 +185,7 @@ async fn an_upgrade_with_a_backlog_for_every_consumer_loses_and_repeats_nothing(
     };
     swap_archive(&nodes);
     us.stop();
-    things.limit_global_index(1).await;
-    things.write(80).await;
+    things.stall_global_index(&[0, 1, 2].map(|place| nodes.node(place))).await;
     things.split();
     for (place, program) in [(0, None), (1, None), (2, None), (1, Some(old)), (1, None)] {
         replace(&mut nodes, place, &program);

@@ -160,6 +160,8 @@ pub struct Queue {
     /// The last position that [needs a delivery](Record::is_due).
     due: u64,
     configured_position: u64,
+    /// See [`Queue::note_applied`].
+    applied: Place,
     /// That of this region's last write, or a later one.
     written_position: u64,
     changed_micros: u64,
@@ -187,6 +189,7 @@ impl Queue {
             shared_position: 0,
             held: None,
             skipped: Place::default(),
+            applied: Place::default(),
             peers_waiting_since: behind.map(|(peer, it)| (peer, it.time_micros)).collect(),
             has_unlogged_progress: false,
             state,
@@ -301,11 +304,18 @@ impl Queue {
         self.waiting().find(|it| !it.is_dated).map(|it| (it.consumer, it.cursor))
     }
 
+    /// The records up to here are applied, which settles a configuration even if all indexes lag.
+    pub fn note_applied(&mut self, place: Place) {
+        self.applied = place;
+    }
+
     /// See [`QueueStatus::is_settled`].
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let has_config = |cursor: Place| cursor.position >= self.configured_position;
-        self.deliveries.iter().any(|it| has_config(it.cursor))
+        // The one cursor of all derived tables may be a stream's.
+        let is_applied = has_config(self.applied) && self.deliveries[0].consumer != Consumer::All;
+        (is_applied || self.deliveries.iter().any(|it| has_config(it.cursor)))
             && self.cursor(Consumer::Stream).is_none_or(has_config)
     }
 

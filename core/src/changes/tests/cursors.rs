@@ -85,6 +85,19 @@ fn a_slow_index_holds_the_rows_and_the_writes_but_no_other_consumer() {
 }
 
 #[test]
+fn a_configuration_waits_for_the_stream_but_for_no_index() {
+    for stream_table in [None, Some(9)] {
+        let base = BaseConfig { stream_table, ..indexed(1).base().unwrap().clone() };
+        let head = Place { position: 5, ..Place::default() };
+        let mut queue = Queue::new(7, head, State::default(), Config::Base(base.into()));
+        queue.note_applied(head);
+        assert!(!queue.is_settled());
+        queue.upgrade();
+        assert_eq!(queue.is_settled(), stream_table.is_none());
+    }
+}
+
+#[test]
 fn at_the_switch_each_consumer_continues_from_the_common_cursor() {
     let (mut queue, mut feed) = (new_queue(), Feed::default());
     let delivered = write(&mut queue, 0);

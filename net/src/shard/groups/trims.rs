@@ -158,6 +158,10 @@ impl Groups {
             let logged = self.log_queued(group, |queue, now, to| queue.progress(now, to));
             is_done &= matches!(logged, Ok(Some(_)));
         }
+        if !self.running_queue(group).is_settled() {
+            let applied = self.store.tail(group)?.place;
+            self.running_queue(group).note_applied(applied);
+        }
         while let Some((consumer, cursor)) = self.running_queue(group).undated() {
             self.move_cursor(group, consumer, cursor)?;
         }
