@@ -1,6 +1,7 @@
 //! A partition's change feed, replayed from nothing, gives the partition's items.
 
 mod shared;
+mod surveys;
 
 use std::collections::BTreeMap;
 

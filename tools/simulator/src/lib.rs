@@ -306,6 +306,8 @@ pub struct Options {
     pub restores: bool,
     /// Wall clocks step, and backups are checked. It needs `archive`.
     pub clocks: bool,
+    /// The clients pause for long, so that heartbeats vouch for the table. It needs `archive`.
+    pub idle: bool,
     /// The table gets indexes and a stream, which are checked. It combines with every kind of run.
     pub indexes: bool,
     /// Further clients run transactions, which are checked. It combines with every kind of run.
@@ -348,6 +350,7 @@ impl Options {
             archive: false,
             restores: false,
             clocks: false,
+            idle: false,
             indexes: false,
             transactions: false,
             regions: false,
@@ -527,6 +530,8 @@ pub struct Stats {
     pub drives_replaced: u64,
     /// Restores that equalled the chosen history.
     pub restores: u64,
+    /// Periods for which heartbeats have vouched that a partition was idle.
+    pub idle_periods: u64,
     /// Tables that were restored into the cluster, and read back.
     pub restored_tables: u64,
     /// The most gaps that the archive had at one time.

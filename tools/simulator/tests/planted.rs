@@ -86,6 +86,7 @@ forebay_core::catches! {
     Flaw::ReplayWithoutRecord => by_seed(archive, 0, "has content"),
     Flaw::AdvanceBeforeUpload => by_seed(archive, 0, "verification reports"),
     Flaw::TrustWallClock => by_seed(archive, 0, "the timestamp"),
+    Flaw::IdleDespiteWrite => by_seed(idle, 0, "a heartbeat hides"),
     Flaw::BackupByWallClock => by_seed(clocks, 1, "lacks the acknowledged"),
     Flaw::TrustOwnClock => by_seed(clocks, 2, "into the future"),
     Flaw::IgnoreUncovered => by_seed(archive, 0, "the chosen history"),

@@ -61,6 +61,10 @@ pub(crate) fn archive(seed: u64) -> Options {
     Options { archive: true, ..half_minute(seed) }
 }
 
+pub(crate) fn idle(seed: u64) -> Options {
+    Options { idle: true, ..archive(seed) }
+}
+
 pub(crate) fn clocks(seed: u64) -> Options {
     Options { clocks: true, indexes: true, transactions: true, ..archive(seed) }
 }
