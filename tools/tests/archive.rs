@@ -18,7 +18,7 @@ use crate::support::process::{
     AWS_KEY_ID, AWS_SECRET, Node, code, command, forebay, smallest_config, stderr, stdout,
 };
 use crate::support::writers::{create, delete, put_patiently};
-use crate::support::{scratch, text};
+use crate::support::{http, scratch, text};
 
 /// Writes that were acknowledged longer than this before a loss must be in the archive.
 const RECOVERY_POINT: Duration = Duration::from_secs(15);
@@ -206,6 +206,9 @@ async fn writes_continue_through_wrong_credentials_and_an_outage_and_only_a_full
 
     minio.kill();
     wait_for("late", || is_failing() && node.metric("forebay_archive_lag_seconds{}") >= 2);
+    wait_for("on the overview", || {
+        http::get(node.http(), "/overview").body.contains(": archive: ")
+    });
     recording.wait_for_writes(200);
     let history = recording.end().await;
     for _ in 0..50 {

@@ -27,6 +27,7 @@ mod gray;
 mod healing;
 mod idle;
 mod isolation;
+mod jobs;
 mod larger_node;
 mod many_tables;
 mod marks;

@@ -1,5 +1,6 @@
 //! The background services. Each is a client of the shards, and keeps nothing durable of its own: it may die at any
-//! step, and two may run at once. None does I/O or reads a clock itself, so the simulator runs the same code as a node.
+//! step, and two may run at once. Only the canary does I/O or reads a clock itself, so the simulator runs the same code
+//! as a node. The crate's README shows what runs where.
 //!
 //! | module | job |
 //! |---|---|
@@ -10,7 +11,9 @@
 //! | `transactions` | on every node: commits or aborts the transactions that were abandoned in its partitions |
 //! | [`archiver`] | moves change feeds into the archive, and maintains it |
 //! | [`backup`] | serves backup calls, and restores tables |
-//! | `runtime` | the client of the cluster that they share |
+//! | `verification` | spreads the verification of indexes and regions over the partitions' leaders |
+//! | [`canary`] | measures availability as clients see it |
+//! | `runtime` | what they share: the client of the cluster, the [`scheduler`] and the [`supervisor`] |
 #![forbid(unsafe_code)]
 
 pub mod archiver;

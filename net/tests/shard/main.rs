@@ -27,6 +27,7 @@
 //! | `workload` | seeded random work against a model, with crashes in between |
 
 mod audit;
+mod checks;
 mod cluster;
 mod fair;
 mod feeds;

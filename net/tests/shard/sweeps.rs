@@ -20,7 +20,7 @@ use super::shell::{Client, Reply, Sim, SimConfig, create_table};
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// A table with one partition.
-struct Partition {
+pub(crate) struct Partition {
     sim: Sim,
     client: Client,
     table: TableDescription,
@@ -28,7 +28,7 @@ struct Partition {
 
 impl Partition {
     /// A table with a TTL, and items of 1 KB.
-    fn with_items(count: usize, expires: i64) -> Partition {
+    pub(crate) fn with_items(count: usize, expires: i64) -> Partition {
         let mut sim = Sim::new(SimConfig { cache_bytes: 16 << 20, ..SimConfig::SMALL }, 1);
         let (table, client) = (sim.create_table("items", None, 1), sim.connect(0));
         let item =
@@ -81,13 +81,13 @@ impl Partition {
     }
 
     /// Empties the overlay and the cache.
-    fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.sim.stop();
         self.sim = self.sim.after_kill();
         self.client = self.sim.connect(0);
     }
 
-    fn ask(&mut self, request: PartitionRequest) -> ChangeReply {
+    pub(crate) fn ask(&mut self, request: PartitionRequest) -> ChangeReply {
         let request = ChangeRequest::Partition(self.table.partitions[0].group.0, request);
         match self.sim.call(self.client, &request) {
             Reply::Change(reply) => *reply,

@@ -67,7 +67,7 @@ pub use objects::{Bucket, Entry, Location, MemoryObjects, ObjectError, Objects, 
 pub use replay::{Items, Replay};
 pub use requests::Request;
 pub use run::GapCause;
-pub use runtime::{Runtime, Scratch, Throttle, micros, timeout};
+pub use runtime::{Runtime, Scratch, micros, timeout};
 pub use snapshot::Totals;
 pub use status::TableStatus;
 pub use table_list::TableList;

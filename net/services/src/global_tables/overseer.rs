@@ -98,6 +98,12 @@ fn is_gone(error: &ClusterError) -> bool {
     matches!(error, ClusterError::Failed(it) if it.contains(LOST_TABLE) || it.contains(OTHER_TABLE))
 }
 
+/// Whether a peer's current problem replaces the stored one. `age` is None if another process has stored that.
+fn replaces(current: Option<&str>, stored: Option<&str>, age: Option<Duration>) -> bool {
+    let kind = |words: Option<&str>| words.map(|it| it.contains(NO_CONTACT));
+    kind(current) != kind(stored) || current != stored && age.is_none_or(|it| it >= REWORD_PAUSE)
+}
+
 impl<'a> Overseer<'a> {
     pub(crate) fn new(
         client: &'a Client,
@@ -229,10 +235,8 @@ impl<'a> Overseer<'a> {
         };
         let stored = replicas.peers.get(region).and_then(|it| it.refusal.clone());
         let now = self.client.runtime.elapsed();
-        let may_reword = self
-            .remember(id, |it| it.worded_at.get(region).is_none_or(|at| now >= *at + REWORD_PAUSE));
-        let kind = |words: &Option<String>| words.as_ref().map(|it| it.contains(NO_CONTACT));
-        if kind(&refusal) != kind(&stored) || refusal != stored && may_reword {
+        let age = self.remember(id, |it| it.worded_at.get(region).map(|at| now - *at));
+        if replaces(refusal.as_deref(), stored.as_deref(), age) {
             self.remember(id, |it| it.worded_at.insert(region.to_owned(), now));
             self.change(id, ReplicaChange::Greeted(region.to_owned(), refusal)).await?;
         }
@@ -551,5 +555,18 @@ impl<'a> Overseer<'a> {
             false => it.verified.remove(&pass.target),
         });
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peers_problem_follows_its_cause_without_a_write_in_every_round() {
+        let (first, second) = (Some("no node has responded"), Some("the certificate is revoked"));
+        assert!(replaces(second, first, Some(REWORD_PAUSE)) && replaces(second, first, None));
+        assert!(!replaces(second, first, Some(Duration::ZERO)) && !replaces(first, first, None));
+        assert!(replaces(None, first, Some(Duration::ZERO)));
     }
 }
