@@ -46,7 +46,7 @@ fn consumer_of(index: &Index) -> Consumer {
     if index.description().is_local {
         Consumer::LocalIndexes
     } else {
-        Consumer::Index(index.rows.id())
+        Consumer::Index(index.rows.description().id.0)
     }
 }
 
