@@ -2,11 +2,11 @@
 
 use std::process::Stdio;
 
-use forebay_net::client::Item;
+use forebay_net::client::{Client, ClientConfig, Item};
 use serde_json::{Value, json};
 
 use crate::support::nodes::wait_for;
-use crate::support::process::{Node, command, connect, forebay, stdout};
+use crate::support::process::{Node, command, forebay, stdout};
 use crate::support::writers::{create, put_patiently};
 use crate::support::{http, scratch};
 
@@ -21,7 +21,10 @@ async fn throttled_backfills_are_shown_and_keep_no_other_waiting() {
     let node = Node::spawn(dev);
     let api = node.value("dynamodb").trim_start_matches("http://").parse().unwrap();
     let call = |operation, body: Value| http::dynamodb(api, operation, &body);
-    let (client, native) = (connect(node.native()).await, node.native().to_string());
+    let (client, native) = (
+        Client::connect(node.native(), ClientConfig::default()).await.unwrap(),
+        node.native().to_string(),
+    );
     let jobs = || {
         let all: Value =
             serde_json::from_str(&stdout(&forebay(&["jobs", &native, "--json"]))).unwrap();

@@ -29,7 +29,7 @@ use crate::runtime::cluster::Partition;
 use crate::runtime::led::Led;
 use crate::{CallError, Reply, Request, Transport};
 
-const SHARD: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1));
+pub(super) const SHARD: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1));
 const SEED: [u8; 16] = [7; 16];
 /// The ids of two indexes' tables, and of their only groups.
 const INDEXES: [u64; 2] = [1_000, 2_000];
@@ -65,12 +65,12 @@ fn queue(group: u64) -> Queue {
     queue
 }
 
-fn located(table: u64, group: u64) -> PartitionQueue {
+pub(super) fn located(table: u64, group: u64) -> PartitionQueue {
     let (table_name, first, end, status, is_heir) = Default::default();
     PartitionQueue { table, table_name, group, first, end, status, is_heir }
 }
 
-fn base(group: u64) -> Partition {
+pub(super) fn base(group: u64) -> Partition {
     Partition { status: Some(queue(group).status(0)), ..Partition::new(SHARD, located(1, group)) }
 }
 

@@ -49,8 +49,7 @@ pub(super) fn serve(
     match request {
         CheckRequest::Order(order) if !is_complete(&stored) => {
             groups.queues.checks.insert(key, (order, now + ORDER_NANOS));
-            groups.queues.stirred.insert(group);
-            groups.queues.has_news = true;
+            groups.report_status(group);
         }
         CheckRequest::Store(findings) if is_ordered && is_current(&findings) => {
             groups.propose_row(group, &row, Some(to_json(&findings).as_bytes()))?.ok_or(STALLED)?;

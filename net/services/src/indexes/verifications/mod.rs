@@ -1,5 +1,8 @@
 //! Begins the [verification](crate::verification) of each index that is due, and reports the result.
 
+#[cfg(test)]
+mod tests;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
