@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use forebay_core::feed::rows;
 use forebay_core::ids::{IdMap, Slot};
 
 use super::Overlay;
@@ -95,8 +96,12 @@ impl Trims {
 impl Overlay {
     /// Deletes a range of a group's keys. Parts that were trimmed up to the slot `marked` keep their slots.
     pub fn trim(&mut self, group: u32, range: Trimmed<'_>, marked: Option<Slot>) {
-        let Trimmed { mut first, end, slot } = range;
+        let Trimmed { first, end, slot } = range;
         let (trims, index) = (&mut self.active.trims, &self.active.index);
+        // A log's consecutive trims become one range. Among items, the neighbour could be another group's.
+        let ranges = trims.groups.get(&group).filter(|_| rows::is_reserved(first));
+        let joined = ranges.and_then(|ranges| Some(ranges.get(first)?.0.clone()));
+        let mut first = joined.as_deref().unwrap_or(first);
         let earlier = trims.remove(group, first, Some(end));
         let new = Bound::Included(earlier.last_key_value().map_or(first, |(end, _)| &end[..]));
         trims.hidden_keys += index.count(index.span(&self.arena, group, new, Bound::Excluded(end)));

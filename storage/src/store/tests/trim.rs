@@ -47,7 +47,8 @@ fn rows_that_are_trimmed_before_a_checkpoint_reach_no_page() {
     for position in 0..5_000 {
         rig.put_patiently(group, &key(position), 100);
         if position % 100 == 99 {
-            rig.delete_patiently(group, &trim_key(&key(position - 1)));
+            let (first, end) = (key(u64::saturating_sub(position, 101)), key(position - 1));
+            rig.delete_patiently(group, &Trim::between(&first, &end).expect("one tree").key());
         }
     }
     rig.settle();
