@@ -89,6 +89,7 @@ mod persist;
 mod region;
 mod reserved;
 mod run_index;
+mod wide;
 
 use freeing::{Backlog, Extents};
 use long_run::LongRun;
@@ -185,6 +186,7 @@ pub struct SpaceMap {
     /// No run of so many blocks or more is free that is shorter than [`LONG_RUN`].
     short_runs_below: u64,
     aside: SetAside,
+    wide: wide::WideLeaves,
     long_run: LongRun,
     commits: commits::CommitSpace,
     hole_blocks: u64,
@@ -247,6 +249,7 @@ impl SpaceMap {
             is_full: false,
             short_runs_below: LONG_RUN,
             aside: SetAside::default(),
+            wide: wide::WideLeaves::default(),
             long_run: LongRun::default(),
             commits: commits::CommitSpace::default(),
             hole_blocks: 0,

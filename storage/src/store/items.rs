@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use forebay_core::digest::Digest;
 use forebay_core::entry::{Entry, Write};
-use forebay_core::feed::rows::Compound;
+use forebay_core::feed::rows::{Compound, ITEMS_FIRST};
 use forebay_core::ids::Slot;
 use forebay_core::paxos::Handle;
 use forebay_core::space::Claim;
@@ -24,6 +24,7 @@ use super::{
 use crate::cache::PageCache;
 use crate::overlay::KeyHash;
 use crate::space::Runs;
+use crate::tree::page::{PAGE_BLOCKS_MAX, PageVersion, is_large_entry};
 use crate::tree::walk::Cursor;
 use crate::tree::{PageRef, Value};
 
@@ -114,6 +115,11 @@ impl<'a> GroupItems<'a> {
         claim: Claim,
         unlogged_bytes: usize,
     ) -> Result<Handle, Refused> {
+        let is_item =
+            *key >= ITEMS_FIRST[..] && self.pages.cache().page_version() > PageVersion::V1;
+        if is_item && !self.pages.space_mut().reserve_wide_leaf(claim) {
+            return Err(self.pages.lack_run(PAGE_BLOCKS_MAX as u64, claim));
+        }
         self.pages.set_aside(runs, claim)?;
         let staged = self.memtable.stage(self.group, key, item, runs, unlogged_bytes, self.groups);
         let Some(handle) = staged else {
@@ -121,6 +127,10 @@ impl<'a> GroupItems<'a> {
             self.checkpointer.hasten();
             return Err(Refused::Overloaded);
         };
+        if is_item {
+            let is_large = item.is_some_and(|item| is_large_entry(key, item.len()));
+            self.pages.space_mut().count_wide_write(is_large);
+        }
         Ok(handle)
     }
 

@@ -444,7 +444,10 @@ impl Store {
     /// Does one turn's checkpoint work.
     fn step_checkpoint(&mut self, now: Nanos, work: &mut Work) {
         let Store { memtable, pages, checkpointer, receiver, holes, disk, .. } = self;
-        work.run_again |= pages.space_mut().step();
+        work.run_again |= pages.space_mut().step() | pages.space_mut().shrink_reserve();
+        if checkpointer.is_idle() {
+            pages.count_wide_leaves(checkpointer.number(), now, &self.groups, memtable);
+        }
         checkpointer.schedule_split(now);
         let install_blocks = receiver.blocks_wanted();
         let needed = checkpointer.grow_ahead(install_blocks, now, work, memtable, pages, disk);

@@ -141,8 +141,8 @@ pub enum Step<'k, 'c> {
         key: &'k [u8],
         /// Its item.
         value: Value<'c>,
-        /// Of key and item, as the leaf has it.
-        digest: Digest,
+        /// Of key and item, if the leaf stores it. It does for every extent.
+        digest: Option<Digest>,
     },
     /// Read this page (and perhaps [`Cursor::read_ahead`]'s) and step again.
     Missing(PageRef),
@@ -252,7 +252,7 @@ impl Cursor {
             self.key.clear();
             view.key_into(entry, &mut self.key);
             self.started = true;
-            let (value, digest) = (view.value(entry), Digest(view.digest(entry)));
+            let (value, digest) = (view.value(entry), view.stored_digest(entry).map(Digest));
             return Step::Entry { key: &self.key, value, digest };
         }
     }

@@ -419,6 +419,7 @@ impl Checkpointer {
         let (entries, visible_keys) = frozen.map_or((0, 0), |it| (it.entries, it.visible_keys));
         self.begin_reservation(entries as u64, bytes, pages);
         pages.space_mut().freeze_aside(memtable.staged().runs());
+        pages.space_mut().freeze_wide_writes(memtable.unapplied_entries() as u64);
 
         pages.clear_run_refused();
         self.format = false;

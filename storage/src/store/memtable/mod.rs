@@ -350,7 +350,7 @@ impl Memtable {
         groups.drop_entries(group, &mut self.overlay);
     }
 
-    /// Visits the overlay's items and the tree's in key order. The tree's items come with their digests. The
+    /// Visits the overlay's items and the tree's in key order. Extents always come with their digests. The
     /// error is a page that the cursor or the visitor needs. With `DELETES`, the overlay's deletes are empty items.
     pub(super) fn walk_range<const DELETES: bool>(
         &self,
@@ -391,7 +391,7 @@ impl Memtable {
             let Some((key, value, digest)) = step else { return Ok(RangeEnd::Exhausted) };
             if has_trims && let Some(trim) = self.overlay.trimmed(number, key) {
                 cursor.skip(trim.first, trim.end);
-            } else if !replaced && visit(key, value, Some(digest))? == Visit::Stop {
+            } else if !replaced && visit(key, value, digest)? == Visit::Stop {
                 return Ok(RangeEnd::Stopped);
             }
         }

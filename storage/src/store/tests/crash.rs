@@ -145,6 +145,7 @@ fn crash_again(
     let config = *config;
     let events = random.below(30);
     let mut rig = Rig {
+        version_2_from: 0,
         config,
         disk: image,
         store,

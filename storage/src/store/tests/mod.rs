@@ -36,6 +36,7 @@ mod split_states;
 mod three;
 mod trim;
 mod upgrade;
+mod wide_leaves;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -321,6 +322,8 @@ struct Rig {
     next_item: u64,
     /// Free blocks are taken from the file's start, so that what may be reused is.
     eager: bool,
+    /// Pages have version 1 up to this checkpoint.
+    version_2_from: u64,
 }
 
 impl Rig {
@@ -340,6 +343,7 @@ impl Rig {
             next_group: 1,
             next_item: 1,
             eager: seed % 2 == 1,
+            version_2_from: [12, 0, 2, 3][seed as usize % 4],
         }
     }
 
@@ -398,6 +402,9 @@ impl Rig {
     }
 
     fn turn(&mut self) -> Work {
+        if self.store.checkpointer.number() >= self.version_2_from {
+            self.store.pages.allow_version_2();
+        }
         if self.eager && self.store.pages.space().file_blocks() > 0 {
             self.store.pages.space_mut().rewind();
         }

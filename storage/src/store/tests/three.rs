@@ -458,6 +458,10 @@ impl Three {
         }
         let node = &mut self.nodes[index];
         let mut ops = Vec::new();
+        // Snapshots, rebuilds and comparisons cross page versions.
+        if node.store.checkpointer.number() >= [0, 4, u64::MAX][index] {
+            node.store.pages.allow_version_2();
+        }
         node.store.turn(now, &mut ops);
         ops.drain(..).for_each(|op| node.disk.submit(op));
         assert_eq!(node.store.failure(), None);
