@@ -70,6 +70,8 @@ impl ClusterVersion {
     pub const SHARD_MOVES: ClusterVersion = ClusterVersion(13);
     /// From it on a partition has one change log, with a cursor for each consumer.
     pub const CHANGE_LOG: ClusterVersion = ClusterVersion(14);
+    /// From it on trees have pages of version 2.
+    pub const PAGES_V2: ClusterVersion = ClusterVersion(14);
     /// The newest that this program knows.
     pub const NEWEST: ClusterVersion = ClusterVersion::CHANGE_LOG;
 
