@@ -19,7 +19,7 @@ use forebay_net::machine::SendBuf;
 use crate::archive::{run_well, wait_until_archived};
 use crate::region_faults::{items, pair, start, well};
 use crate::support::nodes::{Layout, Nodes, PATIENCE, wait_for};
-use crate::support::process::{code, forebay, stdout};
+use crate::support::process::{Node, code, forebay, stdout};
 use crate::support::writers::put_patiently;
 use crate::support::{released, scratch};
 use crate::upgrade::replace;
