@@ -431,7 +431,7 @@ impl Coordinator {
             && derived_ids(config).all(|table| holds(table, &|it| it.is_settled));
         let applied = if is_applied { config.revision } else { state.applied };
         let mut indexes = BTreeMap::new();
-        for &IndexTarget { ref index, table, backfill } in &config.indexes {
+        for &IndexTarget { ref index, backfill, .. } in &config.indexes {
             let mut progress = state.indexes[&index.name].progress.clone();
             if progress.backfilled < backfill {
                 let done: f64 = of(id).map(|partition| backfilled_share(partition, backfill)).sum();

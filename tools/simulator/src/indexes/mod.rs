@@ -259,7 +259,6 @@ impl Indexing {
         let options = PumpOptions {
             // Sweeps often meet a renewal in flight.
             ttl_pause: Duration::from_millis(50),
-            ..PumpOptions::default()
         };
         let cluster: Rc<dyn Transport> = match &self.site {
             Some(site) => Rc::new(regions::Regional::new(&host, site)),
@@ -280,7 +279,6 @@ impl Indexing {
             compare_pause: Duration::from_secs(1),
             removal_timeout: Duration::from_secs(1),
             limits,
-            ..CoordinatorOptions::default()
         };
         let coordinator = Coordinator::new(cluster, host.clone(), options);
         let tasks: Vec<LocalBoxFuture<'static, ()>> = vec![
