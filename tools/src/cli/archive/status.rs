@@ -4,7 +4,6 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use forebay_archive::{Archive, GapCause, TableKey};
-use forebay_client::availability::is_internal_table;
 use forebay_core::calendar::utc;
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::feed::{Base, FeedStatus};
@@ -12,6 +11,7 @@ use forebay_core::ids::TableId;
 use forebay_core::message::PartitionFeed;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::TableStatus;
+use forebay_net::client::availability::is_internal_table;
 use forebay_net::replication::ArchiveCommand;
 use forebay_services::archiver::describe_backlog;
 use serde::Serialize;

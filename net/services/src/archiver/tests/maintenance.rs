@@ -33,7 +33,7 @@ fn nodes_share_large_verifications_and_those_of_a_dead_node_are_overdue_until_th
     let (setup, options) = (Setup::vouching(1), MaintenanceOptions { small_bytes: 0, ..brisk() });
     (1..6).for_each(|table| setup.model.add_empty_table(table));
     setup.model.reports.replace((0..3).map(report).collect());
-    let (maintenance, counts) = (setup.maintenance(options), RefCell::default());
+    let (maintenance, counts) = (setup.maintenance(options), RefCell::new([0_u64; 3]));
     let verifiers = join_all([0, 1].map(|node| verify_on(&setup, node, options, &counts)));
     let test = async {
         setup.world.pause(30_000).await;
@@ -59,7 +59,7 @@ fn a_large_table_is_read_again_only_after_enough_changes_or_by_the_scrub() {
     setup.model.reports.replace(vec![report(0)]);
     let read_everything_interval = Duration::from_secs(200);
     let options = MaintenanceOptions { small_bytes: 0, read_everything_interval, ..brisk() };
-    let (maintenance, counts) = (setup.maintenance(options), RefCell::default());
+    let (maintenance, counts) = (setup.maintenance(options), RefCell::new([0_u64; 3]));
     let test = async {
         for (writes, verifications) in [(0, 1), (1, 1), (1000, 2)] {
             (0..writes).for_each(|_| setup.model.write(100_000));
