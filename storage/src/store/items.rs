@@ -12,6 +12,7 @@ use forebay_core::ids::Slot;
 use forebay_core::paxos::Handle;
 use forebay_core::space::Claim;
 use forebay_core::transaction::locked_key;
+use forebay_core::trim::Trim;
 
 use super::disk_queue::DiskQueue;
 use super::groups::MemberState;
@@ -115,8 +116,9 @@ impl<'a> GroupItems<'a> {
         claim: Claim,
         unlogged_bytes: usize,
     ) -> Result<Handle, Refused> {
-        let is_item =
-            *key >= ITEMS_FIRST[..] && self.pages.cache().page_version() > PageVersion::V1;
+        let trim = Trim::of(Write { key, item });
+        let is_item = *trim.map_or(key, |trim| trim.end) >= ITEMS_FIRST[..]
+            && self.pages.cache().page_version() > PageVersion::V1;
         if is_item && !self.pages.space_mut().reserve_wide_leaf(claim) {
             return Err(self.pages.lack_run(PAGE_BLOCKS_MAX as u64, claim));
         }
@@ -129,7 +131,10 @@ impl<'a> GroupItems<'a> {
         };
         if is_item {
             let is_large = item.is_some_and(|item| is_large_entry(key, item.len()));
-            self.pages.space_mut().count_wide_write(is_large);
+            // A trim rewrites the leaves at both its edges.
+            for _ in 0..1 + usize::from(trim.is_some()) {
+                self.pages.space_mut().count_wide_write(is_large);
+            }
         }
         Ok(handle)
     }

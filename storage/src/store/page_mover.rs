@@ -87,6 +87,7 @@ enum Pause {
 /// A leaf, as far as a pass needs it.
 #[derive(Default)]
 struct Leaf {
+    blocks: u64,
     /// Rows to write again, and the page or extent that each moves.
     rows: Vec<(Vec<u8>, PageRef)>,
     /// The first key of the next leaf.
@@ -178,7 +179,7 @@ impl Store {
         now: Nanos,
         work: &mut Work,
     ) {
-        let mut blocks = 0;
+        let mut blocks = 0u64;
         while let Some(&id) = groups.last().filter(|_| blocks < SLICE_BLOCKS) {
             let group = self.groups.ordinal(id).filter(|group| self.is_intact(*group));
             match group.map_or(Ok(None), |group| self.move_leaf(group, key, &mut blocks)) {
@@ -186,6 +187,7 @@ impl Store {
                 Ok(None) => {
                     groups.pop();
                     key.clear();
+                    blocks += 1;
                 }
                 Err(Pause::Missing(page)) => {
                     self.pages.prefetch(page, &mut self.disk);
@@ -193,7 +195,6 @@ impl Store {
                 }
                 Err(Pause::Later) => blocks = blocks.max(SLICE_BLOCKS),
             }
-            blocks += 1;
         }
         self.holes.mover.due_at = now + blocks.max(1) * BLOCK_NANOS;
         work.wake_by(self.holes.mover.due_at);
@@ -207,7 +208,7 @@ impl Store {
             && self.receiver.progress().is_none_or(|install| install.group != group)
     }
 
-    /// Moves what the leaf of `key` has from there on, and adds the extents' blocks. Returns the next leaf's key.
+    /// Moves what the leaf of `key` has from there on, and adds the blocks that it read. Returns the next leaf's key.
     fn move_leaf(
         &mut self,
         group: GroupOrdinal,
@@ -217,7 +218,7 @@ impl Store {
         if self.groups.is_splitting(group) || self.are_writes_pressed() {
             return Err(Pause::Later);
         }
-        let Leaf { rows, next } = self.find_leaf(group, key)?;
+        let Leaf { blocks: leaf_blocks, rows, next } = self.find_leaf(group, key)?;
         for (row, page) in rows {
             if *blocks >= SLICE_BLOCKS {
                 return Err(Pause::Later);
@@ -229,7 +230,7 @@ impl Store {
                     Ok(()) => {
                         let item_blocks = (item.len() / BLOCK_BYTES) as u64;
                         *blocks += item_blocks;
-                        self.holes.mover.batch.1 += item_blocks + 1;
+                        self.holes.mover.batch.1 += item_blocks + leaf_blocks;
                         self.holes.mover.moved_blocks += u64::from(page.blocks);
                     }
                     Err(Refused::Overloaded) => return Err(Pause::Later),
@@ -238,6 +239,7 @@ impl Store {
             }
             *key = just_after(&row);
         }
+        *blocks += leaf_blocks.max(1);
         Ok(next)
     }
 
@@ -255,6 +257,7 @@ impl Store {
         let mut parent = None;
         while let Some(view) = cache.peek(&page).map(PageView::new) {
             if page.level == 0 {
+                leaf.blocks = page.blocks.into();
                 let (Ok(first) | Err(first)) = view.search(key);
                 for index in first..view.count() {
                     if let Value::Overflow(extent) = view.value(index)

@@ -53,7 +53,7 @@ fn sleep_ten_minutes(rig: &mut Rig) {
 
 #[test]
 fn ten_minutes_after_most_items_are_deleted_the_file_takes_a_quarter() {
-    for (count, bytes) in [(40_000, 1_000), (4_000, 10_000), (1_500, 30_000)] {
+    for (count, bytes) in [(40_000, 1_000), (9_000, 4_500), (1_500, 30_000)] {
         let (mut rig, _, former_bytes) = shrunk(2, count, bytes);
         sleep_ten_minutes(&mut rig);
         let (left_bytes, stats) = (rig.disk.allocated_bytes(ShardFile::Pages), rig.store.stats());

@@ -104,7 +104,7 @@ fn a_scan_skips_trimmed_pages_and_the_merge_reads_ahead_in_short_turns() {
 
 #[test]
 fn a_full_disk_admits_a_trim_which_frees_it() {
-    for bytes in [900, 12_000] {
+    for bytes in [900, 4_500, 12_000] {
         let mut rig = Rig::new(tiny(), 1);
         let group = rig.create();
         rig.settle();
