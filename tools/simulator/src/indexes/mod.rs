@@ -267,6 +267,8 @@ impl Indexing {
         let pump = Pump::new(Rc::clone(&cluster), host.clone(), options);
         let limits = Limits {
             shard_bytes: self.shard_bytes,
+            // So that shards of the middle size close by age, after two seconds.
+            shard_micros: (10 * self.shard_bytes).max(2_000_000),
             backlog_bytes: self.backlog_bytes,
             ..Limits::default()
         };
