@@ -13,6 +13,8 @@ use super::{Job, Reader, Result, Source, Step, SystemClient};
 use crate::runtime::scheduler::{self, JobKind, JobSet};
 
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
+/// A leader of an older release rejects every list.
+const REJECTED_PAUSE: Duration = Duration::from_secs(10);
 /// A node waits so long for each restore that it has already, so that the least busy node takes the next one.
 const BUSY_PAUSE: Duration = Duration::from_millis(1_500);
 /// Lists for which a node keeps a job that has failed, while a lease is on it. The job's stall would never show if
@@ -38,6 +40,8 @@ pub async fn run_restores(
                     }
                 }
                 listed.replace(state);
+            } else {
+                runtime.sleep(REJECTED_PAUSE).await;
             }
             runtime.sleep(LIST_INTERVAL).await;
         }

@@ -1,7 +1,8 @@
 //! Decides which job steps next. It does no I/O, and the time is an argument.
 //!
-//! - A budget is time: a step's bytes, divided by the job's rate, delay the budget's next turn.
-//! - That turn goes to the table that has spent least, and within the table to the job that has waited longest.
+//! - A budget is time: a step costs its bytes, divided by the job's rate.
+//! - Its table then waits that time for each table that uses the budget, so all get equal shares.
+//! - The next turn goes to the table, and within it to the job, that has been ready longest.
 //! - The rate of a job that is behind doubles at intervals. It spends no more time, so other tables lose nothing.
 //! - A job that fails backs off without a turn, and one that hangs stops counting against its shard's limit.
 
@@ -18,8 +19,8 @@ const SHARD_STEPS_MAX: usize = 8;
 const TARGET_STEPS_MAX: usize = 4;
 /// A longer step waits for something other than its shard: a throttled index, or another region.
 const SLOW_STEP: Duration = Duration::from_millis(500);
-/// What a turn costs the table's share, so that steps without bytes take turns too.
-const TURN_COST: Duration = Duration::from_micros(250);
+/// How far all tables together may overdraw a budget. Without it, one table's large steps would hold up small ones.
+const BURST: Duration = Duration::from_millis(250);
 /// Timers are coarse, so shorter waits accumulate.
 const WAIT_MIN: Duration = Duration::from_millis(5);
 /// How often a job's rate doubles or halves.
@@ -72,8 +73,6 @@ struct Entry {
 #[derive(Debug, Default)]
 struct Pool {
     paid_until: Duration,
-    /// What the table with the last turn had spent. An idle table saves up nothing.
-    spent_floor: Duration,
     tables: BTreeMap<String, Share>,
     /// With the start of each step.
     stepping: BTreeMap<JobId, Duration>,
@@ -83,7 +82,10 @@ struct Pool {
 #[derive(Debug, Default)]
 struct Share {
     jobs: usize,
-    spent: Duration,
+    /// It has paid for its steps then.
+    ready_at: Duration,
+    /// Until then it counts as using the budget.
+    active_until: Duration,
     queue: VecDeque<JobId>,
 }
 
@@ -132,8 +134,11 @@ impl Pool {
         self.tables.get_mut(&job.spec.table).expect("it counts the job")
     }
 
-    fn debt(&self, now: Duration) -> Duration {
-        Some(self.paid_until.saturating_sub(now)).filter(|it| *it >= WAIT_MIN).unwrap_or_default()
+    /// How long the job's table has to wait.
+    fn debt(&self, job: &Entry, now: Duration) -> Duration {
+        let until =
+            self.tables[&job.spec.table].ready_at.max(self.paid_until.saturating_sub(BURST));
+        Some(until.saturating_sub(now)).filter(|it| *it >= WAIT_MIN).unwrap_or_default()
     }
 }
 
@@ -161,12 +166,19 @@ impl Schedule {
             error: None,
         };
         self.jobs.insert(self.last_id, job);
-        self.join_pool(self.last_id);
+        let (job, pool) = self.entry(self.last_id);
+        let new = Share { ready_at: now, ..Share::default() };
+        pool.tables.entry(job.spec.table.clone()).or_insert(new).jobs += 1;
         self.last_id
     }
 
     pub(super) fn remove(&mut self, id: JobId) {
-        self.leave_pool(id);
+        self.release(id);
+        let (job, pool) = self.entry(id);
+        pool.share(job).jobs -= 1;
+        if pool.share(job).jobs == 0 {
+            pool.tables.remove(&job.spec.table);
+        }
         self.jobs.remove(&id);
     }
 
@@ -174,25 +186,6 @@ impl Schedule {
         let job = self.jobs.get_mut(&id).expect("its handle exists");
         let pool = self.pools.entry(job.pool()).or_default();
         (job, pool)
-    }
-
-    fn join_pool(&mut self, id: JobId) {
-        let (job, pool) = self.entry(id);
-        // Otherwise tables with a new job for every step would always come first.
-        let new = Share { spent: pool.spent_floor + TURN_COST, ..Share::default() };
-        pool.tables.entry(job.spec.table.clone()).or_insert(new).jobs += 1;
-    }
-
-    fn leave_pool(&mut self, id: JobId) {
-        self.release(id);
-        let (job, pool) = self.entry(id);
-        pool.share(job).jobs -= 1;
-        if pool.share(job).jobs == 0 {
-            // What the table has spent must not be forgotten at the others' cost.
-            let ahead = pool.share(job).spent.saturating_sub(pool.spent_floor);
-            pool.spent_floor += ahead / pool.tables.len() as u32;
-            pool.tables.remove(&job.spec.table);
-        }
     }
 
     /// Queues the job, and begins its step if its turn has come.
@@ -203,9 +196,7 @@ impl Schedule {
             return Turn::After(job.retry_at - now);
         }
         if !std::mem::replace(&mut job.is_queued, true) {
-            let (floor, share) = (pool.spent_floor, pool.share(job));
-            share.spent = share.spent.max(floor);
-            share.queue.push_back(id);
+            pool.share(job).queue.push_back(id);
         }
         if self.next(id) != Some(id) {
             return Turn::Queued;
@@ -217,13 +208,12 @@ impl Schedule {
         let fast = pool.stepping.values().map(|since| (*since + SLOW_STEP).saturating_sub(now));
         let fast = fast.filter(|left| !left.is_zero());
         let is_full = fast.clone().count() >= SHARD_STEPS_MAX;
-        let wait = fast.min().filter(|_| is_full).unwrap_or_default().max(pool.debt(now));
+        let wait = fast.min().filter(|_| is_full).unwrap_or_default().max(pool.debt(job, now));
         // A long step pays as it goes, and keeps its budget in debt.
         if job.is_on_shard() && !wait.is_zero() {
             return Turn::After(wait);
         }
-        pool.spent_floor = pool.spent_floor.max(pool.share(job).spent);
-        pool.share(job).spent += TURN_COST;
+        pool.share(job).ready_at = pool.share(job).ready_at.max(now);
         pool.share(job).queue.retain(|it| *it != id);
         pool.stepping.insert(id, now);
         (job.is_queued, job.step_bytes) = (false, 0);
@@ -247,8 +237,8 @@ impl Schedule {
         let may_step = |id: &&JobId| steps.get(&target(id)).is_none_or(|it| *it < TARGET_STEPS_MAX);
         let mut best = None;
         for share in pool.tables.values() {
-            if best.is_none_or(|(spent, _)| share.spent < spent) {
-                best = share.queue.iter().find(may_step).map(|id| (share.spent, *id)).or(best);
+            if best.is_none_or(|(ready_at, _)| share.ready_at < ready_at) {
+                best = share.queue.iter().find(may_step).map(|id| (share.ready_at, *id)).or(best);
             }
         }
         best.map(|(_, id)| id)
@@ -269,11 +259,18 @@ impl Schedule {
         };
         let rate = rate.max(1).saturating_mul(job.boost.0);
         let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
-        pool.share(job).spent += cost;
+        pool.paid_until = pool.paid_until.max(now) + cost;
+        let others = pool
+            .tables
+            .iter()
+            .filter(|(name, it)| now < it.active_until && **name != job.spec.table);
+        let wait = cost * (others.count() as u32 + 1);
         // The step's own duration counts, so that slow reads do not lower the rate.
-        let began = pool.stepping.get(&id).map_or(now, |it| now.saturating_sub(cost).max(*it));
-        pool.paid_until = pool.paid_until.max(began) + cost;
-        pool.debt(now)
+        let began = pool.stepping.get(&id).map_or(now, |it| now.saturating_sub(wait).max(*it));
+        let share = pool.share(job);
+        share.ready_at = share.ready_at.max(began) + wait;
+        share.active_until = share.ready_at + wait;
+        pool.debt(job, now)
     }
 
     pub(super) fn reach(&mut self, id: JobId, key: &[u8], now: Duration) {
