@@ -363,8 +363,8 @@ impl Cursor {
         key
     }
 
-    /// After `Missing`: up to `max` absent siblings that the cursor will come to next. After an entry: the absent
-    /// extents of the next ones in its leaf, as far as `max` blocks go.
+    /// After `Missing`: the absent siblings that the cursor will come to next. After an entry: the absent
+    /// extents of the next ones in its leaf. Both as far as `max` blocks go.
     pub fn read_ahead(&self, cache: &PageCache, max: usize, out: &mut Vec<PageRef>) {
         let Some((page, index)) = self.path.last() else { return };
         let Some(bytes) = cache.get(page) else { return };
@@ -376,6 +376,7 @@ impl Cursor {
             });
             return out.extend(extents.filter(|extent| !cache.expects(extent)));
         }
+        let mut blocks = 0;
         for distance in 1..=max {
             let (sibling, within) = match self.direction {
                 Direction::Forward if index + distance < view.count() => {
@@ -389,10 +390,11 @@ impl Cursor {
                 }
                 _ => return,
             };
-            if !within {
+            let sibling = view.child_page(sibling);
+            blocks += usize::from(sibling.blocks);
+            if !within || blocks > max {
                 return;
             }
-            let sibling = view.child_page(sibling);
             if !cache.expects(&sibling) {
                 out.push(sibling);
             }
