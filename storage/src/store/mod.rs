@@ -22,7 +22,7 @@
 //! | `write` | admit, stage, log and apply entries |
 //! | `read` | point reads and range reads |
 //! | `long_reads` | skip dead rows, and read far ahead |
-//! | `feed` | compound entries, and the rows of change feeds |
+//! | `feed`, `change_log` | compound entries, and the rows of change logs |
 //! | `lifecycle` | create, demote and drop members |
 //! | `transfer` | snapshots and rebuilds |
 //! | `page_mover` | empty the end of the pages file |
@@ -37,6 +37,7 @@
 
 pub mod catalog;
 mod catch_up;
+mod change_log;
 mod checkpoint;
 mod compactor;
 mod disk_queue;
@@ -82,6 +83,7 @@ use items::GroupItems;
 use wal::PendingEntry;
 
 pub use catch_up::CatchUp;
+pub use change_log::ChangeLog;
 pub use checkpoint::Checkpointer;
 pub use compactor::Compactor;
 pub use groups::{DigestAt, Divided, GroupDescriptor, GroupOrdinal, Groups, LostMember};

@@ -151,10 +151,12 @@ impl Groups {
         if !self.store.has_records(group) {
             return Ok(Feed::default());
         }
-        let head = self.store.head_at(group, u64::MAX)?.unwrap_or_default();
+        let head = self.store.change_log(group).head_at(u64::MAX)?.unwrap_or_default();
         // Shared positions must not fall, even if `forebay recover` has taken the archive's last rows.
-        let head =
-            Head { position: head.position.max(self.store.tail(group)?.shared_position), ..head };
+        let head = Head {
+            position: head.position.max(self.store.change_log(group).tail()?.shared_position),
+            ..head
+        };
         let is_unused = head == Head::default() && self.has_other_rows(group, has_transactions)?;
         match self.store.get(group, &rows::state_key(self.store.groups.id(group))) {
             Read::Item(state) => {
@@ -166,7 +168,7 @@ impl Groups {
             Read::Absent if is_unused => Ok(Feed::default()),
             Read::Absent => {
                 let mut trimmed = head;
-                let end = self.store.records(group, 0, &mut |first| {
+                let end = self.store.change_log(group).records(0, &mut |first| {
                     let offset_bytes = first.head().offset_bytes - first.bytes().len() as u64;
                     trimmed = Head { position: first.position() - 1, offset_bytes, ..head };
                     Visit::Stop

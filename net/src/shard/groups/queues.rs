@@ -163,7 +163,7 @@ impl Groups {
 
     fn stored_queue(&mut self, group: GroupOrdinal) -> Result<LedQueue, Unread> {
         let id = self.store.groups.id(group);
-        let tail = self.store.tail(group)?;
+        let tail = self.store.change_log(group).tail()?;
         let state = self.stored_json::<State>(group, &rows::queue_state_key(id))?;
         let config = self.stored_json::<Config>(group, &rows::config_key(id))?;
         if let Some((state, config)) = state.zip(config) {
@@ -175,8 +175,11 @@ impl Groups {
         if inherits && matches!(self.store.get(group, &rows::queue_state_key(id)), Read::Absent) {
             return Ok(LedQueue::Heir);
         }
-        let trimmed =
-            self.store.first_queued(group, 0, false, |first| first.start())?.unwrap_or(tail.place);
+        let trimmed = self
+            .store
+            .change_log(group)
+            .first_queued(0, false, |first| first.start())?
+            .unwrap_or(tail.place);
         let is_held = matches!(
             self.store.get(group, &rows::config_key(id)),
             Read::Item(rows::CONFIG_AWAITED)
@@ -203,7 +206,7 @@ impl Groups {
         group: GroupOrdinal,
         position: u64,
     ) -> Result<Option<Place>, Unread> {
-        Ok(self.store.first_queued(group, position, true, |record| record.place())?)
+        Ok(self.store.change_log(group).first_queued(position, true, |record| record.place())?)
     }
 
     /// Logs a configuration for a loaded queue, if it is news. None if that has to wait.

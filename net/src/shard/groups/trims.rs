@@ -74,7 +74,7 @@ impl Groups {
     ) -> Result<(), Unread> {
         let (mut next_micros, mut rows) = (self.unix_micros(), 0);
         if place.position < self.running_queue(group).due() {
-            read(self.store.queued(group, place.position + 1, false, &mut |record| {
+            read(self.store.change_log(group).queued(place.position + 1, false, &mut |record| {
                 rows += 1;
                 if record.is_due() {
                     next_micros = next_micros.min(record.place().time_micros);
@@ -159,7 +159,7 @@ impl Groups {
             is_done &= matches!(logged, Ok(Some(_)));
         }
         if !self.running_queue(group).is_settled() {
-            let applied = self.store.tail(group)?.place;
+            let applied = self.store.change_log(group).tail()?.place;
             self.running_queue(group).note_applied(applied);
         }
         while let Some((consumer, cursor)) = self.running_queue(group).undated() {
@@ -200,11 +200,13 @@ impl Groups {
         group: GroupOrdinal,
         feed_position: u64,
     ) -> Result<Option<Span>, Unread> {
-        let Some(from) = self.store.find_shared(group, feed_position)? else { return Ok(None) };
-        Ok(self.store.first_queued(group, from, false, |row| Span {
-            after: row.start(),
-            last: row.place(),
-        })?)
+        let Some(from) = self.store.change_log(group).find_shared(feed_position)? else {
+            return Ok(None);
+        };
+        Ok(self
+            .store
+            .change_log(group)
+            .first_queued(from, false, |row| Span { after: row.start(), last: row.place() })?)
     }
 
     /// Returns whether nothing is left to trim.
@@ -243,7 +245,10 @@ impl Groups {
         Ok(if rows >= span.rows() {
             span.last
         } else if is_upgraded {
-            let next = self.store.first_queued(group, position + 1, false, |row| row.start())?;
+            let next = self
+                .store
+                .change_log(group)
+                .first_queued(position + 1, false, |row| row.start())?;
             next.filter(|it| it.position < span.last.position).unwrap_or(span.last)
         } else {
             Place { position, ..self.place_at(group, position)?.unwrap_or(span.after) }
@@ -268,7 +273,7 @@ impl Groups {
         let position = feed.next_trimmed(cursor, rows_max);
         let head = match position == status.head.position {
             true => Some(status.head),
-            false => self.store.head_at(group, position)?,
+            false => self.store.change_log(group).head_at(position)?,
         };
         let offset_bytes = head.map_or(0, |head| head.offset_bytes);
         Ok(match self.store.checkpointer.admit_trim(offset_bytes.saturating_sub(trimmed_bytes)) {

@@ -181,7 +181,7 @@ pub(super) fn read(
     let Some(cursor) = cursor else { return Ok(RangeEnd::Exhausted) };
     let bytes_max = if groups.lacks_space(group, 0) { FULL_READ_BYTES_MAX } else { READ_BYTES_MAX };
     let (mut count, mut bytes) = (0, 0);
-    let end = groups.store.queued(group, cursor.position + 1, false, &mut |record| {
+    let end = groups.store.change_log(group).queued(cursor.position + 1, false, &mut |record| {
         records.push(record.bytes().to_vec());
         (count, bytes) = (count + 1, bytes + record.bytes().len());
         if bytes < bytes_max && count < ROWS_MAX { Visit::Continue } else { Visit::Stop }

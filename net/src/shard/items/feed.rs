@@ -159,7 +159,7 @@ fn read(
     bytes_max: usize,
     to: &mut Vec<u8>,
 ) -> RangeEnd {
-    let end = groups.store.records(group, position, &mut |record| {
+    let end = groups.store.change_log(group).records(position, &mut |record| {
         if record.position() != position {
             return Visit::Stop;
         }

@@ -132,8 +132,7 @@ fn ship(
     let cursor = groups.queue(group).and_then(|queue| queue.state().cursors.get(&peer));
     let Some(delivered) = cursor.and_then(|it| it.delivered) else { return Ok(()) };
     let (mut records, mut bytes) = (0, 0);
-    let end = groups.store.queued(
-        group,
+    let end = groups.store.change_log(group).queued(
         after.max(delivered.position).saturating_add(1),
         false,
         &mut |record| {
