@@ -171,17 +171,20 @@ fn round(cluster: &Cluster, words: &str) -> Result<[f64; 7], BenchError> {
     ])
 }
 
-/// Waits until the first node, which has a replica of every partition, hardly writes. Returns its metrics.
+/// Waits until the first node, which has a replica of every partition, hardly writes, and its router has the
+/// access key. Returns its metrics.
 fn quiet(cluster: &Cluster) -> Result<Metrics, BenchError> {
     let (began, node) = (Instant::now(), cluster.https()[0]);
     while began.elapsed() < SETTLE_TIMEOUT {
         let before = Metrics::read(node)?;
         std::thread::sleep(Duration::from_secs(1));
         let after = Metrics::read(node)?;
-        if after.grown(&before, "log_entry_bytes_total") < QUIET_BYTES {
+        if after.grown(&before, "log_entry_bytes_total") < QUIET_BYTES
+            && after.of("router_access_keys") > 0.0
+        {
             return Ok(after);
         }
     }
-    let words = "the nodes still write without a load".to_owned();
-    Err(BenchError::NotInTime { what: "waiting for the index to catch up", words })
+    let words = "the nodes still write without a load, or the router has no access key".to_owned();
+    Err(BenchError::NotInTime { what: "waiting for the cluster to settle", words })
 }

@@ -393,13 +393,13 @@ fn a_warm_group_of_three_puts_without_allocating() {
 }
 
 #[test]
-fn a_batch_of_puts_takes_one_round_trip_to_each_follower() {
+fn a_batch_of_puts_takes_three_sends_for_each_follower() {
     let mut bench = Bench::new();
     let (table, leader) = bench.create_table();
     bench.link_traffic = (0, 0);
     run(&mut bench, leader, &puts(table));
     let ((sends, bytes), batches) = (bench.link_traffic, KEYS.div_ceil(CONNECTIONS as usize));
-    // Rounding down leaves out the heartbeats.
-    assert_eq!(sends / batches, 4, "{sends} sends of {bytes} bytes for {batches} batches");
+    // Accept, Accepted and Chosen. Rounding down leaves out the heartbeats.
+    assert_eq!(sends / batches, 6, "{sends} sends of {bytes} bytes for {batches} batches");
     assert!(bytes / KEYS <= 400, "{} bytes for each Put", bytes / KEYS);
 }

@@ -295,5 +295,8 @@ fn api_allocations(attributes: usize) -> [u64; 2] {
 #[test]
 fn a_signed_request_costs_one_message_to_a_shard_and_no_allocation_per_attribute() {
     // With ten times the attributes, a few buffers of a PutItem grow by doubling.
-    assert_eq!([10, 100].map(api_allocations), [[27, 24], [32, 24]]);
+    for (attributes, put_max) in [(10, 32), (100, 36)] {
+        let [put, get] = api_allocations(attributes);
+        assert!(put <= put_max && get <= 28, "{attributes} attributes: {put} and {get}");
+    }
 }

@@ -49,6 +49,8 @@ const BODY_BYTES_MAX: usize = 16 << 20;
 const TABLE_READY: Duration = Duration::from_secs(120);
 /// Between two looks at it.
 const TABLE_POLL: Duration = Duration::from_millis(500);
+/// How long setup retries server errors.
+const UNAVAILABLE_MAX: Duration = Duration::from_secs(15);
 const CONTENT_TYPE: &[u8] = b"application/x-amz-json-1.0";
 /// How many buffers of bodies are kept.
 const SPARE_MAX: usize = 1024;
@@ -590,6 +592,8 @@ fn find_or_create(
             }
             // Created, and not yet known everywhere.
             (400, body) if created && is_error(&body, "ResourceNotFoundException") => {}
+            // As after a pause, while the store elects its leaders.
+            (500 | 503, _) if began.elapsed() < UNAVAILABLE_MAX => {}
             (status, body) => return Err(refused("to describe the table", status, &body)),
         }
         std::thread::sleep(TABLE_POLL);
