@@ -25,7 +25,6 @@
 //! | `feed`, `change_log` | compound entries, and the rows of change logs |
 //! | `lifecycle` | create, demote and drop members |
 //! | `transfer` | snapshots and rebuilds |
-//! | `page_mover` | empty the end of the pages file |
 //! | `recovery` | [`open`] a store |
 //! | this one | the turn, disk completions, shutdown |
 //!
@@ -80,6 +79,7 @@ use crate::space::Runs;
 use checkpoint::Phase;
 use disk_queue::{DiskQueue, ops};
 use items::GroupItems;
+use page_mover::MoverTurn;
 use wal::PendingEntry;
 
 pub use catch_up::CatchUp;
@@ -359,7 +359,6 @@ impl Store {
         }
         if !self.disk.has_failed() {
             self.step_transfers(now, &mut work);
-            self.move_pages(now, &mut work);
             self.step_checkpoint(now, &mut work);
             let Store { groups, wal, memtable, pages, checkpointer, receiver, disk, .. } = self;
             // A write that waits for memory stages nothing, so nothing else would reclaim it.
@@ -445,10 +444,13 @@ impl Store {
 
     /// Does one turn's checkpoint work.
     fn step_checkpoint(&mut self, now: Nanos, work: &mut Work) {
-        let Store { memtable, pages, checkpointer, receiver, holes, disk, .. } = self;
+        let Store { groups, wal, memtable, pages, checkpointer, receiver, holes, disk, .. } = self;
+        let mover = &mut holes.mover;
+        MoverTurn { mover, groups, wal, memtable, pages, checkpointer, receiver, disk }
+            .step(now, work);
         work.run_again |= pages.space_mut().step() | pages.space_mut().shrink_reserve();
         if checkpointer.is_idle() {
-            pages.count_wide_leaves(checkpointer.number(), now, &self.groups, memtable);
+            pages.count_wide_leaves(checkpointer.number(), now, groups, memtable);
         }
         checkpointer.schedule_split(now);
         let install_blocks = receiver.blocks_wanted();

@@ -19,8 +19,13 @@ use forebay_core::ids::GroupId;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 
+use super::disk_queue::DiskQueue;
+use super::items::GroupItems;
 use super::read::just_after;
-use super::{GroupOrdinal, Read, Refused, Store, Work};
+use super::{
+    Checkpointer, GroupOrdinal, Groups, Memtable, PageStore, Read, Refused, SnapshotReceiver, Wal,
+    Work,
+};
 use crate::block::BLOCK_BYTES;
 use crate::overlay::KeyHash;
 use crate::space::SpaceMap;
@@ -127,10 +132,21 @@ impl PageMover {
     }
 }
 
-impl Store {
-    /// Does one turn's work of the page mover.
-    pub(super) fn move_pages(&mut self, now: Nanos, work: &mut Work) {
-        let mover = &mut self.holes.mover;
+/// The mover, with the parts that it uses in a turn.
+pub(super) struct MoverTurn<'a> {
+    pub(super) mover: &'a mut PageMover,
+    pub(super) groups: &'a mut Groups,
+    pub(super) wal: &'a Wal,
+    pub(super) memtable: &'a mut Memtable,
+    pub(super) pages: &'a mut PageStore,
+    pub(super) checkpointer: &'a mut Checkpointer,
+    pub(super) receiver: &'a SnapshotReceiver,
+    pub(super) disk: &'a mut DiskQueue,
+}
+
+impl MoverTurn<'_> {
+    pub(super) fn step(&mut self, now: Nanos, work: &mut Work) {
+        let mover = &mut *self.mover;
         if matches!(mover.stage, Stage::Idle | Stage::Returning { .. }) || self.disk.is_closing() {
             return;
         }
@@ -141,7 +157,7 @@ impl Store {
         let is_batch_full = mover.batch.1 >= mover.batch_blocks_max;
         let checkpoint_at = self.checkpointer.finished_at() + mover.batch_nanos;
         let due_at = mover.due_at;
-        self.holes.mover.stage = match std::mem::take(&mut mover.stage) {
+        self.mover.stage = match std::mem::take(&mut mover.stage) {
             Stage::Due => {
                 work.run_again = true;
                 let groups = self.groups.list().map(|(_, group)| group.id).collect();
@@ -190,14 +206,14 @@ impl Store {
                     blocks += 1;
                 }
                 Err(Pause::Missing(page)) => {
-                    self.pages.prefetch(page, &mut self.disk);
+                    self.pages.prefetch(page, self.disk);
                     break;
                 }
                 Err(Pause::Later) => blocks = blocks.max(SLICE_BLOCKS),
             }
         }
-        self.holes.mover.due_at = now + blocks.max(1) * BLOCK_NANOS;
-        work.wake_by(self.holes.mover.due_at);
+        self.mover.due_at = now + blocks.max(1) * BLOCK_NANOS;
+        work.wake_by(self.mover.due_at);
     }
 
     /// Whether the group's tree and overlay are its state, and nothing is replacing that.
@@ -215,7 +231,9 @@ impl Store {
         key: &mut Vec<u8>,
         blocks: &mut u64,
     ) -> Result<Option<Vec<u8>>, Pause> {
-        if self.groups.is_splitting(group) || self.are_writes_pressed() {
+        if self.groups.is_splitting(group)
+            || self.checkpointer.are_writes_pressed(self.wal, self.memtable)
+        {
             return Err(Pause::Later);
         }
         let Leaf { blocks: leaf_blocks, rows, next } = self.find_leaf(group, key)?;
@@ -226,12 +244,14 @@ impl Store {
             if self.pages.space_mut().has_run_below_boundary(page.blocks)
                 && let Some(item) = self.merged_item(group, &row)?
             {
-                match self.items(group).rewrite(Write { key: &row, item: Some(&item) }) {
+                let MoverTurn { groups, memtable, pages, checkpointer, disk, .. } = self;
+                let mut items = GroupItems::new(group, groups, memtable, pages, checkpointer, disk);
+                match items.rewrite(Write { key: &row, item: Some(&item) }) {
                     Ok(()) => {
                         let item_blocks = (item.len() / BLOCK_BYTES) as u64;
                         *blocks += item_blocks;
-                        self.holes.mover.batch.1 += item_blocks + leaf_blocks;
-                        self.holes.mover.moved_blocks += u64::from(page.blocks);
+                        self.mover.batch.1 += item_blocks + leaf_blocks;
+                        self.mover.moved_blocks += u64::from(page.blocks);
                     }
                     Err(Refused::Overloaded) => return Err(Pause::Later),
                     Err(_) => {}
@@ -287,7 +307,7 @@ impl Store {
             let count = (SLICE_BLOCKS as usize).min(cache.blocks() / READ_AHEAD_CACHE_PART);
             let ahead =
                 Vec::from_iter((index..view.count()).take(count).map(|it| view.child_page(it)));
-            ahead.into_iter().for_each(|page| self.pages.prefetch(page, &mut self.disk));
+            ahead.into_iter().for_each(|page| self.pages.prefetch(page, self.disk));
         }
         Err(Pause::Missing(page))
     }
@@ -303,7 +323,7 @@ impl Store {
         if !is_own || is_newer && !planted::has(Flaw::MoveOlderItem) {
             return Ok(None);
         }
-        match self.pages.resolve(group, walk::lookup(self.pages.cache(), tree, key), &self.groups) {
+        match self.pages.resolve(group, walk::lookup(self.pages.cache(), tree, key), self.groups) {
             Read::Item(item) => Ok(Some(item.to_vec())),
             Read::Wait(page) => Err(Pause::Missing(page)),
             Read::Absent | Read::Damaged => Ok(None),
