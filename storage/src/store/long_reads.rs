@@ -101,13 +101,8 @@ impl Store {
 
     /// Starts to read the pages of the items after this key. Returns the last absent one, to wait for.
     pub fn read_ahead(&mut self, group: GroupOrdinal, after: &[u8]) -> Option<PageRef> {
-        let root = self.groups.get(group).tree.root?.page;
-        let (first, _) = self.groups.within_borders(group, just_after(after), None);
-        let (mut blocks, mut absent) = (self.read_ahead_bytes() / BLOCK_BYTES, Vec::new());
-        find_absent(self.pages.cache(), root, &first, &mut blocks, &mut absent);
-        absent.retain(|page| !self.pages.is_unreadable(*page));
-        absent.iter().for_each(|page| self.pages.prefetch(*page, &mut self.disk));
-        absent.pop()
+        let (first, end) = self.groups.within_borders(group, just_after(after), None);
+        request_ahead(self, group, (&first, end.as_deref()))
     }
 
     /// The size of the items from `first` on and before `end`, in the group's newest tree.
@@ -129,11 +124,25 @@ impl Store {
     }
 }
 
+/// Like [`Store::read_ahead`], for any rows from the first bound on and before the second.
+pub(super) fn request_ahead(
+    store: &mut Store,
+    group: GroupOrdinal,
+    bounds: (&[u8], Option<&[u8]>),
+) -> Option<PageRef> {
+    let root = store.groups.get(group).tree.root?.page;
+    let (mut blocks, mut absent) = (store.read_ahead_bytes() / BLOCK_BYTES, Vec::new());
+    find_absent(store.pages.cache(), root, bounds, &mut blocks, &mut absent);
+    absent.retain(|page| !store.pages.is_unreadable(*page));
+    absent.iter().for_each(|page| store.pages.prefetch(*page, &mut store.disk));
+    absent.pop()
+}
+
 /// Collects the absent ones of the next `blocks` of pages and extents from `first` on.
 fn find_absent(
     cache: &PageCache,
     page: PageRef,
-    first: &[u8],
+    (first, end): (&[u8], Option<&[u8]>),
     blocks: &mut usize,
     absent: &mut Vec<PageRef>,
 ) {
@@ -150,11 +159,11 @@ fn find_absent(
         _ => view.child_index(first),
     };
     for at in start..view.count() {
-        if *blocks == 0 {
+        if *blocks == 0 || at > start && end.is_some_and(|end| view.compare(at, end).is_ge()) {
             return;
         }
         if page.level > 0 {
-            find_absent(cache, view.child_page(at), first, blocks, absent);
+            find_absent(cache, view.child_page(at), (first, end), blocks, absent);
         } else if let Value::Overflow(extent) = view.value(at) {
             *blocks = blocks.saturating_sub(extent.page.blocks.into());
             absent.extend(Some(extent.page).filter(|page| !cache.contains(page)));

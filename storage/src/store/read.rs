@@ -5,10 +5,12 @@
 
 use std::ops::Bound;
 
+use forebay_core::feed::rows::is_reserved;
 use forebay_core::global::item_of;
 use forebay_core::ids::Slot;
 use forebay_core::planted::{self, Flaw};
 
+use super::long_reads::request_ahead;
 use super::{GroupOrdinal, Store};
 use crate::overlay::KeyHash;
 use crate::tree::halve::{self, Middle};
@@ -222,7 +224,12 @@ impl Store {
         descending: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
     ) -> RangeEnd {
-        self.walk_rows::<false>(group, &lower, upper.as_deref(), descending, visit)
+        let end = self.walk_rows::<false>(group, &lower, upper.as_deref(), descending, visit);
+        // A consumer whose backlog has left the cache must not get slower, or it would never catch up.
+        if matches!(end, RangeEnd::Wait(_)) && !descending && is_reserved(&lower) {
+            request_ahead(self, group, (&lower, upper.as_deref()));
+        }
+        end
     }
 
     /// Like [`Store::walk`]. With `DELETES`, the overlay's deletes are empty items.

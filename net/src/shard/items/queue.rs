@@ -87,7 +87,9 @@ impl Items {
                     ),
                 };
                 let is_apply = matches!(request, PartitionRequest::Apply { .. });
-                match self.serve(groups, caller, group, request, &mut reply) {
+                let served = self.serve(groups, caller, group, request, &mut reply);
+                groups.store.checkpointer.set_within_batch(false);
+                match served {
                     Ok(()) if is_apply => reply.partitions.extend(locate(groups, group)),
                     Ok(()) => reply.partitions.extend(describe(groups, group)),
                     Err(NotLogged::Later(outcome)) => return Ok(outcome),
@@ -247,6 +249,7 @@ pub(super) fn store_rows(
     let rows = &rows[..rows.len().min(ROWS_MAX)];
     for (at, (key, value)) in rows.iter().enumerate() {
         let Err(reason) = store(groups, (key, value)) else {
+            groups.store.checkpointer.set_within_batch(true);
             *count += 1;
             continue;
         };

@@ -183,7 +183,9 @@ impl Step<'_> {
         {
             return Ok(false);
         }
-        self.groups.expire(self.group, key)?.map(|_| true).ok_or(STALLED)
+        self.groups.expire(self.group, key)?.ok_or(STALLED)?;
+        self.groups.store.checkpointer.set_within_batch(true);
+        Ok(true)
     }
 
     /// Purges the first of the tombstones that the sweeper remembers.

@@ -72,11 +72,18 @@ impl Checkpointer {
         if self.is_idle() || self.is_blocked() {
             return Ok(());
         }
-        if self.headroom_used(wal, memtable) <= self.pacer.allowed() {
+        if self.headroom_used(wal, memtable) <= self.pacer.allowed() || self.pacer.is_within_batch {
             Ok(())
         } else {
             Err(Refused::Overloaded)
         }
+    }
+
+    /// While this is set, writes are not paced: they belong to a service's batch whose first row was admitted. Later
+    /// writes wait for it instead. Otherwise a service would get a few rows for each round trip, while clients' batches
+    /// keep their place in the queue, and it would fall ever further behind.
+    pub fn set_within_batch(&mut self, is_within_batch: bool) {
+        self.pacer.is_within_batch = is_within_batch;
     }
 
     /// Whether a leader should propose a [trim](forebay_core::trim) of about `bytes` now, which are then counted. A merge
