@@ -11,8 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
-use crate::format::{FormatError, Keys};
-use crate::heartbeat::Heartbeats;
+use crate::format::{FormatError, Heartbeats, Keys};
 use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
 use crate::objects::{Entry, ObjectError, Objects};
 use crate::runtime::Runtime;

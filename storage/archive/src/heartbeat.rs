@@ -14,71 +14,18 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use forebay_core::message::IDLE_MARGIN_MICROS;
 use forebay_core::planted::{self, Flaw};
-use forebay_core::routing::KeyRange;
-use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
 use crate::error::Error;
-use crate::format::{Mark, RunId, json};
+use crate::format::{Heartbeat, Heartbeats, Idle};
 use crate::layout::{ClusterId, Folder, Name, TableKey};
 
-/// A series has ended when so many of its heartbeats are missing.
-const MISSED_MAX: u64 = 3;
 /// A reader lists again if maintenance deletes a heartbeat under it.
 const LISTINGS_MAX: usize = 4;
 
-/// A partition's claim that nothing has changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Idle {
-    /// Its run.
-    pub run: RunId,
-    /// The run's last record, which the archive has.
-    pub mark: Mark,
-    /// Its keys.
-    #[serde(with = "json::range")]
-    pub range: KeyRange,
-    /// No later write to these keys takes effect until this time.
-    pub until_micros: u64,
-}
-
-/// See the module's docs.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Heartbeat {
-    /// When the next one is due.
-    pub interval_micros: u64,
-    /// By the table's id.
-    pub tables: BTreeMap<u64, Vec<Idle>>,
-}
-
-/// The heartbeats in one folder.
-#[derive(Debug, Default)]
-pub struct Heartbeats {
-    folder: String,
-    /// The newest intact one of each series, newest first.
-    newest: Vec<(Name, Rc<Heartbeat>)>,
-    replaced: Vec<Name>,
-    /// With their errors.
-    pub(crate) corrupt: Vec<(Name, String)>,
-}
-
 fn folder(cluster: ClusterId) -> String {
     format!("{cluster}/heartbeats")
-}
-
-impl Heartbeats {
-    /// The claims of one table's partitions.
-    pub fn of(&self, table: u64) -> impl Iterator<Item = &Idle> {
-        self.newest.iter().filter_map(move |(_, it)| it.tables.get(&table)).flatten()
-    }
-
-    /// The greatest age of a claim that a working pump keeps renewing.
-    #[must_use]
-    pub fn age_micros_max(&self) -> u64 {
-        let interval_micros = self.newest.iter().map(|(_, it)| it.interval_micros).max();
-        interval_micros.unwrap_or(0).saturating_mul(MISSED_MAX).saturating_add(IDLE_MARGIN_MICROS)
-    }
 }
 
 impl Archive {
@@ -180,21 +127,5 @@ impl Archive {
     /// Deletes the heartbeats of a folder that has no tables left.
     pub(crate) async fn clear_heartbeats(&self, cluster: ClusterId) -> Result<(), Error> {
         self.clear(&folder(cluster)).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn golden_json_of_a_heartbeat() {
-        let json = concat!(
-            r#"{"interval_micros":1,"tables":{"2":[{"run":{"group":3,"incarnation":4},"#,
-            r#""mark":{"position":5,"time_micros":6,"hash":7},"range":["",null],"until_micros":8}]}}"#
-        );
-        let heartbeat: Heartbeat = serde_json::from_str(json).unwrap();
-        assert_eq!(heartbeat.tables[&2][0].range, KeyRange::ALL);
-        assert_eq!(serde_json::to_string(&heartbeat).unwrap(), json);
     }
 }

@@ -21,8 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::Archive;
 use crate::error::{Error, time};
 use crate::findings::{Finding, Mismatch};
-use crate::format::{Mark, RunId, json};
-use crate::heartbeat::{Heartbeats, Idle};
+use crate::format::{Heartbeats, Idle, Mark, RunId, json};
 use crate::index::{Index, Slices};
 use crate::layout::{Folder, TableKey};
 pub use crate::run::Window;
@@ -441,7 +440,11 @@ impl Timeline {
                 Some(_) => GapCause::NotBegun,
             };
         };
-        if let Some(found) = run.breaks.iter().rfind(|it| it.after.closed_micros() < time_micros) {
+        // A snapshot bridges the breaks before it.
+        let snapshot = self.index.snapshots.iter().rfind(|it| it.name.micros <= time_micros);
+        let first = snapshot.and_then(|it| it.anchor(run.id)).map_or(0, |it| it.mark.position);
+        let mut breaks = run.breaks.iter().filter(|it| it.after.position >= first);
+        if let Some(found) = breaks.rfind(|it| it.after.closed_micros() < time_micros) {
             return found.cause;
         }
         if covered_micros(run) >= Some(time_micros) {

@@ -2,7 +2,7 @@
 
 use crate::archive::Archive;
 use crate::error::Error;
-use crate::heartbeat::{Heartbeats, Idle};
+use crate::format::{Heartbeats, Idle};
 use crate::index::Index;
 use crate::layout::{ClusterId, Folder, TableKey};
 use crate::timeline::Timeline;

@@ -44,6 +44,7 @@ fn a_standing_shows_a_split_and_outlasts_a_small_step_of_the_clock_but_no_jump()
     rig.write(1, Some(20));
     assert!(rig.status().head.time_micros > before.until_micros);
 
+    rig.checkpoint();
     let now = rig.sim.now;
     rig.sim.hosts[0].shard.split(GroupId(rig.group), Separator::before_hash(1 << 63), now).unwrap();
     rig.write_randomly(20);

@@ -31,7 +31,7 @@ async fn verify_on(
 #[test]
 fn nodes_share_large_verifications_and_those_of_a_dead_node_are_overdue_until_they_move() {
     let (setup, options) = (Setup::vouching(1), MaintenanceOptions { small_bytes: 0, ..brisk() });
-    (1..6).for_each(|table| setup.model.add_empty_table(table));
+    (101..106).for_each(|table| setup.model.add_empty_table(table));
     setup.model.reports.replace((0..3).map(report).collect());
     let (maintenance, counts) = (setup.maintenance(options), RefCell::new([0_u64; 3]));
     let verifiers = join_all([0, 1].map(|node| verify_on(&setup, node, options, &counts)));
