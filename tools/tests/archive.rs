@@ -232,7 +232,7 @@ fn only_https_needs_cas_and_a_bundle_can_supply_them() {
     let Some(dir) = scratch() else { return };
     let (none, certificates) = (dir.path().join("none"), dir.path().join("certificates"));
     fs::create_dir(&none).unwrap();
-    make_certificates(&certificates, &[]);
+    make_certificates(&certificates, &["store"]);
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = server.local_addr().unwrap();
     std::thread::spawn(move || server.incoming().for_each(drop));

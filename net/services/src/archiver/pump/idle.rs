@@ -39,13 +39,9 @@ impl Partition {
     /// Its last record, if the archive has that, and it vouches for the partition's range without a lock.
     fn resting_at(&self) -> Option<&Checked> {
         let (head, last) = (self.feed.as_ref()?.head, self.delivery.uploaded.as_ref()?);
-        let is_last = head.hash == last.mark.hash || self.ignores_records();
+        let is_last = head.hash == last.mark.hash || planted::has(Flaw::IdleDespiteWrite);
         let is_closed = last.control.as_ref()?.1 == last.mark && last.mark.open_micros == 0;
         (is_last && is_closed && self.is_running() && !self.is_copying()).then_some(last)
-    }
-
-    fn ignores_records(&self) -> bool {
-        planted::has(Flaw::IdleDespiteWrite) && self.delivery.idle_micros.is_some()
     }
 
     /// Whether the leader has seen nothing that the archive lacks.
@@ -59,7 +55,7 @@ impl Partition {
                 && last.checkpoint.is_none_or(|it| it.0 < last.stable_slot || it.1 != digest)
         });
         let is_last = listed.feed.as_ref().is_some_and(|it| it.head.hash == last.mark.hash);
-        (is_last && !has_new_digest || self.ignores_records())
+        (is_last && !has_new_digest || planted::has(Flaw::IdleDespiteWrite))
             && (!standing.has_locks || planted::has(Flaw::IdleDespiteLock))
             && (standing.range_hash == Standing::hash_of(range)
                 || planted::has(Flaw::IdleDespiteSplit))
