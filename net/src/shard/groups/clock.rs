@@ -21,6 +21,8 @@ pub(in crate::shard) struct Timekeeping {
     /// With the id of this boot, until the shard knows which nodes vote.
     last_run: Option<(LastRun, String)>,
     probe_at: Nanos,
+    /// When the timestamps of all logs are next compared with the clock.
+    walk_at: Nanos,
 }
 
 impl Groups {
@@ -109,7 +111,7 @@ impl Groups {
         self.context.unix_millis_at_zero = wall.stamp_zero_millis();
     }
 
-    fn report_clock(&self) {
+    fn report_clock(&mut self) {
         let (Some(wall), metrics) = (&self.clock.wall, &self.context.metrics) else { return };
         // Sets a gauge. Returns its seconds if its condition has just begun.
         let begins = |gauge: &Gauge, millis: i64| {
@@ -137,6 +139,10 @@ impl Groups {
                  correct it within an hour: then TTL, streams and the archive's retention follow it"
             );
         }
+        if self.now < self.clock.walk_at {
+            return;
+        }
+        self.clock.walk_at = self.now + self.walk_pause_nanos();
         let newest = |group: &_| {
             let queue_micros = self.queue(*group).map_or(0, |queue| queue.next_time(0));
             Some(self.led(*group)?.feed.time_micros().max(queue_micros))

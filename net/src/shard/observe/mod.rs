@@ -140,9 +140,7 @@ impl Shard {
             || metrics.phase() != ShardPhase::Serving;
         self.observer.owes_walk = !walks;
         if walks {
-            let places = self.groups.replication.as_deref().map_or(0, Replication::places);
-            self.observer.walk_at =
-                self.groups.now + (u64::from(places) * WALK_PAUSE_NANOS).min(WALK_PAUSE_NANOS_MAX);
+            self.observer.walk_at = self.groups.now + self.groups.walk_pause_nanos();
         }
         metrics.connections_open.set(self.requests.connections.open_count() as u64);
         let cluster =
@@ -276,6 +274,12 @@ impl Observer {
 }
 
 impl Groups {
+    /// The least time between two walks over all groups for a gauge.
+    pub(super) fn walk_pause_nanos(&self) -> u64 {
+        let places = self.replication.as_deref().map_or(0, Replication::places);
+        (u64::from(places) * WALK_PAUSE_NANOS).min(WALK_PAUSE_NANOS_MAX)
+    }
+
     fn observe_store(&self, stats: &StoreStats) {
         let metrics = &self.context.metrics;
         metrics.log_written_bytes.set_total(stats.log.written_bytes);
