@@ -10,8 +10,8 @@ use forebay_core::message::{
     DescribeTableRequest, PartitionRequest, QueryRequest,
 };
 use forebay_core::table::{
-    Features, Index, KeySchema, KeyType, Projected, StreamView, TableDescription, TableSettings,
-    from_json, to_json,
+    Features, Index, KeySchema, KeyType, Projected, Stream, StreamView, TableDescription,
+    TableSettings, from_json, to_json,
 };
 
 use super::requests::{batch, bytes, item, put, query};
@@ -27,7 +27,7 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    /// A table with a TTL, and items of 1 KB.
+    /// A table with a TTL, a stream, and items of 1 KB.
     pub(crate) fn with_items(count: usize, expires: i64) -> Partition {
         let mut sim = Sim::new(SimConfig { cache_bytes: 16 << 20, ..SimConfig::SMALL }, 1);
         let (table, client) = (sim.create_table("items", None, 1), sim.connect(0));
@@ -43,8 +43,8 @@ impl Partition {
             hash_seed: table.hash_seed,
             indexes: Vec::new(),
             ttl_attribute: Some("expires".to_owned()),
-            stream: None,
-            stream_table: None,
+            stream: Some(Stream { created: 1, view: StreamView::OldImage, disabled: None }),
+            stream_table: Some(9),
             regions: None,
             limits: Limits::default(),
         }));
@@ -174,6 +174,20 @@ fn uncached_slices_are_as_long_as_cached_ones_and_a_sweep_reports_their_bytes() 
     partition.restart();
     let bytes: usize = cached.iter().flatten().map(|(key, item)| key.len() + item.len()).sum();
     assert_eq!(partition.pass(), (1_000, bytes as u64));
+}
+
+#[test]
+fn one_cache_miss_in_a_backlog_requests_a_whole_batch() {
+    let mut partition = Partition::with_items(1_000, 1_600_000_000);
+    partition.pass();
+    let read = |partition: &mut Partition| {
+        partition.sim.steps(500);
+        partition.ask(PartitionRequest::Read { delivered: None }).records.len()
+    };
+    let cached = read(&mut partition);
+    partition.restart();
+    // The first reads may miss an interior page.
+    assert!(cached > 100 && (0..3).any(|_| read(&mut partition) == cached));
 }
 
 #[test]
