@@ -239,7 +239,7 @@ fn only_https_needs_cas_and_a_bundle_can_supply_them() {
     for (scheme, bundle, expected) in [
         ("https", PathBuf::new(), "install the package ca-certificates"),
         ("https", none.join("ca.pem"), "AWS_CA_BUNDLE names"),
-        ("https", certificates.join("ca.pem"), "check that it is reachable"),
+        ("https", certificates.join("authority.pem"), "check that it is reachable"),
         ("http", PathBuf::new(), "check that it is reachable"),
     ] {
         let (mut status, endpoint) = (command(), format!("{scheme}://{at}"));
