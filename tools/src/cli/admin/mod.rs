@@ -30,6 +30,7 @@ mod routes;
 mod split;
 mod table;
 
+pub(crate) use routes::standalone_partitions;
 pub(crate) use table::capacity;
 
 use std::path::PathBuf;
