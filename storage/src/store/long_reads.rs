@@ -9,7 +9,7 @@ use crate::tree::{PageRef, Value, halve};
 
 /// So many dead rows in a row are remembered as a run. Passing fewer is cheaper than a new search.
 const RUN_ROWS_MIN: usize = 8;
-/// What [`Store::read_ahead`] requests at most.
+/// What [`LongReads::read_ahead`] requests at most.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
 /// The dead rows since the last live one.
@@ -43,7 +43,11 @@ impl Streak {
     }
 }
 
-impl Store {
+/// See the module's docs.
+#[derive(Debug)]
+pub struct LongReads<'a>(pub &'a mut Store);
+
+impl LongReads<'_> {
     /// Like [`Store::range`] from `first` on and before `end`, but skips the long runs of tombstones and deletes that
     /// earlier calls have passed. All calls for a group must agree on `is_tombstone`.
     pub fn live_range(
@@ -55,12 +59,12 @@ impl Store {
         mut visit: impl FnMut(&[u8], &[u8]) -> Visit,
     ) -> RangeEnd {
         let (mut lower, mut upper) =
-            self.groups.within_borders(group, first.to_vec(), end.map(<[u8]>::to_vec));
-        let (number, mut streak) = (self.groups.in_overlay(group), Streak::default());
-        let mut known = std::mem::take(&mut self.memtable.overlay_mut().dead_runs);
+            self.0.groups.within_borders(group, first.to_vec(), end.map(<[u8]>::to_vec));
+        let (number, mut streak) = (self.0.groups.in_overlay(group), Streak::default());
+        let mut known = std::mem::take(&mut self.0.memtable.overlay_mut().dead_runs);
         let ended = loop {
             let mut skipped = None;
-            let ended = self.walk_rows::<true>(
+            let ended = self.0.walk_rows::<true>(
                 group,
                 &lower,
                 upper.as_deref(),
@@ -89,20 +93,20 @@ impl Store {
         for (first, end) in streak.runs {
             known.insert(number, first, end, descending);
         }
-        self.memtable.overlay_mut().dead_runs = known;
+        self.0.memtable.overlay_mut().dead_runs = known;
         ended
     }
 
-    /// How much [`Store::read_ahead`] requests now. It is little enough to stay cached until it is used.
+    /// How much [`LongReads::read_ahead`] requests now. It is little enough to stay cached until it is used.
     #[must_use]
     pub fn read_ahead_bytes(&self) -> usize {
-        AHEAD_BYTES_MAX.min(self.pages.cache().room_blocks() * BLOCK_BYTES / 16)
+        AHEAD_BYTES_MAX.min(self.0.pages.cache().room_blocks() * BLOCK_BYTES / 16)
     }
 
     /// Starts to read the pages of the items after this key. Returns the last absent one, to wait for.
     pub fn read_ahead(&mut self, group: GroupOrdinal, after: &[u8]) -> Option<PageRef> {
-        let (first, end) = self.groups.within_borders(group, just_after(after), None);
-        request_ahead(self, group, (&first, end.as_deref()))
+        let (first, end) = self.0.groups.within_borders(group, just_after(after), None);
+        request_ahead(self.0, group, (&first, end.as_deref()))
     }
 
     /// The size of the items from `first` on and before `end`, in the group's newest tree.
@@ -116,22 +120,22 @@ impl Store {
         end: &[u8],
     ) -> Result<u64, PageRef> {
         let before =
-            |key| halve::totals_before(self.pages.cache(), &self.groups.get(group).tree, key);
+            |key| halve::totals_before(self.0.pages.cache(), &self.0.groups.get(group).tree, key);
         match before(first).and_then(|first| Ok(before(end)?.bytes.saturating_sub(first.bytes))) {
-            Err(page) if self.pages.is_unreadable(page) => Ok(0),
+            Err(page) if self.0.pages.is_unreadable(page) => Ok(0),
             bytes => bytes,
         }
     }
 }
 
-/// Like [`Store::read_ahead`], for any rows from the first bound on and before the second.
+/// Like [`LongReads::read_ahead`], for any rows from the first bound on and before the second.
 pub(super) fn request_ahead(
     store: &mut Store,
     group: GroupOrdinal,
     bounds: (&[u8], Option<&[u8]>),
 ) -> Option<PageRef> {
     let root = store.groups.get(group).tree.root?.page;
-    let (mut blocks, mut absent) = (store.read_ahead_bytes() / BLOCK_BYTES, Vec::new());
+    let (mut blocks, mut absent) = (LongReads(store).read_ahead_bytes() / BLOCK_BYTES, Vec::new());
     find_absent(store.pages.cache(), root, bounds, &mut blocks, &mut absent);
     absent.retain(|page| !store.pages.is_unreadable(*page));
     absent.iter().for_each(|page| store.pages.prefetch(*page, &mut store.disk));

@@ -88,6 +88,7 @@ pub use checkpoint::Checkpointer;
 pub use compactor::Compactor;
 pub use groups::{DigestAt, Divided, GroupDescriptor, GroupOrdinal, Groups, LostMember};
 pub use hole_puncher::{HolePuncher, UNUSED_NANOS};
+pub use long_reads::LongReads;
 pub use mark_writer::MarkWriter;
 pub use memtable::Memtable;
 pub use page_store::PageStore;

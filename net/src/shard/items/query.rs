@@ -32,7 +32,7 @@ use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;
 use forebay_core::table::KeyType;
 use forebay_core::time::Nanos;
-use forebay_storage::store::{GroupOrdinal, GroupStats, RangeEnd, Visit};
+use forebay_storage::store::{GroupOrdinal, GroupStats, LongReads, RangeEnd, Visit};
 use rkyv::option::ArchivedOption;
 
 use super::read::{Consistency, check_projection, damaged};
@@ -490,25 +490,31 @@ impl Items {
                     Some(_) => Row::parse(value).is_none_or(|row| row.payload.is_empty()),
                 };
                 let range = (&from[..], to.as_deref());
-                groups.store.live_range(group, range, walk.descending, is_tombstone, |key, item| {
-                    let bytes = item.len();
-                    page.item_steps =
-                        1 + pass_steps(bytes) + filter.steps(bytes) + projection.steps(bytes);
-                    // Totals have a small budget of bytes, and a short page of them would be wrong.
-                    if !self.budget.take(page.item_steps) && totals.is_none() {
-                        page.yields = true;
-                        return Visit::Stop;
-                    }
-                    match derived {
-                        None => match item_of(item) {
-                            Some(item) => {
-                                page.take(key, item, walk.limit, walk.filter, walk.projection)
-                            }
-                            None => page.skip_tombstone(key),
-                        },
-                        Some(kind) => page.take_row(kind, (key, item), walk, ends_with_row),
-                    }
-                })
+                LongReads(&mut groups.store).live_range(
+                    group,
+                    range,
+                    walk.descending,
+                    is_tombstone,
+                    |key, item| {
+                        let bytes = item.len();
+                        page.item_steps =
+                            1 + pass_steps(bytes) + filter.steps(bytes) + projection.steps(bytes);
+                        // Totals have a small budget of bytes, and a short page of them would be wrong.
+                        if !self.budget.take(page.item_steps) && totals.is_none() {
+                            page.yields = true;
+                            return Visit::Stop;
+                        }
+                        match derived {
+                            None => match item_of(item) {
+                                Some(item) => {
+                                    page.take(key, item, walk.limit, walk.filter, walk.projection)
+                                }
+                                None => page.skip_tombstone(key),
+                            },
+                            Some(kind) => page.take_row(kind, (key, item), walk, ends_with_row),
+                        }
+                    },
+                )
             }
         };
         if let Some(totals) = &totals {

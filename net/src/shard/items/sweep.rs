@@ -18,7 +18,7 @@ use forebay_core::sweep::{Due, Horizon, Sweeper, Swept};
 use forebay_core::time::Nanos;
 use forebay_core::trim::{TRIM_BYTES_MAX, Trim};
 use forebay_core::version::ClusterVersion;
-use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Read, Visit};
+use forebay_storage::store::{Current, GroupOrdinal, LongReads, RangeEnd, Read, Visit};
 
 use super::feed::{NotLogged, STALLED};
 use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, prefetch};
@@ -65,12 +65,12 @@ fn slice_up_to(
     });
     // In a small or busy cache, the next pages could displace those that were read.
     let may_wait = groups.now.since(caller.arrived_at) < PAGE_WAIT_NANOS
-        && bytes < groups.store.read_ahead_bytes();
+        && bytes < LongReads(&mut groups.store).read_ahead_bytes();
     match ended {
         RangeEnd::Exhausted => Ok(end.map(<[u8]>::to_vec)),
         // Not before the first row, which is all that a sweep reads of a stream shard.
         RangeEnd::Wait(page) if may_wait && rows > 0 => {
-            Err(Unread::Wait(groups.store.read_ahead(group, &last).unwrap_or(page)))
+            Err(Unread::Wait(LongReads(&mut groups.store).read_ahead(group, &last).unwrap_or(page)))
         }
         RangeEnd::Wait(page) if rows == 0 => Err(Unread::Wait(page)),
         RangeEnd::Damaged if rows == 0 => Err(Unread::Damaged),
@@ -293,7 +293,10 @@ impl Step<'_> {
         let (group, first) = (self.group, entry_key(shard, first_micros));
         let (end, bytes) = loop {
             let end = entry_key(shard, cutoff_micros);
-            match self.groups.store.bytes_between(group, &first, &end).map_err(Unread::Wait)? {
+            match LongReads(&mut self.groups.store)
+                .bytes_between(group, &first, &end)
+                .map_err(Unread::Wait)?
+            {
                 bytes if bytes <= TRIM_BYTES_MAX => break (end, bytes),
                 _ => cutoff_micros = first_micros.midpoint(cutoff_micros + 1),
             }
