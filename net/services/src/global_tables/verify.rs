@@ -102,8 +102,15 @@ impl Comparer for Remotes {
                 walk: Some(Walk::starting_at(from)),
                 ..Side::new(client, table, &[])
             });
+        // The last response has the current members, so a step that fails after a change succeeds next time.
+        let route = client.known(order.table, from);
         // The watermark holds for the members of its copy only.
-        let regions = partition.regions().filter(|it| it.copy == order.pass.revision);
+        let regions = route
+            .as_deref()
+            .into_iter()
+            .chain([partition])
+            .filter_map(|it| it.regions())
+            .find(|it| it.copy == order.pass.revision);
         let members = &regions.ok_or(ClusterError::Stale)?.members;
         try_join_all(sides.iter_mut().map(|side| side.read(members))).await?;
         range.job.charge(sides[0].bytes);
