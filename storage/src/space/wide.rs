@@ -90,6 +90,12 @@ impl SpaceMap {
         }
     }
 
+    /// Whether the active generation has writes of items.
+    #[must_use]
+    pub fn has_wide_writes(&self) -> bool {
+        self.wide.active.all > 0
+    }
+
     /// The write was staged.
     #[inline]
     pub fn count_wide_write(&mut self, is_large: bool) {

@@ -105,7 +105,7 @@ impl PageStore {
         self.cache.raise_page_version(PageVersion::V2);
     }
 
-    /// Updates the space map's count of wide leaves after each checkpoint, and at times for installed snapshots.
+    /// Updates the space map's count of wide leaves after each checkpoint, and during writes for installed snapshots.
     pub(super) fn count_wide_leaves(
         &mut self,
         checkpoint: u64,
@@ -113,7 +113,9 @@ impl PageStore {
         groups: &Groups,
         memtable: &super::Memtable,
     ) {
-        let is_recent = |(number, at)| number == checkpoint && now.since(at) < RECOUNT_NANOS;
+        let is_recent = |(number, at)| {
+            number == checkpoint && (!self.space.has_wide_writes() || now.since(at) < RECOUNT_NANOS)
+        };
         if self.cache.page_version() > PageVersion::V1
             && !self.wide_leaves_counted.is_some_and(is_recent)
         {
