@@ -274,7 +274,7 @@ impl Observer {
 }
 
 impl Groups {
-    /// The least time between two walks over all groups for a gauge.
+    /// The least time between two periodic walks over all groups.
     pub(super) fn walk_pause_nanos(&self) -> u64 {
         let places = self.replication.as_deref().map_or(0, Replication::places);
         (u64::from(places) * WALK_PAUSE_NANOS).min(WALK_PAUSE_NANOS_MAX)
