@@ -13,7 +13,6 @@ pub mod audit;
 mod clients;
 pub mod control;
 pub mod gac;
-mod journal;
 pub mod lane;
 pub mod link;
 pub mod machine;

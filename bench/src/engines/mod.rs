@@ -46,7 +46,6 @@ use crate::sys::Hardware;
 
 use engine::EngineName;
 use table::{EngineRounds, Verdict};
-pub(crate) use workload::disk_bytes;
 use workload::{Counts, Cut, Measured, Phase, Row, Watch, Workload};
 
 /// `forebay-bench engines`.

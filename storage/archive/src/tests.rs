@@ -2,7 +2,6 @@
 
 mod encryption;
 mod formats;
-mod s3;
 
 use std::cell::Cell;
 use std::io::{self, Cursor};

@@ -139,7 +139,7 @@ impl World {
         }
         let upgrade = Upgrade::draw(options);
         let version = match &upgrade {
-            Some(upgrade) => upgrade.version,
+            Some(_) => ClusterVersion::RELEASED,
             None => ClusterVersion::NEWEST,
         };
         let topology = super::node::topology(options, variant, version);

@@ -31,7 +31,6 @@ use forebay_net::replication::{AdminCommand, NodeDescription, Topology, Topology
 
 use crate::common::admin_client::{ask, describe, join, node_of, try_ask};
 use crate::common::exit::Failure;
-use crate::server::background;
 
 /// The interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +43,7 @@ pub(crate) struct Rejoin {
 
 impl Rejoin {
     /// Watches from the node that listens for clients at `own`.
-    pub(crate) fn start(own: SocketAddr) -> Rejoin {
+    pub(crate) fn start(own: SocketAddr) -> std::io::Result<Rejoin> {
         let ends = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&ends);
         let is_named = !own.ip().is_unspecified();
@@ -53,7 +52,7 @@ impl Rejoin {
             true => SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, own.port())),
             false => own,
         };
-        background::spawn("rejoin", drop, move || {
+        std::thread::Builder::new().name("rejoin".into()).spawn(move || {
             let mut own_entry =
                 OwnEntry { own, is_named, has_warned: false, refused: None, az: None };
             while !seen.load(Ordering::Relaxed) {
@@ -64,9 +63,8 @@ impl Rejoin {
                 }
                 std::thread::sleep(POLL_INTERVAL);
             }
-            Ok(())
-        });
-        Rejoin { ends }
+        })?;
+        Ok(Rejoin { ends })
     }
 }
 

@@ -45,11 +45,7 @@ impl Control {
                     drives_encrypted: stored.drives_encrypted,
                     ..KeyList::since(revision, stored.revision, &stored.keys)
                 }),
-                Err(_) => AdminAnswer::Keys(KeyList::without_secrets(
-                    revision,
-                    stored.revision,
-                    &stored.keys,
-                )),
+                Err(reason) => AdminAnswer::Refused(reason),
             },
         };
         Ok(match self.leads_system(groups, requests)? {

@@ -3,7 +3,7 @@
 mod bucket;
 mod memory;
 
-pub use bucket::{Bucket, Location, RenewableKey};
+pub use bucket::{Bucket, Location};
 use futures_util::future::LocalBoxFuture;
 pub use memory::MemoryObjects;
 

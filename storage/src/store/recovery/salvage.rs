@@ -212,8 +212,7 @@ impl Salvage {
 
     fn apply(&mut self, group: GroupId, slot: Slot, entry: Entry) {
         for (staged, hash) in entry.staged {
-            let Opening { groups, overlay, .. } = &mut self.opening;
-            groups.replay_row(self.found[&group].ordinal, staged, hash, overlay);
+            self.opening.overlay.apply(staged, hash);
         }
         if let Some(split) = entry.split {
             self.divide(group, slot, &split);
@@ -306,12 +305,7 @@ impl Salvage {
         let found = self.found.get_mut(&group).expect("the group is here");
         let slot = found.last.next();
         let staged = stage(&mut self.opening, found.ordinal, slot, key, item)?;
-        self.opening.groups.replay_row(
-            found.ordinal,
-            staged.0,
-            staged.1,
-            &mut self.opening.overlay,
-        );
+        self.opening.overlay.apply(staged.0, staged.1);
         (found.last, found.applied) = (slot, slot);
         Ok(())
     }

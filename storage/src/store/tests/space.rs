@@ -95,8 +95,7 @@ fn dropping_every_group_gives_all_their_blocks_back() {
             rig.put_patiently(*group, &key(number), 700);
         }
     }
-    // The pacer delays a drop while the overlay is nearly full.
-    full::all_merged(&mut rig);
+    rig.checkpoint();
     for group in groups {
         rig.drop_group(group);
     }

@@ -8,4 +8,3 @@ mod model;
 mod packing;
 mod pages;
 mod read_ahead;
-mod versions;

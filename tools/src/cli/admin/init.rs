@@ -224,7 +224,6 @@ mod tests {
             knows: ClusterVersion::NEWEST,
             seen: Vec::new(),
             began_alone: false,
-            cluster_keys: Vec::new(),
         }
     }
 

@@ -5,11 +5,9 @@ mod clocks;
 mod corruption;
 mod features;
 mod histories;
-mod idle;
-mod maintenance;
 mod model;
 mod transactions;
-pub(crate) mod world;
+mod world;
 
 use std::pin::pin;
 use std::rc::Rc;

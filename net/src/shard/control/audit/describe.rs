@@ -208,9 +208,7 @@ impl Names<'_> {
                 routine("ReportProgress", self.table(table.to_native()), "")
                     .filter(|_| !self.is_from_node)
             }
-            ArchivedCatalogRequest::Read { .. }
-            | ArchivedCatalogRequest::Follow(_)
-            | ArchivedCatalogRequest::Exists { .. } => None,
+            ArchivedCatalogRequest::Read { .. } | ArchivedCatalogRequest::Exists { .. } => None,
         }
     }
 
@@ -295,7 +293,6 @@ impl Names<'_> {
             | AdminCommand::Routes { .. }
             | AdminCommand::Moves
             | AdminCommand::Load
-            | AdminCommand::Jobs
             | AdminCommand::Heat { .. } => None,
         }
     }
@@ -322,7 +319,6 @@ impl Names<'_> {
                 always("DiscardUnarchived", self.table(table), "").filter(|_| !self.is_from_node)
             }
             ArchiveCommand::Describe
-            | ArchiveCommand::AwaitDeletion { .. }
             | ArchiveCommand::Claim { .. }
             | ArchiveCommand::Definitions { .. } => None,
         }
@@ -344,7 +340,6 @@ impl Names<'_> {
             RestoreCommand::Store { .. }
             | RestoreCommand::Describe { .. }
             | RestoreCommand::Read { .. }
-            | RestoreCommand::List
             | RestoreCommand::Poll
             | RestoreCommand::Respond { .. } => None,
         }

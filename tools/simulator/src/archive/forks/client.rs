@@ -177,12 +177,7 @@ impl Client {
                     self.host.sleep(POLL_PAUSE).await;
                 }
             };
-            let maintain = async {
-                if is_first {
-                    maintenance.run().await;
-                }
-            };
-            select(pin!(follow), pin!(join(pump.run(), maintain))).await;
+            select(pin!(follow), pin!(join(pump.run(), maintenance.run(|| is_first)))).await;
         }
     }
 
