@@ -9,7 +9,7 @@ use clap::Args;
 use crate::amount::{bytes, count, count32, micros, millis, seconds};
 use crate::error::BenchError;
 use crate::generator::Arrivals;
-use crate::target::TargetUrl;
+use crate::protocols::TargetUrl;
 use crate::workload::{
     Distribution, KEY_BYTES_MAX, KEY_BYTES_MIN, RunShapeArgs, ShapeArgs, WorkloadArg,
 };

@@ -38,8 +38,9 @@ Examples:
   forebay-bench run  --target forebay://127.0.0.1:7000 --workload puts --rate 50000";
 
 const COMPARE_EXAMPLES: &str = "\
-Each entry of --targets is the URL of a running store, or a store to start: redis, etcd3, memcached,
-forebay, forebay3, floor, floor-echo or floor-log. etcd3 and forebay3 are three-node clusters on one core.
+Each entry of --targets is the URL of a running store, or a store to start: redis, valkey, etcd3, memcached,
+dynoxide, forebay, forebay3, forebay-api, floor, floor-echo or floor-log. etcd3 and forebay3 are three-node
+clusters on one core, and forebay-api is the DynamoDB API of `forebay dev`.
 A floor is a baseline server; `floor` means floor-log for workloads that write, and floor-echo otherwise.
 
 A store that this command starts is pinned to --server-core, keeps its data in a temporary directory
@@ -55,6 +56,7 @@ Examples:
 const FIGURES_EXAMPLES: &str = "\
 Examples:
   forebay-bench figures                                everything; `splits` loads 4 GB on three nodes
+  forebay-bench figures --headline --duration 15 --report reports/headline       with charts
   forebay-bench figures --only puts,gets --rounds 5 --duration 10 --discard-noisy
   forebay-bench figures --only scale --scale-max 100000 --report reports/scale
   forebay-bench figures --only constant-work,growth --report reports/routers     with charts

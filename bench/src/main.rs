@@ -10,7 +10,7 @@
 //! | `load`, `run`, `verify-ledger` and `transfers`, which other commands reuse | `run` (with remote `workers`), `transfers` |
 //! | results, and the stores under test | `report`, `environment`, `fleet` (starts and stops stores) |
 //! | load generation | `args`, `generator` (a thread and an io_uring per core) |
-//! | what to send, and in which protocol | `workload`, `target` |
+//! | what to send, and in which protocol | `workload`, `protocols` |
 //! | basics | `amount`, `error`, `interrupt`, `sys`, `url` |
 //!
 //! With a fixed rate, latency counts from the intended start. A closed loop is labelled as such.
@@ -37,13 +37,13 @@ mod heal;
 mod idle;
 mod interrupt;
 mod memds;
+mod protocols;
 mod replication;
 mod report;
 mod run;
 mod selftest;
 mod spawn;
 mod sys;
-mod target;
 mod transfers;
 mod url;
 mod workload;

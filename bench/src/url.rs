@@ -100,10 +100,13 @@ pub(crate) struct TargetUrl {
     pub(crate) authority: String,
     /// Of forebay+tls: where authority.pem, client.pem and client.key are.
     pub(crate) certificates: Option<PathBuf>,
+    /// Of the DynamoDB API: each item has so many attributes.
+    pub(crate) attributes: Option<u8>,
 }
 
 /// What stands before the directory of certificates.
 const CERTIFICATES: &str = "?certificates=";
+const ATTRIBUTES: &str = "?attributes=";
 
 impl FromStr for TargetUrl {
     type Err = String;
@@ -114,6 +117,18 @@ impl FromStr for TargetUrl {
             .into_iter()
             .find(|scheme| scheme.name() == name)
             .ok_or_else(|| format!("unknown store `{name}`: {EXPECTED}"))?;
+        let is_api = matches!(scheme, Scheme::DynamoDb | Scheme::DynamoDbTls);
+        let (authority, attributes) =
+            match authority.split_once(ATTRIBUTES).map(|(it, count)| (it, count.parse())) {
+                None => (authority, None),
+                Some((authority, Ok(count @ 3..=u8::MAX))) if is_api => (authority, Some(count)),
+                Some(_) => {
+                    return Err(
+                        "expected dynamodb+http(s)://HOST:PORT?attributes=N, with N from 3 to 255"
+                            .to_owned(),
+                    );
+                }
+            };
         let (authority, certificates) = match authority.split_once(CERTIFICATES) {
             Some((authority, directory)) => (authority, Some(directory)),
             None => (authority, None),
@@ -140,7 +155,7 @@ impl FromStr for TargetUrl {
             }
         }
         let certificates = certificates.map(PathBuf::from);
-        Ok(TargetUrl { scheme, authority: authority.to_owned(), certificates })
+        Ok(TargetUrl { scheme, authority: authority.to_owned(), certificates, attributes })
     }
 }
 
@@ -149,7 +164,7 @@ impl std::fmt::Display for TargetUrl {
         write!(f, "{}://{}", self.scheme.name(), self.authority)?;
         match &self.certificates {
             Some(directory) => write!(f, "{CERTIFICATES}{}", directory.display()),
-            None => Ok(()),
+            None => self.attributes.map_or(Ok(()), |count| write!(f, "{ATTRIBUTES}{count}")),
         }
     }
 }
@@ -175,6 +190,7 @@ mod tests {
             "forebay://10.0.0.1:4700,10.0.0.2:4700,[::1]:4700",
             "dynamodb+http://h:8000",
             "dynamodb+https://h:443",
+            "dynamodb+https://h:443?attributes=10",
             "memcached://h:11211",
             "floor://h:1",
             "forebay+tls://10.0.0.1:4700,[::1]:4700?certificates=/etc/forebay",
@@ -191,6 +207,8 @@ mod tests {
             "redis://:1",
             "redis://a:1,b:2",
             "etcd://a:1,",
+            "redis://a:1?attributes=10",
+            "dynamodb+http://a:1?attributes=1",
             "forebay+tls://a:1",
             "forebay+tls://a:1?certificates=",
             "forebay://a:1?certificates=d",

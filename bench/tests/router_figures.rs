@@ -81,3 +81,18 @@ fn sizing_counts_each_roles_work_and_the_cores_are_drawn() {
     assert!(chart.contains("puts, if linear"), "{chart}");
     nothing_stays(dir.path());
 }
+
+#[test]
+fn the_production_workload_is_signed_and_served() {
+    if forebay().is_none() {
+        return;
+    }
+    let dir = durable_dir();
+    let words = format!("figures --only production --memory-mib 64 --times-cache 0.01 {SHORT}");
+    let text = succeeds(&bench(&words, dir.path()));
+    for name in ["GetItem, forebay", "PutItem, forebay", "half each, forebay"] {
+        let cells = row(&text, name);
+        assert!(cells[1] != "0" && cells[4] != "0.0", "{text}");
+    }
+    nothing_stays(dir.path());
+}

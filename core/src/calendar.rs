@@ -1,33 +1,24 @@
 //! Converts Unix time to calendar dates, for logs, reports and signatures.
 
-/// Year, month and day of a day since 1970 (Howard Hinnant, "chrono-Compatible Low-Level Date
-/// Algorithms", civil_from_days), for years that begin in March.
+use chrono::{Datelike as _, NaiveDate};
+
+/// Year, month and day of a day since 1970. Absurdly late days get the last date that `chrono` has.
 #[must_use]
 pub fn civil_from_days(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 { from_march + 3 } else { from_march - 9 };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
+    let date =
+        i32::try_from(days).ok().and_then(NaiveDate::from_epoch_days).unwrap_or(NaiveDate::MAX);
+    (date.year().unsigned_abs().into(), date.month().into(), date.day().into())
 }
 
-/// The day since 1970 of a date, if there is such a date (the same source, days_from_civil).
+/// The day since 1970 of a date, if there is such a date.
 #[must_use]
 pub fn days_from_civil(year: u64, month: u64, day: u64) -> Option<u64> {
-    if year < 1970 || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
-        return None;
-    }
-    let from_march = if month > 2 { month - 3 } else { month + 9 };
-    let year_from_march = year - u64::from(month <= 2);
-    let (era, year_of_era) = (year_from_march / 400, year_from_march % 400);
-    let day_of_year = (153 * from_march + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    let days = (era * 146_097 + day_of_era).checked_sub(719_468)?;
-    (civil_from_days(days) == (year, month, day)).then_some(days)
+    let date = NaiveDate::from_ymd_opt(
+        year.try_into().ok()?,
+        month.try_into().ok()?,
+        day.try_into().ok()?,
+    )?;
+    date.to_epoch_days().try_into().ok()
 }
 
 /// Seconds since 1970 as RFC 3339 writes them, in UTC.

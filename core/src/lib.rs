@@ -15,7 +15,6 @@ pub mod derived;
 pub mod digest;
 pub mod entry;
 pub mod expression;
-pub mod feed;
 pub mod global;
 pub mod ids;
 pub mod item;
@@ -31,10 +30,14 @@ pub mod routing;
 pub mod size;
 pub mod space;
 pub mod split;
+pub mod sweep;
 pub mod table;
 #[cfg(any(test, feature = "planted-bugs"))]
 pub mod testing;
 pub mod text;
 pub mod time;
 pub mod transaction;
+pub mod trim;
 pub mod version;
+
+pub use changes::feed;

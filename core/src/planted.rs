@@ -124,6 +124,16 @@ bugs! {
         OverwriteNewer,
         /// A rebuild keeps items that the source does not have.
         KeepDeleted,
+        /// A rebuild copies rows that the log has trimmed since the request.
+        RestoreTrimmed,
+        /// A trim deletes rows that a split has moved to another group.
+        TrimOtherHalf,
+        /// The digest at a slot lacks the rows that were trimmed later.
+        DigestAfterTrim,
+        /// The page mover writes the tree's item over a newer one in the overlay.
+        MoveOlderItem,
+        /// The page mover never begins a pass.
+        MoveNoPages,
         /// A rebuild goes on after a gap in its log, as if it had seen every entry.
         IgnoreGap,
         /// A rebuilt replica counts as complete whatever its digest is.
@@ -152,6 +162,14 @@ bugs! {
         BackupByWallClock,
         /// Completeness: a backup does not wait until its marks cover all keys.
         MarkSomeKeys,
+        /// Idle: a heartbeat still vouches for a partition that has logged records since its last upload.
+        IdleDespiteWrite,
+        /// Idle: a heartbeat vouches for a partition in which a transaction holds a lock.
+        IdleDespiteLock,
+        /// Idle: a heartbeat vouches for keys that a split has given away.
+        IdleDespiteSplit,
+        /// Idle: maintenance deletes a heartbeat that neither records nor a later heartbeat replace.
+        DropLastHeartbeat,
         /// F8: a restore goes ahead although no partition's records cover some keys.
         IgnoreUncovered,
         /// F10: a full disk rejects the records that would free space.
@@ -230,8 +248,18 @@ bugs! {
         RestoreToOwnLatest,
         /// F4: a sweep deletes an expired item although a write in flight renews it.
         ExpireStale,
+        /// A write does not make its partition's sweep due.
+        SweepMissesWrites,
+        /// Reads go on skipping a run of dead rows after a put into it.
+        KeepDeadRun,
         /// A strongly consistent read of an index does not wait for its table's backlog.
         SkipBarrier,
+        /// A change log is trimmed up to its fastest index's or stream's cursor.
+        TrimByFastest,
+        /// A change log is trimmed without regard to the shared rows that the archive needs.
+        TrimPastArchive,
+        /// When cluster version 14 becomes active, the consumers' cursors begin at the log's head.
+        SwitchSkipsBacklog,
         /// A shard lists all its partitions in one response.
         ListUnpaged,
         /// A request does all its work in one turn.

@@ -18,6 +18,7 @@
 //! | 11 | those that serve transactions |
 //! | 12 | those that replicate tables to other regions |
 //! | 13 | those that prove backups and regions complete, check clocks and forks, report full disks and failed drives, link shards only where needed, move groups between shard numbers, run exports and imports, and store extended settings |
+//! | 14 | those with one change log for all consumers |
 
 use serde::{Deserialize, Serialize};
 
@@ -67,8 +68,12 @@ impl ClusterVersion {
     pub const DRIVES: ClusterVersion = ClusterVersion(13);
     /// From it on groups move between shard numbers, and nodes change their shard counts.
     pub const SHARD_MOVES: ClusterVersion = ClusterVersion(13);
+    /// From it on a partition has one change log, with a cursor for each consumer.
+    pub const CHANGE_LOG: ClusterVersion = ClusterVersion(14);
+    /// From it on trees have pages of version 2.
+    pub const PAGES_V2: ClusterVersion = ClusterVersion(14);
     /// The newest that this program knows.
-    pub const NEWEST: ClusterVersion = ClusterVersion::COMPLETENESS;
+    pub const NEWEST: ClusterVersion = ClusterVersion::CHANGE_LOG;
 
     /// The number by which greetings name it.
     #[must_use]

@@ -8,6 +8,8 @@
 //! Both poll at a fixed rate, and get the complete list when it has changed. The cache is kept through any outage.
 //! Its age is the time since the leader last confirmed it.
 
+use std::collections::BTreeSet;
+
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::AccessKey;
 
@@ -27,6 +29,8 @@ pub(crate) struct KeyCache {
 struct Copy {
     revision: u64,
     keys: Vec<AccessKey>,
+    /// See [`KeyList::remaining`].
+    remaining: Option<(u64, BTreeSet<String>)>,
     drives_encrypted: bool,
     /// The copy had this age at that time. A clock that has just started cannot name an earlier moment.
     age: (u64, Nanos),
@@ -49,7 +53,7 @@ impl KeyCache {
     /// Takes the response to a request that was sent at `asked_at`. Returns the keys if they replace the former ones.
     pub(crate) fn update(
         &mut self,
-        list: KeyList,
+        mut list: KeyList,
         asked_at: Nanos,
         now: Nanos,
     ) -> Option<&[AccessKey]> {
@@ -58,25 +62,33 @@ impl KeyCache {
         if let Some(own_age_nanos) = self.age_nanos(now)
             && let Some(copy) = &mut self.copy
         {
-            if list.revision == copy.revision {
-                copy.age = (age_nanos.min(own_age_nanos), now);
-                return None;
-            }
             let is_newer = match age_nanos.abs_diff(own_age_nanos) > CONCURRENT_NANOS {
                 true => age_nanos < own_age_nanos,
                 false => list.revision > copy.revision,
             };
-            if !is_newer {
+            if list.revision == copy.revision {
+                copy.age = (age_nanos.min(own_age_nanos), now);
+                list.keys = None;
+            } else if !is_newer {
                 return None;
             }
+            // A lower revision is a recreated cluster's.
+            let known = copy.remaining.take().filter(|_| list.revision >= copy.revision);
+            list.remaining = list.remaining.max(known);
         }
-        let copy = Copy {
-            revision: list.revision,
-            keys: list.keys?,
-            drives_encrypted: list.drives_encrypted,
-            age: (age_nanos, now),
-        };
-        Some(&self.copy.insert(copy).keys)
+        let KeyList { revision, keys, remaining, drives_encrypted, .. } = list;
+        let is_replaced = keys.is_some();
+        if let Some(keys) = keys {
+            let age = (age_nanos, now);
+            self.copy = Some(Copy { revision, keys, remaining: None, drives_encrypted, age });
+        }
+        let copy = self.copy.as_mut()?;
+        let count = copy.keys.len();
+        copy.remaining = remaining.filter(|(revision, _)| *revision > copy.revision);
+        if let Some((_, ids)) = &copy.remaining {
+            copy.keys.retain(|key| ids.contains(&key.info.id));
+        }
+        (is_replaced || copy.keys.len() < count).then_some(&copy.keys[..])
     }
 
     /// The response to a router that has `revision`; None before the first list.
@@ -85,6 +97,7 @@ impl KeyCache {
         let age_millis = age_nanos.div_ceil(Nanos::PER_MILLI);
         Some(KeyList {
             age_millis,
+            remaining: copy.remaining.clone(),
             drives_encrypted: copy.drives_encrypted,
             ..KeyList::since(revision, copy.revision, &copy.keys)
         })
@@ -98,11 +111,7 @@ mod tests {
     fn offer(cache: &mut KeyCache, revision: u64, age_millis: u64, at_millis: u64) -> bool {
         let now = Nanos(at_millis * Nanos::PER_MILLI);
         cache
-            .update(
-                KeyList { revision, age_millis, keys: Some(Vec::new()), drives_encrypted: false },
-                now,
-                now,
-            )
+            .update(KeyList { age_millis, ..KeyList::since(None, revision, &[]) }, now, now)
             .is_some()
     }
 
@@ -113,6 +122,25 @@ mod tests {
         assert!(!offer(&mut cache, 7, 0, 401), "read before the change, and delivered after it");
         assert!(!offer(&mut cache, 7, 60_000, 60_100), "its server is cut off");
         assert_eq!(cache.revision(), Some(8));
+    }
+
+    #[test]
+    fn a_leader_without_the_cluster_key_still_revokes() {
+        let keys = [1, 2, 3]
+            .map(|it: u8| AccessKey::generate(it.to_string(), Default::default(), 0, || it));
+        let (mut memds, mut router, now) = (KeyCache::default(), KeyCache::default(), Nanos(0));
+        let mut publish = |list, router: &mut KeyCache| {
+            memds.update(list, now, now);
+            router.update(memds.list(router.revision(), now)?, now, now).map(<[_]>::to_vec)
+        };
+        assert_eq!(publish(KeyList::without_secrets(None, 6, &keys[..2]), &mut router), None);
+        assert_eq!(publish(KeyList::since(None, 6, &keys[..2]), &mut router).unwrap(), keys[..2]);
+        let revoking = KeyList::without_secrets(Some(6), 8, &keys[1..]);
+        assert_eq!(publish(revoking.clone(), &mut router).unwrap(), keys[1..2]);
+        assert_eq!(publish(revoking, &mut router), None);
+        let lagging = KeyList::since(Some(6), 7, &keys);
+        assert_eq!(router.update(lagging, now, now), Some(&keys[1..]));
+        assert_eq!(publish(KeyList::since(Some(6), 9, &keys), &mut router).unwrap(), keys);
     }
 
     #[test]
@@ -132,7 +160,7 @@ mod tests {
             Some((5_200, None))
         );
         cache.update(
-            KeyList { revision: 7, age_millis: 10, keys: None, drives_encrypted: false },
+            KeyList { age_millis: 10, ..KeyList::since(Some(7), 7, &[]) },
             at(400),
             at(450),
         );

@@ -13,6 +13,7 @@ pub mod audit;
 mod clients;
 pub mod control;
 pub mod gac;
+mod journal;
 pub mod lane;
 pub mod link;
 pub mod machine;

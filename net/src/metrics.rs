@@ -218,6 +218,7 @@ macro_rules! shard_metrics {
             risks: Mutex<Vec<RiskNote>>,
             nodes_down: Mutex<Vec<[u8; 16]>>,
             heat: Mutex<Vec<TableHeat>>,
+            jobs_json: Mutex<String>,
             leave: Mutex<LeaveNote>,
             moves: Mutex<Option<MovesStatus>>,
             copies: Mutex<Vec<CopyStatus>>,
@@ -244,6 +245,7 @@ macro_rules! shard_metrics {
                     risks: Mutex::new(Vec::new()),
                     nodes_down: Mutex::default(),
                     heat: Mutex::default(),
+                    jobs_json: Mutex::default(),
                     leave: Mutex::default(),
                     moves: Mutex::default(),
                     copies: Mutex::default(),
@@ -332,6 +334,14 @@ shard_metrics! {
     Gauge feature_tables;
     /// Partitions led here that have a change queue.
     Gauge change_queues;
+    /// On shard 0: the node's background jobs.
+    Gauge jobs;
+    /// On shard 0: the node's jobs whose rate was raised, because they are behind.
+    Gauge jobs_behind;
+    /// On shard 0: the longest time for which one of the node's jobs has made no progress.
+    Gauge job_stalled_seconds;
+    /// On shard 0: the background services that have failed within the last hour.
+    Gauge services_restarted;
     /// Partitions led here that have served transactions.
     Gauge transaction_partitions;
     /// Keys that transactions have locked in the partitions led here.
@@ -470,10 +480,14 @@ shard_metrics! {
     Counter checkpoint_written_bytes;
     /// Size of the pages file.
     Gauge pages_file_bytes;
+    /// Bytes of the current trees' pages, without those that await reuse.
+    Gauge pages_live_bytes;
     /// Unused blocks in the pages file.
     Gauge pages_free_blocks;
     /// Bytes of the pages file that were released to the file system.
     Gauge pages_returned_bytes;
+    /// Bytes of pages that were moved so that their space can be released.
+    Counter pages_moved_bytes;
     /// Free bytes on the shard's drive, which it shares with the other shards there; 0 if unknown.
     Gauge disk_available_bytes;
     /// Since when the shard has run without its drive; 0 if it has one.
@@ -646,6 +660,16 @@ impl ShardMetrics {
     #[must_use]
     pub fn nodes_down(&self) -> Vec<[u8; 16]> {
         self.nodes_down.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Gives the shard the node's background jobs, in JSON. It blocks, so no shard calls it.
+    pub fn publish_jobs(&self, json: String) {
+        *self.jobs_json.lock().unwrap_or_else(PoisonError::into_inner) = json;
+    }
+
+    /// None while they are being published.
+    pub(crate) fn published_jobs(&self) -> Option<String> {
+        self.jobs_json.try_lock().ok().map(|json| json.clone())
     }
 
     /// Publishes what was used of tables in the last second. Never blocks, like the others.

@@ -70,6 +70,9 @@ pub(crate) enum Trouble {
     /// Give this server the addresses of one cluster only.
     #[error("belongs to another cluster")]
     OtherCluster,
+    /// A new shard has not received the node list yet, or its node has lost its data.
+    #[error("has not joined the cluster yet")]
+    NoCluster,
     /// The address does not belong to a node.
     #[error("does not respond like a node")]
     Nonsense,
@@ -185,6 +188,7 @@ impl Sources {
                 );
                 (self.cluster, self.nodes) = (Some(cluster), 0);
             }
+            Some(_) if cluster == ALONE => return Err(Trouble::NoCluster),
             Some(_) => return Err(Trouble::OtherCluster),
         }
         self.cluster_heard_at = now;

@@ -40,7 +40,7 @@ use crate::block::{
     BLOCK_BYTES, BlockArena, BlockBuf, DiskDone, DiskError, DiskOp, Durability, OpId, ShardFile,
 };
 use crate::prefetch::touch;
-use crate::tree::page::{self, PageError};
+use crate::tree::page::{self, PageError, PageVersion};
 use crate::tree::{LEVEL_OVERFLOW, PageRef, page::OVERFLOW_BLOCKS_MAX};
 
 mod table;
@@ -151,6 +151,7 @@ pub enum ReadError {
 /// The shard's pages in memory.
 pub struct PageCache {
     shard: ShardId,
+    page_version: PageVersion,
     budget_bytes: usize,
     resident_bytes: usize,
     arena: Arc<BlockArena>,
@@ -188,6 +189,7 @@ impl PageCache {
         let blocks = budget_bytes / (BLOCK_BYTES + TABLE_BYTES_PER_BLOCK);
         Ok(PageCache {
             shard,
+            page_version: PageVersion::V1,
             budget_bytes: blocks * BLOCK_BYTES,
             resident_bytes: 0,
             arena: BlockArena::reserve(blocks)?,
@@ -228,6 +230,17 @@ impl PageCache {
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.shard
+    }
+
+    /// The version of new pages. Reading a newer page raises it, so a restarted shard never converts pages back.
+    #[must_use]
+    pub fn page_version(&self) -> PageVersion {
+        self.page_version
+    }
+
+    /// New pages have at least this version from now on.
+    pub fn raise_page_version(&mut self, version: PageVersion) {
+        self.page_version = self.page_version.max(version);
     }
 
     /// Figures for metrics.
@@ -425,6 +438,9 @@ impl PageCache {
             Ok(()) => page::validate(&buf, &page, self.shard).map_err(ReadError::from),
             Err(error) => Err(ReadError::Disk { page, error }),
         };
+        if outcome.is_ok() {
+            self.page_version = self.page_version.max(PageVersion::of(&buf));
+        }
         frame.buf = Some(buf);
         frame.state = State::Clean;
         if orphan || outcome.is_err() {

@@ -80,6 +80,7 @@ const RUNS_SOUGHT: [u64; 3] = [32, 16, 8];
 /// Shorter ones are taken first where the file cannot grow.
 const LONG_RUN: u64 = 8;
 
+mod boundary;
 mod commits;
 mod freeing;
 mod holes;
@@ -88,6 +89,7 @@ mod persist;
 mod region;
 mod reserved;
 mod run_index;
+mod wide;
 
 use freeing::{Backlog, Extents};
 use long_run::LongRun;
@@ -184,9 +186,11 @@ pub struct SpaceMap {
     /// No run of so many blocks or more is free that is shorter than [`LONG_RUN`].
     short_runs_below: u64,
     aside: SetAside,
+    wide: wide::WideLeaves,
     long_run: LongRun,
     commits: commits::CommitSpace,
     hole_blocks: u64,
+    boundary: Option<u64>,
 }
 
 /// A growth under way.
@@ -245,9 +249,11 @@ impl SpaceMap {
             is_full: false,
             short_runs_below: LONG_RUN,
             aside: SetAside::default(),
+            wide: wide::WideLeaves::default(),
             long_run: LongRun::default(),
             commits: commits::CommitSpace::default(),
             hole_blocks: 0,
+            boundary: None,
         }
     }
 
@@ -343,8 +349,8 @@ impl SpaceMap {
         if self.free_blocks < n {
             return None;
         }
-        let short = if self.is_full { self.find_short(n) } else { None };
-        let id = match short {
+        let below = self.find_below_boundary(n);
+        let id = match below.or_else(|| if self.is_full { self.find_short(n) } else { None }) {
             Some(id) => id,
             None => {
                 self.seek_run(n);
@@ -381,19 +387,26 @@ impl SpaceMap {
 
     /// The next run of `n` free blocks, from where the last allocation ended.
     fn find_fit(&mut self, n: u64) -> Option<u64> {
-        self.search(n, |region, from| region.find_run(from, n))
+        self.search(n, u64::MAX, |region, from| region.find_run(from, n))
     }
 
     /// Calls `find` for the regions that may have a run of `n` blocks: from where the last allocation ended to the
-    /// file's end, and then from its start.
-    fn search(&mut self, n: u64, find: impl Fn(&Region, u64) -> Option<u64>) -> Option<u64> {
+    /// file's end, and then from its start. The run begins before `limit`.
+    fn search(
+        &mut self,
+        n: u64,
+        limit: u64,
+        find: impl Fn(&Region, u64) -> Option<u64>,
+    ) -> Option<u64> {
         let last_region = (self.next_fit / REGION_BLOCKS) as usize;
         for (start, end) in [(self.next_fit, usize::MAX), (0, last_region + 1)] {
             let mut next = (start / REGION_BLOCKS) as usize;
             while let Some(index) = self.runs.next(next, n).filter(|index| *index < end) {
                 let (region, base) = (&self.regions[index], index as u64 * REGION_BLOCKS);
-                if let Some(at) = find(region, start.saturating_sub(base)) {
-                    return Some(base + at);
+                match find(region, start.saturating_sub(base)) {
+                    Some(at) if base + at < limit => return Some(base + at),
+                    Some(_) => break,
+                    None => {}
                 }
                 self.runs.set(index, region.longest_run());
                 next = index + 1;
@@ -407,7 +420,8 @@ impl SpaceMap {
         if n >= self.short_runs_below {
             return None;
         }
-        let found = self.search(n, |region, from| region.find_short_run(from, n, LONG_RUN));
+        let found =
+            self.search(n, u64::MAX, |region, from| region.find_short_run(from, n, LONG_RUN));
         if found.is_none() {
             self.short_runs_below = n;
         }

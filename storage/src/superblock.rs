@@ -361,6 +361,7 @@ mod tests {
             },
             catalog: TreeRef {
                 root: Some(ChildRef {
+                    wide_leaves: 0,
                     page: PageRef { id: 77, crc: 0x1234_5678, blocks: 1, level: 2 },
                     totals: Totals { items: 5, bytes: 600, digest: 0xabcd },
                 }),

@@ -1,10 +1,11 @@
 """Backups and point-in-time recovery, against `forebay dev --archive`."""
 
 import functools
+import json
 import shutil
 import time
 
-from support import Case, Dev, definition, dev_directory
+from support import Case, Dev, definition, dev_directory, forebay
 from test_index_keys import TYPED_ITEM, WITH_INDEX, is_indexed
 
 MISSING_ARN = "arn:aws:dynamodb:eu-west-1:000000000000:table/absent/backup/01700000000000-0123abcd"
@@ -66,6 +67,15 @@ class WithArchive(Case):
         table = self.client.restore_table_from_backup(BackupArn=arn, TargetTableName="redated", **overrides)["TableDescription"]
         self.assertEqual((table["OnDemandThroughput"], table["SSEDescription"]["Status"]), (maximum, "ENABLED"))
         wait_for(lambda: is_indexed(self.client, "redated"))
+
+    def test_the_status_of_the_archive_leaves_out_internal_tables(self):
+        self.client.create_table(**definition("indexed", **WITH_INDEX))
+        self.client.put_item(TableName="indexed", Item=TYPED_ITEM)
+        wait_for(lambda: is_indexed(self.client, "indexed"))
+        status = json.loads(forebay("archive", "status", "--json", "--node", self.dev.node).stdout)
+        names = {table["name"] for table in status["tables"] if table["state"] != "deleted"}
+        self.assertIn("indexed", names)
+        self.assertLessEqual(names, set(self.client.list_tables()["TableNames"]))
 
     def test_a_provisioned_table_is_not_restored_with_an_on_demand_maximum(self):
         billing = {"BillingMode": "PROVISIONED", "ProvisionedThroughput": {"ReadCapacityUnits": 5, "WriteCapacityUnits": 5}}

@@ -22,7 +22,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use cli::{
-    admin, archive, audit, availability, backup, certs, check, copy, data, generate, inspect,
+    admin, archive, audit, availability, backup, certs, check, copy, data, generate, inspect, jobs,
     probe_disk, recover, replace_drive, simulate, status, top, transfer,
 };
 use common::exit::{self, Failure};
@@ -45,6 +45,7 @@ enum Command {
     ProbeDisk(probe_disk::Args),
     Status(status::Args),
     Top(top::Args),
+    Jobs(jobs::Args),
     Availability(availability::Args),
     Canary(canary::command::Args),
     Admin(admin::Args),
@@ -129,6 +130,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Check(args) => check::run(&args),
         Command::ProbeDisk(args) => probe_disk::run(&args),
         Command::Status(args) => status::run(&args),
+        Command::Jobs(args) => jobs::run(&args),
         Command::Top(args) => top::run(&args),
         Command::Availability(args) => availability::run(&args),
         Command::Canary(args) => canary::command::run(args),

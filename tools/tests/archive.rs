@@ -1,7 +1,7 @@
 //! The archive of real nodes, in a directory and in MinIO.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::{Duration, Instant, SystemTime};
@@ -13,12 +13,12 @@ use serde_json::Value;
 
 use crate::support::history::Recording;
 use crate::support::minio::{self, Minio};
-use crate::support::nodes::{Layout, Nodes, PATIENCE, wait_for};
+use crate::support::nodes::{Layout, Nodes, PATIENCE, make_certificates, wait_for};
 use crate::support::process::{
-    AWS_KEY_ID, AWS_SECRET, Node, code, forebay, smallest_config, stderr, stdout,
+    AWS_KEY_ID, AWS_SECRET, Node, code, command, forebay, smallest_config, stderr, stdout,
 };
 use crate::support::writers::{create, delete, put_patiently};
-use crate::support::{scratch, text};
+use crate::support::{http, scratch, text};
 
 /// Writes that were acknowledged longer than this before a loss must be in the archive.
 const RECOVERY_POINT: Duration = Duration::from_secs(15);
@@ -68,7 +68,7 @@ pub(super) fn wait_until_archived(table: &str, options: &[&str]) -> (u64, u64) {
     found.unwrap()
 }
 
-async fn connect(at: SocketAddr) -> Client {
+pub(super) async fn connect(at: SocketAddr) -> Client {
     let config = ClientConfig {
         request_timeout: PATIENCE,
         silence_max: PATIENCE,
@@ -188,13 +188,27 @@ async fn writes_continue_through_wrong_credentials_and_an_outage_and_only_a_full
     let is_failing = || node.status()["roles"][0]["health"]["state"] == "failing";
     wait_for("rejected", || is_failing() && node.said().contains("credentials"));
     recording.wait_for_writes(200);
+    let maintenance_threads = || {
+        let tasks = fs::read_dir(format!("/proc/{}/task", node.pid()))
+            .unwrap()
+            .map(|it| it.unwrap().path());
+        Vec::from_iter(
+            tasks.filter(|it| fs::read(it.join("comm")).is_ok_and(|it| it == b"archive-verify\n")),
+        )
+    };
+    wait_for("maintained", || !maintenance_threads().is_empty());
+    let threads = maintenance_threads();
     set_secret(AWS_SECRET);
     assert!(check().contains("good     archive"), "{}", check());
     let (from, _) = wait_until_archived("ledger", &["--node", &native]);
     wait_until_archived("large", &["--node", &native]);
+    assert_eq!(maintenance_threads(), threads, "new credentials restart nothing");
 
     minio.kill();
     wait_for("late", || is_failing() && node.metric("forebay_archive_lag_seconds{}") >= 2);
+    wait_for("on the overview", || {
+        http::get(node.http(), "/overview").body.contains(": archive: ")
+    });
     recording.wait_for_writes(200);
     let history = recording.end().await;
     for _ in 0..50 {
@@ -211,6 +225,36 @@ async fn writes_continue_through_wrong_credentials_and_an_outage_and_only_a_full
     history.check(&client.table("restored").await.unwrap(), now, now).await;
     let log = node.stop();
     assert!(!log.contains("wrong-secret") && !log.contains(AWS_SECRET), "{log}");
+}
+
+#[test]
+fn only_https_needs_cas_and_a_bundle_can_supply_them() {
+    let Some(dir) = scratch() else { return };
+    let (none, certificates) = (dir.path().join("none"), dir.path().join("certificates"));
+    fs::create_dir(&none).unwrap();
+    make_certificates(&certificates, &["store"]);
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = server.local_addr().unwrap();
+    std::thread::spawn(move || server.incoming().for_each(drop));
+    for (scheme, bundle, expected) in [
+        ("https", PathBuf::new(), "install the package ca-certificates"),
+        ("https", none.join("ca.pem"), "AWS_CA_BUNDLE names"),
+        ("https", certificates.join("authority.pem"), "check that it is reachable"),
+        ("http", PathBuf::new(), "check that it is reachable"),
+    ] {
+        let (mut status, endpoint) = (command(), format!("{scheme}://{at}"));
+        status.args([
+            "archive",
+            "status",
+            "--archive",
+            minio::URL,
+            "--archive-endpoint",
+            &endpoint,
+        ]);
+        status.env_remove("SSL_CERT_FILE").env("SSL_CERT_DIR", &none).env("AWS_CA_BUNDLE", bundle);
+        let said = stderr(&status.output().unwrap());
+        assert!(said.contains(expected), "{said}");
+    }
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {

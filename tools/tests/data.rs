@@ -175,6 +175,10 @@ fn indexes_ttl_and_tail_work_across_a_split() {
     let split = command().args(split).output().unwrap();
     assert_eq!(code(&split), 0, "{}", stderr(&split));
     put_all(200);
+    let described = stdout(&shell.run(&["tables", "describe", "users"]));
+    let routes = command().args(["admin", "routes", &shell.address, "--table", "users"]).output();
+    let count = stdout(&routes.unwrap()).lines().count() - 1;
+    assert!(count > 1 && described.contains(&format!("partitions  {count}\n")), "{described}");
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

@@ -110,7 +110,7 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
     let before = lists();
     let node = start(dir.path(), "lost", &encrypted);
     let expected = write(&node, MARKERS[2]);
-    well(run(&node, "backup create orders monday"));
+    (0..2).for_each(|_| drop(well(run(&node, "backup create orders monday"))));
     wait_for("the keys' upload", || lists() > before);
     let active = state(&node)["active_key"].as_str().unwrap().to_owned();
     wait_for("audited", || well(run(&node, "audit")).contains(&active));
@@ -158,9 +158,13 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
     let definitions = files_with(&archive, "/definitions/");
     let (manifests, backup) = (files_with(&archive, "/backups/"), format!("{one} --backup monday"));
     let newest = &definitions[definitions.len() - 1..];
-    for (files, line, exit) in
-        [(newest, &one, 17), (&definitions[..], &one, 17), (&manifests[..], &backup, 2)]
-    {
+    let second_backup = &manifests[manifests.len() - 1..];
+    for (files, line, exit) in [
+        (newest, &one, 17),
+        (&definitions[..], &one, 17),
+        (&manifests[..], &backup, 2),
+        (second_backup, &backup, 17),
+    ] {
         let flip = |file: &PathBuf| {
             let bytes: Vec<u8> = fs::read(file).unwrap().iter().map(|it| !it).collect();
             fs::write(file, bytes).unwrap();
@@ -189,7 +193,7 @@ fn a_node_without_the_active_key_is_named_and_uploads_nothing_unencrypted() {
     let [archive, key] = ["archive", "key"].map(|it| dir.path().join(it));
     well(forebay(&["generate", "key", text(&key)]));
     let sections = format!("[archive]\nurl = {archive:?}\ninterval_seconds = 0.2\n");
-    let mut nodes = Layout::of(3).sections(&sections).start(dir.path());
+    let mut nodes = Layout::of(4).sections(&sections).start(dir.path());
     let with_key = format!("[encryption]\nkey_file = {key:?}\n");
     let restart = |nodes: &mut Nodes, place: usize, section: &str| {
         nodes.kill(place);
@@ -201,6 +205,8 @@ fn a_node_without_the_active_key_is_named_and_uploads_nothing_unencrypted() {
     let [_, secret] = create_key(nodes.node(0), "app");
     refused_with(run(nodes.node(0), "archive verify"), 2, &["--cluster-key"]);
     well(run(nodes.node(0), "tables create orders --key id:S"));
+    let join = format!("admin join {} --cluster {}", nodes.natives[3], nodes.natives[0]);
+    refused_with(run(nodes.node(0), &join), 2, &["lacks the cluster key", "nothing was changed"]);
 
     (0..3).for_each(|place| restart(&mut nodes, place, ""));
     let named = format!("{} lacks the active key", nodes.natives[1]);
@@ -217,7 +223,16 @@ fn a_node_without_the_active_key_is_named_and_uploads_nothing_unencrypted() {
         &["lacks the cluster key"],
     );
 
-    (0..3).for_each(|place| restart(&mut nodes, place, &with_key));
+    // A node that has just started wins no election against a live leader.
+    nodes.kill(2);
+    wait_for("a leader", || code(&run(nodes.node(0), "admin keys list")) == 0);
+    nodes.own_sections[2] = with_key.clone();
+    nodes.restart(2);
+    wait_for("a leader with the key", || {
+        code(&run(nodes.node(0), "admin keys create other --read *")) == 0
+    });
+
+    (0..2).for_each(|place| restart(&mut nodes, place, &with_key));
     let export = format!("export orders - --cluster-key {}", text(&key));
     wait_for("archived", || stdout(&run(nodes.node(0), &export)).contains(MARKERS[0]));
     nodes.stop();

@@ -1,16 +1,18 @@
 //! What ten thousands of tables cost a node that starts, and a table of more partitions than clients are told
-//! of.
+//! of. Idle and deleted tables cost the background services nothing.
 
-use std::time::Duration;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_core::table::RANGES_MAX;
+use serde_json::json;
 
 use crate::support::client::{Answer, Client, create_table};
-use crate::support::nodes::Nodes;
-use crate::support::process::{Node, cpu_seconds};
+use crate::support::nodes::{Nodes, wait_for};
+use crate::support::process::{Node, command, cpu_seconds};
 use crate::support::writers::{create as create_one, delete, put_patiently};
-use crate::support::{SATURATING, scratch};
+use crate::support::{SATURATING, http, scratch};
 
 /// Requests on their way at a time.
 const PIPELINED: usize = 32;
@@ -98,4 +100,64 @@ async fn a_table_of_more_partitions_than_clients_are_told_of_serves_them() {
     assert_eq!(scanned as u64, items);
     delete(&client, "large").await;
     nodes.stop();
+}
+
+#[test]
+fn idle_tables_are_not_polled_and_deleted_ones_leave_no_threads_or_metrics() {
+    let Some(dir) = scratch() else { return };
+    let mut dev = command();
+    dev.arg("dev").arg("--data").arg(dir.path().join("data"));
+    dev.args(["--nodes", "1", "--shards", "1", "--memory", "64MiB", "--log", "64MiB"]);
+    dev.args(["--native", "127.0.0.1:0", "--http", "127.0.0.1:0", "--dynamodb", "127.0.0.1:0"]);
+    dev.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let node = Node::spawn(dev);
+    let api = node.value("dynamodb").trim_start_matches("http://").parse().unwrap();
+    let create = |name: &str| {
+        let key = json!([{"AttributeName": "id", "KeyType": "HASH"}]);
+        let table = json!({
+            "TableName": name,
+            "KeySchema": key,
+            "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
+            "BillingMode": "PAY_PER_REQUEST",
+            "GlobalSecondaryIndexes":
+                [{"IndexName": "by-id", "KeySchema": key, "Projection": {"ProjectionType": "ALL"}}],
+            "StreamSpecification": {"StreamEnabled": true, "StreamViewType": "KEYS_ONLY"},
+        });
+        wait_for("created", || http::dynamodb(api, "CreateTable", &table).is_some());
+        let ttl = json!({"Enabled": true, "AttributeName": "expires"});
+        let ttl = json!({"TableName": name, "TimeToLiveSpecification": ttl});
+        wait_for("expiring", || http::dynamodb(api, "UpdateTimeToLive", &ttl).is_some());
+    };
+    // The kernel keeps io_uring's workers, and the requests for metrics keep one of the control lane.
+    let threads = || {
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().flatten();
+        let names = tasks.filter_map(|it| std::fs::read_to_string(it.path().join("comm")).ok());
+        names.filter(|name| !name.starts_with("iou-") && name.trim() != "control").count()
+    };
+    create("first");
+    let (threads_before, names) =
+        (threads(), Vec::from_iter((0..24).map(|it| format!("idle-{it}"))));
+    std::thread::scope(|scope| {
+        for name in &names {
+            scope.spawn(move || create(name));
+        }
+    });
+
+    // One list of these partitions has over 40 KB.
+    let sent_bytes = || node.metric("forebay_shard_sent_bytes_total{shard=\"0\"}");
+    wait_for("idle", || {
+        let (began, before) = (Instant::now(), sent_bytes());
+        std::thread::sleep(Duration::from_secs(3));
+        (sent_bytes() - before) / began.elapsed().as_secs() < 8_000
+    });
+    let is_served = || {
+        let metrics = http::get(node.http(), "/metrics").body;
+        metrics.lines().any(|it| it.starts_with("forebay_indexer") && it.contains("idle-"))
+    };
+    assert!(is_served());
+    for name in &names {
+        http::dynamodb(api, "DeleteTable", &json!({"TableName": name})).unwrap();
+    }
+    wait_for("forgotten", || !is_served() && threads() <= threads_before);
+    node.stop();
 }

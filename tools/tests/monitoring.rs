@@ -179,7 +179,14 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     ("ForebayArchiveGap", "forebay_archive_gaps_total{instance=\"a\"}", "0x30 1x30"),
     ("ForebayArchiveMismatch", "forebay_archive_mismatches{instance=\"a\"}", "0x30 1x30"),
+    (
+        "ForebayArchiveUnverified",
+        "forebay_archive_verification_overdue_seconds{instance=\"a\"}",
+        "0x30 90000x30",
+    ),
     ("ForebayArchiveCorrupt", "forebay_archive_corrupt_objects{instance=\"a\"}", "0x30 1x30"),
+    ("ForebayJobStalled", "forebay_shard_job_stalled_seconds{instance=\"a\"}", "5x30 700x30"),
+    ("ForebayServiceRestarted", "forebay_shard_services_restarted{instance=\"a\"}", "0x30 1x30"),
     ("ForebayIndexerFailing", "forebay_indexer_problems{instance=\"a\"}", "0x30 1x30"),
     ("ForebayIndexLag", "forebay_indexer_lag_milliseconds{instance=\"a\"}", "5x30 60000x30"),
     (

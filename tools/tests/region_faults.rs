@@ -4,9 +4,11 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use forebay_core::global::{ReplicaChange, Replicas};
+use forebay_core::global::{ReplicaChange, Replicas, item_of};
 use forebay_core::item::ItemRef;
-use forebay_core::message::{ArchivedChangeReply, CatalogRequest, ChangeRequest, Kind};
+use forebay_core::message::{
+    ArchivedChangeReply, CatalogRequest, ChangeReply, ChangeRequest, Kind, PartitionRequest,
+};
 use forebay_core::table::{TableSettings, to_json};
 use forebay_net::client::ShardLink;
 
@@ -21,21 +23,21 @@ fn run(node: &Node, line: &str) -> Output {
 
 /// Returns both of the command's outputs.
 #[track_caller]
-fn well(node: &Node, line: &str) -> String {
+pub(super) fn well(node: &Node, line: &str) -> String {
     let output = run(node, line);
     assert_eq!(code(&output), 0, "{line}: {}", stderr(&output));
     stdout(&output) + &stderr(&output)
 }
 
-fn items(node: &Node) -> String {
+pub(super) fn items(node: &Node) -> String {
     stdout(&run(node, "scan things"))
 }
 
-fn start(dir: &Path, name: &str) -> Node {
+pub(super) fn start(dir: &Path, name: &str) -> Node {
     Node::dev(&dir.join(name), &["--routers", "0"])
 }
 
-fn pair(eu: &Node, us: &Node) {
+pub(super) fn pair(eu: &Node, us: &Node) {
     for (node, name, peer, other) in [(eu, "eu", us, "us"), (us, "us", eu, "eu")] {
         well(node, &format!("admin regions name {name}"));
         well(node, &format!("admin regions add {other} {}", peer.native()));
@@ -51,16 +53,18 @@ fn make_global(eu: &Node, us: &Node) {
     }
 }
 
-/// Sends a catalog request. Returns the table's replicas if it is a read.
-fn catalog(node: &Node, request: CatalogRequest) -> Option<Replicas> {
+fn send(node: &Node, request: &ChangeRequest) -> ChangeReply {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let received = runtime.block_on(async {
-        ShardLink::new(node.native(), Arc::default())
-            .change(&ChangeRequest::Catalog(request))
-            .await
-            .unwrap()
+        ShardLink::new(node.native(), Arc::default()).change(request).await.unwrap()
     });
     let reply = received.message::<ArchivedChangeReply>(Kind::ChangeReply).unwrap();
+    rkyv::deserialize::<ChangeReply, rkyv::rancor::Failure>(reply).unwrap()
+}
+
+/// Sends a catalog request. Returns the table's replicas if it is a read.
+fn catalog(node: &Node, request: CatalogRequest) -> Option<Replicas> {
+    let reply = send(node, &ChangeRequest::Catalog(request));
     let mut items = reply.definitions.iter().map(|it| ItemRef::validate(it).unwrap());
     items.find_map(|it| TableSettings::from_item(it).unwrap().feature_state.replicas)
 }
@@ -77,11 +81,18 @@ fn raise_floor(node: &Node) {
     catalog(node, CatalogRequest::ChangeReplicas { table: regions.table, change });
 }
 
-/// The table needs a TTL.
 fn purge_a_tombstone(node: &Node) {
+    let listed = send(node, &ChangeRequest::List { tables: vec![replicas(node).regions.table] });
+    let has_tombstone = || {
+        listed.partitions.iter().any(|it| {
+            let slice =
+                ChangeRequest::Partition(it.group, PartitionRequest::Slice { after: Vec::new() });
+            send(node, &slice).rows.iter().any(|(_, value)| item_of(value).is_none())
+        })
+    };
+    wait_for("deleted", has_tombstone);
     raise_floor(node);
-    let purged = "forebay_indexer_expired_items_total{table=\"things\"} 1";
-    wait_for("purged", || crate::support::http::get(node.http(), "/metrics").body.contains(purged));
+    wait_for("purged", || !has_tombstone());
 }
 
 fn drain_a_lagging_replica(dir: &Path, eu: &Node, us: &Node) {

@@ -44,6 +44,7 @@ const RANKS: [(&str, u8); 12] = [
 const UNSAFE: [(&str, &str); 19] = [
     ("bench/src/allocations.rs", "counting allocator"),
     ("bench/peers/src/lmdb.rs", "a memory map"),
+    ("bench/src/figures/librocksdb.rs", "RocksDB's C API"),
     ("bench/src/sys.rs", "system calls of the load generator"),
     ("net/src/lane/queue.rs", "single-producer queue"),
     ("net/src/lane/tests.rs", "its tests"),
@@ -60,7 +61,6 @@ const UNSAFE: [(&str, &str); 19] = [
     ("storage/src/maintenance/priority.rs", "scheduling policy"),
     ("storage/src/prefetch.rs", "prefetch"),
     ("tools/src/cli/probe_disk/ring.rs", "disk operations in flight"),
-    ("tools/src/cli/top/keyboard.rs", "terminal settings"),
 ];
 
 /// Crates in which some top-level modules import each other in a cycle.
@@ -97,11 +97,7 @@ fn tracked() -> Vec<String> {
 fn sources() -> Vec<Source> {
     let read =
         |path: String| Source { text: fs::read_to_string(root().join(&path)).unwrap(), path };
-    let found: Vec<_> =
-        tracked().into_iter().filter(|path| path.ends_with(".rs")).map(read).collect();
-    let has_all = found.iter().any(|source| source.path.starts_with("bench/src/target/"));
-    assert!(has_all, "not every folder called target is build output");
-    found
+    tracked().into_iter().filter(|path| path.ends_with(".rs")).map(read).collect()
 }
 
 impl Source {

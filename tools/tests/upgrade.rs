@@ -62,7 +62,7 @@ fn wait_until_level(nodes: &Nodes, place: usize) {
 }
 
 /// Ends a node and starts it on the same directory with another program.
-fn replace(nodes: &mut Nodes, place: usize, program: &Program) {
+pub(super) fn replace(nodes: &mut Nodes, place: usize, program: &Program) {
     nodes.end(place);
     start(nodes, place, program);
 }

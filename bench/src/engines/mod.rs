@@ -46,6 +46,7 @@ use crate::sys::Hardware;
 
 use engine::EngineName;
 use table::{EngineRounds, Verdict};
+pub(crate) use workload::disk_bytes;
 use workload::{Counts, Cut, Measured, Phase, Row, Watch, Workload};
 
 /// `forebay-bench engines`.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::target::TargetUrl;
+use crate::protocols::TargetUrl;
 use device::Device;
 use processes::Busy;
 use store::StoreProcess;

@@ -18,9 +18,9 @@ use crate::compare::table::{Table, micros, whole};
 use crate::error::BenchError;
 use crate::fleet::client::{self, Ended};
 use crate::fleet::{Member, Place, Store, share_cores};
+use crate::protocols::TargetUrl;
 use crate::selftest::{self, Setup};
 use crate::sys;
-use crate::target::TargetUrl;
 use crate::workload::WorkloadName;
 
 use super::Bench;

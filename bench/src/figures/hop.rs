@@ -29,10 +29,10 @@ use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::front::{Front, RouterKind};
 use crate::fleet::{Place, share_cores};
 use crate::generator::KEY_BYTES;
+use crate::protocols::forebay::Forebay;
+use crate::protocols::session::{Dial, Session};
+use crate::protocols::{CONNECT_TIMEOUT, Outcome, Request, Setup, Target as _, TargetUrl, dial};
 use crate::sys;
-use crate::target::forebay::Forebay;
-use crate::target::session::{Dial, Session};
-use crate::target::{CONNECT_TIMEOUT, Outcome, Request, Setup, Target as _, TargetUrl, dial};
 use crate::workload::KeySpelling;
 
 const TABLE: &str = "hop";

@@ -2,8 +2,13 @@
 //!
 //! | item | result | control |
 //! |---|---|---|
-//! | puts | durable puts per second, depth 1 and 16 | redis with appendfsync always; the log floor |
-//! | gets | cached gets per second, depth 1 and 16 | redis; the echo floor |
+//! | puts | durable puts per second, depth 1 and 16 | valkey and redis with appendfsync always; the log floor |
+//! | gets | cached gets per second, depth 1 and 16 | valkey and redis; the echo floor |
+//! | replicated-puts | durable puts on three nodes | etcd |
+//! | api | PutItem and GetItem of `forebay dev` | Dynoxide |
+//! | production | rate and cost of signed HTTPS with an index and the archive, beyond the cache | another binary |
+//! | sparse-puts | small puts beyond memory: rate, written bytes and space | RocksDB |
+//! | transfers, failover | the commands of these names | etcd; none |
 //! | log | throughput of the WAL writer alone | the device at the same batch size and depth |
 //! | open-loop | p99.9 and pauses at half of the peak | the same without checkpoints; the log floor |
 //! | control-flood | p99.9 while the operator HTTP endpoint is flooded | the same flood of an unrelated server; a CPU hog |
@@ -33,16 +38,20 @@ mod device;
 mod fixed_rate;
 mod generator;
 mod growth;
+mod headline;
 mod hop;
 mod interrupts;
+mod librocksdb;
 mod log;
 mod memds_loss;
 mod memory;
 mod open_loop;
 mod page_server;
+mod production;
 mod requests;
 mod scale;
 mod sizing;
+mod sparse;
 mod splits;
 mod syscalls;
 mod table_size;
@@ -65,10 +74,22 @@ use crate::report::json::{write_json, write_text};
 /// What can be measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Item {
-    /// Durable puts against redis and a bare ring and log
+    /// Durable puts against valkey, redis and a bare ring and log
     Puts,
-    /// Cached gets against redis and a bare ring
+    /// Cached gets against valkey, redis and a bare ring
     Gets,
+    /// Durable puts on three nodes against etcd
+    ReplicatedPuts,
+    /// The DynamoDB API against Dynoxide
+    Api,
+    /// Signed HTTPS, three replicas, items of 1 KB, an index and the archive, beyond the cache
+    Production,
+    /// Small puts beyond memory, and space, against RocksDB
+    SparsePuts,
+    /// Transactions against etcd
+    Transfers,
+    /// The write outage when a leader is killed
+    Failover,
     /// WAL throughput against the raw device
     Log,
     /// Latency at half of the peak, with and without checkpoints
@@ -104,10 +125,18 @@ pub(crate) enum Item {
 }
 
 impl Item {
-    const ALL: [Item; 18] = [
-        Item::Generator,
+    const HEADLINE: [Item; 8] = [
         Item::Puts,
         Item::Gets,
+        Item::ReplicatedPuts,
+        Item::Api,
+        Item::Production,
+        Item::SparsePuts,
+        Item::Transfers,
+        Item::Failover,
+    ];
+    const OTHERS: [Item; 16] = [
+        Item::Generator,
         Item::Syscalls,
         Item::Log,
         Item::OpenLoop,
@@ -132,11 +161,21 @@ pub(crate) struct FiguresArgs {
     /// Run only these measurements
     #[arg(long, value_name = "ITEM", value_delimiter = ',', num_args = 1..)]
     pub(crate) only: Vec<Item>,
+    /// Run only the headline measurements: puts, gets, replicated-puts, api, production, sparse-puts, transfers and
+    /// failover
+    #[arg(long, conflicts_with = "only")]
+    pub(crate) headline: bool,
+    /// Path of `librocksdb.so`, which `sparse-puts` loads and measures
+    #[arg(long, value_name = "PATH", value_parser = |path: &str| std::fs::canonicalize(path))]
+    pub(crate) rocksdb: Option<PathBuf>,
+    /// Size of the data, as a multiple of the page cache in `production` and of the memory in `sparse-puts`
+    #[arg(long, value_name = "FACTOR", default_value_t = 10.0, value_parser = factor)]
+    pub(crate) times_cache: f64,
     /// Depths at which puts and gets are compared
     #[arg(long, value_delimiter = ',', num_args = 1.., default_value = "1,16",
           value_parser = count32(1..=65_536))]
     pub(crate) depths: Vec<u32>,
-    /// Memory of the nodes that `memory` and `table-size` measure
+    /// Memory of the nodes that `memory`, `table-size`, `production` and `sparse-puts` measure
     #[arg(long, value_name = "MIB", default_value_t = 128,
           value_parser = mib(32..=1 << 20))]
     pub(crate) memory_mib: u64,
@@ -155,8 +194,8 @@ pub(crate) struct FiguresArgs {
     /// Keep the data of `large-table` in DIR, and skip the load if the data is already there
     #[arg(long, value_name = "DIR")]
     pub(crate) keep_data: Option<PathBuf>,
-    /// Path of another `forebay` binary, which `large-table` and `table-size` alternate with this
-    /// one
+    /// Path of another `forebay` binary, which `large-table`, `table-size` and `production`
+    /// alternate with this one
     #[arg(long, value_name = "PATH", value_parser = crate::fleet::program)]
     pub(crate) against: Option<PathBuf>,
     /// Connections that flood the operator HTTP
@@ -182,29 +221,49 @@ pub(crate) struct FiguresArgs {
     pub(crate) bench: BenchArgs,
 }
 
+fn factor(text: &str) -> Result<f64, &'static str> {
+    let factor = text.parse().ok().filter(|factor| (0.01..=1000.0).contains(factor));
+    factor.ok_or("expected a number from 0.01 to 1000")
+}
+
 /// What is measured with, and what has been said.
 struct Bench<'a> {
     args: &'a FiguresArgs,
     probe: Probe,
     page: String,
     contests: Vec<Contest>,
+    /// The rows of the summary.
+    ranks: Vec<[String; 4]>,
 }
 
 /// `forebay-bench figures`.
 pub(crate) fn figures(args: &FiguresArgs) -> Result<(), BenchError> {
     end_all_on_interrupt()?;
     let probe = Probe::prepare(&args.bench.data_dir)?;
-    let mut bench = Bench { args, probe, page: String::new(), contests: Vec::new() };
-    bench.say(&format!("# Figures\n\n{}", args.bench.machine_lines().replace('\n', "  \n")));
+    let mut bench =
+        Bench { args, probe, page: String::new(), contests: Vec::new(), ranks: Vec::new() };
+    bench.say(&format!(
+        "# Figures\n\nBuild: {}  \n{}",
+        headline::VERSION,
+        args.bench.machine_lines().replace('\n', "  \n")
+    ));
     let began = Instant::now();
     let mut failed = None;
-    for item in Item::ALL {
+    for item in
+        Item::HEADLINE.into_iter().chain(Item::OTHERS.into_iter().filter(|_| !args.headline))
+    {
         if !args.only.is_empty() && !args.only.contains(&item) {
             continue;
         }
         let measured = match item {
             Item::Puts => requests::puts(&mut bench),
             Item::Gets => requests::gets(&mut bench),
+            Item::ReplicatedPuts => requests::replicated_puts(&mut bench),
+            Item::Api => requests::api(&mut bench),
+            Item::Production => production::production(&mut bench),
+            Item::SparsePuts => sparse::sparse_puts(&mut bench),
+            Item::Transfers => headline::transfers(&mut bench),
+            Item::Failover => headline::failover(&mut bench),
             Item::Log => log::log(&mut bench),
             Item::OpenLoop => open_loop::open_loop(&mut bench),
             Item::ControlFlood => control_flood::control_flood(&mut bench),
@@ -228,6 +287,7 @@ pub(crate) fn figures(args: &FiguresArgs) -> Result<(), BenchError> {
             failed.get_or_insert(error);
         }
     }
+    bench.summarise();
     bench.say(&format!("Measured in {:.0} s.\n", began.elapsed().as_secs_f64()));
     if let Some(dir) = &args.bench.report {
         write_text(dir, "figures.md", &bench.page)?;

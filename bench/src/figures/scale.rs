@@ -3,17 +3,16 @@
 //!
 //! | amplification | definition |
 //! |---|---|
-//! | space | live bytes of the pages file (its length minus free blocks), divided by bytes of keys and values |
+//! | space, tree | bytes of the trees' pages, divided by bytes of keys and values |
+//! | space, files | the same for all files on disk, with the WAL and the pages that await reuse |
 //! | writes | bytes written to the WAL and the pages file, divided by bytes of keys and values put |
 //!
-//! Both are measured after a checkpoint has merged everything into the tree. The WAL file has a
-//! fixed size, so space excludes it.
-
-use forebay_storage::block::BLOCK_BYTES;
+//! All are measured after a checkpoint has merged everything into the tree.
 
 use crate::compare::contest;
 use crate::compare::statistics::quotient;
 use crate::compare::table::{Table, micros, whole};
+use crate::engines::disk_bytes;
 use crate::error::BenchError;
 use crate::fleet::metrics::Metrics;
 use crate::fleet::{Member, Store};
@@ -35,15 +34,22 @@ pub(super) fn scale(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     bench.begin(
         "Cost as the number of items grows",
         &format!(
-            "A fresh node with `--memory {memory}` for each size; {} connections. Space: live \
-             bytes of the pages file, divided by bytes of keys and values. Writes: bytes written \
+            "A fresh node with `--memory {memory}` for each size; {} connections. Space: bytes \
+             of the tree and of all files, divided by bytes of keys and values. Writes: bytes written \
              to the device (WAL and pages), divided by bytes of keys and values, for the load and \
              for uniform puts at the largest depth.",
             args.connections
         ),
     );
     let mut speed = Table::new(["items", "load", "puts/s", "p99 us", "gets/s", "p99 us"]);
-    let mut cost = Table::new(["items", "space", "writes, load", "writes, puts", "overwritten"]);
+    let mut cost = Table::new([
+        "items",
+        "space, tree",
+        "space, files",
+        "writes, load",
+        "writes, puts",
+        "overwritten",
+    ]);
     let mut commands = Vec::new();
     let place =
         args.place().with(["--memory", &memory, "--checkpoint-seconds", CHECKPOINT_SECONDS]);
@@ -56,6 +62,8 @@ pub(super) fn scale(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         commands.push(contest::shown(&words));
         let loaded = contest::load(&words)?;
         let full = settled(&member)?;
+        let file_bytes = disk_bytes(member.dir().expect("it was started"))
+            .map_err(|source| BenchError::Io { what: "measuring the node's files", source })?;
         let item_bytes = (KEY_BYTES + args.value_bytes) as f64;
         let user_bytes = items as f64 * item_bytes;
         let mut last = full.clone();
@@ -83,8 +91,6 @@ pub(super) fn scale(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         };
         let (put_cells, amplification, puts) = runs("puts")?;
         let (get_cells, ..) = runs("gets")?;
-        let live =
-            full.shard("pages_file_bytes") - full.shard("pages_free_blocks") * BLOCK_BYTES as f64;
         speed.row([
             whole(items as f64),
             format!("{}/s", whole(loaded.records as f64 / loaded.seconds)),
@@ -95,7 +101,8 @@ pub(super) fn scale(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         ]);
         cost.row([
             whole(items as f64),
-            format!("{:.2}", live / user_bytes),
+            format!("{:.2}", full.shard("pages_live_bytes") / user_bytes),
+            format!("{:.2}", file_bytes as f64 / user_bytes),
             format!("{:.2}", written(&full, &empty) / user_bytes),
             format!("{amplification:.2}"),
             format!("{:.1} times", puts / items as f64),

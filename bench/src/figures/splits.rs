@@ -33,9 +33,9 @@ use crate::failover::observe;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::metrics::Metrics;
 use crate::generator::{KEY_BYTES, Plan};
+use crate::protocols::Setup;
+use crate::protocols::forebay::Forebay;
 use crate::run::loading::{self, LoadJob};
-use crate::target::Setup;
-use crate::target::forebay::Forebay;
 use crate::workload::Sizes;
 
 const TABLE: &str = "splits";

@@ -20,7 +20,7 @@ use super::process::{OwnedDir, OwnedProcess};
 use super::spawn::shown;
 use super::{Member, Place, url};
 use crate::error::BenchError;
-use crate::target::TargetUrl;
+use crate::protocols::TargetUrl;
 
 /// Of the smallest cluster that outlives one member.
 const NODES: usize = 3;
@@ -42,6 +42,8 @@ pub(crate) struct Shape {
     pub(crate) api: Option<SocketAddr>,
     /// Links and clients speak TLS, with certificates made for the occasion.
     pub(crate) tls: bool,
+    /// The cluster has an archive, in its directory.
+    pub(crate) archived: bool,
     /// Of each node.
     pub(crate) memory_mib: u64,
     /// Further lines of each node's configuration, before its sections.
@@ -59,6 +61,7 @@ impl Default for Shape {
             shards: 1,
             api: None,
             tls: false,
+            archived: false,
             memory_mib: MEMORY_MIB,
             lines: String::new(),
             relayed: false,
@@ -203,15 +206,15 @@ impl Cluster {
             }
             let has_roles = shape.api.is_some();
             let (shards, memory_mib) = (vec![shape.shards; shape.nodes], Some(shape.memory_mib));
-            let of_nodes = cluster::Shape {
-                shards,
-                memory_mib,
-                tls,
-                relayed,
-                has_roles,
-                lines,
-                ..Default::default()
-            };
+            let mut sections = String::new();
+            if shape.archived {
+                let path = dir.path().join("archive");
+                let made = std::fs::create_dir(&path).and_then(|()| path.canonicalize());
+                let path = made.map_err(|source| BenchError::File { path, source })?;
+                sections = format!("[archive]\nurl = {path:?}\n");
+            }
+            let of_nodes =
+                cluster::Shape { shards, memory_mib, tls, relayed, has_roles, lines, sections };
             let plan = plan(dir.path(), of_nodes, shape.nodes)?;
             let certificates = tls.then(|| plan.certificates());
             let (commands, nodes) = (Vec::new(), Vec::new());
@@ -220,7 +223,8 @@ impl Cluster {
             if let Some(directory) = &cluster.certificates {
                 let names = (1..=shape.nodes).map(|number| format!("n{number}"));
                 let words = ["certs".to_owned(), directory.display().to_string()];
-                let words: Vec<String> = words.into_iter().chain(names).collect();
+                let host = shape.api.map(|api| format!("--host={}", api.ip()));
+                let words: Vec<String> = words.into_iter().chain(names).chain(host).collect();
                 cluster.forebay(&words)?;
                 cluster.commands.push(typed(&words));
             }
@@ -340,6 +344,16 @@ impl Cluster {
     /// succeed.
     pub(crate) fn admin<const N: usize>(&self, words: [&str; N]) -> Result<String, BenchError> {
         self.forebay(&self.plan.admin_words(&words))
+    }
+
+    /// Creates an access key with all rights, and returns its id and secret.
+    pub(crate) fn create_key(&self) -> Result<[String; 2], BenchError> {
+        let node = format!("--cluster={}", self.plan.natives[0]);
+        let words =
+            ["keys", "create", "bench", "--read=*", "--write=*", "--admin=*", "--json", &node];
+        let json: serde_json::Value = serde_json::from_str(&self.admin(words)?).unwrap_or_default();
+        Ok(["AccessKeyId", "SecretAccessKey"]
+            .map(|it| json[it].as_str().unwrap_or_default().to_owned()))
     }
 
     /// What `forebay` with these words prints; it must succeed.

@@ -6,6 +6,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 use forebay_launcher::ReadyLine;
 
+use super::ports::{attempts, free_port};
 use super::process::OwnedDir;
 use super::spawn::{Output, Spawned, does_not_start, spawn};
 use super::{Member, Place, READY_TIMEOUT, url};
@@ -80,6 +81,20 @@ fn start_dev(name: &str, place: &Place, tls: bool) -> Result<Member, BenchError>
     }
     words.extend(place.forebay.iter().cloned());
     start_announced(name, &words, place, dir, (scheme, &part))
+}
+
+/// `forebay dev` with its defaults, reached through the DynamoDB API.
+pub(super) fn start_api(name: &str, place: &Place) -> Result<Member, BenchError> {
+    attempts(|| {
+        let (program, dir) = (forebay(name, place)?, OwnedDir::create(&place.data_dir, name)?);
+        let (data, api) =
+            (dir.path().join("data").display().to_string(), format!("127.0.0.1:{}", free_port()?));
+        let words = [&*program, "dev", "--data", &data, "--dynamodb", &api];
+        let words = words.into_iter().chain(["--native", "127.0.0.1:0", "--http", "off"]);
+        let words = Vec::from_iter(words.map(str::to_owned).chain(place.forebay.clone()));
+        let member = start_announced(name, &words, place, dir, ("forebay", ""))?;
+        Ok(Member { url: url(&format!("dynamodb+http://{api}")), ..member })
+    })
 }
 
 pub(super) fn start_floor(name: &str, place: &Place, mode: &str) -> Result<Member, BenchError> {

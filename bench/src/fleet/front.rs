@@ -15,7 +15,7 @@ use super::ports::attempts;
 use super::process::{OwnedDir, OwnedProcess};
 use super::{Place, url};
 use crate::error::BenchError;
-use crate::target::TargetUrl;
+use crate::protocols::TargetUrl;
 
 /// Routers ask two for each key.
 pub(crate) const MEMDS: usize = 2;

@@ -30,8 +30,8 @@ use std::time::Duration;
 use forebay_net::ring::cores_allowed;
 
 use crate::error::BenchError;
+use crate::protocols::TargetUrl;
 use crate::sys;
-use crate::target::TargetUrl;
 pub(crate) use forebay::sibling_binary;
 use metrics::Metrics;
 use process::{OwnedDir, OwnedProcess};
@@ -44,6 +44,10 @@ const READY_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) enum Store {
     /// `redis-server` from PATH, durable.
     Redis,
+    /// `valkey-server` from PATH, durable.
+    Valkey,
+    /// `dynoxide` from PATH, with its data on disk.
+    Dynoxide,
     /// Three `etcd` from PATH, one cluster.
     Etcd3,
     /// `memcached` from PATH.
@@ -56,6 +60,8 @@ pub(crate) enum Store {
     Forebay3,
     /// The same, whose nodes and clients speak TLS.
     Forebay3Tls,
+    /// The DynamoDB API of `forebay dev`, with three replicas.
+    ForebayApi,
     /// The floor under the workload.
     Floor,
     /// `floor --mode echo` of this program.
@@ -71,8 +77,8 @@ pub(crate) enum Store {
 impl Store {
     /// Whether it is `forebay` that serves, started here.
     pub(crate) fn is_forebay(&self) -> bool {
-        use Store::{Forebay, Forebay3, Forebay3Tls, ForebayTls};
-        matches!(self, Forebay | ForebayTls | Forebay3 | Forebay3Tls)
+        use Store::{Forebay, Forebay3, Forebay3Tls, ForebayApi, ForebayTls};
+        matches!(self, Forebay | ForebayTls | Forebay3 | Forebay3Tls | ForebayApi)
     }
 }
 
@@ -91,6 +97,9 @@ impl FromStr for Store {
     fn from_str(text: &str) -> Result<Store, String> {
         Ok(match text {
             "redis" => Store::Redis,
+            "valkey" => Store::Valkey,
+            "dynoxide" => Store::Dynoxide,
+            "forebay-api" => Store::ForebayApi,
             "etcd3" => Store::Etcd3,
             "memcached" => Store::Memcached,
             "forebay" => Store::Forebay,
@@ -102,7 +111,8 @@ impl FromStr for Store {
             "floor-log" => Store::FloorLog,
             url if url.contains("://") => Store::Running(url.parse()?),
             _ => {
-                return Err("expected redis, etcd3, memcached, forebay, forebay-tls, forebay3, \
+                return Err("expected redis, valkey, etcd3, memcached, dynoxide, forebay, \
+                     forebay-api, forebay-tls, forebay3, \
                      forebay3-tls, floor, floor-echo, floor-log, or the URL of a running store"
                     .to_owned());
             }
@@ -114,6 +124,9 @@ impl fmt::Display for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Store::Redis => f.write_str("redis"),
+            Store::Valkey => f.write_str("valkey"),
+            Store::Dynoxide => f.write_str("dynoxide"),
+            Store::ForebayApi => f.write_str("forebay-api"),
             Store::Etcd3 => f.write_str("etcd3"),
             Store::Memcached => f.write_str("memcached"),
             Store::Forebay => f.write_str("forebay"),
@@ -211,7 +224,10 @@ impl Member {
             println!("WARNING: {name}: {warning}");
         }
         match store {
-            Store::Redis => third_party::start_redis(name, place),
+            Store::Redis => third_party::start_redis(name, place, "redis-server"),
+            Store::Valkey => third_party::start_redis(name, place, "valkey-server"),
+            Store::Dynoxide => third_party::start_dynoxide(name, place),
+            Store::ForebayApi => forebay::start_api(name, place),
             Store::Etcd3 => third_party::start_etcd3(name, place),
             Store::Memcached => third_party::start_memcached(name, place),
             Store::Forebay => forebay::start_forebay(name, place),

@@ -17,12 +17,12 @@ use crate::error::BenchError;
 /// Between two questions.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
-/// `redis-server`, durable.
-pub(super) fn start_redis(name: &str, place: &Place) -> Result<Member, BenchError> {
+/// `redis-server` or `valkey-server`, durable.
+pub(super) fn start_redis(name: &str, place: &Place, program: &str) -> Result<Member, BenchError> {
     attempts(|| {
         let dir = OwnedDir::create(&place.data_dir, name)?;
         let port = free_port()?;
-        let mut words: Vec<String> = ["redis-server", "--bind", "127.0.0.1", "--port"]
+        let mut words: Vec<String> = [program, "--bind", "127.0.0.1", "--port"]
             .map(str::to_owned)
             .into_iter()
             .chain([port.to_string(), "--dir".to_owned(), dir.path().display().to_string()])
@@ -133,6 +133,29 @@ pub(super) fn start_memcached(name: &str, place: &Place) -> Result<Member, Bench
         Ok(Member {
             name: name.to_owned(),
             url: url(&format!("memcached://{address}")),
+            http: None,
+            command,
+            processes: vec![process],
+            dir: Some(dir),
+        })
+    })
+}
+
+/// `dynoxide`, with its database in a file.
+pub(super) fn start_dynoxide(name: &str, place: &Place) -> Result<Member, BenchError> {
+    attempts(|| {
+        let dir = OwnedDir::create(&place.data_dir, name)?;
+        let (port, file) = (free_port()?, dir.path().join("items.db").display().to_string());
+        let words =
+            ["dynoxide", "--port", &port.to_string(), "--db-path", &file].map(str::to_owned);
+        let Spawned { process, command } = spawn(name, &words, place, dir.path(), Output::Log)?;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        serves(name, &command, &process, || {
+            responds(address, b"GET / HTTP/1.0\r\n\r\n", b"HTTP/")
+        })?;
+        Ok(Member {
+            name: name.to_owned(),
+            url: url(&format!("dynamodb+http://{address}")),
             http: None,
             command,
             processes: vec![process],

@@ -26,9 +26,9 @@ use forebay_core::time::Nanos;
 use serde::{Deserialize, Serialize};
 
 use crate::error::BenchError;
-use crate::target::replicas::Replicas;
-use crate::target::session::Session;
-use crate::target::{Outcome, Request, Target};
+use crate::protocols::replicas::Replicas;
+use crate::protocols::session::Session;
+use crate::protocols::{Outcome, Request, Target};
 use crate::workload::{KeySpelling, LedgerPut, LedgerValueError, read_ledger_value};
 
 const MAGIC: &str = "forebay-ledger 1";

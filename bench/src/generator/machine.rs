@@ -30,8 +30,8 @@ use super::schedule::Pacing;
 use super::slots::{Phases, Slots, Taken};
 use super::{Fatal, Settings, ThreadReport};
 use crate::generator::ledger::LedgerWriter;
+use crate::protocols::{Codec, Request, Target};
 use crate::sys;
-use crate::target::{Codec, Request, Target};
 use crate::workload::{KeySpelling, Next, OpKind, Planned, Source};
 
 /// How often the other threads' readiness is looked at before the start.

@@ -30,8 +30,8 @@ use forebay_net::ring::{Ring, RingConfig};
 use serde::{Deserialize, Serialize};
 
 use crate::error::BenchError;
+use crate::protocols::Target;
 use crate::sys;
-use crate::target::Target;
 use crate::workload::{Part, Source};
 use machine::Generator;
 use record::Recorder;

@@ -18,7 +18,7 @@ use super::machine::Generator;
 use super::record::{Cause, Interval, Recorder, Sample, Shared};
 use super::schedule::{Pacing, Schedule};
 use super::slots::ThrottlePolicy;
-use crate::target::{Codec, Outcome, ProtocolError, Request, Target};
+use crate::protocols::{Codec, Outcome, ProtocolError, Request, Target};
 use crate::workload::{LedgerKeys, Mixed, Part, Source, WorkloadName};
 
 const ALONE: Part = Part { thread: 0, threads: 1 };

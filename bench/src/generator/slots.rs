@@ -39,7 +39,7 @@ use forebay_core::routing::Refusal;
 use forebay_core::time::Nanos;
 
 use super::record::{Cause, LATE_NANOS, Recorder};
-use crate::target::Outcome;
+use crate::protocols::Outcome;
 use crate::workload::{End, OpKind, PHASES_MAX, Planned, Source};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

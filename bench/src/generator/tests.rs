@@ -18,8 +18,8 @@ use super::record::{Cause, Interval, Recorder, Sample, Shared};
 use super::schedule::{Pacing, Schedule};
 use super::slots::{Slots, ThrottlePolicy};
 use crate::allocations::allocations_in;
-use crate::target::Outcome;
-use crate::target::floor::{Floor, reply_frame, request_correlations};
+use crate::protocols::Outcome;
+use crate::protocols::floor::{Floor, reply_frame, request_correlations};
 use crate::workload::{Load, Mixed, Next, OpKind, Part, Records, Sizes, Source, WorkloadName};
 
 const ALONE: Part = Part { thread: 0, threads: 1 };

@@ -20,8 +20,8 @@ use super::{CONNECTIONS, HealArgs, KEY_BYTES};
 use crate::compare::statistics::Spread;
 use crate::error::BenchError;
 use crate::generator::{self, Interval, Phase, Plan, Ramp, Shared};
+use crate::protocols::forebay::Forebay;
 use crate::report::LatencySummary;
-use crate::target::forebay::Forebay;
 use crate::workload::{Mix, Mixed, OpKind, Shape, Sizes};
 
 /// Length of an interval.

@@ -11,9 +11,9 @@ use super::{LatencySummary, micros, raw};
 use crate::args::RunArgs;
 use crate::environment::Environment;
 use crate::generator::{Arrivals, Cause, Counters, Interval, Plan, ThreadReport};
+use crate::protocols::TargetUrl;
 use crate::report::outcome::RunOutcome;
 use crate::sys::{self, Hardware};
-use crate::target::TargetUrl;
 use crate::workload::{OpKind, Scenario, VALUES_MADE};
 
 /// More of a core than this and the client is the limit.

@@ -7,7 +7,7 @@ use forebay_core::time::Nanos;
 use super::collect::{Collected, Timing, Watch, collect};
 use crate::error::BenchError;
 use crate::generator::{LaneRange, Plan, Shared, ThreadReport, run_gathered};
-use crate::target::Target;
+use crate::protocols::Target;
 use crate::workload::{Part, Source};
 
 /// What a run brought.

@@ -19,9 +19,9 @@ use indicatif::ProgressBar;
 
 use crate::error::BenchError;
 use crate::generator::{Plan, Share, Shared};
+use crate::protocols::Target;
 use crate::report::collect::{Progress, Watch};
 use crate::report::outcome::{self, RunOutcome};
-use crate::target::Target;
 use crate::workload::{Load, Records, Sizes, Source};
 
 /// Progress is shown this often.

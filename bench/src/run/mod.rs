@@ -15,6 +15,7 @@ use crate::error::BenchError;
 use crate::generator::ledger::{self, LedgerHeader, LedgerWriter, Verdict};
 use crate::generator::{self, Arrivals, Interval, Phase, Plan, Ramp, Shared};
 use crate::interrupt;
+use crate::protocols::{Setup, Target, TargetUrl, with_target};
 use crate::report::build::{self, Before};
 use crate::report::collect::{Progress, Watch};
 use crate::report::json::Report;
@@ -22,7 +23,6 @@ use crate::report::outcome::{self, RunOutcome};
 use crate::report::raw::RawLogs;
 use crate::report::{html, text};
 use crate::sys;
-use crate::target::{Setup, Target, TargetUrl, with_target};
 use crate::workload::{
     LEDGER_VALUE_BYTES_MIN, LedgerKeys, Mixed, OpKind, PhaseSpec, Scenario, Shape, Sizes, Source,
     WorkloadArg,

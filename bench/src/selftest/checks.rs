@@ -9,10 +9,10 @@ use hdrhistogram::Histogram;
 use super::server::{Behaviour, Measured, Server};
 use crate::error::BenchError;
 use crate::generator::{self, Arrivals, Phase, Plan, Ramp};
+use crate::protocols::floor::Floor;
+use crate::protocols::{Scheme, TargetUrl};
 use crate::report::collect::{Progress, Watch};
 use crate::report::outcome::{self, RunOutcome};
-use crate::target::floor::Floor;
-use crate::target::{Scheme, TargetUrl};
 use crate::workload::{Mixed, Source, WorkloadName};
 
 /// Operations a second of the stall's check.
@@ -202,6 +202,7 @@ fn measure(
         scheme: Scheme::Floor,
         authority: server.address.to_string(),
         certificates: None,
+        attributes: None,
     };
     let target = Arc::new(Floor::setup(&url, CONNECT_TIMEOUT)?);
     let plan = Plan {

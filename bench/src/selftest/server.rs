@@ -28,7 +28,7 @@ use hdrhistogram::Histogram;
 
 use crate::error::BenchError;
 use crate::generator::latency_histogram;
-use crate::target::floor::{HEADER_BYTES, REPLY_BYTES};
+use crate::protocols::floor::{HEADER_BYTES, REPLY_BYTES};
 
 /// Where a frame's correlation stands, in requests and replies.
 const CORRELATION_AT: usize = 16;

@@ -6,7 +6,7 @@ use forebay_core::item::Item;
 use forebay_net::client::{ClientError, ErrorCode, Table, TransactionError, UpdateExpression};
 
 use super::books::{Account, BALANCE, ID, TRANSFERS, Transfer};
-use crate::target::etcd::{Swap, Transactions};
+use crate::protocols::etcd::{Swap, Transactions};
 
 /// One client of the store.
 #[derive(Debug)]

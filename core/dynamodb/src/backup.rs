@@ -137,6 +137,12 @@ pub struct BackupError {
     pub message: String,
 }
 
+impl std::fmt::Display for BackupError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
 impl BackupError {
     /// An error with this message.
     pub fn new(fault: BackupFault, message: impl Into<String>) -> BackupError {

@@ -1,6 +1,7 @@
 //! Native requests and replies, as a router forwards them, and the exception for each native error.
 
 use forebay_core::admission::{Cause, Units};
+use forebay_core::changes::lagging_index;
 use forebay_core::item::ItemRef;
 use forebay_core::message::transact::{self, TransactReply};
 use forebay_core::message::{
@@ -222,6 +223,8 @@ pub(crate) fn condition_failed(current: Option<&[u8]>) -> Error {
 }
 
 fn throttled(reason: &str, native_message: &str, arn: &str) -> Error {
+    let index = lagging_index(native_message);
+    let arn = index.map_or_else(|| arn.to_owned(), |name| format!("{arn}/index/{name}"));
     let mut reason =
         reason.replace("Table", if arn.contains("/index/") { "Index" } else { "Table" });
     let limit = native_message.split(';').next().unwrap_or_default();
@@ -230,6 +233,11 @@ fn throttled(reason: &str, native_message: &str, arn: &str) -> Error {
         let message =
             "Throughput exceeds the maximum OnDemandThroughput configured on table or index";
         (Exception::Throttling, "throttlingReasons", message)
+    } else if index.is_some() {
+        let message = "The level of configured provisioned throughput for one or more global secondary indexes of \
+                       the table was exceeded. Consider increasing your provisioning level for the \
+                       under-provisioned global secondary indexes with the UpdateTable API";
+        (Exception::ProvisionedThroughputExceeded, "ThrottlingReasons", message)
     } else {
         let message = "The level of configured provisioned throughput for the table was exceeded. Consider \
                        increasing your provisioning level with the UpdateTable API.";

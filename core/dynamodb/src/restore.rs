@@ -42,6 +42,8 @@ pub enum RestoreCommand {
         /// None opens the table.
         job: Option<String>,
     },
+    /// Lists the closed tables. An older release rejects it, and runs all restores on its own node.
+    List,
     /// Waits up to a second for a router's call.
     Poll,
     /// Passes a call's result to its router.
@@ -71,7 +73,7 @@ pub struct StoredJob {
 pub struct RestoreState {
     /// The leader's wall clock.
     pub unix_millis: u64,
-    /// The table that was named, if it exists; for a poll, all closed tables.
+    /// The table that was named, if it exists; for a list or a poll, all closed tables.
     pub jobs: Vec<StoredJob>,
     /// For a read: an item with the table's record and settings.
     pub definition: Option<Vec<u8>>,

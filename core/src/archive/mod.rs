@@ -115,6 +115,9 @@ pub struct ArchiverReport {
     /// The node runs with `--accept-copy`.
     #[serde(default)]
     pub accepts_copy: bool,
+    /// The node serves requests for verifications, as earlier releases do not.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub verifies: bool,
     /// Its keys and drives.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encryption: EncryptionReport,
@@ -189,6 +192,12 @@ pub enum ArchiveCommand {
     Adopt {
         /// The folder.
         cluster_id: [u8; 16],
+    },
+    /// Waits a moment, or until [`ArchiveState::deleting`] has another table. Only for the sender's own node, because
+    /// earlier releases do not know it.
+    AwaitDeletion {
+        /// The tables that the sender knows of, in order.
+        known: Vec<u64>,
     },
     /// Reads a page of the tables' definitions. Only a leader that reports a generation knows it.
     Definitions {

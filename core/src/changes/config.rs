@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::derived::Row;
-use crate::derived::stream::OPEN_VERSION;
-use crate::global::{Regions, Versioned, item_of};
-use crate::item::{ItemRef, Number, ValueRef};
+use crate::global::Regions;
 use crate::table::{Index, KeySchema, Stream};
 
 /// DynamoDB takes an older TTL for a mistake, such as another unit, and keeps the item.
@@ -74,11 +71,28 @@ pub struct Limits {
     pub backlog_bytes: u64,
     /// A stream shard is closed after so many bytes of records, so that no partition key grows without end.
     pub shard_bytes: u64,
+    /// A stream shard with records is closed at this age.
+    #[serde(default = "default_shard_micros", skip_serializing_if = "is_default_shard_micros")]
+    pub shard_micros: u64,
+}
+
+/// Four hours, as in DynamoDB.
+fn default_shard_micros() -> u64 {
+    4 * 3_600 * 1_000_000
+}
+
+fn is_default_shard_micros(micros: &u64) -> bool {
+    *micros == default_shard_micros()
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { lag_micros: 30_000_000, backlog_bytes: 1 << 30, shard_bytes: 1 << 30 }
+        Limits {
+            lag_micros: 30_000_000,
+            backlog_bytes: 1 << 30,
+            shard_bytes: 1 << 30,
+            shard_micros: default_shard_micros(),
+        }
     }
 }
 
@@ -93,11 +107,6 @@ impl BaseConfig {
     #[must_use]
     pub fn origin(&self) -> Option<u64> {
         self.regions.as_ref().filter(|it| it.has_peers()).map(|it| it.table)
-    }
-
-    /// Whether a tombstone that was written at this time can go (**Rule F9**).
-    fn purges(&self, written_micros: u64) -> bool {
-        self.regions.as_ref().is_none_or(|it| !it.has_peers() || written_micros < it.floor_micros)
     }
 
     /// The latest backfill that any index needs; 0 without indexes.
@@ -137,34 +146,5 @@ impl Config {
             _ => return None,
         };
         (updated != *self).then_some(updated)
-    }
-
-    /// Whether a sweep at this time deletes the partition's value.
-    #[must_use]
-    pub fn is_expired(&self, value: &[u8], now_micros: u64) -> bool {
-        match *self {
-            Config::Base(ref base) => {
-                let Some(value) = item_of(value) else {
-                    return base.purges(Versioned::of(value).written_micros());
-                };
-                let attribute = base.ttl_attribute.as_ref();
-                let ttl = attribute.and_then(|name| ItemRef::trusted(value).get(name));
-                let (Some(ValueRef::N(ttl)), now) = (ttl, now_micros / 1_000_000) else {
-                    return false;
-                };
-                // At time 0, which pauses a TTL, nothing expires.
-                let bounds =
-                    [now.saturating_sub(TTL_AGE_SECONDS_MAX).max(1), now].map(Number::from);
-                // The bytes of numbers sort as the numbers do.
-                (bounds[0].as_bytes()..=bounds[1].as_bytes()).contains(&ttl.as_bytes())
-            }
-            Config::Index { floor, oldest } => Row::parse(value).is_some_and(|row| {
-                row.version < if row.payload.is_empty() { floor } else { oldest }
-            }),
-            Config::Stream { retention_micros } => Row::parse(value).is_some_and(|row| {
-                row.version != OPEN_VERSION
-                    && row.version < now_micros.saturating_sub(retention_micros)
-            }),
-        }
     }
 }

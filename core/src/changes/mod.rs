@@ -1,41 +1,74 @@
-//! A partition's *change queue*: its writes with their old images, until a pump has delivered them to the table's
-//! [indexes and stream](crate::derived).
+//! A partition's *change log*: its writes, each stored once, until every consumer has them.
 //!
 //! ```text
-//!   leader: Queue ─► record ─► Paxos ─► apply ─┬─► the item, and the archive's feed row
-//!                                              └─► a queue row ─► pump ─► derived tables ─► the row is trimmed
+//!   leader ─► record ─► Paxos ─► apply ─┬─► the item
+//!                                       └─► one row of the log
+//!
+//!   … trimmed │ 41  42  43  44  45  46  47 │ head
+//!             ▲       ▲       ▲           ▲
+//!       global index  archive  region     stream, local indexes        a cursor each
 //! ```
 //!
-//! The queue lies beside the archive's [feed](crate::feed), in [reserved rows](crate::feed::rows). They differ in what
-//! gives way to a slow consumer: the feed stops and leaves a gap, whereas the queue loses nothing and slows the writes.
+//! A pump reads the rows after a consumer's cursor, delivers them, and acknowledges them. The leader then logs one
+//! record, which stores the cursors and [trims](crate::trim) the rows up to the lowest, equally on every replica. No
+//! consumer waits for another. A log that nobody writes to gets no records.
 //!
-//! Every partition of a base table or a derived table logs its [`Config`] in its queue (**Rule F3**). At a split the
-//! parent keeps the backlog. The child's first record names the parent's last one, and the pump delivers nothing of the
-//! child before that.
+//! | consumer | cursor | at its budget |
+//! |---|---|---|
+//! | each global index, the local indexes, the stream | a [`Consumer`]'s | writes are slowed, and then rejected |
+//! | each other region | [`Cursor`] | the cursor is dropped, and a copy follows |
+//! | the archive | in [`feed::State`] | its run ends, and a new base follows the gap |
+//!
+//! # Rows
+//!
+//! The log has two sequences of [reserved rows](rows). The *queue* holds the changes with their old images, and the
+//! partition's [`Config`] (**Rule F3**). The archive reads the same rows: such a *shared* change contains its
+//! [feed] record. What no other consumer reads is in the feed's own rows: bases, ticks, and the changes of a table
+//! without index, stream or region. So a base never counts against an index's budget.
+//!
+//! A stalled archive must not keep old images without end. When it [holds](Queue::held) a sixteenth of its budget in
+//! shared rows, or a disk is full, new changes get a feed row too. The queue is then trimmed around the held rows.
+//!
+//! # Splits
+//!
+//! The parent keeps the backlog. The child's first record [names](Note::after) the parent's last one, and a consumer gets
+//! nothing from the child before its own cursor in the parent has passed that.
+//!
+//! # Before cluster version 14
+//!
+//! No change is shared, indexes and stream have [one cursor](Consumer::All), and a record trims at most 64 rows. Positions
+//! and rows are the same, so [the switch](Queue::upgrade) moves no data and waits for no consumer.
 //!
 //! | module | job |
 //! |---|---|
-//! | `config` | what a partition does for its table's features |
-//! | `record` | the format of records |
-//! | `cursor` | how far each other region of a global table is |
-//! | `queue` | [`Queue`]: the leader's state machine |
+//! | `queue` | [`Queue`]: the leader's state machine for records, cursors and trims |
+//! | `consumer`, `cursor` | the progress of derived tables, and of other regions |
+//! | [`feed`] | the archive's records, runs and cursor |
+//! | `record`, [`rows`] | the format of the queue's records, and the rows that each record writes |
+//! | `search` | finds the archive's position among shared rows |
+//! | [`check`] | the verifications that a partition runs |
+//! | `config`, `status` | what the coordinator tells a partition, and what its leader reports |
 
+pub mod check;
 mod config;
+mod consumer;
 mod cursor;
+pub mod feed;
 mod queue;
 mod record;
+pub mod rows;
+mod search;
+mod status;
 #[cfg(test)]
 mod tests;
 
 pub use config::{BaseConfig, Config, IndexTarget, Limits, TTL_AGE_SECONDS_MAX};
+pub use consumer::{Consumer, LAG_THROTTLE, lagging_index};
 pub use cursor::{Cursor, Cursors};
-pub use queue::{Backfill, Inheritance, Lag, Queue, QueueStatus, State};
+pub use queue::{Backfill, Inheritance, Queue, Span, State, Tail};
 pub use record::{Body, Change, Control, Note, Place, Record, TRIM_ROWS_MAX};
-
-/// The message of a write that is throttled because its table's indexes or stream lag. It starts with a cause that
-/// released clients know.
-pub const LAG_THROTTLE: &str = "TableWriteProvisionedThroughputExceeded: the table's indexes or its stream lag behind; \
-     raise the indexes' capacity, or write more slowly";
+pub use search::Search;
+pub use status::{ConsumerStatus, Lag, QueueStatus};
 
 /// Appends the length in 4 bytes, and the bytes.
 pub(crate) fn push_part(part: &[u8], to: &mut Vec<u8>) {

@@ -7,7 +7,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Body, Change, Config, Control, Cursors, Note, Place, Record, cursor};
+use super::consumer::{self, Delivery};
+use super::{
+    Body, Change, Config, Consumer, ConsumerStatus, Control, Cursors, Lag, Note, Place,
+    QueueStatus, Record, cursor,
+};
 use crate::derived::stream::{Shard, ShardId};
 use crate::planted::{self, Flaw};
 use crate::table::{from_json, to_json};
@@ -30,7 +34,13 @@ pub struct State {
     pub shard: Option<Shard>,
     /// The partition's epoch, and the queue's offset, when that shard was opened.
     pub shard_start: (u64, u64),
-    /// The derived tables have the records up to here, although a cursor may still need them.
+    /// That shard has no records, so it is not closed by age.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shard_empty: bool,
+    /// Each consumer's cursor, unless there is only [`Consumer::All`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub consumers: Vec<(Consumer, Place)>,
+    /// All derived tables have the records up to here, although the archive or a region may still need them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivered: Option<Place>,
     /// The other regions of a global table. The child of a split begins without any, and copies its values again.
@@ -91,52 +101,44 @@ fn revision_of(config: &Config) -> u64 {
     }
 }
 
-/// A queue, as its leader reports it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QueueStatus {
-    /// As proposed.
-    pub config: Config,
-    /// As proposed.
-    pub state: State,
-    /// The record that logged the configuration was delivered. So it is chosen, and its stream shard is visible.
-    pub is_settled: bool,
-    /// The last record that the derived tables have. Every later change of the partition's keys is newer.
-    pub delivered: Place,
-    /// The time of the last change, or a later one.
-    pub changed_micros: u64,
-    /// How long the oldest undelivered record has waited.
-    pub lag_micros: u64,
-    /// Bytes of the undelivered records.
-    pub backlog_bytes: u64,
-    /// Full disks leave the partition no majority with space. The shard fills this in.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_disk_full: bool,
-    /// The peers that lack records, by their tables' ids.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub peers: BTreeMap<u64, Lag>,
-    /// Of a replica that is being removed: the position after which none of this region's writes can follow.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub final_position: Option<u64>,
+/// The records after one place, up to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// Exclusive.
+    pub after: Place,
+    /// Inclusive.
+    pub last: Place,
 }
 
-impl QueueStatus {
-    /// Each peer's region, its lag, and whether the partition has to be copied to it.
-    pub fn peer_regions(&self) -> impl Iterator<Item = (&str, Lag, bool)> {
-        self.state.cursors.iter().filter_map(|(peer, cursor)| {
-            let region = self.config.regions()?.region_of(*peer)?;
-            let lag = self.peers.get(peer).copied().unwrap_or_default();
-            Some((region, lag, cursor.watermark_micros().is_none()))
-        })
+impl Span {
+    /// Their number.
+    #[must_use]
+    pub fn rows(self) -> u64 {
+        self.last.position.saturating_sub(self.after.position)
+    }
+
+    /// Their size.
+    #[must_use]
+    pub fn bytes(self) -> u64 {
+        self.last.offset_bytes.saturating_sub(self.after.offset_bytes)
     }
 }
 
-/// How far another region is behind.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lag {
-    /// How long the oldest record has waited.
-    pub micros: u64,
-    /// Bytes of the records that wait.
-    pub bytes: u64,
+/// What a new leader needs of the last applied record. The default is that of an empty queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tail {
+    /// Where it ends.
+    pub place: Place,
+    /// See [`Record::shared_position`].
+    pub shared_position: u64,
+    is_change: bool,
+}
+
+impl From<Record<'_>> for Tail {
+    fn from(record: Record<'_>) -> Tail {
+        let (place, shared_position) = (record.place(), record.shared_position());
+        Tail { place, shared_position, is_change: record.write().is_some() }
+    }
 }
 
 /// See the module's docs.
@@ -146,20 +148,26 @@ pub struct Queue {
     config: Config,
     state: State,
     head: Place,
-    delivered: Place,
-    /// The last position that needs a delivery. Trims need none, or they would never end.
+    /// Cluster version 14 is active.
+    is_upgraded: bool,
+    deliveries: Vec<Delivery>,
+    /// Of the head; see [`Record::shared_position`].
+    shared_position: u64,
+    /// See [`Queue::held`].
+    held: Option<Span>,
+    /// The rows after `held` are deleted up to here. A new leader repeats that trim.
+    skipped: Place,
+    /// The last position that [needs a delivery](Record::is_due).
     due: u64,
     configured_position: u64,
+    /// See [`Queue::note_applied`].
+    applied: Place,
     /// That of this region's last write, or a later one.
     written_position: u64,
     changed_micros: u64,
-    /// Since when the oldest undelivered record waits.
-    waiting_since: Option<u64>,
-    /// Delivered records that no write of a lagging partition has used up.
-    credit: u64,
     /// Since when each peer's oldest record waits.
     peers_waiting_since: BTreeMap<u64, u64>,
-    /// The cursors in `state` have moved since a record logged them.
+    /// Cursors have moved since a record logged them.
     has_unlogged_progress: bool,
 }
 
@@ -169,11 +177,19 @@ impl Queue {
     pub fn new(group: u64, head: Place, state: State, config: Config) -> Queue {
         let behind = state.cursors.iter().filter_map(|(peer, it)| Some((*peer, it.delivered?)));
         let behind = behind.filter(|(_, delivered)| delivered.position < head.position);
+        let all = (Consumer::All, state.delivered.unwrap_or(state.trimmed));
+        let cursors =
+            state.consumers.iter().copied().chain(state.consumers.is_empty().then_some(all));
         Queue {
             group,
             config,
             head,
-            delivered: state.delivered.unwrap_or(state.trimmed),
+            is_upgraded: !state.consumers.is_empty(),
+            deliveries: cursors.map(|(consumer, cursor)| Delivery::new(consumer, cursor)).collect(),
+            shared_position: 0,
+            held: None,
+            skipped: Place::default(),
+            applied: Place::default(),
             peers_waiting_since: behind.map(|(peer, it)| (peer, it.time_micros)).collect(),
             has_unlogged_progress: false,
             state,
@@ -181,9 +197,36 @@ impl Queue {
             configured_position: head.position,
             written_position: head.position,
             changed_micros: head.time_micros,
-            waiting_since: None,
-            credit: 0,
         }
+    }
+
+    /// Like [`Queue::new`], for a queue that has rows. [`Queue::set_held`] must precede its first trim.
+    #[must_use]
+    pub fn resume(group: u64, tail: Tail, state: State, config: Config) -> Queue {
+        let mut queue = Queue::new(group, tail.place, state, config);
+        queue.shared_position = tail.shared_position;
+        queue.state.is_shard_empty &= !tail.is_change;
+        if tail.shared_position > 0 {
+            queue.upgrade();
+        }
+        queue
+    }
+
+    /// Cluster version 14 is active: each consumer continues from the common cursor. That needs no record.
+    #[inline]
+    pub fn upgrade(&mut self) {
+        if !std::mem::replace(&mut self.is_upgraded, true) {
+            if planted::has(Flaw::SwitchSkipsBacklog) {
+                self.deliveries[0].cursor.position = self.head.position.saturating_sub(1);
+            }
+            self.deliveries = consumer::follow(&[], &self.config, self.deliveries[0]);
+        }
+    }
+
+    /// See [`Queue::upgrade`].
+    #[must_use]
+    pub fn is_upgraded(&self) -> bool {
+        self.is_upgraded
     }
 
     /// The first record of a split's child, and the queue that it continues.
@@ -229,27 +272,74 @@ impl Queue {
     /// See [`QueueStatus::delivered`].
     #[must_use]
     pub fn delivered(&self) -> Place {
-        self.delivered
+        lowest(self.deliveries.iter()).expect("there is a consumer")
+    }
+
+    /// The last record that the consumer has; None if the partition has no such consumer. That of [`Consumer::All`] is
+    /// the lowest.
+    #[must_use]
+    pub fn cursor(&self, consumer: Consumer) -> Option<Place> {
+        lowest(self.deliveries.iter().filter(|it| [it.consumer, Consumer::All].contains(&consumer)))
+    }
+
+    /// The cursor that a barrier with this [number](Consumer::barrier_number) waits for. An unknown one gets the lowest.
+    #[must_use]
+    pub fn barrier_cursor(&self, number: u32) -> Place {
+        let named = self.deliveries.iter().filter(|it| it.consumer.barrier_number() == number);
+        lowest(named).unwrap_or_else(|| self.delivered())
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = &Delivery> {
+        self.deliveries.iter().filter(|it| it.cursor.position < self.due)
+    }
+
+    /// The consumers that lack records.
+    pub fn behind(&self) -> impl Iterator<Item = Consumer> {
+        self.waiting().map(|it| it.consumer)
+    }
+
+    /// A consumer whose backlog is of unknown age until the next [`Queue::note_delivered`], and its cursor.
+    #[must_use]
+    pub fn undated(&self) -> Option<(Consumer, Place)> {
+        self.waiting().find(|it| !it.is_dated).map(|it| (it.consumer, it.cursor))
+    }
+
+    /// The records up to here are applied, which settles a configuration even if all indexes lag.
+    pub fn note_applied(&mut self, place: Place) {
+        self.applied = place;
     }
 
     /// See [`QueueStatus::is_settled`].
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.delivered.position >= self.configured_position
+        let has_config = |cursor: Place| cursor.position >= self.configured_position;
+        // The one cursor of all derived tables may be a stream's.
+        let is_applied = has_config(self.applied) && self.deliveries[0].consumer != Consumer::All;
+        (is_applied || self.deliveries.iter().any(|it| has_config(it.cursor)))
+            && self.cursor(Consumer::Stream).is_none_or(has_config)
     }
 
     /// See there.
     #[must_use]
     pub fn status(&self, now_micros: u64) -> QueueStatus {
+        let consumers = self.deliveries.iter().map(|it| ConsumerStatus {
+            consumer: it.consumer,
+            delivered: it.cursor,
+            lag: self.lag(it, now_micros),
+        });
         QueueStatus {
             config: self.config.clone(),
-            state: self.state.clone(),
+            state: State { consumers: Vec::new(), ..self.state.clone() },
             is_settled: self.is_settled(),
-            delivered: self.delivered,
+            delivered: self.delivered(),
             changed_micros: self.changed_micros,
-            lag_micros: self.lag_micros(now_micros),
-            backlog_bytes: self.waiting_since.map_or(0, |_| self.backlog_bytes()),
+            lag_micros: consumers.clone().map(|it| it.lag.micros).max().unwrap_or(0),
+            backlog_bytes: consumers.clone().map(|it| it.lag.bytes).max().unwrap_or(0),
+            by_consumer: consumers.filter(|it| it.consumer != Consumer::All).collect(),
+            tombstones: None,
             is_disk_full: false,
+            checks: None,
+            sweep: None,
             peers: self.peer_lags(now_micros).collect(),
             final_position: self
                 .is_leaving()
@@ -272,14 +362,45 @@ impl Queue {
         })
     }
 
-    /// The last position that neither the derived tables nor a peer needs.
+    /// The rows that nothing needs any more: those up to the lowest cursor. If that is the archive's, and they are gone,
+    /// those that follow the [rows that it holds](Queue::held), up to the lowest other cursor.
     #[must_use]
-    pub fn trimmable(&self) -> u64 {
+    pub fn trimmable(&self) -> Span {
+        let position = |place: &Place| place.position;
+        let lower = |a, b| std::cmp::min_by_key(a, b, position);
         let peers = self.state.cursors.values().filter_map(|it| it.delivered);
-        peers.map(|it| it.position).fold(self.delivered.position, u64::min)
+        let fastest = self.deliveries.iter().map(|it| it.cursor).max_by_key(position);
+        let delivered =
+            fastest.filter(|_| planted::has(Flaw::TrimByFastest)).unwrap_or(self.delivered());
+        let (after, last) = (self.state.trimmed, peers.fold(delivered, lower));
+        match self.held {
+            Some(held) if held.after.position <= after.position => {
+                Span { after: std::cmp::max_by_key(held.last, self.skipped, position), last }
+            }
+            Some(held) => Span { after, last: lower(last, held.after) },
+            None => Span { after, last },
+        }
     }
 
-    /// Whether a new leader would repeat deliveries that a [trim](Queue::trim) of no rows can spare it.
+    /// See [`Record::shared_position`].
+    #[must_use]
+    pub fn shared_position(&self) -> u64 {
+        self.shared_position
+    }
+
+    /// The rows from the first [shared](Record::shared) change that the archive still needs to the last.
+    #[inline]
+    #[must_use]
+    pub fn held(&self) -> Option<Span> {
+        self.held
+    }
+
+    /// The archive's cursor has moved, or a new leader has found it.
+    pub fn set_held(&mut self, held: Option<Span>) {
+        self.held = held.filter(|_| !planted::has(Flaw::TrimPastArchive));
+    }
+
+    /// Whether a new leader would repeat deliveries that [`Queue::progress`] can spare it.
     #[must_use]
     pub fn has_unlogged_progress(&self) -> bool {
         self.has_unlogged_progress
@@ -289,7 +410,8 @@ impl Queue {
     pub fn note_shipped(&mut self, peer: u64, place: Place) {
         let delivered = self.state.cursors.get_mut(&peer).and_then(|it| it.delivered.as_mut());
         let Some(delivered) = delivered.filter(|it| it.position < place.position) else { return };
-        (*delivered, self.has_unlogged_progress) = (place, true);
+        self.has_unlogged_progress |= delivered.position < self.due;
+        *delivered = place;
         match place.position < self.due {
             true => self.peers_waiting_since.insert(peer, place.time_micros),
             false => self.peers_waiting_since.remove(&peer),
@@ -315,12 +437,14 @@ impl Queue {
         }
     }
 
-    fn lag_micros(&self, now_micros: u64) -> u64 {
-        self.waiting_since.map_or(0, |since| now_micros.saturating_sub(since))
-    }
-
-    fn backlog_bytes(&self) -> u64 {
-        self.head.offset_bytes.saturating_sub(self.delivered.offset_bytes)
+    fn lag(&self, delivery: &Delivery, now_micros: u64) -> Lag {
+        if delivery.cursor.position >= self.due {
+            return Lag::default();
+        }
+        Lag {
+            micros: delivery.waiting_since.map_or(0, |since| now_micros.saturating_sub(since)),
+            bytes: Span { after: delivery.cursor, last: self.head }.bytes().max(1),
+        }
     }
 
     /// What a split proposed now passes to the child.
@@ -333,32 +457,55 @@ impl Queue {
         Inheritance { position, time_micros, revision, backfilled, stream, shard_micros }
     }
 
-    /// Whether the backlog allows one more change now.
+    /// The slowest consumer whose backlog forbids one more change now.
+    #[inline]
     #[must_use]
-    pub fn admits_change(&self, now_micros: u64) -> bool {
-        let limits = self.config.base().map(|base| base.limits).unwrap_or_default();
-        let is_paced =
-            self.credit >= RECORDS_PER_WRITE || now_micros >= self.changed_micros + TRICKLE_MICROS;
-        self.backlog_bytes() <= limits.backlog_bytes
-            && (is_paced || self.lag_micros(now_micros) < limits.lag_micros)
+    pub fn throttled_by(&self, now_micros: u64) -> Option<Consumer> {
+        let limits = &self.config.base()?.limits;
+        let may_trickle = now_micros >= self.changed_micros + TRICKLE_MICROS;
+        let throttles = |it: &&Delivery| {
+            let (lag, is_paced) =
+                (self.lag(it, now_micros), may_trickle || it.credit >= RECORDS_PER_WRITE);
+            lag.bytes > limits.backlog_bytes || !is_paced && lag.micros >= limits.lag_micros
+        };
+        self.waiting().filter(throttles).min_by_key(|it| it.cursor.position).map(|it| it.consumer)
+    }
+
+    /// The deliveries from a record on that follows `previous`. A new index gets the earlier changes by its backfill.
+    fn deliveries_for(&self, config: Option<&Config>, previous: Place) -> Vec<Delivery> {
+        match config.filter(|_| self.is_upgraded) {
+            Some(config) => {
+                consumer::follow(&self.deliveries, config, Delivery::new(Consumer::All, previous))
+            }
+            None => self.deliveries.clone(),
+        }
     }
 
     /// The record has its slot.
     pub fn proposed(&mut self, record: Record<'_>, now_micros: u64) {
-        self.head = record.place();
+        let previous = std::mem::replace(&mut self.head, record.place());
         match record.body() {
             Body::Change(change) => {
+                if record.shared_position() != self.shared_position {
+                    self.shared_position = record.shared_position();
+                    let after = self.held.map_or(previous, |held| held.after);
+                    self.held = Some(Span { after, last: self.head });
+                }
+                self.state.is_shard_empty &= change.stream.is_none();
                 if !change.is_remote {
                     self.written_position = self.head.position;
                 }
                 self.changed_micros = self.head.time_micros;
-                self.credit = self.credit.saturating_sub(RECORDS_PER_WRITE);
+                for delivery in &mut self.deliveries {
+                    delivery.credit = delivery.credit.saturating_sub(RECORDS_PER_WRITE);
+                }
             }
             Body::Control(control) => {
                 self.state = from_json(control.state).expect("this queue made the record");
                 self.has_unlogged_progress = false;
                 self.peers_waiting_since.retain(|peer, _| self.state.cursors.contains_key(peer));
                 if let Some(config) = from_json(control.config) {
+                    self.deliveries = self.deliveries_for(Some(&config), previous);
                     (self.config, self.configured_position) = (config, self.head.position);
                 }
                 if control.note.is_empty() {
@@ -367,21 +514,30 @@ impl Queue {
             }
         }
         self.due = self.head.position;
-        self.waiting_since.get_or_insert(now_micros);
+        for delivery in &mut self.deliveries {
+            delivery.waiting_since.get_or_insert(now_micros);
+        }
         for peer in self.state.cursors.keys() {
             self.peers_waiting_since.entry(*peer).or_insert(now_micros);
         }
     }
 
-    /// The derived tables have the records up to `place`. `next_micros` is the time of the record after it, or now.
-    pub fn note_delivered(&mut self, place: Place, next_micros: u64) {
-        if place.position > self.delivered.position {
-            // Credit from before the lag must not pay for writes during it.
-            self.credit = place.position - self.delivered.position;
-            self.delivered = place;
-            self.has_unlogged_progress |= !self.state.cursors.is_empty();
+    /// The consumer has the records up to `place`. `next_micros` is the time of the next one that is due, or now.
+    pub fn note_delivered(&mut self, consumer: Consumer, place: Place, next_micros: u64) {
+        for it in &mut self.deliveries {
+            if ![it.consumer, Consumer::All].contains(&consumer)
+                || place.position < it.cursor.position
+            {
+                continue;
+            }
+            if place.position > it.cursor.position {
+                self.has_unlogged_progress |= it.cursor.position < self.due;
+                // Credit from before the lag must not pay for writes during it.
+                (it.credit, it.cursor) = (place.position - it.cursor.position, place);
+            }
+            (it.waiting_since, it.is_dated) =
+                ((place.position < self.due).then_some(next_micros), true);
         }
-        self.waiting_since = (self.delivered.position < self.due).then_some(next_micros);
     }
 
     /// **Rule F6.** Timestamps rise, whatever a new leader's clock says.
@@ -398,39 +554,74 @@ impl Queue {
         now_micros: u64,
         to: &'a mut Vec<u8>,
     ) -> Record<'a> {
+        self.change_sharing(change, None, now_micros, to)
+    }
+
+    /// Like [`Queue::change`]. Its row is also the archive's, if the rows that the archive holds are within a limit.
+    #[inline]
+    pub fn change_sharing<'a>(
+        &self,
+        change: Change<'_>,
+        held_bytes_max: Option<u64>,
+        now_micros: u64,
+        to: &'a mut Vec<u8>,
+    ) -> Record<'a> {
+        let fits = held_bytes_max.is_some_and(|max| self.held.map_or(0, Span::bytes) <= max);
+        let shared = change.archived.filter(|_| self.is_upgraded && fits);
         // In a global table, a write that changes nothing still needs its version.
         let view = self.config.base().and_then(|base| Some(base.stream?.view));
         let view = view.filter(|_| change.old != change.new_image());
         let stream = view.zip(self.state.shard.map(|shard| shard.id.opened_micros));
         Record::encode(
             self.head,
+            shared.map_or(self.shared_position, |it| it.position()),
             self.next_time(now_micros),
             Body::Change(Change { stream, ..change }),
             to,
         )
     }
 
+    /// A control record that deletes no rows.
     fn control<'a>(
         &self,
+        parts: (&State, Option<&Config>, Option<Note>),
+        now_micros: u64,
+        to: &'a mut Vec<u8>,
+    ) -> Record<'a> {
+        let trimmed = self.state.trimmed.position;
+        self.trimming_control((trimmed, trimmed), parts, now_micros, to)
+    }
+
+    /// Every control record logs the cursors, so no new leader looks for a row that is gone.
+    fn trimming_control<'a>(
+        &self,
+        trim: (u64, u64),
         (state, config, note): (&State, Option<&Config>, Option<Note>),
         now_micros: u64,
         to: &'a mut Vec<u8>,
     ) -> Record<'a> {
-        let trim = (self.state.trimmed.position, state.trimmed.position);
-        let is_held = !state.cursors.is_empty() || state.delivered.is_some();
-        let state = State { delivered: is_held.then_some(self.delivered), ..state.clone() };
+        let keeps_earlier = trim.1 > state.trimmed.position;
+        let deliveries = self.deliveries_for(config, self.head);
+        let named = deliveries.iter().filter(|it| it.consumer != Consumer::All);
+        let is_held = self.is_upgraded || !state.cursors.is_empty() || state.delivered.is_some();
+        let state = State {
+            consumers: named.map(|it| (it.consumer, it.cursor)).collect(),
+            delivered: lowest(deliveries.iter()).filter(|_| is_held),
+            ..state.clone()
+        };
         let json = [Some(to_json(&state)), config.map(to_json), note.as_ref().map(to_json)];
         let [state, config, note] =
             json.each_ref().map(|json| json.as_deref().unwrap_or_default().as_bytes());
         Record::encode(
             self.head,
+            self.shared_position,
             self.next_time(now_micros),
-            Body::Control(Control { trim, state, config, note }),
+            Body::Control(Control { trim, keeps_earlier, state, config, note }),
             to,
         )
     }
 
-    /// Logs a configuration, and opens and closes stream shards as it, the epoch and the shard's size require.
+    /// Logs a configuration, and opens and closes stream shards as it, the epoch and the shard's size and age require.
     pub fn configure<'a>(
         &self,
         config: &Config,
@@ -469,7 +660,8 @@ impl Queue {
                 (revision > state.backfilled).then(|| Backfill { revision, after: Vec::new() });
         }
         let stream = base.stream.map(|stream| stream.created);
-        if state.shard.map(|shard| shard.stream) != stream || self.is_shard_over(epoch) {
+        if state.shard.map(|shard| shard.stream) != stream || self.is_shard_over(epoch, now_micros)
+        {
             note.closed =
                 state.shard.map(|shard| Shard { closed_micros: Some(time_micros), ..shard });
             note.opened = stream.map(|stream| Shard {
@@ -479,6 +671,7 @@ impl Queue {
                 closed_micros: None,
             });
             (state.shard, state.shard_start) = (note.opened, (epoch, self.head.offset_bytes));
+            state.is_shard_empty = note.opened.is_some();
         }
         self.control((&state, Some(config), Some(note)), time_micros, to)
     }
@@ -486,11 +679,12 @@ impl Queue {
     /// Whether the open stream shard should be closed, by logging the configuration again. After a split, consumers
     /// read the child's shard only when it is.
     #[must_use]
-    pub fn is_shard_over(&self, epoch: u64) -> bool {
+    pub fn is_shard_over(&self, epoch: u64, now_micros: u64) -> bool {
         let (opened_epoch, opened_bytes) = self.state.shard_start;
-        let bytes_max = self.config.base().map_or(u64::MAX, |base| base.limits.shard_bytes);
-        let is_full = self.head.offset_bytes.saturating_sub(opened_bytes) > bytes_max;
-        self.state.shard.is_some() && (opened_epoch != epoch || is_full)
+        let Some((shard, base)) = self.state.shard.zip(self.config.base()) else { return false };
+        let is_full = self.head.offset_bytes.saturating_sub(opened_bytes) > base.limits.shard_bytes;
+        let is_old = now_micros.saturating_sub(shard.id.opened_micros) >= base.limits.shard_micros;
+        opened_epoch != epoch || is_full || is_old && !self.state.is_shard_empty
     }
 
     /// A record whose delivery moves the watermark to the present.
@@ -516,8 +710,27 @@ impl Queue {
         self.control((&state, None, None), now_micros, to)
     }
 
-    /// Deletes the rows up to `trimmed`, which is delivered and at most [`TRIM_ROWS_MAX`](super::TRIM_ROWS_MAX) further.
-    pub fn trim<'a>(&self, trimmed: Place, now_micros: u64, to: &'a mut Vec<u8>) -> Record<'a> {
-        self.control((&State { trimmed, ..self.state.clone() }, None, None), now_micros, to)
+    /// Logs the cursors.
+    pub fn progress<'a>(&self, now_micros: u64, to: &'a mut Vec<u8>) -> Record<'a> {
+        self.control((&self.state, None, None), now_micros, to)
     }
+
+    /// Deletes the [trimmable](Queue::trimmable) rows up to `last`. [`Queue::note_trimmed`] follows its proposal.
+    pub fn trim<'a>(&self, last: Place, now_micros: u64, to: &'a mut Vec<u8>) -> Record<'a> {
+        let (after, trimmed) = match self.held.filter(|held| held.last.position < last.position) {
+            Some(held) => (held.last, self.state.trimmed),
+            None => (self.state.trimmed, last),
+        };
+        let state = State { trimmed, ..self.state.clone() };
+        self.trimming_control((after.position, last.position), (&state, None, None), now_micros, to)
+    }
+
+    /// See [`Queue::trim`].
+    pub fn note_trimmed(&mut self, last: Place) {
+        self.skipped = std::cmp::max_by_key(self.skipped, last, |it| it.position);
+    }
+}
+
+fn lowest<'a>(deliveries: impl Iterator<Item = &'a Delivery>) -> Option<Place> {
+    deliveries.map(|it| it.cursor).min_by_key(|it| it.position)
 }

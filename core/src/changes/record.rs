@@ -2,8 +2,9 @@
 //!
 //! | bytes | field | meaning |
 //! |---|---|---|
-//! | 1 | kind | 1 change, 2 control |
+//! | 1 | kind | 1 change, 2 control, 3 control that keeps the rows before its trim; plus 128 if `shared` is present |
 //! | 24 | place | position from 1, timestamp, and the bytes of all earlier records |
+//! | 8 | shared | [`Record::shared_position`], unless that is 0 |
 //!
 //! A change goes on with:
 //!
@@ -25,6 +26,7 @@
 //! | the rest | note | a [`Note`] in JSON, or nothing |
 //!
 //! Integers are little-endian. Replicas store the JSON as it is, and only leaders and pumps read it.
+//! Kinds other than 1 and 2, and trims of more than [`TRIM_ROWS_MAX`] rows, need cluster version 14.
 
 use serde::{Deserialize, Serialize};
 
@@ -37,11 +39,14 @@ use crate::key::KeyRef;
 use crate::limits::ENCODED_ITEM_BYTES_MAX;
 use crate::table::StreamView;
 
-/// Rows that one record deletes at most (**Rule F10**).
+/// Rows that one record deletes at most before cluster version 14.
 pub const TRIM_ROWS_MAX: u64 = feed::TRIM_ROWS_MAX as u64;
 
 const CHANGE: u8 = 1;
 const CONTROL: u8 = 2;
+const KEEPING_CONTROL: u8 = 3;
+const HAS_SHARED: u8 = 128;
+const HEADER_BYTES: usize = 25;
 const EXPIRED: u8 = 1;
 const ARCHIVED: u8 = 2;
 const REMOTE: u8 = 4;
@@ -87,6 +92,8 @@ impl<'a> Change<'a> {
 pub struct Control<'a> {
     /// It deletes the rows after the first position, up to the second.
     pub trim: (u64, u64),
+    /// The archive still needs rows before those.
+    pub keeps_earlier: bool,
     /// JSON.
     pub state: &'a [u8],
     /// JSON, or empty.
@@ -127,15 +134,25 @@ impl<'a> Record<'a> {
     /// Replaces the contents of `to` with the record that follows `previous`.
     pub(super) fn encode(
         previous: Place,
+        shared_position: u64,
         time_micros: u64,
         body: Body<'_>,
         to: &'a mut Vec<u8>,
     ) -> Record<'a> {
         let push = |number: u64, to: &mut Vec<u8>| to.extend_from_slice(&number.to_le_bytes());
         to.clear();
-        to.push(if matches!(body, Body::Change(_)) { CHANGE } else { CONTROL });
+        let kind = match body {
+            Body::Change(_) => CHANGE,
+            Body::Control(control) if control.keeps_earlier => KEEPING_CONTROL,
+            Body::Control(_) => CONTROL,
+        };
+        to.push(kind);
         for number in [previous.position + 1, time_micros, previous.offset_bytes] {
             push(number, to);
+        }
+        if shared_position > 0 {
+            to[0] |= HAS_SHARED;
+            push(shared_position, to);
         }
         match body {
             Body::Change(Change { write, old, is_expiry, is_remote, stream, archived }) => {
@@ -152,7 +169,7 @@ impl<'a> Record<'a> {
                     to.extend_from_slice(write.item.unwrap_or_default());
                 }
             }
-            Body::Control(Control { trim, state, config, note }) => {
+            Body::Control(Control { trim, state, config, note, .. }) => {
                 push(trim.0, to);
                 push(trim.1, to);
                 push_part(state, to);
@@ -167,12 +184,10 @@ impl<'a> Record<'a> {
     #[must_use]
     pub fn parse(bytes: &'a [u8]) -> Option<Record<'a>> {
         let record = Record(bytes);
-        let is_valid = match record.decode()? {
+        let is_valid = match record.decode(feed::Record::parse)? {
             Body::Change(change) => KeyRef::validate(change.write.key).is_ok(),
             Body::Control(Control { trim: (after, last), state, .. }) => {
-                last.checked_sub(after)? <= TRIM_ROWS_MAX
-                    && last < record.place().position
-                    && !state.is_empty()
+                after <= last && last < record.place().position && !state.is_empty()
             }
         };
         (is_valid && bytes.len() <= ENCODED_ITEM_BYTES_MAX).then_some(record)
@@ -185,12 +200,21 @@ impl<'a> Record<'a> {
         Record(bytes)
     }
 
-    fn decode(&self) -> Option<Body<'a>> {
-        let (&[kind, ..], mut rest) = self.0.split_first_chunk::<25>()?;
-        if kind == CONTROL {
+    #[inline]
+    fn decode(
+        &self,
+        feed_record: impl FnOnce(&'a [u8]) -> Option<feed::Record<'a>>,
+    ) -> Option<Body<'a>> {
+        let (&[first, ..], mut rest) = self.0.split_first_chunk::<HEADER_BYTES>()?;
+        if first & HAS_SHARED != 0 {
+            take_number(&mut rest).filter(|position| *position > 0)?;
+        }
+        let kind = first & !HAS_SHARED;
+        if matches!(kind, CONTROL | KEEPING_CONTROL) {
+            let keeps_earlier = kind == KEEPING_CONTROL;
             let trim = (take_number(&mut rest)?, take_number(&mut rest)?);
             let (state, config) = (take_part(&mut rest)?, take_part(&mut rest)?);
-            return Some(Body::Control(Control { trim, state, config, note: rest }));
+            return Some(Body::Control(Control { trim, keeps_earlier, state, config, note: rest }));
         }
         let (CHANGE, &[flags @ 0..8, view @ 0..5]) = (kind, rest.split_off(..2)?) else {
             return None;
@@ -202,7 +226,7 @@ impl<'a> Record<'a> {
         let (write, archived) = if flags & ARCHIVED == 0 {
             (Write { key: take_part(&mut rest)?, item: image(rest) }, None)
         } else {
-            let archived = feed::Record::parse(rest).filter(|it| it.changes_items())?;
+            let archived = feed_record(rest).filter(|it| it.changes_items())?;
             (archived.writes().next()?, Some(archived))
         };
         let (is_expiry, is_remote) = (flags & EXPIRED != 0, flags & REMOTE != 0);
@@ -218,13 +242,45 @@ impl<'a> Record<'a> {
     /// What it says.
     #[must_use]
     pub fn body(&self) -> Body<'a> {
-        self.decode().expect("the record was parsed")
+        self.decode(|bytes| Some(feed::Record::trusted(bytes))).expect("the record was parsed")
     }
 
     /// The write of a change.
     #[must_use]
     pub fn write(&self) -> Option<Write<'a>> {
         if let Body::Change(change) = self.body() { Some(change.write) } else { None }
+    }
+
+    /// The feed position of the last [shared](Record::shared) change up to this record, or 0. It never falls, so a
+    /// search finds the archive's place among the rows.
+    #[inline]
+    #[must_use]
+    pub fn shared_position(&self) -> u64 {
+        match self.0[0] & HAS_SHARED {
+            0 => 0,
+            _ => take_number(&mut &self.0[HEADER_BYTES..]).expect("it has a header"),
+        }
+    }
+
+    /// The archive's record of a change, if no other row stores it.
+    #[must_use]
+    pub fn shared(&self) -> Option<feed::Record<'a>> {
+        let Body::Change(change) = self.body() else { return None };
+        change.archived.filter(|it| it.position() == self.shared_position())
+    }
+
+    /// Whether consumers need it. A record that only logs their progress needs no delivery, or those would never end.
+    #[must_use]
+    pub fn is_due(&self) -> bool {
+        !matches!(self.body(), Body::Control(Control { note: [], .. }))
+    }
+
+    /// Where it starts. The time of the record before it is unknown, and given as 0.
+    #[must_use]
+    pub fn start(&self) -> Place {
+        let Place { position, offset_bytes, .. } = self.place();
+        let offset_bytes = offset_bytes.wrapping_sub(self.0.len() as u64);
+        Place { position: position.saturating_sub(1), time_micros: 0, offset_bytes }
     }
 
     /// Where it ends.

@@ -1,11 +1,14 @@
 //! The leader's state machine, and what expires.
 
+mod cursors;
+
 use super::*;
 use crate::derived::Row;
 use crate::entry::{Entry, Write};
 use crate::feed::rows::Compound;
 use crate::ids::GroupId;
 use crate::item::Item;
+use crate::sweep::{Due, Horizon};
 use crate::table::{KeySchema, KeyType, Stream, StreamView, from_json};
 
 const SECOND: u64 = 1_000_000;
@@ -97,7 +100,7 @@ fn a_child_continues_its_parents_time_and_shard() {
         (Some((7, last.position)), Some(shard.id))
     );
 
-    assert!(!parent.is_shard_over(1) && parent.is_shard_over(2));
+    assert!(!parent.is_shard_over(1, 1_000) && parent.is_shard_over(2, 1_000));
     let rolled = note(parent.configure(&config(5), 2, 1_000, &mut bytes));
     assert_eq!(
         (rolled.closed.unwrap().id, rolled.opened.unwrap().parent),
@@ -109,19 +112,19 @@ fn a_child_continues_its_parents_time_and_shard() {
 fn a_lag_slows_writes_and_a_full_backlog_rejects_them() {
     let (mut queue, _) = configured();
     let places = [(); 3].map(|()| write(&mut queue, 29 * SECOND));
-    assert!(queue.admits_change(29 * SECOND));
+    assert!(queue.throttled_by(29 * SECOND).is_none());
     write(&mut queue, 31 * SECOND);
-    assert!(!queue.admits_change(31 * SECOND) && queue.admits_change(32 * SECOND));
-    queue.note_delivered(places[0], 0);
-    assert!(queue.admits_change(31 * SECOND));
+    assert!(queue.throttled_by(31 * SECOND).is_some() && queue.throttled_by(32 * SECOND).is_none());
+    queue.note_delivered(Consumer::All, places[0], 0);
+    assert!(queue.throttled_by(31 * SECOND).is_none());
     write(&mut queue, 31 * SECOND);
-    assert!(!queue.admits_change(31 * SECOND));
+    assert!(queue.throttled_by(31 * SECOND).is_some());
 
     let last =
         (0..200).map(|_| write(&mut queue, 31 * SECOND)).max_by_key(|it| it.position).unwrap();
-    assert!(!queue.admits_change(40 * SECOND));
-    queue.note_delivered(last, 40 * SECOND);
-    assert!(queue.admits_change(40 * SECOND) && queue.status(50 * SECOND).lag_micros == 0);
+    assert!(queue.throttled_by(40 * SECOND).is_some());
+    queue.note_delivered(Consumer::All, last, 40 * SECOND);
+    assert!(queue.throttled_by(40 * SECOND).is_none() && queue.status(50 * SECOND).lag_micros == 0);
 }
 
 #[test]
@@ -140,7 +143,10 @@ fn an_outdated_configuration_changes_nothing() {
 #[test]
 fn only_a_recent_number_expires_and_only_old_tombstones_go() {
     let now = 1_700_000_000u64;
-    let is_expired = |item: Item| config(5).is_expired(&item.to_bytes().unwrap(), now * SECOND);
+    let is_past = |config: &Config, value: &[u8], now_micros| {
+        Due::of(config, &[], value, now_micros).is_past(Horizon::of(config, now_micros))
+    };
+    let is_expired = |item: Item| is_past(&config(5), &item.to_bytes().unwrap(), now * SECOND);
     assert_eq!(
         [now - 1, now + 1, now * 1_000, 7].map(|ends| is_expired(Item::new().with("ends", ends))),
         [true, false, false, false]
@@ -148,9 +154,8 @@ fn only_a_recent_number_expires_and_only_old_tombstones_go() {
     assert!(!is_expired(Item::new().with("ends", "1699999999")));
 
     let index = Config::Index { floor: 10, oldest: 5 };
-    let goes = |(version, payload): (u64, &[u8])| {
-        index.is_expired(&Row { version, payload }.to_bytes(), 0)
-    };
+    let goes =
+        |(version, payload): (u64, &[u8])| is_past(&index, &Row { version, payload }.to_bytes(), 0);
     assert_eq!(
         [(9, &b""[..]), (10, b""), (9, b"row"), (4, b"row")].map(goes),
         [true, false, false, true]

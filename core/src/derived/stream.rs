@@ -1,6 +1,6 @@
 //! The keys and rows of a table's streams.
 //!
-//! A [`Shard`] holds the changes of one partition for a while. It is closed when it has grown large, after its partition
+//! A [`Shard`] holds the changes of one partition for a while. It is closed when it is large or old, after its partition
 //! has split, and when its stream is disabled. Its children follow it.
 //!
 //! | partition key | sort key | payload |
@@ -9,8 +9,12 @@
 //! | [`records_key`] of a shard | a timestamp, 8 bytes, big-endian | an [`Entry`] |
 //!
 //! Timestamps rise along a lineage, and serve as sequence numbers. A shard's entries become visible in their order,
-//! after the shard's own row, and that after its parent's. Rows expire [`RETENTION_MICROS`] after their version, except
-//! those of open shards. They are deleted after [`STORED_MICROS`], so readers hide them.
+//! after the shard's own row, and that after its parent's. Rows expire when their version is older than the table's
+//! retention, except those of open shards. They are [deleted a little later](stored_micros), so readers hide them.
+//!
+//! **Rule (checkpoints).** Each partition keeps a shard's last expired record, and its end. A reader thus meets an
+//! expired record exactly if it has missed one. After [`STORED_MICROS`], when no release returns that record any more,
+//! it becomes a *stub*, without key and images.
 //!
 //! | bytes | field of an entry |
 //! |---|---|
@@ -22,10 +26,16 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Row;
 use crate::changes::{push_part, take_part};
+use crate::key::KeyRef;
 
-/// How long a stream keeps a record.
+/// How long a stream keeps a record, by default and at most.
 pub const RETENTION_MICROS: u64 = 24 * 3_600 * 1_000_000;
+/// The shortest retention that a table can have.
+pub const RETENTION_MICROS_MIN: u64 = 10 * 1_000_000;
+/// How long a stub and a shard's end are stored.
+pub const STUB_MICROS: u64 = 366 * RETENTION_MICROS;
 /// How long a reader may go on from a position that had not expired when it last read.
 pub const ITERATOR_LIFETIME_MICROS: u64 = 15 * 60 * 1_000_000;
 /// A reader that finds the cluster's time further behind its own keeps looking it up: after a long outage, that time
@@ -36,6 +46,25 @@ pub const CLOCK_LAG_MICROS_MAX: i64 = 60_000_000;
 pub const STORED_MICROS: u64 = RETENTION_MICROS + ITERATOR_LIFETIME_MICROS + 600 * 1_000_000;
 /// The version of an open shard's row, which never expires.
 pub const OPEN_VERSION: u64 = 1;
+
+/// [`ITERATOR_LIFETIME_MICROS`] for any retention.
+#[must_use]
+pub fn iterator_lifetime_micros(retention_micros: u64) -> u64 {
+    ITERATOR_LIFETIME_MICROS.min(retention_micros / 2)
+}
+
+/// [`STORED_MICROS`] for any retention.
+#[must_use]
+pub fn stored_micros(retention_micros: u64) -> u64 {
+    retention_micros + iterator_lifetime_micros(retention_micros) * 5 / 3
+}
+
+/// The entry in a stream table's row, unless that is a shard's own.
+#[must_use]
+pub fn entry_of<'a>(key: &[u8], value: &'a [u8]) -> Option<Entry<'a>> {
+    let is_entry = KeyRef::trusted(key).partition_key().starts_with(b"r");
+    Entry::parse(Row::parse(value).filter(|_| is_entry)?.payload)
+}
 
 /// Identifies a shard among all of a table's streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -114,6 +143,20 @@ pub struct Record<'a> {
     pub old: Option<&'a [u8]>,
     /// The item after, likewise.
     pub new: Option<&'a [u8]>,
+}
+
+impl Record<'_> {
+    /// Its stub: see the module's docs.
+    #[must_use]
+    pub fn stub(self) -> Record<'static> {
+        Record { event: self.event, time_micros: self.time_micros, key: &[], old: None, new: None }
+    }
+
+    /// Whether it is one.
+    #[must_use]
+    pub fn is_stub(self) -> bool {
+        self.key.is_empty()
+    }
 }
 
 /// A row of a shard.

@@ -53,7 +53,8 @@ impl ContainerWriter {
     pub fn begin(container: Container, out: &mut Vec<u8>) -> ContainerWriter {
         let start = out.len();
         push_head(out, container as u8, 0);
-        ContainerWriter { container, start, parts: Vec::new() }
+        let parts = Vec::with_capacity(if container == Container::List { 0 } else { 16 });
+        ContainerWriter { container, start, parts }
     }
 
     /// Begins a map entry; the caller appends its value.

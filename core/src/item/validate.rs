@@ -176,14 +176,34 @@ impl Region<'_> {
 #[inline]
 fn utf8(bytes: &[u8], offset: usize) -> Result<(), ItemError> {
     // Most text is ASCII, and the check for that inlines.
-    if bytes.is_ascii() || core::str::from_utf8(bytes).is_ok() {
+    if is_ascii(bytes) || core::str::from_utf8(bytes).is_ok() {
         Ok(())
     } else {
         Err(ItemError::NotUtf8 { offset })
     }
 }
 
+/// The standard library's check ends byte by byte, which takes most of the time for short text.
+#[inline]
+fn is_ascii(bytes: &[u8]) -> bool {
+    let Some(last) = bytes.last_chunk() else { return bytes.is_ascii() };
+    let words = bytes.as_chunks().0.iter().map(|word| u64::from_ne_bytes(*word));
+    words.fold(u64::from_ne_bytes(*last), |all, word| all | word) & 0x8080_8080_8080_8080 == 0
+}
+
 #[inline]
 fn decimal(bytes: &[u8], offset: usize) -> Result<(), ItemError> {
     number::check(bytes).map_err(|source| ItemError::Number { offset, source })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_invalid_byte_is_found_anywhere_in_text() {
+        for (length, at) in (1..70).flat_map(|length| (0..length).map(move |at| (length, at))) {
+            let mut text = vec![b'a'; length];
+            text[at] = 0x80;
+            assert!(super::utf8(&text, 0).is_err(), "byte {at} of {length}");
+        }
+    }
 }

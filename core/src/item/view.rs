@@ -234,6 +234,13 @@ impl<'a> ValueRef<'a> {
         RawValue::new(encoded).view()
     }
 
+    /// The UTF-8 of a validated value, without checking it again. None unless the value is text.
+    #[inline]
+    #[must_use]
+    pub fn text_bytes(encoded: &[u8]) -> Option<&[u8]> {
+        (encoded[0] == TAG_S).then(|| &encoded[HEAD_BYTES..])
+    }
+
     /// The owned form.
     #[must_use]
     pub fn to_value(&self) -> Value {
@@ -433,7 +440,9 @@ pub struct EncodedAttributes<'a> {
 }
 
 impl<'a> EncodedAttributes<'a> {
-    fn step(&mut self) -> Option<(&'a [u8], &'a [u8])> {
+    /// The next name and value, without checking the name's UTF-8 again.
+    #[inline]
+    pub fn next_bytes(&mut self) -> Option<(&'a [u8], &'a [u8])> {
         if self.rest.is_empty() {
             return None;
         }
@@ -444,7 +453,7 @@ impl<'a> EncodedAttributes<'a> {
 
     fn count_entries(mut self) -> usize {
         let mut count = 0;
-        while self.step().is_some() {
+        while self.next_bytes().is_some() {
             count += 1;
         }
         count
@@ -456,7 +465,7 @@ impl<'a> Iterator for EncodedAttributes<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        self.step().map(|(name, value)| (text(name), value))
+        self.next_bytes().map(|(name, value)| (text(name), value))
     }
 }
 

@@ -46,7 +46,9 @@ impl<'b> ItemWriter<'b> {
 
     /// Appends an attribute whose value is encoded and valid, as `get_encoded` gives it.
     pub fn push_encoded(&mut self, name: &str, encoded: &[u8]) -> Result<(), ItemError> {
-        self.push_name(name, ValueRef::trusted(encoded).size_bytes())?;
+        let size = ValueRef::text_bytes(encoded)
+            .map_or_else(|| ValueRef::trusted(encoded).size_bytes(), <[u8]>::len);
+        self.push_name(name, size)?;
         self.out.extend_from_slice(encoded);
         Ok(())
     }

@@ -13,6 +13,7 @@
 //! | 4 | 1 | [`PageContent`] |
 //! | 5 | 11 | zero |
 
+use crate::changes::Consumer;
 use crate::limits::PAGE_ITEM_BYTES_MAX;
 
 /// What a budget adds to the version of a request's layout.
@@ -32,8 +33,9 @@ pub enum PageContent {
     /// The number and the bytes of all items in the partition where the page begins. The shard counts them if they
     /// fit the budget, and otherwise reports its last checkpoint's totals. It charges no capacity.
     Totals = 2,
-    /// Nothing. The reply comes once the table's indexes and stream have every write that the partition in which the
-    /// page begins has acknowledged. The read must be strongly consistent, and it charges no capacity.
+    /// Nothing. The reply comes once [a consumer](PageBudget::barrier) has every write that the partition in which the
+    /// page begins has acknowledged. A Query waits for the local indexes.
+    /// The read must be strongly consistent, and it charges no capacity.
     Delivered = 3,
 }
 
@@ -55,6 +57,13 @@ impl Default for PageBudget {
 }
 
 impl PageBudget {
+    /// [`PageContent::Delivered`] for one consumer. A barrier reads no items, so the limit names the consumer. Earlier
+    /// releases ignore it, and wait for all.
+    #[must_use]
+    pub fn barrier(consumer: Consumer) -> PageBudget {
+        PageBudget { item_bytes_max: consumer.barrier_number(), content: PageContent::Delivered }
+    }
+
     /// The bytes that precede the request's archive.
     #[must_use]
     pub fn preamble(self) -> [u8; PREAMBLE_BYTES] {

@@ -3,6 +3,8 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::{JournalCursor, LogRead};
+
 /// The reply is a [`ChangeReply`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ChangeRequest {
@@ -14,8 +16,7 @@ pub enum ChangeRequest {
         /// Table ids, ascending.
         tables: Vec<u64>,
     },
-    /// Waits a moment for queues that have new records since a [`PartitionRequest::Read`] found none, and lists a
-    /// page of them. The next watch has the rest.
+    /// Rejected. Earlier releases sent it, and only to their own node. It keeps the others' encoding.
     Watch,
     /// To the leader of this group.
     Partition(u64, PartitionRequest),
@@ -26,6 +27,16 @@ pub enum ChangeRequest {
         /// The lowest group id of the page.
         from: u64,
     },
+    /// Waits a moment for changes of the queues that the shard leads, and lists those whose status has changed. Its
+    /// [page](super::JournalPage) names the groups with new records, and those that have left. A pump sends it only to
+    /// its own node, at any cluster version.
+    Follow(JournalCursor),
+    /// Reads the same journal without waiting. The page names the tables. Earlier releases reject it.
+    ChangedTables(JournalCursor),
+    /// Acknowledges records, and reads the next applied ones (**Rule F1**) into [`ChangeReply::records`]. The first of
+    /// [`ChangeReply::definitions`] has the [outcomes](super::ReadOutcome) of the first of these, in JSON.
+    /// A pump sends it only to its own node.
+    Read(Vec<LogRead>),
 }
 
 /// See [`ChangeRequest::Catalog`].
@@ -74,6 +85,9 @@ pub enum CatalogRequest {
         /// The sender's table, as in [`ChangeReply::definitions`].
         definition: Vec<u8>,
     },
+    /// Like [`CatalogRequest::Read`] for the tables that have changed, and waits a moment for one. Its
+    /// [page](super::JournalPage) names those that are gone. The coordinator sends it only to its own node.
+    Follow(JournalCursor),
 }
 
 /// See [`ChangeRequest::Partition`].
@@ -81,7 +95,7 @@ pub enum CatalogRequest {
 pub enum PartitionRequest {
     /// Logs a [`Config`](crate::changes::Config), in JSON, if it is news. Needs cluster version 10.
     Configure(String),
-    /// Reads the applied records after the delivered ones (**Rule F1**), into [`ChangeReply::records`].
+    /// Like [`ChangeRequest::Read`], for all consumers of one partition together.
     Read {
         /// The position and the timestamp up to which the derived tables now have the records.
         delivered: Option<(u64, u64)>,
@@ -110,15 +124,18 @@ pub enum PartitionRequest {
         /// Encoded keys and [rows](crate::derived::Row).
         rows: Vec<(Vec<u8>, Vec<u8>)>,
     },
-    /// Deletes what [has expired](crate::changes::Config::is_expired) in the next slice.
+    /// Takes the next step of the partition's [sweep](crate::sweep). [`ChangeReply::version`] has the bytes that it has
+    /// read. Only the leader's own node sends it.
     Sweep {
-        /// The slice starts after this key.
+        /// Unused: the leader keeps the cursor.
         after: Vec<u8>,
         /// The time by most nodes' clocks. The leader takes its own if that is earlier (**Rule F6**).
         now_micros: u64,
     },
     /// Of a global table. Needs cluster version 12. The box keeps the other requests' encoding.
     Global(Box<GlobalRequest>),
+    /// A [`CheckRequest`](crate::changes::check::CheckRequest), in JSON. Needs cluster version 14.
+    Check(String),
 }
 
 /// See [`PartitionRequest::Global`].
@@ -150,7 +167,8 @@ pub enum GlobalRequest {
         /// Encoded keys and values.
         rows: Vec<(Vec<u8>, Vec<u8>)>,
     },
-    /// Like [`PartitionRequest::Slice`], with a 128-bit hash in place of each item.
+    /// Like [`PartitionRequest::Slice`], with a 128-bit hash in place of each item. [`ChangeReply::count`] is the
+    /// bytes that were read, or 0 from older releases.
     Hashes {
         /// The slice starts after this key.
         after: Vec<u8>,
@@ -166,7 +184,7 @@ pub struct ChangeReply {
     pub definitions: Vec<Vec<u8>>,
     /// Of a catalog read: the last id, if another page follows.
     pub last_table: Option<u64>,
-    /// Of a catalog read: it changes with the definitions, and with the leader.
+    /// Of a catalog read: it changes with the definitions, and with the leader. Otherwise it rises with each response.
     pub generation: u64,
     /// The listed partitions, or the one that was addressed.
     pub partitions: Vec<PartitionQueue>,
@@ -179,7 +197,7 @@ pub struct ChangeReply {
     pub version: u64,
     /// Of a slice or a sweep: the key after which the next one starts; None at the partition's end.
     pub next: Option<Vec<u8>>,
-    /// The rows that an apply has dealt with, or that a sweep has deleted. See also [`CatalogRequest::Exists`].
+    /// The rows that an apply has dealt with, or the items that a sweep has expired. See also [`CatalogRequest::Exists`].
     /// Of a list: where the next page starts, or 0.
     pub count: u64,
 }
@@ -197,7 +215,8 @@ pub struct PartitionQueue {
     pub first: Vec<u8>,
     /// The first key after it.
     pub end: Option<Vec<u8>>,
-    /// A [`QueueStatus`](crate::changes::QueueStatus) in JSON; None if it has no configuration.
+    /// A [`QueueStatus`](crate::changes::QueueStatus) in JSON; None if it has no configuration, and in response
+    /// to [`PartitionRequest::Apply`].
     pub status: Option<String>,
     /// It is a split's child that waits for its configuration. Any other partition without one is new to the
     /// coordinator, or has lost it to `forebay recover` (**Rule F14**).

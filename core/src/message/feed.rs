@@ -2,6 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::SurveyScope;
 use crate::feed::FeedStatus;
 
 /// The reply is a [`FeedReply`]. Every request may be repeated.
@@ -33,6 +34,14 @@ pub enum FeedRequest {
     },
     /// One page of a [`FeedRequest::List`]; see [`list_feeds`](super::list_feeds).
     ListFrom {
+        /// The lowest group id of the page.
+        from: u64,
+    },
+    /// One page of a narrower list; see [`survey_feeds`](super::survey_feeds). A release that does not know cluster
+    /// version 14 rejects it.
+    Survey {
+        /// Which partitions.
+        scope: SurveyScope,
         /// The lowest group id of the page.
         from: u64,
     },
@@ -76,7 +85,7 @@ pub struct FeedReply {
     /// Of a list, all partitions; of a command, its partition after the command.
     pub partitions: Vec<PartitionFeed>,
     /// Of a read: [`Records`](crate::feed::Records). Of a list: where the next page starts, if one follows, as a
-    /// little-endian u64.
+    /// little-endian u64. Of a survey: its [`Survey`](super::Survey), in JSON.
     pub records: Vec<u8>,
 }
 

@@ -21,6 +21,7 @@
 mod budget;
 mod change;
 mod consumed;
+mod delivery;
 mod error;
 mod eventual;
 mod feed;
@@ -33,6 +34,7 @@ mod request;
 mod restore;
 mod routes;
 mod settings;
+mod survey;
 pub mod transact;
 
 pub use budget::{BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET, PageBudget, PageContent};
@@ -45,6 +47,7 @@ pub use consumed::{
     INDEX_UNITS_VERSION, IndexUnits, StepIndexUnits, asking_version, consumed_bytes, has_budget,
     layout_of, split_consumed, versions_of,
 };
+pub use delivery::{JournalCursor, JournalPage, LogRead, ReadOutcome};
 pub use error::{
     ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCode, ErrorReply, NotLeaderReply,
 };
@@ -88,6 +91,7 @@ pub use settings::{
     ArchivedReplicaAction, ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget,
     DescribeSettingsRequest, ReplicaAction, SettingsReply,
 };
+pub use survey::{IDLE_MARGIN_MICROS, Standing, Survey, SurveyScope, survey_feeds};
 
 use transact::{TransactReply, TransactRequest};
 

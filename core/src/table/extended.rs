@@ -1,4 +1,5 @@
 //! The table settings of cluster version 13: on-demand maxima, warm throughput, and the KMS key that `dev` describes.
+//! Version 14 adds the stream's retention.
 //!
 //! They are one JSON attribute of the [settings](TableSettings). Released clients omit it when they rewrite those, so
 //! the system group keeps the stored one unless a request has its own.
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::TableSettings;
 use crate::admission::{Capacity, Caps};
+use crate::derived::stream::{RETENTION_MICROS, RETENTION_MICROS_MIN};
 
 /// The largest on-demand maximum or warm throughput, in units a second.
 pub const THROUGHPUT_UNITS_MAX: u64 = 1_000_000;
@@ -23,6 +25,9 @@ pub struct ExtendedSettings {
     pub indexes: BTreeMap<String, Throughput>,
     /// The ARN for `SSEDescription`, or empty. Nothing is encrypted with it.
     pub kms_key: String,
+    /// How long the table's streams keep a record, unless that is 24 hours. Since cluster version 14.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream_retention_seconds: Option<u64>,
 }
 
 /// Of a table or global index. Each pair has read and write units a second; 0 is not set.
@@ -62,6 +67,16 @@ impl ExtendedSettings {
 }
 
 impl TableSettings {
+    /// How long the table's streams keep a record.
+    #[must_use]
+    pub fn stream_retention_micros(&self) -> u64 {
+        let seconds = self.extended.as_ref().and_then(|it| it.stream_retention_seconds);
+        seconds
+            .unwrap_or(u64::MAX)
+            .saturating_mul(1_000_000)
+            .clamp(RETENTION_MICROS_MIN, RETENTION_MICROS)
+    }
+
     /// The throughput settings of an index, or of the table itself.
     #[must_use]
     pub fn throughput(&self, index: Option<&str>) -> Throughput {

@@ -64,6 +64,12 @@ const STATUS: &str = "status";
 const TYPE: &str = "type";
 
 impl TableRecord {
+    /// The name in an encoded record, without decoding the rest.
+    #[must_use]
+    pub fn name_in(item: ItemRef<'_>) -> Option<&str> {
+        read_text(item.as_map(), NAME).ok()
+    }
+
     /// The record as it is stored.
     #[must_use]
     pub fn to_item(&self) -> Item {

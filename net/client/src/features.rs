@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use forebay_core::derived::stream::{RETENTION_MICROS, RETENTION_MICROS_MIN};
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::message::{
     ArchivedSettingsReply, ConfigureTableRequest, ConfigureTarget, DescribeSettingsRequest,
@@ -178,6 +179,33 @@ impl Table {
                 return Err(ClientError::Unknown { cause: UnknownCause::Timeout { waited } });
             }
         }
+    }
+
+    /// How long the table's streams keep a record.
+    pub async fn stream_retention(&self) -> Result<Duration, ClientError> {
+        Ok(Duration::from_micros(self.settings().await?.1.stream_retention_micros()))
+    }
+
+    /// Sets that time, from 10 seconds to the default of 24 hours. Older records are deleted. Needs cluster version 14.
+    pub async fn set_stream_retention(&self, retention: Duration) -> Result<(), ClientError> {
+        let [min, max] = [RETENTION_MICROS_MIN, RETENTION_MICROS].map(Duration::from_micros);
+        if !(min..=max).contains(&retention) {
+            return Err(invalid(
+                "a stream's retention is between 10 seconds and 24 hours".to_owned(),
+            ));
+        }
+        let seconds = (retention < max).then_some(retention.as_secs());
+        self.configure(|_, settings| {
+            settings.extended.get_or_insert_default().stream_retention_seconds = seconds;
+            Ok(())
+        })
+        .await?;
+        if self.stream_retention().await?.as_secs() != retention.as_secs() {
+            return Err(invalid(
+                "the cluster has not stored the retention; upgrade all its nodes".to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     pub(super) async fn describe_index(&self, name: &str) -> Result<IndexDescription, ClientError> {

@@ -89,6 +89,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use forebay_core::changes::Consumer;
 use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::message::{
     ArchivedListTablesReply, ArchivedTableReply, CreateTableRequest, DeleteTableRequest,
@@ -362,12 +363,14 @@ impl Client {
     /// Sends a Query or Scan that returns no items, once the partition's earlier writes are in its derived tables.
     async fn barrier<M: Request>(
         &self,
+        consumer: Consumer,
         place: Place,
         request: &M,
         deadline: Deadline,
     ) -> Result<Received, ClientError> {
         let Inner { cluster, config, .. } = &*self.inner;
-        let encode = |out: &mut SendBuf, correlation| append_barrier(out, correlation, request);
+        let encode =
+            |out: &mut SendBuf, correlation| append_barrier(out, correlation, consumer, request);
         let call = Call::new(&encode, M::KIND, true);
         Attempts::new(cluster, config, call, place, deadline)
             .run()

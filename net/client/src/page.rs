@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use forebay_core::changes::Consumer;
 use forebay_core::derived;
 use forebay_core::expression::{Condition, ExpressionError, Projection, SortKeyCondition};
 use forebay_core::item::{Item, Value};
@@ -38,7 +39,15 @@ enum Content {
     /// The rows of a stream table, each as an item with the binary attribute [`PAYLOAD`].
     Payloads,
     /// Nothing: see [`Client::barrier`](super::Client::barrier).
-    Barrier,
+    Barrier(Consumer),
+}
+
+fn consumer_of(index: &Index) -> Consumer {
+    if index.description().is_local {
+        Consumer::LocalIndexes
+    } else {
+        Consumer::Index(index.rows.description().id.0)
+    }
 }
 
 /// Where the next page begins. Opaque, but stable: it may be kept as bytes and used later by any
@@ -159,8 +168,8 @@ impl Options {
     }
 
     /// The options of the barrier before a read with these options.
-    fn barrier(&self) -> Options {
-        Options { content: Content::Barrier, timeout: self.timeout, ..Options::new() }
+    fn barrier(&self, consumer: Consumer) -> Options {
+        Options { content: Content::Barrier(consumer), timeout: self.timeout, ..Options::new() }
     }
 
     /// Asks for one page, in the words that the wanted consistency takes.
@@ -176,8 +185,8 @@ impl Options {
         Eventual<R>: Request,
     {
         let client = table.client();
-        let received = if self.content == Content::Barrier {
-            client.barrier(place, &read, deadline).await?
+        let received = if let Content::Barrier(consumer) = self.content {
+            client.barrier(consumer, place, &read, deadline).await?
         } else if self.consistent {
             client.call(place, &read, deadline).await?
         } else {
@@ -199,9 +208,10 @@ macro_rules! option_methods {
             self.index.map_or(self.table, |index| &index.rows)
         }
 
-        /// Waits until the indexes and the stream have the earlier writes of the table's partitions that this reads.
-        pub(super) async fn await_delivery(&self) -> Result<(), ClientError> {
-            let barrier = Self { index: None, options: self.options.barrier(), ..self.clone() };
+        /// Waits until the consumer has the earlier writes of the table's partitions that this reads.
+        pub(super) async fn await_delivery(&self, consumer: Consumer) -> Result<(), ClientError> {
+            let options = self.options.barrier(consumer);
+            let barrier = Self { index: None, options, ..self.clone() };
             let mut page = barrier.run(None).await?;
             while let Some(resume) = page.resume {
                 page = barrier.run(Some(&resume)).await?;
@@ -329,11 +339,11 @@ impl<'a> Query<'a> {
             if let Some(index) = self.index.filter(|_| self.options.consistent) {
                 if index.description().is_local {
                     Query { more_keys: Vec::new(), sort_key: None, ..self.clone() }
-                        .await_delivery()
+                        .await_delivery(consumer_of(index))
                         .await?;
                 } else {
-                    Scan { options: self.options.barrier(), ..self.table.scan() }
-                        .await_delivery()
+                    Scan { options: self.options.barrier(consumer_of(index)), ..self.table.scan() }
+                        .await_delivery(consumer_of(index))
                         .await?;
                 }
             }
@@ -452,9 +462,9 @@ impl<'a> Scan<'a> {
 
     async fn page(&self, resume: Option<&Resume>) -> Result<Page, ClientError> {
         let read = async {
-            if self.index.is_some() && self.options.consistent {
+            if let Some(index) = self.index.filter(|_| self.options.consistent) {
                 // A row's hash differs from its item's, so no segment narrows the barrier.
-                self.clone().segment(0, 1).await_delivery().await?;
+                self.clone().segment(0, 1).await_delivery(consumer_of(index)).await?;
             }
             self.run(resume).await
         };

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use forebay_core::changes::Consumer;
 use forebay_core::derived::stream::{
-    CLOCK_LAG_MICROS_MAX, Entry, Event, ITERATOR_LIFETIME_MICROS, RETENTION_MICROS, Record, Shard,
-    ShardId, records_key, shards_key,
+    CLOCK_LAG_MICROS_MAX, Entry, Event, Record, Shard, ShardId, iterator_lifetime_micros,
+    records_key, shards_key,
 };
 use forebay_core::derived::stream_table_name;
 use forebay_core::item::{Item, ItemRef, Value};
@@ -53,7 +54,7 @@ pub struct StreamRecord {
 
 /// Reads all shards of a stream, parents before their children, so each item's changes arrive in order.
 ///
-/// A follower that falls more than 24 hours behind may have missed records. [`Follower::next`] then always fails with
+/// A follower that falls further behind than the stream's retention may have missed records. [`Follower::next`] then always fails with
 /// [`ErrorCode::TooStale`], and a new follower continues at [`StreamStart::Oldest`]. It fails in the same way if
 /// the table was put back to before a record that it has returned.
 #[derive(Debug)]
@@ -68,6 +69,8 @@ pub struct Follower {
     open: BTreeSet<ShardId>,
     /// How far the cluster's time, by which records expire, is ahead of this machine's.
     offset_micros: i64,
+    /// The table's, when the follower started.
+    retention_micros: u64,
     /// Records up to this time had expired when the follower started.
     start_micros: u64,
     /// Every record up to this time was read, or is before the start.
@@ -85,7 +88,8 @@ impl Table {
         let no_stream = || format!("table {} has no stream; call set_stream_view", self.name());
         let now_micros = now_micros.unwrap_or_else(unix_micros);
         let offset_micros = now_micros.wrapping_sub(unix_micros()) as i64;
-        let start_micros = now_micros.saturating_sub(RETENTION_MICROS);
+        let retention_micros = settings.stream_retention_micros();
+        let start_micros = now_micros.saturating_sub(retention_micros);
         let mut follower = Follower {
             table: self.clone(),
             stream: stream.ok_or_else(|| invalid(no_stream()))?.created,
@@ -93,6 +97,7 @@ impl Table {
             positions: BTreeMap::new(),
             open: BTreeSet::new(),
             offset_micros,
+            retention_micros,
             start_micros,
             read_micros: if start == StreamStart::Latest { now_micros } else { start_micros },
             records: VecDeque::new(),
@@ -133,7 +138,7 @@ impl Follower {
                     && state.stream().is_none_or(|enabled| enabled.created != self.stream)
                 {
                     // The child of a recent split may not have delivered its shard yet.
-                    self.table.scan().await_delivery().await?;
+                    self.table.scan().await_delivery(Consumer::Stream).await?;
                     self.is_complete = true;
                 }
             }
@@ -145,7 +150,8 @@ impl Follower {
     /// Reads one page of each shard whose parent has ended. Returns whether any shard has not ended.
     async fn poll(&mut self) -> Result<bool, ClientError> {
         let mut read_micros = self.now_micros();
-        let horizon_micros = self.start_micros.max(read_micros.saturating_sub(RETENTION_MICROS));
+        let horizon_micros =
+            self.start_micros.max(read_micros.saturating_sub(self.retention_micros));
         let (shards, mut open) = (self.shards().await?, BTreeSet::new());
         self.check_not_trimmed()?;
         let is_listed = |id: &ShardId| shards.binary_search_by_key(id, |shard| shard.id).is_ok();
@@ -214,14 +220,18 @@ impl Follower {
     /// Fails if the stream may have deleted a record that was not read.
     fn check_not_trimmed(&self) -> Result<(), ClientError> {
         if self.now_micros().saturating_sub(self.read_micros)
-            <= RETENTION_MICROS + ITERATOR_LIFETIME_MICROS
+            <= self.retention_micros + iterator_lifetime_micros(self.retention_micros)
         {
             return Ok(());
         }
         let message = format!(
-            "the reader of table {}'s stream fell more than 24 hours behind, and may have missed records; start \
+            "the reader of table {}'s stream fell more than {} behind, and may have missed records; start \
              again at the oldest record",
-            self.table.name()
+            self.table.name(),
+            match self.retention_micros / 1_000_000 {
+                seconds @ ..7_200 => format!("{seconds} seconds"),
+                seconds => format!("{} hours", seconds / 3_600),
+            }
         );
         Err(ClientError::refused(ErrorCode::TooStale, message))
     }

@@ -4,12 +4,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use forebay_core::admission::Units;
+use forebay_core::changes::Consumer;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedNotLeaderReply, BUDGET_REPLY_VERSION, BUDGET_VERSION_OFFSET,
-    EVENTUAL_VERSION, ErrorCode, Kind, Message, PageBudget, PageContent, layout_of, split_consumed,
-    version_of,
+    EVENTUAL_VERSION, ErrorCode, Kind, Message, PageBudget, layout_of, split_consumed, version_of,
 };
 use forebay_core::routing;
 use rkyv::api::high::{HighSerializer, HighValidator, to_bytes_in};
@@ -97,10 +97,15 @@ pub(super) fn append(out: &mut SendBuf, correlation: u64, message: &impl Request
     frame::append(out, correlation, message);
 }
 
-/// Appends a Query or Scan for [`PageContent::Delivered`].
-pub(super) fn append_barrier<M: Request>(out: &mut SendBuf, correlation: u64, message: &M) {
+/// Appends a Query or Scan with a [`PageBudget::barrier`].
+pub(super) fn append_barrier<M: Request>(
+    out: &mut SendBuf,
+    correlation: u64,
+    consumer: Consumer,
+    message: &M,
+) {
     let start = frame::begin(out);
-    let budget = PageBudget { content: PageContent::Delivered, ..PageBudget::default() };
+    let budget = PageBudget::barrier(consumer);
     out.extend_from_slice(&budget.preamble());
     frame::archive(out, message);
     frame::seal(out, start, M::KIND as u16, M::VERSION + BUDGET_VERSION_OFFSET, correlation);

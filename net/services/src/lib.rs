@@ -1,26 +1,36 @@
 //! The background services. Each is a client of the shards, and keeps nothing durable of its own: it may die at any
-//! step, and two may run at once. None does I/O or reads a clock itself, so the simulator runs the same code as a node.
+//! step, and two may run at once. Only the canary does I/O or reads a clock itself, so the simulator runs the same code
+//! as a node. The crate's README shows what runs where.
 //!
 //! | module | job |
 //! |---|---|
-//! | `indexes` | indexes, streams and TTL |
+//! | `indexes` | delivers changes to indexes and streams; backfills and verifies indexes |
+//! | `streams` | the rows of stream tables |
+//! | `ttl` | deletes expired items, tombstones and old stream records |
 //! | `global_tables` | replicates global tables to other regions, and verifies them |
 //! | `transactions` | on every node: commits or aborts the transactions that were abandoned in its partitions |
 //! | [`archiver`] | moves change feeds into the archive, and maintains it |
 //! | [`backup`] | serves backup calls, and restores tables |
-//! | `runtime` | the client of the cluster that they share |
+//! | `verification` | spreads the verification of indexes and regions over the partitions' leaders |
+//! | [`canary`] | measures availability as clients see it |
+//! | `runtime` | what they share: the client of the cluster, the [`scheduler`] and the [`supervisor`] |
 #![forbid(unsafe_code)]
 
 pub mod archiver;
 pub mod backup;
+pub mod canary;
 mod global_tables;
 mod indexes;
 mod runtime;
+mod streams;
 mod transactions;
+mod ttl;
+mod verification;
 
 pub use global_tables::PeerStats;
 pub use indexes::coordinator::{Coordinator, CoordinatorOptions, CoordinatorStats, IndexStats};
 pub use indexes::pump::{Pump, PumpOptions, PumpStats, TableStats};
 pub use runtime::cluster::Transport;
 pub use runtime::{CallError, ClusterError, Reply, Request};
+pub use runtime::{scheduler, supervisor};
 pub use transactions::{Recovery, RecoveryOptions, RecoveryStats};

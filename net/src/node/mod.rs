@@ -423,6 +423,12 @@ impl Node {
         self.roles.lock().unwrap_or_else(PoisonError::into_inner).extend(roles);
     }
 
+    /// The roles that it shows.
+    #[must_use]
+    pub fn roles(&self) -> Vec<Arc<dyn RoleSource>> {
+        self.roles.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// The operator port, if there is one.
     #[must_use]
     pub fn control(&self) -> Option<&ControlServer> {

@@ -6,9 +6,11 @@
 //! [`Kind::Admin`]: forebay_core::message::Kind::Admin
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use forebay_core::admission::Capacity;
+use forebay_core::keyring::KeyId;
 use forebay_core::message::{AdminRequest, ArchivedAdminReply, Kind};
 use forebay_core::routing::{PartitionRecord, Separator};
 use forebay_core::version::ClusterVersion;
@@ -98,6 +100,8 @@ pub enum AdminCommand {
     },
     /// How much is there to do at your shard?
     Load,
+    /// To shard 0: lists the node's background jobs.
+    Jobs,
     /// What is used of this table at your shard?
     Heat {
         /// Its name.
@@ -188,8 +192,12 @@ pub struct KeyList {
     pub revision: u64,
     /// How long ago the system group's leader confirmed it.
     pub age_millis: u64,
-    /// None if the caller has this revision.
+    /// None if the caller has this revision, or the leader cannot unwrap the secrets.
     pub keys: Option<Vec<AccessKey>>,
+    /// What such a leader can still tell: a revision, and the ids of its keys. The keys of earlier revisions that are
+    /// not among them were revoked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remaining: Option<(u64, BTreeSet<String>)>,
     /// All nodes' drives are encrypted. It changes only with the revision.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drives_encrypted: bool,
@@ -202,8 +210,20 @@ impl KeyList {
             revision,
             age_millis: 0,
             keys: (known != Some(revision)).then(|| keys.to_vec()),
+            remaining: None,
             drives_encrypted: false,
         }
+    }
+
+    /// Like [`KeyList::since`], for keys whose secrets are wrapped.
+    pub(crate) fn without_secrets(
+        known: Option<u64>,
+        revision: u64,
+        keys: &[AccessKey],
+    ) -> KeyList {
+        let ids = keys.iter().map(|key| key.info.id.clone());
+        let remaining = (known != Some(revision)).then(|| (revision, ids.collect()));
+        KeyList { remaining, ..KeyList::since(Some(revision), revision, keys) }
     }
 
     /// None if the frame is anything else, such as an error.
@@ -251,6 +271,9 @@ pub struct NodeDescription {
     /// node's.
     #[serde(default)]
     pub began_alone: bool,
+    /// The ids of the keys in its key file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cluster_keys: Vec<KeyId>,
 }
 
 /// What one node knows of another, or of itself.
@@ -601,6 +624,8 @@ pub enum AdminAnswer {
     Heat(TableHeat),
     /// To [`AdminCommand::Load`].
     Load(ShardLoad),
+    /// To [`AdminCommand::Jobs`]: JSON, as the node's services have published it.
+    Jobs(String),
     /// To [`AdminCommand::Moves`].
     Moves(MovesStatus),
     /// To [`KeyCommand::List`].

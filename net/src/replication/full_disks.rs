@@ -125,6 +125,12 @@ impl Replication {
         }
     }
 
+    /// Whether any peer has a full disk.
+    #[must_use]
+    pub fn knows_full_peer(&self) -> bool {
+        !self.members.full_disks.peers.is_empty()
+    }
+
     /// Whether another member of the group has a full disk.
     #[must_use]
     pub fn has_full_peer(&self, group: GroupOrdinal) -> bool {

@@ -58,7 +58,9 @@ impl Replication {
         if now < self.quorum_loss.look_at {
             return;
         }
-        self.quorum_loss.look_at = now + LOOK_NANOS;
+        // The check reads every member.
+        self.quorum_loss.look_at =
+            now + LOOK_NANOS.max(u64::from(self.places()) * Nanos::PER_MILLI);
         let here =
             self.members.statuses().filter(|status| !status.serves && status.leader.is_none());
         let groups = here.filter(|status| self.has_lost_quorum(status.ordinal, now)).count();

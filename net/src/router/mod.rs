@@ -192,7 +192,7 @@ impl Router {
     }
 
     /// Configures the DynamoDB API, which is served on the thread's second listener.
-    fn serve_dynamodb(&mut self, config: &DynamoDbConfig) {
+    pub fn serve_dynamodb(&mut self, config: &DynamoDbConfig) {
         self.http.options = forebay_dynamodb::Options {
             accepts_encryption: config.is_dev,
             starts_archive: config.is_dev,

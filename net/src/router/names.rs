@@ -29,11 +29,12 @@ struct Entry {
 }
 
 impl Entry {
-    fn completion(self) -> Completion {
-        match self.derived {
-            Some(derived) => Completion::Derived(self.record, derived),
-            None if self.index_keys.is_empty() => Completion::Table(self.record),
-            None => Completion::Indexed(self.record, self.index_keys),
+    fn completion(&self) -> Completion {
+        let record = Arc::clone(&self.record);
+        match &self.derived {
+            Some(derived) => Completion::Derived(record, Arc::clone(derived)),
+            None if self.index_keys.is_empty() => Completion::Table(record),
+            None => Completion::Indexed(record, Arc::clone(&self.index_keys)),
         }
     }
 }
@@ -48,20 +49,26 @@ pub(super) struct Names {
 
 impl Names {
     /// Takes in a record from MemDS. None if the bytes are no record.
-    fn learn(&mut self, bytes: &[u8]) -> Option<Entry> {
-        if let Some(entry) = self.last.iter().flatten().find(|last| *last.bytes == *bytes) {
-            return Some(entry.clone());
+    fn learn(&mut self, bytes: &[u8]) -> Option<&Entry> {
+        let is_same = |entry: &Entry| *entry.bytes == *bytes;
+        if let Some(at) = self.last.iter().position(|last| last.as_ref().is_some_and(is_same)) {
+            return self.last[at].as_ref();
         }
         let item = ItemRef::validate(bytes).ok()?;
-        let record = TableRecord::from_item(item).ok()?;
-        let entry = match self.tables.get(&record.name).filter(|known| *known.bytes == *bytes) {
-            Some(known) => known.clone(),
-            None => Entry {
-                bytes: bytes.into(),
-                record: Arc::new(record),
-                index_keys: IndexKey::read_all(item).ok()?.into(),
-                derived: Derived::from_item(item).ok()?.map(Arc::new),
-            },
+        let entry = match self.tables.get(TableRecord::name_in(item)?) {
+            Some(known) if is_same(known) => known.clone(),
+            _ => self.replace(item)?,
+        };
+        Some(self.last[usize::from(entry.derived.is_some())].insert(entry))
+    }
+
+    /// Decodes and caches a record that is new or has changed.
+    fn replace(&mut self, item: ItemRef<'_>) -> Option<Entry> {
+        let entry = Entry {
+            bytes: item.bytes().into(),
+            record: Arc::new(TableRecord::from_item(item).ok()?),
+            index_keys: IndexKey::read_all(item).ok()?.into(),
+            derived: Derived::from_item(item).ok()?.map(Arc::new),
         };
         self.forget(&entry.record.name);
         if self.tables.len() >= NAMES_MAX {
@@ -70,7 +77,6 @@ impl Names {
         if entry.record.status != TableStatus::Deleting {
             self.tables.insert(entry.record.name.clone(), entry.clone());
         }
-        self.last[usize::from(entry.derived.is_some())] = Some(entry.clone());
         Some(entry)
     }
 
@@ -106,7 +112,7 @@ impl Router {
             known: None,
         };
         if let Some(entry) = self.names.tables.get(name) {
-            self.http.complete(&caller, entry.clone().completion());
+            self.http.complete(&caller, entry.completion());
         } else {
             let Some(slot) = self.begin(caller, &[]) else { return };
             let request = self.requests.at(slot);

@@ -37,10 +37,15 @@ impl Shard {
         };
         let control_at = self.run_control_plane(now);
         self.serve_unpaused_connections(now);
-        let queues_at = earliest([self.groups.load_new_queues(), self.resume_queue_waits()]);
+        let sweeps_at = self.groups.check_sweeps();
+        let queues_at = earliest([
+            self.groups.load_new_queues(),
+            self.groups.tidy_logs(),
+            self.resume_queue_waits(),
+        ]);
         let locks_at = self.resume_lock_waits();
         let store_at = self.write_proposals(now, fx);
-        fx.wake_at = earliest([store_at, control_at, fence_at, queues_at, locks_at]);
+        fx.wake_at = earliest([store_at, control_at, fence_at, sweeps_at, queues_at, locks_at]);
         self.run_again_if_work_remains(now, fx);
         self.stop_if_drained(now, fx);
         self.end_replicating(now, fx);
@@ -87,13 +92,18 @@ impl Shard {
         for event in events.drain(..) {
             match event {
                 Event::Applied(group, slot) => {
-                    self.groups.stir(group);
+                    self.groups.notify_followers(group);
+                    self.groups.queues.has_news |= self.control.system.group == Some(group);
+                    self.groups.tidy_soon(group);
                     self.resume_all(Wait::Chosen(Mark::Slot(group, slot, self.groups.term(group))));
                 }
                 Event::Leads(group) => {
                     self.groups.queues.unloaded.push(group);
+                    self.groups.watch.touched.insert(group);
                     self.groups.tables.follow(&self.groups.store, group);
                     self.control.leadership_changed(group);
+                    self.items.metering.leadership_changed(&self.groups, group);
+                    self.groups.feed_news.note(group, self.groups.now);
                     self.groups.context.metrics.leads_won.add(1);
                     if self.control.system.group == Some(group) {
                         self.control.system.forget();
@@ -101,6 +111,7 @@ impl Shard {
                 }
                 Event::StepsDown(group) => {
                     self.control.leadership_changed(group);
+                    self.items.metering.leadership_changed(&self.groups, group);
                     self.groups.context.metrics.leads_lost.add(1);
                     self.on_step_down(group);
                 }
@@ -270,7 +281,7 @@ impl Shard {
     /// turn's changes become visible even if the shard then goes idle.
     fn publish_metrics(&mut self, now: Nanos, fx: &mut Effects) {
         self.observe();
-        if !self.published_at(now) {
+        if !self.published_at(now) || self.observer.owes_walk {
             fx.wake_at = earliest([fx.wake_at, Some(self.observer.publish_at)]);
         }
     }

@@ -83,6 +83,11 @@ impl SystemState {
         }
     }
 
+    /// Whether a deletion waits for the archive that is not among the sorted `known` ones.
+    pub(crate) fn has_other_deletion(&self, known: &[u64]) -> bool {
+        self.unflushed.keys().any(|table| known.binary_search(&table.0).is_err())
+    }
+
     /// **Rule (drain).** Shortens the retention once no node's configuration has a longer one.
     pub(crate) fn note_archiver(
         &mut self,

@@ -2,16 +2,19 @@
 //!
 //! A key becomes active when it is the last in every node's key file, so no node writes what another cannot read.
 //! Secrets are wrapped as their items are written, and unwrapped as they are loaded. A leader that lacks the key keeps
-//! them wrapped: it can list and remove them, but neither send nor add any.
+//! them wrapped: it can list and remove them, but neither send nor add any. It transfers its leadership if it can.
 
+use forebay_core::ids::ShardId;
 use forebay_core::keyring::{KeyId, Keyring, is_wrapped};
+use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use super::SystemState;
 use super::keys::AccessKeys;
 use super::pairings::Pairings;
-use super::protocol::{EncryptionReport, EncryptionState};
+use super::protocol::{ArchiverReport, EncryptionReport, EncryptionState};
+use super::topology::peer_of;
 
 const KEY_MISSING: &str = "the system group's leader lacks the cluster key of the stored secrets; add it to the node's \
                            key file, and restart the node (see `forebay admin encryption`)";
@@ -88,6 +91,14 @@ impl SystemState {
         let of_regions =
             self.pairings.peers.values().flat_map(|it| &it.tls).map(|it| it.key.as_str());
         if of_keys.chain(of_regions).any(is_wrapped) { Err(KEY_MISSING.to_owned()) } else { Ok(()) }
+    }
+
+    /// The shard that should lead instead, because its node has the active key and this one does not.
+    pub(crate) fn successor_with_key(&self, report: &ArchiverReport) -> Option<Peer> {
+        let key = self.access_keys.cluster_key?;
+        let place = self.topology.as_ref()?.place_of(&report.node_id)?;
+        (report.encryption.keys.contains(&key) && !self.encryption.keys.ids().contains(&key))
+            .then(|| peer_of(place, ShardId(0)))
     }
 
     /// Fails if a new secret would reach the WAL unwrapped, although a node has a key.

@@ -22,6 +22,7 @@ use forebay_core::table::{
 use forebay_core::time::Nanos;
 
 use super::{Chosen, NewTable, NotStored, SystemState};
+use crate::journal::Journal;
 
 const RETRY_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// A derived table begins with its base table's number of partitions, up to this. It splits as it grows.
@@ -40,11 +41,16 @@ pub(super) struct Deriving {
     retry_at: Option<Nanos>,
     /// Odd, so that it is never 0.
     generation: u64,
+    journal: Journal<TableId>,
 }
 
 impl Deriving {
     pub(super) fn new(random_seed: u64) -> Deriving {
-        Deriving { generation: random_seed | 1, ..Deriving::default() }
+        Deriving {
+            generation: random_seed | 1,
+            journal: Journal::new(random_seed),
+            ..Deriving::default()
+        }
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -66,6 +72,7 @@ impl Deriving {
             None => return,
         };
         self.listed.insert(id);
+        self.journal.note(id);
         // A full disk cancels a derived table's creation. Beginning it again at once would flood the log.
         if base == id || !self.waiting.contains(&base) {
             self.due.insert(base);
@@ -76,7 +83,9 @@ impl Deriving {
     /// Notes that a table is gone.
     pub(super) fn forget(&mut self, id: TableId, settings: &TableSettings) {
         self.note(id, settings);
-        self.listed.remove(&id);
+        if self.listed.remove(&id) {
+            self.journal.remove(id);
+        }
         if let Some(derived) = &settings.derived {
             self.by_base.remove(&(TableId(derived.table), id));
         }
@@ -104,10 +113,17 @@ impl SystemState {
     /// Those of them that are active and not being restored, by ascending id.
     pub(crate) fn listed_after(&self, id: TableId) -> impl Iterator<Item = TableId> {
         let listed = self.deriving.listed.range((Bound::Excluded(id), Bound::Unbounded)).copied();
-        listed.filter(|id| {
-            self.table(*id).is_some_and(|it| it.status == TableStatus::Active)
-                && !self.is_restoring(*id)
-        })
+        listed.filter(|id| self.is_usable(*id))
+    }
+
+    /// Whether the table is active, and not being restored.
+    pub(crate) fn is_usable(&self, id: TableId) -> bool {
+        self.table(id).is_some_and(|it| it.status == TableStatus::Active) && !self.is_restoring(id)
+    }
+
+    /// The changes of derived tables, and of tables that have or had features.
+    pub(crate) fn journal(&self) -> &Journal<TableId> {
+        &self.deriving.journal
     }
 
     /// Stores the coordinator's report. The settings keep their revision, so that no user's update conflicts with it.

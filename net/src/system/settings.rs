@@ -54,6 +54,9 @@ impl SystemState {
     }
 
     fn check_stores(&self, settings: &TableSettings) -> Result<(), NotStored> {
+        if settings.extended.as_ref().is_some_and(|it| it.stream_retention_seconds.is_some()) {
+            return self.check_version(ClusterVersion::CHANGE_LOG);
+        }
         let mut indexes = settings.features.indexes.iter();
         if settings.extended.is_some() || indexes.any(|it| it.schema.is_multi_attribute()) {
             return self.check_version(ClusterVersion::EXTENDED_SETTINGS);

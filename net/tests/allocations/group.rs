@@ -103,6 +103,8 @@ struct Bench {
     on_their_way: Vec<(usize, ConnId, SendBuf)>,
     /// Frames for clients of the last steps, one after another.
     replies: SendBuf,
+    /// Sends between nodes so far, and their bytes.
+    link_traffic: (usize, usize),
 }
 
 fn address(port: u16, place: usize) -> SocketAddr {
@@ -194,6 +196,7 @@ impl Bench {
             wires: Vec::new(),
             on_their_way: Vec::with_capacity(1024),
             replies,
+            link_traffic: (0, 0),
         };
         for node in &mut bench.nodes {
             (0..CONNECTIONS).for_each(|slot| node.shard.connected(client(slot), 0, None, now));
@@ -226,6 +229,7 @@ impl Bench {
         for (from, conn, buf) in std::mem::take(&mut self.on_their_way) {
             match self.other_end((from, conn)) {
                 Some((to, there)) => {
+                    self.link_traffic = (self.link_traffic.0 + 1, self.link_traffic.1 + buf.len());
                     let Node { shard, fx, .. } = &mut self.nodes[to];
                     watched(|| shard.received(there, &buf, now, fx));
                 }
@@ -386,4 +390,16 @@ fn a_warm_group_of_three_puts_without_allocating() {
         let others = OTHER_ALLOCATIONS_MAX + checkpoints * ALLOCATIONS_PER_CHECKPOINT_MAX;
         assert!(*made <= others, "{passes:?}");
     }
+}
+
+#[test]
+fn a_batch_of_puts_takes_three_sends_for_each_follower() {
+    let mut bench = Bench::new();
+    let (table, leader) = bench.create_table();
+    bench.link_traffic = (0, 0);
+    run(&mut bench, leader, &puts(table));
+    let ((sends, bytes), batches) = (bench.link_traffic, KEYS.div_ceil(CONNECTIONS as usize));
+    // Accept, Accepted and Chosen. Rounding down leaves out the heartbeats.
+    assert_eq!(sends / batches, 6, "{sends} sends of {bytes} bytes for {batches} batches");
+    assert!(bytes / KEYS <= 400, "{} bytes for each Put", bytes / KEYS);
 }

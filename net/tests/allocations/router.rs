@@ -1,28 +1,41 @@
-//! A warm router allocates nothing for a Put or a Get, its questions to MemDS and their answers included.
+//! A warm router allocates nothing for a Put or a Get, its questions to MemDS and their answers included. A
+//! request of the DynamoDB API costs a fixed number of allocations and messages.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
-use forebay_core::item::Item;
+use forebay_core::item::{Item, ItemRef};
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
-    ArchivedLookupRequest, DescribeNodeReply, GetReply, GetRequest, Kind, LookupReply, PutRequest,
-    ReturnValues, RouteAnswer, WriteReply,
+    AdminReply, ArchivedLookupRequest, DescribeNodeReply, GetReply, GetRequest, Kind, LookupReply,
+    PutRequest, Question, ReturnValues, RouteAnswer, WriteReply,
 };
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableStatus};
 use forebay_core::time::Nanos;
+use forebay_dynamodb::auth::{AccessKey, KeyInfo, Rights, signed_request};
 use forebay_net::frame::{self, Frame};
 use forebay_net::machine::{ConnId, Effects, Machine, SendBuf};
-use forebay_net::router::{Router, RouterContext};
+use forebay_net::replication::{AdminAnswer, KeyList};
+use forebay_net::router::{DynamoDbConfig, Router, RouterContext};
 
 use crate::counting::{allocations, watched};
 
 const CLIENTS: u32 = 8;
 const TABLE: u64 = 7;
+/// Requests of the DynamoDB API alternate between these names.
+const NAMES: [&str; 3] = ["table", "second", "third"];
+
+fn access_key() -> AccessKey {
+    let all = vec!["*".to_owned()];
+    let rights = Rights { read: all.clone(), write: all, admin: Vec::new() };
+    let (id, name) = ("FBAKTESTTESTTESTTEST".to_owned(), "app".to_owned());
+    let info = KeyInfo { id, name, created_unix_seconds: 0, rights };
+    AccessKey { info, secret: "0123456789012345678901234567890123456789".into() }
+}
 
 fn shard() -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], 4700))
@@ -30,15 +43,21 @@ fn shard() -> SocketAddr {
 
 /// What a node or a MemDS server answers.
 struct Cluster {
-    table: Vec<u8>,
+    tables: [Vec<u8>; 3],
     partition: Vec<u8>,
+    /// The response to every Get.
+    item: Option<Vec<u8>>,
+    /// Puts and Gets so far.
+    requests: usize,
+    /// Lookups of keys and names so far.
+    lookups: usize,
 }
 
 impl Cluster {
     fn new() -> Cluster {
-        let table = TableRecord {
+        let table = |name: &str| TableRecord {
             id: TableId(TABLE),
-            name: "table".to_owned(),
+            name: name.to_owned(),
             schema: KeySchema::partition_only("pk", KeyType::S),
             hash_seed: [3; 16],
             status: TableStatus::Active,
@@ -56,11 +75,12 @@ impl Cluster {
             members: ConfigurationAt { slot: Slot(1), configuration: configuration.expect("one") },
             addresses: vec![Some(shard())],
         };
-        let table = table.to_item().to_bytes().expect("small");
-        Cluster { table, partition: partition.to_bytes() }
+        let tables = NAMES.map(|name| table(name).to_item().to_bytes().expect("small"));
+        Cluster { tables, partition: partition.to_bytes(), item: None, requests: 0, lookups: 0 }
     }
 
-    fn answer(&self, frame: &Frame<'_>, out: &mut SendBuf) {
+    fn answer(&mut self, frame: &Frame<'_>, out: &mut SendBuf) {
+        self.requests += usize::from([Kind::Put as u16, Kind::Get as u16].contains(&frame.kind));
         match Kind::from_wire(frame.kind).expect("a request") {
             Kind::DescribeNode => {
                 let (node_id, shards) = ([1; 16], Vec::new());
@@ -68,17 +88,34 @@ impl Cluster {
                 frame::append(out, frame.correlation, &reply);
             }
             Kind::Put => frame::append(out, frame.correlation, &WriteReply { attributes: None }),
-            Kind::Get => frame::append(out, frame.correlation, &GetReply { item: None }),
+            Kind::Get => {
+                frame::append(out, frame.correlation, &GetReply { item: self.item.as_deref() })
+            }
             Kind::Lookup => {
                 let request = frame.message::<ArchivedLookupRequest<'_>>().expect("questions");
-                let answer = |empty| RouteAnswer {
-                    state: 0,
-                    leader: 0,
-                    table: &self.table,
-                    partition: if empty { &[] } else { &self.partition },
-                };
-                let answers = request.questions.iter().map(|asked| answer(asked.key.is_empty()));
+                self.lookups += request.questions.iter().filter(|it| !it.key.is_empty()).count();
+                let answers = request.questions.iter().map(|asked| {
+                    let named = NAMES.iter().position(|name| name.as_bytes() == asked.key.get());
+                    let has_no_key = asked.key.is_empty() || asked.table == Question::BY_NAME;
+                    RouteAnswer {
+                        state: 0,
+                        leader: 0,
+                        table: &self.tables[named.unwrap_or(0)],
+                        partition: if has_no_key { &[] } else { &self.partition },
+                    }
+                });
                 frame::append(out, frame.correlation, &LookupReply { answers: answers.collect() });
+            }
+            Kind::Admin => {
+                let list = KeyList {
+                    revision: 1,
+                    age_millis: 0,
+                    keys: Some(vec![access_key()]),
+                    remaining: None,
+                    drives_encrypted: false,
+                };
+                let answer = serde_json::to_vec(&AdminAnswer::Keys(list)).expect("plain data");
+                frame::append(out, frame.correlation, &AdminReply { answer: &answer });
             }
             kind => panic!("{kind:?}"),
         }
@@ -97,7 +134,8 @@ struct Bench {
 }
 
 impl Bench {
-    fn new() -> Bench {
+    /// Clients connect to this listener: 0 is the native protocol's, and 1 the DynamoDB API's.
+    fn new(listener: usize) -> Bench {
         let memds = (1..3).map(|host| SocketAddr::from(([10, 0, 1, host], 4600))).collect();
         let router = Router::new(RouterContext {
             node_id: [1; 16],
@@ -113,7 +151,7 @@ impl Bench {
         let cluster = Cluster::new();
         let mut bench = Bench { router, cluster, fx, now, coming, replies: 0, next: CLIENTS };
         (0..CLIENTS).for_each(|slot| {
-            bench.router.connected(ConnId { slot, generation: 1 }, 0, None, bench.now);
+            bench.router.connected(ConnId { slot, generation: 1 }, listener, None, bench.now);
         });
         (0..10).for_each(|_| bench.turn());
         bench
@@ -132,6 +170,10 @@ impl Bench {
         }
         for (conn, buf) in self.fx.send.drain(..) {
             let (mut at, mut out) = (0, SendBuf::new());
+            if buf.starts_with(b"HTTP/") {
+                assert!(buf.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&buf));
+                (at, self.replies) = (buf.len(), self.replies + 1);
+            }
             while let Some(frame) = frame::split(&buf[at..]).expect("whole frames") {
                 match conn.slot < CLIENTS {
                     true => self.replies += 1,
@@ -195,9 +237,66 @@ fn frames(gets: bool) -> Vec<SendBuf> {
 
 #[test]
 fn a_warm_router_passes_puts_and_gets_on_without_allocating() {
-    let mut bench = Bench::new();
+    let mut bench = Bench::new(0);
     let (puts, gets) = (frames(false), frames(true));
     let rounds: Vec<_> = (0..4).map(|_| (bench.run(&puts), bench.run(&gets))).collect();
     assert!(rounds[0].0 > 0, "the allocator counts");
     assert_eq!(rounds[3], (0, 0), "{rounds:?}");
+}
+
+/// Allocations for each signed PutItem and GetItem of an item with so many attributes: text, numbers and binaries.
+fn api_allocations(attributes: usize) -> [u64; 2] {
+    const REQUESTS: usize = 960;
+    let mut bench = Bench::new(1);
+    bench.router.serve_dynamodb(&DynamoDbConfig {
+        listen: shard(),
+        may_move: false,
+        enforce_capacity: false,
+        is_dev: false,
+        is_like_local: false,
+        allowed_origins: Vec::new(),
+        https: None,
+    });
+    let item = (1..attributes).fold(Item::new().with("pk", "a"), |item, n| match n % 3 {
+        0 => item.with(format!("a{n}"), "x".repeat(150)),
+        1 => item.with(format!("a{n}"), vec![7_u8; 150]),
+        _ => item.with(format!("a{n}"), n as u64),
+    });
+    let item = bench.cluster.item.insert(item.to_bytes().expect("valid"));
+    let put = format!(r#""Item":{}"#, forebay_dynamodb::item_to_json(ItemRef::trusted(item)));
+    let (key, now) = (access_key(), std::time::UNIX_EPOCH.elapsed().expect("later").as_secs());
+    [("PutItem", &*put), ("GetItem", r#""Key":{"pk":{"S":"a"}}"#)].map(|(operation, member)| {
+        let request = |name: &&str| {
+            let (body, mut out) = (format!(r#"{{"TableName":"{name}",{member}}}"#), SendBuf::new());
+            let signed = signed_request("db", operation, &body, (&key.info.id, &key.secret), now);
+            out.extend_from_slice(signed.as_bytes());
+            out
+        };
+        let requests = Vec::from_iter(NAMES.iter().cycle().take(REQUESTS).map(request));
+        let mut pass = |requests: &[SendBuf]| {
+            let before = allocations();
+            (bench.cluster.requests, bench.cluster.lookups) = (0, 0);
+            bench.run(requests);
+            // The last lookups wait for their batch.
+            bench.now = bench.now + 5 * Nanos::PER_MILLI;
+            (0..10).for_each(|_| bench.turn());
+            (allocations() - before, bench.cluster.requests, bench.cluster.lookups)
+        };
+        // The access keys arrive, and then the routes.
+        pass(&[]);
+        pass(&requests);
+        let (made, to_shards, lookups) = pass(&requests);
+        // Two MemDS servers get the name and the key.
+        assert_eq!((to_shards, lookups), (REQUESTS, 4 * REQUESTS), "{operation}");
+        made / REQUESTS as u64
+    })
+}
+
+#[test]
+fn a_signed_request_costs_one_message_to_a_shard_and_no_allocation_per_attribute() {
+    // With ten times the attributes, a few buffers of a PutItem grow by doubling.
+    for (attributes, put_max) in [(10, 32), (100, 36)] {
+        let [put, get] = api_allocations(attributes);
+        assert!(put <= put_max && get <= 28, "{attributes} attributes: {put} and {get}");
+    }
 }

@@ -1,5 +1,8 @@
 //! A partition's change feed, replayed from nothing, gives the partition's items.
 
+mod shared;
+mod surveys;
+
 use std::collections::BTreeMap;
 
 use forebay_core::digest::Digest;
@@ -215,6 +218,21 @@ fn neither_a_copy_nor_a_reader_gets_ahead_of_a_write_in_flight() {
     rig.sim.wait(rig.client, copy);
     rig.replay(&mut replayed);
     assert_eq!(replayed.items, rig.items);
+}
+
+#[test]
+fn timestamps_rise_across_the_split_of_a_stopped_feed() {
+    let (mut rig, begin) = (Rig::new(3), FeedCommand::Begin { budget_bytes: BUDGET_BYTES });
+    let time_micros = rig.command(begin).head.time_micros + 86_400_000_000;
+    rig.command(FeedCommand::Raise { time_micros });
+    let stopped = rig.command(FeedCommand::Stop { discard: true }).head;
+    rig.checkpoint();
+    let now = rig.sim.now;
+    rig.sim.hosts[0].shard.split(GroupId(rig.group), Separator::before_hash(1 << 63), now).unwrap();
+    rig.write_randomly(20);
+    let listed = rig.call(FeedRequest::List).partitions;
+    rig.group = listed.iter().map(|it| it.group).find(|it| *it != rig.group).unwrap();
+    assert!(rig.command(begin).head.time_micros > stopped.time_micros);
 }
 
 #[test]

@@ -7,10 +7,10 @@ use std::task::{Context, Poll, Waker};
 use forebay_core::changes::{BaseConfig, Config, Limits};
 use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{
-    AdminReply, AdminRequest, ChangeReply, ChangeRequest, ErrorCode, FeedRequest, PartitionRequest,
-    list_feeds, list_queues,
+    AdminReply, AdminRequest, ChangeReply, ChangeRequest, ErrorCode, FeedRequest, JournalCursor,
+    JournalPage, PartitionRequest, list_feeds, list_queues,
 };
-use forebay_core::table::{Stream, StreamView, to_json};
+use forebay_core::table::{Stream, StreamView, from_json, to_json};
 use forebay_net::frame::{self, SendBuf};
 use forebay_net::replication::{AdminAnswer, AdminCommand};
 
@@ -74,17 +74,26 @@ fn queues_that_exceed_a_frame_are_listed_in_pages() {
     }
 }
 
+/// The next page of the shard's journal, and the groups whose status it has.
+fn follow(sim: &mut Sim, client: Client, cursor: JournalCursor) -> (JournalPage, Vec<u64>) {
+    let reply = change(sim, client, &ChangeRequest::Follow(cursor)).unwrap();
+    (from_json(&reply.records[0]).unwrap(), reply.partitions.iter().map(|it| it.group).collect())
+}
+
 #[test]
-fn a_watch_leaves_what_does_not_fit_to_the_next() {
+fn a_follower_gets_all_queues_in_pages_and_then_only_changes() {
     let (mut sim, client, table, mut groups) = large_queues(12);
-    for number in 0..200 {
-        sim.call(client, &put(table, &bytes(&item(&number.to_string(), 0))));
-    }
+    let mut cursor = JournalCursor::default();
     while !groups.is_empty() {
-        let page = change(&mut sim, client, &ChangeRequest::Watch).unwrap().partitions;
-        assert!((1..=5).contains(&page.len()), "{}", page.len());
-        assert!(page.iter().all(|it| groups.remove(&it.group)));
+        let (page, listed) = follow(&mut sim, client, cursor);
+        assert!((1..=5).contains(&listed.len()), "{listed:?}");
+        assert!(listed.iter().all(|it| groups.remove(it)));
+        cursor = page.cursor;
     }
+    sim.call(client, &put(table, &bytes(&item("a", 0))));
+    let (page, listed) = follow(&mut sim, client, cursor);
+    assert_eq!((page.changed.len(), listed.len()), (1, 0));
+    assert_eq!(follow(&mut sim, client, cursor).0, page, "a lost response is repeated");
 }
 
 #[test]

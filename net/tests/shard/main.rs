@@ -27,6 +27,7 @@
 //! | `workload` | seeded random work against a model, with crashes in between |
 
 mod audit;
+mod checks;
 mod cluster;
 mod fair;
 mod feeds;
@@ -48,6 +49,7 @@ mod routes;
 mod shell;
 mod slices;
 mod splits;
+mod sweeps;
 mod throughput;
 mod transactions;
 mod unable;

@@ -13,7 +13,7 @@ use forebay_core::message::transact::{
 };
 use forebay_core::message::{
     BatchOperation, ChangeReply, ChangeRequest, ErrorCode, FeedCommand, FeedRequest,
-    PartitionRequest, PutRequest,
+    PartitionRequest, PutRequest, Survey, SurveyScope,
 };
 use forebay_core::routing::Separator;
 use forebay_core::table::{Stream, StreamView, TableDescription, to_json};
@@ -379,7 +379,15 @@ fn feeds_give_both_writes_one_time_and_stay_open_until_they_have_them() {
     command(&mut bank, FeedCommand::Begin { budget_bytes: 1 << 20 });
     let open = bank.stopped_transfer("rent", 2);
     command(&mut bank, FeedCommand::Tick);
+    let has_locks = |bank: &mut Bank| {
+        let request = FeedRequest::Survey { scope: SurveyScope::Standings, from: 0 };
+        let Reply::Feed(reply) = bank.sim.call(bank.client, &request) else { panic!("no survey") };
+        let survey: Survey = serde_json::from_slice(&reply.records).unwrap();
+        survey.standings.iter().any(|it| it.has_locks)
+    };
+    assert!(has_locks(&mut bank));
     bank.commit(open, false);
+    assert!(!has_locks(&mut bank));
     command(&mut bank, FeedCommand::Tick);
 
     let commit_times = groups.map(|group| {

@@ -1,6 +1,6 @@
 //! [`Archive`]: the handle through which every other module reads and writes checked objects.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
-use crate::format::{FormatError, Keys};
+use crate::format::{FormatError, Heartbeats, Keys};
 use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
 use crate::objects::{Entry, ObjectError, Objects};
-use crate::runtime::{Runtime, Throttle};
+use crate::runtime::Runtime;
 
 /// Requests that one task has in flight, to hide the store's latency.
 pub(crate) const REQUESTS_MAX: usize = 8;
@@ -26,14 +26,33 @@ const RETRY_PERIOD: Duration = Duration::from_secs(10);
 const VERSIONS_KEPT: usize = 3;
 
 /// The folders whose objects say something about the live cluster. All other objects follow from these.
-const GUARDED: [&str; 7] =
-    ["/audit/", "/access-keys/", "/log/", "/definitions/", "/expired/", "/skipped/", "/backups/"];
+const GUARDED: &[&str] = &[
+    "/audit/",
+    "/access-keys/",
+    "/rights/",
+    "/exports/",
+    "/export-steps/",
+    "/imports/",
+    "/import-steps/",
+    "/log/",
+    "/heartbeats/",
+    "/definitions/",
+    "/expired/",
+    "/skipped/",
+    "/backups/",
+];
 
 /// What a [guarded](Archive::guarded) archive asks before it writes (**Rule (fork)**).
 pub trait Guard {
     /// Succeeds if no other history had written to the folder by some moment during the call, and no history that
     /// lacks what the caller has read from the cluster can do so later.
     fn admit(&self) -> LocalBoxFuture<'_, Result<(), Error>>;
+}
+
+/// What paces a [metered](Archive::metered) archive.
+pub trait Meter {
+    /// Waits until the rate allows for so many uncompressed bytes. `read_bytes` is [`Archive::read_bytes`].
+    fn pay(&self, bytes: u64, read_bytes: u64) -> LocalBoxFuture<'_, ()>;
 }
 
 /// Sizes that bound a replay's memory.
@@ -58,7 +77,9 @@ pub struct Archive {
     /// Its clocks and timers.
     pub runtime: Rc<dyn Runtime>,
     pub(crate) limits: Limits,
-    throttle: Option<Rc<Throttle>>,
+    meter: Option<Rc<dyn Meter>>,
+    /// All tables share them, so each is downloaded once.
+    pub(crate) last_heartbeats: Rc<RefCell<Rc<Heartbeats>>>,
     read_bytes: Rc<Cell<u64>>,
     guard: Option<Rc<dyn Guard>>,
     pub(crate) keys: Rc<Keys>,
@@ -72,7 +93,8 @@ impl Archive {
             objects,
             runtime,
             limits,
-            throttle: None,
+            meter: None,
+            last_heartbeats: Rc::default(),
             read_bytes,
             guard: None,
             keys: Rc::default(),
@@ -82,7 +104,7 @@ impl Archive {
     /// The same archive, whose objects these keys encrypt and decrypt.
     #[must_use]
     pub fn with_keys(self, keys: Keys) -> Archive {
-        Archive { keys: Rc::new(keys), ..self }
+        Archive { keys: Rc::new(keys), last_heartbeats: Rc::default(), ..self }
     }
 
     /// The same archive with other limits.
@@ -91,10 +113,10 @@ impl Archive {
         Archive { limits, ..self }
     }
 
-    /// The same archive, read and written at a bounded rate of uncompressed bytes.
+    /// The same archive, read and written at the meter's rate. It counts its downloads anew.
     #[must_use]
-    pub fn throttled(self, bytes_per_second: u64) -> Archive {
-        Archive { throttle: Some(Rc::new(Throttle::new(bytes_per_second))), ..self }
+    pub fn metered(self, meter: Rc<dyn Meter>) -> Archive {
+        Archive { meter: Some(meter), read_bytes: Rc::default(), ..self }
     }
 
     /// The same archive, which asks `guard` before it stores records, definitions or backups, or lets anything expire.
@@ -134,8 +156,8 @@ impl Archive {
     }
 
     async fn pay(&self, bytes: usize) {
-        if let Some(throttle) = &self.throttle {
-            throttle.pay(&*self.runtime, REQUEST_COST_BYTES.max(bytes as u64)).await;
+        if let Some(meter) = &self.meter {
+            meter.pay(REQUEST_COST_BYTES.max(bytes as u64), self.read_bytes()).await;
         }
     }
 

@@ -151,7 +151,7 @@ impl Archive {
         let (mut marks, mut mark_at) = (Vec::from_iter(backup.marked_micros), Duration::ZERO);
         let mut index = self.stored_index(table).await?;
         loop {
-            let mut obstacle = match self.refreshed_timeline(table, &mut index).await {
+            let mut obstacle = match self.logged_timeline(table, &mut index).await {
                 Ok(timeline) => {
                     match marks.iter().find(|it| timeline.first_from(**it) == Some(**it)) {
                         Some(time_micros) => return Ok((timeline, *time_micros)),
@@ -167,7 +167,7 @@ impl Archive {
                     (Ok(Marked::At(time_micros)), _) => marks.push(time_micros),
                     // Any later time has the marked writes too.
                     (Ok(Marked::Deleted), Some(first)) => {
-                        return self.wait_restorable(table, *first, patience).await;
+                        return self.wait_marked(table, *first, patience).await;
                     }
                     (Ok(Marked::Deleted), None) => {
                         return Err(Error::Behind("the table was deleted too soon".into()));
@@ -190,31 +190,44 @@ impl Archive {
         from_micros: u64,
         patience: Duration,
     ) -> Result<(Timeline, u64), Error> {
-        let has_reached = |timeline: &Timeline| timeline.latest_micros() >= Some(from_micros);
-        let timeline = self.wait_until(table, patience, has_reached).await?;
-        let time_micros = timeline.first_from(from_micros).unwrap_or(from_micros);
-        timeline.check(time_micros)?;
-        Ok((timeline, time_micros))
+        self.wait_until(table, from_micros, patience, false).await
     }
 
-    /// The first timeline that meets the condition, or the last one when `patience` ends.
+    /// The same for a marked time, which only records can prove (**Rule (completeness)**).
+    pub async fn wait_marked(
+        &self,
+        table: TableKey,
+        from_micros: u64,
+        patience: Duration,
+    ) -> Result<(Timeline, u64), Error> {
+        self.wait_until(table, from_micros, patience, true).await
+    }
+
     async fn wait_until(
         &self,
         table: TableKey,
+        from_micros: u64,
         patience: Duration,
-        condition: impl Fn(&Timeline) -> bool,
-    ) -> Result<Timeline, Error> {
+        is_marked: bool,
+    ) -> Result<(Timeline, u64), Error> {
         let deadline = self.runtime.elapsed().saturating_add(patience);
         let mut index = self.stored_index(table).await?;
-        loop {
+        let timeline = loop {
             let is_last = self.runtime.elapsed() >= deadline;
-            match self.refreshed_timeline(table, &mut index).await {
-                Ok(timeline) if !is_last && !condition(&timeline) => {}
+            let read = match is_marked {
+                true => self.logged_timeline(table, &mut index).await,
+                false => self.refreshed_timeline(table, &mut index).await,
+            };
+            match read {
+                Ok(timeline) if !is_last && timeline.latest_micros() < Some(from_micros) => {}
                 Err(error) if !is_last && error.is_transient() => {}
-                result => return result,
+                result => break result?,
             }
             self.runtime.sleep(POLL_INTERVAL).await;
-        }
+        };
+        let time_micros = timeline.first_from(from_micros).unwrap_or(from_micros);
+        timeline.check(time_micros)?;
+        Ok((timeline, time_micros))
     }
 
     /// The backups of one cluster or of all, oldest first. A backup without an intact manifest is logged and left out.

@@ -52,6 +52,11 @@ impl Index {
         &mut self.runs[at]
     }
 
+    /// The stored size of the segments from the hour of this time on.
+    pub(crate) fn log_bytes_since(&self, micros: u64) -> u64 {
+        self.log_bytes.range(micros / HOUR_MICROS..).map(|(_, bytes)| bytes).sum()
+    }
+
     /// Catches up with the archive.
     pub(crate) async fn refresh(
         &mut self,

@@ -11,12 +11,14 @@
 //! | `tables/TABLE/findings/KEY` | a mismatch, lost records, or a corrupt snapshot | verification |
 //! | `tables/TABLE/expired/NAME` | nothing before the time in its name is kept | retention |
 //! | `tables/TABLE/skipped/FROM-UNTIL` | a wrong clock made the timestamps skip these times | maintenance |
+//! | `heartbeats/NAME` | a [`Heartbeat`](crate::Heartbeat): idle partitions, none vouched for beyond the time in its name. Since cluster version 14 | pump |
+//! | `tables/TABLE/heartbeats/NAME` | the table's part of a deleted heartbeat, if nothing replaces it | maintenance |
 //! | `claims/NUMBER-TOKEN-TIME` | empty; shows which history writes to the folder. Since cluster version 13 | every writer |
 //! | `table-lists/NAME` | the cluster's tables; the newest counts. In place of a time, the name has twice a claim's number, plus one if the list is outdated. Since cluster version 13 | every writer |
 //! | `access-keys/NAME` | the access keys, always encrypted; the newest counts. In place of a time, the name has their revision. Since cluster version 13 | maintenance |
 //! | `rights/NAME` | the restricted and revoked certificates, named likewise. Since cluster version 13 | the system group's leader |
 //! | `audit/changes/NAME`, `audit/refusals/NAME` | a JSON array of audit records. In place of a time, the name has the last one's sequence number. Since cluster version 13 | the system group's leader |
-//! | `requests/KEY` | asks the pumps for a new base or a temporary run | verification, backups |
+//! | `requests/KEY` | asks the pumps for a new base or a temporary run, or a node for a verification | maintenance, verification, backups |
 //! | `backups/ID.begun`, `backups/ID.complete` | a backup's definition and manifest | backups |
 //! | `backup-chunks/ID/NAME/NUMBER` | its items | backups |
 //! | `exports/ID.begun`, `exports/ID.ended` | an export's request and outcome; `imports/` likewise. Since cluster version 13 | transfers |
@@ -87,6 +89,7 @@ pub(crate) enum Folder {
     Findings,
     Expired,
     Skipped,
+    Heartbeats,
 }
 
 impl TableKey {
@@ -101,6 +104,7 @@ impl TableKey {
             Folder::Findings => "findings",
             Folder::Expired => "expired",
             Folder::Skipped => "skipped",
+            Folder::Heartbeats => "heartbeats",
         };
         format!("{}/tables/{:016x}/{folder}", self.cluster, self.id)
     }

@@ -26,6 +26,13 @@ pub enum Request {
         /// A random number.
         author: u64,
     },
+    /// Verify the table, and then withdraw this request.
+    Verify {
+        /// The table's id.
+        table: u64,
+        /// The lower half of the id of the node that should do it.
+        node: u64,
+    },
 }
 
 impl Request {
@@ -39,6 +46,7 @@ impl Request {
             ("temporary", &[table, until_micros, author]) => {
                 Some(Request::Temporary { table, until_micros, author })
             }
+            ("verify", &[table, node]) => Some(Request::Verify { table, node }),
             _ => None,
         }
     }
@@ -51,6 +59,7 @@ impl Request {
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Request::Verify { table, node } => write!(f, "verify-{table}-{node}"),
             Request::NewBase { table, run } => {
                 write!(f, "base-{table}-{}-{}", run.group, run.incarnation)
             }
@@ -62,6 +71,16 @@ impl fmt::Display for Request {
 }
 
 impl Archive {
+    /// Adds a request.
+    pub async fn put_request(&self, cluster: ClusterId, request: Request) -> Result<(), Error> {
+        self.put(&request.path(cluster), &[]).await.map(drop)
+    }
+
+    /// Withdraws a request.
+    pub async fn delete_request(&self, cluster: ClusterId, request: Request) -> Result<(), Error> {
+        self.delete(&request.path(cluster)).await
+    }
+
     /// The open requests to a cluster's pumps.
     pub async fn requests(&self, cluster: ClusterId) -> Result<Vec<Request>, Error> {
         let entries = self.list(&format!("{cluster}/requests")).await?;

@@ -2,7 +2,7 @@
 //!
 //! **Rule F13.** Objects are deleted only if they are older than a snapshot that is itself no newer than the period's
 //! start, and that was just read in full. A snapshot has all keys, so it replaces them for every descendant. A table
-//! that is no longer archived expires entirely once its last segment has left the period. A mismatch suspends both.
+//! that is no longer archived expires entirely once its last segment and heartbeat have left the period. A mismatch suspends both.
 
 use std::future::ready;
 use std::time::Duration;
@@ -18,6 +18,24 @@ use crate::layout::{ClusterId, Folder, TableKey};
 use crate::runtime::micros;
 use crate::timeline::Timeline;
 
+impl Timeline {
+    /// Whether the table is no longer archived, and has no time from `start_micros` on.
+    fn has_ended(&self, table: &ArchivedTable, start_micros: u64) -> bool {
+        (table.deleted_micros.is_some() || table.definition.settings.archive_disabled)
+            && self.index.runs.iter().all(|run| run.segment_micros_max < start_micros)
+            && self.idle_micros.values().all(|until_micros| *until_micros < start_micros)
+    }
+
+    /// Whether [`Archive::expire`] has anything new to delete if the retention period starts at this time.
+    #[must_use]
+    pub fn has_expired(&self, table: &ArchivedTable, start_micros: u64) -> bool {
+        let replacing = self.index.expired_micros + 1..=start_micros;
+        let is_forgotten = table.deleted_micros.is_some_and(|it| it < start_micros);
+        self.index.snapshots.iter().any(|it| replacing.contains(&it.name.micros))
+            || self.has_ended(table, start_micros) && (is_forgotten || !self.index.runs.is_empty())
+    }
+}
+
 impl Archive {
     /// Deletes what restores of the last `retention` do not need. It may be interrupted, and run twice at once.
     pub async fn expire(&self, table: &ArchivedTable, retention: Duration) -> Result<(), Error> {
@@ -26,9 +44,7 @@ impl Archive {
             return Ok(());
         }
         let start_micros = self.runtime.now_micros().saturating_sub(micros(retention));
-        let has_ended = (table.deleted_micros.is_some()
-            || table.definition.settings.archive_disabled)
-            && timeline.index.runs.iter().all(|run| run.segment_micros_max < start_micros);
+        let has_ended = timeline.has_ended(table, start_micros);
         let before_micros = if has_ended || planted::has(Flaw::ExpireNeeded) {
             start_micros
         } else {
@@ -54,8 +70,19 @@ impl Archive {
         retention: Duration,
     ) -> Result<(), Error> {
         let start_micros = self.runtime.now_micros().saturating_sub(micros(retention));
-        for table in self.tables(Some(cluster)).await? {
-            if self.claims(cluster).await?.last().is_some_and(|it| it.micros >= start_micros) {
+        let is_claimed = async || {
+            let claims = self.claims(cluster).await?;
+            Ok::<_, Error>(claims.last().is_some_and(|it| it.micros >= start_micros))
+        };
+        if is_claimed().await? {
+            return Ok(());
+        }
+        let tables = self.tables(Some(cluster)).await?;
+        if tables.is_empty() {
+            self.clear_heartbeats(cluster).await?;
+        }
+        for table in tables {
+            if is_claimed().await? {
                 break;
             }
             self.expire(&ArchivedTable { deleted_micros: Some(0), ..table }, retention).await?;
@@ -67,6 +94,7 @@ impl Archive {
     pub(crate) async fn forget(&self, table: TableKey) -> Result<(), Error> {
         self.clear_findings(table).await?;
         self.clear(&table.folder(Folder::Skipped)).await?;
+        self.clear(&table.folder(Folder::Heartbeats)).await?;
         self.clear(&table.folder(Folder::Expired)).await
     }
 
@@ -84,10 +112,10 @@ impl Archive {
 
     async fn delete_before(&self, timeline: &Timeline, before_micros: u64) -> Result<(), Error> {
         let table = timeline.table;
-        for name in self.names(&table.folder(Folder::Snapshots)).await? {
-            if name.micros < before_micros {
-                self.delete(&table.path(Folder::Snapshots, name)).await?;
-            }
+        for folder in [Folder::Snapshots, Folder::Heartbeats] {
+            let names = self.names(&table.folder(folder)).await?;
+            let old = names.iter().filter(|name| name.micros < before_micros);
+            self.delete_all(old.map(|name| table.path(folder, name)).collect()).await?;
         }
         for name in self.names(&table.folder(Folder::Chunks)).await? {
             if name.micros < before_micros {

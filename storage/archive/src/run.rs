@@ -111,6 +111,9 @@ pub(crate) struct Run {
     pub(crate) breaks: Vec<Break>,
     /// The latest time in the name of a segment with its records.
     pub(crate) segment_micros_max: u64,
+    /// The time of its last record that is no tick; 0 if an earlier release has indexed that.
+    #[serde(default)]
+    pub(crate) written_micros: u64,
 }
 
 impl Run {
@@ -124,6 +127,7 @@ impl Run {
             spans: Vec::new(),
             breaks: Vec::new(),
             segment_micros_max: 0,
+            written_micros: 0,
         }
     }
 
@@ -135,7 +139,11 @@ impl Run {
             self.add_break(Break { after: section.start, cause: GapCause::Conflict });
         }
         for record in section.records() {
-            if let Some(control) = record.control() {
+            let control = record.control();
+            if !control.as_ref().is_some_and(|it| matches!(it.event, Event::Tick(_))) {
+                self.written_micros = self.written_micros.max(record.time_micros());
+            }
+            if let Some(control) = control {
                 self.add_control(record, control);
             }
         }
@@ -168,6 +176,10 @@ impl Run {
         if state.base == Base::Complete && self.complete_micros.is_none_or(|it| time_micros < it) {
             self.complete_micros = Some(time_micros);
         }
+        self.cover(range, until_micros);
+    }
+
+    pub(crate) fn cover(&mut self, range: KeyRange, until_micros: u64) {
         match self.coverage.iter_mut().find(|coverage| coverage.range == range) {
             Some(coverage) => coverage.until_micros = coverage.until_micros.max(until_micros),
             None => self.coverage.push(Coverage { range, until_micros }),

@@ -1,6 +1,5 @@
 //! Clocks, randomness and temporary files, which a node or the simulator provides.
 
-use std::cell::Cell;
 use std::io::{self, Read, Seek, Write};
 use std::pin::pin;
 use std::time::Duration;
@@ -45,32 +44,4 @@ pub async fn timeout<T>(
 /// The duration in microseconds, at most `u64::MAX`.
 pub fn micros(duration: Duration) -> u64 {
     duration.as_micros().try_into().unwrap_or(u64::MAX)
-}
-
-/// A rate limit that several tasks share.
-pub struct Throttle {
-    bytes_per_second: u64,
-    paid_until: Cell<Duration>,
-}
-
-impl Throttle {
-    /// Timers are coarse, so shorter waits accumulate.
-    const WAIT_MIN: Duration = Duration::from_millis(5);
-
-    /// With nothing paid yet.
-    #[must_use]
-    pub fn new(bytes_per_second: u64) -> Throttle {
-        Throttle { bytes_per_second: bytes_per_second.max(1), paid_until: Cell::default() }
-    }
-
-    /// Waits until the rate allows for `bytes` more.
-    pub async fn pay(&self, runtime: &dyn Runtime, bytes: u64) {
-        let now = runtime.elapsed();
-        let cost = Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second);
-        self.paid_until.set(self.paid_until.get().max(now) + cost);
-        let wait = self.paid_until.get() - now;
-        if wait >= Throttle::WAIT_MIN {
-            runtime.sleep(wait).await;
-        }
-    }
 }

@@ -37,7 +37,13 @@ impl Archive {
             (Some(known), _) if known.until_micros >= coming.until_micros => return Ok(known),
             (Some(known), _) => known.from_micros,
             (None, Some(since_micros)) if since_micros <= coming.from_micros => since_micros,
-            (None, _) => self.silent_since_micros(table, coming.from_micros).await?,
+            (None, _) => {
+                // An idle table's timestamps were right as long as it had heartbeats.
+                let idle = self.timeline(table).await?.idle_micros.into_values();
+                let idle_micros = idle.filter(|it| *it < coming.from_micros).max();
+                let silent_micros = self.silent_since_micros(table, coming.from_micros).await?;
+                silent_micros.max(idle_micros.map_or(0, |it| it + 1))
+            }
         };
         let next = self.segments(table, coming.until_micros).await?.try_next().await?;
         let until_micros = next.map_or(coming.until_micros, |(name, _)| name.micros);

@@ -44,19 +44,23 @@ pub struct TableStatus {
 impl Archive {
     /// Reads the table's status, from its newest index and the segments after it.
     pub async fn status(&self, table: &ArchivedTable) -> Result<TableStatus, Error> {
-        self.status_of(table, &self.timeline(table.key).await?).await
+        let timeline = self.timeline(table.key).await?;
+        Ok(self.status_of(table, &timeline, self.last_verification(table.key).await?))
     }
 
-    pub(crate) async fn status_of(
+    /// The same from what was read before.
+    #[must_use]
+    pub fn status_of(
         &self,
         table: &ArchivedTable,
         timeline: &Timeline,
-    ) -> Result<TableStatus, Error> {
+        verification: Option<Verification>,
+    ) -> TableStatus {
         let archive_disabled = table.definition.settings.archive_disabled;
         let is_archived = !archive_disabled && table.deleted_micros.is_none();
         let latest = timeline.latest_micros().filter(|_| is_archived);
         let snapshots = &timeline.index.snapshots;
-        Ok(TableStatus {
+        TableStatus {
             key: table.key,
             name: table.name().to_owned(),
             deleted_micros: table.deleted_micros,
@@ -69,7 +73,7 @@ impl Archive {
             snapshots: snapshots.len() as u64,
             mismatches: timeline.mismatches(),
             problems: timeline.problems(),
-            verification: self.last_verification(table.key).await?,
-        })
+            verification,
+        }
     }
 }

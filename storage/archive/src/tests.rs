@@ -2,6 +2,7 @@
 
 mod encryption;
 mod formats;
+mod s3;
 
 use std::cell::Cell;
 use std::io::{self, Cursor};

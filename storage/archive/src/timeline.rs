@@ -10,7 +10,7 @@
 //! A *route* gives a run's items over a stretch of time: it starts at the newest snapshot or at a complete base, and
 //! follows consecutive records, through splits if necessary (**Rule F11**). A time is restorable if routes cover every
 //! key then (**Rule F8**). A route ends at the closed time of its last record, since a transaction that has locks there
-//! may still commit at any later time (**Rule F12**).
+//! may still commit at any later time (**Rule F12**). A [heartbeat](crate::Heartbeat) for that record extends it.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::Archive;
 use crate::error::{Error, time};
 use crate::findings::{Finding, Mismatch};
-use crate::format::{Mark, RunId, json};
+use crate::format::{Heartbeats, Idle, Mark, RunId, json};
 use crate::index::{Index, Slices};
 use crate::layout::{Folder, TableKey};
 pub use crate::run::Window;
@@ -47,7 +47,7 @@ pub struct Gap {
 pub(crate) struct Leg {
     pub(crate) run: RunId,
     pub(crate) start: Mark,
-    /// Of an ancestor: its last record before the split.
+    /// Of an ancestor: its last record before the split. Of an idle run: its last record.
     pub(crate) end_position: Option<u64>,
 }
 
@@ -78,11 +78,13 @@ pub struct Timeline {
     pub(crate) index: Index,
     pub(crate) findings: Vec<Finding>,
     pub(crate) unreadable_findings: Vec<String>,
+    /// Until when heartbeats vouch for a run, by the hash of its last record then.
+    pub(crate) idle_micros: BTreeMap<(RunId, u64), u64>,
     windows: Vec<Window>,
 }
 
 impl Archive {
-    /// Reads the table's newest index and the segments after it.
+    /// Reads the table's newest index, the segments after it, and the heartbeats.
     pub async fn timeline(&self, table: TableKey) -> Result<Timeline, Error> {
         let mut index = self.stored_index(table).await?;
         self.refreshed_timeline(table, &mut index).await
@@ -96,6 +98,17 @@ impl Archive {
     }
 
     pub(crate) async fn refreshed_timeline(
+        &self,
+        table: TableKey,
+        index: &mut Index,
+    ) -> Result<Timeline, Error> {
+        let shared = self.heartbeats(table.cluster, 0).await?;
+        let kept = self.kept_heartbeats(table).await?;
+        Ok(self.logged_timeline(table, index).await?.with_heartbeats([&*shared, &kept]))
+    }
+
+    /// The times that records alone prove.
+    pub(crate) async fn logged_timeline(
         &self,
         table: TableKey,
         index: &mut Index,
@@ -124,10 +137,57 @@ impl Timeline {
                 Finding::Mismatch(_) => {}
             }
         }
-        let mut timeline =
-            Timeline { table, index, findings, unreadable_findings, windows: Vec::new() };
+        let mut timeline = Timeline {
+            table,
+            index,
+            findings,
+            unreadable_findings,
+            idle_micros: BTreeMap::new(),
+            windows: Vec::new(),
+        };
         timeline.windows = timeline.find_windows();
         timeline
+    }
+
+    /// Adds the idle times to a timeline of records (**Rule (idle)**).
+    pub(crate) fn with_heartbeats(mut self, all: [&Heartbeats; 2]) -> Timeline {
+        let mut by_start: Vec<&Run> = self.index.runs.iter().collect();
+        by_start.sort_by_key(|run| run.start_micros());
+        let id = self.table.id;
+        let claims = all.into_iter().flat_map(|it| it.of(id));
+        let claims: Vec<&Idle> = claims.filter(|it| self.admits(it, &by_start)).collect();
+        for Idle { run, mark, range, until_micros } in claims {
+            let known = self.idle_micros.entry((*run, mark.hash)).or_default();
+            *known = (*known).max(*until_micros);
+            let run = self.index.run_mut(*run);
+            run.cover(range.clone(), *until_micros);
+            // No later segment will reveal that the last ones are lost.
+            if run.end().is_none_or(|end| end.position < mark.position) {
+                run.spans.push((*mark, *mark));
+            }
+        }
+        self.index.corrupt.extend(all.into_iter().flat_map(|it| it.corrupt.iter().cloned()));
+        if !self.idle_micros.is_empty() {
+            self.windows = self.find_windows();
+        }
+        self
+    }
+
+    /// Records outrank a heartbeat. They contradict one if all nodes have restarted with clocks that had fallen.
+    fn admits(&self, idle: &Idle, by_start: &[&Run]) -> bool {
+        let Idle { mark, range, until_micros, .. } = idle;
+        let reaches = |a: &KeyRange, b: &KeyRange| a.end().is_none_or(|end| end > b.first());
+        let later =
+            &by_start[by_start.partition_point(|it| it.start_micros() < mark.time_micros)..];
+        let is_replaced = (later.iter().take_while(|it| it.start_micros() < *until_micros))
+            .flat_map(|run| &run.coverage)
+            .any(|it| reaches(&it.range, range) && reaches(range, &it.range));
+        !is_replaced
+            && match self.index.run(idle.run).and_then(Run::end) {
+                Some(end) if end.position > mark.position => end.time_micros > *until_micros,
+                Some(end) if end.position == mark.position => end == *mark,
+                _ => mark.time_micros >= self.index.expired_micros,
+            }
     }
 
     /// The restorable times, oldest first.
@@ -248,10 +308,17 @@ impl Timeline {
         let is_careless = planted::has(Flaw::RestoreIncomplete);
         let route = |starts_at_snapshot, mut legs: Vec<Leg>, start, from_micros: u64| {
             let reach = run.reach(start);
-            legs.push(Leg { run: run.id, start, end_position: None });
+            let idle_micros = self.idle_micros.get(&(run.id, reach.hash)).copied();
+            legs.push(Leg {
+                run: run.id,
+                start,
+                end_position: idle_micros.map(|_| reach.position),
+            });
             let floor_micros = if starts_at_snapshot { from_micros } else { 0 };
-            let window =
-                Window { from_micros, until_micros: reach.closed_micros().max(floor_micros) };
+            let window = Window {
+                from_micros,
+                until_micros: reach.closed_micros().max(floor_micros).max(idle_micros.unwrap_or(0)),
+            };
             Route { starts_at_snapshot, legs, window, reach_position: reach.position }
         };
         if let Some((snapshot, anchor)) = snapshot.and_then(|it| Some((it, it.anchor(run.id)?))) {
@@ -373,7 +440,11 @@ impl Timeline {
                 Some(_) => GapCause::NotBegun,
             };
         };
-        if let Some(found) = run.breaks.iter().rfind(|it| it.after.closed_micros() < time_micros) {
+        // A snapshot bridges the breaks before it.
+        let snapshot = self.index.snapshots.iter().rfind(|it| it.name.micros <= time_micros);
+        let first = snapshot.and_then(|it| it.anchor(run.id)).map_or(0, |it| it.mark.position);
+        let mut breaks = run.breaks.iter().filter(|it| it.after.position >= first);
+        if let Some(found) = breaks.rfind(|it| it.after.closed_micros() < time_micros) {
             return found.cause;
         }
         if covered_micros(run) >= Some(time_micros) {

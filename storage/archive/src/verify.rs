@@ -50,8 +50,11 @@ pub struct Verification {
     pub finished_micros: u64,
     /// When a verification last read everything.
     pub everything_read_micros: Option<u64>,
-    /// The time that it rebuilt; None if no time is restorable.
+    /// The time that it rebuilt, which for an idle table is that of its last records; None if no time is restorable.
     pub time_micros: Option<u64>,
+    /// The stored size of the segments from the hour of that time on. Earlier releases do not store it.
+    #[serde(default)]
+    pub recent_log_bytes: u64,
     /// Of the items then.
     pub totals: Totals,
     /// The partitions then.
@@ -72,6 +75,14 @@ impl Verification {
     }
 }
 
+impl Timeline {
+    /// The time of the last snapshot, or else the first restorable one; None if no newer snapshot can be written.
+    pub(crate) fn unsnapshotted_since_micros(&self) -> Option<u64> {
+        let since = self.index.snapshots.last().map(|it| it.name.micros).or(self.earliest_micros());
+        since.filter(|_| since < self.latest_micros() && self.mismatches().is_empty())
+    }
+}
+
 /// One verification's state.
 struct Verifier<'a> {
     archive: &'a Archive,
@@ -88,7 +99,10 @@ impl Archive {
         table: TableKey,
         options: VerifyOptions,
     ) -> Result<Verification, Error> {
-        let (timeline, result) = (self.timeline(table).await?, Verification::default());
+        let shared = self.heartbeats(table.cluster, 0).await?;
+        let kept = self.kept_heartbeats(table).await?;
+        let timeline = self.logged_timeline(table, &mut self.stored_index(table).await?).await?;
+        let result = Verification::default();
         let mut verifier = Verifier { archive: self, options, timeline, result };
         if options.reads_everything {
             verifier.read_everything().await?;
@@ -100,6 +114,8 @@ impl Archive {
             }
         }
         let Verifier { timeline, mut result, .. } = verifier;
+        let timeline = timeline.with_heartbeats([&*shared, &kept]);
+        result.recent_log_bytes = timeline.index.log_bytes_since(result.time_micros.unwrap_or(0));
         result.mismatches = timeline.mismatches();
         result.problems.extend(timeline.problems());
         result.finished_micros = self.runtime.now_micros();
@@ -207,12 +223,10 @@ impl Verifier<'_> {
     fn is_snapshot_due(&self, source: &Source, time_micros: u64) -> bool {
         let Some(policy) = self.options.snapshots else { return false };
         let last = self.timeline.index.snapshots.last();
-        let since = last.map(|it| it.name.micros).or(self.timeline.earliest_micros());
-        let age_micros = time_micros.saturating_sub(since.unwrap_or(0));
+        let Some(since) = self.timeline.unsnapshotted_since_micros() else { return false };
+        let age_micros = time_micros.max(self.archive.runtime.now_micros()).saturating_sub(since);
         let bytes = policy.log_bytes_min.max(last.map_or(0, |it| it.totals.bytes));
-        self.timeline.mismatches().is_empty()
-            && age_micros > 0
-            && (source.cost_bytes >= bytes || age_micros >= micros(policy.age_max))
+        source.cost_bytes >= bytes || age_micros >= micros(policy.age_max)
     }
 
     /// Applies a finding to the timeline. False if it was known.

@@ -1,6 +1,6 @@
 //! Iterators over the overlay: a merged one for reads, and a resumable one for the checkpoint's merge.
 
-use super::index::{Position, Span, group_of};
+use super::index::{Position, Probe, Span, group_of};
 use super::{EntryRef, Overlay, Staged};
 
 /// The entries of [`Overlay::range`]: two ordered spans walked side by side. Where both generations
@@ -10,6 +10,7 @@ pub struct Range<'a> {
     active: Span,
     frozen: Span,
     reverse: bool,
+    has_trims: bool,
     active_head: Option<(u64, Staged)>,
     frozen_head: Option<(u64, Staged)>,
 }
@@ -20,21 +21,59 @@ impl<'a> Range<'a> {
         active: Span,
         frozen: Span,
         reverse: bool,
+        has_trims: bool,
     ) -> Range<'a> {
-        let mut range =
-            Range { overlay, active, frozen, reverse, active_head: None, frozen_head: None };
+        let mut range = Range {
+            overlay,
+            active,
+            frozen,
+            reverse,
+            has_trims,
+            active_head: None,
+            frozen_head: None,
+        };
         range.step_active();
         range.step_frozen();
         range
     }
 
+    /// False if no trimmed range reaches between its bounds.
+    #[must_use]
+    pub fn has_trims(&self) -> bool {
+        self.has_trims
+    }
+
+    /// A generation's next entry that is not trimmed.
+    #[inline]
+    fn take_visible(&mut self, is_active: bool) -> Option<(u64, Staged)> {
+        let overlay = self.overlay;
+        let (index, span) = match is_active {
+            true => (&overlay.active.index, &mut self.active),
+            false => (&overlay.frozen.index, &mut self.frozen),
+        };
+        loop {
+            let next = index.take(span, self.reverse)?;
+            if !self.has_trims {
+                return Some(next);
+            }
+            let EntryRef { group, key, .. } = overlay.arena.entry(next.1);
+            let trim = match is_active {
+                true => overlay.active_trim(group, key),
+                false => overlay.trimmed(group, key),
+            };
+            let Some(trim) = trim else { return Some(next) };
+            let edge = Probe::new(group, if self.reverse { trim.first } else { trim.end });
+            index.skip(&overlay.arena, span, &edge, self.reverse);
+        }
+    }
+
     fn step_active(&mut self) -> Option<(u64, Staged)> {
-        let next = self.overlay.active.index.take(&mut self.active, self.reverse);
+        let next = self.take_visible(true);
         std::mem::replace(&mut self.active_head, next)
     }
 
     fn step_frozen(&mut self) -> Option<(u64, Staged)> {
-        let next = self.overlay.frozen.index.take(&mut self.frozen, self.reverse);
+        let next = self.take_visible(false);
         std::mem::replace(&mut self.frozen_head, next)
     }
 }

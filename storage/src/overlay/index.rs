@@ -378,6 +378,28 @@ impl Index {
         Span { front, back }
     }
 
+    /// The entries of a span, counted by leaves.
+    pub(super) fn count(&self, Span { front, back }: Span) -> usize {
+        let (mut leaf, mut count) = (front.leaf, back.index as usize);
+        while leaf != back.leaf {
+            count += self.leaves[leaf as usize].len as usize;
+            leaf = self.leaves[leaf as usize].next;
+        }
+        count - front.index as usize
+    }
+
+    /// Drops the span's entries below the probe, or from the back those not below it. The entry that was last taken
+    /// from that side is such an entry too.
+    pub(super) fn skip(&self, arena: &Arena, span: &mut Span, probe: &Probe<'_>, from_back: bool) {
+        let mut rest = *span;
+        let Some((_, farthest)) = self.take(&mut rest, !from_back) else { return };
+        match (from_back, arena.compare(farthest, probe).is_lt()) {
+            (false, false) => span.front = self.seek(arena, probe, false),
+            (true, true) => span.back = self.seek(arena, probe, false),
+            _ => span.front = span.back,
+        }
+    }
+
     pub(super) fn group_from(&self, arena: &Arena, group: u32) -> Option<u32> {
         let at = self.seek(arena, &Probe::new(group, &[]), false);
         self.entry(at).map(|(hint, _)| group_of(hint))

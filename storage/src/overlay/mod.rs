@@ -21,6 +21,8 @@
 //! the new active generation: the frozen index may keep pointing into it, because a generation is
 //! always dropped before its successor.
 //!
+//! **Trims.** A generation also has ranges of deleted keys ([`Overlay::trim`]), which hide the entries in them.
+//!
 //! **Invariants**
 //! - A chunk belongs to the newest generation that points, or may come to point, into it.
 //! - A chunk with staged entries belongs to the active generation.
@@ -38,11 +40,13 @@
 
 mod arena;
 mod cursor;
+mod dead_runs;
 mod in_flight;
 mod index;
 mod points;
 #[cfg(test)]
 mod tests;
+mod trims;
 
 use std::ops::Bound;
 
@@ -53,10 +57,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub use arena::{BYTES_MAX, CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, EntryRef, Staged};
 pub use cursor::{FrozenCursor, Range};
 pub use in_flight::InFlight;
+pub use trims::Trimmed;
 
 use arena::Arena;
 use index::{Index, Span};
 use points::Points;
+use trims::Trims;
 
 /// Memory charged for each staged entry: in the order, where a leaf is at least half full when it
 /// comes to be, so that an entry costs at most a thirty-second of a leaf and of the leaf's share of
@@ -151,8 +157,10 @@ impl KeyHash {
 /// What a [`Overlay::freeze`] set aside for the merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frozen {
-    /// Keys to merge.
+    /// Keys to merge, counted as in [`Overlay::active_entries`].
     pub entries: usize,
+    /// About how many of them are keys that no trim hides.
+    pub visible_keys: usize,
     /// Memory that the merge will release.
     pub bytes: usize,
 }
@@ -163,6 +171,7 @@ struct Generation {
     index: Index,
     /// Every key's latest entry, by hash.
     points: Points,
+    trims: Trims,
     chunks: Vec<u32>,
     chunk_bytes: usize,
     /// Entries whose index memory is charged here.
@@ -174,7 +183,26 @@ impl Generation {
         self.chunk_bytes + self.entries_charged * INDEX_BYTES_PER_ENTRY
     }
 
+    fn entries(&self) -> usize {
+        self.index.len() + 2 * self.trims.len()
+    }
+
+    #[inline]
+    fn get<'a>(
+        &self,
+        arena: &'a Arena,
+        group: u32,
+        key: &[u8],
+        hash: KeyHash,
+    ) -> Option<EntryRef<'a>> {
+        if let Some(Trimmed { slot, .. }) = self.trims.covering(group, key) {
+            return Some(EntryRef { group, key: &[], item: None, slot });
+        }
+        self.points.find(hash, |at| arena.is_of(at, group, key)).map(|at| arena.entry(at))
+    }
+
     fn remove_range(&mut self, arena: &Arena, group: u32, range: (&[u8], Option<&[u8]>)) {
+        self.trims.remove(group, range.0, range.1);
         self.index.remove_range(arena, group, range, |first| {
             let hash = KeyHash::of(group, arena.entry(first).key);
             self.points.remove(hash, arena.link(first));
@@ -185,6 +213,7 @@ impl Generation {
 /// One shard's overlay; see the module's docs.
 pub struct Overlay {
     config: OverlayConfig,
+    pub(crate) dead_runs: dead_runs::DeadRuns,
     arena: Arena,
     active: Generation,
     /// Empty while `frozen_present` is false.
@@ -204,12 +233,14 @@ impl Overlay {
         let generation = || Generation {
             index: Index::with_capacity(entries_max),
             points: Points::with_capacity(entries_max),
+            trims: Trims::default(),
             chunks: Vec::with_capacity(config.generation_bytes_max / config.chunk_bytes),
             chunk_bytes: 0,
             entries_charged: 0,
         };
         Overlay {
             config,
+            dead_runs: dead_runs::DeadRuns::default(),
             arena: Arena::new(config.chunk_bytes, 2 * config.generation_bytes_max),
             active: generation(),
             frozen: generation(),
@@ -289,7 +320,13 @@ impl Overlay {
     /// hash is handed in. Returns the entry that it covers in its generation.
     pub fn apply(&mut self, staged: Staged, hash: KeyHash) -> Option<Staged> {
         self.arena.unstage(staged);
-        let EntryRef { group, key, slot, .. } = self.arena.entry(staged);
+        let EntryRef { group, key, slot, item, .. } = self.arena.entry(staged);
+        if self.active.trims.covering(group, key).is_some() {
+            self.active.trims.remove(group, key, Some(&[key, &[0]].concat()));
+        }
+        if item.is_some() {
+            self.dead_runs.note_put(group, key);
+        }
         let same_key = |other| self.arena.is_of(other, group, key);
         let covered = self.active.points.insert(hash, staged, same_key);
         match covered {
@@ -364,16 +401,16 @@ impl Overlay {
         }
     }
 
-    /// The latest applied entry of a key. A delete is an entry too: the tree must not be asked.
+    /// The latest applied entry of a key. A delete is an entry too: the tree must not be asked. A trimmed
+    /// key has a delete with an empty key.
     #[must_use]
     #[inline]
     pub fn get(&self, group: u32, key: &[u8], hash: KeyHash) -> Option<EntryRef<'_>> {
-        let is = |at| self.arena.is_of(at, group, key);
-        let mut found = self.active.points.find(hash, is);
+        let found = self.active.get(&self.arena, group, key, hash);
         if found.is_none() && self.frozen_present && !planted::has(Flaw::MissFrozen) {
-            found = self.frozen.points.find(hash, is);
+            return self.frozen.get(&self.arena, group, key, hash);
         }
-        found.map(|at| self.arena.entry(at))
+        found
     }
 
     /// Brings near what [`get`](Self::get) will look at for each of several keys: first all their
@@ -393,7 +430,7 @@ impl Overlay {
     }
 
     /// The applied entries of a range of one group's keys in key order, or against it; for each
-    /// key the latest, deletes included.
+    /// key the latest, deletes included. It omits trimmed keys: see [`Overlay::trimmed`].
     #[must_use]
     pub fn range(
         &self,
@@ -403,7 +440,9 @@ impl Overlay {
         reverse: bool,
     ) -> Range<'_> {
         let span = |generation: &Generation| generation.index.span(&self.arena, group, from, to);
-        Range::new(self, span(&self.active), span(&self.frozen), reverse)
+        let has_trims =
+            [&self.active, &self.frozen].iter().any(|it| it.trims.any_after(group, from));
+        Range::new(self, span(&self.active), span(&self.frozen), reverse, has_trims)
     }
 
     /// Brings near what [`apply`](Self::apply) will read and change for each of several entries.
@@ -449,7 +488,8 @@ impl Overlay {
             staged == 0
         });
         self.arena.seal_open_chunk_unless_staged();
-        Some(Frozen { entries: self.frozen.index.len(), bytes: self.frozen.bytes() })
+        let visible_keys = self.frozen.index.len().saturating_sub(self.frozen.trims.hidden_keys);
+        Some(Frozen { entries: self.frozen.entries(), visible_keys, bytes: self.frozen.bytes() })
     }
 
     /// Whether a frozen generation waits for its merge to end.
@@ -509,6 +549,7 @@ impl Overlay {
         self.frozen.entries_charged = 0;
         self.frozen.index.clear();
         self.frozen.points.clear();
+        self.frozen.trims = Trims::default();
         self.frozen_present = false;
     }
 
@@ -526,6 +567,7 @@ impl Overlay {
 
     /// The same, but the merge under way keeps what was frozen for it.
     pub fn drop_active_range(&mut self, group: u32, first: &[u8], end: Option<&[u8]>) {
+        self.dead_runs.forget(group);
         self.active.remove_range(&self.arena, group, (first, end));
     }
 
@@ -547,16 +589,16 @@ impl Overlay {
         self.active.bytes() + self.frozen.bytes()
     }
 
-    /// Applied keys of the active generation.
+    /// Applied keys of the active generation. A trimmed range counts as two, because a merge rewrites both its edges.
     #[must_use]
     pub fn active_entries(&self) -> usize {
-        self.active.index.len()
+        self.active.entries()
     }
 
     /// Keys of the frozen generation.
     #[must_use]
     pub fn frozen_entries(&self) -> usize {
-        self.frozen.index.len()
+        self.frozen.entries()
     }
 
     /// Applied keys of both generations; a key in both counts twice.

@@ -16,11 +16,11 @@ use super::region::WORDS;
 use super::{REGION_BLOCKS, SpaceMap};
 
 /// One word of a region's bits.
-const CHUNK_BLOCKS: u64 = 64;
+pub(super) const CHUNK_BLOCKS: u64 = 64;
 /// Chunks that are punched at once: the file system holds up reads of the file meanwhile.
 const PUNCHED_AT_ONCE: usize = 16;
 
-fn first_block(region: usize, chunk: usize) -> u64 {
+pub(super) fn first_block(region: usize, chunk: usize) -> u64 {
     region as u64 * REGION_BLOCKS + chunk as u64 * CHUNK_BLOCKS
 }
 
@@ -39,7 +39,8 @@ impl SpaceMap {
                 continue;
             }
             for chunk in (0..WORDS).rev() {
-                if left > 0 && self.make_hole(index, chunk) {
+                let is_needed = self.boundary.is_some_and(|it| first_block(index, chunk) < it);
+                if left > 0 && !is_needed && self.make_hole(index, chunk) {
                     self.regions[index].dirty = true;
                     left -= 1;
                 }

@@ -32,6 +32,10 @@ impl Chunks {
         self.0[word] = if is_in { self.0[word] | mask } else { self.0[word] & !mask };
     }
 
+    pub(super) fn count(&self) -> u64 {
+        self.0.iter().map(|word| u64::from(word.count_ones())).sum()
+    }
+
     pub(super) fn iter(self) -> impl Iterator<Item = usize> {
         let end = if self.0.iter().any(|word| *word != 0) { WORDS } else { 0 };
         (0..end).filter(move |chunk| self.has(*chunk))

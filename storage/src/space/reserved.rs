@@ -15,7 +15,7 @@
 //! freed when the merge ends.
 //!
 //! A standing reserve of runs as long as the largest tree page serves the catalog, small merges, and deletes of
-//! long keys on a full, fragmented disk. It is refilled as blocks are freed.
+//! long keys on a full, fragmented disk. It is refilled as blocks are freed, and grows for [wide leaves](super::wide).
 //!
 //! Reservations exist only in memory. Recovery reserves runs again for the entries that it replays, longest
 //! first. Only mixed lengths on a completely full disk can fail to fit again, and then the merge waits for
@@ -36,6 +36,8 @@ const PAGE_RUN: u16 = PAGE_BLOCKS_MAX as u16;
 const PAGE_RUNS_OF_LONG_KEY: u8 = 3;
 /// Longer keys may make a tree page larger than a block: fewer than three separators fit one.
 const SHORT_KEY_BYTES_MAX: usize = ENTRY_BYTES_MAX - SLOT_BYTES - CHILD_BYTES;
+/// Runs that the reserve frees in one turn.
+const SHRINK_RUNS_MAX: usize = 256;
 
 /// The runs that merging one entry may need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -137,6 +139,10 @@ pub(super) struct SetAside {
 }
 
 impl SetAside {
+    pub(super) fn pop_frozen_extent(&mut self, blocks: u16) -> Option<u64> {
+        self.frozen.pop_extent(blocks)
+    }
+
     pub(super) fn blocks(&self) -> u64 {
         self.active.blocks + self.frozen.blocks + self.reserve.len() as u64 * u64::from(PAGE_RUN)
     }
@@ -152,16 +158,40 @@ impl SpaceMap {
     /// Blocks that the reserve lacks.
     #[must_use]
     pub fn reserve_missing_blocks(&self) -> u64 {
-        let missing = self.aside.reserve_runs - self.aside.reserve.len();
+        let missing =
+            self.reserve_target(self.wide.runs(0)).saturating_sub(self.aside.reserve.len());
         missing as u64 * u64::from(PAGE_RUN)
     }
 
     pub(super) fn fill_reserve(&mut self) {
         self.hold_long_run();
-        while self.aside.reserve.len() < self.aside.reserve_runs {
-            let Some(id) = self.take(PAGE_RUN) else { return };
+        self.fill_reserve_for(self.wide.runs(0));
+    }
+
+    /// The first few wide leaves are a small merge, which the standing reserve covers.
+    fn reserve_target(&self, wide_runs: usize) -> usize {
+        self.aside.reserve_runs.max(self.aside.reserve_runs / 2 + wide_runs)
+    }
+
+    /// Returns the runs that the reserve then has.
+    pub(super) fn fill_reserve_for(&mut self, wide_runs: usize) -> usize {
+        while self.aside.reserve.len() < self.reserve_target(wide_runs)
+            && let Some(id) = self.take(PAGE_RUN)
+        {
             self.aside.reserve.push(id);
         }
+        self.aside.reserve.len()
+    }
+
+    /// Frees some of the runs that wide leaves no longer need. Returns whether more are left.
+    pub fn shrink_reserve(&mut self) -> bool {
+        let wanted = self.reserve_target(self.wide.runs(0));
+        let surplus = self.aside.reserve.len().saturating_sub(wanted);
+        for _ in 0..surplus.min(SHRINK_RUNS_MAX) {
+            let id = self.aside.reserve.pop().expect("counted above");
+            self.clear_busy(id, PAGE_RUN);
+        }
+        surplus > SHRINK_RUNS_MAX
     }
 
     /// Sets runs aside for an entry of the active generation; false, and nothing happened, if they
@@ -213,6 +243,7 @@ impl SpaceMap {
     #[must_use]
     pub fn may_regain_runs(&self) -> bool {
         self.deferred_blocks + self.aside.active.blocks + self.aside.frozen.blocks > 0
+            || self.wide.runs(0) > 0
     }
 
     /// The inverse of [`SpaceMap::set_aside`]: the entry was not written after all.
@@ -258,6 +289,7 @@ impl SpaceMap {
         (frozen.blocks, frozen.extent_bytes) = (0, 0);
         // Its lists keep their memory.
         self.aside.frozen = frozen;
+        self.wide.end_merge();
         self.fill_reserve();
     }
 

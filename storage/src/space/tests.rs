@@ -417,7 +417,7 @@ fn no_fragmented_region_is_searched_for_a_long_run() {
     let [older, newest] = [(); 2].map(|()| checkpoint(&mut map, &mut file));
     while map.step() {}
     for mut map in [map, file.load(&newest, Some(&older)).unwrap()] {
-        assert_eq!(map.search(LONG_RUN, |_, _| panic!("a region is searched")), None);
+        assert_eq!(map.search(LONG_RUN, u64::MAX, |_, _| panic!("a region is searched")), None);
     }
 }
 

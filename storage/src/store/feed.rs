@@ -2,14 +2,12 @@
 //!
 //! [`forebay_core::feed`] defines the records, and the rows that each writes.
 
-use forebay_core::changes;
 use forebay_core::digest::Digest;
-use forebay_core::feed::Record;
 use forebay_core::feed::rows::{self, Compound};
 use forebay_core::ids::Slot;
 use forebay_core::paxos::Handle;
 
-use super::{GroupOrdinal, RangeEnd, Refused, Store, Visit};
+use super::{ChangeLog, GroupOrdinal, RangeEnd, Refused, Store, Visit};
 use crate::log::format::record_bytes;
 use crate::overlay::KeyHash;
 use crate::tree::{PageRef, halve};
@@ -56,34 +54,9 @@ impl Store {
         self.groups.get(group).has_reserved
     }
 
-    /// Visits the applied records from `position` on, upwards or downwards.
-    pub fn records(
-        &mut self,
-        group: GroupOrdinal,
-        position: u64,
-        descending: bool,
-        visit: &mut dyn FnMut(Record<'_>) -> Visit,
-    ) -> RangeEnd {
-        let key = |position| rows::feed_key(self.groups.id(group), position).to_vec();
-        let (first, end) = span(position, descending);
-        self.walk(group, key(first), Some(key(end)), descending, &mut |_, row| {
-            visit(Record::trusted(row))
-        })
-    }
-
-    /// Like [`Store::records`], for the change queue.
-    pub fn queued(
-        &mut self,
-        group: GroupOrdinal,
-        position: u64,
-        descending: bool,
-        visit: &mut dyn FnMut(changes::Record<'_>) -> Visit,
-    ) -> RangeEnd {
-        let key = |position| rows::queue_key(self.groups.id(group), position).to_vec();
-        let (first, end) = span(position, descending);
-        self.walk(group, key(first), Some(key(end)), descending, &mut |_, row| {
-            visit(changes::Record::trusted(row))
-        })
+    /// The reader of the group's change log.
+    pub fn change_log(&mut self, group: GroupOrdinal) -> ChangeLog<'_> {
+        ChangeLog { store: self, group }
     }
 
     /// Visits the applied reserved rows from the first bound up to the second.
@@ -131,9 +104,4 @@ impl Store {
     pub fn entry_bytes_max(&self) -> usize {
         self.memtable.entry_bytes_max()
     }
-}
-
-/// The positions from `position` on, upwards or downwards: the first, and the one after the last.
-fn span(position: u64, descending: bool) -> (u64, u64) {
-    if descending { (0, position.saturating_add(1)) } else { (position, u64::MAX) }
 }

@@ -1,7 +1,7 @@
 //! The hole puncher: returns free space that stayed unused for a period to the file system.
 //!
-//! It measures the minimum of spare space over the period, so a busy store keeps what its merges need. It moves
-//! no pages, so free blocks between pages stay in the file.
+//! It measures the minimum of spare space over the period, so a busy store keeps what its merges need. If much
+//! of that space lies between pages, it starts the [page mover](super::page_mover).
 //!
 //! Invariant: a hole is punched only when both superblocks record it.
 
@@ -10,6 +10,7 @@ use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 
 use super::disk_queue::DiskQueue;
+use super::page_mover::PageMover;
 use super::{Checkpointer, PageStore, Work};
 use crate::block::{BLOCK_BYTES, DiskError};
 
@@ -34,6 +35,7 @@ pub struct HolePuncher {
     period: Option<(Nanos, u64)>,
     /// Holes are punched once this checkpoint is the older superblock's, from this moment on.
     marked: Option<(u64, Nanos)>,
+    pub(super) mover: PageMover,
 }
 
 impl HolePuncher {
@@ -45,6 +47,7 @@ impl HolePuncher {
             is_allowed: false,
             period: None,
             marked: None,
+            mover: PageMover::default(),
         }
     }
 
@@ -84,8 +87,11 @@ impl HolePuncher {
         if now < *ends_at {
             return work.wake_by(*ends_at);
         }
+        let before = pages.space().hole_blocks();
         // Less is not worth two checkpoints.
         pages.space_mut().make_holes(if *least >= kept / 2 { *least } else { 0 });
+        let trapped = *least - (pages.space().hole_blocks() - before);
+        self.mover.period_ended(trapped, kept, period_nanos, pages.space_mut());
         self.period = None;
         work.run_again = true;
         if pages.space().free_blocks() >= needed && pages.space().has_unpunched() {

@@ -7,11 +7,12 @@ use std::ops::Bound;
 
 use forebay_core::digest::Digest;
 use forebay_core::entry::{Entry, Write};
-use forebay_core::feed::rows::Compound;
+use forebay_core::feed::rows::{Compound, ITEMS_FIRST};
 use forebay_core::ids::Slot;
 use forebay_core::paxos::Handle;
 use forebay_core::space::Claim;
 use forebay_core::transaction::locked_key;
+use forebay_core::trim::Trim;
 
 use super::disk_queue::DiskQueue;
 use super::groups::MemberState;
@@ -24,6 +25,7 @@ use super::{
 use crate::cache::PageCache;
 use crate::overlay::KeyHash;
 use crate::space::Runs;
+use crate::tree::page::{PAGE_BLOCKS_MAX, PageVersion, is_large_entry};
 use crate::tree::walk::Cursor;
 use crate::tree::{PageRef, Value};
 
@@ -78,7 +80,7 @@ impl<'a> GroupItems<'a> {
         cursor: &mut Cursor,
         visit: impl FnMut(&[u8], Value<'_>, Option<Digest>) -> Result<Visit, PageRef>,
     ) -> Result<RangeEnd, PageRef> {
-        self.memtable.walk_range(
+        self.memtable.walk_range::<false>(
             self.groups.tree(self.group),
             self.cache(),
             bounds,
@@ -114,6 +116,12 @@ impl<'a> GroupItems<'a> {
         claim: Claim,
         unlogged_bytes: usize,
     ) -> Result<Handle, Refused> {
+        let trim = Trim::of(Write { key, item });
+        let is_item = *trim.map_or(key, |trim| trim.end) >= ITEMS_FIRST[..]
+            && self.pages.cache().page_version() > PageVersion::V1;
+        if is_item && !self.pages.space_mut().reserve_wide_leaf(claim) {
+            return Err(self.pages.lack_run(PAGE_BLOCKS_MAX as u64, claim));
+        }
         self.pages.set_aside(runs, claim)?;
         let staged = self.memtable.stage(self.group, key, item, runs, unlogged_bytes, self.groups);
         let Some(handle) = staged else {
@@ -121,6 +129,13 @@ impl<'a> GroupItems<'a> {
             self.checkpointer.hasten();
             return Err(Refused::Overloaded);
         };
+        if is_item {
+            let is_large = item.is_some_and(|item| is_large_entry(key, item.len()));
+            // A trim rewrites the leaves at both its edges.
+            for _ in 0..1 + usize::from(trim.is_some()) {
+                self.pages.space_mut().count_wide_write(is_large);
+            }
+        }
         Ok(handle)
     }
 
@@ -210,6 +225,15 @@ impl<'a> GroupItems<'a> {
         item: Option<&[u8]>,
     ) -> Result<(), Refused> {
         self.write_with(slot, Write { key, item }, Claim::Growth)
+    }
+
+    /// Writes a row's own value again, so that the next checkpoint replaces its pages.
+    pub(super) fn rewrite(&mut self, row: Write<'_>) -> Result<(), Refused> {
+        let (runs, slot) = (Runs::of(row.key, row.item), self.member().applied());
+        self.admit(row, runs, Claim::Growth)?;
+        let handle = self.stage(row, runs, Claim::Growth, 0)?;
+        self.memtable.apply_direct(handle, slot, self.groups.get_mut(self.group));
+        Ok(())
     }
 
     fn write_with(&mut self, slot: Slot, write: Write<'_>, claim: Claim) -> Result<(), Refused> {

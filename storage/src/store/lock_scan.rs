@@ -88,7 +88,7 @@ fn lock_sizes(
     pages: &PageStore,
 ) -> Result<BTreeMap<RowKey, usize>, PageRef> {
     let ((first, end), mut sizes) = (rows::lock_bounds(groups.id(group)), BTreeMap::new());
-    memtable.walk_range(
+    memtable.walk_range::<false>(
         groups.tree(group),
         pages.cache(),
         (Bound::Included(&first[..]), Bound::Excluded(&end[..])),

@@ -21,7 +21,8 @@
 //! |---|---|
 //! | `write` | admit, stage, log and apply entries |
 //! | `read` | point reads and range reads |
-//! | `feed` | compound entries, and the rows of change feeds |
+//! | `long_reads` | skip dead rows, and read far ahead |
+//! | `feed`, `change_log` | compound entries, and the rows of change logs |
 //! | `lifecycle` | create, demote and drop members |
 //! | `transfer` | snapshots and rebuilds |
 //! | `recovery` | [`open`] a store |
@@ -35,6 +36,7 @@
 
 pub mod catalog;
 mod catch_up;
+mod change_log;
 mod checkpoint;
 mod compactor;
 mod disk_queue;
@@ -44,8 +46,10 @@ mod hole_puncher;
 mod items;
 mod lifecycle;
 mod lock_scan;
+mod long_reads;
 mod mark_writer;
 mod memtable;
+mod page_mover;
 mod page_store;
 mod read;
 mod recovery;
@@ -75,13 +79,16 @@ use crate::space::Runs;
 use checkpoint::Phase;
 use disk_queue::{DiskQueue, ops};
 use items::GroupItems;
+use page_mover::MoverTurn;
 use wal::PendingEntry;
 
 pub use catch_up::CatchUp;
+pub use change_log::ChangeLog;
 pub use checkpoint::Checkpointer;
 pub use compactor::Compactor;
 pub use groups::{DigestAt, Divided, GroupDescriptor, GroupOrdinal, Groups, LostMember};
 pub use hole_puncher::{HolePuncher, UNUSED_NANOS};
+pub use long_reads::LongReads;
 pub use mark_writer::MarkWriter;
 pub use memtable::Memtable;
 pub use page_store::PageStore;
@@ -438,8 +445,14 @@ impl Store {
 
     /// Does one turn's checkpoint work.
     fn step_checkpoint(&mut self, now: Nanos, work: &mut Work) {
-        let Store { memtable, pages, checkpointer, receiver, holes, disk, .. } = self;
-        work.run_again |= pages.space_mut().step();
+        let Store { groups, wal, memtable, pages, checkpointer, receiver, holes, disk, .. } = self;
+        let mover = &mut holes.mover;
+        MoverTurn { mover, groups, wal, memtable, pages, checkpointer, receiver, disk }
+            .step(now, work);
+        work.run_again |= pages.space_mut().step() | pages.space_mut().shrink_reserve();
+        if checkpointer.is_idle() {
+            pages.count_wide_leaves(checkpointer.number(), now, groups, memtable);
+        }
         checkpointer.schedule_split(now);
         let install_blocks = receiver.blocks_wanted();
         let needed = checkpointer.grow_ahead(install_blocks, now, work, memtable, pages, disk);

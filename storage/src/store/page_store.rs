@@ -24,8 +24,11 @@ use crate::cache::{PageCache, ReadError, ReadStart};
 use crate::space::{Runs, SpaceMap};
 use crate::tree::PageRef;
 use crate::tree::merge::{Merge, MergeInput, MergeStep};
+use crate::tree::page::PageVersion;
 use crate::tree::walk::{self, Lookup};
 
+/// See [`PageStore::count_wide_leaves`].
+const RECOUNT_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// The pause before a page whose read failed is read again.
 const READ_RETRY_NANOS: u64 = 200 * Nanos::PER_MILLI;
 /// The pause before the file is grown again after the file system refused.
@@ -69,6 +72,8 @@ pub struct PageStore {
     /// While a file that lacked its reserves when it was opened has not regained them: the most free blocks that it
     /// has had. It is 0 until they are first counted.
     pub(super) scarce_blocks: Option<u64>,
+    /// The checkpoint whose wide leaves were counted, and when.
+    wide_leaves_counted: Option<(u64, Nanos)>,
     pub(super) lock_scan: super::lock_scan::LockScan,
 }
 
@@ -90,7 +95,34 @@ impl PageStore {
             run_refused: false,
             punch: None,
             scarce_blocks: Some(0),
+            wide_leaves_counted: None,
             lock_scan: Default::default(),
+        }
+    }
+
+    /// Writes pages of version 2 from now on. Earlier releases cannot read them.
+    pub fn allow_version_2(&mut self) {
+        self.cache.raise_page_version(PageVersion::V2);
+    }
+
+    /// Updates the space map's count of wide leaves after each checkpoint, and during writes for installed snapshots.
+    pub(super) fn count_wide_leaves(
+        &mut self,
+        checkpoint: u64,
+        now: Nanos,
+        groups: &Groups,
+        memtable: &super::Memtable,
+    ) {
+        let is_recent = |(number, at)| {
+            number == checkpoint && (!self.space.has_wide_writes() || now.since(at) < RECOUNT_NANOS)
+        };
+        if self.cache.page_version() > PageVersion::V1
+            && !self.wide_leaves_counted.is_some_and(is_recent)
+        {
+            self.wide_leaves_counted = Some((checkpoint, now));
+            let count = groups.iter().map(|(_, group)| group.tree.wide_leaves_max()).sum();
+            let entries = memtable.overlay().active_entries() + memtable.unapplied_entries();
+            self.space.set_wide_leaves(count, entries as u64);
         }
     }
 

@@ -5,10 +5,12 @@
 
 use std::ops::Bound;
 
+use forebay_core::feed::rows::is_reserved;
 use forebay_core::global::item_of;
 use forebay_core::ids::Slot;
 use forebay_core::planted::{self, Flaw};
 
+use super::long_reads::request_ahead;
 use super::{GroupOrdinal, Store};
 use crate::overlay::KeyHash;
 use crate::tree::halve::{self, Middle};
@@ -222,16 +224,30 @@ impl Store {
         descending: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
     ) -> RangeEnd {
-        if upper.as_ref().is_some_and(|upper| *upper <= lower) {
+        let end = self.walk_rows::<false>(group, &lower, upper.as_deref(), descending, visit);
+        // A consumer whose backlog has left the cache must not get slower, or it would never catch up.
+        if matches!(end, RangeEnd::Wait(_)) && !descending && is_reserved(&lower) {
+            request_ahead(self, group, (&lower, upper.as_deref()));
+        }
+        end
+    }
+
+    /// Like [`Store::walk`]. With `DELETES`, the overlay's deletes are empty items.
+    pub(super) fn walk_rows<const DELETES: bool>(
+        &mut self,
+        group: GroupOrdinal,
+        lower: &[u8],
+        upper: Option<&[u8]>,
+        descending: bool,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
+    ) -> RangeEnd {
+        if upper.is_some_and(|upper| upper <= lower) {
             return RangeEnd::Exhausted;
         }
         let direction = if descending { Direction::Backward } else { Direction::Forward };
-        let mut cursor = Cursor::new(&lower, upper.as_deref(), direction);
-        let bounds = (
-            Bound::Included(&lower[..]),
-            upper.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
-        );
-        let walked = self.memtable.walk_range(
+        let mut cursor = Cursor::new(lower, upper, direction);
+        let bounds = (Bound::Included(lower), upper.map_or(Bound::Unbounded, Bound::Excluded));
+        let walked = self.memtable.walk_range::<DELETES>(
             self.groups.tree(group),
             self.pages.cache(),
             bounds,

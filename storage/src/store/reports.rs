@@ -13,6 +13,7 @@ use forebay_core::entry::Entry;
 use forebay_core::feed::rows;
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::paxos::{EntryKind, PersistId};
+use forebay_core::trim::Trim;
 
 use super::{DigestAt, Divided, GroupOrdinal};
 
@@ -63,7 +64,8 @@ impl ChosenEntry {
         let key_digest = write.map(|write| Digest::of(write.key, &[]));
         let item = write.and_then(|write| Some(Digest::of(write.key, write.item?)));
         let digest = item.or(key_digest).unwrap_or_else(|| Digest::of(&[kind as u8], bytes)).0;
-        let is_item = write.is_some_and(|write| !rows::is_reserved(write.key));
+        let is_item =
+            write.is_some_and(|write| !rows::is_reserved(write.key) && Trim::of(write).is_none());
         ChosenEntry {
             group,
             slot,

@@ -33,6 +33,7 @@ pub struct StoreStats {
     pub pages_free_blocks: u64,
     /// Bytes of the pages file that the file system has back.
     pub pages_returned_bytes: u64,
+    pub pages_moved_bytes: u64,
     pub pages_live_blocks: u64,
     pub page_read_errors: u64,
     pub log_read_errors: u64,
@@ -90,6 +91,7 @@ impl Store {
         self.sender.add_stats(&mut stats);
         self.receiver.add_stats(&mut stats);
         self.repair.add_stats(&mut stats);
+        stats.pages_moved_bytes = self.holes.mover.moved_blocks * stats.page_bytes;
         stats
     }
 }

@@ -3,9 +3,16 @@
 //! A merge appends entries on the right and cuts pages off on the left. How many entries a page
 //! gets, and how many blocks it has, is decided here, from sizes after prefix truncation: the
 //! common prefix of a sorted run is that of its first and last key.
+//!
+//! Large entries fill a single block poorly: one of 2.1 KB leaves half of it empty. They get a *wide leaf* of up to
+//! four blocks. It is as narrow as a good fill allows, because every read and write moves all of it.
 
+use forebay_core::digest::Digest;
+use forebay_core::key::KEY_HEADER_BYTES;
+
+use super::page::entry::{self, Form};
 use super::page::{
-    self, CHILD_BYTES, HEADER_BYTES, LEAF_FIXED_BYTES, PAGE_BLOCKS_MAX, PageWriter, Place,
+    self, ENTRY_BYTES_MAX, HEADER_BYTES, PAGE_BLOCKS_MAX, PageVersion, PageView, PageWriter, Place,
     SLOT_BYTES, common_prefix_bytes,
 };
 use super::{ChildRef, Totals, Value};
@@ -14,6 +21,11 @@ use crate::block::BLOCK_BYTES;
 /// Bytes of entries in a page of `blocks`.
 fn capacity(blocks: usize) -> usize {
     blocks * BLOCK_BYTES - HEADER_BYTES
+}
+
+/// Blocks of a page with `bytes` of entries.
+fn blocks_for(bytes: usize) -> usize {
+    (HEADER_BYTES + bytes).div_ceil(BLOCK_BYTES)
 }
 
 /// Under this a page is combined with the next one.
@@ -29,6 +41,10 @@ const PACKED_AND_HALF_BYTES: usize = PACKED_BYTES + (BLOCK_BYTES - HEADER_BYTES)
 const SMALL_PART: usize = 10;
 /// Entries per page so that it is one block; a page that cannot have them grows.
 const FANOUT_MIN: usize = 3;
+/// A leaf grows no wider once it is so full.
+const WIDE_FILL_PERCENT: usize = 75;
+/// The same for one block with two entries, which an insert splits unevenly.
+const PAIR_FILL_PERCENT: usize = 86;
 
 /// How full to make pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,28 +55,82 @@ pub(crate) enum Fill {
     /// a few inserts after a large load do not split every page. What is left goes to the next page,
     /// which is rewritten anyway. (7/8 was measured, too: more pages for updates and inserts alike.)
     Packed,
-    /// At most 15/16 of a page: more entries follow in order, and none will come between.
+    /// Small entries fill at most 15/16 of a page: more entries follow in order, and none will come between.
     Stream,
 }
 
+/// The builder's bytes from `at` are the whole key, the fixed part and the tail.
 #[derive(Clone, Copy)]
 struct Entry {
     at: u32,
     key_bytes: u32,
+    fixed_bytes: u32,
     tail_bytes: u32,
+    form: Form,
+    is_from_wide_leaf: bool,
+    /// Zero in an interior page, as is the digest.
     item_bytes: u32,
-    overflow: bool,
     digest: u128,
+}
+
+impl Entry {
+    /// In a page with a prefix of `common` bytes, slot included.
+    fn size(&self, common: usize) -> usize {
+        let key_bytes =
+            if self.form.has_spans() { KEY_HEADER_BYTES } else { self.key_bytes as usize };
+        SLOT_BYTES
+            + (self.fixed_bytes + self.tail_bytes) as usize
+            + key_bytes.saturating_sub(common)
+    }
+
+    fn is_large(&self) -> bool {
+        self.size(0) > ENTRY_BYTES_MAX
+    }
+}
+
+/// Sums over a run of entries.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    /// Keys not truncated.
+    bytes: usize,
+    entries: usize,
+    with_spans: usize,
+    large: usize,
+}
+
+impl Size {
+    fn add(&mut self, entry: &Entry) {
+        self.bytes += entry.size(0);
+        self.entries += 1;
+        self.with_spans += usize::from(entry.form.has_spans());
+        self.large += usize::from(entry.is_large());
+    }
+
+    fn remove(&mut self, entry: &Entry) {
+        self.bytes -= entry.size(0);
+        self.entries -= 1;
+        self.with_spans -= usize::from(entry.form.has_spans());
+        self.large -= usize::from(entry.is_large());
+    }
+
+    /// In a page with a prefix of `common` bytes, which is included.
+    fn truncated(&self, common: usize) -> usize {
+        let saved = self.with_spans * common.min(KEY_HEADER_BYTES)
+            + (self.entries - self.with_spans) * common;
+        self.bytes + common - saved
+    }
 }
 
 /// Entries of one level, in order; the first `start` have gone into pages.
 pub(crate) struct Builder {
     level: u8,
+    /// It may rise at any time, because version 2 has the forms of version 1.
+    pub(crate) version: PageVersion,
     bytes: Vec<u8>,
     entries: Vec<Entry>,
     start: usize,
-    /// Sizes of the entries from `start`, keys not truncated.
-    size: usize,
+    /// Of the entries from `start`.
+    size: Size,
     /// Leaf level: the separator of the next page. Interior pages take their first entry's.
     fence: Vec<u8>,
 }
@@ -73,9 +143,9 @@ pub(crate) struct Plan {
 }
 
 impl Builder {
-    pub(crate) fn new(level: u8) -> Builder {
+    pub(crate) fn new(level: u8, version: PageVersion) -> Builder {
         let (bytes, entries, fence) = (Vec::new(), Vec::new(), Vec::new());
-        Builder { level, bytes, entries, start: 0, size: 0, fence }
+        Builder { level, version, bytes, entries, start: 0, size: Size::default(), fence }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -90,7 +160,7 @@ impl Builder {
         self.bytes.clear();
         self.entries.clear();
         self.start = 0;
-        self.size = 0;
+        self.size = Size::default();
     }
 
     pub(crate) fn set_fence(&mut self, fence: &[u8]) {
@@ -104,9 +174,10 @@ impl Builder {
         if self.level > 0
             && let Some(first) = self.entries.get_mut(self.start)
         {
-            self.size -= first.key_bytes as usize;
+            self.size.remove(first);
             first.at += first.key_bytes;
             first.key_bytes = 0;
+            self.size.add(first);
         }
     }
 
@@ -114,91 +185,215 @@ impl Builder {
         &self.bytes[entry.at as usize..][..entry.key_bytes as usize]
     }
 
-    fn tail(&self, entry: &Entry) -> &[u8] {
-        &self.bytes[(entry.at + entry.key_bytes) as usize..][..entry.tail_bytes as usize]
+    fn fixed_and_tail(&self, entry: &Entry) -> (&[u8], &[u8]) {
+        let (fixed, rest) = self.bytes[(entry.at + entry.key_bytes) as usize..]
+            .split_at(entry.fixed_bytes as usize);
+        (fixed, &rest[..entry.tail_bytes as usize])
     }
 
-    fn fixed_bytes(&self) -> usize {
-        if self.level == 0 { SLOT_BYTES + LEAF_FIXED_BYTES } else { SLOT_BYTES }
+    /// Appends the key of the next entry, and returns where it begins.
+    fn push_key(&mut self, key: [&[u8]; 2]) -> usize {
+        let at = self.bytes.len();
+        key.iter().for_each(|part| self.bytes.extend_from_slice(part));
+        at
     }
 
-    fn entry_size(&self, entry: &Entry) -> usize {
-        self.fixed_bytes() + (entry.key_bytes + entry.tail_bytes) as usize
-    }
-
-    fn push(&mut self, key: [&[u8]; 2], tail: &[u8], entry: impl FnOnce(Entry) -> Entry) {
-        let at = self.bytes.len() as u32;
-        self.bytes.extend_from_slice(key[0]);
-        self.bytes.extend_from_slice(key[1]);
-        let key_bytes = self.bytes.len() as u32 - at;
+    /// Completes the entry whose key begins at `at`.
+    fn push(&mut self, at: usize, form: Form, fixed: &[u8], tail: &[u8]) -> &mut Entry {
+        let entry = Entry {
+            at: at as u32,
+            key_bytes: (self.bytes.len() - at) as u32,
+            fixed_bytes: fixed.len() as u32,
+            tail_bytes: tail.len() as u32,
+            form,
+            is_from_wide_leaf: false,
+            item_bytes: 0,
+            digest: 0,
+        };
+        self.bytes.extend_from_slice(fixed);
         self.bytes.extend_from_slice(tail);
-        let tail_bytes = tail.len() as u32;
-        let (item_bytes, overflow, digest) = (tail_bytes, false, 0);
-        let entry = entry(Entry { at, key_bytes, tail_bytes, item_bytes, overflow, digest });
-        self.size += self.entry_size(&entry);
+        self.size.add(&entry);
         self.entries.push(entry);
+        self.entries.last_mut().expect("just pushed")
     }
 
-    /// Appends an item; the key comes in two parts, as pages store it.
+    /// Appends an item; the key comes in two parts.
     pub(crate) fn push_item(&mut self, key: [&[u8]; 2], value: &Value<'_>, digest: u128) {
+        let at = self.push_key(key);
+        self.push_value(at, value, digest);
+    }
+
+    fn push_value(&mut self, at: usize, value: &Value<'_>, digest: u128) -> &mut Entry {
         debug_assert!(self.level == 0);
-        match value {
-            Value::Inline(item) => self.push(key, item, |entry| Entry { digest, ..entry }),
-            Value::Overflow(extent) => {
-                let item_bytes = extent.item_bytes;
-                let tail = page::overflow_tail(&extent.page);
-                self.push(key, &tail, |entry| Entry {
-                    digest,
-                    item_bytes,
-                    overflow: true,
-                    ..entry
-                });
+        let item_bytes = value.item_bytes() as u32;
+        let body = |overflow| page::leaf_body(digest, item_bytes, overflow);
+        let entry = match value {
+            Value::Inline(item) if self.version > PageVersion::V1 => {
+                let (form, spans) = entry::find_spans(&self.bytes[at..], item);
+                self.push(at, form, &spans[..form.fixed_bytes(0)], item)
             }
-        }
+            Value::Inline(item) => self.push(at, Form::Full, &body(false), item),
+            Value::Overflow(extent) => {
+                self.push(at, Form::Full, &body(true), &page::overflow_tail(&extent.page))
+            }
+        };
+        (entry.item_bytes, entry.digest) = (item_bytes, digest);
+        entry
+    }
+
+    /// Appends entry `i` of an old leaf, and converts it if it is of version 1.
+    pub(crate) fn push_stored(&mut self, leaf: &PageView<'_>, i: usize) {
+        let at = self.bytes.len();
+        leaf.key_into(i, &mut self.bytes);
+        let entry = match leaf.stored_digest(i) {
+            Some(digest) => self.push_value(at, &leaf.value(i), digest),
+            None => {
+                assert!(self.version > PageVersion::V1, "reading the leaf raised the version");
+                let (form, [spans, _, item]) = leaf.entry(i);
+                let digest = Digest::of(&self.bytes[at..], item).0;
+                let entry = self.push(at, form, spans, item);
+                (entry.item_bytes, entry.digest) = (item.len() as u32, digest);
+                entry
+            }
+        };
+        entry.is_from_wide_leaf = leaf.is_wide();
     }
 
     /// Appends a child.
     pub(crate) fn push_child(&mut self, separator: [&[u8]; 2], child: &ChildRef) {
         debug_assert!(self.level == child.page.level + 1);
-        self.push(separator, &page::encode_child(child), |entry| entry);
+        let at = self.push_key(separator);
+        match entry::encode_short_child(child).filter(|_| self.version > PageVersion::V1) {
+            Some(short) => self.push(at, Form::Short, &short, &[]),
+            None => self.push(at, Form::Full, &page::encode_child(child), &[]),
+        };
     }
 
     /// The only entry, of an interior level.
     pub(crate) fn only_child(&self) -> Option<ChildRef> {
-        let [entry] = &self.entries[self.start..] else { return None };
-        if self.level == 0 {
-            return None;
-        }
-        let bytes: &[u8; CHILD_BYTES] = self.tail(entry).try_into().expect("a whole reference");
-        page::decode_child(bytes)
+        let [only] = &self.entries[self.start..] else { return None };
+        (self.level > 0).then(|| entry::child(only.form, self.fixed_and_tail(only).0))
     }
 
     /// Whether a page should be cut off although more entries are coming.
     pub(crate) fn is_streaming(&self) -> bool {
-        self.size >= STREAM_BYTES && self.truncated_size() >= STREAM_BYTES
+        self.size.bytes >= STREAM_BYTES && self.truncated_size() >= STREAM_BYTES
     }
 
     /// Size of all entries if they shared a page.
     fn truncated_size(&self) -> usize {
         let entries = &self.entries[self.start..];
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return 0 };
-        self.size - common_prefix_bytes(self.key(first), self.key(last)) * (entries.len() - 1)
+        self.size.truncated(common_prefix_bytes(self.key(first), self.key(last)))
     }
 
-    /// Whether the entries are too few for a page of their own.
+    /// For each entry: the size of a page that ends with it, and its own part of that.
+    fn page_sizes(&self) -> impl Iterator<Item = (usize, usize)> {
+        let first = self.key(&self.entries[self.start]);
+        let (mut size, mut common) = (Size::default(), first.len());
+        self.entries[self.start..].iter().map(move |entry| {
+            common = common_prefix_bytes(&first[..common], self.key(entry));
+            size.add(entry);
+            (size.truncated(common), entry.size(common))
+        })
+    }
+
+    fn makes_v2_leaves(&self) -> bool {
+        self.level == 0 && self.version > PageVersion::V1
+    }
+
+    fn may_widen(&self) -> bool {
+        self.size.large > 0 && self.makes_v2_leaves()
+    }
+
+    /// Whether the entries are too few for a page of their own. A large one is not: it could push another out of each
+    /// following leaf.
     pub(crate) fn is_underfull(&self) -> bool {
-        self.truncated_size() < UNDERFULL_BYTES
+        !self.may_widen() && self.truncated_size() < UNDERFULL_BYTES
     }
 
-    /// Whether a nearly full page can be cut off and what stays fills half of another.
+    /// Whether a nearly full page can be cut off and what stays fills half of another. Large entries wait until they
+    /// stream, so that their leaf can have any width.
     pub(crate) fn fills_a_page_and_more(&self) -> bool {
-        self.size >= PACKED_AND_HALF_BYTES && self.truncated_size() >= PACKED_AND_HALF_BYTES
+        self.size.bytes >= PACKED_AND_HALF_BYTES
+            && self.truncated_size() >= PACKED_AND_HALF_BYTES
+            && !self.may_widen()
     }
 
-    /// How the next page is to be made. There are entries.
+    /// If the entries exceed one leaf, and would fit two together with those of the `next`: the [`Totals::bytes`] of
+    /// a full one. It is an estimate, because `next` has not been read.
+    pub(crate) fn fits_beside(&self, next: &ChildRef) -> Option<u64> {
+        let overflows = (capacity(1) + 1..PACKED_AND_HALF_BYTES).contains(&self.truncated_size());
+        if !overflows || !self.makes_v2_leaves() || self.may_widen() || next.page.blocks > 1 {
+            return None;
+        }
+        let fit = self.page_sizes().take_while(|(bytes, _)| *bytes <= capacity(1)).count();
+        let bytes_of = |count: usize| -> u64 {
+            self.entries[self.start..][..count]
+                .iter()
+                .map(|it| u64::from(it.key_bytes + it.item_bytes))
+                .sum()
+        };
+        // Small entries leave free space in both, or the next insert would rewrite both again.
+        let (full, pair) = (bytes_of(fit), (2 * fit - fit / 8 * 2) as u64);
+        let fits = (1..=pair.saturating_sub(self.len() as u64)).contains(&next.totals.items)
+            && bytes_of(self.len()) + next.totals.bytes <= 2 * full + full / 16;
+        fits.then_some(full)
+    }
+
+    /// A wide leaf, if a large entry keeps a single block from being well filled.
+    pub(crate) fn plan_wide(&self, fill: Fill) -> Option<Plan> {
+        if !self.may_widen() {
+            return None;
+        }
+        let entries = &self.entries[self.start..];
+        let pages = |blocks| {
+            let sizes = self.page_sizes().map(|(bytes, _)| bytes);
+            (1..).zip(sizes.take_while(move |bytes| *bytes <= capacity(blocks)))
+        };
+        let percent = |bytes: usize| 100 * bytes / capacity(blocks_for(bytes));
+        let (fit, bytes): (usize, usize) = pages(1).last().unwrap_or_default();
+        let enough = if fit < FANOUT_MIN { PAIR_FILL_PERCENT } else { WIDE_FILL_PERCENT };
+        if !entries.get(fit)?.is_large() || percent(bytes) >= enough {
+            return None;
+        }
+        let widest = (blocks_for(entries[fit].size(0)) + 2).min(self.size.large + 1);
+        let total = self.truncated_size();
+        // Where most entries are small, two narrow leaves are better than one of two blocks.
+        let splits_well = 2 * self.size.large <= entries.len()
+            && total <= bytes + capacity(1)
+            && bytes >= UNDERFULL_BYTES;
+        let (entries, bytes) = if splits_well {
+            (fit, bytes)
+        } else if total <= capacity(widest) {
+            (entries.len(), total)
+        } else if fill == Fill::Even {
+            let target = total / total.div_ceil(capacity(widest));
+            pages(widest).min_by_key(|&(_, bytes)| {
+                let rest = total.saturating_sub(bytes);
+                (
+                    bytes.min(rest) < UNDERFULL_BYTES,
+                    blocks_for(bytes) + blocks_for(rest),
+                    bytes.abs_diff(target),
+                )
+            })?
+        } else {
+            let fullest = (2..=widest).filter_map(|blocks| pages(blocks).last());
+            fullest.min_by_key(|&(_, bytes)| WIDE_FILL_PERCENT.saturating_sub(percent(bytes)))?
+        };
+        Some(Plan { entries, blocks: blocks_for(bytes) })
+    }
+
+    /// Whether all large entries of the planned leaf come from wide leaves.
+    pub(crate) fn rewrites_wide_leaf(&self, plan: Plan) -> bool {
+        let entries = &self.entries[self.start..][..plan.entries];
+        entries.iter().all(|entry| entry.is_from_wide_leaf || !entry.is_large())
+    }
+
+    /// The next page, with the fewest blocks. There are entries.
     pub(crate) fn plan(&self, fill: Fill) -> Plan {
         let entries = &self.entries[self.start..];
-        let first = self.key(&entries[0]);
+        let fanout_min = if self.makes_v2_leaves() { 1 } else { FANOUT_MIN };
         for blocks in [1, 2, PAGE_BLOCKS_MAX] {
             let room = capacity(blocks);
             let target = match fill {
@@ -209,30 +404,24 @@ impl Builder {
                 }
             };
             // Entries that come nearest to the target, and entries that fit at all.
-            let (mut wanted, mut fit, mut size, mut common) = (0, 0, 0, first.len());
-            let mut distance = usize::MAX;
-            for entry in entries {
-                common = common_prefix_bytes(&first[..common], self.key(entry));
-                size += self.entry_size(entry);
-                let truncated = size - fit * common;
+            let (mut wanted, mut fit, mut distance) = (0, 0, usize::MAX);
+            for (truncated, entry_bytes) in self.page_sizes() {
                 if truncated > room || (truncated > target && fit > wanted + FANOUT_MIN) {
                     break;
                 }
                 fit += 1;
-                let entry_bytes = self.entry_size(entry) - common;
+                let is_small = entry_bytes <= room / SMALL_PART;
                 let is_candidate = match fill {
                     Fill::Even => true,
-                    Fill::Packed => {
-                        truncated + entry_bytes <= room || entry_bytes > room / SMALL_PART
-                    }
-                    Fill::Stream => truncated <= target,
+                    Fill::Packed => truncated + entry_bytes <= room || !is_small,
+                    Fill::Stream => truncated <= target || !is_small && self.makes_v2_leaves(),
                 };
                 if truncated.abs_diff(target) < distance && is_candidate {
                     distance = truncated.abs_diff(target);
                     wanted = fit;
                 }
             }
-            if fit < FANOUT_MIN && fit < entries.len() && blocks < PAGE_BLOCKS_MAX {
+            if fit < fanout_min && fit < entries.len() && blocks < PAGE_BLOCKS_MAX {
                 continue;
             }
             assert!(fit > 0, "the largest page holds any three entries");
@@ -260,22 +449,23 @@ impl Builder {
         let first = self.key(&entries[0]);
         let last = entries[entries.len() - 1];
         let prefix = &first[..common_prefix_bytes(first, self.key(&last))];
-        let mut writer = PageWriter::new(buf, place, self.level, entries.len(), prefix);
-        let mut cut_size = 0;
+        let mut writer =
+            PageWriter::new(buf, place, self.version, self.level, entries.len(), prefix);
+        let (mut totals, mut wide_leaves, mut left) = (Totals::default(), 0_u16, self.size);
         for entry in entries {
-            let (key, tail) = (self.key(entry), self.tail(entry));
-            cut_size += self.entry_size(entry);
+            let (key, (fixed, tail)) = (self.key(entry), self.fixed_and_tail(entry));
+            writer.push(entry.form, fixed, key, tail);
+            left.remove(entry);
             if self.level == 0 {
-                let body = page::leaf_body(entry.digest, entry.item_bytes, entry.overflow);
-                let totals = Totals::of(key, u64::from(entry.item_bytes), entry.digest);
-                writer.push(key, &body, tail, &totals);
+                totals.add(&Totals::of(key, entry.item_bytes.into(), entry.digest));
             } else {
-                let child: &[u8; CHILD_BYTES] = tail.try_into().expect("a whole reference");
-                let child = page::decode_child(child).expect("encoded by this builder");
-                writer.push(key, tail, &[], &child.totals);
+                let child = entry::child(entry.form, fixed);
+                totals.add(&child.totals);
+                wide_leaves = wide_leaves.saturating_add(child.wide_leaves_within());
             }
         }
-        let page = writer.finish();
+        let wide_leaves = if self.version > PageVersion::V1 { wide_leaves } else { 0 };
+        let page = ChildRef { page: writer.finish(), totals, wide_leaves };
         separator.clear();
         if self.level == 0 {
             separator.extend_from_slice(&self.fence);
@@ -289,7 +479,7 @@ impl Builder {
             separator.extend_from_slice(first);
         }
         self.start += plan.entries;
-        self.size -= cut_size;
+        self.size = left;
         self.compact();
         page
     }

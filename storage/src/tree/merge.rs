@@ -15,6 +15,7 @@
 //!
 //! A page left underfull is not written: its entries stay in the builder, and the merge goes into
 //! the next page of the level even if no change falls there, and both become one (or two halves).
+//! A leaf that overflows does the same if the next one has space: that writes two pages, as a split does, and adds none.
 //! A page whose entries did not change is passed on as it was.
 //!
 //! Neighbours that are all rewritten share what they hold: where the next page of the same parent
@@ -44,13 +45,14 @@
 //! has no right one, so at most one page a level stays small.
 
 mod input;
+mod trim;
 
 pub use input::{Change, MergeInput};
 
 use super::build::{Builder, Fill};
 use super::open::{Cut, Open, Within, first_separator, push_old};
-use super::page::{PAGE_BLOCKS_MAX, PageView};
-use super::place::{Blocked, Room, new_page, store_item};
+use super::page::{PAGE_BLOCKS_MAX, PageVersion, PageView};
+use super::place::{Blocked, Room, next_page, store_item};
 use super::read_ahead::ReadAhead;
 use super::{ChildRef, LEVELS_MAX, PageRef, TreeRef, Value};
 use crate::block::BLOCK_BYTES;
@@ -64,7 +66,7 @@ const PAGE_CUT_COST: usize = 15;
 const BLOCK_COPY_COST: usize = 6;
 
 /// Blocks that a merge of so many changes, of which so many bytes go to tree pages, may take at worst
-/// in a tree of `live_blocks`, beside a few for its top.
+/// in a tree of `live_blocks`, beside a few for its top. The space map reserves runs for wide leaves.
 ///
 /// Each change rewrites its leaf and its share of the path. But no page is rewritten twice, and where
 /// changes are so dense that this counts, neighbours are packed: a page cut from a run of them is
@@ -121,6 +123,7 @@ pub struct Merge {
     /// From the root down.
     open: Vec<Open>,
     builders: Vec<Builder>,
+    version: PageVersion,
     /// The last change went after every key of the tree: more of the same may follow.
     appending: bool,
     /// The page that stopped the last action.
@@ -166,6 +169,7 @@ impl Merge {
             state: State::Start,
             open: Vec::new(),
             builders: Vec::new(),
+            version: PageVersion::V1,
             appending: false,
             missing: PageRef::default(),
             read_ahead: ReadAhead::default(),
@@ -259,6 +263,8 @@ impl Merge {
         space: &mut SpaceMap,
         budget: usize,
     ) -> MergeStep {
+        self.version = cache.page_version();
+        self.builders.iter_mut().for_each(|builder| builder.version = self.version);
         let mut left = budget;
         while left > 0 {
             let cost = match self.state {
@@ -272,7 +278,7 @@ impl Merge {
                 }
             };
             match cost {
-                Ok(Some(cost)) => left = left.saturating_sub(cost),
+                Ok(Some(cost)) => left = left.saturating_sub(cost + input.take_cost()),
                 Ok(None) => {
                     self.read_ahead.start();
                     return MergeStep::Missing(self.missing);
@@ -314,7 +320,7 @@ impl Merge {
     fn builder(&mut self, level: usize) -> &mut Builder {
         assert!(level < LEVELS_MAX);
         while self.builders.len() <= level {
-            self.builders.push(Builder::new(self.builders.len() as u8));
+            self.builders.push(Builder::new(self.builders.len() as u8, self.version));
         }
         &mut self.builders[level]
     }
@@ -527,6 +533,9 @@ impl Merge {
         if open.index < at {
             return Ok(passed);
         }
+        if let Change::Trim { .. } = change {
+            return Ok(passed + self.trim_leaf(input, cache));
+        }
         let old = same.then(|| view.value(at));
         let old_bytes = old.map(|old| old.item_bytes());
         let replaced = old.and_then(|old| match old {
@@ -551,6 +560,7 @@ impl Merge {
                 self.appending = appending;
             }
             Change::Delete => open.changed |= same,
+            Change::Trim { .. } => unreachable!("handled above"),
         }
         // Only now, when nothing can stop the change any more.
         if let Some((id, blocks)) = replaced {
@@ -601,6 +611,7 @@ impl Merge {
                 self.builders[0].push_item([key, &[]], &value, put.0);
             }
             input.advance(Digest::EMPTY, put);
+            cost += input.take_cost();
             self.stats.changes += 1;
         }
         Ok(Some(cost))
@@ -652,6 +663,8 @@ impl Merge {
             if builder.fills_a_page_and_more() {
                 return self.cut(level, Fill::Packed, cache, space);
             }
+        } else if let Some(full_bytes) = self.next_has_space(cache) {
+            self.read_ahead.expect_sharing(full_bytes);
         } else if !(builder.is_empty() || !at_right_edge && builder.is_underfull()) {
             let fill = if at_right_edge && self.appending { Fill::Stream } else { Fill::Even };
             return self.cut(level, fill, cache, space);
@@ -675,6 +688,14 @@ impl Merge {
         parent.index < parent.count && parent.upper.as_deref().is_none_or(|upper| key < upper)
     }
 
+    /// See [`Builder::fits_beside`], for the changed leaf at the path's end.
+    fn next_has_space(&self, cache: &PageCache) -> Option<u64> {
+        let [.., parent, leaf] = &self.open[..] else { return None };
+        let may_share = leaf.changed && leaf.child.page.level == 0 && parent.index < parent.count;
+        let next = may_share.then(|| parent.view(cache).child(parent.index))?;
+        self.builders[0].fits_beside(&next)
+    }
+
     /// Cuts a page off a builder and gives it to the next one.
     fn cut(
         &mut self,
@@ -684,9 +705,8 @@ impl Merge {
         space: &mut SpaceMap,
     ) -> Result<usize, Blocked> {
         self.builder(level + 1);
-        let plan = self.builders[level].plan(fill);
-        let room = if self.borrows { Room::Borrowed } else { Room::Page };
-        let (mut buf, place) = new_page(plan.blocks, room, cache, space)?;
+        let (plan, (mut buf, place)) =
+            next_page(&self.builders[level], fill, self.borrows, cache, space)?;
         let child = self.builders[level].cut(plan, place, &mut buf, &mut self.separator);
         cache.insert(child.page, buf);
         self.allocated.push((child.page.id, child.page.blocks));

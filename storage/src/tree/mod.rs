@@ -29,10 +29,7 @@
 //! Invariants: keys ascend strictly through the leaves; every leaf but one reached without any key
 //! is non-empty; all leaves are at level 0; only the rightmost page of a level may be underfull.
 //! Left out: in-place updates (copy-on-write makes them needless) and fence keys on pages (a page's
-//! bounds are its parent's separators, and its checksum stands there too). Leaves of 8 or 16 KiB: the
-//! format has them (a reference gives a page's blocks, and leaves of the longest keys are two or four
-//! blocks), but what fills pages (`build`) goes by one block, and the cache keeps longer pages
-//! outside its arena, so whether they pay has not been measured.
+//! bounds are its parent's separators, and its checksum stands there too).
 //!
 //! Sources: prefix and suffix truncation from Bayer and Unterauer, "Prefix B-trees" (TODS 1977);
 //! hash hints in the slot array from Graefe and Larson, "B-tree indexes and CPU caches" (ICDE 2001),
@@ -111,6 +108,16 @@ pub struct ChildRef {
     pub page: PageRef,
     /// What is below it.
     pub totals: Totals,
+    /// Leaves of several blocks below it, saturating. Zero for a leaf, and for a page of version 1. Replicas differ in
+    /// it, so it is not among the totals.
+    pub wide_leaves: u16,
+}
+
+impl ChildRef {
+    /// What it adds to its parent's [`ChildRef::wide_leaves`].
+    fn wide_leaves_within(&self) -> u16 {
+        if self.page.level == 0 { u16::from(self.page.blocks > 1) } else { self.wide_leaves }
+    }
 }
 
 /// A whole tree; the empty one has no page.
@@ -128,6 +135,15 @@ impl TreeRef {
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.root.map_or_else(Totals::default, |root| root.totals)
+    }
+
+    /// An upper bound of the leaves of several blocks that version 2 has written.
+    #[must_use]
+    pub fn wide_leaves_max(&self) -> u64 {
+        match self.root.map_or(0, |root| root.wide_leaves_within()) {
+            u16::MAX => self.totals().items,
+            count => count.into(),
+        }
     }
 
     /// As stored in the catalog and the superblock.

@@ -150,6 +150,6 @@ pub(super) fn first_separator<'a>(
 
 pub(super) fn push_old(builder: &mut Builder, view: &PageView<'_>, range: Range<usize>) {
     for i in range {
-        builder.push_item([view.prefix(), view.suffix(i)], &view.value(i), view.digest(i));
+        builder.push_stored(view, i);
     }
 }

@@ -18,7 +18,7 @@
 //! |---|---|---|---|
 //! | 0 | 4 | crc | crc32 of the page from offset 4 to its end |
 //! | 4 | 4 | magic | "FBpg" |
-//! | 8 | 1 | version | 1 |
+//! | 8 | 1 | version | 1 or 2; always 1 in overflow |
 //! | 9 | 1 | kind | 1 leaf, 2 interior, 3 overflow |
 //! | 10 | 2 | blocks | length of the page in blocks |
 //! | 12 | 2 | shard | the shard whose file this is |
@@ -30,23 +30,22 @@
 //! | 38 | 1 | level | 0 leaf, 1.. interior, 255 overflow |
 //! | 39 | 1 | reserved | zero |
 //!
-//! Slot: hint u32, entry offset u16, key bytes after the prefix u16.
+//! Slot: hint u32, entry offset u16, and a u16 with the key's stored bytes (14 bits) and the entry's form (2 bits).
+//! The module `entry` has the forms. An overflow extent has the item's bytes after the header.
 //!
-//! Leaf entry: digest u128, item length u32 (bit 31: overflow), key suffix, then the item's bytes,
-//! or for overflow: extent id u64, crc u32, blocks u16, zero u16. Interior entry: a child reference,
-//! then the separator's suffix. An overflow extent has the item's bytes after the header.
+//! A separator is at most every key of its child and greater than every key to the left; the leftmost of a tree is
+//! empty.
 //!
-//! Child reference (48 bytes): id u64, items u64, bytes u64, digest u128, crc u32, blocks u16,
-//! level u8, zero u8. A separator is at most every key of its child and greater than every key to
-//! the left; the leftmost of a tree is empty.
-//!
-//! A page is one block unless keys are so long that fewer than three entries would fit; then 2 or 4.
+//! A page is one block unless keys are so long that fewer than three entries would fit; then 2 or 4. A leaf of version
+//! 2 may also hold [large entries](is_large_entry), and has 1 to 4 blocks. No page of version 1 has a child of version 2.
 
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
 
-use forebay_core::feed::rows::{ITEMS_FIRST, RowKey};
+use forebay_core::digest::Digest;
+use forebay_core::feed::rows;
 use forebay_core::ids::ShardId;
+use forebay_core::key::KEY_HEADER_BYTES;
 use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 
 use super::{ChildRef, LEVEL_OVERFLOW, LEVELS_MAX, OverflowRef, PageRef, Totals, Value};
@@ -58,7 +57,7 @@ pub const HEADER_BYTES: usize = 40;
 pub const SLOT_BYTES: usize = 8;
 /// Bytes of an encoded [`ChildRef`].
 pub const CHILD_BYTES: usize = 48;
-/// Bytes of a leaf entry beside key suffix and item.
+/// Bytes of a full leaf entry beside key suffix and item.
 pub const LEAF_FIXED_BYTES: usize = 20;
 /// Bytes that stand in a leaf entry for an overflow item.
 pub const OVERFLOW_REF_BYTES: usize = 16;
@@ -73,11 +72,15 @@ pub const PAGE_BLOCKS_MAX: usize = 4;
 pub const OVERFLOW_BLOCKS_MAX: usize =
     (ENCODED_ITEM_BYTES_MAX + HEADER_BYTES).div_ceil(BLOCK_BYTES);
 /// An entry, slot included, that is larger than a third of a one-block page keeps its item in an
-/// extent. Three 1 KiB values share a page, and every page has a fan-out of at least three.
+/// extent, unless it [is a large entry](is_large_entry). Three 1 KiB values share a page.
 pub const ENTRY_BYTES_MAX: usize = (BLOCK_BYTES - HEADER_BYTES) / 3;
+/// Three large entries fit the largest page.
+const LARGE_ENTRY_BYTES_MAX: usize = (PAGE_BLOCKS_MAX * BLOCK_BYTES - HEADER_BYTES) / 3;
+/// From version 2 on, an item that would fill less of its extent stays in the leaf.
+const EXTENT_FILL_PERCENT_MIN: usize = 64;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"FBpg");
-const VERSION: u8 = 1;
+const VERSION: u8 = PageVersion::V2 as u8;
 const OVERFLOW_BIT: u32 = 1 << 31;
 
 const CRC: usize = 0;
@@ -96,7 +99,7 @@ const RESERVED: usize = 39;
 
 const _: () = assert!(RESERVED + 1 == HEADER_BYTES);
 const _: () = assert!(PAGE_BLOCKS_MAX * BLOCK_BYTES < 1 << 16, "slots hold 16-bit offsets");
-const _: () = assert!(ENCODED_KEY_BYTES_MAX < 1 << 16);
+const _: () = assert!(ENCODED_KEY_BYTES_MAX < 1 << FORM_SHIFT);
 const _: () = assert!(
     3 * (SLOT_BYTES + CHILD_BYTES + ENCODED_KEY_BYTES_MAX)
         <= PAGE_BLOCKS_MAX * BLOCK_BYTES - HEADER_BYTES,
@@ -114,9 +117,29 @@ const _: () = assert!(
     "three 1 KiB values with names and ordinary keys share a page"
 );
 
+pub(crate) mod entry;
 mod validate;
 
+use entry::{FORM_SHIFT, Form};
+pub use entry::{decode_child, encode_child};
 pub use validate::{PageError, validate};
+
+/// The format of a tree page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PageVersion {
+    /// Every release reads it.
+    V1 = 1,
+    /// Adds short entries and large ones.
+    V2 = 2,
+}
+
+impl PageVersion {
+    /// Of a validated page.
+    #[must_use]
+    pub fn of(bytes: &[u8]) -> PageVersion {
+        if bytes[VERSION_AT] == 1 { PageVersion::V1 } else { PageVersion::V2 }
+    }
+}
 
 /// What a page is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,45 +178,17 @@ pub(crate) fn put(bytes: &mut [u8], at: usize, field: &[u8]) {
     bytes[at..at + field.len()].copy_from_slice(field);
 }
 
-/// Writes a child reference.
-#[must_use]
-pub fn encode_child(child: &ChildRef) -> [u8; CHILD_BYTES] {
-    let mut bytes = [0; CHILD_BYTES];
-    put(&mut bytes, 0, &child.page.id.to_le_bytes());
-    put(&mut bytes, 8, &child.totals.items.to_le_bytes());
-    put(&mut bytes, 16, &child.totals.bytes.to_le_bytes());
-    put(&mut bytes, 24, &child.totals.digest.to_le_bytes());
-    put(&mut bytes, 40, &child.page.crc.to_le_bytes());
-    put(&mut bytes, 44, &child.page.blocks.to_le_bytes());
-    bytes[46] = child.page.level;
-    bytes
-}
-
-/// Reads a child reference; None if it cannot be one.
-#[must_use]
-pub fn decode_child(bytes: &[u8; CHILD_BYTES]) -> Option<ChildRef> {
-    let child = child_unchecked(bytes);
-    let sound = matches!(child.page.blocks, 1 | 2 | 4)
-        && usize::from(child.page.level) < LEVELS_MAX
-        && (PAGE_ID_FIRST..PAGE_ID_END).contains(&child.page.id)
-        && bytes[47] == 0;
-    sound.then_some(child)
-}
-
-fn child_unchecked(bytes: &[u8]) -> ChildRef {
-    ChildRef {
-        page: PageRef {
-            id: u64_at(bytes, 0),
-            crc: u32_at(bytes, 40),
-            blocks: u16_at(bytes, 44),
-            level: bytes[46],
-        },
-        totals: Totals {
-            items: u64_at(bytes, 8),
-            bytes: u64_at(bytes, 16),
-            digest: u128_at(bytes, 24),
-        },
+/// Orders the concatenation of `parts` against `key`.
+#[inline]
+fn compare_parts(parts: [&[u8]; 3], mut key: &[u8]) -> Ordering {
+    for part in parts.into_iter().filter(|part| !part.is_empty()) {
+        let (head, rest) = key.split_at(part.len().min(key.len()));
+        match part.cmp(head) {
+            Ordering::Equal => key = rest,
+            order => return order,
+        }
     }
+    0.cmp(&key.len())
 }
 
 /// First four bytes of `suffix` as a number that orders as they do, short ones padded with zeros.
@@ -274,30 +269,68 @@ impl<'a> PageView<'a> {
         u32_at(self.bytes, USED)
     }
 
-    #[inline]
-    fn slot(&self, i: usize) -> (u32, usize, usize) {
-        let slot = u64::from_le_bytes(self.slots[i]);
-        (slot as u32, (slot >> 32) as u16 as usize, (slot >> 48) as usize)
+    /// Whether the page has several blocks.
+    pub(crate) fn is_wide(&self) -> bool {
+        self.bytes.len() > BLOCK_BYTES
     }
 
+    /// Hint, offset, form, and the key's stored bytes.
     #[inline]
-    fn fixed_bytes(&self) -> usize {
-        if self.level() == 0 { LEAF_FIXED_BYTES } else { CHILD_BYTES }
+    fn slot(&self, i: usize) -> (u32, usize, Form, usize) {
+        let slot = u64::from_le_bytes(self.slots[i]);
+        let (form, key_bytes) = Form::of_slot((slot >> 48) as u16);
+        (slot as u32, (slot >> 32) as u16 as usize, form, key_bytes)
+    }
+
+    /// The form of entry `i`; and its fixed part, its key's stored bytes, and what follows them.
+    #[inline]
+    pub(crate) fn entry(&self, i: usize) -> (Form, [&'a [u8]; 3]) {
+        let (_, at, form, key_bytes) = self.slot(i);
+        let end =
+            if i + 1 < self.count() { self.slot(i + 1).1 } else { self.used_bytes() as usize };
+        let (fixed, rest) = self.bytes[at..end].split_at(form.fixed_bytes(self.level()));
+        let (key, tail) = rest.split_at(key_bytes);
+        (form, [fixed, key, tail])
+    }
+
+    /// The separator of child `i` after the prefix.
+    #[inline]
+    #[must_use]
+    pub fn suffix(&self, i: usize) -> &'a [u8] {
+        assert!(self.level() > 0, "a leaf's keys are not contiguous");
+        self.entry(i).1[1]
     }
 
     /// The key (or separator) of entry `i` after the prefix.
     #[inline]
-    #[must_use]
-    pub fn suffix(&self, i: usize) -> &'a [u8] {
-        let (_, at, suffix_bytes) = self.slot(i);
-        let start = at + self.fixed_bytes();
-        &self.bytes[start..start + suffix_bytes]
+    fn suffix_parts(&self, i: usize) -> [&'a [u8]; 3] {
+        let (form, [fixed, key, tail]) = self.entry(i);
+        if !form.has_spans() {
+            return [key, &[], &[]];
+        }
+        let [partition, sort] = entry::spanned(fixed, tail, self.prefix.len()).expect("validated");
+        [key, partition, sort]
     }
 
     /// Appends the whole key (or separator) of entry `i`.
     pub fn key_into(&self, i: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(self.prefix);
-        out.extend_from_slice(self.suffix(i));
+        self.suffix_parts(i).iter().for_each(|part| out.extend_from_slice(part));
+    }
+
+    /// Calls `with` for the key of entry `i`, without allocating.
+    fn with_key<T>(&self, i: usize, with: impl FnOnce(&[u8]) -> T) -> T {
+        let [stored, partition, sort] = self.suffix_parts(i);
+        let parts = [self.prefix, stored, partition, sort];
+        let key_bytes: usize = parts.iter().map(|part| part.len()).sum();
+        let key: &mut [u8] =
+            if key_bytes <= 128 { &mut [0; 128] } else { &mut [0; ENCODED_KEY_BYTES_MAX] };
+        let mut at = 0;
+        for part in parts {
+            put(key, at, part);
+            at += part.len();
+        }
+        with(&key[..at])
     }
 
     /// Orders entry `i` against `key`.
@@ -308,7 +341,7 @@ impl<'a> PageView<'a> {
             if key.len() < self.prefix.len() {
                 Ordering::Greater
             } else {
-                self.suffix(i).cmp(&key[common..])
+                compare_parts(self.suffix_parts(i), &key[common..])
             }
         })
     }
@@ -383,7 +416,11 @@ impl<'a> PageView<'a> {
         }
         while low < high {
             let middle = low + (high - low) / 2;
-            let order = self.slot(middle).0.cmp(&hint).then_with(|| self.suffix(middle).cmp(rest));
+            let order = self
+                .slot(middle)
+                .0
+                .cmp(&hint)
+                .then_with(|| compare_parts(self.suffix_parts(middle), rest));
             match order {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
@@ -416,8 +453,8 @@ impl<'a> PageView<'a> {
     #[must_use]
     pub fn child(&self, i: usize) -> ChildRef {
         debug_assert!(self.level() > 0);
-        let (_, at, _) = self.slot(i);
-        child_unchecked(&self.bytes[at..at + CHILD_BYTES])
+        let (_, at, form, _) = self.slot(i);
+        entry::child(form, &self.bytes[at..])
     }
 
     /// Page of child `i`, without its totals.
@@ -425,21 +462,22 @@ impl<'a> PageView<'a> {
     #[must_use]
     pub fn child_page(&self, i: usize) -> PageRef {
         debug_assert!(self.level() > 0);
-        let (_, at, _) = self.slot(i);
-        let bytes: &[u8; CHILD_BYTES] =
-            self.bytes[at..at + CHILD_BYTES].try_into().expect("a whole reference");
-        PageRef {
-            id: u64_at(bytes, 0),
-            crc: u32_at(bytes, 40),
-            blocks: u16_at(bytes, 44),
-            level: bytes[46],
-        }
+        let (_, at, form, _) = self.slot(i);
+        entry::child_page(form, &self.bytes[at..])
     }
 
-    /// Content digest of leaf entry `i`.
+    /// Content digest of leaf entry `i`, if the entry has it.
+    #[must_use]
+    pub fn stored_digest(&self, i: usize) -> Option<u128> {
+        let (_, at, form, _) = self.slot(i);
+        (form == Form::Full).then(|| u128_at(self.bytes, at))
+    }
+
+    /// Content digest of leaf entry `i`. It may have to hash the item.
     #[must_use]
     pub fn digest(&self, i: usize) -> u128 {
-        u128_at(self.bytes, self.slot(i).1)
+        let hash = || self.with_key(i, |key| Digest::of(key, self.entry(i).1[2]).0);
+        self.stored_digest(i).unwrap_or_else(hash)
     }
 
     /// Item of leaf entry `i`.
@@ -447,13 +485,11 @@ impl<'a> PageView<'a> {
     #[must_use]
     pub fn value(&self, i: usize) -> Value<'a> {
         debug_assert!(self.level() == 0);
-        let (_, at, suffix_bytes) = self.slot(i);
-        let length = u32_at(self.bytes, at + 16);
-        let start = at + LEAF_FIXED_BYTES + suffix_bytes;
+        let (form, [fixed, _, bytes]) = self.entry(i);
+        let length = if form == Form::Full { u32_at(fixed, 16) } else { 0 };
         if length & OVERFLOW_BIT == 0 {
-            return Value::Inline(&self.bytes[start..start + length as usize]);
+            return Value::Inline(bytes);
         }
-        let bytes = &self.bytes[start..start + OVERFLOW_REF_BYTES];
         Value::Overflow(OverflowRef {
             page: PageRef {
                 id: u64_at(bytes, 0),
@@ -479,13 +515,7 @@ impl<'a> PageView<'a> {
         if self.level() > 0 {
             return self.child(i).totals;
         }
-        let (key_bytes, digest) = (self.prefix.len() + self.suffix(i).len(), self.digest(i));
-        match self.compare(i, &ITEMS_FIRST).is_lt() && key_bytes == size_of::<RowKey>() {
-            true => Totals { items: 0, bytes: 0, digest },
-            false => {
-                Totals { items: 1, bytes: key_bytes as u64 + self.value(i).item_bytes(), digest }
-            }
-        }
+        self.with_key(i, |key| Totals::of(key, self.value(i).item_bytes(), self.digest(i)))
     }
 }
 
@@ -502,12 +532,22 @@ pub fn overflow_blocks(item_bytes: usize) -> usize {
     (HEADER_BYTES + item_bytes).div_ceil(BLOCK_BYTES)
 }
 
-/// Whether an item with this key goes to an extent of its own. An item no longer than the
-/// reference to one never does.
+/// Whether version 1 puts an item with this key in an extent. An item no longer than the
+/// reference to one never goes there.
 #[must_use]
 pub fn goes_to_overflow(key_bytes: usize, item_bytes: usize) -> bool {
     SLOT_BYTES + LEAF_FIXED_BYTES + key_bytes + item_bytes > ENTRY_BYTES_MAX
         && item_bytes > OVERFLOW_REF_BYTES
+}
+
+/// Whether version 2 keeps an item in the leaf that version 1 would not: one of about 1.3 to 2.6 KB or 4.1 to 5.2 KB.
+/// Reserved rows keep their extents, so that deleting them on a full disk needs no runs.
+#[must_use]
+pub fn is_large_entry(key: &[u8], item_bytes: usize) -> bool {
+    goes_to_overflow(key.len(), item_bytes)
+        && 100 * item_bytes < EXTENT_FILL_PERCENT_MIN * overflow_blocks(item_bytes) * BLOCK_BYTES
+        && SLOT_BYTES + key.len() + item_bytes <= LARGE_ENTRY_BYTES_MAX
+        && !rows::is_reserved(key)
 }
 
 /// Where a page is to be written, for the builders.
@@ -521,7 +561,7 @@ pub(crate) struct Place {
 fn start_page(bytes: &mut [u8], place: Place, kind: PageKind, level: u8) {
     bytes[..HEADER_BYTES].fill(0);
     put(bytes, MAGIC_AT, &MAGIC.to_le_bytes());
-    bytes[VERSION_AT] = VERSION;
+    bytes[VERSION_AT] = PageVersion::V1 as u8;
     bytes[KIND] = kind.code();
     let blocks = u16::try_from(bytes.len() / BLOCK_BYTES).expect("a page is a small extent");
     put(bytes, BLOCKS, &blocks.to_le_bytes());
@@ -555,13 +595,13 @@ pub(crate) struct PageWriter<'b> {
     count: usize,
     written: usize,
     at: usize,
-    totals: Totals,
 }
 
 impl<'b> PageWriter<'b> {
     pub(crate) fn new(
         bytes: &'b mut [u8],
         place: Place,
+        version: PageVersion,
         level: u8,
         count: usize,
         prefix: &[u8],
@@ -569,38 +609,41 @@ impl<'b> PageWriter<'b> {
         assert!(usize::from(level) < LEVELS_MAX && count > 0);
         let kind = if level == 0 { PageKind::Leaf } else { PageKind::Interior };
         start_page(bytes, place, kind, level);
+        bytes[VERSION_AT] = version as u8;
         put(bytes, COUNT, &u16::try_from(count).expect("entries of a page").to_le_bytes());
         put(bytes, PREFIX, &u16::try_from(prefix.len()).expect("a key").to_le_bytes());
         let prefix_at = HEADER_BYTES + count * SLOT_BYTES;
         put(bytes, prefix_at, prefix);
         let at = prefix_at + prefix.len();
-        let (prefix_bytes, totals) = (prefix.len(), Totals::default());
-        PageWriter { bytes, prefix_bytes, count, written: 0, at, totals }
+        PageWriter { bytes, prefix_bytes: prefix.len(), count, written: 0, at }
     }
 
-    /// Adds an entry: `body` is what [`leaf_body`] or [`encode_child`] gives before the key, `tail`
-    /// what stands after it.
-    pub(crate) fn push(&mut self, key: &[u8], body: &[u8], tail: &[u8], totals: &Totals) {
-        let suffix = &key[self.prefix_bytes..];
+    /// Adds an entry: `fixed` stands before the key, and `tail` after it.
+    pub(crate) fn push(&mut self, form: Form, fixed: &[u8], key: &[u8], tail: &[u8]) {
+        let stored = if form.has_spans() { &key[..KEY_HEADER_BYTES] } else { key };
+        let stored = stored.get(self.prefix_bytes..).unwrap_or_default();
         let slot = HEADER_BYTES + self.written * SLOT_BYTES;
-        put(self.bytes, slot, &hint_of(suffix).to_le_bytes());
+        put(self.bytes, slot, &hint_of(&key[self.prefix_bytes..]).to_le_bytes());
         put(self.bytes, slot + 4, &(self.at as u16).to_le_bytes());
-        put(self.bytes, slot + 6, &(suffix.len() as u16).to_le_bytes());
-        put(self.bytes, self.at, body);
-        put(self.bytes, self.at + body.len(), suffix);
-        put(self.bytes, self.at + body.len() + suffix.len(), tail);
-        self.at += body.len() + suffix.len() + tail.len();
-        self.totals.add(totals);
+        put(
+            self.bytes,
+            slot + 6,
+            &(stored.len() as u16 | (form as u16) << FORM_SHIFT).to_le_bytes(),
+        );
+        for part in [fixed, stored, tail] {
+            put(self.bytes, self.at, part);
+            self.at += part.len();
+        }
         self.written += 1;
     }
 
-    pub(crate) fn finish(self) -> ChildRef {
+    pub(crate) fn finish(self) -> PageRef {
         assert_eq!(self.written, self.count);
-        ChildRef { page: finish_page(self.bytes, self.at), totals: self.totals }
+        finish_page(self.bytes, self.at)
     }
 }
 
-/// Fixed part of a leaf entry.
+/// Fixed part of a full leaf entry.
 pub(crate) fn leaf_body(digest: u128, item_bytes: u32, overflow: bool) -> [u8; LEAF_FIXED_BYTES] {
     let mut body = [0; LEAF_FIXED_BYTES];
     put(&mut body, 0, &digest.to_le_bytes());

@@ -1,7 +1,8 @@
 //! Allocates buffers and blocks for the pages and extents that a merge writes.
 
+use super::build::{Builder, Fill, Plan};
 use super::merge::MergeStats;
-use super::page::{self, Place};
+use super::page::{self, PageVersion, Place};
 use super::{LEVEL_OVERFLOW, OverflowRef, Value};
 use crate::block::BlockBuf;
 use crate::cache::PageCache;
@@ -17,12 +18,33 @@ pub(super) enum Blocked {
 #[derive(Clone, Copy)]
 pub(super) enum Room {
     Page,
+    WideLeaf { is_rewrite: bool },
     Extent,
     Borrowed,
 }
 
+/// Plans and allocates the builder's next page: a wide leaf if that saves space and the file can have a run for it.
+pub(super) fn next_page(
+    builder: &Builder,
+    fill: Fill,
+    borrows: bool,
+    cache: &mut PageCache,
+    space: &mut SpaceMap,
+) -> Result<(Plan, (BlockBuf, Place)), Blocked> {
+    let room = |own| if borrows { Room::Borrowed } else { own };
+    if let Some(plan) = builder.plan_wide(fill) {
+        let own = Room::WideLeaf { is_rewrite: builder.rewrites_wide_leaf(plan) };
+        match new_page(plan.blocks, room(own), cache, space) {
+            Err(Blocked::NeedSpace(_)) if space.cannot_grow() => {}
+            page => return Ok((plan, page?)),
+        }
+    }
+    let plan = builder.plan(fill);
+    Ok((plan, new_page(plan.blocks, room(Room::Page), cache, space)?))
+}
+
 /// A buffer and a place for a new page, or for an extent.
-pub(super) fn new_page(
+fn new_page(
     blocks: usize,
     room: Room,
     cache: &mut PageCache,
@@ -35,6 +57,7 @@ pub(super) fn new_page(
     let n = blocks as u16;
     let found = match room {
         Room::Page => space.allocate(n),
+        Room::WideLeaf { is_rewrite } => space.allocate_wide_leaf(n, is_rewrite),
         Room::Extent => space.allocate_extent(n),
         Room::Borrowed => space.borrow(n),
     };
@@ -61,6 +84,16 @@ pub(super) fn store_item<'a>(
         return Ok(Value::Inline(item));
     }
     let blocks = page::overflow_blocks(item.len());
+    // On a full disk, only the reserved extent is a certain run.
+    if cache.page_version() > PageVersion::V1
+        && page::is_large_entry(key, item.len())
+        && (blocks == 1 || !space.cannot_grow())
+    {
+        if matches!(room, Room::Extent) {
+            space.release_extent(blocks as u16);
+        }
+        return Ok(Value::Inline(item));
+    }
     let (mut buf, place) = new_page(blocks, room, cache, space)?;
     let page = page::write_overflow(&mut buf, place, item);
     debug_assert_eq!(page.level, LEVEL_OVERFLOW);

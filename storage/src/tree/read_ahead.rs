@@ -31,6 +31,9 @@ pub(super) struct ReadAhead {
     levels: [Level; 2],
     /// How many more cached pages may be found before it stops; 0 while it is stopped.
     cached_pages_left: usize,
+    /// The bytes of a full leaf, and for how many more leaves a full one's neighbour is read too.
+    full_bytes: u64,
+    sharing_leaves_left: usize,
     requests: Vec<PageRef>,
     upper: Vec<u8>,
 }
@@ -59,6 +62,11 @@ impl ReadAhead {
     /// The merge has missed a page.
     pub(super) fn start(&mut self) {
         self.cached_pages_left = CACHED_PAGES_MAX;
+    }
+
+    /// A leaf has overflowed into its neighbour, so the next ones of `full_bytes` probably will.
+    pub(super) fn expect_sharing(&mut self, full_bytes: u64) {
+        (self.full_bytes, self.sharing_leaves_left) = (full_bytes, WINDOW_PAGES_MAX);
     }
 
     /// The merge enters a page. Returns whether the page was read for this merge.
@@ -102,7 +110,7 @@ impl ReadAhead {
     ) -> Option<()> {
         let ahead = &mut self.levels[usize::from(level)];
         let key = if ahead.is_at_end { None } else { input.first_key_from(&ahead.next_key) }?;
-        let (mut page, mut is_last) = (root, true);
+        let (mut page, mut is_last, mut neighbour) = (root, true, None);
         while page.level > level {
             let Some(bytes) = cache.peek(&page) else {
                 self.requests.extend(Some(page).filter(|page| !cache.expects(page)));
@@ -114,6 +122,14 @@ impl ReadAhead {
                 self.upper.clear();
                 view.key_into(index + 1, &mut self.upper);
                 is_last = false;
+                if page.level == 1 && self.sharing_leaves_left > 0 {
+                    self.sharing_leaves_left -= 1;
+                    let (leaf, next) = (view.child(index).totals, view.child(index + 1));
+                    let is_full = leaf.bytes + leaf.bytes / leaf.items.max(1) > self.full_bytes;
+                    let has_space = next.totals.bytes < self.full_bytes - self.full_bytes / 10;
+                    neighbour =
+                        (is_full && has_space && !cache.expects(&next.page)).then_some(next.page);
+                }
             }
             page = view.child_page(index);
         }
@@ -121,6 +137,8 @@ impl ReadAhead {
         ahead.is_at_end = is_last;
         let is_absent = !cache.expects(&page);
         ahead.window.push_back((page.id, is_absent));
+        ahead.window.extend(neighbour.map(|page| (page.id, true)));
+        self.requests.extend(neighbour);
         if is_absent {
             self.requests.push(page);
             self.start();

@@ -2,12 +2,12 @@
 //!
 //! The walk continues past corrupt pages. It validates each page as the cache does, and then against its
 //! parent: checksum, key range, item count, bytes and digest. It checks each item against the digest in its
-//! entry.
+//! entry, if that has one.
 
 use forebay_core::digest::Digest;
 use forebay_core::ids::ShardId;
 
-use super::page::{self, PageError, PageView};
+use super::page::{self, PageError, PageVersion, PageView};
 use super::{ChildRef, PageRef, Totals, TreeRef, Value};
 use crate::block::{BlockBuf, DiskError};
 
@@ -62,6 +62,8 @@ pub struct Report {
     pub leaves: u64,
     /// Interior pages.
     pub interiors: u64,
+    /// Leaves and interior pages of version 1.
+    pub version_1_pages: u64,
     /// Overflow extents.
     pub extents: u64,
     /// Blocks of all of them.
@@ -121,6 +123,7 @@ where
         let Some(buf) = self.page(page) else { return };
         let view = PageView::new(&buf);
         self.report.used_bytes += u64::from(view.used_bytes());
+        self.report.version_1_pages += u64::from(PageVersion::of(&buf) == PageVersion::V1);
         self.report.page_bytes += buf.len() as u64;
         let (expected, found) = (child.totals, view.totals());
         if expected != found {
@@ -134,6 +137,7 @@ where
             }
         }
         if page.level == 0 {
+            self.report.totals.add(&found);
             self.leaf(page, &view);
             return;
         }
@@ -154,13 +158,14 @@ where
 
     fn leaf(&mut self, page: &PageRef, view: &PageView<'_>) {
         self.report.leaves += 1;
-        self.report.totals.add(&view.totals());
         let mut key = Vec::new();
         for entry in 0..view.count() {
             key.clear();
             view.key_into(entry, &mut key);
             let sound = match view.value(entry) {
-                Value::Inline(item) => Digest::of(&key, item).0 == view.digest(entry),
+                Value::Inline(item) => {
+                    view.stored_digest(entry).is_none_or(|it| it == Digest::of(&key, item).0)
+                }
                 Value::Overflow(extent) => {
                     let Some(buf) = self.page(&extent.page) else { continue };
                     self.report.extents += 1;

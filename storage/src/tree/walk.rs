@@ -141,8 +141,8 @@ pub enum Step<'k, 'c> {
         key: &'k [u8],
         /// Its item.
         value: Value<'c>,
-        /// Of key and item, as the leaf has it.
-        digest: Digest,
+        /// Of key and item, if the leaf stores it. It does for every extent.
+        digest: Option<Digest>,
     },
     /// Read this page (and perhaps [`Cursor::read_ahead`]'s) and step again.
     Missing(PageRef),
@@ -197,11 +197,23 @@ impl Cursor {
         self.path.clear();
     }
 
+    /// Continues beyond the keys from `first` on and before `end`, which include the last entry's.
+    pub fn skip(&mut self, first: &[u8], end: &[u8]) {
+        match self.direction {
+            Direction::Forward => end.clone_into(&mut self.lower),
+            Direction::Backward => first.clone_into(self.upper.get_or_insert_default()),
+        }
+        (self.started, self.positioned) = (false, false);
+    }
+
     /// The next entry of the range in `tree`.
     pub fn next<'k, 'c>(&'k mut self, cache: &'c PageCache, tree: &TreeRef) -> Step<'k, 'c> {
         let Some(root) = &tree.root else { return Step::End };
         if self.positioned && self.path.first().is_some_and(|(page, _)| *page != root.page) {
             self.positioned = false;
+        }
+        if !self.positioned && self.upper.as_ref().is_some_and(|upper| *upper <= self.lower) {
+            return Step::End;
         }
         if !self.positioned
             && let Err(missing) = self.seek(cache, root.page)
@@ -240,7 +252,7 @@ impl Cursor {
             self.key.clear();
             view.key_into(entry, &mut self.key);
             self.started = true;
-            let (value, digest) = (view.value(entry), Digest(view.digest(entry)));
+            let (value, digest) = (view.value(entry), view.stored_digest(entry).map(Digest));
             return Step::Entry { key: &self.key, value, digest };
         }
     }
@@ -351,8 +363,8 @@ impl Cursor {
         key
     }
 
-    /// After `Missing`: up to `max` absent siblings that the cursor will come to next. After an entry: the absent
-    /// extents of the next ones in its leaf, as far as `max` blocks go.
+    /// After `Missing`: the absent siblings that the cursor will come to next. After an entry: the absent
+    /// extents of the next ones in its leaf. Both as far as `max` blocks go.
     pub fn read_ahead(&self, cache: &PageCache, max: usize, out: &mut Vec<PageRef>) {
         let Some((page, index)) = self.path.last() else { return };
         let Some(bytes) = cache.get(page) else { return };
@@ -364,6 +376,7 @@ impl Cursor {
             });
             return out.extend(extents.filter(|extent| !cache.expects(extent)));
         }
+        let mut blocks = 0;
         for distance in 1..=max {
             let (sibling, within) = match self.direction {
                 Direction::Forward if index + distance < view.count() => {
@@ -377,10 +390,11 @@ impl Cursor {
                 }
                 _ => return,
             };
-            if !within {
+            let sibling = view.child_page(sibling);
+            blocks += usize::from(sibling.blocks);
+            if !within || blocks > max {
                 return;
             }
-            let sibling = view.child_page(sibling);
             if !cache.expects(&sibling) {
                 out.push(sibling);
             }

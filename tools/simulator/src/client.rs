@@ -519,6 +519,9 @@ impl Client {
     fn work(&mut self, now: u64, work: &mut Workload) {
         while self.next_at <= now {
             self.next_at += between(&mut self.random, PACE_NANOS.0, PACE_NANOS.1);
+            if work.is_paused {
+                continue;
+            }
             work.operations.wanted += 1;
             // Drawn first: what a client wants does not depend on its luck.
             let (what, key) = (self.random.below(100), self.random.below(REGISTERS));

@@ -63,12 +63,14 @@ pub(super) fn forged() -> Vec<u8> {
     Item::new().to_bytes().expect("it is the smallest")
 }
 
-/// Most items are small; some fill a page, some take an extent of their own.
+/// Most items are small; some make a leaf wide, some take an extent of their own.
 fn pad_bytes(value: u64) -> usize {
-    match value % 64 {
+    match value % 128 {
         0 => 3_000,
         1 => 9_000,
-        2..10 => 300,
+        64 => 2_100,
+        65 => 4_200,
+        2..10 | 66..74 => 300,
         _ => 40,
     }
 }

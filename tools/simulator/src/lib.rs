@@ -282,6 +282,8 @@ pub struct Options {
     pub disks: bool,
     /// The disks fill up, and a user frees them. With odd seeds, nodes crash meanwhile.
     pub full_disks: bool,
+    /// The cluster begins at version 12 or 13, and is upgraded while its indexers stand still.
+    pub backlogs: bool,
     /// Nothing happens but that nodes are restarted one after the other, and clients write on.
     pub restarts: bool,
     /// Nothing goes wrong but in the middle of splits.
@@ -304,6 +306,8 @@ pub struct Options {
     pub restores: bool,
     /// Wall clocks step, and backups are checked. It needs `archive`.
     pub clocks: bool,
+    /// The clients pause for long, so that heartbeats vouch for the table. It needs `archive`.
+    pub idle: bool,
     /// The table gets indexes and a stream, which are checked. It combines with every kind of run.
     pub indexes: bool,
     /// Further clients run transactions, which are checked. It combines with every kind of run.
@@ -334,6 +338,7 @@ impl Options {
             heavy: false,
             disks: false,
             full_disks: false,
+            backlogs: false,
             restarts: false,
             splits: false,
             moves: false,
@@ -345,6 +350,7 @@ impl Options {
             archive: false,
             restores: false,
             clocks: false,
+            idle: false,
             indexes: false,
             transactions: false,
             regions: false,
@@ -524,6 +530,8 @@ pub struct Stats {
     pub drives_replaced: u64,
     /// Restores that equalled the chosen history.
     pub restores: u64,
+    /// Periods for which heartbeats have vouched that a partition was idle.
+    pub idle_periods: u64,
     /// Tables that were restored into the cluster, and read back.
     pub restored_tables: u64,
     /// The most gaps that the archive had at one time.

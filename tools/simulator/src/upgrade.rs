@@ -4,6 +4,9 @@
 //! newest version once a second until it succeeds; the system group's leader refuses while a node has not shown
 //! that it supports it. In half of these runs, a node is killed while the new list is being distributed. At the
 //! end, every node must have the newest version, and no data may be lost.
+//!
+//! With [`Options::backlogs`], the cluster starts with a version that has indexes, and the indexers stand still from
+//! shortly before the upgrade until all nodes know of it.
 
 use forebay_core::version::ClusterVersion;
 use forebay_storage::sim_disk::SimRandom;
@@ -18,6 +21,7 @@ const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000_000_000;
 /// From the order to the end of some process.
 const ENDS_NANOS: (u64, u64) = (0, 30 * MILLI);
+const STALL_NANOS: u64 = 3 * SECOND;
 
 /// What the operator is about to do.
 #[derive(Debug)]
@@ -27,6 +31,8 @@ pub(super) struct Upgrade {
     from: u64,
     /// A process ends meanwhile.
     ends_one: bool,
+    /// The cluster's first.
+    pub(super) version: ClusterVersion,
 }
 
 impl Upgrade {
@@ -40,13 +46,24 @@ impl Upgrade {
             && !options.outage
             && !options.drives
             && !options.forks
+            && !options.idle
             && !options.clocks;
         // Transactions and global tables need a recent version.
         let latest =
             if options.transactions || options.regions { options.nanos / 3 } else { options.nanos };
         let from = between(&mut random, 3 * SECOND, latest);
         let ends_one = random.chance(1, 2);
-        begins_old.then_some(Upgrade { random, from, ends_one })
+        if options.backlogs && options.nodes > 1 {
+            let version =
+                [ClusterVersion::GLOBAL_TABLES, ClusterVersion::COMPLETENESS][random.below(2)];
+            return Some(Upgrade { random, from: options.nanos / 2, ends_one, version });
+        }
+        begins_old.then_some(Upgrade { random, from, ends_one, version: ClusterVersion::RELEASED })
+    }
+
+    /// Whether the indexers stand still now.
+    pub(super) fn stalls_indexers(&self, now: u64) -> bool {
+        !self.version.is_released() && now + STALL_NANOS >= self.from
     }
 }
 

@@ -123,6 +123,8 @@ pub(super) struct Workload {
     pub(super) spending: Spending,
     /// How many partitions the table is created with.
     pub(super) first_partitions: u32,
+    /// The clients begin no writes.
+    pub(super) is_paused: bool,
     /// As they are by now, in key order.
     pub(super) partitions: Vec<Partition>,
 }
@@ -174,6 +176,7 @@ impl Workload {
             passing: Passing::default(),
             spending: Spending::default(),
             first_partitions: 0,
+            is_paused: false,
             partitions: Vec::new(),
         }
     }

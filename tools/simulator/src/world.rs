@@ -139,7 +139,7 @@ impl World {
         }
         let upgrade = Upgrade::draw(options);
         let version = match &upgrade {
-            Some(_) => ClusterVersion::RELEASED,
+            Some(upgrade) => upgrade.version,
             None => ClusterVersion::NEWEST,
         };
         let topology = super::node::topology(options, variant, version);

@@ -61,6 +61,10 @@ pub(crate) fn archive(seed: u64) -> Options {
     Options { archive: true, ..half_minute(seed) }
 }
 
+pub(crate) fn idle(seed: u64) -> Options {
+    Options { idle: true, ..archive(seed) }
+}
+
 pub(crate) fn clocks(seed: u64) -> Options {
     Options { clocks: true, indexes: true, transactions: true, ..archive(seed) }
 }
@@ -93,6 +97,10 @@ pub(crate) fn regions(seed: u64) -> Options {
 /// Most of these remove a lagging region, and change the table's definition.
 pub(crate) fn departures(seed: u64) -> Options {
     regions(2 * seed + 3)
+}
+
+pub(crate) fn backlogs(seed: u64) -> Options {
+    Options { backlogs: true, archive: true, ..indexes_and_splits(seed) }
 }
 
 pub(crate) fn indexes_and_splits(seed: u64) -> Options {

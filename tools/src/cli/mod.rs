@@ -12,6 +12,7 @@ pub(crate) mod copy;
 pub(crate) mod data;
 pub(crate) mod generate;
 pub(crate) mod inspect;
+pub(crate) mod jobs;
 pub(crate) mod probe_disk;
 mod progress;
 pub(crate) mod recover;

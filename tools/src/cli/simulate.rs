@@ -119,6 +119,10 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds"])]
     #[arg(conflicts_with_all = ["indexes", "regions", "forks", "clocks", "restores", "heavy"])]
     full_disks: bool,
+    /// Begin at an earlier cluster version, and finish the upgrade while indexes and streams have a backlog
+    #[arg(long, requires = "indexes")]
+    #[arg(conflicts_with_all = ["gray", "disks", "restarts", "outage", "drives", "forks", "clocks", "shard_moves"])]
+    backlogs: bool,
     /// Archive the tables to an object store with faults, and compare restores with the history;
     /// combines with the other options
     #[arg(long)]
@@ -130,6 +134,10 @@ pub(crate) struct Args {
     /// implies --archive
     #[arg(long)]
     clocks: bool,
+    /// Pause the clients for long periods, and compare the archive's heartbeats with the history
+    #[arg(long, requires = "archive")]
+    #[arg(conflicts_with_all = ["gray", "disks", "restarts", "outage", "drives", "forks", "full_disks"])]
+    idle: bool,
     /// Add secondary indexes, streams and a TTL, and compare them with the tables' items and
     /// history; combines with the other options
     #[arg(long)]
@@ -225,6 +233,7 @@ impl Totals {
         sum.disks_freed += stats.disks_freed;
         sum.long_rebuilds += stats.long_rebuilds;
         sum.restores += stats.restores;
+        sum.idle_periods += stats.idle_periods;
         sum.restored_tables += stats.restored_tables;
         sum.archive_gaps += stats.archive_gaps;
         sum.references_compared += stats.references_compared;
@@ -426,6 +435,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         disks: args.disks,
         drives: args.drives,
         full_disks: args.full_disks,
+        backlogs: args.backlogs,
         restarts: args.restarts,
         splits: args.splits,
         moves: args.moves || args.shard_moves,
@@ -435,6 +445,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         restores: args.restores,
         archive: args.archive || args.clocks,
         clocks: args.clocks,
+        idle: args.idle,
         indexes: args.indexes,
         transactions: args.transactions,
         regions: args.regions,
@@ -587,6 +598,12 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
             stats.restored_tables
         ));
     }
+    if stats.idle_periods > 0 {
+        console::print(&format!(
+            "idle      {} periods whose heartbeats hid no write\n",
+            stats.idle_periods
+        ));
+    }
     if stats.backups > 0 {
         console::print(&format!(
             "clocks    {} backups with every acknowledged write\n",
@@ -684,6 +701,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.disks, " --disks"),
         (args.drives, " --drives"),
         (args.full_disks, " --full-disks"),
+        (args.backlogs, " --backlogs"),
         (args.restarts, " --restarts"),
         (args.splits, " --splits"),
         (args.moves, " --moves"),
@@ -696,6 +714,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.archive, " --archive"),
         (args.restores, " --restores"),
         (args.clocks, " --clocks"),
+        (args.idle, " --idle"),
         (args.indexes, " --indexes"),
         (args.transactions, " --transactions"),
         (args.regions, " --regions"),

@@ -1,13 +1,19 @@
 //! Connects [backups and restores](forebay_services::backup) to real archives and threads.
 
-use forebay_archive::{Archive, Bucket, Keys, ObjectError};
+use std::pin::pin;
+use std::time::Duration;
+
+use forebay_archive::{Archive, Bucket, Keys, ObjectError, RenewableKey};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_net::replication::ArchiveSettings;
 use forebay_services::backup::{Reader, Result, Source};
+use forebay_services::scheduler::Job;
 use tokio::sync::oneshot;
 
 use crate::common::archive::{block_on, credentials, location, open};
 use crate::common::exit::{Exit, Failure};
+
+const CHARGE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What any thread needs to open an archive.
 #[derive(Clone)]
@@ -15,6 +21,8 @@ pub(crate) struct Access {
     pub(crate) settings: ArchiveSettings,
     /// The `AWS_*` variables, with the key.
     pub(crate) variables: Vec<(String, String)>,
+    /// A node's current key, which replaces that one.
+    pub(crate) s3_key: RenewableKey,
     /// See [`Bucket::requiring`].
     pub(crate) marker: Option<String>,
     pub(crate) keys: Keys,
@@ -23,11 +31,21 @@ pub(crate) struct Access {
 impl Access {
     /// With the AWS key in the environment.
     pub(crate) fn new(settings: ArchiveSettings, keys: Keys) -> Access {
-        Access { settings, variables: credentials(None).unwrap_or_default(), marker: None, keys }
+        Access {
+            settings,
+            variables: credentials(None).unwrap_or_default(),
+            s3_key: RenewableKey::default(),
+            marker: None,
+            keys,
+        }
     }
 
     pub(crate) fn bucket(&self) -> std::result::Result<Bucket, ObjectError> {
-        let bucket = Bucket::open_with(&location(&self.settings), self.variables.clone())?;
+        let bucket = Bucket::open_renewable(
+            &location(&self.settings),
+            self.variables.clone(),
+            &self.s3_key,
+        )?;
         Ok(bucket.requiring(self.marker.as_deref()))
     }
 
@@ -63,6 +81,31 @@ impl From<BackupError> for Failure {
     }
 }
 
+/// [`on_thread`] for a scheduled job, which is charged for what the work reads from the archive.
+pub(crate) fn on_job_thread<
+    T: Send + 'static,
+    W: AsyncFnOnce(Archive, Job) -> Result<T> + Send + 'static,
+>(
+    access: &Access,
+    job: &Job,
+    work: W,
+) -> impl Future<Output = Result<T>> + use<T, W> {
+    let job = job.for_thread();
+    on_thread(access, async move |archive: Archive| {
+        let (job, mut charged) = (job(&archive.runtime), 0);
+        let mut work = pin!(work(archive.clone(), job.clone()));
+        loop {
+            let ended = tokio::time::timeout(CHARGE_INTERVAL, &mut work).await;
+            job.charge(
+                archive.read_bytes() - std::mem::replace(&mut charged, archive.read_bytes()),
+            );
+            if let Ok(result) = ended {
+                return result;
+            }
+        }
+    })
+}
+
 /// Starts `work` on a thread of its own, because a replay sorts for a long time without yielding. Dropping the
 /// returned future cancels the work.
 pub(crate) fn on_thread<
@@ -83,6 +126,11 @@ pub(crate) fn on_thread<
             Ok(())
         })
     });
-    let failed = |_| Err(BackupError::new(BackupFault::Unavailable, "cannot start a thread"));
+    let failed = |_| {
+        Err(BackupError::new(
+            BackupFault::Unavailable,
+            "the job's thread did not start, or panicked",
+        ))
+    };
     async move { receiver.await.unwrap_or_else(failed) }
 }

@@ -12,6 +12,7 @@ pub(crate) mod dev_cluster_file;
 pub(crate) mod disk_profile;
 pub(crate) mod exit;
 pub(crate) mod formats;
+pub(crate) mod jobs;
 pub(crate) mod key_file;
 pub(crate) mod logging;
 pub(crate) mod region;

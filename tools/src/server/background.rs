@@ -1,31 +1,108 @@
-//! Starts a node's background threads. The node keeps serving if one fails.
+//! Starts a node's background threads under the supervisor, and publishes the state of their jobs.
 
+use std::cmp::Reverse;
+use std::sync::LazyLock;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
 
+use forebay_net::node::Node;
+use forebay_services::supervisor::Supervisor;
+
+use crate::common::address::local;
+use crate::common::archive::runtime;
 use crate::common::exit::Failure;
+use crate::common::jobs::{Jobs, scheduler_of};
 
-/// Runs `work` on a new thread, in the current span. The result disconnects when the thread ends. If the thread fails,
-/// `report` gets a message for the operator.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
+/// A node reports so many jobs, so that they fit in one response.
+const JOBS_MAX: usize = 500;
+const ERROR_BYTES_MAX: usize = 500;
+
+static SUPERVISOR: LazyLock<Supervisor> = LazyLock::new(Supervisor::default);
+
+/// Runs `work` on a new thread, in the current span, until it returns `Ok`. The result disconnects then. `report` gets
+/// the problem after each failure, and None at the restart.
 pub(super) fn spawn(
     name: &'static str,
-    report: impl Fn(String) + Clone + Send + 'static,
-    work: impl FnOnce() -> Result<(), Failure> + Send + 'static,
+    report: impl Fn(Option<String>) + Clone + Send + 'static,
+    mut work: impl FnMut() -> Result<(), Failure> + Send + 'static,
 ) -> Receiver<()> {
-    let failed = move |cause: &str| {
-        report(format!("the thread {name} has failed ({cause}); restart the node"))
-    };
     let ((running, ended), span, not_started) =
-        (channel(), tracing::Span::current(), failed.clone());
+        (channel(), tracing::Span::current(), report.clone());
     let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         let (_running, _span): (Sender<()>, _) = (running, span.entered());
-        match std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)) {
-            Ok(Ok(())) => {}
-            Ok(Err(failure)) => failed(&failure.message),
-            Err(_) => failed("it panicked"),
-        }
+        let wait = |problem, pause| {
+            report(Some(problem));
+            std::thread::sleep(pause);
+            report(None);
+        };
+        SUPERVISOR.run(name, || runtime().elapsed(), wait, || work().map_err(|it| it.message));
     });
     if let Err(error) = spawned {
-        not_started(&error.to_string());
+        let problem = format!(
+            "cannot start the thread {name} ({error}); raise the limit on threads, and restart the node"
+        );
+        tracing::error!("{problem}");
+        SUPERVISOR.note_failure(name, problem.clone(), runtime().elapsed());
+        not_started(Some(problem));
     }
     ended
+}
+
+/// Passes each node's jobs and problems to its first shard, for metrics and `forebay jobs`.
+#[derive(Default)]
+pub(super) struct Publisher {
+    published_at: Option<Instant>,
+}
+
+impl Publisher {
+    /// It is cheap to call often.
+    pub(super) fn step(&mut self, nodes: &[&Node]) {
+        if self.published_at.is_none_or(|at| at.elapsed() >= PUBLISH_INTERVAL) {
+            self.published_at = Some(Instant::now());
+            nodes.iter().copied().for_each(publish);
+        }
+    }
+}
+
+fn publish(node: &Node) {
+    let shards = Vec::from_iter(node.native_addrs().iter().copied().map(local));
+    let (now, metrics) = (runtime().elapsed(), &node.metrics()[0]);
+    let (mut jobs, mut problems) = (scheduler_of(&shards).statuses(now), SUPERVISOR.problems(now));
+    jobs.sort_by_key(|job| Reverse((job.stalled_seconds, job.bytes)));
+    metrics.jobs.set(jobs.len() as u64);
+    metrics.jobs_behind.set(jobs.iter().filter(|job| job.is_behind).count() as u64);
+    metrics.job_stalled_seconds.set(jobs.first().map_or(0, |job| job.stalled_seconds));
+    metrics.services_restarted.set(problems.len() as u64);
+    for role in node.roles() {
+        let health = role.health();
+        let reason = health.reason.filter(|_| !health.ready);
+        problems.extend(reason.map(|reason| format!("{}: {reason}", role.role())));
+    }
+    let omitted_jobs = jobs.len().saturating_sub(JOBS_MAX);
+    jobs.truncate(JOBS_MAX);
+    for error in jobs.iter_mut().filter_map(|job| job.error.as_mut()).chain(&mut problems) {
+        error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+    }
+    let json = serde_json::to_string(&Jobs { jobs, omitted_jobs, problems });
+    metrics.publish_jobs(json.expect("plain data serializes"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_that_panics_is_reported_and_runs_again() {
+        let ((report, reported), mut runs) = (channel(), 0);
+        let work = move || {
+            runs += 1;
+            assert!(runs > 1, "a bug");
+            Ok(())
+        };
+        spawn("flaky", move |problem| report.send(problem).unwrap(), work).recv().unwrap_err();
+        let problem = "the thread flaky has failed (it panicked: a bug), and restarts in 100ms";
+        assert_eq!(Vec::from_iter(reported), [Some(problem.to_owned()), None]);
+        assert!(SUPERVISOR.problems(runtime().elapsed()).concat().contains("flaky"));
+    }
 }

@@ -383,9 +383,7 @@ impl Running for ClusterNode {
         }
         if self.stored.is_some() && self.rejoin.is_none() {
             let own = self.node.native_addrs().first().copied();
-            self.rejoin = own.map(Rejoin::start).transpose().map_err(|error| {
-                Failure::new(Exit::Other, format!("cannot start a thread: {error}"))
-            })?;
+            self.rejoin = own.map(Rejoin::start);
         }
         let has_member = self.node.metrics().iter().any(|shard| shard.members.get() > 0);
         if let Some(stored) = &mut self.stored

@@ -33,7 +33,7 @@ use crate::server::indexer::Indexers;
 use crate::server::shutdown::GracefulShutdown;
 use crate::server::systemd::ServiceManager;
 use crate::server::warnings::Warnings;
-use crate::server::{directory_check, overview, preflight};
+use crate::server::{background, directory_check, overview, preflight};
 use forebay_core::size::ByteSize;
 
 /// A started server, as the main loop sees it.
@@ -212,6 +212,7 @@ fn serve(
     let terminal = Terminal::look();
     let mut recovering = Some(Recovery::new());
     let mut warnings = Warnings::new(!running.is_dev());
+    let mut jobs = background::Publisher::default();
     let mut shutdown: Option<GracefulShutdown> = None;
     let mut manager = ServiceManager::find(Instant::now());
     loop {
@@ -227,6 +228,7 @@ fn serve(
         if recovering.is_none() {
             archivers.step(&*running);
             indexers.step(&running.nodes());
+            jobs.step(&running.nodes());
         }
         if let Some(failure) = running.failure().or(stepped) {
             drop(recovering);

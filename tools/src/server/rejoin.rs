@@ -31,6 +31,7 @@ use forebay_net::replication::{AdminCommand, NodeDescription, Topology, Topology
 
 use crate::common::admin_client::{ask, describe, join, node_of, try_ask};
 use crate::common::exit::Failure;
+use crate::server::background;
 
 /// The interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,7 +44,7 @@ pub(crate) struct Rejoin {
 
 impl Rejoin {
     /// Watches from the node that listens for clients at `own`.
-    pub(crate) fn start(own: SocketAddr) -> std::io::Result<Rejoin> {
+    pub(crate) fn start(own: SocketAddr) -> Rejoin {
         let ends = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&ends);
         let is_named = !own.ip().is_unspecified();
@@ -52,7 +53,7 @@ impl Rejoin {
             true => SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, own.port())),
             false => own,
         };
-        std::thread::Builder::new().name("rejoin".into()).spawn(move || {
+        background::spawn("rejoin", drop, move || {
             let mut own_entry =
                 OwnEntry { own, is_named, has_warned: false, refused: None, az: None };
             while !seen.load(Ordering::Relaxed) {
@@ -63,8 +64,9 @@ impl Rejoin {
                 }
                 std::thread::sleep(POLL_INTERVAL);
             }
-        })?;
-        Ok(Rejoin { ends })
+            Ok(())
+        });
+        Rejoin { ends }
     }
 }
 

@@ -125,23 +125,8 @@ impl Rig<'_> {
         // GAC servers poll at their full rate only while a table has a limit.
         let node = cluster.natives()[0].to_string();
         cluster.admin(["table", &node, "metered", "--read-units=1", "--write-units=1"])?;
-        let json = cluster.admin([
-            "keys",
-            "create",
-            "bench",
-            "--read=*",
-            "--write=*",
-            "--admin=*",
-            "--json",
-            "--cluster",
-            &node,
-        ])?;
-        let json: serde_json::Value = serde_json::from_str(&json).unwrap_or_default();
-        let key =
-            [("AWS_ACCESS_KEY_ID", "AccessKeyId"), ("AWS_SECRET_ACCESS_KEY", "SecretAccessKey")]
-                .map(|(name, field)| {
-                    format!("{name}={}", json[field].as_str().unwrap_or_default())
-                });
+        let [id, secret] = cluster.create_key()?;
+        let key = [format!("AWS_ACCESS_KEY_ID={id}"), format!("AWS_SECRET_ACCESS_KEY={secret}")];
         Ok(Rig { args, place, shards, cluster, api, key })
     }
 

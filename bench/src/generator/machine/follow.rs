@@ -19,8 +19,8 @@ use forebay_net::machine::ConnId;
 use super::super::record::Cause;
 use super::super::slots::Moved;
 use super::{Generator, encode, request};
-use crate::target::replicas::Replicas;
-use crate::target::{Codec as _, Target};
+use crate::protocols::replicas::Replicas;
+use crate::protocols::{Codec as _, Target};
 
 /// A node that says nothing at all for so long while it was asked something is stopped or cut off.
 const SILENCE_NANOS: u64 = 300 * Nanos::PER_MILLI;

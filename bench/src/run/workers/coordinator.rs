@@ -20,13 +20,13 @@ use crate::args::RunArgs;
 use crate::error::{BenchError, WorkerError};
 use crate::generator::{Counters, Plan, Share, Shared, ThreadReport};
 use crate::interrupt;
+use crate::protocols::CONNECT_TIMEOUT;
 use crate::report::build::{self, Before};
 use crate::report::collect::{Collector, Timing, Watch};
 use crate::report::json::Report;
 use crate::report::outcome::RunOutcome;
 use crate::report::workers::{Lost, WorkerReport};
 use crate::sys::Hardware;
-use crate::target::CONNECT_TIMEOUT;
 use crate::workload::Scenario;
 
 /// Questions to each clock.

@@ -35,10 +35,10 @@ use crate::error::WorkerError;
 use crate::generator::{
     Arrivals, Counters, Interval, Phase, Plan, Sample, Share, ThreadReport, latency_histogram,
 };
+use crate::protocols::TargetUrl;
 use crate::report::build::Before;
 use crate::report::gather::MergedInterval;
 use crate::sys::Hardware;
-use crate::target::TargetUrl;
 use crate::workload::{KEY_BYTES_MAX, KEY_BYTES_MIN, OpKind, PHASES_MAX, Shape};
 
 /// To be raised whenever a message changes.

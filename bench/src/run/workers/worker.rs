@@ -22,11 +22,11 @@ use super::message::{Finished, IntervalMessage, Job, PROTOCOL, Task, ToCoordinat
 use super::wire::{ALIVE_EVERY, Wire};
 use crate::error::{BenchError, WorkerError};
 use crate::generator::{self, Interval, Sample, Shared};
+use crate::protocols::{CONNECT_TIMEOUT, Setup, Target, TargetUrl, with_target};
 use crate::report::build::Before;
 use crate::report::gather::Gather;
 use crate::run::loading::{self, LoadJob, LoadProgress};
 use crate::sys::{self, Hardware};
-use crate::target::{CONNECT_TIMEOUT, Setup, Target, TargetUrl, with_target};
 use crate::workload::{Mixed, OpKind, Source};
 
 /// Between two looks at whether every connection is open.

@@ -110,7 +110,11 @@ fn matches(pattern: &str, name: &str) -> bool {
     let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
     let between = name.strip_prefix(prefix).and_then(|name| name.strip_suffix(suffix));
     between.is_some_and(|between| {
-        middle.split('*').try_fold(between, |name, part| Some(name.split_once(part)?.1)).is_some()
+        middle.is_empty()
+            || middle
+                .split('*')
+                .try_fold(between, |name, part| Some(name.split_once(part)?.1))
+                .is_some()
     })
 }
 

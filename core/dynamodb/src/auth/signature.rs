@@ -6,7 +6,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use sha2::{Digest as _, Sha256};
 
 use crate::error::{Error, Exception, Result};
-use crate::http::{HEADERS_MAX, Head};
+use crate::http::{HEADERS_MAX, Head, split, split_at};
 
 pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// How far a client's clock may differ from the router's.
@@ -37,7 +37,7 @@ fn incomplete(message: impl Into<String>) -> Error {
 }
 
 impl<'a> Signature<'a> {
-    pub(super) fn of(head: &'a Head<'_, '_>) -> Result<Signature<'a>> {
+    pub(super) fn of(head: &'a Head) -> Result<Signature<'a>> {
         let signature = match (head.header("Authorization"), head.parameter("X-Amz-Algorithm")) {
             (Some(authorization), None) => Signature::in_header(head, authorization)?,
             (None, Some(algorithm)) => Signature::in_query(head, algorithm)?,
@@ -51,32 +51,42 @@ impl<'a> Signature<'a> {
                 return Err(Error::new(Exception::MissingAuthenticationToken, message));
             }
         };
-        let signed = || signature.signed_headers.split(';');
+        let (mut count, mut has_host, mut has_target) = (0, false, false);
+        for name in split(signature.signed_headers, b';') {
+            count += 1;
+            has_host |= name == "host";
+            has_target |= name == "x-amz-target";
+        }
         // An unsigned target could be exchanged on the way: GetItem and DeleteItem take the same body.
-        for name in ["host", "x-amz-target"] {
-            if head.header(name).is_some() && !signed().any(|signed| signed == name) {
+        for (name, is_signed) in [("host", has_host), ("x-amz-target", has_target)] {
+            if !is_signed && head.header(name).is_some() {
                 return Err(incomplete(format!(
                     "'{name}' must be a 'SignedHeader' in the AWS Authorization."
                 )));
             }
         }
-        match signed().count() <= HEADERS_MAX {
+        match count <= HEADERS_MAX {
             true => Ok(signature),
             false => Err(incomplete("'SignedHeaders' lists more headers than a request can have.")),
         }
     }
 
-    fn in_header(head: &'a Head<'_, '_>, authorization: &'a str) -> Result<Signature<'a>> {
+    fn in_header(head: &'a Head, authorization: &'a str) -> Result<Signature<'a>> {
         let (algorithm, fields) = authorization.split_once(' ').unwrap_or((authorization, ""));
         check_algorithm(algorithm)?;
-        let field = |name: &str| {
-            let mut fields = fields.split([',', ' ']).filter_map(|field| field.split_once('='));
-            let found = fields.find(|(found, _)| *found == name).map(|(_, value)| value);
-            found.ok_or_else(|| {
-                incomplete(format!("Authorization header requires '{name}' parameter."))
+        const NAMES: [&str; 3] = ["Credential", "SignedHeaders", "Signature"];
+        let mut values = [None; 3];
+        for field in split_at(fields, memchr::memchr2_iter(b',', b' ', fields.as_bytes())) {
+            for (name, value) in NAMES.into_iter().zip(&mut values) {
+                *value = value.or_else(|| field.strip_prefix(name)?.strip_prefix('='));
+            }
+        }
+        let field = |index: usize| {
+            values[index].ok_or_else(|| {
+                incomplete(format!("Authorization header requires '{}' parameter.", NAMES[index]))
             })
         };
-        let fields = [field("Credential")?, field("SignedHeaders")?, field("Signature")?];
+        let fields = [field(0)?, field(1)?, field(2)?];
         let timestamp = head.header("X-Amz-Date").or_else(|| head.header("Date")).ok_or_else(|| {
             incomplete(
                 "Authorization header requires existence of either a 'X-Amz-Date' or a 'Date' header.",
@@ -85,7 +95,7 @@ impl<'a> Signature<'a> {
         Signature::new(fields, timestamp, SKEW_SECONDS_MAX)
     }
 
-    fn in_query(head: &'a Head<'_, '_>, algorithm: &str) -> Result<Signature<'a>> {
+    fn in_query(head: &'a Head, algorithm: &str) -> Result<Signature<'a>> {
         check_algorithm(algorithm)?;
         let field = |name: &str| {
             head.parameter(name).ok_or_else(|| {
@@ -106,7 +116,9 @@ impl<'a> Signature<'a> {
         timestamp: &'a str,
         lifetime_seconds: u64,
     ) -> Result<Signature<'a>> {
-        let parts = credential.split_once('/').filter(|(_, scope)| scope.split('/').count() == 4);
+        let parts = credential
+            .split_once('/')
+            .filter(|(_, scope)| memchr::memchr_iter(b'/', scope.as_bytes()).count() == 3);
         let (key_id, scope) = parts.ok_or_else(|| {
             incomplete(
                 "Credential must have exactly 5 slash-delimited elements, e.g. keyid/date/region/service/term.",
@@ -126,19 +138,24 @@ impl<'a> Signature<'a> {
     }
 
     /// The SHA-256 of the canonical request, in hexadecimal digits. `payload` is the body as it was sent.
-    pub(super) fn request_hash(&self, head: &Head<'_, '_>, payload: &[u8]) -> [u8; 64] {
-        let mut text = Vec::with_capacity(1024);
+    pub(super) fn request_hash(&self, head: &Head, payload: &[u8]) -> [u8; 64] {
+        let mut text = Vec::with_capacity(512);
         text.extend_from_slice(b"POST\n");
         // The path is encoded once more, as for every service but S3.
-        text.extend(percent_encode(head.path().as_bytes(), RESERVED_IN_PATHS).flat_map(str::bytes));
+        text.extend(percent_encode(head.path(), RESERVED_IN_PATHS).flat_map(str::bytes));
         text.push(b'\n');
         text.extend_from_slice(canonical_query(head).as_bytes());
         text.push(b'\n');
-        for name in self.signed_headers.split(';') {
+        for name in split(self.signed_headers, b';') {
             text.extend_from_slice(name.as_bytes());
             text.push(b':');
             for (index, value) in head.values(name).enumerate() {
                 text.extend((index > 0).then_some(b','));
+                // A header's value can have no other white space.
+                if memchr::memchr2(b' ', b'\t', value).is_none() {
+                    text.extend_from_slice(value);
+                    continue;
+                }
                 let words = value.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
                 for (index, word) in words.enumerate() {
                     text.extend((index > 0).then_some(b' '));
@@ -162,7 +179,7 @@ fn check_algorithm(algorithm: &str) -> Result<()> {
     }
 }
 
-fn canonical_query(head: &Head<'_, '_>) -> String {
+fn canonical_query(head: &Head) -> String {
     let encode = |text: &str| percent_encode(text.as_bytes(), RESERVED).to_string();
     let signed = head.parameters().filter(|(name, _)| *name != "X-Amz-Signature");
     let mut pairs: Vec<_> = signed.map(|(name, value)| [encode(name), encode(value)]).collect();
@@ -171,12 +188,12 @@ fn canonical_query(head: &Head<'_, '_>) -> String {
 }
 
 fn unix_seconds(timestamp: &str) -> Option<u64> {
-    let (date, time) = timestamp.strip_suffix('Z')?.split_once('T')?;
+    let (date, time) = timestamp.strip_suffix('Z')?.split_at_checked(8)?;
     let number = |digits: &str, count: usize| {
         let is_digits = digits.len() == count && digits.bytes().all(|byte| byte.is_ascii_digit());
         digits.parse::<u64>().ok().filter(|_| is_digits)
     };
-    let (date, time) = (number(date, 8)?, number(time, 6)?);
+    let (date, time) = (number(date, 8)?, number(time.strip_prefix('T')?, 6)?);
     let days = days_from_civil(date / 10_000, date / 100 % 100, date % 100)?;
     let (hour, minute, second) = (time / 10_000, time / 100 % 100, time % 100);
     (hour < 24 && minute < 60 && second <= 60)
@@ -184,18 +201,17 @@ fn unix_seconds(timestamp: &str) -> Option<u64> {
 }
 
 pub(super) fn hex_sha256(bytes: &[u8]) -> [u8; 64] {
-    let hash = Sha256::digest(bytes);
-    std::array::from_fn(|index| {
-        let shift = if index % 2 == 0 { 4 } else { 0 };
-        b"0123456789abcdef"[usize::from(hash[index / 2] >> shift & 15)]
-    })
+    let mut digits = [0; 64];
+    for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(Sha256::digest(bytes)) {
+        *pair = [byte >> 4, byte & 15].map(|it| it + if it < 10 { b'0' } else { b'a' - 10 });
+    }
+    digits
 }
 
+/// It has no branch for each digit, because a signature's digits are unpredictable.
 fn from_hex(digits: &str) -> Option<[u8; 32]> {
     let digits: &[u8; 64] = digits.as_bytes().try_into().ok()?;
-    let mut bytes = [0; 32];
-    for (index, digit) in digits.iter().enumerate() {
-        bytes[index / 2] = bytes[index / 2] << 4 | char::from(*digit).to_digit(16)? as u8;
-    }
-    Some(bytes)
+    let is_hex = digits.iter().fold(true, |is_hex, digit| is_hex & digit.is_ascii_hexdigit());
+    let value = |at: usize| (digits[at] & 15) + 9 * (digits[at] >> 6);
+    is_hex.then(|| std::array::from_fn(|index| value(2 * index) << 4 | value(2 * index + 1)))
 }

@@ -59,6 +59,9 @@ fn signatures_of_an_sdk_are_valid() {
         with_signature(&gzip, "4854c2bee6020001be91d3de07ac1ec2be28c19dbd26bfea829718409c16cf0d");
     let packed = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xab\xae\x05\0\x43\xbf\xa6\xa3\x02\0\0\0";
     let gzip = [gzip.as_bytes(), packed].concat();
+    for same in [odd.replace("a   b", "a\tb"), SIGNED.replace("59cb", "59CB").replace(", ", ",")] {
+        assert_eq!(verify(&mut verifier, same, SIGNED_AT), Ok(()));
+    }
     for bytes in [SIGNED.as_bytes(), PRESIGNED.as_bytes(), odd.as_bytes(), &gzip] {
         assert_eq!(verify(&mut verifier, bytes, SIGNED_AT), Ok(()));
         let Request { target, region, .. } = decode(bytes);
@@ -85,6 +88,7 @@ fn each_fault_gets_dynamodbs_error() {
         (SIGNED, "eu-west-1", "eu-west-2", mismatch),
         (SIGNED, "POST /", "POST /?X-Amz-Target=DynamoDB_20120810.DeleteTable", mismatch),
         (SIGNED, "59cb", "59c", mismatch),
+        (SIGNED, "59cb", "59cr", mismatch),
         (SIGNED, "/dynamodb/", "/s3/", "scoped to correct service"),
         (SIGNED, "/20260101/", "/20260102/", "Date in Credential scope"),
         (SIGNED, "aws4_request", "aws5_request", "valid terminator"),

@@ -9,7 +9,7 @@ use sha2::Sha256;
 use super::signature::{ALGORITHM, SKEW_SECONDS_MAX, Signature};
 use super::{AccessKey, KeyInfo, Secret};
 use crate::error::{Error, Exception, Result};
-use crate::http::{HEADERS_MAX, Head, Request, Response};
+use crate::http::{Request, Response, split};
 
 /// See the module's docs.
 #[derive(Default)]
@@ -49,10 +49,7 @@ impl Verifier {
     }
 
     fn signer(&mut self, request: &Request, now_unix_seconds: u64) -> Result<&KeyInfo> {
-        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let head = Head::parse(&request.head, &mut headers)
-            .map_err(|_| Error::validation("Malformed HTTP request"))?;
-        let signature = Signature::of(&head)?;
+        let signature = Signature::of(&request.head)?;
         let entry = self.by_id.get_mut(signature.key_id).ok_or_else(|| {
             let message = "The security token included in the request is invalid.";
             Error::new(Exception::UnrecognizedClient, message)
@@ -69,7 +66,7 @@ impl Verifier {
             mac.update(line.as_bytes());
             mac.update(b"\n");
         }
-        mac.update(&signature.request_hash(&head, request.payload()));
+        mac.update(&signature.request_hash(&request.head, request.payload()));
         // `verify_slice` compares in constant time.
         if signature.mac.is_none_or(|claimed| mac.verify_slice(&claimed).is_err()) {
             return Err(invalid(
@@ -90,7 +87,7 @@ fn invalid(message: impl Into<String>) -> Error {
 
 /// Any region will do: a cluster is the same in all of them.
 fn check_scope(signature: &Signature<'_>) -> Result<()> {
-    let mut parts = signature.scope.split('/');
+    let mut parts = split(signature.scope, b'/');
     if parts.next() != signature.timestamp.get(..8) {
         return Err(invalid(
             "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP.",

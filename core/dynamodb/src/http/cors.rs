@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::{HEADERS_MAX, Head, Method, Request};
+use super::{Method, Request};
 
 /// An allowed origin, such as `https://app.example.com`, or `*` for all.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,8 +33,7 @@ pub fn cors_headers(request: &Request, allowed: &[Origin]) -> Option<String> {
     if allowed.is_empty() {
         return None;
     }
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let head = Head::parse(&request.head, &mut headers).ok()?;
+    let head = &request.head;
     let sender = head.header("Origin")?;
     let Origin(origin) = allowed.iter().find(|Origin(it)| it == "*" || it == sender)?;
     let rest = match request.method {

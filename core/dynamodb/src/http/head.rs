@@ -1,50 +1,72 @@
-//! A request's head, read in place: method, path, query parameters and headers.
+//! A request's head, parsed once: method, path, query parameters and headers.
 
-use std::borrow::Cow;
+use std::mem::MaybeUninit;
+use std::ops::Range;
 
 use percent_encoding::percent_decode_str;
 
 pub(crate) const HEADERS_MAX: usize = 100;
 
-#[derive(Debug)]
-pub(crate) struct Head<'h, 'b> {
-    parsed: httparse::Request<'h, 'b>,
-    path: &'b str,
+/// The request line and the headers. The ranges are parts of `bytes`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Head {
+    bytes: Vec<u8>,
+    method: Range<usize>,
+    path: Range<usize>,
+    is_http_1_1: bool,
+    /// Names and values.
+    headers: Vec<[Range<usize>; 2]>,
     /// Names and values, percent-decoded.
-    query: Vec<[Cow<'b, str>; 2]>,
+    query: Vec<[String; 2]>,
 }
 
-impl<'h, 'b> Head<'h, 'b> {
-    /// `bytes` must be exactly one head.
-    pub(crate) fn parse(
-        bytes: &'b [u8],
-        headers: &'h mut [httparse::Header<'b>; HEADERS_MAX],
-    ) -> Result<Head<'h, 'b>, httparse::Error> {
-        let mut parsed = httparse::Request::new(headers);
-        if parsed.parse(bytes)? != httparse::Status::Complete(bytes.len()) {
+impl Head {
+    /// `input` must be exactly one head.
+    pub(crate) fn parse(input: &[u8]) -> Result<Head, httparse::Error> {
+        let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+        let mut parsed = httparse::Request::new(&mut []);
+        if parsed.parse_with_uninit_headers(input, &mut headers)?
+            != httparse::Status::Complete(input.len())
+        {
             return Err(httparse::Error::NewLine);
         }
-        let target = parsed.path.unwrap_or_default();
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let decode = |pair: &'b str| {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            [name, value].map(|text| percent_decode_str(text).decode_utf8_lossy())
+        // An empty part need not point into the input.
+        let range = |part: &[u8]| {
+            let start =
+                if part.is_empty() { 0 } else { part.as_ptr().addr() - input.as_ptr().addr() };
+            start..start + part.len()
         };
-        let query = query.split('&').filter(|pair| !pair.is_empty()).map(decode).collect();
-        Ok(Head { parsed, path, query })
+        let target = parsed.path.unwrap_or_default();
+        let (path, query) = match target.split_once('?') {
+            Some((path, query)) => (path, decode_query(query)),
+            None => (target, Vec::new()),
+        };
+        let headers = parsed.headers.iter().map(|it| [range(it.name.as_bytes()), range(it.value)]);
+        // Only empty lines precede the method, which httparse may return as a constant.
+        let start = input.len() - input.trim_ascii_start().len();
+        let method = start..start + parsed.method.map_or(0, str::len);
+        let (path, is_http_1_1) = (range(path.as_bytes()), parsed.version == Some(1));
+        Ok(Head {
+            bytes: input.to_vec(),
+            method,
+            path,
+            is_http_1_1,
+            headers: headers.collect(),
+            query,
+        })
     }
 
-    pub(crate) fn method(&self) -> &'b str {
-        self.parsed.method.unwrap_or_default()
+    pub(crate) fn method(&self) -> &[u8] {
+        &self.bytes[self.method.clone()]
     }
 
     pub(crate) fn is_http_1_1(&self) -> bool {
-        self.parsed.version == Some(1)
+        self.is_http_1_1
     }
 
     /// As it was sent, without the query.
-    pub(crate) fn path(&self) -> &'b str {
-        self.path
+    pub(crate) fn path(&self) -> &[u8] {
+        &self.bytes[self.path.clone()]
     }
 
     pub(crate) fn parameters(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -57,15 +79,39 @@ impl<'h, 'b> Head<'h, 'b> {
     }
 
     /// The values of all headers of this name.
-    pub(crate) fn values(&self, name: &str) -> impl Iterator<Item = &'b [u8]> {
-        let found = self.parsed.headers.iter();
-        found
-            .filter(move |header| header.name.eq_ignore_ascii_case(name))
-            .map(|header| header.value)
+    pub(crate) fn values<'h>(&'h self, name: &str) -> impl Iterator<Item = &'h [u8]> {
+        let is_named = move |[found, _]: &&[Range<usize>; 2]| {
+            found.end - found.start == name.len()
+                && self.bytes[found.clone()].eq_ignore_ascii_case(name.as_bytes())
+        };
+        self.headers.iter().filter(is_named).map(|[_, value]| &self.bytes[value.clone()])
     }
 
     /// The first header of this name, if it is UTF-8.
-    pub(crate) fn header(&self, name: &str) -> Option<&'b str> {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
         str::from_utf8(self.values(name).next()?).ok().map(str::trim)
     }
+}
+
+fn decode_query(query: &str) -> Vec<[String; 2]> {
+    let decode = |pair: &str| {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        [name, value].map(|text| percent_decode_str(text).decode_utf8_lossy().into_owned())
+    };
+    query.split('&').filter(|pair| !pair.is_empty()).map(decode).collect()
+}
+
+/// [`str::split`] at an ASCII byte, with vector instructions.
+pub(crate) fn split(text: &str, separator: u8) -> impl Iterator<Item = &str> {
+    split_at(text, memchr::memchr_iter(separator, text.as_bytes()))
+}
+
+/// The parts between the ASCII bytes at these ascending offsets.
+pub(crate) fn split_at(
+    text: &str,
+    separators: impl Iterator<Item = usize>,
+) -> impl Iterator<Item = &str> {
+    let mut start = 0;
+    let ends = separators.chain([text.len()]);
+    ends.map(move |end| &text[std::mem::replace(&mut start, end + 1)..end])
 }

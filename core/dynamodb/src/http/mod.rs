@@ -9,6 +9,7 @@ mod response;
 mod tests;
 
 pub use cors::{Origin, cors_headers};
-pub(crate) use head::{HEADERS_MAX, Head};
+pub use head::Head;
+pub(crate) use head::{HEADERS_MAX, split, split_at};
 pub use request::{AWAIT_STREAM, BODY_BYTES_MAX, Decoder, Event, Method, Request};
 pub use response::{CONTINUE, Framing, Response, Stamp};

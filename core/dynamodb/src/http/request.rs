@@ -1,10 +1,12 @@
 //! Splits a connection's bytes into requests. The work is linear in the input, however it is cut.
 
 use std::io::Read;
+use std::sync::LazyLock;
 
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
+use memchr::memmem::Finder;
 
-use super::{Framing, HEADERS_MAX, Head, Response};
+use super::{Framing, Head, Response, split};
 use crate::error::Error;
 
 /// DynamoDB's limit. It applies before and after decompression.
@@ -15,6 +17,11 @@ pub const AWAIT_STREAM: &str = "x-forebay-await-stream";
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// An empty input buffer that grew beyond this is freed.
 const KEEP_BYTES: usize = 32 * 1024;
+
+// Building a finder takes longer than searching a head.
+static HEAD_END: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\r\n\r\n"));
+static LINE_END: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\r\n"));
+static CREDENTIAL: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("Credential="));
 
 /// The methods that are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +46,7 @@ pub struct Request {
     /// The region in the signature's credential scope.
     pub region: Option<String>,
     /// The request line and the headers, as they were sent.
-    pub head: Vec<u8>,
+    pub head: Head,
     /// The body, decompressed.
     pub body: Vec<u8>,
     /// The body as it was sent, if that was compressed.
@@ -60,7 +67,7 @@ impl Request {
             target: format!("{prefix}{operation}"),
             host: String::new(),
             region: None,
-            head: Vec::new(),
+            head: Head::default(),
             body: body.to_vec(),
             compressed_body: None,
             framing: Framing::default(),
@@ -77,17 +84,13 @@ impl Request {
     }
 
     pub(crate) fn has_header(&self, name: &str) -> bool {
-        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        Head::parse(&self.head, &mut headers).is_ok_and(|head| head.header(name).is_some())
+        self.head.header(name).is_some()
     }
 
     /// The access key that the request names, unverified.
     pub(crate) fn key_id(&self) -> Option<String> {
-        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let head = Head::parse(&self.head, &mut headers).ok()?;
-        let in_header =
-            head.header("Authorization").and_then(|it| Some(it.split_once("Credential=")?.1));
-        in_header.or(head.parameter("X-Amz-Credential"))?.split('/').next().map(str::to_owned)
+        let in_header = self.head.header("Authorization").and_then(after_credential);
+        in_header.or(self.head.parameter("X-Amz-Credential"))?.split('/').next().map(str::to_owned)
     }
 
     /// The bytes that a signature covers.
@@ -196,10 +199,10 @@ impl Decoder {
     }
 
     /// Consumes the input up to and including `end`, once that has arrived.
-    fn until(&mut self, end: &[u8]) -> Result<Option<&[u8]>, Response> {
+    fn until(&mut self, end: &Finder<'_>) -> Result<Option<&[u8]>, Response> {
         let window = &self.unread()[..self.unread().len().min(HEAD_BYTES_MAX)];
-        let from = self.searched.saturating_sub(end.len() - 1);
-        let Some(found) = memchr::memmem::find(&window[from..], end) else {
+        let from = self.searched.saturating_sub(end.needle().len() - 1);
+        let Some(found) = end.find(&window[from..]) else {
             self.searched = window.len();
             return match self.searched {
                 HEAD_BYTES_MAX => Err(invalid(431, "The request's headers exceed 16 KB")),
@@ -207,7 +210,7 @@ impl Decoder {
             };
         };
         let start = self.start;
-        (self.start, self.searched) = (start + from + found + end.len(), 0);
+        (self.start, self.searched) = (start + from + found + end.needle().len(), 0);
         Ok(Some(&self.input[start..self.start]))
     }
 
@@ -218,7 +221,7 @@ impl Decoder {
         if self.unread().first().is_some_and(|first| !first.is_ascii_uppercase()) {
             return Err(invalid(400, "This port serves the DynamoDB API over plain HTTP"));
         }
-        self.until(b"\r\n\r\n")?.map(parse_head).transpose()
+        self.until(&HEAD_END)?.map(parse_head).transpose()
     }
 
     /// Moves input into the body. True when the body is complete.
@@ -233,7 +236,7 @@ impl Decoder {
                 Body::Bytes(missing) => Body::Bytes(missing - self.take(missing, body)),
                 Body::Chunk(missing) => Body::Chunk(missing - self.take(missing, body)),
                 state @ (Body::ChunkSize | Body::ChunkEnd | Body::Trailers(_)) => {
-                    let Some(line) = self.until(b"\r\n")? else { return Ok(false) };
+                    let Some(line) = self.until(&LINE_END)? else { return Ok(false) };
                     match (state, line) {
                         (Body::ChunkEnd, b"\r\n") => Body::ChunkSize,
                         (Body::Trailers(_), b"\r\n") => return Ok(true),
@@ -266,15 +269,14 @@ impl Decoder {
 }
 
 fn parse_head(bytes: &[u8]) -> Result<Partial, Response> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let head = Head::parse(bytes, &mut headers).map_err(|error| match error {
+    let head = Head::parse(bytes).map_err(|error| match error {
         httparse::Error::TooManyHeaders => invalid(431, "Too many headers"),
         _ => invalid(400, "Malformed HTTP request"),
     })?;
     let method = match head.method() {
-        "POST" => Method::Post,
-        "GET" | "HEAD" => Method::Get,
-        "OPTIONS" => Method::Options,
+        b"POST" => Method::Post,
+        b"GET" | b"HEAD" => Method::Get,
+        b"OPTIONS" => Method::Options,
         _ => return Err(invalid(405, "The DynamoDB API takes POST requests")),
     };
     if method == Method::Post && head.parameters().any(|(name, _)| !is_amz(name)) {
@@ -314,27 +316,27 @@ fn parse_head(bytes: &[u8]) -> Result<Partial, Response> {
         keep_alive: !lists("Connection", "close")
             && (is_http_1_1 || lists("Connection", "keep-alive")),
         accepts_gzip: lists("Accept-Encoding", "gzip"),
-        omits_body: head.method() == "HEAD",
+        omits_body: head.method() == b"HEAD",
     };
     // Presigning moves headers into the query. What is there is always signed, so it wins.
-    let mut parameters = head.parameters();
-    let presigned_target = parameters.find(|(name, _)| name.eq_ignore_ascii_case("X-Amz-Target"));
+    let presigned_target =
+        head.parameters().find(|(name, _)| name.eq_ignore_ascii_case("X-Amz-Target"));
     let target = presigned_target.map(|(_, value)| value).or(header("X-Amz-Target")?);
     let in_header =
-        header("Authorization")?.and_then(|it| it.split_once("Credential=")?.1.split(',').next());
+        header("Authorization")?.and_then(|it| split(after_credential(it)?, b',').next());
     let credential = in_header.or(head.parameter("X-Amz-Credential"));
+    let expects_continue = is_http_1_1 && lists("Expect", "100-continue");
     let request = Request {
         method,
         target: target.unwrap_or_default().to_owned(),
         host: header("Host")?.unwrap_or_default().to_owned(),
         region: credential.and_then(region).map(str::to_owned),
-        head: bytes.to_vec(),
+        head,
         body: Vec::new(),
         compressed_body: None,
         framing,
         unix_seconds: 0,
     };
-    let expects_continue = is_http_1_1 && lists("Expect", "100-continue");
     Ok(Partial { request, body, is_compressed, expects_continue })
 }
 
@@ -342,10 +344,17 @@ fn is_amz(name: &str) -> bool {
     name.split_at_checked(5).is_some_and(|(prefix, _)| prefix.eq_ignore_ascii_case("X-Amz"))
 }
 
+/// What follows `Credential=` in an `Authorization` header.
+fn after_credential(authorization: &str) -> Option<&str> {
+    Some(&authorization[CREDENTIAL.find(authorization.as_bytes())? + CREDENTIAL.needle().len()..])
+}
+
 /// The region in `KEY/DATE/REGION/dynamodb/aws4_request`.
 fn region(credential: &str) -> Option<&str> {
     let is_name = |region: &&str| region.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    credential.rsplit('/').nth(2).filter(is_name)
+    let mut slashes = memchr::memrchr_iter(b'/', credential.as_bytes());
+    let end = slashes.nth(1)?;
+    Some(&credential[slashes.next().map_or(0, |slash| slash + 1)..end]).filter(is_name)
 }
 
 fn inflate(packed: &[u8]) -> Result<Vec<u8>, Response> {

@@ -102,8 +102,6 @@ impl Response {
 
     /// Passes the response's bytes to `write`, in order.
     pub fn encode(mut self, framing: Framing, stamp: Stamp, mut write: impl FnMut(&[u8])) {
-        let (request_id, date, cors) =
-            (stamp.request_id, date(stamp.unix_seconds), stamp.cors_headers.unwrap_or_default());
         let mut encoding = "";
         if framing.accepts_gzip && self.body.len() >= GZIP_BYTES_MIN {
             let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
@@ -111,31 +109,62 @@ impl Response {
             self.body = packed.expect("writing to memory succeeds");
             encoding = "Content-Encoding: gzip\r\n";
         }
-        let head = format!(
-            "HTTP/1.1 {} {}\r\nServer: forebay\r\nContent-Type: {}\r\n{encoding}Content-Length: {}\r\n\
-             Date: {date}\r\n{cors}Connection: {}\r\nx-amzn-RequestId: {request_id:032X}\r\nx-amz-crc32: {}\r\n\r\n",
-            self.status,
-            reason(self.status),
-            self.content_type,
-            self.body.len(),
-            if framing.keep_alive { "keep-alive" } else { "close" },
-            crc32fast::hash(&self.body),
-        );
-        write(head.as_bytes());
+        // `format!` would take several times as long.
+        write(b"HTTP/1.1 ");
+        write(&digits::<3>(self.status.into()));
+        write(b" ");
+        write(reason(self.status).as_bytes());
+        write(b"\r\nServer: forebay\r\nContent-Type: ");
+        write(self.content_type.as_bytes());
+        write(b"\r\n");
+        write(encoding.as_bytes());
+        write(b"Content-Length: ");
+        write(unpadded(&digits::<10>(self.body.len() as u64)));
+        write(b"\r\nDate: ");
+        write(&date(stamp.unix_seconds));
+        write(b"\r\n");
+        write(stamp.cors_headers.unwrap_or_default().as_bytes());
+        write(if framing.keep_alive { b"Connection: keep-alive" } else { b"Connection: close" });
+        write(b"\r\nx-amzn-RequestId: ");
+        let hex = |byte: u8| [byte >> 4, byte & 15].map(|it| b"0123456789ABCDEF"[usize::from(it)]);
+        write(stamp.request_id.to_be_bytes().map(hex).as_flattened());
+        write(b"\r\nx-amz-crc32: ");
+        write(unpadded(&digits::<10>(crc32fast::hash(&self.body).into())));
+        write(b"\r\n\r\n");
         if !framing.omits_body {
             write(&self.body);
         }
     }
 }
 
+/// The last `N` decimal digits.
+fn digits<const N: usize>(mut number: u64) -> [u8; N] {
+    let mut digits = [b'0'; N];
+    for digit in digits.iter_mut().rev() {
+        *digit += (number % 10) as u8;
+        number /= 10;
+    }
+    digits
+}
+
+fn unpadded(digits: &[u8]) -> &[u8] {
+    &digits[digits.iter().position(|digit| *digit != b'0').unwrap_or(digits.len() - 1)..]
+}
+
 /// As in RFC 9110, 5.6.7.
-fn date(seconds: u64) -> String {
+fn date(seconds: u64) -> [u8; 29] {
     let days = seconds / 86_400;
     let (year, month, day) = civil_from_days(days);
-    let weekday = &"ThuFriSatSunMonTueWed"[3 * (days % 7) as usize..][..3];
-    let month = &"JanFebMarAprMayJunJulAugSepOctNovDec"[3 * (month - 1) as usize..][..3];
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-    format!("{weekday}, {day:02} {month} {year} {hour:02}:{minute:02}:{second:02} GMT")
+    let mut text = *b"Thu, 01 Jan 1970 00:00:00 GMT";
+    let mut set = |at: usize, part: &[u8]| text[at..at + part.len()].copy_from_slice(part);
+    set(0, &b"ThuFriSatSunMonTueWed"[3 * (days % 7) as usize..][..3]);
+    set(5, &digits::<2>(day));
+    set(8, &b"JanFebMarAprMayJunJulAugSepOctNovDec"[3 * (month - 1) as usize..][..3]);
+    set(12, &digits::<4>(year));
+    set(17, &digits::<2>(seconds / 3600 % 24));
+    set(20, &digits::<2>(seconds / 60 % 60));
+    set(23, &digits::<2>(seconds % 60));
+    text
 }
 
 fn reason(status: u16) -> &'static str {

@@ -109,6 +109,23 @@ fn a_response_has_its_length_date_checksum_and_request_id() {
                   Content-Length: 2\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\nConnection: keep-alive\r\n\
                   x-amzn-RequestId: 000000000000000000000000000000AB\r\nx-amz-crc32: 2745614147\r\n\r\n{}";
     assert_eq!(String::from_utf8(bytes).unwrap(), golden);
+    let mut empty = String::new();
+    let write = |part: &[u8]| empty.push_str(str::from_utf8(part).unwrap());
+    Response::preflight(true).encode(Framing::default(), Stamp::default(), write);
+    for line in ["Length: 0\r\n", "Connection: close\r\n", "crc32: 0\r\n"] {
+        assert!(empty.contains(line), "{empty}");
+    }
+}
+
+#[test]
+fn a_head_keeps_empty_and_repeated_headers() {
+    let head = Head::parse(b"POST /p?a=%20 HTTP/1.1\r\nA:\r\nb: 1\r\na:  x \r\n\r\n").unwrap();
+    assert_eq!([head.method(), head.path()], [&b"POST"[..], b"/p"]);
+    assert!(head.values("a").eq([&b""[..], b"x"]));
+    assert_eq!([head.header("B"), head.parameter("a")], [Some("1"), Some(" ")]);
+    for text in ["", ";", "a", ";é;;b;"] {
+        assert!(split(text, b';').eq(text.split(';')), "{text}");
+    }
 }
 
 #[test]

@@ -40,7 +40,11 @@ pub(crate) fn decode_value(raw: Raw<'_>) -> Result<Vec<u8>> {
 }
 
 fn decode(raw: Raw<'_>, part: Part, levels: usize) -> Result<Vec<u8>> {
-    let mut output = Output { bytes: Vec::with_capacity(raw.get().len().min(4096)), error: None };
+    let mut output = Output {
+        bytes: Vec::with_capacity(raw.get().len().min(4096)),
+        binary: Vec::new(),
+        error: None,
+    };
     let mut reader = serde_json::Deserializer::from_str(raw.get());
     match (Decoder { output: &mut output, part, levels }).deserialize(&mut reader) {
         Ok(true) => Ok(output.bytes),
@@ -51,6 +55,8 @@ fn decode(raw: Raw<'_>, part: Part, levels: usize) -> Result<Vec<u8>> {
 
 struct Output {
     bytes: Vec<u8>,
+    /// The buffer for each binary value.
+    binary: Vec<u8>,
     /// Why decoding stopped, unless the JSON had a wrong type.
     error: Option<Error>,
 }
@@ -65,6 +71,13 @@ impl Output {
             self.error = Some(error.into());
             E::custom("invalid")
         })
+    }
+
+    fn push_binary(&mut self, text: &str) -> Result<()> {
+        let mut buffer = std::mem::take(&mut self.binary);
+        self.push_scalar(ValueRef::B(binary(text, &mut buffer)?))?;
+        self.binary = buffer;
+        Ok(())
     }
 
     fn push_scalar(&mut self, value: ValueRef<'_>) -> Result<()> {
@@ -201,7 +214,7 @@ impl Decoder<'_> {
             "S" | "N" | "B" => map.next_value::<Option<Text<'a>>>()?.map(|Text(text)| match name {
                 "S" => output.push_scalar(ValueRef::S(&text)),
                 "N" => output.push_scalar(ValueRef::N(number(&text)?.as_ref())),
-                _ => output.push_scalar(ValueRef::B(&binary(&text)?)),
+                _ => output.push_binary(&text),
             }),
             "BOOL" | "NULL" => map.next_value::<Option<bool>>()?.map(|value| match name {
                 "BOOL" => output.push_scalar(ValueRef::Bool(value)),
@@ -228,7 +241,7 @@ impl Decoder<'_> {
             let pushed: Result<()> = match set {
                 Container::StringSet => push(text.as_bytes()),
                 Container::NumberSet => number(&text).and_then(|number| push(number.as_bytes())),
-                _ => binary(&text).and_then(|bytes| push(&bytes)),
+                _ => binary(&text, &mut output.binary).and_then(push),
             };
             output.check(pushed)?;
             if quoted.len() < QUOTED_MEMBERS_MAX {
@@ -278,10 +291,12 @@ pub(crate) fn number(text: &str) -> Result<Number> {
     })
 }
 
-pub(super) fn binary(text: &str) -> Result<Vec<u8>> {
+pub(super) fn binary<'b>(text: &str, buffer: &'b mut Vec<u8>) -> Result<&'b [u8]> {
+    buffer.clear();
     BASE64_STANDARD
-        .decode(text)
-        .map_err(|error| Error::serialization(format_args!("Invalid base64: {error}")))
+        .decode_vec(text, buffer)
+        .map_err(|error| Error::serialization(format_args!("Invalid base64: {error}")))?;
+    Ok(buffer)
 }
 
 fn no_type() -> Error {

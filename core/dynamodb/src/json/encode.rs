@@ -3,9 +3,8 @@
 use std::fmt::Display;
 use std::io::Write as _;
 
-use base64::display::Base64Display;
-use base64::prelude::BASE64_STANDARD;
-use forebay_core::item::{Attributes, ItemRef, NumberRef, ValueRef};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use forebay_core::item::{EncodedAttributes, ItemRef, NumberRef, ValueRef};
 
 const IN_MEMORY: &str = "writing to memory succeeds";
 
@@ -15,7 +14,11 @@ pub(crate) struct ObjectWriter(Vec<u8>);
 
 impl ObjectWriter {
     pub(crate) fn new() -> ObjectWriter {
-        let mut out = Vec::with_capacity(256);
+        ObjectWriter::with_capacity(256)
+    }
+
+    pub(crate) fn with_capacity(bytes: usize) -> ObjectWriter {
+        let mut out = Vec::with_capacity(bytes);
         out.push(b'{');
         ObjectWriter(out)
     }
@@ -63,19 +66,43 @@ impl ObjectWriter {
     }
 }
 
-fn write_string(text: &str, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, text).expect(IN_MEMORY);
+/// `text` is UTF-8.
+fn write_string(text: &(impl AsRef<[u8]> + ?Sized), out: &mut Vec<u8>) {
+    let text = text.as_ref();
+    if needs_escapes(text) {
+        let text = str::from_utf8(text).expect("validated text is UTF-8");
+        return serde_json::to_writer(out, text).expect(IN_MEMORY);
+    }
+    out.push(b'"');
+    out.extend_from_slice(text);
+    out.push(b'"');
+}
+
+/// Each chunk compiles to a few vector instructions. The last one overlaps its predecessor.
+fn needs_escapes(text: &[u8]) -> bool {
+    let is_escaped = |byte: &u8| (*byte < b' ') | (*byte == b'"') | (*byte == b'\\');
+    let has_any =
+        |chunk: &[u8; 16]| chunk.iter().fold(0, |any, it| any | u8::from(is_escaped(it))) != 0;
+    match text.last_chunk() {
+        Some(last) => has_any(last) || text.as_chunks().0.iter().any(has_any),
+        None => text.iter().any(is_escaped),
+    }
 }
 
 pub(crate) fn write_item(item: ItemRef<'_>, out: &mut Vec<u8>) {
-    write_attributes(item.iter(), out);
+    write_attributes(item.iter_encoded(), out);
 }
 
-fn write_attributes(attributes: Attributes<'_>, out: &mut Vec<u8>) {
-    write_all(*b"{}", attributes, out, |(name, value), out| {
+fn write_attributes(mut attributes: EncodedAttributes<'_>, out: &mut Vec<u8>) {
+    write_all(*b"{}", std::iter::from_fn(|| attributes.next_bytes()), out, |(name, value), out| {
         write_string(name, out);
         out.push(b':');
-        write_value(value, out);
+        let Some(text) = ValueRef::text_bytes(value) else {
+            return write_value(ValueRef::trusted(value), out);
+        };
+        out.extend_from_slice(b"{\"S\":");
+        write_string(text, out);
+        out.push(b'}');
     });
 }
 
@@ -89,11 +116,9 @@ pub(crate) fn write_value(value: ValueRef<'_>, out: &mut Vec<u8>) {
         ValueRef::B(bytes) => write_binary(bytes, out),
         ValueRef::Bool(false) => out.extend_from_slice(b"false"),
         ValueRef::Bool(true) | ValueRef::Null => out.extend_from_slice(b"true"),
-        ValueRef::M(map) => write_attributes(map.iter(), out),
+        ValueRef::M(map) => write_attributes(map.iter_encoded(), out),
         ValueRef::L(list) => write_all(*b"[]", list.iter(), out, write_value),
-        ValueRef::Ss(set) => write_all(*b"[]", set.iter(), out, |member, out| {
-            write_string(&String::from_utf8_lossy(member), out);
-        }),
+        ValueRef::Ss(set) => write_all(*b"[]", set.iter(), out, write_string),
         ValueRef::Ns(set) => write_all(*b"[]", set.iter(), out, |member, out| {
             write_quoted(NumberRef::trusted(member), out);
         }),
@@ -103,7 +128,10 @@ pub(crate) fn write_value(value: ValueRef<'_>, out: &mut Vec<u8>) {
 }
 
 fn write_binary(bytes: &[u8], out: &mut Vec<u8>) {
-    write_quoted(Base64Display::new(bytes, &BASE64_STANDARD), out);
+    let start = out.len() + 1;
+    let end = start + bytes.len().div_ceil(3) * 4;
+    out.resize(end + 1, b'"');
+    BASE64_STANDARD.encode_slice(bytes, &mut out[start..end]).expect("the length is base64's");
 }
 
 /// For text that needs no escapes.
@@ -125,4 +153,19 @@ fn write_all<T>(
         write(element, out);
     }
     out.push(close);
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn any_character_at_any_place_is_written_as_serde_writes_it() {
+        for character in ('\0'..='\u{80}').chain(['€']) {
+            for (before, after) in (0..35).flat_map(|it| [(it, 0), (it, 3), (it, 20)]) {
+                let text = format!("{}{character}{}", "a".repeat(before), "b".repeat(after));
+                let mut out = Vec::new();
+                super::write_string(&text, &mut out);
+                assert_eq!(out, serde_json::to_vec(&text).unwrap(), "{text:?}");
+            }
+        }
+    }
 }

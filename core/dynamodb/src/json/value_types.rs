@@ -74,7 +74,9 @@ impl<'a> DeserializeSeed<'a> for Shape {
             Shape::Flag => Option::<bool>::deserialize(reader).map(drop),
             Shape::Text => Option::<Text<'a>>::deserialize(reader).map(drop),
             Shape::Binary => Option::<Text<'a>>::deserialize(reader)?.map_or(Ok(()), |text| {
-                binary(&text.0).map(drop).map_err(|error| de::Error::custom(error.message))
+                binary(&text.0, &mut Vec::new())
+                    .map(drop)
+                    .map_err(|error| de::Error::custom(error.message))
             }),
             _ => reader.deserialize_any(self),
         }

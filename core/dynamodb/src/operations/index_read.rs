@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use forebay_core::changes::Consumer;
 use forebay_core::expression::Projection;
 use forebay_core::item::ItemRef;
-use forebay_core::message::PageContent;
 use forebay_core::table::{Derived, Index, KeySchema, Projected, TableRecord};
 
 use super::Context;
@@ -130,7 +130,12 @@ impl<'a> IndexRead<'a> {
         hash_first: u64,
         resume: Option<&[u8]>,
     ) -> NativeRequest {
-        let request = PageRequest::without_items(self.base.id.0, PageContent::Delivered, resume);
+        let consumer = if self.index.is_local {
+            Consumer::LocalIndexes
+        } else {
+            Consumer::Index(self.table_id)
+        };
+        let request = PageRequest::barrier(self.base.id.0, consumer, resume);
         match partition_key.filter(|_| self.index.is_local) {
             Some(partition_key) => request.query(partition_key, None, false),
             // A row's hash differs from its item's if the partition key is long, so no segment narrows this.

@@ -60,7 +60,9 @@ impl Operation for Get {
         let [name] = &self.table_name;
         let (reply, consumed) =
             reply.read::<ArchivedGetReply<'_>>(Kind::GetReply, || context.table_arn(name))?;
-        let mut body = ObjectWriter::new();
+        // Enough for base64, and for the punctuation of most items.
+        let item_bytes = reply.item.as_ref().map_or(0, |item| item.len());
+        let mut body = ObjectWriter::with_capacity(128 + item_bytes * 3 / 2);
         if let Some(item) = reply.item.as_ref() {
             body.item("Item", native::item(item)?);
         }

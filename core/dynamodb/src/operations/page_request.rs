@@ -1,5 +1,6 @@
 //! Builds a native Query or Scan.
 
+use forebay_core::changes::Consumer;
 use forebay_core::expression::{Condition, Projection, SortKeyCondition};
 use forebay_core::message::{Eventual, PageBudget, PageContent, QueryRequest, ScanRequest};
 
@@ -27,6 +28,20 @@ impl<'a> PageRequest<'a> {
     ) -> PageRequest<'a> {
         let budget = PageBudget { item_bytes_max: 0, content };
         PageRequest { table, budget, resume, ..PageRequest::default() }
+    }
+
+    /// See [`PageBudget::barrier`].
+    pub(super) fn barrier(
+        table: u64,
+        consumer: Consumer,
+        resume: Option<&'a [u8]>,
+    ) -> PageRequest<'a> {
+        PageRequest {
+            table,
+            budget: PageBudget::barrier(consumer),
+            resume,
+            ..PageRequest::default()
+        }
     }
 
     pub(super) fn query(

@@ -1,6 +1,6 @@
 //! Delays GetShardIterator or GetRecords until the stream has all earlier writes to its table.
 
-use forebay_core::message::PageContent;
+use forebay_core::changes::Consumer;
 
 use super::page_request::PageRequest;
 use super::{Context, Next, Operation};
@@ -39,7 +39,7 @@ impl Barrier {
         // The read reports a missing table in its own words.
         let Some(table) = context.tables.first() else { return self.pass() };
         self.hash_first = Some(hash_first);
-        let request = PageRequest::without_items(table.id.0, PageContent::Delivered, resume);
+        let request = PageRequest::barrier(table.id.0, Consumer::Stream, resume);
         Next::send(request.scan(hash_first, u64::MAX))
     }
 

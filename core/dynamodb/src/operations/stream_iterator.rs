@@ -1,5 +1,7 @@
-//! GetShardIterator. It reads the table's settings, the shard's row, and for `LATEST` and `AT_TIMESTAMP` the record
-//! to continue after.
+//! GetShardIterator. It reads the table's settings, the shard's row, and then the record to continue at or after.
+//!
+//! **Rule (checkpoints).** A sequence number of any age is valid unless a record after it has expired, even if its shard
+//! is no longer listed.
 
 use forebay_core::derived::stream::{Entry, Shard, ShardId, records_key, shards_key};
 use forebay_core::derived::stream_table_name;
@@ -13,7 +15,7 @@ use super::table_description::{Table, describe_request};
 use super::{Context, Next, Operation, Parsed};
 use crate::error::{Error, Exception, Result};
 use crate::json::Params;
-use crate::native::NativeReply;
+use crate::native::{NativeReply, unreadable};
 
 /// `ShardIteratorType`, with the timestamp of `SequenceNumber` or `Timestamp`, in microseconds.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +38,10 @@ struct GetShardIterator {
     stream_table: Option<String>,
     /// Set while the last record is being read.
     shard: Option<Shard>,
+    /// The shard has expired, or never existed.
+    is_unlisted: bool,
+    /// The entries from a sequence number on: each record's timestamp, and None for the shard's end.
+    entries: Vec<Option<u64>>,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
@@ -76,6 +82,8 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         clock: StreamClock::default(),
         stream_table: None,
         shard: None,
+        is_unlisted: false,
+        entries: Vec::new(),
     }))
 }
 
@@ -91,11 +99,43 @@ pub(super) fn rolled_back() -> Error {
     Error::new(Exception::TrimmedDataAccess, message)
 }
 
-fn check_sequence_number(time_micros: u64, shard: &Shard, horizon_micros: u64) -> Result<()> {
-    if !(shard.id.opened_micros..=shard.closed_micros.unwrap_or(u64::MAX)).contains(&time_micros) {
-        return Err(Error::validation("Invalid SequenceNumber: it is outside the shard's range"));
+fn no_shard() -> Error {
+    Error::new(Exception::ResourceNotFound, "Requested resource not found: Shard does not exist")
+}
+
+impl GetShardIterator {
+    /// Reads the entries around a sequence number. Consumers also add one to a number, or subtract one.
+    fn query_entries(&self, context: &Context, time: u64, resume: Option<&[u8]>) -> Next {
+        let sort_key =
+            Some(SortKeyCondition::GreaterOrEqual(time.saturating_sub(1).to_be_bytes().to_vec()));
+        let partition_key = &records_key(self.shard_id);
+        RowQuery { partition_key, sort_key, descending: false, limit: 3, resume }
+            .send(&context.tables[0])
     }
-    if time_micros < horizon_micros { Err(trimmed()) } else { Ok(()) }
+
+    /// The first entry that a consumer gets after this timestamp.
+    fn entry_after(&self, after_micros: u64) -> Option<Option<u64>> {
+        self.entries.iter().copied().find(|it| it.is_none_or(|time| time > after_micros))
+    }
+
+    /// Checks that the sequence number `time` is one of the shard's, and that no record after `after_micros` has expired.
+    fn check_position(
+        &self,
+        shard: &Shard,
+        (time, after_micros): (u64, u64),
+        horizon_micros: u64,
+    ) -> Result<()> {
+        let ends = [Some(shard.id.opened_micros), shard.closed_micros];
+        let is_known = self.entries.iter().chain(&ends).flatten().any(|it| it.abs_diff(time) <= 1);
+        match self.entry_after(after_micros) {
+            Some(None) if is_known => Ok(()),
+            _ if self.is_unlisted => Err(no_shard()),
+            Some(Some(next)) if next < horizon_micros => Err(trimmed()),
+            _ if is_known => Ok(()),
+            _ if time < horizon_micros => Err(trimmed()),
+            _ => Err(rolled_back()),
+        }
+    }
 }
 
 impl Operation for GetShardIterator {
@@ -124,14 +164,19 @@ impl Operation for GetShardIterator {
         let rows = Rows::read(context, reply, &self.name.table)?;
         let shard = match self.shard {
             Some(shard) => shard,
-            None => {
-                rows.shards()?.pop().filter(|it| !self.clock.has_expired(it, context)).ok_or_else(
-                    || {
-                        let message = "Requested resource not found: Shard does not exist";
-                        Error::new(Exception::ResourceNotFound, message)
-                    },
-                )?
-            }
+            None => match rows.shards()?.pop().filter(|it| !self.clock.has_expired(it, context)) {
+                Some(shard) => shard,
+                None if matches!(self.start, Start::At(_) | Start::After(_)) => {
+                    self.is_unlisted = true;
+                    Shard {
+                        stream: stream.created,
+                        id: self.shard_id,
+                        parent: None,
+                        closed_micros: None,
+                    }
+                }
+                None => return Err(no_shard()),
+            },
         };
         let horizon_micros = self.clock.horizon_micros(context);
         let after_micros = match self.start {
@@ -144,25 +189,27 @@ impl Operation for GetShardIterator {
             }
             Start::AtTimestamp(time) if time <= horizon_micros => None,
             Start::At(time) | Start::After(time) => {
-                check_sequence_number(time, &shard, horizon_micros)?;
-                // Consumers also name the start of the shard's range, or add one to a number.
-                if time - shard.id.opened_micros > 1 && self.shard.replace(shard).is_none() {
-                    let [low, high] =
-                        [time - 1, time.saturating_add(1)].map(|it| it.to_be_bytes().to_vec());
-                    let (partition_key, sort_key) =
-                        (&records_key(shard.id), Some(SortKeyCondition::Between(low, high)));
-                    return Ok(RowQuery {
-                        partition_key,
-                        sort_key,
-                        limit: 1,
-                        ..RowQuery::default()
-                    }
-                    .send(&context.tables[0]));
+                let range = shard.id.opened_micros..=shard.closed_micros.unwrap_or(u64::MAX);
+                if !range.contains(&time) && !self.is_unlisted {
+                    return Err(Error::validation(
+                        "Invalid SequenceNumber: it is outside the shard's range",
+                    ));
                 }
-                if rows.payloads.is_empty() && rows.resume.is_none() {
-                    return Err(rolled_back());
+                if self.shard.replace(shard).is_none() {
+                    return Ok(self.query_entries(context, time, None));
                 }
-                Some(time.saturating_sub(matches!(self.start, Start::At(_)).into()))
+                for row in &rows.payloads {
+                    self.entries.push(match Entry::parse(row).ok_or_else(unreadable)? {
+                        Entry::Record(record) => Some(record.time_micros),
+                        Entry::End => None,
+                    });
+                }
+                let after_micros = time.saturating_sub(matches!(self.start, Start::At(_)).into());
+                if rows.resume.is_some() && self.entry_after(after_micros).is_none() {
+                    return Ok(self.query_entries(context, time, rows.resume));
+                }
+                self.check_position(&shard, (time, after_micros), horizon_micros)?;
+                Some(after_micros)
             }
             Start::Latest | Start::AtTimestamp(_) if self.shard.is_none() => {
                 self.shard = Some(shard);
@@ -203,7 +250,7 @@ impl Operation for GetShardIterator {
             closed_micros: shard.closed_micros,
             after_micros,
             issued_micros: context.now_micros,
-            is_at_record: rows.payloads.iter().any(is_at),
+            is_at_record: rows.payloads.iter().any(is_at) || self.entries.contains(&after_micros),
             clock: self.clock,
         };
         Ok(Next::json(&json!({ "ShardIterator": iterator.encode() })))

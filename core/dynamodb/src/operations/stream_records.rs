@@ -1,6 +1,6 @@
 //! GetRecords: one Query of the stream table. The iterator has all else, so polling never reaches the system group.
 
-use forebay_core::derived::stream::{Entry, Event, ITERATOR_LIFETIME_MICROS, Record, records_key};
+use forebay_core::derived::stream::{Entry, Event, Record, records_key};
 use forebay_core::derived::stream_table_name;
 use forebay_core::expression::SortKeyCondition;
 use forebay_core::item::ItemRef;
@@ -117,8 +117,10 @@ impl Operation for GetRecords {
 
     fn start(&mut self, context: &Context) -> Result<Next> {
         // An iterator from the future has another clock's offset.
-        if context.now_micros.abs_diff(self.iterator.issued_micros) > ITERATOR_LIFETIME_MICROS {
-            let message = "Iterator expired: a shard iterator is valid for 15 minutes";
+        if context.now_micros.abs_diff(self.iterator.issued_micros)
+            > self.iterator.clock.iterator_lifetime_micros()
+        {
+            let message = "Iterator expired: a shard iterator is valid for 15 minutes, or for half of a shorter retention";
             return Err(Error::new(Exception::ExpiredIterator, message));
         }
         if !context.tables.iter().map(|table| table.id.0).eq(self.iterator.table_ids) {
@@ -168,7 +170,9 @@ impl Operation for GetRecords {
             }
             match Entry::parse(row).ok_or_else(unreadable)? {
                 Entry::End => is_over = true,
-                Entry::Record(record) if record.time_micros < horizon_micros => {
+                Entry::Record(record)
+                    if record.time_micros < horizon_micros || record.is_stub() =>
+                {
                     return Err(trimmed());
                 }
                 Entry::Record(record) => {

@@ -1,9 +1,11 @@
 //! Finds a stream by its ARN, and reads rows of the [stream table](forebay_core::derived::stream).
 
-use forebay_core::derived::stream::{CLOCK_LAG_MICROS_MAX, RETENTION_MICROS, Shard};
+use forebay_core::derived::stream::{
+    CLOCK_LAG_MICROS_MAX, RETENTION_MICROS, Shard, iterator_lifetime_micros,
+};
 use forebay_core::expression::SortKeyCondition;
 use forebay_core::message::{ArchivedSettingsReply, Kind, SettingsReply};
-use forebay_core::table::{Stream, TableRecord, from_json};
+use forebay_core::table::{Stream, TableRecord, TableSettings, from_json};
 use serde::{Deserialize, Serialize};
 
 use super::names::stream_label;
@@ -19,15 +21,20 @@ use crate::native::{self, NativeReply, unreadable};
 pub(super) struct StreamClock {
     /// How far the cluster is ahead of the router.
     offset_micros: i64,
+    /// The table's. An earlier release's iterator has none.
+    #[serde(default)]
+    retention_micros: Option<u64>,
 }
 
 impl StreamClock {
     /// From a reply with a table's settings.
     pub(super) fn read(context: &Context, reply: &NativeReply) -> StreamClock {
         let reply = reply.read::<ArchivedSettingsReply<'_>>(Kind::SettingsReply, String::new).ok();
-        let now_micros =
-            reply.and_then(|(it, _)| SettingsReply::now_micros(native::item(&it.table).ok()?));
+        let table = reply.and_then(|(it, _)| native::item(&it.table).ok());
+        let now_micros = table.and_then(SettingsReply::now_micros);
+        let settings = table.and_then(|it| TableSettings::from_item(it).ok());
         StreamClock {
+            retention_micros: settings.map(|it| it.stream_retention_micros()),
             offset_micros: now_micros.map_or(0, |it| it.wrapping_sub(context.now_micros) as i64),
         }
     }
@@ -43,7 +50,11 @@ impl StreamClock {
 
     /// Rows with an earlier timestamp have expired, even if they are still stored.
     pub(super) fn horizon_micros(self, context: &Context) -> u64 {
-        self.now_micros(context).saturating_sub(RETENTION_MICROS)
+        self.now_micros(context).saturating_sub(self.retention_micros.unwrap_or(RETENTION_MICROS))
+    }
+
+    pub(super) fn iterator_lifetime_micros(self) -> u64 {
+        iterator_lifetime_micros(self.retention_micros.unwrap_or(RETENTION_MICROS))
     }
 
     /// Whether the shard was closed before the horizon.

@@ -53,6 +53,12 @@ fn an_unknown_outcome_is_500_and_no_write_is_sent_twice() {
         (status, &body["ThrottlingReasons"][0]["reason"]),
         (400, &json!("TableWriteProvisionedThroughputExceeded"))
     );
+    let lag = "TableWriteProvisionedThroughputExceeded: the global index by-city lags";
+    let (_, body) =
+        Script::new("PutItem", &put()).reply(0, error(ErrorCode::Overloaded, lag)).response();
+    let reason = &body["ThrottlingReasons"][0];
+    assert_eq!(reason["reason"], "IndexWriteProvisionedThroughputExceeded");
+    assert!(reason["resource"].as_str().unwrap().ends_with("/index/by-city"), "{reason}");
     let wrong_kind = reply(&GetReply { item: None });
     assert_eq!(Script::new("PutItem", &put()).reply(0, wrong_kind).error().0, 500);
 }

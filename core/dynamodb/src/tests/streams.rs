@@ -322,6 +322,41 @@ fn an_iterator_that_falls_behind_reports_the_trim_for_as_long_as_it_is_valid() {
 }
 
 #[test]
+fn a_checkpoint_of_any_age_resumes_unless_a_later_record_has_expired() {
+    let (third, last) = (json!("100001767268803000000"), json!("100001767268804000000"));
+    let start = json!("100001767268800000001");
+    for (is_swept, is_listed) in [(false, true), (true, true), (true, false)] {
+        let mut world = World::new();
+        world.now_micros =
+            CREATED + RETENTION_MICROS + if is_listed { 9 } else { 900_000 } * SECOND;
+        let kept = (CREATED + 4 * SECOND).to_be_bytes();
+        world.rows.retain(|(key, sort), _| {
+            !is_swept || *key != records_key(PARENT) || sort[..] >= kept[..]
+        });
+        let resumed = world.iterator("AFTER_SEQUENCE_NUMBER", &last);
+        assert_eq!(world.call("GetRecords", &resumed), json!({ "Records": [] }), "{resumed}");
+        let error = if is_listed { "TrimmedDataAccess" } else { "ResourceNotFound" };
+        for (kind, number) in [("AFTER", &third), ("AT", &last), ("AT", &start)] {
+            assert_error(&world.iterator(&format!("{kind}_SEQUENCE_NUMBER"), number), error);
+        }
+    }
+    // The shard is older than a day, and its records are not.
+    let world = World { now_micros: CREATED + SECOND + RETENTION_MICROS, ..World::new() };
+    assert_eq!(world.read(world.iterator("AT_SEQUENCE_NUMBER", &start)).len(), 4);
+}
+
+#[test]
+fn a_shorter_retention_applies_to_records_and_iterators() {
+    let mut world = World::new();
+    let settings = world.tables.get_mut("things").unwrap();
+    settings.extended.get_or_insert_default().stream_retention_seconds = Some(57);
+    let start = world.iterator("TRIM_HORIZON", &Value::Null);
+    assert_eq!(world.read(start.clone()).len(), 2);
+    world.now_micros += 29 * SECOND;
+    assert_error(&world.call("GetRecords", &start), "ExpiredIterator");
+}
+
+#[test]
 fn a_routers_wrong_clock_hides_no_stream_shard_or_record() {
     for error_seconds in [200_000, -200_000] {
         let mut world = World { error_seconds, ..World::new() };

@@ -3,7 +3,7 @@
 mod upgraded;
 
 use super::*;
-use crate::changes::{BaseConfig, Change, Config, Limits, Place, Queue, State};
+use crate::changes::{BaseConfig, Change, Config, Consumer, Limits, Place, Queue, State};
 use crate::entry::Write;
 use crate::item::Item;
 use crate::table::{FeatureState, KeySchema, KeyType};
@@ -147,10 +147,10 @@ fn a_peer_holds_the_backlog_until_its_cursor_is_dropped_and_a_new_copy_restarts_
         };
         let record = queue.change(change, 1, &mut bytes);
         queue.proposed(record, 1);
-        queue.note_delivered(record.place(), 1);
+        queue.note_delivered(Consumer::All, record.place(), 1);
         queue.drop_cursors(1);
-        assert!(queue.admits_change(60_000_000), "no write waits for a peer");
-        assert_eq!(queue.trimmable(), if is_dropped { position } else { 1 });
+        assert!(queue.throttled_by(60_000_000).is_none(), "no write waits for a peer");
+        assert_eq!(queue.trimmable().last.position, if is_dropped { position } else { 1 });
     }
     assert_eq!(queue.state().cursors[&2].watermark_micros(), None);
 

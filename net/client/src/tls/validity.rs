@@ -7,93 +7,53 @@
 
 use std::net::IpAddr;
 
-use forebay_core::calendar::days_from_civil;
+use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
+use der::{Decode as _, SliceReader, Tag, Tagged as _};
 
-const SEQUENCE: u8 = 0x30;
-const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
 const DNS_NAME: u8 = 0x82;
 const IP_ADDRESS: u8 = 0x87;
 /// 2.5.29.17.
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
 
 /// The end of a certificate's time, in seconds since 1970; None if it cannot be read.
 #[must_use]
 pub(super) fn ends_at(certificate: &[u8]) -> Option<u64> {
-    let (SEQUENCE, certificate, _) = element(certificate)? else { return None };
-    let (SEQUENCE, mut rest, _) = element(certificate)? else { return None };
-    if rest.first() == Some(&VERSION) {
-        rest = element(rest)?.2;
-    }
-    for _before in ["serial", "algorithm", "issuer"] {
-        rest = element(rest)?.2;
-    }
-    let (SEQUENCE, validity, _) = element(rest)? else { return None };
-    let (_, _, not_after) = element(validity)?;
-    let (kind, time, _) = element(not_after)?;
-    seconds(kind, time)
+    let validity = signed_fields(certificate)?.filter(|it| it.tag() == Tag::Sequence).nth(2)?;
+    seconds(members(validity).nth(1)?)
 }
 
 /// The DNS names and IP addresses in subjectAltName (RFC 5280, 4.2.1.6); None if there is none.
 pub(super) fn alternative_names(certificate: &[u8]) -> Option<Vec<String>> {
-    let signed = element(element(certificate)?.1)?.1;
-    let (_, extensions) = elements(signed).find(|(tag, _)| *tag == EXTENSIONS)?;
-    let (_, extension) = elements(element(extensions)?.1)
-        .find(|(_, extension)| element(extension).is_some_and(|id| id.1 == SUBJECT_ALT_NAME))?;
-    let (_, value) = elements(extension).last()?;
-    let names = elements(element(value)?.1).filter_map(|(tag, bytes)| match (tag, bytes.len()) {
-        (DNS_NAME, _) => String::from_utf8(bytes.to_vec()).ok(),
-        (IP_ADDRESS, 4) => Some(IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?).to_string()),
-        (IP_ADDRESS, _) => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string()),
+    let extensions = signed_fields(certificate)?.find(|it| it.tag().octet() == EXTENSIONS)?;
+    let extension = members(members(extensions).next()?)
+        .find(|it| members(*it).next().is_some_and(|id| id.value() == SUBJECT_ALT_NAME))?;
+    let names = members(members(extension).last()?).next()?;
+    let name = |it: AnyRef<'_>| match (it.tag().octet(), it.value().len()) {
+        (DNS_NAME, _) => String::from_utf8(it.value().to_vec()).ok(),
+        (IP_ADDRESS, 4) => Some(IpAddr::from(<[u8; 4]>::try_from(it.value()).ok()?).to_string()),
+        (IP_ADDRESS, _) => Some(IpAddr::from(<[u8; 16]>::try_from(it.value()).ok()?).to_string()),
         _ => None,
-    });
-    Some(names.collect())
-}
-
-/// Tag and content of each element.
-fn elements(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
-    std::iter::from_fn(move || {
-        let (tag, content, rest) = element(bytes)?;
-        bytes = rest;
-        Some((tag, content))
-    })
-}
-
-/// The first element of DER: its tag, its content, and what follows it.
-fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (&tag, rest) = bytes.split_first()?;
-    let (&first, rest) = rest.split_first()?;
-    let (length, rest) = match first {
-        0..=0x7f => (usize::from(first), rest),
-        0x81..=0x84 => {
-            let (length, rest) = rest.split_at_checked(usize::from(first - 0x80))?;
-            (length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)), rest)
-        }
-        _ => return None,
     };
-    let (content, rest) = rest.split_at_checked(length)?;
-    Some((tag, content, rest))
+    Some(members(names).filter_map(name).collect())
 }
 
-/// `YYMMDDHHMMSSZ`, or the same with a whole year.
-fn seconds(kind: u8, time: &[u8]) -> Option<u64> {
-    let text = str::from_utf8(time).ok()?.strip_suffix('Z')?;
-    let (year_digits, century) = match kind {
-        UTC_TIME => (2, 1900),
-        GENERALIZED_TIME => (4, 0),
-        _ => return None,
+fn signed_fields(certificate: &[u8]) -> Option<impl Iterator<Item = AnyRef<'_>>> {
+    Some(members(members(AnyRef::from_der(certificate).ok()?).next()?))
+}
+
+/// The elements in a value, up to the first malformed one.
+fn members(value: AnyRef<'_>) -> impl Iterator<Item = AnyRef<'_>> {
+    let mut reader = SliceReader::new(value.value()).ok();
+    std::iter::from_fn(move || AnyRef::decode(reader.as_mut()?).ok())
+}
+
+fn seconds(time: AnyRef<'_>) -> Option<u64> {
+    let since_1970 = match time.tag() {
+        Tag::UtcTime => time.decode_as::<UtcTime>().ok()?.to_unix_duration(),
+        _ => time.decode_as::<GeneralizedTime>().ok()?.to_unix_duration(),
     };
-    let number = |from: usize, digits: usize| text.get(from..from + digits)?.parse::<u64>().ok();
-    let mut year = century + number(0, year_digits)?;
-    // RFC 5280, 4.1.2.5.1.
-    if kind == UTC_TIME && year < 1950 {
-        year += 100;
-    }
-    let part = |index: usize| number(year_digits + 2 * index, 2);
-    let days = days_from_civil(year, part(0)?, part(1)?)?;
-    Some(days * 86_400 + part(2)? * 3600 + part(3)? * 60 + part(4)?)
+    Some(since_1970.as_secs())
 }
 
 #[cfg(test)]
@@ -102,11 +62,12 @@ mod tests {
 
     #[test]
     fn both_forms_of_time_are_read() {
-        assert_eq!(seconds(UTC_TIME, b"700102000001Z"), Some(86_401));
-        assert_eq!(seconds(GENERALIZED_TIME, b"20000229120000Z"), Some(951_825_600));
-        assert_eq!(seconds(UTC_TIME, b"491231235959Z"), Some(2_524_607_999));
+        let seconds = |tag, text: &[u8]| seconds(AnyRef::new(tag, text).unwrap());
+        assert_eq!(seconds(Tag::UtcTime, b"700102000001Z"), Some(86_401));
+        assert_eq!(seconds(Tag::GeneralizedTime, b"20000229120000Z"), Some(951_825_600));
+        assert_eq!(seconds(Tag::UtcTime, b"491231235959Z"), Some(2_524_607_999));
         for bad in [&b"7001020000"[..], b"701302000001Z", b"", b"xxxxxxxxxxxxZ"] {
-            assert_eq!(seconds(UTC_TIME, bad), None);
+            assert_eq!(seconds(Tag::UtcTime, bad), None);
         }
     }
 

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use forebay_archive::{Archive, Error, TableKey, Window, timeout};
 use forebay_core::clock::SKEW_MICROS_MAX;
-use forebay_core::message::{FeedCommand, FeedRequest};
+use forebay_core::message::{FeedCommand, FeedRequest, SurveyScope};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 
@@ -79,7 +79,9 @@ impl AheadWatch {
 
     /// All feeds of the tables that may be ahead, by shard.
     async fn list_suspects(&mut self, archive: &Archive, cluster: &Shards) -> Vec<Listed> {
-        let listed = async |shard| Some((shard, list(cluster, &*archive.runtime, shard).await?));
+        let listed = async |shard| {
+            Some((shard, list(cluster, &*archive.runtime, shard, SurveyScope::All).await?))
+        };
         let lists = join_all(cluster.shards().into_iter().map(listed)).await;
         let (mut feeds, mut suspects, mut seen) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
         for (shard, reply) in lists.into_iter().flatten() {

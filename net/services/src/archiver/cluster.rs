@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use forebay_archive::{ClusterId, Definition, Runtime};
 use forebay_client::availability::is_internal_table;
-use forebay_core::archive::{ArchiveCommand, ArchiveState, retired_name};
+use forebay_core::archive::{ArchiveCommand, ArchiveState, Generation, retired_name};
 use forebay_core::ids::TableId;
 use forebay_core::message::{ErrorCode, FeedReply, FeedRequest, PartitionFeed};
 use forebay_core::table::FeatureState;
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::runtime::client::Client;
 use crate::runtime::cluster::{Transport, cover_all};
+use crate::runtime::scheduler::{Job, JobSpec};
 use crate::runtime::{CallError, Class, ClusterError, Reply, Request};
 
 const FEED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,6 +106,32 @@ impl Shards {
         let unexpected =
             || CallError::new(ErrorCode::MalformedMessage, "a node sent an unexpected response");
         state.map(|Admin::Archive(state)| state).ok_or_else(unexpected)
+    }
+
+    /// Adds a job to the node's scheduler.
+    pub(super) fn job(&self, spec: JobSpec) -> Job {
+        self.feeds.job(spec)
+    }
+
+    /// The tables whose definitions are the same in the `current` generation as in the `known` one; None if all are.
+    pub(super) async fn unchanged_tables(
+        &self,
+        known: Option<Generation>,
+        current: Option<Generation>,
+    ) -> Result<Option<BTreeSet<u64>>, CallError> {
+        let (mut unchanged, mut after) = (BTreeSet::new(), 0);
+        let known = match known.zip(current) {
+            Some((known, current)) if known == current => return Ok(None),
+            Some((known, current)) if known.0 == current.0 => known,
+            // A new leader, or one of an earlier release, cannot tell.
+            _ => return Ok(Some(unchanged)),
+        };
+        loop {
+            let page = self.ask(ArchiveCommand::Definitions { known, after }).await?.definitions;
+            let Some((last, _)) = page.last() else { return Ok(Some(unchanged)) };
+            after = *last;
+            unchanged.extend(page.iter().filter(|(_, item)| item.is_none()).map(|(id, _)| *id));
+        }
     }
 
     /// The table's current definition, also while its deletion waits for the archive. None once it is gone.

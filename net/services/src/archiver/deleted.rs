@@ -15,7 +15,7 @@ use super::{Pump, PumpOptions, Shards, mark};
 const PATIENCE: Duration = Duration::from_secs(10);
 /// A flush also waits for dead shards, which the proof does not need.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One attempt. It lets the system group drop the table once a time after all its writes is restorable. `cluster` must
 /// name the shards of all nodes: a second pump serves them, so that their own need no notice.
@@ -33,7 +33,7 @@ pub async fn flush_deleted(
     let prove = async {
         let time_micros = mark(cluster, &*archive.runtime, table, PATIENCE).await?;
         let _ = pump.flush(only_table, FLUSH_PATIENCE).await;
-        archive.wait_restorable(key, time_micros, PATIENCE).await.map(drop)
+        archive.wait_marked(key, time_micros, PATIENCE).await.map(drop)
     };
     // The system group does not know that internal tables are left out.
     let is_left_out = async {

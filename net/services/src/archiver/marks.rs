@@ -17,7 +17,9 @@ use forebay_archive::{Archive, ArchivedTable, Backup, Error, Marked, Runtime, ti
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::feed::Records;
 use forebay_core::ids::TableId;
-use forebay_core::message::{FeedCommand, FeedReply, FeedRequest, PartitionFeed, list_feeds};
+use forebay_core::message::{
+    FeedCommand, FeedReply, FeedRequest, PartitionFeed, SurveyScope, survey_feeds,
+};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::size::ByteSize;
@@ -172,7 +174,11 @@ impl Marker<'_> {
     }
 
     async fn mark_shard(&self, shard: SocketAddr, least_micros: u64, marks: &RefCell<Marks>) {
-        let Some(mut listed) = list(self.cluster, self.runtime, shard).await else { return };
+        let Some(mut listed) =
+            list(self.cluster, self.runtime, shard, SurveyScope::Table(self.table)).await
+        else {
+            return;
+        };
         let is_unmarked = |group| !marks.borrow().contains_key(&group);
         listed.partitions.retain(|it| it.table == self.table && is_unmarked(it.group));
         if listed.partitions.is_empty() {
@@ -226,7 +232,13 @@ impl Marker<'_> {
 
 /// The size of the records that the table's leaders hold for the archive, and whether some leaders have not responded.
 pub async fn backlog(cluster: &Shards, runtime: &dyn Runtime, table: u64) -> (u64, bool) {
-    let lists = join_all(cluster.shards().into_iter().map(|it| list(cluster, runtime, it))).await;
+    let lists = join_all(
+        cluster
+            .shards()
+            .into_iter()
+            .map(|it| list(cluster, runtime, it, SurveyScope::Table(table))),
+    )
+    .await;
     let partitions = lists.into_iter().flatten().flat_map(|listed| listed.partitions);
     let partitions: Vec<_> = partitions.filter(|it| it.table == table).collect();
     let bytes = partitions.iter().filter_map(|it| Some(it.feed.as_ref()?.backlog_bytes())).sum();
@@ -243,11 +255,13 @@ pub fn describe_backlog(bytes: u64, is_partial: bool) -> String {
     )
 }
 
-/// The partitions that a shard leads; None if it does not respond.
+/// The partitions that a shard leads, at least those in `scope`; None if it does not respond.
 pub(super) async fn list(
     cluster: &Shards,
     runtime: &dyn Runtime,
     shard: SocketAddr,
+    scope: SurveyScope,
 ) -> Option<FeedReply> {
-    timeout(runtime, REQUEST_TIMEOUT, list_feeds(0, |it| cluster.feed(shard, it))).await?.ok()
+    let survey = survey_feeds(scope, |it| cluster.feed(shard, it));
+    Some(timeout(runtime, REQUEST_TIMEOUT, survey).await?.ok()?.0)
 }

@@ -7,7 +7,7 @@
 //! | `claims` | keeps a copy of the cluster from writing to the same folder |
 //! | `table_list` | stores which tables the cluster has, before their records |
 //! | `deleted` | archives a deleted table's last writes |
-//! | `maintenance` | on the system leader's node: indexes, verification, snapshots and retention |
+//! | `maintenance` | on the system leader's node: indexes, verification, snapshots and retention; all nodes share the large verifications |
 //! | `marks` | proves that a time is after all acknowledged writes, for backups |
 //! | `time`, `ahead` | the cluster's time; tables whose timestamps are ahead of it |
 //!
@@ -22,13 +22,13 @@ mod marks;
 mod pump;
 mod table_list;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod time;
 
 pub use claims::claiming;
 pub(crate) use cluster::Admin;
 pub use cluster::Shards;
 pub use deleted::flush_deleted;
-pub use maintenance::{Maintenance, MaintenanceOptions};
+pub use maintenance::{Maintenance, MaintenanceOptions, VerificationTask, Verifier};
 pub use marks::{backlog, begin_backup, describe_backlog, finish_backup, mark};
 pub use pump::{Pump, PumpOptions, PumpStats, TableStats};

@@ -213,7 +213,7 @@ impl Catalog {
 
     /// The table's backup that has this id, or else this name.
     pub async fn backup(&self, table: &str, wanted: &str) -> Result<Backup> {
-        let mut note = String::new();
+        let mut corrupt = None;
         let mut backups = match self.archive.backup(self.cluster_id(), wanted).await {
             Ok(backup) => vec![backup],
             Err(Error::UnknownBackup(_)) => {
@@ -224,7 +224,7 @@ impl Catalog {
                         Ok(it) if it.name == wanted || it.id == wanted => named.push(it),
                         Ok(_) => {}
                         Err(error) if error.fault == BackupFault::Corrupt => {
-                            note = format!(". That list lacks a backup: {}", error.message);
+                            corrupt = Some(error.message);
                         }
                         Err(error) => return Err(error),
                     }
@@ -241,7 +241,20 @@ impl Catalog {
                 format!("table {table} has several backups named {wanted}; use an id:{lines}");
             return Err(BackupError::new(BackupFault::Invalid, message));
         }
+        // A corrupt manifest's name is unknown, so it may be the backup that was meant.
+        if let Some((found, cause)) = backups.first().zip(corrupt.as_ref())
+            && found.id != wanted
+        {
+            let message = format!(
+                "an unreadable backup may also be named {wanted}: {cause}. For the one of {}, use its id {}",
+                time(found.created_micros),
+                found.id
+            );
+            return Err(BackupError::new(BackupFault::Corrupt, message));
+        }
         backups.pop().ok_or_else(|| {
+            let note =
+                corrupt.map(|it| format!(". That list lacks a backup: {it}")).unwrap_or_default();
             let message =
                 format!("table {table} has no backup {wanted}; see `forebay backup list`{note}");
             BackupError::new(BackupFault::NoBackup, message)

@@ -143,11 +143,21 @@ impl<'a> Lease<'a> {
         name: &str,
         source: &Source,
     ) -> Result<Lease<'a>> {
+        Lease::take_if(cluster, name, |job, _| job.source == *source).await?.ok_or_else(lost)
+    }
+
+    /// The same if `is_wanted` accepts the job at the system leader's time.
+    pub(super) async fn take_if(
+        cluster: &'a SystemClient,
+        name: &str,
+        is_wanted: impl Fn(&Job, u64) -> bool,
+    ) -> Result<Option<Lease<'a>>> {
         let runner = cluster.runtime().random();
         loop {
             let state = cluster.ask(RestoreCommand::Read { name: name.to_owned() }).await?;
-            let stored = state.jobs.first().ok_or_else(lost)?;
-            let job = Job::of(stored).filter(|job| job.source == *source).ok_or_else(lost)?;
+            let Some(stored) = state.jobs.first() else { return Ok(None) };
+            let job = Job::of(stored).filter(|job| is_wanted(job, state.unix_millis));
+            let Some(job) = job else { return Ok(None) };
             let lease = Lease {
                 cluster,
                 table: stored.table,
@@ -160,7 +170,7 @@ impl<'a> Lease<'a> {
             match lease.renew().await {
                 // The previous runner has just renewed its lease.
                 Err(error) if error == lost() => {}
-                renewed => return renewed.map(|()| lease),
+                renewed => return renewed.map(|()| Some(lease)),
             }
         }
     }

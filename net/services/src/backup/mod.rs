@@ -11,6 +11,7 @@
 //! | `present` | finds the state with all acknowledged writes |
 //! | `lineage` | finds states and backups from before a fork |
 //! | `restore` | the steps of a restore |
+//! | `runner` | on every node: takes the restores that the DynamoDB API has begun |
 //! | `job`, `load` | its stored progress and lease; its requests to the new table |
 //! | `all`, `common_time` | restores all tables of a cluster; chooses their time |
 //! | `calls` | serves a [`BackupCall`](forebay_dynamodb::backup::BackupCall) |
@@ -27,6 +28,7 @@ mod lineage;
 mod load;
 mod present;
 mod restore;
+mod runner;
 mod system;
 mod transfers;
 
@@ -39,6 +41,7 @@ pub use import::{Chunk, Cursor};
 pub use job::{Job, Occupant, Prefix};
 pub use present::UNMARKED;
 pub use restore::{Feeder, Reader, Step, complete, create_closed};
+pub use runner::run_restores;
 pub use system::SystemClient;
 pub use transfers::Transfers;
 

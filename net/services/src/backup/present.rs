@@ -29,8 +29,7 @@ impl Catalog {
     pub async fn find_present(&self, table: ArchivedTable, patience: Duration) -> Result<Found> {
         let (cluster, id) = self.own.as_ref().expect("the table is live");
         let marked = mark(&cluster.shards(*id), cluster.runtime(), table.key.id, patience).await;
-        let reached =
-            self.archive.wait_restorable(table.key, marked.map_err(of_archive)?, patience);
+        let reached = self.archive.wait_marked(table.key, marked.map_err(of_archive)?, patience);
         let (timeline, time_micros) = reached.await.map_err(of_archive)?;
         let source =
             Source { name: table.name().to_owned(), key: table.key, time_micros, backup: None };

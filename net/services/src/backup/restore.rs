@@ -137,7 +137,15 @@ pub async fn complete(
     reader: impl Future<Output = Result<Reader>>,
     show: impl Fn(Step, u64),
 ) -> Result<()> {
-    let lease = Lease::take(cluster, name, source).await?;
+    complete_under(Lease::take(cluster, name, source).await?, cluster, reader, show).await
+}
+
+pub(super) async fn complete_under(
+    lease: Lease<'_>,
+    cluster: &SystemClient,
+    reader: impl Future<Output = Result<Reader>>,
+    show: impl Fn(Step, u64),
+) -> Result<()> {
     let work = async {
         let reader = reader.await?;
         let (totals, loaded) = (reader.totals, lease.job.borrow().loaded.clone());

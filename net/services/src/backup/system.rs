@@ -16,6 +16,7 @@ use super::Result;
 use crate::archiver::Shards;
 use crate::runtime::client::Client;
 use crate::runtime::cluster::Transport;
+use crate::runtime::scheduler::{Budget, Job, JobKind, JobSpec};
 use crate::runtime::{CallError, Reply, Request};
 
 /// Longer than a node takes to restart.
@@ -80,6 +81,13 @@ impl SystemClient {
     #[must_use]
     pub fn shards(&self, id: ClusterId) -> Shards {
         Shards::new(id, Rc::clone(&self.0.cluster), Rc::clone(&self.0.runtime)).of_all_nodes()
+    }
+
+    /// Adds a job that a user waits for. Only the shards' admission and the object store limit its rate.
+    #[must_use]
+    pub fn job(&self, kind: JobKind, table: &str, target: &str) -> Job {
+        let spec = JobSpec::new(kind, table, Budget::Node { bytes_per_second: u64::MAX });
+        self.0.job(JobSpec { target: target.to_owned(), ..spec })
     }
 
     pub(super) fn runtime(&self) -> &dyn Runtime {

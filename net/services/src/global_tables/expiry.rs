@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_core::message::GlobalRequest;
@@ -19,8 +18,6 @@ use crate::runtime::cluster::Partition;
 #[derive(Default)]
 pub(crate) struct TtlChecks {
     remotes: Remotes,
-    /// By table: one of its partitions here.
-    tables: RefCell<BTreeMap<u64, Rc<Partition>>>,
     /// By table: when its last check began, if all peers have confirmed it.
     confirmed: RefCell<BTreeMap<u64, Duration>>,
 }
@@ -34,24 +31,21 @@ fn is_shared(partition: &Partition) -> bool {
 }
 
 impl TtlChecks {
-    /// Takes in the partitions that are led here.
-    pub(crate) fn follow(&self, partitions: &BTreeMap<u64, Rc<Partition>>) {
-        let checked = partitions.values().filter(|it| ttl(it).is_some() && is_shared(it));
-        let tables: BTreeMap<_, _> = checked.map(|it| (it.table, Rc::clone(it))).collect();
-        self.confirmed.borrow_mut().retain(|table, _| tables.contains_key(table));
-        self.tables.replace(tables);
+    /// Whether the partition's items expire only after a check.
+    pub(crate) fn is_needed(partition: &Partition) -> bool {
+        ttl(partition).is_some() && is_shared(partition)
     }
 
-    /// The tables that need checks.
-    pub(crate) fn tables(&self) -> Vec<u64> {
-        self.tables.borrow().keys().copied().collect()
+    /// The table is no longer checked, so its last confirmation does not count any more.
+    pub(crate) fn forget(&self, table: u64) {
+        self.confirmed.borrow_mut().remove(&table);
     }
 
-    /// Compares the table's TTL with that of each peer.
-    pub(crate) async fn check(&self, local: &Client, table: u64) {
-        let Some(own) = self.tables.borrow().get(&table).cloned() else { return };
+    /// Compares the TTL of a partition's table with that of each peer.
+    pub(crate) async fn check(&self, local: &Client, own: &Partition) {
+        let table = own.table;
         let Some(regions) = own.regions() else { return };
-        let (own_ttl, began) = (ttl(&own), local.runtime.elapsed());
+        let (own_ttl, began) = (ttl(own), local.runtime.elapsed());
         let peers = regions.peers().filter_map(|(region, it)| Some((region, it.table?)));
         let checks = peers.map(|(region, peer)| async move {
             let Ok(remote) = self.remotes.get(local, region) else { return false };

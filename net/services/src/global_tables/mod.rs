@@ -12,6 +12,7 @@
 //! | `contacts` | keeps a copy of a region from sending to the original's peers |
 
 mod contacts;
+pub(crate) mod copies;
 mod drain;
 mod expiry;
 mod overseer;
@@ -36,7 +37,7 @@ pub(crate) use shipper::{Shipper, Task, add_stats};
 
 /// A client for each other region.
 #[derive(Default)]
-struct Remotes(RefCell<BTreeMap<String, Rc<Client>>>);
+pub(crate) struct Remotes(RefCell<BTreeMap<String, Rc<Client>>>);
 
 impl Remotes {
     fn get(&self, local: &Client, region: &str) -> Result<Rc<Client>> {

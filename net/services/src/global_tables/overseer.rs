@@ -12,17 +12,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{Throttle, timeout};
+use forebay_archive::timeout;
 use forebay_core::calendar;
+use forebay_core::changes::check::{Order, Pass};
 use forebay_core::global::{
-    Greeting, LOST_TABLE, OTHER_TABLE, Observed, PeerState, ReplicaChange, Replicas,
+    Coverage, Greeting, LOST_TABLE, OTHER_TABLE, Observed, PeerState, ReplicaChange, Replicas,
 };
-use forebay_core::key::{KEY_HEADER_BYTES, hash_hint};
+use forebay_core::key::hash_hint;
 use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::table::{from_json, to_json};
 use futures_util::StreamExt;
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join, join_all, join3};
 use futures_util::stream::FuturesUnordered;
 
 use super::Remotes;
@@ -30,23 +31,21 @@ use super::contacts::Contacts;
 use super::drain::{Drains, End};
 use super::prune::{prune, ranges};
 use super::round::{Peer, Round, backlog_bytes, changed_micros, watermark};
-use super::verify::{Difference, Side, compare};
+use super::verify::Side;
 use crate::CoordinatorOptions;
 use crate::runtime::ClusterError;
 use crate::runtime::catalog::{Catalog, Table};
 use crate::runtime::client::{Client, Result, Rows};
 use crate::runtime::cluster::cover_all;
+use crate::runtime::scheduler::{Budget, Job, JobKind, JobSet, JobSpec, bytes_of};
+use crate::verification::{STARTS_MAX, run_pass};
 
-/// Differences that one verification logs.
-const LOGGED_MAX: u64 = 10;
 /// A table gets so many times more rounds while a replica is leaving, because that replica rejects writes.
 const REMOVAL_SPEEDUP: u32 = 4;
-/// The pause between two rises of a counter, for each table in the catalog, which is read again after every rise.
+/// The pause between two rises of a counter, for each table in the catalog. Every rise is a write to the system group.
 const COUNTER_PAUSE: Duration = Duration::from_millis(50);
-/// Tables that are pruned at once.
-const PRUNES_MAX: usize = 4;
-/// After this time, a table's pruning gives way to the others.
-const PRUNE_TURN: Duration = Duration::from_secs(60);
+/// A peer's problem is reworded at most this often, because the words may name another shard each time.
+const REWORD_PAUSE: Duration = Duration::from_secs(10);
 
 /// Rounds after which a peer that responds, but never greets, is reported.
 const SILENT_ROUNDS_MAX: u32 = 5;
@@ -65,8 +64,17 @@ struct Memory {
     pruned: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
     /// By region: the rounds in which it has responded, but had not greeted.
     silent_rounds: BTreeMap<String, u32>,
+    /// By region: when its problem was last stored.
+    worded_at: BTreeMap<String, Duration>,
     drains: Drains,
+    /// Over the partitions of all regions: the latest time of change, and the sum of those times.
+    changes: (u64, u64),
+    /// By peer: `changes` before the last verification, if that covered all of them.
+    verified: BTreeMap<u64, (u64, u64)>,
 }
+
+/// A table's name, a peer's region, and the verification that is due between them.
+type Comparison = (String, String, Pass);
 
 /// See the module's docs.
 pub(crate) struct Overseer<'a> {
@@ -81,13 +89,19 @@ pub(crate) struct Overseer<'a> {
 
 fn global_tables(catalog: &Catalog) -> impl Iterator<Item = (&Table, &Replicas)> {
     catalog
-        .bases()
+        .global()
         .filter_map(|table| Some((table, table.settings.feature_state.replicas.as_ref()?)))
 }
 
 /// Whether a greeting was refused because the replica's table does not exist any more.
 fn is_gone(error: &ClusterError) -> bool {
     matches!(error, ClusterError::Failed(it) if it.contains(LOST_TABLE) || it.contains(OTHER_TABLE))
+}
+
+/// Whether a peer's current problem replaces the stored one. `age` is None if another process has stored that.
+fn replaces(current: Option<&str>, stored: Option<&str>, age: Option<Duration>) -> bool {
+    let kind = |words: Option<&str>| words.map(|it| it.contains(NO_CONTACT));
+    kind(current) != kind(stored) || current != stored && age.is_none_or(|it| it >= REWORD_PAUSE)
 }
 
 impl<'a> Overseer<'a> {
@@ -131,6 +145,8 @@ impl<'a> Overseer<'a> {
                     });
                 }
             }
+            // While it is shared, each change copies it.
+            drop(catalog);
             let finish = async {
                 while let Some(id) = rounds.next().await {
                     running.remove(&id);
@@ -217,9 +233,11 @@ impl<'a> Overseer<'a> {
             )),
             _ => None,
         };
-        // The words may name another shard each time.
-        let kind = |words: &Option<String>| words.as_ref().map(|it| it.contains(NO_CONTACT));
-        if kind(&refusal) != replicas.peers.get(region).and_then(|it| kind(&it.refusal)) {
+        let stored = replicas.peers.get(region).and_then(|it| it.refusal.clone());
+        let now = self.client.runtime.elapsed();
+        let age = self.remember(id, |it| it.worded_at.get(region).map(|at| now - *at));
+        if replaces(refusal.as_deref(), stored.as_deref(), age) {
+            self.remember(id, |it| it.worded_at.insert(region.to_owned(), now));
             self.change(id, ReplicaChange::Greeted(region.to_owned(), refusal)).await?;
         }
         let greeting: Greeting = greeted?.ok_or(ClusterError::Stale)?;
@@ -336,6 +354,7 @@ impl<'a> Overseer<'a> {
         }
 
         let all = || peers.iter().map(|it| &it.partitions).chain([own]);
+        let sum = all().flat_map(|it| changed_micros(it)).fold(0, u64::wrapping_add);
         let changed_micros = all().flat_map(|it| changed_micros(it)).max().unwrap_or(0);
         let idle = own.iter().filter(|it| {
             it.status
@@ -353,6 +372,7 @@ impl<'a> Overseer<'a> {
             return Ok(());
         };
         self.remember(id, |it| (it.copy, it.watermark_micros) = (regions.copy, watermark_micros));
+        self.remember(id, |it| it.changes = (changed_micros, sum));
         // The distance to the present covers the clocks' errors in a region that is added next.
         let past_micros =
             runtime.now_micros().saturating_sub(self.options.purge_interval.as_micros() as u64);
@@ -377,29 +397,44 @@ impl<'a> Overseer<'a> {
         self.remember(regions.table, |it| (it.copy == regions.copy).then_some(it.watermark_micros))
     }
 
+    fn replicas(&self, table: &str) -> Option<Replicas> {
+        self.catalog.borrow().tables.get(table)?.settings.feature_state.replicas.clone()
+    }
+
+    /// Whether the copies of a resynchronization are complete.
+    fn is_copied(&self, replicas: &Replicas) -> bool {
+        replicas.resync().is_some_and(|it| it.is_copying)
+            && replicas.regions.floor_micros > 0
+            && self.watermark(replicas).is_some()
+    }
+
     async fn run_resyncs(&self) {
-        loop {
-            self.client.runtime.sleep(self.options.check_interval / 4).await;
-            let catalog = Rc::clone(&self.catalog.borrow());
-            let due = global_tables(&catalog).filter(|(_, it)| it.resync().is_some());
-            futures_util::stream::iter(due)
-                .for_each_concurrent(PRUNES_MAX, |(_, replicas)| async move {
-                    // One that fails resumes in the next pass.
-                    let _ =
-                        timeout(&*self.client.runtime, PRUNE_TURN, self.complete_resync(replicas))
-                            .await;
-                })
-                .await;
-        }
+        let set = JobSet::default();
+        let look = async {
+            loop {
+                self.client.runtime.sleep(self.options.check_interval / 4).await;
+                let catalog = self.catalog.borrow();
+                let due = global_tables(&catalog).filter(|(_, it)| self.is_copied(it));
+                let due = BTreeSet::from_iter(
+                    due.map(|(table, it)| (table.record.name.clone(), it.regions.copy)),
+                );
+                set.retain(|key| due.contains(key));
+                due.into_iter().for_each(|key| set.start(key));
+            }
+        };
+        let resync = |(table, _): (String, u64)| async move {
+            let Some(shard) = self.client.cluster.system_leader() else { return };
+            let job = self.client.job(JobSpec::new(JobKind::Prune, &table, Budget::Shard(shard)));
+            while let Some(replicas) = self.replicas(&table).filter(|it| self.is_copied(it))
+                && job.step(self.complete_resync(&replicas, &job)).await.is_err()
+            {}
+        };
+        let _: ((), ()) = join(look, set.run(resync)).await;
     }
 
     /// After the copies, deletes the items whose deletes this replica has lost, and whose tombstones are purged.
-    async fn complete_resync(&self, replicas: &Replicas) -> Result<()> {
-        let regions = &replicas.regions;
-        let is_copied = self.watermark(replicas).is_some() && regions.floor_micros > 0;
-        let Some(resync) = replicas.resync().filter(|it| it.is_copying && is_copied) else {
-            return Ok(());
-        };
+    async fn complete_resync(&self, replicas: &Replicas, job: &Job) -> Result<()> {
+        let (regions, resync) = (&replicas.regions, replicas.resync().ok_or(ClusterError::Stale)?);
         let mut peers = Vec::new();
         for (region, member) in regions.peers() {
             peers.push((
@@ -413,9 +448,14 @@ impl<'a> Overseer<'a> {
             let mut sides = vec![Side::new(self.client, regions.table, &after)];
             sides.extend(peers.iter().map(|(remote, peer)| Side::new(remote, *peer, &after)));
             let store = async |tombstones: Rows, last: Vec<u8>| -> Result<()> {
+                job.pay(bytes_of(&tombstones)).await;
                 self.client.replicate(peers[0].1, regions.table, tombstones).await?;
                 self.remember(regions.table, |it| {
-                    it.pruned.insert(start.clone(), (regions.copy, last))
+                    it.pruned.insert(start.clone(), (regions.copy, last));
+                    let current = it.pruned.iter().filter(|(_, (copy, _))| *copy == regions.copy);
+                    let done = current
+                        .map(|(start, (_, last))| hash_hint(last).saturating_sub(hash_hint(start)));
+                    job.set_done(done.fold(0, u64::saturating_add), u64::MAX);
                 });
                 Ok(())
             };
@@ -428,63 +468,105 @@ impl<'a> Overseer<'a> {
     }
 
     async fn run_verifications(&self) {
-        let throttle = Throttle::new(self.options.verify_bytes_per_second);
-        loop {
-            self.client.runtime.sleep(self.options.check_interval).await;
-            let catalog = Rc::clone(&self.catalog.borrow());
-            for (table, replicas) in global_tables(&catalog) {
-                for (region, peer) in
-                    replicas.regions.peers().filter_map(|(region, it)| Some((region, it.table?)))
+        let set = JobSet::default();
+        let look = async {
+            loop {
+                self.client.runtime.sleep(self.options.check_interval).await;
+                let mut due = self.due_comparisons();
+                set.retain(|key| due.contains(key));
+                // The oldest result comes first, and one that an operator has asked for has none.
+                due.sort_by_key(|(_, _, pass)| pass.follows);
+                let running_max = set.count() + STARTS_MAX;
+                due.into_iter()
+                    .take_while(|_| set.count() < running_max)
+                    .for_each(|it| set.start(it));
+            }
+        };
+        // One that fails is due again at the next look.
+        let _: ((), ()) = join(look, set.run(|it| async move { _ = self.verify(it).await })).await;
+    }
+
+    fn due_comparisons(&self) -> Vec<Comparison> {
+        let (catalog, now_micros) = (self.catalog.borrow(), self.client.runtime.now_micros());
+        let mut due = Vec::new();
+        for (table, replicas) in global_tables(&catalog).filter(|(_, it)| it.resync().is_none()) {
+            let regions = &replicas.regions;
+            for (region, target) in
+                regions.peers().filter_map(|(region, it)| Some((region, it.table?)))
+            {
+                let follows = replicas.peers.get(region).map_or(0, |it| it.verified_micros);
+                let pause = match self
+                    .remember(regions.table, |it| it.verified.get(&target) == Some(&it.changes))
                 {
-                    // One that fails is due again at once.
-                    let _ = self.verify(table, replicas, (region, peer), &throttle).await;
+                    true => self.options.idle_verify_interval,
+                    false => self.options.compare_pause,
+                };
+                if Duration::from_micros(now_micros.abs_diff(follows)) >= pause
+                    && !replicas.is_resyncing(region)
+                    && self.watermark(replicas).is_some()
+                {
+                    let pass = Pass { target, revision: regions.copy, follows };
+                    due.push((table.record.name.clone(), region.to_owned(), pass));
                 }
             }
         }
+        due
     }
 
-    /// Compares the table with a peer's, if that is due.
-    async fn verify(
-        &self,
-        table: &Table,
-        replicas: &Replicas,
-        (region, peer): (&str, u64),
-        throttle: &Throttle,
-    ) -> Result<()> {
-        let (regions, runtime) = (&replicas.regions, &*self.client.runtime);
-        let last_micros = replicas.peers.get(region).map_or(0, |it| it.verified_micros);
-        if runtime.now_micros() < last_micros + self.options.compare_pause.as_micros() as u64
-            || replicas.resync().is_some()
-            || replicas.is_resyncing(region)
-        {
-            return Ok(());
+    /// Has the table compared with a peer's, and stores the result.
+    async fn verify(&self, (table_name, region, mut pass): Comparison) -> Result<()> {
+        let replicas = self.replicas(&table_name).filter(|it| it.regions.copy == pass.revision);
+        let (client, replicas) = (self.client, replicas.ok_or(ClusterError::Stale)?);
+        let (table, remote) = (replicas.regions.table, self.remotes.get(client, &region)?);
+        // The findings for an operator's earlier request must not answer this one.
+        if pass.follows == 0 {
+            pass.follows = client.runtime.random();
         }
-        let (remote, mut state) = (self.remotes.get(self.client, region)?, PeerState::default());
-        let sides = [Side::new(self.client, regions.table, &[]), Side::new(&remote, peer, &[])];
-        let watermark = || self.watermark(replicas);
-        let report = |Difference { key, range: (first, end) }| {
-            state.differences += 1;
-            if state.differences <= LOGGED_MAX {
-                let (first, last) = (hash_hint(&first), end.as_deref().map_or(u64::MAX, hash_hint));
-                let words = format!(
-                    "key {} in the hash range {first:016x} to {last:016x}",
-                    describe_key(&key)
-                );
-                tracing::error!(
-                    "{0} differs from its replica in {region}: {words}; run `forebay replicas repair {0}`",
-                    table.record.name
-                );
-                state.first_difference.get_or_insert(words);
-            }
+        let order = || {
+            let up_to_micros = self.watermark(&replicas)?;
+            let (table_name, target_name) = (table_name.clone(), region.clone());
+            Some(Order { pass, table, table_name, target_name, is_region: true, up_to_micros })
         };
-        let coverage = compare(sides, &regions.members, watermark, throttle, report).await?;
-        state.coverage = Some(coverage);
-        state.verified_micros = runtime.now_micros();
-        self.change(regions.table, ReplicaChange::Verified(region.to_owned(), state)).await
+        let changes = self.remember(table, |it| it.changes);
+        let found =
+            run_pass(client, &self.remotes, vec![table], &order, self.options.check_interval)
+                .await?;
+        let own = client.survey(&[table], |found| cover_all(found)).await;
+        let its = remote.survey(&[pass.target], |found| cover_all(found)).await;
+        if !cover_all(&own) || !cover_all(&its) {
+            return Err(ClusterError::Stale);
+        }
+        let coverage = Coverage {
+            up_to_micros: found.up_to_micros,
+            pending_keys: found.pending_keys,
+            backlog_bytes: backlog_bytes(&own, &its),
+        };
+        let state = PeerState {
+            verified_micros: client.runtime.now_micros(),
+            differences: found.differences,
+            first_difference: found.first_difference,
+            coverage: Some(coverage),
+            ..PeerState::default()
+        };
+        self.change(table, ReplicaChange::Verified(region, state)).await?;
+        let is_equal = found.differences + coverage.pending_keys + coverage.backlog_bytes == 0;
+        self.remember(table, |it| match is_equal && changes.0 <= coverage.up_to_micros {
+            true => it.verified.insert(pass.target, changes),
+            false => it.verified.remove(&pass.target),
+        });
+        Ok(())
     }
 }
 
-/// The bytes of the partition key and the sort key, escaped.
-fn describe_key(key: &[u8]) -> String {
-    key.get(KEY_HEADER_BYTES..).unwrap_or(key).escape_ascii().to_string()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peers_problem_follows_its_cause_without_a_write_in_every_round() {
+        let (first, second) = (Some("no node has responded"), Some("the certificate is revoked"));
+        assert!(replaces(second, first, Some(REWORD_PAUSE)) && replaces(second, first, None));
+        assert!(!replaces(second, first, Some(Duration::ZERO)) && !replaces(first, first, None));
+        assert!(replaces(None, first, Some(Duration::ZERO)));
+    }
 }

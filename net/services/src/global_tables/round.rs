@@ -126,6 +126,7 @@ pub(super) mod tests {
             end: None,
             status: Some(Queue::new(table, Place::default(), state, config).status(0)),
             is_heir: false,
+            serial: 0,
         }]
     }
 

@@ -2,7 +2,6 @@
 //!
 //! ```text
 //!   Read ─► batch ─► Send ─► done ─► Read, which acknowledges the first batches that are done ─► …
-//!   Copy: Slice ─► Replicate ─► Copied
 //! ```
 
 use std::cell::RefCell;
@@ -10,12 +9,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::Throttle;
 use forebay_core::changes::{Cursor, QueueStatus};
-use forebay_core::global::{Regions, Versioned};
-use forebay_core::message::{GlobalRequest, PartitionRequest};
+use forebay_core::global::Regions;
+use forebay_core::message::GlobalRequest;
 use forebay_core::planted::{self, Flaw};
-use futures_util::future::join_all;
 
 use super::contacts::Contacts;
 use super::{Remotes, global};
@@ -29,8 +26,6 @@ const WINDOW: usize = 64;
 const WINDOW_BYTES: usize = 4 << 20;
 /// A read waits this long for each batch on its way. Tiny batches would fill the window early in a round trip.
 const PACE: Duration = Duration::from_micros(250);
-/// Slices of a copy that travel at once.
-const COPY_SLICES: usize = 8;
 
 /// A partition's group, and the id of a peer's table.
 type LinkId = (u64, u64);
@@ -41,12 +36,11 @@ pub(crate) enum Task {
     Read(LinkId),
     /// The batch that ends at this position.
     Send(LinkId, u64),
-    Copy(LinkId),
 }
 
 impl Task {
     pub(crate) fn group(self) -> u64 {
-        let (Task::Read((group, _)) | Task::Send((group, _), _) | Task::Copy((group, _))) = self;
+        let (Task::Read((group, _)) | Task::Send((group, _), _)) = self;
         group
     }
 }
@@ -106,7 +100,7 @@ pub(crate) struct Shipper {
     links: RefCell<BTreeMap<LinkId, Link>>,
 }
 
-fn cursors(partition: &Partition) -> impl Iterator<Item = (u64, &Cursor)> {
+pub(super) fn cursors(partition: &Partition) -> impl Iterator<Item = (u64, &Cursor)> {
     partition.status.iter().flat_map(|it| &it.state.cursors).map(|(peer, cursor)| (*peer, cursor))
 }
 
@@ -151,19 +145,10 @@ impl Shipper {
         tasks
     }
 
-    /// The copies that a partition owes. Until its configuration is applied, writes without versions may be in flight.
-    pub(crate) fn copies(partition: &Partition) -> impl Iterator<Item = Task> {
-        let is_settled = partition.status.as_ref().is_some_and(|it| it.is_settled);
-        let owed = cursors(partition)
-            .filter(move |(_, it)| is_settled && it.copy_after.is_some() && it.delivered.is_some());
-        owed.map(|(peer, _)| Task::Copy((partition.group, peer)))
-    }
-
     /// Returns the partition as its leader has reported it, if it was asked.
     pub(crate) async fn work(
         &self,
         local: &Client,
-        throttle: &Throttle,
         partition: &Partition,
         task: Task,
     ) -> Result<Option<Partition>> {
@@ -172,7 +157,6 @@ impl Shipper {
             Task::Send(id, position) => {
                 self.send(local, partition, id, position).await.map(|()| None)
             }
-            Task::Copy((_, peer)) => self.copy(local, throttle, partition, peer).await.map(Some),
         }
     }
 
@@ -180,7 +164,7 @@ impl Shipper {
         self.links.borrow_mut().get_mut(&id).map(change).ok_or(ClusterError::Stale)
     }
 
-    async fn remote(
+    pub(super) async fn remote(
         &self,
         local: &Client,
         partition: &Partition,
@@ -221,6 +205,15 @@ impl Shipper {
             }
             Ok(now)
         })?
+        .inspect(|_| {
+            // An idle link would cost time in every search for tasks.
+            if self.with_link(id, |it| {
+                !it.is_stirred && it.batches.is_empty() && it.delivered.is_none()
+            }) == Ok(true)
+            {
+                self.links.borrow_mut().remove(&id);
+            }
+        })
     }
 
     async fn send(
@@ -241,49 +234,5 @@ impl Shipper {
                 .for_each(|batch| _ = batch.rows.take_if(|it| Rc::ptr_eq(it, &rows)));
             link.retire();
         })
-    }
-
-    /// Copies some slices, and notes the progress.
-    async fn copy(
-        &self,
-        local: &Client,
-        throttle: &Throttle,
-        partition: &Partition,
-        peer: u64,
-    ) -> Result<Partition> {
-        let (_, cursor) =
-            cursors(partition).find(|(it, _)| *it == peer).ok_or(ClusterError::Stale)?;
-        let (remote, table) = self.remote(local, partition, peer).await?;
-        let (mut up_to, mut slices) = (cursor.copy_after.clone(), Vec::new());
-        while slices.len() < COPY_SLICES
-            && let Some(after) = up_to.take()
-        {
-            let (mut slice, now) = local.ask(partition, PartitionRequest::Slice { after }).await?;
-            if !now.status.as_ref().is_some_and(|it| it.is_settled)
-                || now.regions().map(|it| it.copy) != Some(cursor.copy)
-            {
-                return Ok(now);
-            }
-            let bytes =
-                slice.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-            throttle.pay(&*local.runtime, bytes).await;
-            // The peer would ignore these. Its floor can fall, but only with a change of the members.
-            slice.rows.retain(|(key, value)| {
-                let target = remote.known(peer, key);
-                let both = target.as_ref().and_then(|it| it.regions()).zip(now.regions());
-                both.is_none_or(|(its, own)| {
-                    Versioned::of(value).written_micros() >= its.floor_micros
-                        || its.takes_old_updates()
-                        || its.members != own.members
-                })
-            });
-            slices.push(slice.rows);
-            up_to = slice.next;
-        }
-        let sent =
-            join_all(slices.into_iter().map(|rows| remote.replicate(table, peer, rows))).await;
-        sent.into_iter().collect::<Result<()>>()?;
-        let request = global(GlobalRequest::Copied { peer, copy: cursor.copy, up_to });
-        Ok(local.ask(partition, request).await?.1)
     }
 }

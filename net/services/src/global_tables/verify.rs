@@ -5,63 +5,51 @@
 
 use std::collections::BTreeMap;
 
-use forebay_archive::Throttle;
-use forebay_core::changes::Lag;
-use forebay_core::global::{Coverage, Members, Versioned};
+use forebay_core::changes::check::Order;
+use forebay_core::global::{Members, Versioned};
+use forebay_core::key::KEY_HEADER_BYTES;
 use forebay_core::message::GlobalRequest;
 use forebay_core::planted::{self, Flaw};
+use futures_util::future::try_join_all;
 
-use super::global;
+use super::{Remotes, global};
 use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, Result, Walk};
+use crate::runtime::scheduler::{bytes_of, hashes};
+use crate::verification::ranges::{Comparer, Range};
 
-/// What the throttle counts for a slice, whose items' size the hashes do not show.
-const SLICE_BYTES: u64 = 256 << 10;
-
-/// A key whose items differ, and the range of its partition.
-pub(super) struct Difference {
-    pub(super) key: Vec<u8>,
-    pub(super) range: (Vec<u8>, Option<Vec<u8>>),
-}
+/// Differences that one verification logs for a partition.
+const LOGGED_MAX: u64 = 10;
 
 /// One replica, as far as it was read.
 pub(super) struct Side<'a> {
     client: &'a Client,
     table: u64,
     walk: Option<Walk>,
-    /// Of the last slice: the key before which it ended, the values that were not compared yet, and its partition's range and floor.
+    /// Of the last slice: the key before which it ended, the values that were not compared yet, and its partition's floor.
     reached: Vec<u8>,
     values: BTreeMap<Vec<u8>, Vec<u8>>,
-    range: (Vec<u8>, Option<Vec<u8>>),
     pub(super) floor_micros: u64,
     /// That partition may have items whose deletes it has lost.
     pub(super) prunes: bool,
-    /// From before that slice was read.
-    watermark_micros: u64,
-    /// By group: what each partition had yet to send to its peers when it was last read.
-    lags: BTreeMap<u64, BTreeMap<u64, Lag>>,
+    /// What the shard read for that slice.
+    bytes: u64,
 }
 
 impl<'a> Side<'a> {
     /// It reads the keys after `after`.
     pub(super) fn new(client: &'a Client, table: u64, after: &[u8]) -> Side<'a> {
-        let (reached, values, range) = Default::default();
+        let (reached, values) = Default::default();
         Side {
             client,
             table,
             walk: Some(Walk::after(after)),
             reached,
             values,
-            range,
             floor_micros: 0,
             prunes: false,
-            watermark_micros: 0,
-            lags: BTreeMap::new(),
+            bytes: 0,
         }
-    }
-
-    fn backlog_bytes(&self, to: &Side<'_>) -> u64 {
-        self.lags.values().filter_map(|it| it.get(&to.table)).map(|lag| lag.bytes).sum()
     }
 
     /// Orders the sides by how far they are.
@@ -87,59 +75,82 @@ impl<'a> Side<'a> {
             partition.regions().filter(|it| it.members == *members).ok_or(ClusterError::Stale)?;
         (self.floor_micros, self.prunes) =
             (regions.floor_micros, regions.resync.is_some_and(|it| it.prunes));
-        self.range = (partition.first.clone(), partition.end.clone());
+        self.bytes = reply.count.max(bytes_of(&reply.rows));
         // Not its last row: the absence of the keys after that is known only as of this watermark.
         self.reached = self.walk.as_ref().map(Walk::first_unread).unwrap_or_default();
         self.values.extend(reply.rows);
-        self.lags.extend(partition.status.as_ref().map(|it| (partition.group, it.peers.clone())));
         Ok(())
     }
 }
 
-/// Reports the differences. The first side is this region's. `watermark` is the latest one for these members.
-pub(super) async fn compare(
-    mut sides: [Side<'_>; 2],
-    members: &Members,
-    watermark: impl Fn() -> Option<u64>,
-    throttle: &Throttle,
-    mut report: impl FnMut(Difference),
-) -> Result<Coverage> {
-    let mut coverage = Coverage { up_to_micros: u64::MAX, ..Coverage::default() };
-    loop {
-        let behind = &mut sides[usize::from(sides[1].progress() < sides[0].progress())];
-        if behind.walk.is_none() {
-            let [own, its] = &sides;
-            return Ok(Coverage {
-                backlog_bytes: own.backlog_bytes(its) + its.backlog_bytes(own),
-                ..coverage
-            });
-        }
-        behind.watermark_micros = watermark().ok_or(ClusterError::Stale)?;
-        behind.read(members).await?;
-        coverage.up_to_micros = coverage.up_to_micros.min(behind.watermark_micros);
-        throttle.pay(&*behind.client.runtime, SLICE_BYTES).await;
+impl Comparer for Remotes {
+    const IS_REGION: bool = true;
 
+    async fn compare(
+        &self,
+        range: &mut Range<'_>,
+        order: &Order,
+        from: &[u8],
+    ) -> Result<Option<Vec<u8>>> {
+        let Order {
+            table_name: table, target_name: region, up_to_micros: watermark_micros, ..
+        } = order;
+        let (client, partition) = (range.client, range.partition);
+        let remote = self.get(client, region)?;
+        let mut sides =
+            [(client, order.table), (&*remote, order.pass.target)].map(|(client, table)| Side {
+                walk: Some(Walk::starting_at(from)),
+                ..Side::new(client, table, &[])
+            });
+        // The last response has the current members, so a step that fails after a change succeeds next time.
+        let route = client.known(order.table, from);
+        // The watermark holds for the members of its copy only.
+        let regions = route
+            .as_deref()
+            .into_iter()
+            .chain([partition])
+            .filter_map(|it| it.regions())
+            .find(|it| it.copy == order.pass.revision);
+        let members = &regions.ok_or(ClusterError::Stale)?.members;
+        try_join_all(sides.iter_mut().map(|side| side.read(members))).await?;
+        range.job.charge(sides[0].bytes);
         let (is_end, reached) = sides[0].progress().min(sides[1].progress());
         let unread = (!is_end).then(|| reached.to_vec());
         let [own, its] = sides.each_mut().map(|side| side.take_before(unread.as_deref()));
-        let watermark_micros = sides[0].watermark_micros.min(sides[1].watermark_micros);
 
+        let (mut pending_keys, mut differing) = (0, Vec::new());
         for key in own.keys().chain(its.keys().filter(|key| !own.contains_key(*key))) {
             let values = [own.get(key), its.get(key)].map(|it| it.map(|it| Versioned::of(it)));
             let items = values.map(|it| it.filter(|it| it.item().is_some()));
-            if items[0] == items[1] {
+            if items[0] == items[1] || !range.reaches(key) {
                 continue;
             }
-            let is_late = values.iter().flatten().any(|it| it.written_micros() > watermark_micros);
+            let is_late = values.iter().flatten().any(|it| it.written_micros() > *watermark_micros);
             if is_late && !planted::has(Flaw::VerifyPastWatermark) {
-                coverage.pending_keys += 1;
+                pending_keys += 1;
                 continue;
             }
             // A later delete may have come and been purged between the two reads.
-            if sides.iter().any(|side| side.floor_micros > watermark_micros) {
+            if sides.iter().any(|side| side.floor_micros > *watermark_micros) {
                 return Err(ClusterError::Stale);
             }
-            report(Difference { key: key.clone(), range: sides[0].range.clone() });
+            differing.push(key);
         }
+
+        let (findings, (first, last)) =
+            (&mut range.findings, hashes(&partition.first, partition.end.as_deref()));
+        findings.pending_keys += pending_keys;
+        for key in differing {
+            findings.differences += 1;
+            if findings.differences <= LOGGED_MAX {
+                let key = key.get(KEY_HEADER_BYTES..).unwrap_or(key).escape_ascii();
+                let words = format!("key {key} in the hash range {first:016x} to {last:016x}");
+                tracing::error!(
+                    "{table} differs from its replica in {region}: {words}; run `forebay replicas repair {table}`"
+                );
+                findings.first_difference.get_or_insert(words);
+            }
+        }
+        Ok(unread)
     }
 }

@@ -1,6 +1,7 @@
 //! The coordinator: brings partitions in line with their tables' features, and reports how far they are.
 //!
-//! Each round reads the catalog, lists the partitions of the tables that need a look, and then for each table:
+//! It follows the journals of the catalog and of all shards, which name the tables that have changed. A round lists the
+//! partitions of those tables, and of those with unfinished work, and then for each table:
 //!
 //! 1. asks for a rebuild if a partition has lost its configuration to `forebay recover` (**Rule F14**);
 //! 2. configures the derived tables, with floors from the watermark (**Rule F9**), and then the base table;
@@ -12,31 +13,33 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{Runtime, Throttle};
-use forebay_core::changes::{BaseConfig, Config, IndexTarget, Limits, QueueStatus};
-use forebay_core::derived::stream::STORED_MICROS;
+use forebay_archive::{Runtime, timeout};
+use forebay_core::changes::{BaseConfig, Config, Consumer, IndexTarget, Limits, QueueStatus};
+use forebay_core::derived::stream::stored_micros;
 use forebay_core::global::{PeerState, ReplicaChange};
-use forebay_core::item::ItemRef;
 use forebay_core::key::hash_hint;
-use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
-use forebay_core::table::{IndexState, Progress, TableRecord, TableSettings, to_json};
-use futures_util::future::{join_all, join3};
+use forebay_core::message::{CatalogRequest, ChangeRequest, JournalCursor, PartitionRequest};
+use forebay_core::table::{IndexState, Progress, to_json};
+use futures_util::future::{join_all, join5};
 
-use super::verify::Verifier;
+use super::{floors, verifications};
 use crate::global_tables::Overseer;
-use crate::runtime::ClusterError;
 use crate::runtime::catalog::{Catalog, Table};
 use crate::runtime::client::{Client, Result};
 use crate::runtime::cluster::{Partition, Transport, cover_all};
+use crate::runtime::led::Inbox;
+
+/// Tables in one round.
+const TABLES_MAX: usize = 128;
 
 /// The pace and limits of a [`Coordinator`].
 #[derive(Clone, Copy, Debug)]
 pub struct CoordinatorOptions {
-    /// How often it reads the catalog, and looks at tables whose features are changing.
+    /// How often it first looks at a table whose features are changing.
     pub poll_interval: Duration,
-    /// How often it looks at all other tables.
+    /// How often it looks at a table that is written to.
     pub check_interval: Duration,
-    /// How often the floor of an index rises while its table changes.
+    /// How often the floor of an index rises at least while its table changes. Tombstones make it rise sooner.
     pub purge_interval: Duration,
     /// How often an index is verified. The first time is so long after its backfill.
     pub verify_interval: Duration,
@@ -44,10 +47,8 @@ pub struct CoordinatorOptions {
     pub compare_pause: Duration,
     /// How long a forced removal waits for an unreachable region.
     pub removal_timeout: Duration,
-    /// The rate at which verification reads.
-    pub verify_bytes_per_second: u64,
-    /// How long streams keep their records.
-    pub retention: Duration,
+    /// How often the indexes and replicas of a table without writes are verified.
+    pub idle_verify_interval: Duration,
     /// Of each partition's queue.
     pub limits: Limits,
 }
@@ -61,8 +62,7 @@ impl Default for CoordinatorOptions {
             verify_interval: Duration::from_secs(6 * 3_600),
             compare_pause: Duration::from_secs(60),
             removal_timeout: Duration::from_secs(20),
-            verify_bytes_per_second: 4 << 20,
-            retention: Duration::from_micros(STORED_MICROS),
+            idle_verify_interval: Duration::from_secs(7 * 86_400),
             limits: Limits::default(),
         }
     }
@@ -88,26 +88,17 @@ pub struct IndexStats {
     pub state: IndexState,
 }
 
-/// The last verification of an index by this coordinator.
-#[derive(Clone, Copy)]
-struct Verified {
-    /// It covers the writes up to this time.
-    began_micros: u64,
-    /// The time of the result before it, which a wrong clock may have put into the future.
-    replaced_micros: u64,
-    ended_at: Duration,
-    differences: u64,
-}
-
 /// See the module's docs.
 pub struct Coordinator {
     client: Client,
     options: CoordinatorOptions,
     catalog: RefCell<Rc<Catalog>>,
-    /// By an index's table and backfill.
-    verified: RefCell<BTreeMap<(u64, u64), Verified>>,
     /// The stream tables that have no orphaned shards. Only a recovery leaves any, and it restarts the process.
     without_orphans: RefCell<BTreeSet<u64>>,
+    /// The base tables that need a look now.
+    changed: Inbox,
+    /// None after the catalog has changed.
+    stats: RefCell<Option<CoordinatorStats>>,
 }
 
 impl Coordinator {
@@ -117,25 +108,38 @@ impl Coordinator {
         runtime: Rc<dyn Runtime>,
         options: CoordinatorOptions,
     ) -> Coordinator {
-        let (catalog, verified, without_orphans) = Default::default();
+        let (catalog, without_orphans, changed, stats) = Default::default();
         Coordinator {
             client: Client::new(cluster, runtime),
             options,
             catalog,
-            verified,
             without_orphans,
+            changed,
+            stats,
         }
     }
 
     /// Never returns. It works while its node leads the system group. The future may be dropped at any time.
     pub async fn run(&self) {
         let overseer = Overseer::new(&self.client, &self.catalog, self.options);
-        join3(self.run_rounds(), self.run_verifications(), overseer.run()).await;
+        let verifications = verifications::run(&self.client, &self.catalog, self.options);
+        join5(
+            self.follow_catalog(),
+            self.follow_shards(),
+            self.run_rounds(),
+            verifications,
+            overseer.run(),
+        )
+        .await;
     }
 
     /// The statistics now.
     #[must_use]
     pub fn stats(&self) -> CoordinatorStats {
+        self.stats.borrow_mut().get_or_insert_with(|| self.gather_stats()).clone()
+    }
+
+    fn gather_stats(&self) -> CoordinatorStats {
         let of_table = |Table { record, settings }: &Table| -> Vec<_> {
             let indexes = settings.feature_state.indexes.clone().into_iter();
             indexes
@@ -143,7 +147,7 @@ impl Coordinator {
                 .collect()
         };
         let (catalog, mut peers) = (self.catalog.borrow(), Vec::new());
-        for Table { record, settings } in catalog.bases() {
+        for Table { record, settings } in catalog.global() {
             let Some(replicas) = &settings.feature_state.replicas else { continue };
             peers.extend(replicas.regions.peers().map(|(region, _)| {
                 let state = replicas.peers.get(region).cloned().unwrap_or_default();
@@ -153,57 +157,145 @@ impl Coordinator {
         CoordinatorStats { indexes: catalog.bases().flat_map(of_table).collect(), peers }
     }
 
-    async fn run_rounds(&self) {
-        let (runtime, mut check_at) = (&*self.client.runtime, Duration::ZERO);
+    async fn follow_catalog(&self) {
+        let mut cursor = JournalCursor::default();
         loop {
             match self.client.cluster.system_leader() {
-                // The next round repeats what fails.
-                Some(leader) if self.read_catalog(leader).await.is_ok() => {
-                    let is_check = runtime.elapsed() >= check_at;
-                    self.round(leader, is_check).await;
-                    if is_check {
-                        check_at = runtime.elapsed() + self.options.check_interval;
+                Some(leader) => {
+                    if let Ok(next) = self.read_catalog(leader, cursor).await {
+                        cursor = next;
+                        continue;
                     }
                 }
-                Some(_) => {}
-                None => _ = self.catalog.take(),
+                None => {
+                    cursor = JournalCursor::default();
+                    self.catalog.take();
+                    self.stats.take();
+                }
             }
-            runtime.sleep(self.options.poll_interval).await;
+            self.client.runtime.sleep(self.options.poll_interval).await;
         }
     }
 
-    async fn read_catalog(&self, leader: SocketAddr) -> Result<()> {
-        let (known, mut catalog, mut after) =
-            (self.catalog.borrow().generation, Catalog::default(), Some(0));
-        while let Some(from) = after {
-            let request =
-                CatalogRequest::Read { known: if from == 0 { known } else { 0 }, after: from };
-            let reply = self.client.call(leader, ChangeRequest::Catalog(request)).await?;
-            if from == 0 {
-                catalog.generation = reply.generation;
+    /// Waits a moment for changes after `known`, and applies them all at once.
+    async fn read_catalog(
+        &self,
+        leader: SocketAddr,
+        known: JournalCursor,
+    ) -> Result<JournalCursor> {
+        let (mut cursor, mut changes, mut has_more) = (known, BTreeMap::new(), true);
+        while has_more {
+            let request = ChangeRequest::Catalog(CatalogRequest::Follow(cursor));
+            let (page, reply) = self.client.read_journal(leader, request).await?;
+            if page.cursor.journal != cursor.journal {
+                changes.clear();
             }
-            if catalog.generation == known {
-                return Ok(());
-            }
-            let table = |bytes: &Vec<u8>| {
-                let item = ItemRef::validate(bytes).ok()?;
-                let (record, settings) =
-                    (TableRecord::from_item(item).ok()?, TableSettings::from_item(item).ok()?);
-                Some((record.name.clone(), Table { record, settings }))
-            };
-            catalog.tables.extend(reply.definitions.iter().filter_map(table));
-            after = reply.last_table;
+            let tables = reply.definitions.iter().filter_map(|it| Table::parse(it));
+            changes.extend(tables.map(|it| (it.record.id.0, Some(it))));
+            changes.extend(page.removed.iter().map(|id| (*id, None)));
+            (cursor, has_more) = (page.cursor, page.has_more);
         }
-        self.catalog.replace(Rc::new(catalog));
-        Ok(())
+        if cursor.journal != known.journal {
+            self.catalog.take();
+        }
+        if cursor != known {
+            let mut shared = self.catalog.borrow_mut();
+            let catalog = Rc::make_mut(&mut *shared);
+            for (id, table) in changes {
+                catalog.set(id, table);
+                match catalog.base_of(id) {
+                    Some(base) => self.changed.push(base),
+                    None => _ = self.without_orphans.borrow_mut().remove(&id),
+                }
+            }
+            self.stats.take();
+        }
+        Ok(cursor)
     }
 
-    async fn round(&self, leader: SocketAddr, is_check: bool) {
-        let catalog = Rc::clone(&self.catalog.borrow());
-        let due = catalog.bases().filter(|table| is_check || table.is_changing());
-        let due: Vec<_> = due
-            .filter_map(|table| Some((table, catalog.config(table, self.options.limits)?)))
-            .collect();
+    async fn follow_shards(&self) {
+        let mut cursors = BTreeMap::<SocketAddr, JournalCursor>::new();
+        loop {
+            self.client.runtime.sleep(self.options.check_interval).await;
+            self.client.retain_routes(|_| false);
+            if self.client.cluster.system_leader().is_none() {
+                continue;
+            }
+            let shards = self.client.cluster.all_shards();
+            let reads = shards
+                .iter()
+                .map(|it| self.read_shard(*it, cursors.get(it).copied().unwrap_or_default()));
+            let read = join_all(reads).await;
+            if read.contains(&None) {
+                self.catalog.borrow().bases().for_each(|it| self.changed.push(it.record.id.0));
+            }
+            cursors =
+                shards.into_iter().zip(read).filter_map(|(shard, it)| Some((shard, it?))).collect();
+        }
+    }
+
+    /// Notes the tables that have changed on a shard. None if it runs an earlier release, which has no journal.
+    async fn read_shard(
+        &self,
+        shard: SocketAddr,
+        mut cursor: JournalCursor,
+    ) -> Option<JournalCursor> {
+        loop {
+            let page =
+                match self.client.read_journal(shard, ChangeRequest::ChangedTables(cursor)).await {
+                    Ok((page, _)) => page,
+                    Err(error) => return (!error.is_lasting()).then_some(cursor),
+                };
+            for base in page.changed.iter().filter_map(|id| self.catalog.borrow().base_of(*id)) {
+                self.changed.push(base);
+            }
+            cursor = page.cursor;
+            if !page.has_more {
+                return Some(cursor);
+            }
+        }
+    }
+
+    async fn run_rounds(&self) {
+        let runtime = &*self.client.runtime;
+        // By table: when its next look is due.
+        let mut looks = BTreeMap::<u64, Duration>::new();
+        loop {
+            let (mut due, now) = (self.changed.take(), runtime.elapsed());
+            due.extend(looks.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id));
+            looks.retain(|id, _| !due.contains(id));
+            for ids in Vec::from_iter(due).chunks(TABLES_MAX) {
+                let pauses = self.round(ids).await;
+                looks.extend(pauses.into_iter().map(|(id, pause)| (id, runtime.elapsed() + pause)));
+            }
+            match looks.values().min() {
+                Some(at) => {
+                    _ = timeout(
+                        runtime,
+                        at.saturating_sub(runtime.elapsed()),
+                        self.changed.changed(),
+                    )
+                    .await
+                }
+                None => self.changed.changed().await,
+            }
+        }
+    }
+
+    /// Returns the tables that need another look even if they do not change, and how soon.
+    async fn round(&self, ids: &[u64]) -> Vec<(u64, Duration)> {
+        let with_config = |id: &u64| {
+            let catalog = self.catalog.borrow();
+            let table = catalog.get(*id)?;
+            Some((Rc::clone(table), catalog.config(table, self.options.limits)?))
+        };
+        let due = Vec::from_iter(ids.iter().filter_map(with_config));
+        let Some(leader) = self.client.cluster.system_leader() else {
+            return due
+                .iter()
+                .map(|(it, _)| (it.record.id.0, self.options.check_interval))
+                .collect();
+        };
         let ids =
             due.iter().flat_map(|(table, config)| derived_ids(config).chain([table.record.id.0]));
         let mut ids: Vec<u64> = ids.collect();
@@ -214,17 +306,33 @@ impl Coordinator {
         };
         let found = self.client.survey(&ids, is_complete).await;
         let by_table = by_table(&found);
-        join_all(due.iter().map(|(table, config)| self.look_at(leader, table, config, &by_table)))
-            .await;
+        let looks =
+            due.iter().map(|(table, config)| self.look_at(leader, table, config, &by_table));
+        let next = due.iter().zip(join_all(looks).await).filter_map(|((table, _), result)| {
+            let CoordinatorOptions { poll_interval, check_interval, .. } = self.options;
+            // A change that has lasted long, like a backfill, is not about to end.
+            let age_micros =
+                self.client.runtime.now_micros().abs_diff(table.settings.feature_state.revision);
+            let pause = match table.is_changing() {
+                true => Duration::from_micros(age_micros / 16)
+                    .min(check_interval / 2)
+                    .max(poll_interval),
+                false => result.unwrap_or(Some(check_interval))?,
+            };
+            Some((table.record.id.0, pause))
+        });
+        next.collect()
     }
 
+    /// Returns when the table needs another look, if any work is left.
     async fn look_at(
         &self,
         leader: SocketAddr,
         table: &Table,
         config: &BaseConfig,
         by_table: &ByTable<'_>,
-    ) -> Result<()> {
+    ) -> Result<Option<Duration>> {
+        let soon = Some(self.options.check_interval / 2);
         let (id, state) = (table.record.id.0, &table.settings.feature_state);
         let of = |table: u64| by_table.get(&table).map_or(&[][..], Vec::as_slice);
         let has_blank = |table: u64| of(table).iter().any(|it| it.status.is_none() && !it.is_heir);
@@ -238,7 +346,7 @@ impl Coordinator {
                 table.record.name
             );
             let request = CatalogRequest::Rebuild { table: id, index: Some(index.name.clone()) };
-            return self.client.call(leader, ChangeRequest::Catalog(request)).await.map(drop);
+            return self.client.call(leader, ChangeRequest::Catalog(request)).await.map(|_| soon);
         }
 
         // Copies that were requested for another reason leave out the values below the floor.
@@ -259,29 +367,19 @@ impl Coordinator {
             let change =
                 to_json(&ReplicaChange::Resync { after: regions.copy, has_lost_values: true });
             let request = CatalogRequest::ChangeReplicas { table: id, change };
-            return self.client.call(leader, ChangeRequest::Catalog(request)).await.map(drop);
+            return self.client.call(leader, ChangeRequest::Catalog(request)).await.map(|_| soon);
         }
 
-        let (watermark, changed_micros) = watermark(of(id));
-        let purge_micros = self.options.purge_interval.as_micros() as u64;
-        let (mut offers, mut tick_before) = (Vec::new(), 0);
+        let (mut offers, mut ticks, mut pauses) = (Vec::new(), BTreeSet::new(), Vec::new());
         for target in &config.indexes {
-            let floors =
-                of(target.table).iter().map(|it| match it.status.as_ref().map(|it| &it.config) {
-                    Some(Config::Index { floor, .. }) => *floor,
-                    _ => 0,
-                });
-            let (mut floor, oldest) =
-                (floors.max().unwrap_or(0), state.indexes[&target.index.name].progress.backfilled);
-            if floor <= changed_micros && floor + purge_micros <= self.client.runtime.now_micros() {
-                tick_before = tick_before.max(floor + purge_micros);
-            }
-            if floor <= changed_micros && floor + purge_micros <= watermark {
-                floor = watermark;
-            }
-            offers.push((target.table, Config::Index { floor: floor.max(oldest), oldest }));
+            let oldest = state.indexes[&target.index.name].progress.backfilled;
+            let time = (self.client.runtime.now_micros(), self.options.purge_interval);
+            let plan = floors::plan(Consumer::of_index(target), of(id), of(target.table), time);
+            offers.push((target.table, Config::Index { floor: plan.floor.max(oldest), oldest }));
+            ticks.extend(plan.ticks);
+            pauses.extend(plan.pause.map(|it| it.max(self.options.check_interval / 2)));
         }
-        let retention_micros = self.options.retention.as_micros() as u64;
+        let retention_micros = stored_micros(table.settings.stream_retention_micros());
         offers
             .extend(config.stream_table.map(|table| (table, Config::Stream { retention_micros })));
         offers.push((id, Config::Base(Box::new(config.clone()))));
@@ -293,14 +391,14 @@ impl Coordinator {
         let configure = offers
             .filter(is_news)
             .map(|(it, offer)| (it, PartitionRequest::Configure(to_json(offer))));
-        let is_idle = |it: &QueueStatus| it.backlog_bytes == 0 && it.state.backfill.is_none();
-        let idle = of(id).iter().filter(|it| {
-            it.status
-                .as_ref()
-                .is_some_and(|it| is_idle(it) && it.delivered.time_micros < tick_before)
-        });
+        let idle = of(id).iter().filter(|it| ticks.contains(&it.group));
         let requests = configure.chain(idle.map(|it| (*it, PartitionRequest::Tick)));
-        join_all(requests.map(|(partition, request)| self.client.ask(partition, request))).await;
+        let sent =
+            join_all(requests.map(|(partition, request)| self.client.ask(partition, request)))
+                .await;
+        let is_known =
+            derived_ids(config).chain([id]).all(|table| cover_all(of(table).iter().copied()));
+        pauses.extend(soon.filter(|_| !is_known || !sent.is_empty()));
 
         let progress = self.progress(table, config, by_table);
         let mut reported = state.clone();
@@ -314,10 +412,10 @@ impl Coordinator {
             && cover_all(of(streams).iter().copied().filter(|it| it.status.is_some()))
         {
             of(streams).iter().for_each(|it| _ = self.client.learn((*it).clone()));
-            super::orphans::close(&self.client, table, streams, of(id)).await?;
+            crate::streams::orphans::close(&self.client, table, streams, of(id)).await?;
             self.without_orphans.borrow_mut().insert(streams);
         }
-        Ok(())
+        Ok(pauses.into_iter().min())
     }
 
     fn progress(&self, table: &Table, config: &BaseConfig, by_table: &ByTable<'_>) -> Progress {
@@ -333,7 +431,7 @@ impl Coordinator {
             && derived_ids(config).all(|table| holds(table, &|it| it.is_settled));
         let applied = if is_applied { config.revision } else { state.applied };
         let mut indexes = BTreeMap::new();
-        for &IndexTarget { ref index, table, backfill } in &config.indexes {
+        for &IndexTarget { ref index, backfill, .. } in &config.indexes {
             let mut progress = state.indexes[&index.name].progress.clone();
             if progress.backfilled < backfill {
                 let done: f64 = of(id).map(|partition| backfilled_share(partition, backfill)).sum();
@@ -342,89 +440,11 @@ impl Coordinator {
                     (progress.backfilled, progress.percent) = (backfill, 100);
                 }
             }
-            if let Some(own) = self.verified.borrow().get(&(table, backfill))
-                && (own.began_micros > progress.verified_micros
-                    || own.replaced_micros == progress.verified_micros)
-            {
-                (progress.verified_micros, progress.differences) =
-                    (own.began_micros, own.differences);
-            }
             indexes.insert(index.name.clone(), progress);
         }
         let mut streams = config.stream_table.into_iter().flat_map(of);
         let is_stream_full = streams.any(|it| it.status.as_ref().is_some_and(|it| it.is_disk_full));
         Progress { revision: config.revision, applied, indexes, is_stream_full }
-    }
-
-    async fn run_verifications(&self) {
-        let (runtime, throttle) =
-            (&*self.client.runtime, Throttle::new(self.options.verify_bytes_per_second));
-        loop {
-            runtime.sleep(self.options.check_interval).await;
-            let catalog = Rc::clone(&self.catalog.borrow());
-            let configs = catalog
-                .bases()
-                .filter_map(|table| Some((table, catalog.config(table, self.options.limits)?)));
-            let configs: Vec<_> = configs.collect();
-            let current = |key: &(u64, u64)| {
-                configs
-                    .iter()
-                    .flat_map(|(_, it)| &it.indexes)
-                    .any(|it| (it.table, it.backfill) == *key)
-            };
-            self.verified.borrow_mut().retain(|key, _| current(key));
-            for (table, config) in &configs {
-                for target in &config.indexes {
-                    // One that fails is due again at once.
-                    let _ = self.verify(table, config, target, &throttle).await;
-                }
-            }
-            self.client.retain_routes(|_| false);
-        }
-    }
-
-    /// Verifies an index, if that is due.
-    async fn verify(
-        &self,
-        table: &Table,
-        config: &BaseConfig,
-        target: &IndexTarget,
-        throttle: &Throttle,
-    ) -> Result<()> {
-        let (runtime, key) = (&*self.client.runtime, (target.table, target.backfill));
-        let progress = &table.settings.feature_state.indexes[&target.index.name].progress;
-        let (interval, replaced_micros) = (self.options.verify_interval, progress.verified_micros);
-        let ended_at = self.verified.borrow().get(&key).map(|own| own.ended_at);
-        let is_due = |now_micros: u64| {
-            Duration::from_micros(now_micros.abs_diff(replaced_micros.max(target.backfill)))
-                >= interval
-                && ended_at.is_none_or(|at| runtime.elapsed() >= at + interval)
-        };
-        if progress.backfilled < target.backfill || !is_due(runtime.now_micros()) {
-            return Ok(());
-        }
-        // The shards' time counts, because this node's clock may be wrong.
-        let leader = self.client.cluster.system_leader().ok_or(ClusterError::Stale)?;
-        let began_micros =
-            self.client.call(leader, ChangeRequest::List { tables: vec![0] }).await?.now_micros;
-        if !is_due(began_micros) {
-            return Ok(());
-        }
-        let verifier =
-            Verifier { client: &self.client, throttle, table: table.record.id.0, config, target };
-        let differences = verifier.count_differences().await?;
-        self.client.cluster.system_leader().ok_or(ClusterError::Stale)?;
-        if differences > 0 {
-            let (table, index) = (&table.record.name, &target.index.name);
-            tracing::error!(
-                "the index {index} differs from its table {table} in {differences} row(s); run `forebay admin rebuild-index {table} --index {index}`"
-            );
-        }
-        self.verified.borrow_mut().insert(
-            key,
-            Verified { began_micros, replaced_micros, ended_at: runtime.elapsed(), differences },
-        );
-        Ok(())
     }
 }
 
@@ -436,18 +456,8 @@ fn by_table(partitions: &[Partition]) -> ByTable<'_> {
     by_table
 }
 
-fn derived_ids(config: &BaseConfig) -> impl Iterator<Item = u64> {
+pub(super) fn derived_ids(config: &BaseConfig) -> impl Iterator<Item = u64> {
     config.indexes.iter().map(|target| target.table).chain(config.stream_table)
-}
-
-/// The time up to which all changes and all backfilled rows are delivered, or 0; and the time of the last change.
-fn watermark(partitions: &[&Partition]) -> (u64, u64) {
-    let statuses = || partitions.iter().map(|it| it.status.as_ref());
-    let delivered = statuses().map(|it| {
-        it.filter(|it| it.state.backfill.is_none()).map_or(0, |it| it.delivered.time_micros)
-    });
-    let watermark = delivered.min().filter(|_| cover_all(partitions.iter().copied()));
-    (watermark.unwrap_or(0), statuses().flatten().map(|it| it.changed_micros).max().unwrap_or(0))
 }
 
 /// The share of all hashes that a partition has backfilled.

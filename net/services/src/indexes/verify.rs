@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use forebay_archive::Throttle;
-use forebay_core::changes::{BaseConfig, Config, IndexTarget};
+use forebay_core::changes::check::Order;
+use forebay_core::changes::{BaseConfig, Config, Consumer, IndexTarget};
 use forebay_core::derived::Row;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
@@ -20,18 +20,53 @@ use super::rows::index_row;
 use crate::runtime::ClusterError;
 use crate::runtime::client::{Client, Fetched, RETRY_PAUSE, Result, Rows, Walk};
 use crate::runtime::cluster::Partition;
+use crate::runtime::scheduler::bytes_of;
+use crate::verification::ranges::{Comparer, Range};
 
-/// Looks at a partition's deliveries before a verification gives up.
+/// Looks at a partition's deliveries before a step fails.
 const LOOKS_MAX: u32 = 500;
 
-/// See the module's docs.
-pub(crate) struct Verifier<'a> {
-    pub(crate) client: &'a Client,
-    pub(crate) throttle: &'a Throttle,
+/// Compares a slice of the table with the index, or one of the index with the table.
+pub(crate) struct WithIndex;
+
+impl Comparer for WithIndex {
+    const IS_REGION: bool = false;
+
+    async fn compare(
+        &self,
+        range: &mut Range<'_>,
+        order: &Order,
+        from: &[u8],
+    ) -> Result<Option<Vec<u8>>> {
+        let (client, walk) = (range.client, Walk::starting_at(from));
+        let (mut slice, partition, next) = client
+            .walk(range.partition.table, walk, |after| PartitionRequest::Slice { after })
+            .await?;
+        range.job.charge(bytes_of(&slice.rows));
+        slice.rows.retain(|(key, _)| range.reaches(key));
+        let is_base = partition.table == order.table;
+        let describe = |_: &Partition| PartitionRequest::Fetch { keys: Vec::new() };
+        let base =
+            if is_base { partition } else { client.send((order.table, from), describe).await?.1 };
+        let config = base.base().ok_or(ClusterError::Stale)?;
+        let is_meant =
+            |it: &&IndexTarget| (it.table, it.backfill) == (order.pass.target, order.pass.revision);
+        let target = config.indexes.iter().find(is_meant).ok_or(ClusterError::Stale)?;
+        let verifier = Verifier { client, table: order.table, config, target };
+        range.findings.differences += match is_base {
+            true => verifier.count_wrong(&base, &slice.rows, slice.version).await?,
+            false => verifier.count_left_over(&slice.rows).await?,
+        };
+        Ok(next.as_ref().map(Walk::first_unread))
+    }
+}
+
+struct Verifier<'a> {
+    client: &'a Client,
     /// The base table's id.
-    pub(crate) table: u64,
-    pub(crate) config: &'a BaseConfig,
-    pub(crate) target: &'a IndexTarget,
+    table: u64,
+    config: &'a BaseConfig,
+    target: &'a IndexTarget,
 }
 
 /// What a row's payload should be at a version; empty for no row.
@@ -41,40 +76,15 @@ struct Expected {
 }
 
 impl Verifier<'_> {
-    pub(crate) async fn count_differences(&self) -> Result<u64> {
-        let (mut differences, index) = (0, &self.target.index);
-        let mut from = Some(Walk::default());
-        while let Some(cursor) = from {
-            let (items, version, partition);
-            (items, version, partition, from) = self.slice(self.table, cursor).await?;
-            self.await_delivery(&partition, version).await?;
-            let rows = items
-                .iter()
-                .filter_map(|(key, item)| index_row(self.config, index, key, Some(item)));
-            let expected =
-                rows.map(|(key, payload)| (key, Expected { payload: payload.into(), version }));
-            differences += self.compare(expected.collect()).await?;
-        }
-        let mut from = Some(Walk::default());
-        while let Some(cursor) = from {
-            let rows;
-            (rows, _, _, from) = self.slice(self.target.table, cursor).await?;
-            differences += self.count_left_over(&rows).await?;
-        }
-        Ok(differences)
-    }
-
-    /// A table's next rows, their version and partition, and where to go on.
-    async fn slice(
-        &self,
-        table: u64,
-        cursor: Walk,
-    ) -> Result<(Rows, u64, Partition, Option<Walk>)> {
-        let (reply, partition, next) =
-            self.client.walk(table, cursor, |after| PartitionRequest::Slice { after }).await?;
-        let bytes = reply.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        self.throttle.pay(&*self.client.runtime, bytes).await;
-        Ok((reply.rows, reply.version, Partition::clone(&partition), next))
+    /// Counts the items of a table's slice whose rows are missing or wrong.
+    async fn count_wrong(&self, partition: &Partition, items: &Rows, version: u64) -> Result<u64> {
+        self.await_delivery(partition, version).await?;
+        let index = &self.target.index;
+        let rows =
+            items.iter().filter_map(|(key, item)| index_row(self.config, index, key, Some(item)));
+        let expected =
+            rows.map(|(key, payload)| (key, Expected { payload: payload.into(), version }));
+        self.compare(expected.collect()).await
     }
 
     /// Waits until the partition's changes up to `version` are in the index.
@@ -90,7 +100,8 @@ impl Verifier<'_> {
             let status =
                 partition.status.as_ref().filter(|_| is_current).ok_or(ClusterError::Stale)?;
             if status.is_settled
-                && status.delivered.time_micros >= version.min(status.changed_micros)
+                && status.delivered_to(Consumer::of_index(self.target)).time_micros
+                    >= version.min(status.changed_micros)
             {
                 return Ok(());
             }

@@ -1,8 +1,10 @@
 //! The tables that have or had features, as the coordinator last read them from the system group.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use forebay_core::changes::{BaseConfig, IndexTarget, Limits};
+use forebay_core::item::ItemRef;
 use forebay_core::table::{TableRecord, TableSettings};
 
 /// A table in the catalog.
@@ -12,16 +14,48 @@ pub(crate) struct Table {
     pub(crate) settings: TableSettings,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Catalog {
-    pub(crate) generation: u64,
     /// By name.
-    pub(crate) tables: BTreeMap<String, Table>,
+    pub(crate) tables: BTreeMap<String, Rc<Table>>,
+    by_id: BTreeMap<u64, Rc<Table>>,
+    /// By id: those that are or were global.
+    global: BTreeMap<u64, Rc<Table>>,
 }
 
 impl Catalog {
     pub(crate) fn bases(&self) -> impl Iterator<Item = &Table> {
-        self.tables.values().filter(|table| table.settings.derived.is_none())
+        self.tables.values().map(|it| &**it).filter(|table| table.settings.derived.is_none())
+    }
+
+    /// The tables that are or were global.
+    pub(crate) fn global(&self) -> impl Iterator<Item = &Table> {
+        self.global.values().map(|it| &**it)
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<&Rc<Table>> {
+        self.by_id.get(&id)
+    }
+
+    /// The id of a derived table's base table, or a base table's own.
+    pub(crate) fn base_of(&self, id: u64) -> Option<u64> {
+        Some(self.get(id)?.settings.derived.as_ref().map_or(id, |it| it.table))
+    }
+
+    /// Replaces or removes a table. Its namesake may come first.
+    pub(crate) fn set(&mut self, id: u64, table: Option<Table>) {
+        if let Some(old) = self.by_id.remove(&id)
+            && self.tables.get(&old.record.name).is_some_and(|it| Rc::ptr_eq(it, &old))
+        {
+            self.tables.remove(&old.record.name);
+        }
+        self.global.remove(&id);
+        let Some(table) = table.map(Rc::new) else { return };
+        if table.settings.feature_state.replicas.is_some() {
+            self.global.insert(id, Rc::clone(&table));
+        }
+        self.tables.insert(table.record.name.clone(), Rc::clone(&table));
+        self.by_id.insert(id, table);
     }
 
     /// What the table's partitions should log; None until all its derived tables exist.
@@ -63,6 +97,15 @@ impl Catalog {
 }
 
 impl Table {
+    /// Reads one of [`ChangeReply::definitions`](forebay_core::message::ChangeReply::definitions).
+    pub(crate) fn parse(definition: &[u8]) -> Option<Table> {
+        let item = ItemRef::validate(definition).ok()?;
+        Some(Table {
+            record: TableRecord::from_item(item).ok()?,
+            settings: TableSettings::from_item(item).ok()?,
+        })
+    }
+
     pub(crate) fn is_changing(&self) -> bool {
         let state = &self.settings.feature_state;
         state.applied < state.revision

@@ -10,11 +10,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::Runtime;
+use forebay_core::derived::Row;
 use forebay_core::ids::GroupId;
 use forebay_core::message::transact::{Failure, TransactRequest};
 use forebay_core::message::{
-    ChangeReply, ChangeRequest, ErrorCode, GlobalRequest, PartitionRequest, list_queues,
+    ChangeReply, ChangeRequest, ErrorCode, GlobalRequest, JournalPage, PartitionRequest,
+    list_queues,
 };
+use forebay_core::table::from_json;
 use forebay_core::transaction::Response;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -22,6 +25,7 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::runtime::cluster::{Partition, Transport};
 use crate::runtime::routing::Members;
+use crate::runtime::scheduler::{Job, JobSpec, Scheduler};
 use crate::runtime::{CallError, ClusterError, Reply, Request};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,6 +35,7 @@ const REMOTE_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Rows in one request.
 const ROWS_MAX: usize = 512;
+const ROWS_MIN: usize = 128;
 /// Their bytes, about.
 const BYTES_MAX: usize = 1 << 20;
 /// Failures in a row after which an operation gives up, so that its caller reads the configuration again.
@@ -67,6 +72,16 @@ impl Walk {
         Walk { at: key.to_vec(), after: key.to_vec() }
     }
 
+    /// A walk over this key and those after it.
+    pub(crate) fn starting_at(key: &[u8]) -> Walk {
+        let after = match key.split_last() {
+            Some((last @ 1.., rest)) => [rest, &[last - 1], &[u8::MAX; 8]].concat(),
+            Some((_, rest)) => rest.to_vec(),
+            None => Vec::new(),
+        };
+        Walk { at: key.to_vec(), after }
+    }
+
     /// All keys before this one were read.
     pub(crate) fn first_unread(&self) -> Vec<u8> {
         if self.at == self.after { [&self.at[..], &[0]].concat() } else { self.at.clone() }
@@ -93,6 +108,7 @@ impl Walk {
 pub(crate) struct Client {
     pub(crate) cluster: Rc<dyn Transport>,
     pub(crate) runtime: Rc<dyn Runtime>,
+    scheduler: Scheduler,
     routes: RefCell<Routes>,
     /// Of the groups that are addressed by id.
     pub(super) leaders: RefCell<BTreeMap<GroupId, SocketAddr>>,
@@ -104,12 +120,18 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(cluster: Rc<dyn Transport>, runtime: Rc<dyn Runtime>) -> Client {
         let (routes, leaders, turn) = Default::default();
-        Client { cluster, runtime, routes, leaders, turn, timeout: REQUEST_TIMEOUT }
+        let scheduler = cluster.scheduler();
+        Client { cluster, runtime, scheduler, routes, leaders, turn, timeout: REQUEST_TIMEOUT }
     }
 
     /// The same client with another timeout for each response.
     pub(crate) fn with_timeout(self, timeout: Duration) -> Client {
         Client { timeout, ..self }
+    }
+
+    /// Adds a job to the node's scheduler.
+    pub(crate) fn job(&self, spec: JobSpec) -> Job {
+        self.scheduler.job(&self.runtime, spec)
     }
 
     /// A client of another region.
@@ -126,6 +148,19 @@ impl Client {
             Reply::Change(reply) => Ok(reply),
             _ => Err(CallError::unexpected(shard).into()),
         }
+    }
+
+    /// Sends a request with a journal's cursor.
+    pub(crate) async fn read_journal(
+        &self,
+        shard: SocketAddr,
+        request: ChangeRequest,
+    ) -> std::result::Result<(JournalPage, ChangeReply), CallError> {
+        let Reply::Change(reply) = self.call_shard(shard, Request::Change(&request)).await? else {
+            return Err(CallError::unexpected(shard));
+        };
+        let page = reply.records.first().and_then(|json| from_json(json));
+        Ok((page.ok_or_else(|| CallError::unexpected(shard))?, reply))
     }
 
     /// Sends a step of a transaction's recovery. An error keeps the shard's code.
@@ -147,7 +182,8 @@ impl Client {
         let mut reply =
             self.call(partition.shard, ChangeRequest::Partition(partition.group, request)).await?;
         let now = reply.partitions.pop().ok_or(ClusterError::Stale)?;
-        Ok((reply, Partition::new(partition.shard, now)))
+        let now = Partition::new(partition.shard, now).numbered(reply.generation);
+        Ok((reply, now))
     }
 
     /// The partitions that a shard leads: of these tables, or with none, all that have a queue.
@@ -280,12 +316,27 @@ impl Client {
         self.store_in_order(table, rows, &|rows| PartitionRequest::Apply { rows }).await
     }
 
+    /// The same for several sequences. Those that begin in the same partition share their requests.
+    pub(crate) async fn apply_sequences(&self, table: u64, sequences: Vec<Rows>) -> Result<()> {
+        let mut by_group = BTreeMap::<u64, Rows>::new();
+        for rows in sequences {
+            let Some((key, _)) = rows.first() else { continue };
+            let group = self.route(table, key).await?.group;
+            by_group.entry(group).or_default().extend(rows);
+        }
+        join_all(by_group.values().map(|rows| self.apply_in_order(table, rows)))
+            .await
+            .into_iter()
+            .collect()
+    }
+
     async fn store_in_order(
         &self,
         table: u64,
         mut rows: &[(Vec<u8>, Vec<u8>)],
         request: &dyn Fn(Rows) -> PartitionRequest,
     ) -> Result<()> {
+        let mut rows_max = ROWS_MAX;
         while let Some((key, _)) = rows.first() {
             let request = |partition: &Partition| {
                 let mut bytes = 0;
@@ -294,16 +345,20 @@ impl Client {
                     bytes += key.len() + value.len();
                     has_space && partition.contains(key)
                 };
-                request(rows.iter().take(ROWS_MAX).take_while(fits).cloned().collect())
+                request(rows.iter().take(rows_max).take_while(fits).cloned().collect())
             };
             let (reply, _) = self.send((table, key), request).await?;
+            // A cold or throttled partition takes only the first rows, and the others would be sent again and again.
+            rows_max = (reply.count as usize).saturating_mul(2).clamp(ROWS_MIN, ROWS_MAX);
             rows = rows.get(reply.count as usize..).unwrap_or_default();
         }
         Ok(())
     }
 
     /// Stores rows in a derived table, in all its partitions at once.
-    pub(crate) async fn apply(&self, table: u64, rows: Rows) -> Result<()> {
+    pub(crate) async fn apply(&self, table: u64, mut rows: Rows) -> Result<()> {
+        // A split's parent may repeat old changes of a key in the same batch as its child's new ones.
+        rows.sort_by_key(|(_, row)| Row::parse(row).map(|it| it.version));
         self.store(table, rows, &|rows| PartitionRequest::Apply { rows }).await
     }
 
@@ -376,6 +431,7 @@ mod tests {
                     end: (slices < split_slices).then(|| vec![5]),
                     status: None,
                     is_heir: false,
+                    serial: 0,
                 };
                 let later =
                     (1..9).map(|key| (vec![key], Vec::new())).filter(|it| it.0 > walk.after);

@@ -10,6 +10,7 @@ use forebay_core::ids::ShardId;
 use forebay_core::message::PartitionQueue;
 use forebay_core::table::from_json;
 
+use super::scheduler::{Budget, JobKind, JobSpec, Scheduler, hashes};
 use super::{CallError, Reply, Request};
 
 /// The addresses of a cluster's shards, and pipelined links to them: real or simulated.
@@ -35,6 +36,11 @@ pub trait Transport {
         None
     }
 
+    /// The scheduler of this process's node. Without one, each client has its own.
+    fn scheduler(&self) -> Scheduler {
+        Scheduler::default()
+    }
+
     /// Sends one request to one shard, at most once. Callers set deadlines by dropping the future.
     fn call<'a>(
         &'a self,
@@ -54,17 +60,29 @@ pub(crate) struct Partition {
     pub(crate) end: Option<Vec<u8>>,
     pub(crate) status: Option<QueueStatus>,
     pub(crate) is_heir: bool,
+    /// A later report from the same shard has a higher one.
+    pub(crate) serial: u64,
 }
 
 impl Partition {
     pub(crate) fn new(shard: SocketAddr, reported: PartitionQueue) -> Partition {
         let PartitionQueue { table, table_name, group, first, end, status, is_heir } = reported;
         let status = status.and_then(|json| from_json(json.as_bytes()));
-        Partition { shard, table, table_name, group, first, end, status, is_heir }
+        Partition { shard, table, table_name, group, first, end, status, is_heir, serial: 0 }
+    }
+
+    pub(crate) fn numbered(self, serial: u64) -> Partition {
+        Partition { serial, ..self }
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.first[..] <= *key && self.end.as_ref().is_none_or(|end| *key < end[..])
+    }
+
+    /// A job for its keys, on its leader's budget.
+    pub(crate) fn job(&self, kind: JobKind) -> JobSpec {
+        let hashes = hashes(&self.first, self.end.as_deref());
+        JobSpec { hashes, ..JobSpec::new(kind, &self.table_name, Budget::Shard(self.shard)) }
     }
 
     /// Its configuration, if it is a base table's.

@@ -152,6 +152,7 @@ fn access_keys_are_polled_at_a_fixed_rate_and_kept_through_an_outage() {
             revision,
             age_millis: 0,
             keys: Some(keys),
+            remaining: None,
             drives_encrypted: revision == 2,
         });
         world.run_for(260 * MILLI);

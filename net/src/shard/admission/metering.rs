@@ -11,7 +11,7 @@
 //! charged for the new item only. If a later merge finds a larger old item, the difference is
 //! counted but not charged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::admission::{Admission, Capacity, Caps, Operation, Units, partition_weight};
 use forebay_core::global::item_of;
@@ -36,6 +36,8 @@ use crate::system::CapacityNotice;
 
 /// How often the shard recomputes its default shares from the partitions that it leads.
 const REFRESH_NANOS: u64 = Nanos::PER_SECOND / 4;
+/// Tables whose shares are refreshed in turn each time, besides those whose leadership has moved.
+const REFRESH_TABLES: usize = 64;
 
 /// All GAC servers count as lost after this long without a poll. Each polls at least once a
 /// second.
@@ -50,6 +52,10 @@ pub(in crate::shard) struct Metering {
     /// When a GAC server last polled this shard, if any has.
     gac_polled_at: Option<Nanos>,
     refresh_at: Nanos,
+    /// Where the next refresh continues.
+    refresh_from: TableId,
+    /// The tables whose leadership has moved since the last refresh.
+    moved: BTreeSet<TableId>,
     /// See [`Shard::set_start_allowance`](crate::shard::Shard::set_start_allowance).
     pub(in crate::shard) has_start_allowance: bool,
     pub(super) sample: Sample,
@@ -67,6 +73,8 @@ impl Metering {
             admission,
             capacities,
             gac_polled_at: None,
+            refresh_from: TableId(0),
+            moved: BTreeSet::new(),
             refresh_at: now,
             has_start_allowance: false,
             sample,
@@ -164,6 +172,12 @@ impl Metering {
         self.admission.set_limits(table, capacity, on_demand_max, parts, groups.now);
     }
 
+    /// Makes the next refresh update the shares of the group's table.
+    pub(in crate::shard) fn leadership_changed(&mut self, groups: &Groups, group: GroupOrdinal) {
+        self.moved
+            .extend(groups.tables.table_of(group).filter(|it| self.capacities.contains_key(it)));
+    }
+
     /// Periodic work: closes each second's statistics, and updates the default shares as
     /// leadership moves.
     pub(in crate::shard) fn refresh(&mut self, groups: &Groups, requests: &mut Requests) {
@@ -183,7 +197,12 @@ impl Metering {
             return;
         }
         self.refresh_at = groups.now + REFRESH_NANOS;
-        for (table, notice) in self.capacities.clone() {
+        let mut due = std::mem::take(&mut self.moved);
+        let mut next = self.capacities.range(self.refresh_from..).map(|(table, _)| *table);
+        due.extend(next.by_ref().take(REFRESH_TABLES));
+        self.refresh_from = next.next().unwrap_or(TableId(0));
+        for table in due {
+            let Some(&notice) = self.capacities.get(&table) else { continue };
             match groups.tables.get(table.0) {
                 Ok(_) => self.apply_capacity(groups, table, notice),
                 // The table was deleted, or has moved to other shards.

@@ -45,7 +45,11 @@ impl Control {
                     drives_encrypted: stored.drives_encrypted,
                     ..KeyList::since(revision, stored.revision, &stored.keys)
                 }),
-                Err(reason) => AdminAnswer::Refused(reason),
+                Err(_) => AdminAnswer::Keys(KeyList::without_secrets(
+                    revision,
+                    stored.revision,
+                    &stored.keys,
+                )),
             },
         };
         Ok(match self.leads_system(groups, requests)? {

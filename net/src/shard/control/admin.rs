@@ -168,6 +168,15 @@ impl Control {
                 return self.restore_command(groups, requests, caps, caller, *command);
             }
             AdminCommand::Backup(call) => return self.backup_call(groups, requests, caller, *call),
+            AdminCommand::Jobs => {
+                let busy = || {
+                    Refusal::constant(
+                        ErrorCode::Overloaded,
+                        "the jobs are being updated; try again",
+                    )
+                };
+                AdminAnswer::Jobs(groups.context.metrics.published_jobs().ok_or_else(busy)?)
+            }
             AdminCommand::Load => AdminAnswer::Load(metering.load(groups)),
             AdminCommand::Heat { table } => AdminAnswer::Heat(metering.table_heat(groups, &table)),
             AdminCommand::Describe => AdminAnswer::Node(Box::new(self.describe(groups))),
@@ -285,6 +294,7 @@ impl Control {
             knows: ClusterVersion::NEWEST,
             seen: groups.describe_seen(),
             began_alone: groups.began_alone(),
+            cluster_keys: self.system.encryption.keys.ids(),
         }
     }
 

@@ -1,9 +1,10 @@
 //! Handlers for commands about the cluster's archive, on the shard that leads the system group.
 
-use forebay_core::ids::TableId;
+use forebay_core::ids::{GroupId, TableId};
 use forebay_core::message::ErrorCode;
 use forebay_core::space::Claim;
 use forebay_core::table::TableSettings;
+use forebay_core::time::Nanos;
 
 use super::Control;
 use super::system_group::named;
@@ -15,7 +16,26 @@ use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::{Request, Then, Wait};
 
+/// How long [`ArchiveCommand::AwaitDeletion`] waits.
+const WATCH_NANOS: u64 = Nanos::PER_SECOND / 5;
+
 impl Control {
+    /// Ends the archiver's wait for a deletion, with an empty response. Returns when that is due otherwise.
+    pub(super) fn end_deletion_watch(
+        &mut self,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Option<Nanos> {
+        let (caller, known) = self.relay.deletion_watch.as_ref()?;
+        let due_at = caller.arrived_at + WATCH_NANOS;
+        if now < due_at && self.system.leader().is_some_and(|it| !it.has_other_deletion(known)) {
+            return Some(due_at);
+        }
+        requests.answer_admin(*caller, &AdminAnswer::Archive(Box::default()));
+        self.relay.deletion_watch = None;
+        None
+    }
+
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
     pub(super) fn archive_command(
         &mut self,
@@ -29,13 +49,20 @@ impl Control {
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
-        let (mut begun, mut definitions) = (Ok(()), Vec::new());
+        let (mut begun, mut definitions, mut successor) = (Ok(()), Vec::new(), None);
         match command {
             ArchiveCommand::Describe => lead.settle_encryption(now),
             ArchiveCommand::Report(report) => {
+                successor = lead.successor_with_key(&report);
                 begun = lead
                     .note_archiver(report, now)
                     .and_then(|()| lead.check_directories(now_micros))
+            }
+            ArchiveCommand::AwaitDeletion { known } => {
+                if let Some((earlier, _)) = self.relay.deletion_watch.replace((caller, known)) {
+                    requests.answer_admin(earlier, &AdminAnswer::Archive(Box::default()));
+                }
+                return Ok(Outcome::Done);
             }
             ArchiveCommand::Adopt { cluster_id } => begun = lead.adopt_folder(cluster_id),
             ArchiveCommand::Claim { .. } if lead.may_be_copy() => {
@@ -91,6 +118,10 @@ impl Control {
                 ..lead.archive_state(now)
             })),
         };
+        if let Some(successor) = successor {
+            // If that node has no member, or one that lags, a later report tries again.
+            let _ = groups.hand_over(GroupId::SYSTEM, successor, now);
+        }
         Ok(requests.answer_admin(caller, &answer))
     }
 }

@@ -4,7 +4,7 @@ use forebay_core::admission::Caps;
 use forebay_core::global::{Greeting, Members, OTHER_TABLE, ReplicaChange, Replicas};
 use forebay_core::ids::TableId;
 use forebay_core::item::ItemRef;
-use forebay_core::message::{CatalogRequest, ChangeReply, ErrorCode};
+use forebay_core::message::{CatalogRequest, ChangeReply, ErrorCode, JournalCursor, JournalPage};
 use forebay_core::table::{
     SETTINGS_BYTES_MAX, TableRecord, TableSettings, TableStatus, from_json, to_json,
 };
@@ -14,6 +14,7 @@ use super::system_group::check_name_is_free;
 use super::table_settings::{definition_of, partitions_for};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
+use crate::shard::items::deliver::may_wait;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::refusal::Refusal;
@@ -50,7 +51,9 @@ impl Control {
             CatalogRequest::Greet { to, definition } => {
                 greeting = greet(lead, caps, (certified.as_deref(), to), definition, asked_micros)?;
             }
-            CatalogRequest::Read { .. } | CatalogRequest::Exists { .. } => {}
+            CatalogRequest::Read { .. }
+            | CatalogRequest::Follow(_)
+            | CatalogRequest::Exists { .. } => {}
             CatalogRequest::Report { table, progress } => {
                 let progress = from_json(progress.as_bytes()).ok_or_else(|| {
                     Refusal::constant(ErrorCode::InvalidRequest, "the progress report is malformed")
@@ -75,6 +78,13 @@ impl Control {
             && known != reply.generation
         {
             read_page(lead, TableId(after), &mut reply);
+        }
+        if let CatalogRequest::Follow(cursor) = request {
+            let page = read_changes(lead, cursor, &mut reply.definitions);
+            if page.cursor == cursor && may_wait(groups, caller) {
+                return Ok(Outcome::Wait(Wait::Queues, None));
+            }
+            reply.records.push(to_json(&page).into_bytes());
         }
         if let CatalogRequest::Exists { table } = request {
             reply.count = lead.table(TableId(table)).is_some().into();
@@ -164,4 +174,24 @@ fn read_page(lead: &SystemState, mut after: TableId, reply: &mut ChangeReply) {
         (after, bytes) = (table, bytes + definition.len());
         reply.definitions.push(definition);
     }
+}
+
+fn read_changes(
+    lead: &SystemState,
+    cursor: JournalCursor,
+    definitions: &mut Vec<Vec<u8>>,
+) -> JournalPage {
+    let mut page = JournalPage { cursor, ..JournalPage::default() };
+    while !page.has_more
+        && let Some(table) = lead.journal().next(&mut page.cursor)
+    {
+        if lead.is_usable(table) {
+            definitions.push(definition_of(lead, table));
+        } else {
+            page.removed.push(table.0);
+        }
+        page.has_more = definitions.len() + page.removed.len() == PAGE_TABLES
+            || definitions.iter().map(Vec::len).sum::<usize>() >= PAGE_BYTES;
+    }
+    page
 }

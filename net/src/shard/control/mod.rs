@@ -163,6 +163,9 @@ impl Control {
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         let is_news = replication.topology().is_none_or(|known| **known != *topology);
         groups.store.holes.allow(topology.version >= ClusterVersion::MOVES);
+        if topology.version >= ClusterVersion::PAGES_V2 {
+            groups.store.pages.allow_version_2();
+        }
         if let Some(address) = topology.native(replication.me().peer) {
             groups.tables.publish_at(address);
         }

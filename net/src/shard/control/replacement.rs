@@ -171,7 +171,7 @@ impl Control {
         if now < self.replacement.holds_at {
             return;
         }
-        self.replacement.holds_at = now + HOLDS_NANOS;
+        self.replacement.holds_at = now + HOLDS_NANOS.max(groups.walk_pause_nanos());
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         let mut relics = replication.relics(now);
         // **Rule S3 (nobody is unknown).** Do not ask about a group that the system group has not

@@ -56,6 +56,8 @@ pub(in crate::shard) struct Relay {
     calls: VecDeque<Pending>,
     polls: VecDeque<Caller>,
     last_id: u64,
+    /// The node's archiver, and the deletions that it knows.
+    pub(super) deletion_watch: Option<(Caller, Vec<u64>)>,
     /// A call that needs an archive waits for the process to start the first one.
     pub(in crate::shard) archives_on_demand: bool,
 }
@@ -121,7 +123,7 @@ impl Control {
         if let Some(behind) = behind {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
-        let mut definition = None;
+        let (mut definition, lists_all) = (None, command == RestoreCommand::List);
         let table = match command {
             RestoreCommand::Create { table, bytes } => {
                 let id = self.create_closed(groups, requests, caps, &table, bytes)?;
@@ -132,6 +134,7 @@ impl Control {
                 requests.reply_description(groups, caller, &description);
                 return Ok(Outcome::Done);
             }
+            RestoreCommand::List => None,
             RestoreCommand::Poll => {
                 self.relay.polls.push_back(caller);
                 return Ok(Outcome::Done);
@@ -164,6 +167,9 @@ impl Control {
         };
         let jobs = match self.leads_system(groups, requests)? {
             (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
+            (lead, None) if lists_all => {
+                lead.restoring_tables().filter_map(|id| lead.job(id)).collect()
+            }
             (lead, None) => table.and_then(|table| lead.job(table)).into_iter().collect(),
         };
         let state =
@@ -214,9 +220,10 @@ impl Control {
         requests: &mut Requests,
         now: Nanos,
     ) -> Option<Nanos> {
+        let watch_at = self.end_deletion_watch(requests, now);
         let Relay { calls, polls, .. } = &mut self.relay;
         if calls.is_empty() && polls.is_empty() {
-            return None;
+            return watch_at;
         }
         let mut answer_poll = |poll: Caller, call| {
             // The jobs are only a hint: a worker claims one by storing it.
@@ -253,7 +260,11 @@ impl Control {
             requests.refuse(late.caller, &Refusal::constant(code, words));
         }
         let poll_at = polls.front().map(|poll| poll.arrived_at + POLL_NANOS);
-        poll_at.into_iter().chain(calls.front().map(|it| it.caller.arrived_at + CALL_NANOS)).min()
+        poll_at
+            .into_iter()
+            .chain(watch_at)
+            .chain(calls.front().map(|it| it.caller.arrived_at + CALL_NANOS))
+            .min()
     }
 }
 

@@ -12,10 +12,12 @@
 use std::collections::BTreeMap;
 
 use forebay_core::changes::Queue;
+use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::ids::GroupId;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
+use forebay_core::transaction::Inheritance;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Refused};
 use forebay_storage::tree::PageRef;
@@ -83,7 +85,17 @@ impl Groups {
         }
         let queue = self.queue(group).map(Queue::inheritance);
         let feed = self.led(group).and_then(|led| led.feed.inheritance());
-        let transactions = self.locks(group).and_then(|it| it.inheritance(self.unix_micros()));
+        let mut transactions = self.locks(group).and_then(|it| it.inheritance(self.unix_micros()));
+        // **Rule F6.** A stopped feed passes nothing on, so a timestamp in the future goes with the transactions' clock.
+        let last_micros = self.led(group).map_or(0, |led| led.feed.time_micros());
+        if feed.is_none()
+            && last_micros > self.unix_micros() + SKEW_MICROS_MAX
+            && self.cluster().is_none_or(|it| it.version() >= ClusterVersion::TRANSACTIONS)
+        {
+            let passed =
+                transactions.get_or_insert(Inheritance { floor_micros: 0, split_micros: 0 });
+            passed.split_micros = passed.split_micros.max(last_micros);
+        }
         // **Rule T11.** Locks are reserved rows, which would stay with the parent.
         let has_locks = self.locks(group).is_some_and(|it| it.count() > 0)
             && !planted::has(Flaw::SplitWithLocks);
@@ -162,7 +174,7 @@ impl Control {
             return Some(self.size_splits.look_at);
         }
         self.size_splits.look_at = now + LOOK_NANOS;
-        let checkpoint = groups.store.stats().checkpoint_number;
+        let checkpoint = groups.store.checkpointer.number();
         let places = groups.replication.as_deref().map_or(0, |replication| replication.places());
         let is_news =
             checkpoint != self.size_splits.checkpoint || !self.size_splits.pending.is_empty();

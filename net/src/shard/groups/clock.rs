@@ -21,6 +21,8 @@ pub(in crate::shard) struct Timekeeping {
     /// With the id of this boot, until the shard knows which nodes vote.
     last_run: Option<(LastRun, String)>,
     probe_at: Nanos,
+    /// When the timestamps of all logs are next compared with the clock.
+    walk_at: Nanos,
 }
 
 impl Groups {
@@ -33,6 +35,12 @@ impl Groups {
     pub(in crate::shard) fn expiry_micros(&self) -> u64 {
         let jump_millis = self.clock.wall.as_ref().map_or(0, WallClock::jump_millis);
         self.unix_micros().saturating_sub(jump_millis.unsigned_abs() * 1_000)
+    }
+
+    /// Whether the time is unconfirmed, or has jumped and may jump back.
+    pub(in crate::shard) fn doubts_clock(&self) -> bool {
+        let is_doubtful = |it: &WallClock| it.steady_zero_millis() == 0 || it.jump_millis() != 0;
+        self.clock.last_run.is_some() || self.clock.wall.as_ref().is_some_and(is_doubtful)
     }
 
     /// The nodes that may have a vote, including removed ones.
@@ -103,7 +111,7 @@ impl Groups {
         self.context.unix_millis_at_zero = wall.stamp_zero_millis();
     }
 
-    fn report_clock(&self) {
+    fn report_clock(&mut self) {
         let (Some(wall), metrics) = (&self.clock.wall, &self.context.metrics) else { return };
         // Sets a gauge. Returns its seconds if its condition has just begun.
         let begins = |gauge: &Gauge, millis: i64| {
@@ -131,6 +139,10 @@ impl Groups {
                  correct it within an hour: then TTL, streams and the archive's retention follow it"
             );
         }
+        if self.now < self.clock.walk_at {
+            return;
+        }
+        self.clock.walk_at = self.now + self.walk_pause_nanos();
         let newest = |group: &_| {
             let queue_micros = self.queue(*group).map_or(0, |queue| queue.next_time(0));
             Some(self.led(*group)?.feed.time_micros().max(queue_micros))

@@ -16,12 +16,13 @@ use forebay_storage::tree::PageRef;
 
 use super::contention::Contention;
 use super::queues::LedQueue;
+use super::trims::Trimming;
 use super::{Groups, Mark, Proposal, Term};
 use crate::shard::items::read::damaged;
 use crate::shard::request::refusal::Refusal;
 
-/// A full disk lowers a feed's budget to this part.
-const FULL_DISK_BUDGET_PART: u64 = 16;
+/// A full disk lowers a feed's budget to this part. The shared rows that the archive holds never exceed it.
+pub(super) const FULL_DISK_BUDGET_PART: u64 = 16;
 
 /// Why a write is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +47,7 @@ pub(in crate::shard) struct Led {
     pub(super) recording_since: Nanos,
     /// None until it is [loaded](Groups::load_queue).
     pub(in crate::shard) queue: Option<LedQueue>,
+    pub(super) trimming: Trimming,
     pub(in crate::shard) locks: Locks,
     pub(in crate::shard) contention: Contention,
 }
@@ -63,6 +65,13 @@ pub(in crate::shard) enum Unread {
     /// This page has to be read first.
     Wait(PageRef),
     Damaged,
+}
+
+impl From<RangeEnd> for Unread {
+    /// Of a read that has failed.
+    fn from(end: RangeEnd) -> Unread {
+        if let RangeEnd::Wait(page) = end { Unread::Wait(page) } else { Unread::Damaged }
+    }
 }
 
 impl Groups {
@@ -119,6 +128,7 @@ impl Groups {
                 feed,
                 begun_slot,
                 queue,
+                trimming: Trimming::default(),
                 locks,
                 contention,
             },
@@ -141,7 +151,12 @@ impl Groups {
         if !self.store.has_records(group) {
             return Ok(Feed::default());
         }
-        let head = self.head_at(group, u64::MAX)?.unwrap_or_default();
+        let head = self.store.change_log(group).head_at(u64::MAX)?.unwrap_or_default();
+        // Shared positions must not fall, even if `forebay recover` has taken the archive's last rows.
+        let head = Head {
+            position: head.position.max(self.store.change_log(group).tail()?.shared_position),
+            ..head
+        };
         let is_unused = head == Head::default() && self.has_other_rows(group, has_transactions)?;
         match self.store.get(group, &rows::state_key(self.store.groups.id(group))) {
             Read::Item(state) => {
@@ -153,7 +168,7 @@ impl Groups {
             Read::Absent if is_unused => Ok(Feed::default()),
             Read::Absent => {
                 let mut trimmed = head;
-                let end = self.store.records(group, 0, false, &mut |first| {
+                let end = self.store.change_log(group).records(0, &mut |first| {
                     let offset_bytes = first.head().offset_bytes - first.bytes().len() as u64;
                     trimmed = Head { position: first.position() - 1, offset_bytes, ..head };
                     Visit::Stop
@@ -173,22 +188,18 @@ impl Groups {
         Ok(!inherits && (has_transactions || self.place_at(group, u64::MAX)?.is_some()))
     }
 
-    /// The head at the last applied record up to `position`, unless all those are trimmed.
-    pub(in crate::shard) fn head_at(
-        &mut self,
-        group: GroupOrdinal,
-        position: u64,
-    ) -> Result<Option<Head>, Unread> {
-        let mut head = None;
-        let end = self.store.records(group, position.min(u64::MAX - 1), true, &mut |record| {
-            head = Some(record.head());
-            Visit::Stop
-        });
-        read(end).map(|()| head)
-    }
-
     /// Like [`Groups::propose`], for a group that [may have a feed](Groups::has_feed).
     pub(in crate::shard) fn propose_with_feed(
+        &mut self,
+        group: GroupOrdinal,
+        write: Write<'_>,
+        cause: Cause,
+    ) -> Result<Option<Mark>, Refusal> {
+        let mark = self.propose_with_records(group, write, cause)?;
+        Ok(mark.inspect(|mark| self.note_for_sweeps(write, *mark)))
+    }
+
+    fn propose_with_records(
         &mut self,
         group: GroupOrdinal,
         write: Write<'_>,
@@ -311,6 +322,7 @@ impl Groups {
         if let Ok(Some(mark)) = proposed {
             assert_eq!(mark, Mark::Slot(group, slot, self.term(group)), "a record names its slot");
             self.feeds.led.get_mut(&group).expect("it is loaded").feed.proposed(record);
+            self.feed_news.note(group, self.now);
         }
         self.feeds.record = bytes;
         proposed
@@ -328,6 +340,7 @@ impl Groups {
         for group in groups {
             if let Some((queue, _)) = self.queue_mut(group) {
                 queue.drop_cursors(FULL_DISK_BUDGET_PART);
+                self.tidy_soon(group);
             }
             let status = self.leads(group).then(|| self.led(group)?.feed.status()).flatten();
             if status.is_some_and(|it| {

@@ -148,7 +148,7 @@ impl Groups {
 
     /// The loaded locks of the partitions that have served transactions, by group.
     pub(in crate::shard) fn used_locks(&self) -> impl Iterator<Item = (GroupOrdinal, &Locks)> {
-        let loaded = self.feeds.led.keys().filter_map(|group| Some((*group, self.locks(*group)?)));
-        loaded.filter(|(_, locks)| locks.is_used())
+        let used = self.feeds.led.iter().filter(|(_, led)| led.locks.is_used());
+        used.filter_map(|(group, _)| Some((*group, self.locks(*group)?)))
     }
 }

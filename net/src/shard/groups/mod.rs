@@ -10,8 +10,10 @@
 //! ```
 //!
 //! [`tables`] maps keys to groups, and [`siblings`] to other shards of the node.
-//! [`feeds`] and [`queues`] add records to writes, [`locks`] keeps them off the keys of transactions, and
+//! [`feeds`] and [`queues`] add records to writes, and [`trims`] deletes them.
+//! [`locks`] keeps writes off the keys of transactions, and
 //! [`retired`] off deleted tables; [`space`] handles full disks, and [`divergence`] logs replicas that disagree.
+//! [`watch`] notifies the services of changed queues.
 
 mod clock;
 mod contention;
@@ -19,11 +21,15 @@ mod divergence;
 pub(super) mod feeds;
 pub(super) mod holds;
 pub(super) mod locks;
+mod news;
 pub(super) mod queues;
 mod retired;
 pub(super) mod siblings;
 mod space;
+pub(super) mod sweepers;
 pub(super) mod tables;
+mod trims;
+pub(super) mod watch;
 
 use forebay_core::entry::Write;
 use forebay_core::ids::{GroupId, Slot};
@@ -91,8 +97,11 @@ pub(super) struct Groups {
     pub(super) tables: Tables,
     pub(super) feeds: Feeds,
     pub(super) queues: Queues,
+    pub(super) watch: watch::Watch,
+    pub(super) sweepers: sweepers::Sweepers,
     pub(super) lock_waits: LockWaits,
     pub(super) holds: holds::Holds,
+    pub(super) feed_news: news::FeedNews,
     clock: clock::Timekeeping,
     /// Each group's current term, by ordinal.
     terms: Vec<Term>,
@@ -108,19 +117,23 @@ impl Groups {
         let replication = context.cluster.is_none().then(|| {
             store.groups.set_standalone();
             store.holes.allow(true);
+            store.pages.allow_version_2();
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });
         let (tables, feeds, queues, lock_waits, terms, new_children) = Default::default();
         Groups {
+            watch: watch::Watch::new(context.random_seed ^ now.0),
             context,
             store,
             replication,
             tables,
             feeds,
             queues,
+            sweepers: sweepers::Sweepers::default(),
             lock_waits,
             holds: holds::Holds::default(),
+            feed_news: news::FeedNews::default(),
             clock: clock::Timekeeping::default(),
             terms,
             new_children,
@@ -195,7 +208,7 @@ impl Groups {
     }
 
     /// Like [`Groups::propose`], for a reserved row, which gets no record.
-    pub(super) fn propose_row(
+    pub(in crate::shard) fn propose_row(
         &mut self,
         group: GroupOrdinal,
         key: &[u8],
@@ -259,6 +272,8 @@ impl Groups {
     /// Ends the current term, so that its marks are never reached.
     pub(super) fn end_term(&mut self, group: GroupOrdinal) {
         self.forget_feed(group);
+        self.report_status(group);
+        self.feed_news.note_loss(self.now);
         let index = group.0 as usize;
         if self.terms.len() <= index {
             self.terms.resize(index + 1, Term::default());

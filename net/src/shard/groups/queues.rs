@@ -3,9 +3,10 @@
 //! No write is proposed before the leader has loaded the queue (**Rule F3**). The
 //! [handlers](crate::shard::items::queue) serve pumps and the coordinator.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use forebay_core::changes::{Change, Config, LAG_THROTTLE, Place, Queue, Record, State};
+use forebay_core::changes::check::Order;
+use forebay_core::changes::{Change, Config, Place, Queue, Record, State, Tail};
 use forebay_core::derived::index::check_item;
 use forebay_core::entry::Write;
 use forebay_core::feed::rows;
@@ -15,11 +16,11 @@ use forebay_core::message::{ErrorCode, IndexUnits};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::table::from_json;
 use forebay_core::time::Nanos;
-use forebay_storage::store::{Current, GroupOrdinal, Read, Visit};
+use forebay_storage::store::{Current, GroupOrdinal, Read};
 use forebay_storage::tree::PageRef;
 use serde::de::DeserializeOwned;
 
-use super::feeds::{Cause, Unread, read};
+use super::feeds::{Cause, FULL_DISK_BUDGET_PART, Unread};
 use super::{Groups, Mark, Proposal};
 use crate::replication::PeerLoad;
 use crate::shard::items::read::damaged;
@@ -30,9 +31,9 @@ use crate::shard::request::waiting::Wait;
 /// A partition's queue, as its leader has proposed it.
 #[derive(Debug)]
 pub(in crate::shard) enum LedQueue {
-    /// It has no configuration. `forebay recover` leaves the records after `trimmed`, up to `head`.
+    /// It has no configuration. `forebay recover` leaves the records after `trimmed`, up to `tail`.
     /// If it `is_held`, it takes no writes, which would miss its stream and the other regions.
-    Blank { trimmed: Place, head: Place, is_held: bool },
+    Blank { trimmed: Place, tail: Tail, is_held: bool },
     /// A split's child that has not found its parent's configuration. It takes no writes.
     Heir,
     /// `is_watched`: a pump has read everything, and wants to hear of the next record.
@@ -49,12 +50,14 @@ pub(in crate::shard) struct Queues {
     versioned: Vec<u8>,
     /// The page with the old image that the last write lacked; see [`Groups::stall`].
     pub(super) missing_page: Option<PageRef>,
+    /// When each group's log is [tidied](Groups::tidy_soon) next, in that order.
+    pub(super) untidy: VecDeque<(Nanos, GroupOrdinal)>,
+    /// The orders of verifications, by group id and target, each with the time at which it lapses.
+    pub(in crate::shard) checks: BTreeMap<(u64, u64), (Order, Nanos)>,
     /// Groups that have just become leaders here.
     pub(in crate::shard) unloaded: Vec<GroupOrdinal>,
-    /// The queues that the next watch lists.
+    /// The groups whose status the [followers](super::watch) get at once.
     pub(in crate::shard) stirred: BTreeSet<GroupOrdinal>,
-    /// Where that watch starts.
-    pub(in crate::shard) watch_from: GroupOrdinal,
     /// A request that waits for the queues may be able to go on.
     pub(in crate::shard) has_news: bool,
     /// When those requests run again in any case.
@@ -113,6 +116,12 @@ impl Groups {
         let loaded = match self.led(group).and_then(|led| led.queue.as_ref()) {
             None => self.stored_queue(group).map(|queue| self.set_queue(group, queue)),
             Some(LedQueue::Heir) => Ok(()),
+            Some(LedQueue::Running { queue, .. })
+                if !queue.is_upgraded() && self.has_change_log() =>
+            {
+                self.queue_mut(group).expect("it runs").0.upgrade();
+                return Ok(true);
+            }
             Some(_) => return Ok(true),
         };
         match loaded.and_then(|()| self.parents_config(group)) {
@@ -126,13 +135,20 @@ impl Groups {
         }
     }
 
-    fn set_queue(&mut self, group: GroupOrdinal, queue: LedQueue) {
+    fn set_queue(&mut self, group: GroupOrdinal, mut queue: LedQueue) {
+        self.check_sweep_soon(group);
+        if let LedQueue::Running { queue, .. } = &mut queue
+            && self.has_change_log()
+        {
+            queue.upgrade();
+        }
         self.queues.stirred.insert(group);
         self.queues.has_news = true;
         self.led_mut(group).expect("the feed is loaded").queue = Some(queue);
+        self.tidy_soon(group);
     }
 
-    fn stored_json<T: DeserializeOwned>(
+    pub(in crate::shard) fn stored_json<T: DeserializeOwned>(
         &self,
         group: GroupOrdinal,
         key: &[u8],
@@ -147,11 +163,11 @@ impl Groups {
 
     fn stored_queue(&mut self, group: GroupOrdinal) -> Result<LedQueue, Unread> {
         let id = self.store.groups.id(group);
-        let head = self.place_at(group, u64::MAX)?.unwrap_or_default();
+        let tail = self.store.change_log(group).tail()?;
         let state = self.stored_json::<State>(group, &rows::queue_state_key(id))?;
         let config = self.stored_json::<Config>(group, &rows::config_key(id))?;
         if let Some((state, config)) = state.zip(config) {
-            let queue = Box::new(Queue::new(id.0, head, state, config));
+            let queue = Box::new(Queue::resume(id.0, tail, state, config));
             return Ok(LedQueue::Running { queue, is_watched: true });
         }
         let inherits =
@@ -159,18 +175,16 @@ impl Groups {
         if inherits && matches!(self.store.get(group, &rows::queue_state_key(id)), Read::Absent) {
             return Ok(LedQueue::Heir);
         }
-        let mut trimmed = head;
-        read(self.store.queued(group, 0, false, &mut |first| {
-            let Place { position, offset_bytes, .. } = first.place();
-            let offset_bytes = offset_bytes - first.bytes().len() as u64;
-            trimmed = Place { position: position - 1, time_micros: 0, offset_bytes };
-            Visit::Stop
-        }))?;
+        let trimmed = self
+            .store
+            .change_log(group)
+            .first_queued(0, false, |first| first.start())?
+            .unwrap_or(tail.place);
         let is_held = matches!(
             self.store.get(group, &rows::config_key(id)),
             Read::Item(rows::CONFIG_AWAITED)
         ) && !planted::has(Flaw::WriteUnconfigured);
-        Ok(LedQueue::Blank { trimmed, head, is_held })
+        Ok(LedQueue::Blank { trimmed, tail, is_held })
     }
 
     /// For an heir: the configuration that the parent's replica on this shard has applied, if that will do.
@@ -192,12 +206,7 @@ impl Groups {
         group: GroupOrdinal,
         position: u64,
     ) -> Result<Option<Place>, Unread> {
-        let mut place = None;
-        let end = self.store.queued(group, position, true, &mut |record| {
-            place = Some(record.place());
-            Visit::Stop
-        });
-        read(end).map(|()| place)
+        Ok(self.store.change_log(group).first_queued(position, true, |record| record.place())?)
     }
 
     /// Logs a configuration for a loaded queue, if it is news. None if that has to wait.
@@ -220,9 +229,13 @@ impl Groups {
                         queue.configure(&config, epoch, now, to)
                     });
                 }
-                (Some(&LedQueue::Blank { trimmed, head, .. }), _) => {
-                    let queue =
-                        Queue::new(id, head, State { trimmed, ..State::default() }, config.clone());
+                (Some(&LedQueue::Blank { trimmed, tail, .. }), _) => {
+                    let queue = Queue::resume(
+                        id,
+                        tail,
+                        State { trimmed, ..State::default() },
+                        config.clone(),
+                    );
                     let record = queue.configure(config, epoch, now_micros, &mut bytes);
                     (queue, record)
                 }
@@ -302,10 +315,11 @@ impl Groups {
                 "the partition was recovered, and waits for its table's definition",
                 100 * Nanos::PER_MILLI,
             ),
-            Some(LedQueue::Running { queue, .. })
-                if queues_changes(queue) && !queue.admits_change(self.unix_micros()) =>
-            {
-                (LAG_THROTTLE, 50 * Nanos::PER_MILLI)
+            Some(LedQueue::Running { queue, .. }) if queues_changes(queue) => {
+                let Some(consumer) = queue.throttled_by(self.unix_micros()) else { return Ok(()) };
+                let refusal =
+                    Refusal::new(ErrorCode::Overloaded, consumer.throttle_message(queue.config()));
+                return Err(refusal.retry_after(50 * Nanos::PER_MILLI));
             }
             _ => return Ok(()),
         };
@@ -441,11 +455,15 @@ impl Groups {
         } else {
             None
         };
+        // On a full disk, a delete's old image must not wait for the archive.
+        let may_share = archived.is_some() && !self.is_disk_full(group);
+        let held_bytes_max = may_share.then(|| feed.budget_bytes() / FULL_DISK_BUDGET_PART);
         let proposed = self.log_queued(group, |queue, _, to| {
-            queue.change(Change { archived, ..change }, time_micros, to)
+            queue.change_sharing(Change { archived, ..change }, held_bytes_max, time_micros, to)
         });
         if let (Ok(Some(_)), Some(archived)) = (&proposed, archived) {
             self.led_mut(group).expect("it is loaded").feed.proposed(archived);
+            self.feed_news.note(group, self.now);
         }
         self.feeds.record = bytes;
         proposed
@@ -459,20 +477,7 @@ impl Groups {
         }
     }
 
-    /// Notes that a watched queue may have new records.
-    #[inline]
-    pub(in crate::shard) fn stir(&mut self, group: GroupOrdinal) {
-        if !self.feeds.led.is_empty()
-            && let Some((queue, is_watched)) = self.queue_mut(group)
-            && queue.due() > queue.delivered().position
-            && std::mem::take(is_watched)
-        {
-            self.queues.stirred.insert(group);
-            self.queues.has_news = true;
-        }
-    }
-
-    fn may_have_queue(&self, group: GroupOrdinal) -> bool {
+    pub(super) fn may_have_queue(&self, group: GroupOrdinal) -> bool {
         let config = || self.store.get(group, &rows::config_key(self.store.groups.id(group)));
         let inherits =
             self.store.groups.lineage(group).is_some_and(|it| it.inherited_queue().is_some());

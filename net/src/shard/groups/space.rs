@@ -94,6 +94,7 @@ impl Groups {
             && queue.config().base().is_some_and(|base| base.queues_changes())
         {
             queue.drop_cursors(CURSOR_LIMIT_PART);
+            self.tidy_soon(group);
         } else if self.led(group).is_some_and(|led| led.feed.is_running()) {
             // Deletes need no records from here on. The archive still gets the backlog.
             let _ = self.log_control(group, [], |feed, range| {

@@ -171,6 +171,8 @@ pub(in crate::shard) struct Tables {
     /// None until the shard knows its address in a cluster.
     publisher: Option<Arc<Publisher>>,
     unpublished: VecDeque<Change>,
+    /// The groups that may have left since the [journal](super::watch) was updated.
+    pub(super) withdrawn: BTreeSet<GroupOrdinal>,
 }
 
 impl Tables {
@@ -202,6 +204,7 @@ impl Tables {
     }
 
     fn withdraw(&mut self, group: GroupOrdinal) {
+        self.withdrawn.insert(group);
         let listed = self.by_group.get(&group).filter(|_| self.publisher.is_some());
         self.unpublished.extend(listed.map(|(id, first)| Change::Remove(*id, first.clone())));
     }

@@ -4,9 +4,7 @@ use std::ops::Bound;
 
 use forebay_core::clock::FUTURE_MICROS_MAX;
 use forebay_core::entry::Write;
-use forebay_core::feed::{
-    Base, Feed, FeedStatus, Head, StopReason, TRIM_ROWS_MAX, push_record, rows,
-};
+use forebay_core::feed::{Base, Feed, FeedStatus, StopReason, push_record, rows};
 use forebay_core::ids::GroupId;
 use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest, PartitionFeed};
 use forebay_core::paxos::MemberRole;
@@ -72,6 +70,7 @@ pub(in crate::shard) fn handle(
             reply.partitions = page;
             reply.records.extend(next.into_iter().flat_map(u64::to_le_bytes));
         }
+        FeedRequest::Survey { scope, from } => super::survey::page(groups, scope, from, &mut reply),
         FeedRequest::Read { group, position, bytes_max } => {
             let group = partition(groups, group)?;
             groups.readable_as(group, Consistency::Within { millis: 0 })?;
@@ -160,7 +159,7 @@ fn read(
     bytes_max: usize,
     to: &mut Vec<u8>,
 ) -> RangeEnd {
-    let end = groups.store.records(group, position, false, &mut |record| {
+    let end = groups.store.change_log(group).records(position, &mut |record| {
         if record.position() != position {
             return Visit::Stop;
         }
@@ -256,24 +255,32 @@ fn advance(
     group: GroupOrdinal,
     cursor: u64,
 ) -> Result<Option<Mark>, NotLogged> {
-    let mut last = trim(groups, group, cursor)?;
-    for _ in 1..TRIM_RECORDS_MAX {
-        let status = groups.led(group).and_then(|led| led.feed.status());
-        match status.is_some_and(|status| status.is_trim_due()).then(|| trim(groups, group, cursor))
-        {
-            Some(Ok(Some(mark))) => last = Some(mark),
-            _ => break,
+    let mut last = None;
+    for _ in 0..TRIM_RECORDS_MAX {
+        match trim(groups, group, cursor) {
+            Ok(Some(mark)) => last = Some(mark),
+            Err(reason) if last.is_none() => return Err(reason),
+            Ok(None) | Err(_) => break,
+        }
+        if !groups.led(group).and_then(|led| led.feed.status()).is_some_and(|it| it.is_trim_due()) {
+            break;
         }
     }
-    Ok(last)
+    groups.trim_delivered(group);
+    Ok(last.or(Some(groups.last_mark(group))))
 }
 
+/// None if the record would change nothing.
 fn trim(groups: &mut Groups, group: GroupOrdinal, cursor: u64) -> Result<Option<Mark>, NotLogged> {
-    let position =
-        groups.led(group).expect("it is loaded").feed.next_trimmed(cursor, TRIM_ROWS_MAX);
-    let offset_bytes = groups.head_at(group, position)?.map_or(0, |head| head.offset_bytes);
-    let trimmed = Head { position, offset_bytes, ..Head::default() };
-    Ok(groups.log_control(group, [], |feed, range| feed.advance(range, cursor, trimmed))?)
+    let trimmed = groups.end_of_feed_trim(group, cursor)?;
+    let state = groups.led(group).and_then(|led| led.feed.status()).expect("a run has begun").state;
+    if trimmed.position == state.trimmed && cursor <= state.cursor {
+        return Ok(None);
+    }
+    groups
+        .log_control(group, [], |feed, range| feed.advance(range, cursor, trimmed))?
+        .map(Some)
+        .ok_or(STALLED)
 }
 
 /// Proposes the next slice of the base.

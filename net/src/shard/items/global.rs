@@ -1,6 +1,6 @@
 //! Handlers for [the requests of global tables](GlobalRequest).
 
-use forebay_core::changes::{Body, TRIM_ROWS_MAX};
+use forebay_core::changes::Body;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
 use forebay_core::global::{Content, Resync, Versioned};
@@ -11,7 +11,8 @@ use forebay_storage::store::{Current, GroupOrdinal, Visit};
 
 use super::Items;
 use super::feed::{NotLogged, STALLED, unfit};
-use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, slice, store_rows, tidy, version};
+use super::queue::{READ_BYTES_MAX, ROWS_MAX, check_key, store_rows, version};
+use super::sweep::slice;
 use crate::shard::Caller;
 use crate::shard::admission::cost::{RequestCost, Target};
 use crate::shard::groups::Groups;
@@ -40,6 +41,7 @@ impl Items {
             }
             GlobalRequest::Copied { peer, copy, up_to } => {
                 groups.queue_mut(group).expect("it runs").0.note_copied(peer, copy, up_to);
+                groups.tidy_soon(group);
                 Ok(())
             }
             GlobalRequest::Replicate { peer, rows } => {
@@ -55,7 +57,8 @@ impl Items {
             }
             GlobalRequest::Hashes { after } => {
                 reply.version = version(groups, group)?;
-                reply.next = slice(groups, group, &after, |key, value| {
+                reply.next = slice(groups, caller, group, &after, |key, value| {
+                    reply.count += (key.len() + value.len()) as u64;
                     let (value, mut hashed) = (Versioned::of(value), Vec::new());
                     let hash = value.item().map(|item| Digest::of(key, item).to_bytes());
                     let content = hash.as_ref().map_or(value.content, |hash| Content::Item(hash));
@@ -129,8 +132,7 @@ fn ship(
     let cursor = groups.queue(group).and_then(|queue| queue.state().cursors.get(&peer));
     let Some(delivered) = cursor.and_then(|it| it.delivered) else { return Ok(()) };
     let (mut records, mut bytes) = (0, 0);
-    let end = groups.store.queued(
-        group,
+    let end = groups.store.change_log(group).queued(
         after.max(delivered.position).saturating_add(1),
         false,
         &mut |record| {
@@ -148,6 +150,6 @@ fn ship(
         read(end)?;
         *groups.queue_mut(group).expect("it runs").1 = true;
     }
-    tidy(groups, group, TRIM_ROWS_MAX);
+    groups.trim_delivered(group);
     Ok(())
 }

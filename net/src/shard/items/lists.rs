@@ -1,5 +1,7 @@
 //! Lists the partitions that this shard leads, in pages by group id (**Rule (bounded messages)**).
 
+use std::collections::BTreeSet;
+
 use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{ErrorCode, PartitionFeed, PartitionQueue};
 use forebay_core::planted::{self, Flaw};
@@ -11,7 +13,7 @@ use crate::shard::request::refusal::Refusal;
 use crate::shard::request::regions::is_shared;
 
 /// A page ends with the partition that reaches this size.
-const PAGE_BYTES: usize = 256 << 10;
+pub(super) const PAGE_BYTES: usize = 256 << 10;
 /// The size of a partition's entry without its strings and keys, about.
 const ENTRY_BYTES: usize = 256;
 
@@ -26,8 +28,9 @@ fn walk(
     from: Option<u64>,
     mut visit: impl FnMut(&mut Groups, GroupOrdinal) -> usize,
 ) -> Result<Option<u64>, Refusal> {
-    let is_listed = |id: u64| tables.is_empty() || tables.binary_search(&id).is_ok();
-    let listed = groups.tables.iter().filter(|table| is_listed(table.description.id.0));
+    let named =
+        BTreeSet::from_iter(tables).into_iter().filter_map(|id| groups.tables.get(*id).ok());
+    let listed = named.chain(groups.tables.iter().take_while(|_| tables.is_empty()));
     let mut led: Vec<(u64, GroupOrdinal)> = listed
         .flat_map(|table| table.partitions())
         .map(|(group, _)| (groups.store.groups.id(group).0, group))
@@ -64,7 +67,7 @@ pub(super) fn feeds(
     Ok((page, next))
 }
 
-/// One that is still being loaded is in the next list. Listing all queues also does their periodic work.
+/// One that is still being loaded is in the next list.
 /// Another `region` sees only the tables that it has a replica of.
 pub(super) fn queues(
     groups: &mut Groups,
@@ -80,39 +83,20 @@ pub(super) fn queues(
         if region.is_some_and(|region| !is_shared(groups, group, region)) {
             return 0;
         }
-        if tables.is_empty() {
-            if groups.queue(group).is_none() || groups.tables.is_retired(group) {
-                return 0;
-            }
-            queue::tidy(groups, group, 1);
+        if tables.is_empty() && (groups.queue(group).is_none() || groups.tables.is_retired(group)) {
+            return 0;
         }
         push_queue(groups, group, &mut page)
     })?;
     Ok((page, next))
 }
 
-/// Takes a page of the watched queues that have new records. It continues after the last page, so that busy queues
-/// cannot hide the others.
-pub(super) fn stirred(groups: &mut Groups) -> Vec<PartitionQueue> {
-    let (mut page, mut bytes) = (Vec::new(), 0);
-    let mut from = std::mem::take(&mut groups.queues.watch_from);
-    loop {
-        let stirred = &mut groups.queues.stirred;
-        let Some(&group) = stirred.range(from..).next().or(stirred.first()) else { return page };
-        if bytes >= PAGE_BYTES {
-            groups.queues.watch_from = group;
-            return page;
-        }
-        stirred.remove(&group);
-        from = group;
-        if groups.leads(group) && groups.queue(group).is_some() {
-            bytes += push_queue(groups, group, &mut page);
-        }
-    }
-}
-
 /// Returns the bytes that it has added.
-fn push_queue(groups: &Groups, group: GroupOrdinal, page: &mut Vec<PartitionQueue>) -> usize {
+pub(super) fn push_queue(
+    groups: &Groups,
+    group: GroupOrdinal,
+    page: &mut Vec<PartitionQueue>,
+) -> usize {
     let Some(entry) = queue::describe(groups, group) else { return 0 };
     let key_bytes = entry.first.len() + entry.end.as_ref().map_or(0, Vec::len);
     let text_bytes = entry.table_name.len() + entry.status.as_ref().map_or(0, String::len);

@@ -7,7 +7,11 @@
 //! | [`coalesce`] | Gets that arrive together |
 //! | [`query`] | Query, Scan |
 //! | [`feed`] | a pump's requests about change feeds |
+//! | [`survey`] | the feeds that have changed, and those that are idle |
 //! | [`queue`] | requests about change queues and derived tables |
+//! | [`sweep`] | slices of a partition, and the deletion of expired rows |
+//! | [`check`] | orders and findings of verifications |
+//! | [`deliver`] | following the queues, and reading their records |
 //! | [`lists`] | the pages of both kinds of lists |
 //! | [`restore`] | loads a restored table |
 //! | [`transact`] | the steps of transactions |
@@ -15,7 +19,9 @@
 //! Each handler finds the key's group, does what it can without waiting, and returns the rest as an
 //! [`Outcome`](crate::shard::request::dispatch::Outcome).
 
+mod check;
 mod coalesce;
+pub(super) mod deliver;
 pub(super) mod feed;
 mod global;
 mod lists;
@@ -24,6 +30,8 @@ pub(super) mod queue;
 pub(super) mod read;
 pub(super) mod restore;
 mod slices;
+pub(super) mod survey;
+mod sweep;
 pub(super) mod transact;
 pub(super) mod write;
 

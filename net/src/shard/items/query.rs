@@ -15,9 +15,8 @@
 //! page ends at a boundary and the range does not, the response says where to continue. Each item
 //! is therefore returned once, even while partitions split.
 
-use std::ops::Bound;
-
 use forebay_core::admission::Units;
+use forebay_core::changes::Consumer;
 use forebay_core::derived::{self, Row};
 use forebay_core::digest::Digest;
 use forebay_core::expression::work::{Evaluation, pass_steps};
@@ -33,7 +32,7 @@ use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;
 use forebay_core::table::KeyType;
 use forebay_core::time::Nanos;
-use forebay_storage::store::{GroupOrdinal, GroupStats, RangeEnd, Visit};
+use forebay_storage::store::{GroupOrdinal, GroupStats, LongReads, RangeEnd, Visit};
 use rkyv::option::ArchivedOption;
 
 use super::read::{Consistency, check_projection, damaged};
@@ -49,7 +48,7 @@ use crate::shard::request::waiting::Wait;
 
 /// Builders kept for the next Query or Scan.
 const PAGES_KEPT: usize = 16;
-/// A page ends early after so many tombstones, so that the turn stays short.
+/// A page ends early after so many tombstones, so that the turn stays short. Later reads skip them.
 const TOMBSTONES_MAX: u32 = 4_096;
 /// How long a read waits for a partition's indexes.
 const DELIVERY_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
@@ -153,8 +152,13 @@ impl PageBuilder {
         self.items.extend_from_slice(item);
     }
 
-    /// Whether the group's derived tables have the writes that it had proposed when the read first asked.
-    fn is_delivered(&mut self, groups: &mut Groups, group: GroupOrdinal) -> Result<bool, Refusal> {
+    /// Whether the barrier's consumer has the writes that the group had proposed when the read first asked.
+    fn is_delivered(
+        &mut self,
+        groups: &mut Groups,
+        group: GroupOrdinal,
+        is_query: bool,
+    ) -> Result<bool, Refusal> {
         if groups.has_feed(group) && !groups.load_queue(group)? {
             return Ok(false);
         }
@@ -163,7 +167,13 @@ impl PageBuilder {
         // A new leader's queue can end before a position that the last one had proposed.
         let position = awaited.map_or(u64::MAX, |(_, position)| position).min(queue.due());
         self.awaited = Some((group, position));
-        Ok(queue.delivered().position >= position || planted::has(Flaw::SkipBarrier))
+        // Released clients name no consumer, but their Query can only be for a local index.
+        let number = if is_query {
+            Consumer::LocalIndexes.barrier_number()
+        } else {
+            self.budget.item_bytes_max
+        };
+        Ok(queue.barrier_cursor(number).position >= position || planted::has(Flaw::SkipBarrier))
     }
 
     fn take(
@@ -243,6 +253,7 @@ pub(in crate::shard) enum Continuation {
 
 /// A walk over part of a table.
 struct Walk<'a> {
+    is_query: bool,
     table: u64,
     epoch: u64,
     consistency: Consistency,
@@ -334,6 +345,7 @@ impl Items {
             }
         }
         let walk = Walk {
+            is_query: true,
             table: request.table.to_native(),
             epoch: request.epoch.to_native(),
             consistency,
@@ -379,6 +391,7 @@ impl Items {
         let from = Separator::before_hash(hash_first);
         let to = hash_last.checked_add(1).map(Separator::before_hash);
         let walk = Walk {
+            is_query: false,
             table: request.table.to_native(),
             epoch: request.epoch.to_native(),
             consistency,
@@ -447,8 +460,6 @@ impl Items {
             Some(border) => to = Some(border.as_bytes().to_vec()),
             None => {}
         }
-        let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let from = Bound::Included(&from[..]);
         let totals =
             (page.budget.content == PageContent::Totals).then(|| groups.store.groups.stats(group));
         if totals.is_some() && walk.filter.is_some() {
@@ -458,7 +469,7 @@ impl Items {
         if is_barrier {
             groups.readable(group)?;
             page.read_from = None;
-            if !page.is_delivered(groups, group)? {
+            if !page.is_delivered(groups, group, walk.is_query)? {
                 if groups.now.since(caller.arrived_at) < DELIVERY_NANOS_MAX && !groups.stopping {
                     return Ok(Outcome::Wait(Wait::Queues, Some(Box::new(Progress::Page(page)))));
                 }
@@ -474,25 +485,36 @@ impl Items {
             _ => {
                 let filter = walk.filter.map(ArchivedCondition::work).unwrap_or_default();
                 let projection = walk.projection.map(ArchivedProjection::work).unwrap_or_default();
-                groups.store.range(group, from, to, walk.descending, &mut |key, item| {
-                    let bytes = item.len();
-                    page.item_steps =
-                        1 + pass_steps(bytes) + filter.steps(bytes) + projection.steps(bytes);
-                    // Totals have a small budget of bytes, and a short page of them would be wrong.
-                    if !self.budget.take(page.item_steps) && totals.is_none() {
-                        page.yields = true;
-                        return Visit::Stop;
-                    }
-                    match derived {
-                        None => match item_of(item) {
-                            Some(item) => {
-                                page.take(key, item, walk.limit, walk.filter, walk.projection)
-                            }
-                            None => page.skip_tombstone(key),
-                        },
-                        Some(kind) => page.take_row(kind, (key, item), walk, ends_with_row),
-                    }
-                })
+                let is_tombstone = |value: &[u8]| match derived {
+                    None => item_of(value).is_none(),
+                    Some(_) => Row::parse(value).is_none_or(|row| row.payload.is_empty()),
+                };
+                let range = (&from[..], to.as_deref());
+                LongReads(&mut groups.store).live_range(
+                    group,
+                    range,
+                    walk.descending,
+                    is_tombstone,
+                    |key, item| {
+                        let bytes = item.len();
+                        page.item_steps =
+                            1 + pass_steps(bytes) + filter.steps(bytes) + projection.steps(bytes);
+                        // Totals have a small budget of bytes, and a short page of them would be wrong.
+                        if !self.budget.take(page.item_steps) && totals.is_none() {
+                            page.yields = true;
+                            return Visit::Stop;
+                        }
+                        match derived {
+                            None => match item_of(item) {
+                                Some(item) => {
+                                    page.take(key, item, walk.limit, walk.filter, walk.projection)
+                                }
+                                None => page.skip_tombstone(key),
+                            },
+                            Some(kind) => page.take_row(kind, (key, item), walk, ends_with_row),
+                        }
+                    },
+                )
             }
         };
         if let Some(totals) = &totals {

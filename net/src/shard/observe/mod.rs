@@ -8,6 +8,7 @@ use forebay_core::message::{ErrorCode, Kind};
 use forebay_core::paxos::{MemberRole, RoleName};
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
+use forebay_storage::block::BLOCK_BYTES;
 use forebay_storage::store::{GroupOrdinal, StoreFailure, StoreStats};
 
 use crate::link::Links;
@@ -21,6 +22,9 @@ use outages::{Unserved, is_leaderless};
 
 /// How often the expensive gauges are updated.
 const PUBLISH_NANOS: u64 = Nanos::PER_SECOND / 4;
+/// A walk over all groups takes about 2 µs for each, and is followed by this pause for each: 1% of the core.
+const WALK_PAUSE_NANOS: u64 = 250 * Nanos::PER_MICRO;
+const WALK_PAUSE_NANOS_MAX: u64 = 5 * Nanos::PER_SECOND;
 
 /// Names of everything that a shard counts by index.
 pub const METRIC_NAMES: MetricNames = MetricNames {
@@ -102,6 +106,10 @@ pub(super) struct Observer {
     pub(super) unserved: Unserved,
     /// When the gauges are next brought up to date.
     pub(super) publish_at: Nanos,
+    /// The same for those that need a walk over all groups.
+    walk_at: Nanos,
+    /// The last publication left those out, so that another must follow even if the shard is idle.
+    pub(super) owes_walk: bool,
 }
 
 impl Shard {
@@ -126,17 +134,27 @@ impl Shard {
         self.items.metering.count_merged(&mut self.groups);
         let metrics = &self.groups.context.metrics;
         self.observer.publish_at = self.groups.now + PUBLISH_NANOS;
+        let walks = self.groups.now >= self.observer.walk_at
+            || has_joined
+            || self.groups.stopping
+            || metrics.phase() != ShardPhase::Serving;
+        self.observer.owes_walk = !walks;
+        if walks {
+            self.observer.walk_at = self.groups.now + self.groups.walk_pause_nanos();
+        }
         metrics.connections_open.set(self.requests.connections.open_count() as u64);
         let cluster =
             self.groups.replication.as_deref_mut().filter(|known| known.topology().is_some());
-        let mut leaderless = Vec::new();
+        let mut leaderless = None;
         if let Some(replication) = cluster {
-            leaderless = observe_members(metrics, replication, self.groups.now);
+            if walks {
+                leaderless = Some(observe_members(metrics, replication, self.groups.now));
+                observe_risks(metrics, replication, &mut self.observer.risks_told, self.groups.now);
+            }
             observe_links(metrics, replication.links());
             if replication.me().peer.is_first_shard() {
                 metrics.publish_nodes_down(replication.nodes_down(self.groups.now));
             }
-            observe_risks(metrics, replication, &mut self.observer.risks_told, self.groups.now);
             replication.take_refusals(&mut self.observer.refusal_details);
             metrics.publish_refusals(&mut self.observer.refusal_details);
         }
@@ -156,9 +174,9 @@ impl Shard {
             .archive_wanted
             .set((archive.is_none() && self.control.relay.awaits_archive()).into());
         metrics.change_queues.set(self.groups.queue_count() as u64);
-        let (locks, now_micros) =
-            (|| self.groups.used_locks().map(|(_, it)| it), self.groups.unix_micros());
-        metrics.transaction_partitions.set(locks().count() as u64);
+        let used = Vec::from_iter(self.groups.used_locks().map(|(_, it)| it));
+        let (locks, now_micros) = (|| used.iter(), self.groups.unix_micros());
+        metrics.transaction_partitions.set(used.len() as u64);
         metrics.transaction_locks.set(locks().map(|it| it.count() as u64).sum());
         let oldest_micros = locks().map(|it| it.oldest_micros(now_micros)).max().unwrap_or(0);
         metrics
@@ -181,6 +199,9 @@ impl Shard {
         self.observer.observe_unserved(&self.groups, &self.control, leaderless);
         metrics.set_phase(phase);
         self.items.metering.refresh(&self.groups, &mut self.requests);
+        if !walks {
+            return;
+        }
         let tables = &self.groups.tables;
         self.requests.by_table.publish(
             &metrics.tables,
@@ -188,7 +209,7 @@ impl Shard {
             tables.iter().map(|table| table.description.name.as_str()),
         );
         let partitions = self.partition_status();
-        // A reader holds the list at this moment: it is published again in a quarter of a second.
+        // A reader holds the list at this moment: it is published again after the next walk.
         let _ = self.groups.context.metrics.publish_partitions(partitions);
     }
 
@@ -253,6 +274,12 @@ impl Observer {
 }
 
 impl Groups {
+    /// The least time between two periodic walks over all groups.
+    pub(super) fn walk_pause_nanos(&self) -> u64 {
+        let places = self.replication.as_deref().map_or(0, Replication::places);
+        (u64::from(places) * WALK_PAUSE_NANOS).min(WALK_PAUSE_NANOS_MAX)
+    }
+
     fn observe_store(&self, stats: &StoreStats) {
         let metrics = &self.context.metrics;
         metrics.log_written_bytes.set_total(stats.log.written_bytes);
@@ -282,7 +309,9 @@ impl Groups {
             .checkpoint_written_pages
             .set_total(stats.checkpoint_written_bytes / stats.page_bytes);
         metrics.pages_file_bytes.set(stats.pages_file_bytes);
+        metrics.pages_live_bytes.set(stats.pages_live_blocks * BLOCK_BYTES as u64);
         metrics.pages_returned_bytes.set(stats.pages_returned_bytes);
+        metrics.pages_moved_bytes.set_total(stats.pages_moved_bytes);
         metrics.pages_free_blocks.set(stats.pages_free_blocks);
         let scrub = self.store.scrubber.stats();
         metrics.scrub_pages.set_total(scrub.pages);

@@ -60,6 +60,7 @@ impl Suspects {
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Unserved {
     suspects: Suspects,
+    has_leaderless: bool,
     full: Outage,
     leaderless: Outage,
     clusterless: Outage,
@@ -69,12 +70,12 @@ pub(in crate::shard) struct Unserved {
 }
 
 impl Observer {
-    /// To be called after the other gauges were brought up to date.
+    /// To be called after the other gauges were brought up to date. `leaderless` is None if the groups were not checked.
     pub(super) fn observe_unserved(
         &mut self,
         groups: &Groups,
         control: &Control,
-        leaderless: Vec<GroupOrdinal>,
+        leaderless: Option<Vec<GroupOrdinal>>,
     ) {
         let (metrics, now) = (&*groups.context.metrics, groups.now);
         let replication = groups.cluster();
@@ -89,7 +90,10 @@ impl Observer {
 
         let seen = &mut self.unserved;
         seen.full.look(is_full, now, &metrics.puts_refused_since_boottime_nanoseconds);
-        let is_leaderless = seen.suspects.look(leaderless) || is_lost;
+        if let Some(leaderless) = leaderless {
+            seen.has_leaderless = seen.suspects.look(leaderless);
+        }
+        let is_leaderless = seen.has_leaderless || is_lost;
         seen.leaderless.look(is_leaderless, now, &metrics.leaderless_since_boottime_nanoseconds);
         if is_clusterless {
             seen.clusterless.look(true, now, &metrics.clusterless_since_boottime_nanoseconds);

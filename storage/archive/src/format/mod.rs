@@ -14,11 +14,13 @@
 //! other bodies are JSON, with keys and digests in hexadecimal.
 
 mod batch;
+mod heartbeat;
 pub(crate) mod json;
 mod segment;
 
 pub use batch::Batch;
 use forebay_core::keyring::{ACCEPT_UNENCRYPTED, CipherError, KeyId, Keyring};
+pub use heartbeat::{Heartbeat, Heartbeats, Idle};
 pub use segment::{Mark, RunId, Section};
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -3,7 +3,7 @@
 mod bucket;
 mod memory;
 
-pub use bucket::{Bucket, Location};
+pub use bucket::{Bucket, Location, RenewableKey};
 use futures_util::future::LocalBoxFuture;
 pub use memory::MemoryObjects;
 

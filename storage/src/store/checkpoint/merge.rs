@@ -4,22 +4,19 @@
 //! [`super::pacing`] sets the work per turn. The merge skips a group whose corrupt state is about to be
 //! replaced. That group's catalog entry keeps the previous checkpoint's tree.
 
-use std::ops::Bound;
-
 use forebay_core::digest::Digest;
-use forebay_core::feed::rows::{self, RowKey};
+use forebay_core::feed::rows;
 use forebay_core::ids::Slot;
 use forebay_core::paxos::MemberRole;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 
-use super::replaced::Replaced;
+use super::input::{FrozenInput, Span};
 use super::reservation::RESERVE_BLOCKS;
 use super::{Checkpointer, Part, Phase};
-use crate::overlay::{EntryRef, FrozenCursor, Overlay};
 use crate::store::catalog::{CatalogEntry, CatalogMember, catalog_key};
 use crate::store::disk_queue::DiskQueue;
-use crate::store::groups::{DigestMark, GroupState, TreeSharing, borders};
+use crate::store::groups::{GroupState, TreeSharing, borders};
 use crate::store::{GroupOrdinal, Groups, Memtable, PageStore, SnapshotReceiver, Work};
 use crate::tree::merge::{Change, MergeInput, MergeStep};
 use crate::tree::page::PageView;
@@ -27,103 +24,6 @@ use crate::tree::{PageRef, TreeRef, Value};
 
 /// Pages of a dropped tree freed in one turn.
 const DROP_PAGES: usize = 256;
-
-/// A group's keys among those of all groups that share its number in the overlay.
-#[derive(Clone, Copy)]
-struct Span<'a> {
-    reserved: (RowKey, RowKey),
-    first: &'a [u8],
-    end: Option<&'a [u8]>,
-}
-
-impl Span<'_> {
-    /// The group's first entry from the cursor on, where it leaves the cursor.
-    fn peek<'o>(
-        &self,
-        overlay: &'o Overlay,
-        group: u32,
-        cursor: &mut FrozenCursor,
-    ) -> Option<EntryRef<'o>> {
-        let mut entry = overlay.frozen_peek(cursor)?;
-        if entry.key < self.first {
-            if entry.key < &self.reserved.1[..] {
-                return Some(entry);
-            }
-            *cursor = overlay.frozen_cursor(group, Bound::Included(self.first));
-            entry = overlay.frozen_peek(cursor)?;
-        }
-        self.end.is_none_or(|end| entry.key < end).then_some(entry)
-    }
-}
-
-/// The frozen entries of one group, as a merge reads them.
-struct FrozenInput<'a> {
-    overlay: &'a Overlay,
-    cursor: &'a mut FrozenCursor,
-    group: u32,
-    span: Span<'a>,
-    current: Option<EntryRef<'a>>,
-    taken: usize,
-    /// A slot among them whose digest is asked for.
-    mark: Option<&'a mut DigestMark>,
-    replaced: (GroupOrdinal, &'a mut Replaced),
-}
-
-impl<'a> FrozenInput<'a> {
-    fn new(
-        overlay: &'a Overlay,
-        cursor: &'a mut FrozenCursor,
-        (group, span): (u32, Span<'a>),
-        mark: Option<&'a mut DigestMark>,
-        replaced: (GroupOrdinal, &'a mut Replaced),
-    ) -> FrozenInput<'a> {
-        let mut input =
-            FrozenInput { overlay, cursor, group, span, current: None, taken: 0, mark, replaced };
-        input.look();
-        input
-    }
-
-    fn look(&mut self) {
-        self.current = self.span.peek(self.overlay, self.group, self.cursor);
-    }
-}
-
-impl MergeInput for FrozenInput<'_> {
-    fn peek(&self) -> Option<(&[u8], Change<'_>)> {
-        let entry = self.current.as_ref()?;
-        let is_lost = planted::has(Flaw::MergeLosesItem)
-            && entry.key.ends_with(b"77")
-            && !rows::is_reserved(entry.key);
-        Some((entry.key, entry.item.filter(|_| !is_lost).map_or(Change::Delete, Change::Put)))
-    }
-
-    fn replaces(&mut self, old_bytes: u64) {
-        let item = self.current.filter(|entry| !rows::is_reserved(entry.key));
-        let (Some(entry), (group, replaced)) = (item, &mut self.replaced) else { return };
-        let new_bytes = entry.item.map_or(0, <[u8]>::len) as u64;
-        replaced.merged(*group, entry.key, old_bytes.saturating_sub(new_bytes));
-    }
-
-    fn advance(&mut self, gone: Digest, put: Digest) {
-        debug_assert!(self.current.is_some(), "only what was seen is taken");
-        if let (Some(mark), Some(entry)) = (&mut self.mark, &self.current) {
-            let first = self.overlay.frozen_first_slot(self.cursor).unwrap_or(entry.slot);
-            mark.merged(first, entry.slot, gone, put);
-        }
-        self.overlay.frozen_advance(self.cursor);
-        self.taken += 1;
-        self.look();
-    }
-
-    fn first_key_from(&self, bound: &[u8]) -> Option<&[u8]> {
-        let current = self.current.as_ref()?;
-        if current.key >= bound {
-            return Some(current.key);
-        }
-        let mut cursor = self.overlay.frozen_cursor(self.group, Bound::Included(bound));
-        self.span.peek(self.overlay, self.group, &mut cursor).map(|entry| entry.key)
-    }
-}
 
 /// The catalog's changes, sorted by key.
 struct CatalogInput<'a> {
@@ -295,21 +195,21 @@ impl Checkpointer {
         let number = groups.in_overlay(group);
         let state = groups.get_mut(group);
         let (first, end) = borders(state.frozen_lineage.as_deref());
-        let span = Span { reserved: rows::bounds(state.id), first, end };
+        let overlay = memtable.overlay();
+        let span = Span { overlay, number, reserved: rows::bounds(state.id), first, end };
         let cursor = self.cursor.get_or_insert_with(|| {
             match part.cuts {
                 true if state.is_upper_half => self.merge.reset_within(state.tree, first, end),
                 true => self.merge.reset_within(state.tree, &[], end),
                 false => self.merge.reset(state.tree),
             }
-            memtable.overlay().frozen_cursor(number, Bound::Included(&span.reserved.0))
+            span.start()
         });
         let member = state.member.as_deref_mut();
         let mark = member.and_then(|member| member.digest_mark.as_mut());
         let mark = mark.filter(|mark| mark.is_frozen());
         let replaced = (group, &mut self.replaced);
-        let mut input =
-            FrozenInput::new(memtable.overlay(), cursor, (number, span), mark, replaced);
+        let mut input = FrozenInput::new(span, cursor, mark, replaced);
         let step = pages.step_merge(&mut self.merge, &mut input, budget);
         self.merged_entries += input.taken;
         self.read_ahead.extend(self.merge.read_ahead(&input, pages.cache()));

@@ -36,6 +36,7 @@
 //! [compactor](super::compactor) keeps long-lived entries from pinning it.
 
 mod commit;
+mod input;
 mod merge;
 mod pacer;
 mod pacing;
@@ -54,7 +55,6 @@ use super::{
 };
 use crate::block::OpId;
 use crate::log::{AppendError, LogPoint};
-use crate::overlay::FrozenCursor;
 use crate::space::SpaceRoot;
 use crate::superblock::Superblock;
 use crate::tree::merge::Merge;
@@ -121,7 +121,7 @@ pub struct Checkpointer {
     catalog: TreeRef,
     phase: Phase,
     merge: Merge,
-    cursor: Option<FrozenCursor>,
+    cursor: Option<input::Position>,
     replaced: Replaced,
     /// Pages that the merge needs soon; empty between turns.
     read_ahead: Vec<PageRef>,
@@ -159,6 +159,10 @@ pub struct Checkpointer {
     hastened: bool,
     /// A caller waits for the changes to be in a checkpoint.
     wanted: bool,
+    /// See [`Checkpointer::begin_early`].
+    is_early: bool,
+    /// What this shard's leaders have trimmed since the last freeze.
+    trimmed_bytes: u64,
 
     begun_at: Nanos,
     finished_at: Nanos,
@@ -217,6 +221,8 @@ impl Checkpointer {
             blocked: false,
             hastened: false,
             wanted: false,
+            is_early: false,
+            trimmed_bytes: 0,
 
             begun_at: now,
             finished_at: now,
@@ -246,6 +252,11 @@ impl Checkpointer {
         self.format = true;
     }
 
+    /// Like [`Checkpointer::demand`], but the checkpoint is not urgent.
+    pub(super) fn begin_early(&mut self) {
+        self.is_early = true;
+    }
+
     /// Whether it waits for a corrupt page or for space on a full disk.
     pub(super) fn is_blocked(&self) -> bool {
         self.blocked
@@ -255,7 +266,9 @@ impl Checkpointer {
         matches!(self.phase, Phase::Idle)
     }
 
-    pub(super) fn number(&self) -> u64 {
+    /// The number of the last complete checkpoint.
+    #[must_use]
+    pub fn number(&self) -> u64 {
         self.number
     }
 
@@ -328,7 +341,7 @@ impl Checkpointer {
             || self.cleared
             || self.log_needs_checkpoint(groups, wal)
             || self.disk_needs_checkpoint(changed, now, work, memtable, pages);
-        if !(is_needed || changed && paced) {
+        if !(is_needed || self.is_early || changed && paced) {
             if changed && !config.checkpoints_off {
                 work.wake_by(due_at);
             }
@@ -402,18 +415,22 @@ impl Checkpointer {
     ) {
         let point = wal.log().durable_point();
         let bytes = self.active_single_bytes(memtable, pages);
-        let entries = memtable.overlay_mut().freeze().map_or(0, |frozen| frozen.entries);
+        let frozen = memtable.overlay_mut().freeze();
+        let (entries, visible_keys) = frozen.map_or((0, 0), |it| (it.entries, it.visible_keys));
         self.begin_reservation(entries as u64, bytes, pages);
         pages.space_mut().freeze_aside(memtable.staged().runs());
+        pages.space_mut().freeze_wide_writes(memtable.unapplied_entries() as u64);
 
         pages.clear_run_refused();
         self.format = false;
         self.cleared = false;
         self.hastened = false;
         self.wanted = false;
+        self.is_early = false;
+        self.trimmed_bytes = 0;
         self.point = point;
         self.begun_at = now;
-        self.frozen_entries = entries;
+        self.frozen_entries = visible_keys;
         self.merged_entries = 0;
         self.units_used = 0;
         self.parts.clear();
@@ -491,6 +508,10 @@ impl Checkpointer {
 
     pub(super) fn force_blocked(&mut self, blocked: bool) {
         self.blocked = blocked;
+    }
+
+    pub(super) fn merged_entries(&self) -> usize {
+        self.merged_entries
     }
 
     pub(super) fn page_writes(&self) -> usize {

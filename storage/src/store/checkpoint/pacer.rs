@@ -42,6 +42,8 @@ pub(super) struct Pacer {
     previous: Measured,
     /// The previous checkpoint ended with writes waiting, and the store has had no turn since.
     is_saturated: bool,
+    /// See [`Checkpointer::set_within_batch`](super::Checkpointer::set_within_batch).
+    pub(super) is_within_batch: bool,
 }
 
 /// What the previous checkpoint took, and what it left.
@@ -67,6 +69,7 @@ impl Default for Pacer {
             merged_at: None,
             previous: Measured { unused: HEAD_START, ..Measured::default() },
             is_saturated: false,
+            is_within_batch: false,
         }
     }
 }

@@ -46,6 +46,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 const FOLLOWER_WINDOW_BYTES_MAX: u64 = 6 << 20;
 /// Writes after which their use of the log is known well enough.
 const WRITES_KNOWN: u64 = 1_000;
+/// Leaders may trim this many generations' bytes for each checkpoint: more than writes can add.
+const TRIMMED_GENERATIONS_MAX: u64 = 4;
 
 /// The WAL position and the counters at the checkpoint's start.
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,11 +72,31 @@ impl Checkpointer {
         if self.is_idle() || self.is_blocked() {
             return Ok(());
         }
-        if self.headroom_used(wal, memtable) <= self.pacer.allowed() {
+        if self.headroom_used(wal, memtable) <= self.pacer.allowed() || self.pacer.is_within_batch {
             Ok(())
         } else {
             Err(Refused::Overloaded)
         }
+    }
+
+    /// While this is set, writes are not paced: they belong to a service's batch whose first row was admitted. Later
+    /// writes wait for it instead. Otherwise a service would get a few rows for each round trip, while clients' batches
+    /// keep their place in the queue, and it would fall ever further behind.
+    pub fn set_within_batch(&mut self, is_within_batch: bool) {
+        self.pacer.is_within_batch = is_within_batch;
+    }
+
+    /// Whether a leader should propose a [trim](forebay_core::trim) of about `bytes` now, which are then counted. A merge
+    /// reads every trimmed leaf, so writes would wait for a checkpoint with too many. After a refusal, the next checkpoint
+    /// begins as soon as it can, and renews the budget.
+    pub fn admit_trim(&mut self, bytes: u64) -> bool {
+        let bytes_max = TRIMMED_GENERATIONS_MAX * self.config.overlay_generation_bytes as u64;
+        if self.trimmed_bytes >= bytes_max {
+            self.demand();
+            return false;
+        }
+        self.trimmed_bytes = self.trimmed_bytes.saturating_add(bytes);
+        true
     }
 
     /// To be called as a checkpoint begins.
@@ -207,7 +229,7 @@ impl Checkpointer {
         };
         let written = (self.written_bytes - self.begun.written_bytes) as f64;
         let unwritten = pages.cache().unwritten_bytes() as f64;
-        merged * (written + 1.0) / (written + unwritten + 1.0)
+        merged.min(1.0) * (written + 1.0) / (written + unwritten + 1.0)
     }
 
     /// The share of the headroom that writes have used since the checkpoint began.

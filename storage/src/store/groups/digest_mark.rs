@@ -16,15 +16,21 @@
 //! The cost is one hash for each entry that first overwrites an entry from before the slot, until the
 //! generation is frozen.
 //!
+//! A trim after the slot counts as a delete of each of its keys, so the merge then looks at every trimmed row.
+//!
 //! Invariant: a slot is requested before any later entry is applied. A member that has passed the slot reports
 //! that, and the caller requests a later one.
 
 use forebay_core::digest::Digest;
-use forebay_core::ids::Slot;
+use forebay_core::entry::Write;
+use forebay_core::feed::rows;
+use forebay_core::ids::{GroupId, Slot};
 use forebay_core::planted::{self, Flaw};
+use forebay_core::split::Lineage;
+use forebay_core::trim::Trim;
 
-use super::{GroupOrdinal, Groups};
-use crate::overlay::{EntryRef, KeyHash, Overlay, Staged};
+use super::{GroupOrdinal, Groups, borders};
+use crate::overlay::{EntryRef, KeyHash, Overlay, Staged, Trimmed};
 use crate::store::Reports;
 use crate::tree::TreeRef;
 
@@ -60,7 +66,8 @@ impl DigestMark {
 
     /// The digest at the mark's slot, from the tree that the frozen generation was merged into.
     pub(in crate::store) fn digest_of(self, tree: &TreeRef) -> Digest {
-        let correction = match planted::has(Flaw::TellOtherSlot) {
+        // An unfrozen mark is at the tree's own slot.
+        let correction = match !self.frozen || planted::has(Flaw::TellOtherSlot) {
             true => Digest::EMPTY,
             false => self.correction,
         };
@@ -76,6 +83,23 @@ impl DigestMark {
         self.frozen
     }
 
+    pub(in crate::store) fn is_before(&self, slot: Slot) -> bool {
+        self.slot < slot && !planted::has(Flaw::DigestAfterTrim)
+    }
+
+    /// A trim after the slot has deleted these rows of the tree, which had no entry in the generation.
+    pub(in crate::store) fn trimmed(&mut self, gone: Digest) {
+        self.correction += gone;
+    }
+
+    /// Like [`DigestMark::merged`], for a key that was trimmed after the slot.
+    pub(in crate::store) fn hidden(&mut self, first: Slot, last: &EntryRef<'_>, gone: Digest) {
+        if last.slot <= self.slot {
+            self.correction += digest_of(last);
+        }
+        self.merged(first, last.slot, gone, Digest::EMPTY);
+    }
+
     /// A key was merged whose entries in the generation are of the slots from `first` to `last`: it
     /// had `gone` in the tree before, and has `put` now.
     pub(in crate::store) fn merged(&mut self, first: Slot, last: Slot, gone: Digest, put: Digest) {
@@ -88,15 +112,32 @@ impl DigestMark {
     }
 }
 
-/// Makes a chosen entry the latest of its key.
-pub(in crate::store) fn apply_marked(
+/// Applies a row of a chosen entry to the group with this id and lineage.
+#[inline]
+pub(in crate::store) fn apply_row(
     overlay: &mut Overlay,
+    (id, lineage): (GroupId, Option<&Lineage>),
     mark: Option<&mut DigestMark>,
     staged: Staged,
     hash: KeyHash,
 ) {
-    let covered = overlay.apply(staged, hash);
-    if let (Some(mark), Some(covered)) = (mark, covered) {
+    let mark = mark.filter(|mark| !mark.frozen);
+    let EntryRef { group: number, key, item, slot } = overlay.staged(staged);
+    if let Some(trim) = Trim::of(Write { key, item }) {
+        let (first, end) = own_part(trim, id, lineage);
+        overlay.abandon(staged);
+        let range = Trimmed { first: &first, end: &end, slot };
+        return overlay.trim(number, range, mark.map(|mark| mark.slot));
+    }
+    let Some(mark) = mark else {
+        overlay.apply(staged, hash);
+        return;
+    };
+    // The key leaves a trimmed range, so a delete must record since when it was absent.
+    let trimmed = overlay.active_trim(number, key).map(|range| (range.slot, key.to_vec()));
+    let delete = trimmed.map(|(slot, key)| overlay.stage_unbounded(number, slot, &key, None));
+    for staged in delete.into_iter().chain([staged]) {
+        let Some(covered) = overlay.apply(staged, hash) else { continue };
         let covered = overlay.staged(covered);
         if covered.slot <= mark.slot && overlay.staged(staged).slot > mark.slot {
             mark.correction += digest_of(&covered);
@@ -104,7 +145,29 @@ pub(in crate::store) fn apply_marked(
     }
 }
 
+/// The trimmed keys that the group owns. The other half of a split shares its overlay on some replicas only.
+fn own_part(trim: Trim<'_>, id: GroupId, lineage: Option<&Lineage>) -> (Vec<u8>, Vec<u8>) {
+    let reserved = rows::bounds(id);
+    let (first, end) = match rows::is_reserved(trim.end) {
+        true => (&reserved.0[..], Some(&reserved.1[..])),
+        false => borders(lineage.filter(|_| !planted::has(Flaw::TrimOtherHalf))),
+    };
+    (first.max(trim.first).to_vec(), end.map_or(trim.end, |end| end.min(trim.end)).to_vec())
+}
+
 impl Groups {
+    /// [`apply_row`] in recovery, where no digest is requested.
+    pub(in crate::store) fn replay_row(
+        &self,
+        group: GroupOrdinal,
+        staged: Staged,
+        hash: KeyHash,
+        overlay: &mut Overlay,
+    ) {
+        let state = self.get(group);
+        apply_row(overlay, (state.id, state.lineage.as_deref()), None, staged, hash);
+    }
+
     /// See [`Store::request_digest`](crate::store::Store::request_digest).
     pub(in crate::store) fn request_digest(
         &mut self,

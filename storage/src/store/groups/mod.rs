@@ -15,6 +15,7 @@ mod split;
 
 use std::cell::Cell;
 
+use forebay_core::changes::Search;
 use forebay_core::digest::Digest;
 use forebay_core::feed::rows;
 use forebay_core::ids::{Ballot, GroupId, IdMap, Slot};
@@ -29,7 +30,7 @@ use crate::tree::TreeRef;
 use split::Birth;
 
 pub use digest_mark::DigestAt;
-pub(super) use digest_mark::{DigestMark, apply_marked};
+pub(super) use digest_mark::{DigestMark, apply_row};
 pub(super) use member::{Accepted, MemberState};
 pub use split::Divided;
 pub(super) use split::{TreeSharing, Upper, borders, staged_split};
@@ -86,6 +87,8 @@ pub(super) struct GroupState {
     pub(super) is_upper_half: bool,
     /// It has applied or received [reserved rows](forebay_core::feed::rows).
     pub(super) has_reserved: bool,
+    /// The last search in its change log.
+    pub(super) search: Option<Box<Search>>,
     /// The parent whose tree a checkpoint was merging when this group split off. This group gets the merged
     /// tree.
     pub(super) tree_of: Option<GroupOrdinal>,
@@ -507,6 +510,7 @@ impl GroupState {
             sharing: TreeSharing::None,
             is_upper_half: false,
             has_reserved: false,
+            search: None,
             tree_of: None,
             birth: None,
         }
@@ -542,6 +546,7 @@ impl GroupState {
             sharing: TreeSharing::None,
             is_upper_half: false,
             has_reserved,
+            search: None,
             tree_of: None,
             birth: None,
         }

@@ -30,7 +30,7 @@ use forebay_core::space::Claim;
 use forebay_core::split::Split;
 
 use super::disk_queue::DiskQueue;
-use super::groups::{Accepted, GroupState, apply_marked, staged_split};
+use super::groups::{Accepted, GroupState, apply_row, staged_split};
 use super::write::A_MEMBER;
 use super::{
     ChosenEntry, GroupOrdinal, Groups, PageStore, RangeEnd, Refused, Reports, SnapshotReceiver,
@@ -241,7 +241,8 @@ impl Memtable {
         for StagedEntry { staged, hash, is_reserved, .. } in self.staged.remove(handle) {
             state.has_reserved |= is_reserved;
             self.overlay.set_slot(staged, slot);
-            apply_marked(&mut self.overlay, mark.as_deref_mut(), staged, hash);
+            let owner = (state.id, state.lineage.as_deref());
+            apply_row(&mut self.overlay, owner, mark.as_deref_mut(), staged, hash);
         }
         state.changed = true;
     }
@@ -316,9 +317,18 @@ impl Memtable {
                     split = Some((slot, staged_split(&self.overlay, staged), follows));
                     self.overlay.abandon(staged);
                 } else if follows || rebuild.is_some() {
-                    rebuild.iter_mut().for_each(|rebuild| rebuild.note_written(hash));
+                    if let Some(rebuild) = &mut rebuild {
+                        let EntryRef { key, item, .. } = self.overlay.staged(staged);
+                        rebuild.note_written(Write { key, item }, hash);
+                    }
                     let mark = member.digest_mark.as_mut();
-                    apply_marked(&mut self.overlay, mark, staged, hash);
+                    apply_row(
+                        &mut self.overlay,
+                        (id, state.lineage.as_deref()),
+                        mark,
+                        staged,
+                        hash,
+                    );
                 } else {
                     self.overlay.abandon(staged);
                     pages.space_mut().give_back(runs);
@@ -340,9 +350,9 @@ impl Memtable {
         groups.drop_entries(group, &mut self.overlay);
     }
 
-    /// Visits the overlay's items and the tree's in key order. The tree's items come with their digests. The
-    /// error is a page that the cursor or the visitor needs.
-    pub(super) fn walk_range(
+    /// Visits the overlay's items and the tree's in key order. Extents always come with their digests. The
+    /// error is a page that the cursor or the visitor needs. With `DELETES`, the overlay's deletes are empty items.
+    pub(super) fn walk_range<const DELETES: bool>(
         &self,
         (number, tree): (u32, &TreeRef),
         cache: &PageCache,
@@ -351,7 +361,8 @@ impl Memtable {
         cursor: &mut Cursor,
         mut visit: impl FnMut(&[u8], Value<'_>, Option<Digest>) -> Result<Visit, PageRef>,
     ) -> Result<RangeEnd, PageRef> {
-        let mut newer = self.overlay.range(number, from, to, descending).peekable();
+        let newer = self.overlay.range(number, from, to, descending);
+        let (has_trims, mut newer) = (newer.has_trims(), newer.peekable());
         loop {
             let step = match cursor.next(cache, tree) {
                 Step::Missing(page) => return Err(page),
@@ -371,14 +382,16 @@ impl Memtable {
                 }
                 let EntryRef { key, item, .. } = newer.next().expect("just peeked");
                 replaced |= order.is_eq();
-                if let Some(item) = item
+                if let Some(item) = item.or(DELETES.then_some(&[][..]))
                     && visit(key, Value::Inline(item), None)? == Visit::Stop
                 {
                     return Ok(RangeEnd::Stopped);
                 }
             }
             let Some((key, value, digest)) = step else { return Ok(RangeEnd::Exhausted) };
-            if !replaced && visit(key, value, Some(digest))? == Visit::Stop {
+            if has_trims && let Some(trim) = self.overlay.trimmed(number, key) {
+                cursor.skip(trim.first, trim.end);
+            } else if !replaced && visit(key, value, digest)? == Visit::Stop {
                 return Ok(RangeEnd::Stopped);
             }
         }

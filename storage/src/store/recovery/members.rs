@@ -303,7 +303,7 @@ impl Opening {
                     split = Some(staged_split(&self.overlay, row.staged));
                     self.overlay.abandon(row.staged);
                 } else if follows && !(is_record && planted::has(Flaw::ReplayWithoutRecord)) {
-                    self.overlay.apply(row.staged, row.hash);
+                    self.groups.replay_row(group, row.staged, row.hash, &mut self.overlay);
                     if !row.runs.is_none() {
                         self.runs.push(row.runs);
                     }

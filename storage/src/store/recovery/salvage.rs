@@ -212,7 +212,8 @@ impl Salvage {
 
     fn apply(&mut self, group: GroupId, slot: Slot, entry: Entry) {
         for (staged, hash) in entry.staged {
-            self.opening.overlay.apply(staged, hash);
+            let Opening { groups, overlay, .. } = &mut self.opening;
+            groups.replay_row(self.found[&group].ordinal, staged, hash, overlay);
         }
         if let Some(split) = entry.split {
             self.divide(group, slot, &split);
@@ -305,7 +306,12 @@ impl Salvage {
         let found = self.found.get_mut(&group).expect("the group is here");
         let slot = found.last.next();
         let staged = stage(&mut self.opening, found.ordinal, slot, key, item)?;
-        self.opening.overlay.apply(staged.0, staged.1);
+        self.opening.groups.replay_row(
+            found.ordinal,
+            staged.0,
+            staged.1,
+            &mut self.opening.overlay,
+        );
         (found.last, found.applied) = (slot, slot);
         Ok(())
     }

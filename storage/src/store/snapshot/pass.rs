@@ -11,16 +11,19 @@
 //!
 //! A response could break that in one way: by an item that is older than an entry which the receiver has applied.
 //! The source has applied at least what the receiver had when it made the request. So only keys that the log has
-//! written since then are at risk, and the pass leaves those as they are.
+//! written or trimmed since then are at risk, and the pass leaves those as they are.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::ops::Bound;
 
 use forebay_core::digest::Digest;
+use forebay_core::entry::Write;
 use forebay_core::ids::Slot;
 use forebay_core::message::peer::ranges::{RANGES_MAX, push_range};
 use forebay_core::message::peer::snapshot::{entries, entry_bytes, split_entry};
 use forebay_core::message::peer::{Differences, Ranges};
 use forebay_core::planted::{self, Flaw};
+use forebay_core::trim::{self, Trim};
 
 use super::ranges::response_bytes_max;
 use super::scan::{Corrupt, Scan, ScanEnd, Slice};
@@ -117,6 +120,8 @@ pub(super) struct Pass {
     ranges_wanted: usize,
     /// Keys that the log has written since the request.
     written: HashSet<KeyHash>,
+    /// The farthest end of the trims since the request, by their first key.
+    trimmed: BTreeMap<Vec<u8>, Vec<u8>>,
     /// It also reads the overflow extents, because the state had corrupt pages.
     reads_extents: bool,
     /// A full disk has rejected an item, so the pass ends with this error; and the bytes left out since the last delete.
@@ -133,6 +138,7 @@ impl Pass {
             ranges: Vec::new(),
             ranges_wanted: 1,
             written: HashSet::new(),
+            trimmed: BTreeMap::new(),
             reads_extents,
             skipped: None,
             done: Amount::default(),
@@ -156,13 +162,18 @@ impl Pass {
     fn describe_next(&mut self) {
         self.ranges.clear();
         self.written.clear();
+        self.trimmed.clear();
         self.phase = Phase::Describing { range: Range::default(), position: self.after.clone() };
     }
 
-    /// The log has written this key.
-    pub(super) fn note_written(&mut self, hash: KeyHash) {
+    /// The log has made this write.
+    pub(super) fn note_written(&mut self, write: Write<'_>, hash: KeyHash) {
         if matches!(self.phase, Phase::Requested { .. } | Phase::Applying(_)) {
             self.written.insert(hash);
+            if let Some(trim) = Trim::of(write).filter(|_| !planted::has(Flaw::RestoreTrimmed)) {
+                let end = self.trimmed.entry(trim.first.to_vec()).or_default();
+                *end = trim.end.max(&end[..]).to_vec();
+            }
             if self.written.len() > WRITTEN_MAX {
                 self.describe_next();
             }
@@ -264,7 +275,7 @@ impl Pass {
         slice: &mut Slice,
         applied_bytes: &mut u64,
     ) -> Result<(), Pause> {
-        let Pass { phase, ranges, after, written, done, skipped, .. } = self;
+        let Pass { phase, ranges, after, written, trimmed, done, skipped, .. } = self;
         let Phase::Applying(response) = phase else { unreachable!("the caller looked") };
         let Response { covered, equal, entries: received, index, at } = response;
         let is_covered = *index < *covered;
@@ -301,9 +312,13 @@ impl Pass {
                     .is_some_and(|((_, digest), item)| *digest == Some(Digest::of(key, item)));
                 let is_newer =
                     written.contains(&items.key_hash(key)) && !planted::has(Flaw::OverwriteNewer);
+                let is_trimmed = trim::sequence_of(key).is_some_and(|sequence| {
+                    let firsts = (Bound::Included(sequence), Bound::Included(key));
+                    trimmed.range::<[u8], _>(firsts).any(|(_, end)| key < &end[..])
+                });
                 let is_kept = item.is_none() && planted::has(Flaw::KeepDeleted);
                 let bytes = key.len() + item.map_or(0, <[u8]>::len);
-                if !(is_same || is_newer || is_kept) {
+                if !(is_same || is_newer || is_trimmed || is_kept) {
                     let slot = items.member().released();
                     note_skipped(items.write(slot, key, item), item, skipped)?;
                     *applied_bytes += bytes as u64;

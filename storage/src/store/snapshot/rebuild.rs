@@ -32,6 +32,7 @@
 //! of the room, so that it ends under any load, and writes slow evenly meanwhile.
 
 use forebay_core::digest::Digest;
+use forebay_core::entry::Write;
 use forebay_core::feed::rows::ITEMS_FIRST;
 use forebay_core::ids::{Ballot, Lsn, Slot};
 use forebay_core::message::peer::{Differences, Ranges};
@@ -145,9 +146,9 @@ impl Rebuild {
         self.group == group
     }
 
-    /// The log has written this key.
-    pub(in crate::store) fn note_written(&mut self, hash: KeyHash) {
-        self.pass.note_written(hash);
+    /// The log has made this write.
+    pub(in crate::store) fn note_written(&mut self, write: Write<'_>, hash: KeyHash) {
+        self.pass.note_written(write, hash);
     }
 
     pub(super) fn progress(&self) -> InstallProgress {

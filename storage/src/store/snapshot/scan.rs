@@ -107,7 +107,7 @@ impl Scan {
         let walked = items.walk(bounds, &mut cursor, |key, value, digest| {
             let digest = match (digest, value) {
                 (None, Value::Inline(item)) => Digest::of(key, item),
-                _ => digest.expect("a leaf has the digests of its items"),
+                _ => digest.expect("a leaf has the digests of its extents"),
             };
             visit(items.cache(), key, value, digest)
         });

@@ -145,6 +145,7 @@ fn crash_again(
     let config = *config;
     let events = random.below(30);
     let mut rig = Rig {
+        version_2_from: 0,
         config,
         disk: image,
         store,
@@ -203,6 +204,26 @@ fn puts_overwrites_and_deletes_survive_every_crash_state_whole_or_not_at_all() {
     watch.settle();
     watch.report("puts, overwrites, deletes");
     assert!(watch.images > 1_000);
+}
+
+#[test]
+fn a_trim_survives_every_crash_state_entirely_or_not_at_all() {
+    let mut watch = Watch::new(1, or_soak(12, 70));
+    let (group, key) = (watch.rig.create(), |number: usize| trim::sequence_key(3 * number));
+    for round in 0..3 {
+        for number in 6 * round..6 * round + 6 {
+            watch.put(group, &key(number), [900, 60, 5_000][number % 3]);
+        }
+        // It deletes rows of the tree and of the overlay, and one of them is written again.
+        while watch.rig.delete(group, &trim::trim_key(&key(6 * round + 2))).is_err() {
+            watch.turn();
+            watch.complete();
+        }
+        watch.put(group, &key(5 * round), 30);
+        watch.settle();
+        watch.checkpoint();
+    }
+    watch.report("trims");
 }
 
 #[test]

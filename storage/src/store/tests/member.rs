@@ -109,13 +109,17 @@ impl Watch {
 
     /// As [`Watch::accept`]; no if there is no room for all of them.
     pub(super) fn accept_if_room(&mut self, ballot: u64, first: u64, sizes: &[usize]) -> bool {
+        let writes = sizes.iter().zip(first..).map(|(bytes, slot)| {
+            (key(slot as usize % 7 + 1), (*bytes > 0).then(|| item((ballot << 32) + slot, *bytes)))
+        });
+        self.accept_writes(ballot, first, writes.collect())
+    }
+
+    /// As [`Watch::accept_if_room`], for these writes.
+    pub(super) fn accept_writes(&mut self, ballot: u64, first: u64, writes: Vec<Bytes>) -> bool {
         let (ballot, first) = (Ballot(ballot), Slot(first));
         let mut staged = Vec::new();
-        for (index, bytes) in sizes.iter().enumerate() {
-            let number = (first.0 as usize + index) % 7;
-            let key = key(number + 1);
-            let value =
-                (*bytes > 0).then(|| item((ballot.0 << 32) + first.0 + index as u64, *bytes));
+        for (key, value) in writes {
             match self.rig.store.stage(self.group, &key, value.as_deref()) {
                 Ok(handle) => staged.push((handle, (key, value))),
                 Err(Refused::Overloaded) => {
@@ -138,7 +142,7 @@ impl Watch {
             }
         }
         let id = self.id();
-        let last = Slot(first.0 + sizes.len() as u64 - 1);
+        let last = Slot(first.0 + all.len() as u64 - 1);
         self.rig.store.persist_entries(self.group, id, ballot, (first, last), |slot| {
             let handle = handles[(slot.0 - first.0) as usize];
             AcceptedEntry { kind: EntryKind::Data, handle, configuration: None, origin: ballot }

@@ -28,12 +28,15 @@ mod repair;
 mod reservation;
 mod salvage;
 mod scrub;
+mod shrink;
 mod snapshot;
 mod space;
 mod split;
 mod split_states;
 mod three;
+mod trim;
 mod upgrade;
+mod wide_leaves;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -42,6 +45,7 @@ use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::{GroupId, Lsn, ShardId, Slot};
 use forebay_core::paxos::{EntryKind, Handle};
 use forebay_core::time::Nanos;
+use forebay_core::trim::Trim;
 
 use super::*;
 use crate::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, OpId, ShardFile};
@@ -152,6 +156,14 @@ enum Change {
     Drop(u64),
 }
 
+/// A delete, which may be a trim.
+fn delete_from(items: &mut Items, key: &[u8]) {
+    match Trim::of(Write { key, item: None }) {
+        Some(trim) => items.retain(|key, _| !trim.covers(key)),
+        None => drop(items.remove(key)),
+    }
+}
+
 fn change(contents: &mut Contents, change: &Change) {
     match change {
         Change::Put(group, key, item) => {
@@ -159,7 +171,7 @@ fn change(contents: &mut Contents, change: &Change) {
             items.insert(key.clone(), item.clone());
         }
         Change::Delete(group, key) => {
-            contents.get_mut(group).expect("the group exists").remove(key);
+            delete_from(contents.get_mut(group).expect("the group exists"), key);
         }
         Change::Create(group) => {
             contents.insert(*group, Items::new());
@@ -310,6 +322,8 @@ struct Rig {
     next_item: u64,
     /// Free blocks are taken from the file's start, so that what may be reused is.
     eager: bool,
+    /// Pages have version 1 up to this checkpoint.
+    version_2_from: u64,
 }
 
 impl Rig {
@@ -329,6 +343,7 @@ impl Rig {
             next_group: 1,
             next_item: 1,
             eager: seed % 2 == 1,
+            version_2_from: [12, 0, 2, 3][seed as usize % 4],
         }
     }
 
@@ -387,6 +402,9 @@ impl Rig {
     }
 
     fn turn(&mut self) -> Work {
+        if self.store.checkpointer.number() >= self.version_2_from {
+            self.store.pages.allow_version_2();
+        }
         if self.eager && self.store.pages.space().file_blocks() > 0 {
             self.store.pages.space_mut().rewind();
         }

@@ -1,4 +1,4 @@
-//! Random lives against the model: writes, reads, groups, checkpoints, restarts of every kind.
+//! Random lives against the model: writes, trims, reads, groups, checkpoints, restarts of every kind.
 
 use forebay_core::testing::or_soak;
 
@@ -6,6 +6,11 @@ use super::*;
 
 /// Keys of one group.
 const KEYS: usize = 70;
+
+fn random_key(random: &mut SimRandom) -> Vec<u8> {
+    let number = random.below(KEYS);
+    if random.chance(1, 2) { key(number) } else { trim::sequence_key(number) }
+}
 
 fn random_bytes(random: &mut SimRandom) -> usize {
     match random.below(12) {
@@ -82,7 +87,7 @@ fn wait_for(rig: &mut Rig, page: crate::tree::PageRef) {
 /// A range in some direction between some bounds, up to some item; every visited stretch is
 /// compared with the model at the moment of the visit.
 fn check_range(rig: &mut Rig, group: u64) {
-    let mut keys: Vec<Vec<u8>> = (0..2).map(|_| key(rig.random.below(KEYS))).collect();
+    let mut keys: Vec<Vec<u8>> = (0..2).map(|_| random_key(&mut rig.random)).collect();
     keys.sort();
     let descending = rig.random.chance(1, 2);
     let wanted = if rig.random.chance(1, 2) { usize::MAX } else { rig.random.below(20) + 1 };
@@ -163,7 +168,7 @@ fn step(rig: &mut Rig) {
     match rig.random.below(100) {
         0..45 if !groups.is_empty() => {
             let group = some(rig);
-            let key = key(rig.random.below(KEYS));
+            let key = random_key(&mut rig.random);
             let bytes = random_bytes(&mut rig.random);
             match rig.put(group, &key, bytes) {
                 Ok(_) | Err(Refused::Overloaded) => {}
@@ -172,7 +177,10 @@ fn step(rig: &mut Rig) {
         }
         45..58 if !groups.is_empty() => {
             let group = some(rig);
-            let key = key(rig.random.below(KEYS));
+            let key = match rig.random.chance(1, 6) {
+                true => trim::trim_key(&trim::sequence_key(rig.random.below(KEYS))),
+                false => random_key(&mut rig.random),
+            };
             match rig.delete(group, &key) {
                 Ok(_) | Err(Refused::Overloaded) => {}
                 Err(other) => panic!("{other}"),
@@ -180,12 +188,12 @@ fn step(rig: &mut Rig) {
         }
         58..64 if !groups.is_empty() => {
             let group = some(rig);
-            let key = key(rig.random.below(KEYS));
+            let key = random_key(&mut rig.random);
             check_get(rig, group, &key);
         }
         64..68 if !groups.is_empty() => {
             let group = some(rig);
-            let key = key(rig.random.below(KEYS));
+            let key = random_key(&mut rig.random);
             check_current(rig, group, &key);
         }
         68..71 if !groups.is_empty() => {

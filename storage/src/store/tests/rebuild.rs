@@ -20,6 +20,8 @@ struct Pair {
     random: SimRandom,
     /// Entries that both are still to get.
     entries_left: u64,
+    /// Both trim a part of each response while it is on its way.
+    trims: bool,
 }
 
 impl Pair {
@@ -27,7 +29,8 @@ impl Pair {
     fn new(config: StoreConfig, seed: u64, count: usize, differ_one_in: usize) -> Pair {
         let watch = || Watch::new(config, MemberRole::Storage, seed, 0);
         let random = SimRandom::new(seed);
-        let mut pair = Pair { source: watch(), receiver: watch(), random, entries_left: 8 };
+        let mut pair =
+            Pair { source: watch(), receiver: watch(), random, entries_left: 8, trims: false };
         pair.write();
         for number in 0..count {
             let bytes = [20, 60, 300, 900, 5_000][pair.random.below(5)];
@@ -137,6 +140,22 @@ impl Pair {
                         self.entries_left -= 1;
                         self.write();
                     }
+                    let sent = forebay_core::message::peer::snapshot::entries(found.entries);
+                    if let Some((end, _)) = sent.take(3).last().filter(|_| self.trims) {
+                        for watch in [&mut self.source, &mut self.receiver] {
+                            while !watch.accept_writes(
+                                17,
+                                watch.last() + 1,
+                                vec![(trim::trim_key(end), None)],
+                            ) {
+                                watch.rig.now.0 += Nanos::PER_MILLI;
+                                watch.settle();
+                            }
+                            watch.settle();
+                            watch.choose(watch.last());
+                        }
+                        self.trims = self.random.chance(3, 4);
+                    }
                     self.receiver.rig.store.receiver.receive_ranges(&found).expect("it fits");
                     return;
                 }
@@ -172,6 +191,24 @@ fn a_rebuild_arrives_at_the_sources_items_whatever_differs() {
         pair.rebuild(|_| {});
         let Rig { store, disk, .. } = &mut pair.receiver.rig;
         space::assert_no_leak(store, disk);
+    }
+}
+
+#[test]
+fn a_rebuild_restores_no_row_that_is_trimmed_meanwhile() {
+    for seed in 0..6 {
+        let mut pair = Pair::new(tiny(), seed, 0, 1);
+        (pair.entries_left, pair.trims) = (0, true);
+        // The receiver has missed a trim, and the newest rows.
+        for (watch, numbers) in [(&mut pair.source, 30..200), (&mut pair.receiver, 0..90)] {
+            for key in numbers.map(trim::sequence_key) {
+                while !watch.rig.store.forge(watch.group, &key, &item(1, 300)) {
+                    watch.rig.now.0 += Nanos::PER_MILLI;
+                    watch.settle();
+                }
+            }
+        }
+        pair.rebuild(|_| {});
     }
 }
 
@@ -292,5 +329,6 @@ fn a_response_that_does_not_fit_the_request_changes_nothing() {
 
 forebay_core::catches! {
     OverwriteNewer => a_rebuild_arrives_at_the_sources_items_whatever_differs,
+    RestoreTrimmed => a_rebuild_restores_no_row_that_is_trimmed_meanwhile,
     KeepDeleted => a_rebuild_arrives_at_the_sources_items_whatever_differs,
 }

@@ -47,6 +47,7 @@ fn the_last_of_three_keeps_all_that_it_accepted_and_becomes_the_only_member() {
     let (mut in_doubt, mut behind) = (0, 0);
     for seed in 0..6 {
         let mut three = Three::new(seed, [MemberRole::Storage; 3]);
+        three.has_sequences = seed % 2 == 1;
         three.run(400 + 300 * seed, true);
         let config = three.config;
         for index in 0..3 {

@@ -95,7 +95,8 @@ fn dropping_every_group_gives_all_their_blocks_back() {
             rig.put_patiently(*group, &key(number), 700);
         }
     }
-    rig.checkpoint();
+    // The pacer delays a drop while the overlay is nearly full.
+    full::all_merged(&mut rig);
     for group in groups {
         rig.drop_group(group);
     }

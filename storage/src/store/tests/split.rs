@@ -46,7 +46,7 @@ impl Three {
             return;
         }
         // The client goes on with the lowest keys.
-        let mut keys: Vec<Vec<u8>> = (0..KEYS).map(key).collect();
+        let mut keys: Vec<Vec<u8>> = (0..KEYS).map(self.keys()).collect();
         keys.sort();
         let cut = keys.swap_remove(KEYS / 4 + self.random.below(KEYS - KEYS / 4));
         for index in 0..NODES {

@@ -120,6 +120,8 @@ pub(super) struct Three {
     pub(super) asked: Option<super::digest_mark::Asked>,
     /// The group is divided in one of so many turns, if ever.
     pub(super) splits_one_in: Option<usize>,
+    /// The keys form sequences, and some deletes are trims.
+    pub(super) has_sequences: bool,
 }
 
 pub(super) fn member(index: usize) -> MemberId {
@@ -338,6 +340,7 @@ impl Three {
             damages: false,
             asked: None,
             splits_one_in: None,
+            has_sequences: false,
         }
     }
 
@@ -358,7 +361,7 @@ impl Three {
         for (_, wire) in &self.truth[..slot.0 as usize] {
             match wire {
                 Wire::Data(key, Some(item)) => drop(items.insert(key.clone(), item.clone())),
-                Wire::Data(key, None) => drop(items.remove(key)),
+                Wire::Data(key, None) => delete_from(&mut items, key),
                 Wire::Split(split) => items.retain(|key, _| split.lower().contains(key)),
                 _ => {}
             }
@@ -455,6 +458,10 @@ impl Three {
         }
         let node = &mut self.nodes[index];
         let mut ops = Vec::new();
+        // Snapshots, rebuilds and comparisons cross page versions.
+        if node.store.checkpointer.number() >= [0, 4, u64::MAX][index] {
+            node.store.pages.allow_version_2();
+        }
         node.store.turn(now, &mut ops);
         ops.drain(..).for_each(|op| node.disk.submit(op));
         assert_eq!(node.store.failure(), None);
@@ -501,6 +508,10 @@ impl Three {
         }
     }
 
+    pub(super) fn keys(&self) -> fn(usize) -> Vec<u8> {
+        if self.has_sequences { trim::sequence_key } else { key }
+    }
+
     fn client(&mut self) {
         for index in 0..NODES {
             let serves = self.nodes[index].replica.figures().role == RoleName::Leading;
@@ -512,10 +523,13 @@ impl Three {
                 continue;
             }
             for _ in 0..self.random.below(4) {
-                let key = key(self.random.below(KEYS));
+                let mut key = self.keys()(self.random.below(KEYS));
                 self.next_item += 1;
                 let bytes = [20, 100, 300, 1500][self.random.below(4)];
                 let item = self.random.chance(4, 5).then(|| item(self.next_item, bytes));
+                if self.has_sequences && item.is_none() && self.random.chance(1, 3) {
+                    key = trim::trim_key(&key);
+                }
                 let node = &mut self.nodes[index];
                 if !node.serves(&key) {
                     continue;

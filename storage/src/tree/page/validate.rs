@@ -1,13 +1,15 @@
 //! Validates a page that was read from the device.
 
 use forebay_core::ids::ShardId;
+use forebay_core::key::KEY_HEADER_BYTES;
 use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 
+use super::entry::{Form, checked_child, spanned};
 use super::{
-    BLOCKS, CHILD_BYTES, COUNT, CRC, HEADER_BYTES, ID, KIND, LEAF_FIXED_BYTES, LEVEL, MAGIC,
-    MAGIC_AT, OVERFLOW_BIT, OVERFLOW_REF_BYTES, PAGE_ID_END, PAGE_ID_FIRST, PREFIX, PageKind,
-    RESERVED, SHARD, SLOT_BYTES, USED, VERSION, VERSION_AT, decode_child, hint_of, overflow_blocks,
-    u16_at, u32_at, u64_at,
+    BLOCKS, COUNT, CRC, HEADER_BYTES, ID, KIND, LEVEL, MAGIC, MAGIC_AT, OVERFLOW_BIT,
+    OVERFLOW_REF_BYTES, PAGE_BLOCKS_MAX, PAGE_ID_END, PAGE_ID_FIRST, PREFIX, PageKind, PageVersion,
+    RESERVED, SHARD, SLOT_BYTES, USED, VERSION, VERSION_AT, hint_of, overflow_blocks, u16_at,
+    u32_at, u64_at,
 };
 use crate::block::BLOCK_BYTES;
 use crate::tree::{LEVEL_OVERFLOW, LEVELS_MAX, PageRef};
@@ -97,12 +99,13 @@ pub fn validate(bytes: &[u8], expected: &PageRef, shard: ShardId) -> Result<(), 
     if bytes[VERSION_AT] > VERSION {
         return Err(PageError::NewerVersion { id, found: bytes[VERSION_AT] });
     }
-    check(bytes[VERSION_AT] == VERSION, VERSION_AT)?;
+    check(bytes[VERSION_AT] > 0, VERSION_AT)?;
     check(bytes[RESERVED] == 0, RESERVED)?;
     check(bytes[LEVEL] == expected.level, LEVEL)?;
     let used = u32_at(bytes, USED) as usize;
     check((HEADER_BYTES..=bytes.len()).contains(&used), USED)?;
     if expected.level == LEVEL_OVERFLOW {
+        check(PageVersion::of(bytes) == PageVersion::V1, VERSION_AT)?;
         check(bytes[KIND] == PageKind::Overflow.code(), KIND)?;
         check(u16_at(bytes, COUNT) == 0, COUNT)?;
         check(u16_at(bytes, PREFIX) == 0, PREFIX)?;
@@ -122,48 +125,79 @@ fn validate_entries(
     let kind = if leaf { PageKind::Leaf } else { PageKind::Interior };
     check(bytes[KIND] == kind.code(), KIND)?;
     check(usize::from(expected.level) < LEVELS_MAX, LEVEL)?;
-    check(matches!(expected.blocks, 1 | 2 | 4), BLOCKS)?;
+    let is_v2 = PageVersion::of(bytes) == PageVersion::V2;
+    check(usize::from(expected.blocks) <= PAGE_BLOCKS_MAX, BLOCKS)?;
+    check(expected.blocks != 3 || is_v2 && leaf, BLOCKS)?;
     let count = usize::from(u16_at(bytes, COUNT));
     let prefix_bytes = usize::from(u16_at(bytes, PREFIX));
     check(count > 0, COUNT)?;
     let mut at = HEADER_BYTES + count * SLOT_BYTES + prefix_bytes;
     check(at <= used, PREFIX)?;
-    let fixed = if leaf { LEAF_FIXED_BYTES } else { CHILD_BYTES };
-    let mut last: Option<&[u8]> = None;
-    for slot in (HEADER_BYTES..).step_by(SLOT_BYTES).take(count) {
+    let slots_end = at - prefix_bytes;
+    let prefix = &bytes[slots_end..at];
+    let mut last: Option<(u32, [&[u8]; 3])> = None;
+    for slot in (HEADER_BYTES..slots_end).step_by(SLOT_BYTES) {
         check(usize::from(u16_at(bytes, slot + 4)) == at, slot + 4)?;
-        let suffix_bytes = usize::from(u16_at(bytes, slot + 6));
-        check(prefix_bytes + suffix_bytes <= ENCODED_KEY_BYTES_MAX, slot + 6)?;
-        let suffix_at = at + fixed;
-        let tail_at = suffix_at + suffix_bytes;
-        check(tail_at <= used, slot + 6)?;
-        let suffix = &bytes[suffix_at..tail_at];
-        check(u32_at(bytes, slot) == hint_of(suffix), slot)?;
-        check(last.is_none_or(|last| last < suffix), suffix_at)?;
-        last = Some(suffix);
-        if leaf {
-            let length = u32_at(bytes, at + 16);
-            let item_bytes = (length & !OVERFLOW_BIT) as usize;
-            if length & OVERFLOW_BIT == 0 {
-                check(item_bytes <= used - tail_at, at + 16)?;
-                at = tail_at + item_bytes;
-            } else {
-                check(used - tail_at >= OVERFLOW_REF_BYTES, tail_at)?;
-                let blocks = usize::from(u16_at(bytes, tail_at + 12));
-                check(item_bytes <= ENCODED_ITEM_BYTES_MAX, at + 16)?;
-                check(blocks == overflow_blocks(item_bytes), tail_at + 12)?;
-                let extents = PAGE_ID_FIRST..PAGE_ID_END;
-                check(extents.contains(&u64_at(bytes, tail_at)), tail_at)?;
-                check(u16_at(bytes, tail_at + 14) == 0, tail_at + 14)?;
-                at = tail_at + OVERFLOW_REF_BYTES;
-            }
-        } else {
-            let child: &[u8; CHILD_BYTES] =
-                bytes[at..suffix_at].try_into().expect("a whole reference");
-            let child = decode_child(child).ok_or_else(|| malformed(at))?;
-            check(child.page.level + 1 == expected.level, at + 46)?;
-            at = tail_at;
+        let next = slot + SLOT_BYTES;
+        let end = if next < slots_end { usize::from(u16_at(bytes, next + 4)) } else { used };
+        let (form, key_bytes) = Form::of_slot(u16_at(bytes, slot + 6));
+        check(form == Form::Full || is_v2, slot + 7)?;
+        let key_at = at + form.fixed_bytes(expected.level);
+        let tail_at = key_at + key_bytes;
+        check(tail_at <= end && end <= used, slot + 6)?;
+        let (fixed, tail) = (&bytes[at..key_at], &bytes[tail_at..end]);
+        let mut suffix = [&bytes[key_at..tail_at], &[], &[]];
+        if !leaf {
+            let child = checked_child(form, fixed).ok_or_else(|| malformed(at))?;
+            check(child.page.level + 1 == expected.level && (is_v2 || child.wide_leaves == 0), at)?;
+            check(tail.is_empty(), tail_at)?;
+        } else if form == Form::Full {
+            check(is_item_of(u32_at(fixed, 16), tail), at + 16)?;
+        } else if form.has_spans() {
+            check(key_bytes == KEY_HEADER_BYTES.saturating_sub(prefix_bytes), slot + 6)?;
+            [suffix[1], suffix[2]] =
+                spanned(fixed, tail, prefix_bytes).ok_or_else(|| malformed(at))?;
+            check(spans_match_prefix(fixed, tail, prefix), at)?;
         }
+        let suffix_bytes: usize = suffix.iter().map(|part| part.len()).sum();
+        check(prefix_bytes + suffix_bytes <= ENCODED_KEY_BYTES_MAX, slot + 6)?;
+        let hint = hint_of_parts(suffix);
+        check(u32_at(bytes, slot) == hint, slot)?;
+        let ascends = last.is_none_or(|(last_hint, last)| {
+            last_hint < hint || last.into_iter().flatten().lt(suffix.into_iter().flatten())
+        });
+        check(ascends, key_at)?;
+        (last, at) = (Some((hint, suffix)), end);
     }
-    check(at == used, USED)
+    Ok(())
+}
+
+/// Whether `tail` is the item, or the reference to it, that a full entry's `length` announces.
+fn is_item_of(length: u32, tail: &[u8]) -> bool {
+    let item_bytes = (length & !OVERFLOW_BIT) as usize;
+    if length & OVERFLOW_BIT == 0 {
+        return item_bytes == tail.len();
+    }
+    tail.len() == OVERFLOW_REF_BYTES
+        && item_bytes <= ENCODED_ITEM_BYTES_MAX
+        && (PAGE_ID_FIRST..PAGE_ID_END).contains(&u64_at(tail, 0))
+        && usize::from(u16_at(tail, 12)) == overflow_blocks(item_bytes)
+        && u16_at(tail, 14) == 0
+}
+
+/// A merge copies spans to a page whose prefix may be shorter, so they must name the prefix's bytes too.
+fn spans_match_prefix(spans: &[u8], item: &[u8], prefix: &[u8]) -> bool {
+    let Some(values) = prefix.get(KEY_HEADER_BYTES..) else { return true };
+    spanned(spans, item, 0).is_some_and(|[partition, sort]| {
+        let (head, rest) = values.split_at(partition.len().min(values.len()));
+        partition.starts_with(head) && sort.starts_with(rest)
+    })
+}
+
+fn hint_of_parts(parts: [&[u8]; 3]) -> u32 {
+    if parts[0].len() >= 4 {
+        return hint_of(parts[0]);
+    }
+    let mut bytes = parts.into_iter().flatten();
+    hint_of(&[(); 4].map(|()| bytes.next().copied().unwrap_or(0)))
 }

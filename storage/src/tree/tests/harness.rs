@@ -14,6 +14,7 @@ use crate::sim_disk::{SimDisk, SimRandom};
 use crate::space::{REGION_BLOCKS, SpaceMap, SpaceRoot, slot_block};
 use crate::superblock::{Chosen, LogGeometry, Superblock, choose};
 use crate::tree::merge::{Change, Merge, MergeInput, MergeStep};
+use crate::tree::page::PageVersion;
 use crate::tree::verify::{Report, verify};
 use crate::tree::walk::{Cursor, Direction, Lookup, Step, lookup, lookup_together, overflow};
 use crate::tree::{PageRef, Totals, TreeRef, Value};
@@ -82,6 +83,13 @@ pub(super) struct Store {
 impl Store {
     /// Formats an empty device.
     pub(super) fn create(cache_bytes: usize, seed: u64) -> Store {
+        let mut store = Store::create_v1(cache_bytes, seed);
+        store.cache.raise_page_version(PageVersion::V2);
+        store
+    }
+
+    /// The same, for pages of version 1.
+    pub(super) fn create_v1(cache_bytes: usize, seed: u64) -> Store {
         let mut store = Store {
             disk: SimDisk::new(BLOCK_BYTES as u64, 0),
             cache: PageCache::new(SHARD, cache_bytes).unwrap(),

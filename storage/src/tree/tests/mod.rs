@@ -8,3 +8,4 @@ mod model;
 mod packing;
 mod pages;
 mod read_ahead;
+mod versions;

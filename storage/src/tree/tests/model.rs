@@ -17,6 +17,8 @@ pub(super) enum Keys {
     Sequential,
     Long,
     Tiny,
+    /// Encoded keys, whose values most items contain.
+    Encoded,
 }
 
 fn key(keys: Keys, random: &mut SimRandom) -> Vec<u8> {
@@ -42,6 +44,16 @@ fn key(keys: Keys, random: &mut SimRandom) -> Vec<u8> {
             }
             key
         }
+        Keys::Encoded => {
+            let is_clustered = random.chance(1, 2);
+            let n = random.below(if is_clustered { 5 } else { 1_000 });
+            let partition = format!("{n:0width$}", width = [1, 6, 24, 300, 2_048][n % 5]);
+            let sort =
+                if is_clustered { format!("order {}", random.below(400)) } else { String::new() };
+            let (hash, length) = (SimRandom::new(n as u64).bits(), partition.len() as u16);
+            [&hash.to_be_bytes()[..], &length.to_be_bytes(), partition.as_bytes(), sort.as_bytes()]
+                .concat()
+        }
         Keys::Tiny => (0..random.below(4)).map(|_| random.below(3) as u8 * 127).collect(),
     }
 }
@@ -52,6 +64,7 @@ fn item(random: &mut SimRandom) -> Vec<u8> {
         1 => 1_200 + random.below(400),
         2 => 0,
         3..7 => 1_100,
+        7..10 => 1_300 + random.below(4_200),
         _ => random.below(200),
     };
     let fill = random.bits() as u8;
@@ -62,7 +75,13 @@ pub(super) fn batch(keys: Keys, size: usize, deletes: usize, random: &mut SimRan
     (0..size)
         .map(|_| {
             let put = !random.chance(deletes, 100);
-            (key(keys, random), put.then(|| item(random)))
+            let (key, mut item) = (key(keys, random), item(random));
+            if matches!(keys, Keys::Encoded) && random.chance(7, 8) {
+                let (partition, sort) =
+                    key[10..].split_at(u16::from_be_bytes([key[8], key[9]]).into());
+                item = [sort, &item, partition].concat();
+            }
+            (key, put.then_some(item))
         })
         .collect()
 }
@@ -70,9 +89,12 @@ pub(super) fn batch(keys: Keys, size: usize, deletes: usize, random: &mut SimRan
 fn run_against_model(keys: Keys, seed: u64, rounds: usize) {
     println!("{keys:?} seed {seed}");
     let mut random = SimRandom::new(seed);
-    let mut store = Store::create(CACHE, seed);
+    let mut store = Store::create_v1(CACHE, seed);
     let mut model = Model::new();
     for round in 0..rounds {
+        if round >= seed as usize % 3 * rounds / 3 {
+            store.cache.raise_page_version(page::PageVersion::V2);
+        }
         let most = [5, 60, 600][random.below(3)];
         let size = 1 + random.below(most);
         let deletes = [5, 30, 90][random.below(3)];
@@ -112,6 +134,11 @@ fn hashed_keys_behave_like_an_ordered_map() {
 #[test]
 fn clustered_keys_behave_like_an_ordered_map() {
     (10..13).for_each(|seed| run_against_model(Keys::Sequential, seed, 25));
+}
+
+#[test]
+fn keys_within_their_items_behave_like_an_ordered_map() {
+    (40..43).for_each(|seed| run_against_model(Keys::Encoded, seed, 25));
 }
 
 #[test]

@@ -24,7 +24,11 @@ struct Load {
 impl Load {
     /// `items` new items in random order, in `merges` merges.
     fn new(items: u64, merges: u64) -> Load {
-        let mut load = Load { store: Store::create(CACHE, 1), random: SimRandom::new(7), items: 0 };
+        Load::onto(Store::create(CACHE, 1), items, merges)
+    }
+
+    fn onto(store: Store, items: u64, merges: u64) -> Load {
+        let mut load = Load { store, random: SimRandom::new(7), items: 0 };
         for _ in 0..merges {
             load.insert(items / merges, ITEM_BYTES);
         }
@@ -108,17 +112,21 @@ fn packing_writes_no_more_pages_for_updates_than_cutting_each_leaf_by_itself_did
 #[test]
 fn inserts_into_packed_pages_cost_what_they_did() {
     for (count, before) in [(100, 1.505), (500, 1.157), (1_000, 1.103), (4_000, 0.608)] {
-        let mut load = Load::new(20_000, 8);
-        let written = mean(20_000 / count as usize, || load.insert(count, ITEM_BYTES));
-        let fill = load.fill();
-        println!("{count} new: {written:.4} pages each, {fill:.3} full");
-        assert!(written < before * 1.02 && fill > 0.7);
+        // A leaf of version 2 overflows into its neighbour, and so is full again sooner.
+        let (v1, v2) = (Store::create_v1(CACHE, 1), Store::create(CACHE, 1));
+        for (store, cost, least) in [(v1, 1.02, 0.7), (v2, 1.03, 0.74)] {
+            let mut load = Load::onto(store, 20_000, 8);
+            let written = mean(20_000 / count as usize, || load.insert(count, ITEM_BYTES));
+            let fill = load.fill();
+            println!("{count} new: {written:.4} pages each, {fill:.3} full");
+            assert!(written < before * cost && fill > least);
+        }
     }
 }
 
 #[test]
 fn a_few_inserts_after_a_large_load_do_not_split_every_page() {
-    for bytes in [130, 190, 215, 240, 300] {
+    for bytes in [150, 210, 235, 260, 320] {
         let mut load = Load::new(0, 1);
         for _ in 0..3 {
             load.insert(13_000, bytes);

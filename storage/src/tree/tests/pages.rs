@@ -8,7 +8,7 @@ use crate::block::{BLOCK_BYTES, OpId, ShardFile};
 use crate::cache::{ReadError, ReadStart};
 use crate::sim_disk::{Fault, SimRandom};
 use crate::tree::build::{Builder, Fill};
-use crate::tree::page::{self, PageError, PageView, Place};
+use crate::tree::page::{self, PageError, PageVersion, PageView, Place};
 use crate::tree::{ChildRef, LEVEL_OVERFLOW, OverflowRef, PageRef, Totals, TreeRef, Value};
 
 const PLACE: Place = Place { shard: ShardId(3), id: 0x55, birth: 9 };
@@ -18,7 +18,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn small_leaf() -> (Vec<u8>, ChildRef) {
-    let mut builder = Builder::new(0);
+    let mut builder = Builder::new(0, PageVersion::V1);
     builder.push_item([b"apple", b""], &Value::Inline(b"red"), 0x11);
     let page = PageRef { id: 0x77, crc: 0xaabb_ccdd, blocks: 2, level: LEVEL_OVERFLOW };
     let extent = OverflowRef { page, item_bytes: 5_000 };
@@ -41,7 +41,7 @@ fn golden_bytes_of_each_kind_of_page() {
     assert_eq!(child.totals, Totals { items: 2, bytes: 5 + 3 + 8 + 5_000, digest: 0x33 });
     assert_eq!(page::validate(&leaf, &child.page, SHARD), Ok(()));
 
-    let mut builder = Builder::new(1);
+    let mut builder = Builder::new(1, PageVersion::V1);
     builder.push_child([b"", b""], &child);
     let other = ChildRef { page: PageRef { id: 0x56, ..child.page }, ..child };
     builder.push_child([b"b", b""], &other);
@@ -69,6 +69,53 @@ fn golden_bytes_of_each_kind_of_page() {
     assert_eq!(Digest::of(b"key", b"item").0, 0xbcf142b066630d039217638f085d519c);
 }
 
+/// A leaf with each form of entry, its parent, and the parent's parent.
+fn version_2_pages() -> [(Vec<u8>, ChildRef); 3] {
+    let cut = |mut builder: Builder| {
+        let mut bytes = vec![0xee; BLOCK_BYTES];
+        let child = builder.cut(builder.plan(Fill::Even), PLACE, &mut bytes, &mut Vec::new());
+        (bytes, child)
+    };
+    let mut builder = Builder::new(0, PageVersion::V2);
+    for (sort, item) in [("", "an apple"), ("core", "core of apple"), ("pie", "none")] {
+        let key = [b"hashhash\0\x05apple", sort.as_bytes()].concat();
+        let digest = Digest::of(&key, item.as_bytes()).0;
+        builder.push_item([&key, b""], &Value::Inline(item.as_bytes()), digest);
+    }
+    let page = PageRef { id: 0x77, crc: 0xaabb_ccdd, blocks: 2, level: LEVEL_OVERFLOW };
+    let extent = Value::Overflow(OverflowRef { page, item_bytes: 6_000 });
+    builder.push_item([b"hashhash\0\x05apron", b""], &extent, 0x22);
+    let parent = |child: ChildRef| {
+        let mut builder = Builder::new(child.page.level + 1, PageVersion::V2);
+        builder.push_child([b"", b""], &child);
+        let page = PageRef { id: 0x56, blocks: 2, ..child.page };
+        builder.push_child([b"i", b""], &ChildRef { page, ..child });
+        cut(builder)
+    };
+    let leaf = cut(builder);
+    let interior = parent(leaf.1);
+    let root = parent(interior.1);
+    [leaf, interior, root]
+}
+
+#[test]
+fn golden_bytes_of_version_2() {
+    let found = version_2_pages().map(|(bytes, child)| {
+        assert_eq!(page::validate(&bytes, &child.page, SHARD), Ok(()));
+        let view = PageView::new(&bytes);
+        assert_eq!((view.totals(), child.wide_leaves), (child.totals, child.page.level.into()));
+        hex(&bytes[..view.used_bytes() as usize])
+    });
+    assert_eq!(
+        found,
+        [
+            "93c1df3d46427067020101000300040055000000000000000900000000000000a60000000c00000000656c705400008063656c70600000c070656c7075000640006e6f727f00030068617368686173680005617003000500616e206170706c650800050000000400636f7265206f66206170706c65706c657069656e6f6e652200000000000000000000000000000070170080726f6e7700000000000000ddccbbaa02000000",
+            "f01e3da046427067020201000300020055000000000000000900000000000000790000000000010000000000380000400000006958000140550000000001040093c1df3dcc1700008c96e0bcf43b9f2483c9ba41a6f3305a560000000002040093c1df3dcc1700008c96e0bcf43b9f2483c9ba41a6f3305a69",
+            "7eb3c9004642706702020100030002005500000000000000090000000000000099000000000002000000000038000000000000696800010055000000000001000800000000000000982f000000000000182dc179e9773e49069375834ce761b4f01e3da00100010056000000000001000800000000000000982f000000000000182dc179e9773e49069375834ce761b4f01e3da00200010069"
+        ]
+    );
+}
+
 #[test]
 fn search_finds_what_a_sorted_list_finds() {
     let mut random = SimRandom::new(4);
@@ -83,7 +130,7 @@ fn search_finds_what_a_sorted_list_finds() {
         let keys: std::collections::BTreeSet<Vec<u8>> =
             (0..1 + random.below(60)).map(|_| key(&mut random)).collect();
         let keys: Vec<Vec<u8>> = keys.into_iter().collect();
-        let mut builder = Builder::new(0);
+        let mut builder = Builder::new(0, PageVersion::V1);
         keys.iter().for_each(|key| builder.push_item([key, &[]], &Value::Inline(b"item"), 1));
         let mut bytes = vec![0; BLOCK_BYTES];
         let plan = builder.plan(Fill::Even);
@@ -169,17 +216,18 @@ fn lost_and_misdirected_writes_are_found() {
 #[test]
 fn mutated_pages_with_valid_checksums_never_panic() {
     let (leaf, child) = small_leaf();
-    let mut builder = Builder::new(1);
+    let mut builder = Builder::new(1, PageVersion::V1);
     builder.push_child([b"", b""], &child);
     builder.push_child([b"b", b""], &child);
     let mut interior = vec![0; BLOCK_BYTES];
     let plan = builder.plan(Fill::Even);
     let root = builder.cut(plan, PLACE, &mut interior, &mut Vec::new());
+    let mut pages = vec![(leaf, child), (interior, root)];
+    pages.extend(version_2_pages());
     let mut random = SimRandom::new(8);
     let mut accepted = 0;
     for round in 0..60_000 {
-        let (bytes, level) = if round % 2 == 0 { (&leaf, 0) } else { (&interior, 1) };
-        let mut bytes = bytes.clone();
+        let (mut bytes, child) = pages[round % pages.len()].clone();
         for _ in 0..1 + random.below(3) {
             let at =
                 if random.chance(1, 20) { random.below(BLOCK_BYTES) } else { random.below(200) };
@@ -187,7 +235,7 @@ fn mutated_pages_with_valid_checksums_never_panic() {
         }
         let crc = crc32fast::hash(&bytes[4..]);
         bytes[..4].copy_from_slice(&crc.to_le_bytes());
-        let expected = PageRef { crc, level, ..root.page };
+        let expected = PageRef { crc, ..child.page };
         if page::validate(&bytes, &expected, SHARD).is_ok() {
             accepted += 1;
             let view = PageView::new(&bytes);

@@ -14,7 +14,11 @@ fn batch(numbers: impl Iterator<Item = u64>) -> Batch {
 /// Merges random changes. Returns how often the merge waited, and how many leaves and interior pages it read.
 fn merge(store: &mut Store) -> (usize, [usize; 2]) {
     let changes = batch((0..CHANGES).map(|_| store.random.bits() % ITEMS));
-    let (mut input, mut waits, mut reads) = (Input::new(&changes), 0, [0; 2]);
+    merge_batch(store, &changes)
+}
+
+fn merge_batch(store: &mut Store, changes: &Batch) -> (usize, [usize; 2]) {
+    let (mut input, mut waits, mut reads) = (Input::new(changes), 0, [0; 2]);
     store.merge.reset(store.tree);
     loop {
         let step = store.merge.step(&mut input, &mut store.cache, &mut store.space, 100_000);
@@ -53,6 +57,21 @@ fn leaves_of_many_parents_are_read_at_once_and_no_others() {
     let (waits, [leaves, parents]) = merge(&mut cold_store());
     assert!(parents > CHANGES / 5 && leaves <= CHANGES, "{parents} parents, {leaves} leaves");
     assert!(10 * waits < leaves, "{waits} waits for {leaves} leaves");
+}
+
+#[test]
+fn the_neighbours_that_full_leaves_overflow_into_are_read_ahead() {
+    let mut store = cold_store();
+    // A leaf has four items. Every second one loses an item, and some of the others get one.
+    store.merge(&batch((5..ITEMS).step_by(8)).into_keys().map(|key| (key, None)).collect());
+    store.checkpoint();
+    let mut store = store.reopen();
+    let blocks = store.space.live_blocks();
+    let inserts = batch((1..ITEMS).step_by(80)).into_iter();
+    let inserts = inserts.map(|(key, item)| ([key, vec![1]].concat(), item)).collect();
+    let (waits, [leaves, _]) = merge_batch(&mut store, &inserts);
+    assert!(store.space.live_blocks() < blocks + CHANGES as u64 / 10, "leaves were split");
+    assert!(5 * waits < leaves, "{waits} waits for {leaves} leaves");
 }
 
 #[test]

@@ -35,6 +35,8 @@ pub fn run(data: &[u8]) {
     Record::parse(data).into_iter().for_each(check_record);
     if let Some(record) = changes::Record::parse(data) {
         Compound::Queue(record).for_each::<()>(GroupId(1), |_| Ok(())).unwrap();
+        record.shared().into_iter().for_each(check_record);
+        assert!(record.is_due() || record.write().is_none());
     }
     stream::Entry::parse(data).into_iter().for_each(|entry| assert_eq!(entry.to_bytes(), data));
 
@@ -112,10 +114,34 @@ pub fn seeds() -> Vec<Vec<u8>> {
         push_record(record.bytes(), &mut records);
         seeds.push(bytes);
     }
+    seeds.extend(queue_seeds(Record::trusted(&seeds[2])));
     let (mut segment, mut batch) = (Vec::new(), Batch::default());
     Section::encode(RunId { group: 1, incarnation: 9 }, &records, &mut segment);
     batch.push(KEY, b"first");
     batch.push(b"hashhash\x00\x01l", b"second");
     seeds.extend([seal(PATH, &segment), segment, batch.bytes().to_vec()]);
+    seeds
+}
+
+/// A shared change, a tick, and a trim that keeps the change.
+fn queue_seeds(archived: Record<'_>) -> [Vec<u8>; 3] {
+    let config = changes::Config::Index { floor: 0, oldest: 0 };
+    let mut queue = changes::Queue::new(1, Default::default(), Default::default(), config);
+    queue.upgrade();
+    let (write, archived) = (archived.writes().next().expect("it is a write"), Some(archived));
+    let change = changes::Change {
+        write,
+        old: None,
+        is_expiry: false,
+        is_remote: false,
+        stream: None,
+        archived,
+    };
+    let mut seeds: [Vec<u8>; 3] = Default::default();
+    queue.proposed(queue.change_sharing(change, Some(0), 0, &mut seeds[0]), 0);
+    let tick = queue.tick(0, &mut seeds[1]);
+    queue.proposed(tick, 0);
+    let last = tick.place();
+    queue.trim(last, 0, &mut seeds[2]);
     seeds
 }

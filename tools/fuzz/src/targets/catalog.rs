@@ -21,7 +21,8 @@ pub fn run(data: &[u8]) {
 /// Members of replicated groups, one of a divided one, an empty group, one with a tree, and a key.
 pub fn seeds() -> Vec<Vec<u8>> {
     let page = PageRef { id: 5, crc: 1, blocks: 4, level: 1 };
-    let root = ChildRef { page, totals: Totals { items: 3, bytes: 90, digest: 1 << 100 } };
+    let root =
+        ChildRef { page, wide_leaves: 0, totals: Totals { items: 3, bytes: 90, digest: 1 << 100 } };
     let entry = |tree, payload: &[u8]| CatalogEntry {
         members: 1,
         ballot: Ballot(1),

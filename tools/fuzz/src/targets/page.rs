@@ -19,7 +19,7 @@ const SHARD: ShardId = ShardId(3);
 /// In an accepted page every search finds what iteration shows, in both directions.
 pub fn run(data: &[u8]) {
     let mut bytes = blocks_of(data);
-    if let Some(blocks @ (2 | 4)) = data.get(10).copied().map(usize::from) {
+    if let Some(blocks @ 2..=4) = data.get(10).copied().map(usize::from) {
         bytes.resize(bytes.len().max(blocks * BLOCK_BYTES), 0);
     }
     bytes.truncate(PAGE_BLOCKS_MAX * BLOCK_BYTES);
@@ -97,7 +97,7 @@ fn check_walks(page: &PageRef, bytes: &[u8], view: &PageView<'_>, keys: &[Vec<u8
     let done = DiskDone { op, buf: Some(buf), result: Ok(()) };
     assert_eq!(cache.finish_read(done).ok(), Some(*page));
 
-    let root = ChildRef { page: *page, totals: view.totals() };
+    let root = ChildRef { page: *page, wide_leaves: 0, totals: view.totals() };
     let tree = TreeRef { root: Some(root) };
     assert!(TreeRef::decode(&tree.encode()).is_none_or(|read| read == tree));
     for (i, key) in keys.iter().enumerate() {
@@ -206,7 +206,29 @@ fn leaf_entry<'a>(prefix: &[u8], suffix: &'a [u8], item: &[u8]) -> (&'a [u8], Ve
     (suffix, before, item.to_vec())
 }
 
-/// A leaf, one with a big item and equal hints, an interior page, an overflow extent.
+/// A page of version 2. `entries`: form, hint, the key's stored bytes, and all bytes.
+fn version_2_page(level: u8, prefix: &[u8], entries: &[(u16, &[u8; 4], u16, &[u8])]) -> Vec<u8> {
+    let mut bytes = blocks_of(&page(LEVEL_OVERFLOW, 1, &[], &[]));
+    (bytes[8], bytes[9], bytes[14]) = (2, 1 + level, entries.len() as u8);
+    (bytes[36], bytes[38]) = (prefix.len() as u8, level);
+    let mut at = HEADER_BYTES + entries.len() * SLOT_BYTES;
+    put(&mut bytes, at, prefix);
+    at += prefix.len();
+    for (i, (form, hint, key_bytes, entry)) in entries.iter().enumerate() {
+        let slot = HEADER_BYTES + i * SLOT_BYTES;
+        put(&mut bytes, slot, &u32::from_be_bytes(**hint).to_le_bytes());
+        put(&mut bytes, slot + 4, &(at as u16).to_le_bytes());
+        put(&mut bytes, slot + 6, &(form << 14 | key_bytes).to_le_bytes());
+        put(&mut bytes, at, entry);
+        at += entry.len();
+    }
+    put(&mut bytes, 32, &(at as u32).to_le_bytes());
+    seal(&mut bytes);
+    assert_eq!(validate(&bytes, &self_reference(&bytes).expect("a page"), SHARD), Ok(()));
+    trimmed(&bytes)
+}
+
+/// A leaf, one with a big item and equal hints, an interior page, an overflow extent, and each short form.
 pub fn seeds() -> Vec<Vec<u8>> {
     let leaf = |prefix: &[u8], suffixes: &[&'static [u8]]| {
         let entries: Vec<_> =
@@ -219,8 +241,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let with_big = [leaf_entry(b"", b"aaaa", b"1"), big, leaf_entry(b"", b"aaaac\xff", b"2")];
     let child = |id| {
         let child = PageRef { id, crc: 3, blocks: 1, level: 0 };
-        encode_child(&ChildRef { page: child, totals: Totals { items: 2, bytes: 60, digest: 8 } })
-            .to_vec()
+        encode_child(&ChildRef {
+            page: child,
+            wide_leaves: 0,
+            totals: Totals { items: 2, bytes: 60, digest: 8 },
+        })
+        .to_vec()
     };
     assert_eq!(child(9).len(), CHILD_BYTES);
     let children: Vec<(&[u8], Vec<u8>, Vec<u8>)> =
@@ -238,6 +264,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     overflow.resize(HEADER_BYTES, 0);
     put(&mut overflow, 32, &(HEADER_BYTES as u32 + 7).to_le_bytes());
     overflow.extend_from_slice(b"an item");
+    let mut short_child = [0; 32];
+    (short_child[0], short_child[5]) = (9, 3);
     vec![
         leaf(b"prefix ", &[b"", b"a", b"ab", b"b\x00", b"b\x00\x00"]),
         page(0, 1, b"", &with_big),
@@ -246,5 +274,15 @@ pub fn seeds() -> Vec<Vec<u8>> {
         overflow,
         huge,
         beyond,
+        version_2_page(0, b"hash", &[(2, b"hash", 6, b"\x03\0\x05\0hash\0\x05an apple")]),
+        version_2_page(
+            0,
+            b"hashhash\0\x05ap",
+            &[
+                (3, b"plec", 0, b"\x08\0\x05\0\0\0\x04\0core of apple"),
+                (1, b"ron\0", 3, b"ronitem"),
+            ],
+        ),
+        version_2_page(1, b"", &[(1, &[0; 4], 0, &short_child)]),
     ]
 }

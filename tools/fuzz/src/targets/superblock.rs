@@ -90,7 +90,8 @@ fn superblock(checkpoint: u64, catalog: TreeRef) -> Vec<u8> {
 /// Both valid, one of them blank, one of them torn, one of them impossible.
 pub fn seeds() -> Vec<Vec<u8>> {
     let page = PageRef { id: 77, crc: 9, blocks: 1, level: 2 };
-    let root = ChildRef { page, totals: Totals { items: 5, bytes: 600, digest: 7 } };
+    let root =
+        ChildRef { page, wide_leaves: 0, totals: Totals { items: 5, bytes: 600, digest: 7 } };
     let (even, odd) = (superblock(6, TreeRef { root: Some(root) }), superblock(5, TreeRef::EMPTY));
     let blank = vec![0; HEAD];
     let torn = [&even[..80], &blank[80..]].concat();

@@ -73,6 +73,18 @@ impl Chosen {
         Ok(())
     }
 
+    /// A write whose record is after the first time, and that takes effect by the second.
+    pub(super) fn write_between(
+        &self,
+        id: GroupId,
+        after_micros: u64,
+        until_micros: u64,
+    ) -> Option<Slot> {
+        let writes = self.groups.get(&id)?.entries.values().filter(|it| it.key_digest.is_some());
+        let mut later = writes.filter(|it| it.time_micros > Some(after_micros));
+        Some(later.find(|it| it.effective_micros.is_some_and(|it| it <= until_micros))?.slot)
+    }
+
     /// The commit times of transactions. The records of their writes are later.
     pub(super) fn commit_times(&self) -> Vec<u64> {
         let entries = self.groups.values().flat_map(|group| group.entries.values());

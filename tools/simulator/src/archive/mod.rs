@@ -12,6 +12,7 @@
 mod chosen;
 pub(super) mod clocks;
 pub(super) mod forks;
+mod idle;
 pub(super) mod restores;
 mod store;
 
@@ -132,6 +133,7 @@ pub(super) struct Archiving {
     pub(super) chosen: Chosen,
     pub(super) restoring: Option<Rc<RefCell<Restoring>>>,
     clocks: Option<clocks::Clocks>,
+    vouched: idle::Vouched,
     objects: MemoryObjects,
     shared: Rc<RefCell<Shared>>,
     random: SimRandom,
@@ -192,6 +194,7 @@ impl Archiving {
             chosen,
             restoring: options.restores.then(|| Rc::new(Restoring::draw(options).into())),
             clocks: options.clocks.then(|| clocks::Clocks::draw(options)),
+            vouched: idle::Vouched::new(),
             objects,
             shared,
             random,
@@ -254,7 +257,7 @@ impl Archiving {
             let all = || Rc::new(Shards::new(CLUSTER, host.clone(), host.clone()).of_all_nodes());
             let cluster = if self.clocks.is_some() { all() } else { cluster };
             let maintenance = Maintenance::new(archive, cluster, options);
-            tasks.push(Box::pin(async move { maintenance.run(|| true).await }));
+            tasks.push(Box::pin(async move { maintenance.run().await }));
         }
         Box::new(Process::new(host, tasks))
     }
@@ -403,7 +406,7 @@ impl World {
         if let Err(message) = self.check_restored_tables() {
             self.fail(FailureKind::Archive, message);
         }
-        if let Err(message) = self.check_backups() {
+        if let Err(message) = self.check_backups().and_then(|()| self.check_heartbeats()) {
             return self.fail(FailureKind::Archive, message);
         }
         let is_ending = self.now > self.options.nanos + QUIET_NANOS;

@@ -19,12 +19,11 @@ use forebay_core::key::{KeyBuf, KeyRef};
 use forebay_core::message::ScanRequest;
 use forebay_core::table::TableDescription;
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFault, RestorePoint};
-use forebay_dynamodb::restore::RestoreCommand;
 use forebay_net::frame;
 use forebay_services::archiver::finish_backup;
 use forebay_services::backup::{
-    Catalog, Job, Occupant, Reader, Result, Selection, Source, SystemClient, When, complete,
-    of_archive,
+    Catalog, Occupant, Reader, Result, Selection, Source, SystemClient, When, of_archive,
+    run_restores,
 };
 use forebay_services::{Reply, Transport};
 use forebay_storage::store::Store;
@@ -128,8 +127,7 @@ pub(super) fn tasks(
         cluster: SystemClient::new(host.clone(), host.clone()),
         state: Rc::clone(state),
     };
-    let mut tasks: Vec<LocalBoxFuture<'static, ()>> =
-        vec![Box::pin(operator().repeat(Goal::Backup, Operator::take_job))];
+    let mut tasks: Vec<LocalBoxFuture<'static, ()>> = vec![Box::pin(operator().run_restores())];
     if host.node == 0 {
         tasks.push(Box::pin(operator().repeat(Goal::Backup, Operator::back_up)));
         tasks.push(Box::pin(operator().repeat(Goal::AllTables, Operator::restore_all)));
@@ -144,13 +142,9 @@ impl Operator {
             self.host.sleep(PAUSE).await;
             let Restoring { now, starts_at, .. } = *self.state.borrow();
             if now >= starts_at
-                && let Err(BackupError { fault, message }) = step(&self).await
+                && let Err(error) = step(&self).await
             {
-                let mut state = self.state.borrow_mut();
-                if fault == BackupFault::Corrupt {
-                    state.corruption = Some(message.clone());
-                }
-                state.open.entry(goal).and_modify(|last| *last = message);
+                self.note(goal, error);
             }
         }
         std::future::pending().await
@@ -204,14 +198,20 @@ impl Operator {
         Ok(())
     }
 
-    /// As a node's worker does. Several may take the job at once.
-    async fn take_job(&self) -> Result<()> {
-        let state = self.cluster.ask(RestoreCommand::Read { name: FROM_BACKUP.to_owned() }).await?;
-        let job = state.jobs.first().and_then(Job::of);
-        let Some(job) = job.filter(|job| job.waits_for_a_node(state.unix_millis)) else {
-            return Ok(());
+    /// As a node's worker does. Never ends.
+    async fn run_restores(self) {
+        let report = |_: &str, _: &Source, result: &Result<()>| {
+            result.clone().unwrap_or_else(|error| self.note(Goal::Backup, error));
         };
-        complete(&self.cluster, FROM_BACKUP, &job.source, self.read(&job.source), |_, _| {}).await
+        run_restores(&self.cluster, async |source, _| self.read(source).await, report).await;
+    }
+
+    fn note(&self, goal: Goal, BackupError { fault, message }: BackupError) {
+        let mut state = self.state.borrow_mut();
+        if fault == BackupFault::Corrupt {
+            state.corruption = Some(message.clone());
+        }
+        state.open.entry(goal).and_modify(|last| *last = message);
     }
 
     async fn restore_all(&self) -> Result<()> {

@@ -39,6 +39,7 @@ use forebay_core::table::{
 };
 use forebay_core::time::Nanos;
 use forebay_net::machine::Machine;
+use forebay_services::scheduler::{Scheduler, SchedulerOptions};
 use forebay_services::{
     CallError, Coordinator, CoordinatorOptions, Pump, PumpOptions, Reply, Request, Transport,
 };
@@ -81,6 +82,8 @@ struct Shared {
     has_faults: bool,
     /// The pumps find no shards of their own yet.
     are_pumps_late: bool,
+    /// Their requests wait for the end of an upgrade.
+    are_pumps_stalled: bool,
     /// A replica's state was forged, so verification may find a difference.
     is_forged: bool,
     /// Timestamps may be in the future, and tombstones stay until then.
@@ -109,7 +112,11 @@ impl Shared {
         }
         let has_effect = !matches!(
             request,
-            ChangeRequest::List { .. } | ChangeRequest::ListFrom { .. } | ChangeRequest::Watch
+            ChangeRequest::List { .. }
+                | ChangeRequest::ListFrom { .. }
+                | ChangeRequest::Follow(_)
+                | ChangeRequest::ChangedTables(_)
+                | ChangeRequest::Catalog(CatalogRequest::Follow(_))
         );
         if self.has_faults && has_effect && runtime.random().is_multiple_of(REPEATS.0) {
             let due_micros = runtime.now_micros() + runtime.random() % REPEATS.1;
@@ -132,12 +139,20 @@ impl Transport for Host<Shared> {
         self.shared.borrow().system_leaders[self.node]
     }
 
+    fn scheduler(&self) -> Scheduler {
+        // A backfill lasts long enough for faults and splits.
+        Scheduler::new(SchedulerOptions { copy_bytes_per_second: 48 << 10, ..Default::default() })
+    }
+
     fn call<'a>(
         &'a self,
         shard: SocketAddr,
         request: Request<'a>,
     ) -> LocalBoxFuture<'a, Result<Reply, CallError>> {
         Box::pin(async move {
+            while self.shared.borrow().are_pumps_stalled {
+                self.sleep(auditor::RETRY).await;
+            }
             if let Request::Change(request) = request {
                 self.shared.borrow_mut().note_request(shard, request, self);
             }
@@ -206,7 +221,7 @@ impl Indexing {
         let stream_view = Some(StreamView::NewAndOldImages);
         let features = Features { indexes, stream_view, ttl_attribute: None };
         // New tables have elections, which a run of gray failures allows only at its start.
-        let latest = if options.gray { 0 } else { options.nanos / 2 };
+        let latest = if options.gray || options.backlogs { 0 } else { options.nanos / 2 };
         let times = (between(&mut random, 0, latest), options.nanos + QUIET_NANOS);
         let shard_bytes = [20 << 10, 200 << 10, Limits::default().shard_bytes][random.below(3)];
         let pumps_from = times.0 + [0, 3 * SECOND, 8 * SECOND][random.below(3)];
@@ -242,12 +257,8 @@ impl Indexing {
     ) -> Box<dyn Machine> {
         let host = Rc::new(Host::new(node, Rc::clone(&self.shared), seed, local, unix_micros(now)));
         let options = PumpOptions {
-            // A backfill lasts long enough for faults and splits.
-            backfill_bytes_per_second: 16 << 10,
             // Sweeps often meet a renewal in flight.
             ttl_pause: Duration::from_millis(50),
-            purge_pause: Duration::from_secs(1),
-            ..PumpOptions::default()
         };
         let cluster: Rc<dyn Transport> = match &self.site {
             Some(site) => Rc::new(regions::Regional::new(&host, site)),
@@ -256,6 +267,8 @@ impl Indexing {
         let pump = Pump::new(Rc::clone(&cluster), host.clone(), options);
         let limits = Limits {
             shard_bytes: self.shard_bytes,
+            // So that shards of the middle size close by age, after two seconds.
+            shard_micros: (10 * self.shard_bytes).max(2_000_000),
             backlog_bytes: self.backlog_bytes,
             ..Limits::default()
         };
@@ -264,10 +277,10 @@ impl Indexing {
             check_interval: Duration::from_millis(500),
             purge_interval: Duration::from_secs(1),
             verify_interval: Duration::from_secs(3),
+            idle_verify_interval: Duration::from_secs(4),
             compare_pause: Duration::from_secs(1),
             removal_timeout: Duration::from_secs(1),
             limits,
-            ..CoordinatorOptions::default()
         };
         let coordinator = Coordinator::new(cluster, host.clone(), options);
         let tasks: Vec<LocalBoxFuture<'static, ()>> = vec![
@@ -330,6 +343,8 @@ impl World {
         shared.table = self.work.table.as_ref().map(TableDescription::record);
         shared.has_faults = self.now < self.healed_at;
         shared.are_pumps_late = self.now < indexing.pumps_from;
+        shared.are_pumps_stalled =
+            self.upgrade.as_ref().is_some_and(|it| it.stalls_indexers(self.now));
         shared.is_forged = self.agreement.expects_differences();
         shared.keeps_tombstones = step_together(&self.options);
     }

@@ -252,7 +252,7 @@ impl World {
         shared.shards = self.shards_by_node();
         shared.tables[0].clone_from(&self.work.table);
         shared.has_faults = self.now < self.healed_at;
-        shared.is_stopping = self.now >= self.options.nanos;
+        shared.is_stopping = self.now >= self.options.nanos || self.work.is_paused;
         shared.loses_commits = shared.has_faults && transacting.loss.contains(&self.now);
     }
 

@@ -1,5 +1,7 @@
 //! `admin encryption`: the active cluster key, and each node's keys and drives.
 
+use std::net::SocketAddr;
+
 use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState};
 use serde_json::json;
@@ -7,12 +9,32 @@ use serde_json::json;
 use crate::cli::status::block;
 use crate::common::admin_client::{Cluster, describe, resolve, unexpected};
 use crate::common::console;
-use crate::common::exit::Failure;
+use crate::common::exit::{Exit, Failure};
 
 pub(super) fn state(cluster: &Cluster) -> Result<ArchiveState, Failure> {
     match cluster.ask(&AdminCommand::Archive(Box::new(ArchiveCommand::Describe)))? {
         (_, AdminAnswer::Archive(state)) => Ok(*state),
         (leader, _) => Err(unexpected(leader)),
+    }
+}
+
+/// Fails if a new node lacks the cluster's active key. A listed node may always correct its address.
+pub(super) fn check_joining(cluster: SocketAddr, address: SocketAddr) -> Result<(), Failure> {
+    let node = describe(address)?;
+    let version = describe(cluster)?.topology.map(|it| it.version);
+    if node.topology.is_some() || version < Some(ClusterVersion::ENCRYPTION) {
+        return Ok(());
+    }
+    let cluster = Cluster::requiring(cluster, "cluster keys", ClusterVersion::ENCRYPTION)?;
+    match state(&cluster)?.encryption.key {
+        Some(key) if !node.cluster_keys.contains(&key) => Err(Failure::new(
+            Exit::Usage,
+            format!(
+                "{address} lacks the cluster key {key}: copy the key file there, name it in [encryption], and restart \
+                 the node; nothing was changed"
+            ),
+        )),
+        _ => Ok(()),
     }
 }
 

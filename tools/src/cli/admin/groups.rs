@@ -337,6 +337,7 @@ mod tests {
             knows: ClusterVersion::NEWEST,
             seen: vec![missed(0), missed(0), missed(75_000)],
             began_alone: false,
+            cluster_keys: Vec::new(),
         };
         Cluster { known, topology }
     }

@@ -224,6 +224,7 @@ mod tests {
             knows: ClusterVersion::NEWEST,
             seen: Vec::new(),
             began_alone: false,
+            cluster_keys: Vec::new(),
         }
     }
 

@@ -30,6 +30,7 @@ mod routes;
 mod split;
 mod table;
 
+pub(crate) use routes::standalone_partitions;
 pub(crate) use table::capacity;
 
 use std::path::PathBuf;
@@ -338,6 +339,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Command::Init { nodes } => init::init(nodes),
         Command::Join { node, cluster } => {
             let (node, cluster) = (resolve(node)?, resolve(first_reachable(cluster))?);
+            encryption::check_joining(cluster, node)?;
             let (topology, place) = join::join(cluster, node, None)?;
             let id = u128::from_be_bytes(topology.cluster_id);
             let az = topology.nodes[place].az;

@@ -78,6 +78,14 @@ pub(super) fn collect(
     Ok(CollectedRoutes { routes, silent })
 }
 
+/// The partitions of a standalone node's table, whose catalog does not record splits. None in a cluster, or if the node
+/// does not list them.
+pub(crate) fn standalone_partitions(node: &str, table: &str) -> Option<usize> {
+    let address = resolve(node).ok()?;
+    describe(address).ok().filter(|node| node.topology.is_none())?;
+    Some(collect(address, Some(table)).ok()?.routes.len())
+}
+
 /// Keeps each group's route with the highest ballot and epoch.
 fn keep_newest(routes: &mut Vec<RouteDescription>) {
     routes.sort_by_key(|route| (route.group, Reverse((route.ballot, route.epoch))));

@@ -11,7 +11,7 @@ use forebay_core::message::ErrorCode;
 use forebay_core::routing::Separator;
 use forebay_net::replication::{AdminAnswer, AdminCommand, RouteDescription, TableCapacity};
 
-use super::routes::collect;
+use super::routes::{collect, standalone_partitions};
 use super::split::split_partition;
 use crate::common::admin_client::{
     Rejection, describe, resolve, system_leader, try_ask, unexpected,
@@ -74,7 +74,8 @@ pub(super) fn run(
     wanted: CapacityArgs,
     json: bool,
 ) -> Result<(), Failure> {
-    let known = capacity([name], table, wanted.capacity())?;
+    let mut known = capacity([name], table, wanted.capacity())?;
+    known.partitions = known.partitions.max(standalone_partitions(name, table).unwrap_or(0));
     console::print(&shown(table, &known, json));
     Ok(())
 }

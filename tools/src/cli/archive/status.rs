@@ -11,6 +11,7 @@ use forebay_core::ids::TableId;
 use forebay_core::message::PartitionFeed;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::TableStatus;
+use forebay_net::client::availability::is_internal_table;
 use forebay_net::replication::ArchiveCommand;
 use forebay_services::archiver::describe_backlog;
 use serde::Serialize;
@@ -150,7 +151,10 @@ async fn tables(source: &Source, name: Option<&str>) -> Result<Vec<Table>, Failu
         Some(live) => live.partitions().await,
         None => Vec::new(),
     };
-    partitions.retain(|partition| name.is_none_or(|name| name == partition.table_name));
+    partitions.retain(|partition| match name {
+        Some(name) => name == partition.table_name,
+        None => !is_internal_table(&partition.table_name),
+    });
     let found = match partitions.is_empty() {
         true => source.tables(&archive, name).await?,
         false => source.tables_or_none(&archive, name).await?,

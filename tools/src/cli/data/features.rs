@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 use std::path::Path;
+use std::time::Duration;
 
 use forebay_core::table::{IndexSchema, KeyAttribute};
 use forebay_net::client::{
@@ -91,6 +92,7 @@ pub(crate) struct TtlArgs {
 const TAIL_EXAMPLES: &str = "Examples:
   forebay tail orders --enable                  enable the stream if necessary, and follow it
   forebay tail orders --from-start | jq .new    start with the last 24 hours
+  forebay tail orders --set-retention 1h        keep records for an hour
   forebay tail orders --disable
 
 Each line has the event (INSERT, MODIFY, REMOVE or EXPIRE), time_micros, the key, and the old and new item.";
@@ -110,6 +112,10 @@ pub(crate) struct TailArgs {
     /// Disable the stream for all its consumers, and exit
     #[arg(long, conflicts_with_all = ["enable", "from_start"])]
     disable: bool,
+    /// Keep records for this long, from 10s to the default of 24h, and exit; older ones are deleted
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(conflicts_with_all = ["enable", "from_start", "disable"])]
+    set_retention: Option<Duration>,
     #[command(flatten)]
     written: Notation,
     #[command(flatten)]
@@ -193,6 +199,9 @@ pub(crate) fn ttl(args: &TtlArgs) -> Result<(), Failure> {
 pub(crate) fn tail(args: &TailArgs) -> Result<(), Failure> {
     finish(async {
         let (name, table) = (&args.table, open(&args.connection, &args.table).await?);
+        if let Some(retention) = args.set_retention {
+            return table.set_stream_retention(retention).await.map_err(failed);
+        }
         if args.disable {
             return table.set_stream_view(None).await.map_err(failed);
         }

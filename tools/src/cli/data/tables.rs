@@ -4,6 +4,8 @@ use forebay_core::calendar::utc;
 use forebay_core::table::{KeyAttribute, KeySchema, KeyType};
 
 use super::{Connection, failed, finish};
+use crate::cli::admin::standalone_partitions;
+use crate::common::admin_client::use_operator_certificate;
 use crate::common::console;
 use crate::common::exit::{Exit, Failure};
 
@@ -100,7 +102,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
                     show(&table.schema.partition),
                     sort.as_deref().unwrap_or("-"),
                     table.status.name(),
-                    table.partitions.len(),
+                    table
+                        .partitions
+                        .len()
+                        .max(split_partitions(&args.connection, name).unwrap_or(0)),
                     utc(table.created_unix_millis / 1000),
                 ));
             }
@@ -110,4 +115,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         }
         Ok(())
     })
+}
+
+/// See [`standalone_partitions`]. With TLS, this needs the operator's certificate.
+fn split_partitions(connection: &Connection, table: &str) -> Option<usize> {
+    connection.certificates().map(use_operator_certificate).transpose().ok()?;
+    standalone_partitions(connection.nodes().next()?, table)
 }

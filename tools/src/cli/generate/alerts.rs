@@ -280,11 +280,29 @@ const ALERTS: &[Alert] = &[
         "forebay_archive_mismatches > 0",
         "found a partition that differs from its rebuild from the archive. Run `forebay archive verify`.",
     ),
+    soon(
+        "ForebayArchiveUnverified",
+        "5m",
+        "forebay_archive_verification_overdue_seconds > 86400",
+        "has a table whose verification or snapshot in the archive has been due for a day. See `forebay jobs`.",
+    ),
     urgent(
         "ForebayArchiveCorrupt",
         "0m",
         "forebay_archive_corrupt_objects > 0",
         "found missing or corrupt objects in the archive. `forebay archive status` names them.",
+    ),
+    soon(
+        "ForebayJobStalled",
+        "1m",
+        "<job_stalled_seconds> > 600",
+        "has a background job that has made no progress for ten minutes. `forebay jobs` shows its last error.",
+    ),
+    soon(
+        "ForebayServiceRestarted",
+        "0m",
+        "<services_restarted> > 0",
+        "has restarted a background service that failed. `forebay jobs` and the node's log show the cause.",
     ),
     soon(
         "ForebayIndexerFailing",

@@ -57,6 +57,7 @@ pub(super) fn show(shard: &ShardDir, id: u64, out: &mut dyn Write) -> io::Result
         writeln!(out, "  an item of {} bytes: \"{}\"", item.len(), escape(item))?;
         return Ok(Verdict::Intact);
     }
+    writeln!(out, "  page version {}", page::PageVersion::of(&buf) as u8)?;
     entries(&PageView::new(&buf), out)?;
     Ok(Verdict::Intact)
 }

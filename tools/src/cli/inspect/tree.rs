@@ -140,6 +140,9 @@ fn report(
         "  {} leaves, {} interior pages, {} extents, {} blocks, {fill:.0} % full",
         found.leaves, found.interiors, found.extents, found.blocks
     )?;
+    if found.version_1_pages > 0 {
+        writeln!(out, "  {} page(s) of version 1", found.version_1_pages)?;
+    }
     for damage in &found.damages {
         writeln!(out, "  CORRUPT: {damage}")?;
     }

@@ -8,10 +8,12 @@
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
+use forebay_core::changes::{Body, Control};
 use forebay_core::entry::{self, Entry};
 use forebay_core::feed::Record;
 use forebay_core::paxos::Configuration;
 use forebay_core::split::Split;
+use forebay_core::trim::Trim;
 use forebay_storage::block::BLOCK_BYTES;
 use forebay_storage::log::format::{BadBatch, Batch, BatchHeader, MAGIC};
 use forebay_storage::log::{BatchKind, LogRecord, MemberBirth, MemberCreate, RecordKind};
@@ -181,10 +183,19 @@ fn show_record(record: &LogRecord<'_>, out: &mut dyn Write) -> io::Result<()> {
             }
             _ => "put with an unreadable payload".to_owned(),
         },
-        RecordKind::DELETE => format!("delete {}", key(record.payload)),
+        RecordKind::DELETE => match Trim::of(entry::Write { key: record.payload, item: None }) {
+            Some(trim) => format!("trim before {}", key(trim.end)),
+            None => format!("delete {}", key(record.payload)),
+        },
         RecordKind::QUEUED => match forebay_core::changes::Record::parse(record.payload) {
             Some(queued) => {
-                let what = queued.write().map_or("control".to_owned(), |write| {
+                let control = match queued.body() {
+                    Body::Control(Control { trim: (after, last), .. }) if after < last => {
+                        format!("control, trims {} to {last}", after + 1)
+                    }
+                    _ => "control".to_owned(),
+                };
+                let what = queued.write().map_or(control, |write| {
                     format!(
                         "{} {}",
                         if write.item.is_some() { "put" } else { "delete" },

@@ -1,30 +1,23 @@
 //! Single key presses from the terminal, for `top`.
-#![allow(unsafe_code)]
 
 use std::io::{self, Read as _};
-use std::mem::MaybeUninit;
+
+use rustix::termios::{self, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
 
 /// Standard input without line buffering, echo or blocking. Dropping it restores the terminal.
 pub(crate) struct Keyboard {
-    saved: libc::termios,
+    saved: Termios,
 }
 
 impl Keyboard {
     /// None unless standard input is this process's terminal and the process is in its foreground.
     pub(crate) fn open() -> Option<Keyboard> {
-        let mut saved = MaybeUninit::uninit();
-        // SAFETY: the pointer is valid for one termios, which tcgetattr initializes when it returns 0.
-        let saved = unsafe {
-            if libc::tcgetpgrp(libc::STDIN_FILENO) != libc::getpgrp()
-                || libc::tcgetattr(libc::STDIN_FILENO, saved.as_mut_ptr()) != 0
-            {
-                return None;
-            }
-            saved.assume_init()
-        };
-        let mut settings = saved;
-        settings.c_lflag &= !(libc::ICANON | libc::ECHO);
-        (settings.c_cc[libc::VMIN], settings.c_cc[libc::VTIME]) = (0, 0);
+        termios::tcgetpgrp(io::stdin()).ok().filter(|it| *it == rustix::process::getpgrp())?;
+        let saved = termios::tcgetattr(io::stdin()).ok()?;
+        let mut settings = saved.clone();
+        settings.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
+        settings.special_codes[SpecialCodeIndex::VMIN] = 0;
+        settings.special_codes[SpecialCodeIndex::VTIME] = 0;
         apply(&settings).then(|| Keyboard { saved })
     }
 
@@ -42,7 +35,6 @@ impl Drop for Keyboard {
     }
 }
 
-fn apply(settings: &libc::termios) -> bool {
-    // SAFETY: tcsetattr only reads the termios behind the reference.
-    unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, settings) == 0 }
+fn apply(settings: &Termios) -> bool {
+    termios::tcsetattr(io::stdin(), OptionalActions::Now, settings).is_ok()
 }

@@ -33,6 +33,7 @@ const SPLITS_MAX: usize = 6;
 /// As in the alert `ForebayRegionLag`.
 const REGION_LAG_ALARM_MICROS: u64 = 10_000_000;
 const COLUMNS: usize = 80;
+const NAME_COLUMNS: usize = 20;
 
 /// ECMA-48 escape sequences, and xterm's alternate screen.
 const OTHER_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
@@ -276,18 +277,19 @@ fn region_lines(now: &Sample) -> Vec<(String, Style)> {
     let mut links = Vec::from_iter(links);
     links.sort_by_key(|(_, load)| std::cmp::Reverse(*load));
     let line = |table: &str, region: &str, lag: &str, backlog: &str, copies: &str| {
-        format!("{table:<20.20} {region:<20.20} {lag:>10} {backlog:>10} {copies:>14}")
+        format!("{table:<20} {region:<20} {lag:>10} {backlog:>10} {copies:>14}")
     };
     let head = [
         (String::new(), Style::Plain),
         (line("global table", "to region", "lag", "backlog", "copies to make"), Style::Head),
     ];
     let mut lines = if links.is_empty() { Vec::new() } else { head.to_vec() };
-    lines.extend(cut(links).into_iter().map(|((table, region), (lag_micros, bytes, copies))| {
+    for ((table, region), (lag_micros, bytes, copies)) in cut(links) {
         let (lag, backlog) = (format!("{} ms", lag_micros / 1000), ByteSize(bytes).to_string());
         let style = if lag_micros > REGION_LAG_ALARM_MICROS { Style::Alarm } else { Style::Plain };
-        (line(table, region, &lag, &backlog, &copies.to_string()), style)
-    }));
+        let [table, region] = [table, region].map(|name| name_cell(name, style, &mut lines));
+        lines.push((line(table, region, &lag, &backlog, &copies.to_string()), style));
+    }
     lines
 }
 
@@ -302,7 +304,9 @@ fn split_lines(now: &Sample) -> Vec<(String, Style)> {
     let head = "split decisions for hot partitions".to_owned();
     let mut lines = vec![(String::new(), Style::Plain), (head, Style::Head)];
     for note in splits.iter().take(SPLITS_MAX) {
-        let table: String = note.table.chars().take(16).collect();
+        let table = Some(name_cell(&note.table, Style::Plain, &mut lines))
+            .filter(|it| !it.is_empty())
+            .unwrap_or("that table");
         let line = format!("{:>5} s ago, {table}: {}", note.seconds_ago, note.words);
         lines.extend(folded(&line).into_iter().map(|line| (line, Style::Plain)));
     }
@@ -341,14 +345,25 @@ fn add(sum: &mut TableLoad, load: &TableLoad) {
     }
 }
 
+/// A name that is too long for its column gets lines of its own, because names may differ only at their ends.
+fn name_cell<'a>(name: &'a str, style: Style, lines: &mut Vec<(String, Style)>) -> &'a str {
+    let chars = Vec::from_iter(name.chars());
+    if chars.len() <= NAME_COLUMNS {
+        return name;
+    }
+    lines.extend(chars.chunks(COLUMNS).map(|part| (String::from_iter(part), style)));
+    ""
+}
+
 /// A table in units, and why it is throttled, if it is.
 fn table_lines(table: &TableLoad) -> Vec<(String, Style)> {
     let (by_table, by_partition) = table.throttled;
-    let name: String = table.name.chars().take(20).collect();
     let reads = table.read_half_units as f64 / 2.0;
     let throttled = by_table + by_partition;
+    let (style, mut lines) = (if throttled > 0 { Style::Alarm } else { Style::Plain }, Vec::new());
+    let name = name_cell(&table.name, style, &mut lines);
     let line = format!("{name:<20} {reads:>10} {:>10} {throttled:>10}", table.write_units);
-    let mut lines = vec![(line, if throttled > 0 { Style::Alarm } else { Style::Plain })];
+    lines.push((line, style));
     if by_table > 0 {
         lines.push((format!("  the table's limit: {}", table.capacity), Style::Alarm));
     }
@@ -385,6 +400,14 @@ mod tests {
                 ..SplitNote::default()
             }],
             ..ShardLoad::default()
+        }
+    }
+
+    #[test]
+    fn two_indexes_of_a_table_do_not_look_alike() {
+        for index in ["by-customer", "by-date"] {
+            let name = forebay_core::derived::index_table_name("orders", index);
+            assert!(table_lines(&TableLoad { name, ..TableLoad::default() })[0].0.contains(index));
         }
     }
 

@@ -1,111 +1,71 @@
-//! A cluster's nodes, and which of them are down.
+//! Asks a cluster for its nodes, and which of them are down.
 
 use std::net::SocketAddr;
 
 use forebay_core::liveness::Peer;
 use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription};
+pub(crate) use forebay_services::canary::{Survey, SurveyedNode};
 
 use super::{ask_all, unexpected};
 use crate::common::exit::{Exit, Failure};
 
-/// A member of the cluster, or a standalone node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SurveyedNode {
-    /// The client addresses of its shards; at least one.
-    pub(crate) shards: Vec<SocketAddr>,
-    /// The same shards as members of groups; none if it is standalone.
-    pub(crate) peers: Vec<Peer>,
-    /// None if it is standalone.
-    pub(crate) zone: Option<u16>,
-    /// It does not respond, and no node that does has heard from it. A node that only some cannot reach is not down.
-    pub(crate) is_down: bool,
-}
-
-impl SurveyedNode {
-    /// Its name as an endpoint.
-    pub(crate) fn name(&self) -> String {
-        format!("node {}", self.shards[0])
-    }
-}
-
-/// See the module's docs.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Survey {
-    pub(crate) nodes: Vec<SurveyedNode>,
-    /// The index of the first node that responded.
-    pub(crate) first: usize,
-    pub(crate) system_leader: Option<SocketAddr>,
-}
-
-impl Survey {
-    /// Asks these nodes at once. The first one that responds provides the list.
-    pub(crate) fn take(addresses: &[SocketAddr]) -> Result<Survey, Failure> {
-        let (mut described, mut failure) = (Vec::new(), None);
-        for (at, answer) in addresses.iter().zip(ask_all(addresses, &AdminCommand::Describe)) {
-            match answer {
-                Ok(AdminAnswer::Node(node)) => described.push((*at, *node)),
-                Ok(_) => _ = failure.get_or_insert(unexpected(*at)),
-                Err(error) => _ = failure.get_or_insert(error),
-            }
-        }
-        let member = described.iter().find(|(_, node)| !node.clustered || node.topology.is_some());
-        match (member.and_then(|(at, first)| Survey::of(*at, first, &described)), failure) {
-            (Some(survey), _) => Ok(survey),
-            (None, Some(failure)) if described.is_empty() => Err(failure),
-            (None, _) => {
-                let message = "the node is in no cluster yet; run `forebay admin init` or `join`";
-                Err(Failure::new(Exit::Usage, message))
-            }
+/// Asks these nodes at once. The first one that responds provides the list.
+pub(crate) fn take_survey(addresses: &[SocketAddr]) -> Result<Survey, Failure> {
+    let (mut described, mut failure) = (Vec::new(), None);
+    for (at, answer) in addresses.iter().zip(ask_all(addresses, &AdminCommand::Describe)) {
+        match answer {
+            Ok(AdminAnswer::Node(node)) => described.push((*at, *node)),
+            Ok(_) => _ = failure.get_or_insert(unexpected(*at)),
+            Err(error) => _ = failure.get_or_insert(error),
         }
     }
+    let member = described.iter().find(|(_, node)| !node.clustered || node.topology.is_some());
+    match (member.and_then(|(at, first)| survey_of(*at, first, &described)), failure) {
+        (Some(survey), _) => Ok(survey),
+        (None, Some(failure)) if described.is_empty() => Err(failure),
+        (None, _) => {
+            let message = "the node is in no cluster yet; run `forebay admin init` or `join`";
+            Err(Failure::new(Exit::Usage, message))
+        }
+    }
+}
 
-    fn of(
-        at: SocketAddr,
-        first: &NodeDescription,
-        all: &[(SocketAddr, NodeDescription)],
-    ) -> Option<Survey> {
-        let Some(list) = &first.topology else {
-            let shards = first.native_ports.iter().map(|port| SocketAddr::new(at.ip(), *port));
-            let node = SurveyedNode {
-                shards: shards.collect(),
-                peers: Vec::new(),
-                zone: None,
-                is_down: false,
-            };
-            let system_leader = Some(*node.shards.first()?);
-            return Some(Survey { nodes: vec![node], first: 0, system_leader });
+fn survey_of(
+    at: SocketAddr,
+    first: &NodeDescription,
+    all: &[(SocketAddr, NodeDescription)],
+) -> Option<Survey> {
+    let Some(list) = &first.topology else {
+        let shards = first.native_ports.iter().map(|port| SocketAddr::new(at.ip(), *port));
+        let node = SurveyedNode {
+            shards: shards.collect(),
+            peers: Vec::new(),
+            zone: None,
+            is_down: false,
         };
-        let mut survey = Survey {
-            system_leader: first.system_leader.and_then(|shard| list.native(Peer(shard))),
-            ..Survey::default()
-        };
-        for (place, node) in list.nodes.iter().enumerate() {
-            if node.is_gone() || node.native.is_empty() {
-                continue;
-            }
-            if node.node_id == first.node_id {
-                survey.first = survey.nodes.len();
-            }
-            let mut views = all.iter().filter_map(|(_, other)| other.seen.get(place)).peekable();
-            let is_down = views.peek().is_some() && views.all(|seen| seen.missed_millis > 0);
-            let (shards, zone) = (node.native.clone(), Some(node.az));
-            survey.nodes.push(SurveyedNode {
-                shards,
-                peers: list.peers_of(place).collect(),
-                zone,
-                is_down,
-            });
+        let system_leader = Some(*node.shards.first()?);
+        return Some(Survey { nodes: vec![node], first: 0, system_leader });
+    };
+    let mut survey = Survey {
+        system_leader: first.system_leader.and_then(|shard| list.native(Peer(shard))),
+        ..Survey::default()
+    };
+    for (place, node) in list.nodes.iter().enumerate() {
+        if node.is_gone() || node.native.is_empty() {
+            continue;
         }
-        (!survey.nodes.is_empty()).then_some(survey)
+        if node.node_id == first.node_id {
+            survey.first = survey.nodes.len();
+        }
+        let mut views = all.iter().filter_map(|(_, other)| other.seen.get(place)).peekable();
+        let is_down = views.peek().is_some() && views.all(|seen| seen.missed_millis > 0);
+        let (shards, zone) = (node.native.clone(), Some(node.az));
+        survey.nodes.push(SurveyedNode {
+            shards,
+            peers: list.peers_of(place).collect(),
+            zone,
+            is_down,
+        });
     }
-
-    /// The node that has this shard.
-    pub(crate) fn node_of(&self, shard: SocketAddr) -> Option<&SurveyedNode> {
-        self.nodes.iter().find(|node| node.shards.contains(&shard))
-    }
-
-    /// The first shard of each node.
-    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
-        self.nodes.iter().map(|node| node.shards[0]).collect()
-    }
+    (!survey.nodes.is_empty()).then_some(survey)
 }

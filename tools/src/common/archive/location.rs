@@ -1,5 +1,6 @@
 //! Names an archive, on the command line or as a cluster stores it, and finds its credentials.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use forebay_archive::format::KeyError;
@@ -112,27 +113,51 @@ pub(crate) fn credentials(file: Option<&Path>) -> Result<Vec<(String, String)>, 
     let variables = std::env::vars_os();
     let variables =
         variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let variables = variables.filter(|(name, _)| name.starts_with("AWS_"));
-    let Some(file) = file else { return Ok(variables.collect()) };
-    let about =
-        |problem: String| format!("cannot use the credentials in {}: {problem}", file.display());
-    let bytes = std::fs::read(file).map_err(|error| about(error.to_string()))?;
-    let key = text::decode(&bytes).ok().and_then(|text| read_key(&text));
-    let key = key.ok_or_else(|| {
-        about("it must set aws_access_key_id and aws_secret_access_key".to_owned())
-    })?;
-    Ok(variables.filter(|(name, _)| !KEY_PARTS.contains(&name.as_str())).chain(key).collect())
+    credentials_among(variables.collect(), file)
+}
+
+fn credentials_among(
+    mut variables: BTreeMap<String, String>,
+    file: Option<&Path>,
+) -> Result<Vec<(String, String)>, String> {
+    let profile = variables.get("AWS_PROFILE").map(String::as_str);
+    let read = |file: &Path, profile: &str| {
+        let about = |problem: String| {
+            format!("cannot use the credentials in {}: {problem}", file.display())
+        };
+        let bytes = std::fs::read(file).map_err(|error| about(error.to_string()))?;
+        let key = text::decode(&bytes).ok().and_then(|text| read_key(&text, profile));
+        key.ok_or_else(|| {
+            about("it must set aws_access_key_id and aws_secret_access_key".to_owned())
+        })
+    };
+    let key = match (file, profile) {
+        (Some(file), Some(profile)) => {
+            Some(read(file, profile).or_else(|_| read(file, "default"))?)
+        }
+        (Some(file), None) => Some(read(file, "default")?),
+        // A directory needs no key, and a bucket reports that it has none.
+        (None, Some(profile)) if !variables.contains_key(KEY_PARTS[0]) => {
+            let usual = variables.get("HOME").map(|home| format!("{home}/.aws/credentials"));
+            let shared = variables.get("AWS_SHARED_CREDENTIALS_FILE").cloned().or(usual);
+            shared.and_then(|file| read(Path::new(&file), profile).ok())
+        }
+        (None, _) => None,
+    };
+    let is_replaced = |name: &str| key.is_some() && KEY_PARTS.contains(&name);
+    variables.retain(|name, _| name.starts_with("AWS_") && !is_replaced(name));
+    Ok(variables.into_iter().chain(key.into_iter().flatten()).collect())
 }
 
 /// The last is optional.
 const KEY_PARTS: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
-/// Reads the default profile of an AWS credentials file, or a shell's `NAME=VALUE` lines.
-fn read_key(text: &str) -> Option<Vec<(String, String)>> {
-    let (mut key, mut is_default) = (Vec::new(), true);
+/// Reads a profile of an AWS credentials file, or a shell's `NAME=VALUE` lines.
+fn read_key(text: &str, profile: &str) -> Option<Vec<(String, String)>> {
+    let (mut key, mut is_inside) = (Vec::new(), true);
     for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
-            is_default = line == "[default]";
+            is_inside = line == format!("[{profile}]");
         }
         let Some((name, value)) = line.trim_start_matches("export ").split_once('=') else {
             continue;
@@ -141,7 +166,7 @@ fn read_key(text: &str) -> Option<Vec<(String, String)>> {
             (name.trim().to_ascii_uppercase(), value.trim().trim_matches(['"', '\'']));
         // Anything else cannot be sent in a header.
         let is_valid = !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic());
-        if is_default && is_valid && KEY_PARTS.contains(&name.as_str()) {
+        if is_inside && is_valid && KEY_PARTS.contains(&name.as_str()) {
             key.push((name, value.to_owned()));
         }
     }
@@ -157,12 +182,39 @@ mod tests {
     #[test]
     fn a_key_is_read_from_a_default_profile_or_from_shell_lines() {
         let values = |text| {
-            Some(read_key(text)?.into_iter().map(|(_, value)| value).collect::<Vec<_>>().join(" "))
+            Some(
+                read_key(text, "default")?
+                    .into_iter()
+                    .map(|(_, value)| value)
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            )
         };
         let profiles = "[old]\naws_access_key_id = x\n[default]\r\naws_access_key_id = a\naws_secret_access_key=b=\n";
         assert_eq!(values(profiles).unwrap(), "a b=");
         assert_eq!(values("export AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY='b'").unwrap(), "a b");
         assert_eq!(values("aws_access_key_id = a\n# aws_secret_access_key = b"), None);
+    }
+
+    #[test]
+    fn aws_profile_selects_a_key_unless_the_environment_has_one() {
+        let home = tempfile::tempdir().unwrap();
+        let file = home.path().join(".aws/credentials");
+        std::fs::create_dir(file.parent().unwrap()).unwrap();
+        let section =
+            |name| format!("[{name}]\naws_access_key_id={name}\naws_secret_access_key=s\n");
+        std::fs::write(&file, section("default") + &section("ops")).unwrap();
+        let key_id = |set: &[(&str, &str)], file: Option<&Path>| {
+            let set = set.iter().copied().chain([("HOME", home.path().to_str().unwrap())]);
+            let found = credentials_among(set.map(|(a, b)| (a.into(), b.into())).collect(), file);
+            found.unwrap().into_iter().find(|it| it.0 == KEY_PARTS[0]).unwrap_or_default().1
+        };
+        let (profile, own) = (("AWS_PROFILE", "ops"), (KEY_PARTS[0], "own"));
+        assert_eq!(key_id(&[profile], None), "ops");
+        assert_eq!(key_id(&[profile, own], None), "own");
+        assert_eq!(key_id(&[profile, own], Some(&file)), "ops");
+        assert_eq!(key_id(&[("AWS_PROFILE", "other")], Some(&file)), "default");
+        assert_eq!(key_id(&[("AWS_PROFILE", "other")], None), "");
     }
 
     #[test]
@@ -182,7 +234,7 @@ mod tests {
         fn any_text_gives_a_key_that_fits_a_header_or_none(
             text in r"((\[default\]|export |aws_access_key_id|AWS_SECRET_ACCESS_KEY)?[= ']?\PC{0,3}\n?){0,20}",
         ) {
-            prop_assert!(read_key(&text).iter().flatten().all(|(_, value)| value.is_ascii() && !value.is_empty()));
+            prop_assert!(read_key(&text, "default").iter().flatten().all(|(_, value)| value.is_ascii() && !value.is_empty()));
         }
     }
 }

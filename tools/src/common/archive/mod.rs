@@ -10,6 +10,7 @@ mod location;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime};
 
 use forebay_archive::{
@@ -50,7 +51,9 @@ pub(crate) fn archived_cluster(id: ClusterId, shards: Vec<SocketAddr>) -> Shards
 
 /// The clocks and timers of the thread that runs [`block_on`].
 pub(crate) fn runtime() -> Rc<dyn Runtime> {
-    Rc::new(Tokio { started: Instant::now() })
+    // A node's threads compare their times in its scheduler.
+    static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Rc::new(Tokio { started: *STARTED })
 }
 
 /// Runs `work`, and the tasks that it passes to `spawn_local`, on this thread.

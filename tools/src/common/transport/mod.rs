@@ -13,6 +13,7 @@ use forebay_core::ids::ShardId;
 use forebay_core::liveness::Peer;
 use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription};
 use forebay_services::backup::SystemClient;
+use forebay_services::scheduler::Scheduler;
 use forebay_services::{CallError, Reply, Request, Transport};
 use futures_util::future::select_ok;
 
@@ -22,6 +23,7 @@ use links::Links;
 use crate::common::admin_client::{node_of, unexpected};
 use crate::common::archive::runtime;
 use crate::common::exit::{Exit, Failure};
+use crate::common::jobs::scheduler_of;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -147,6 +149,10 @@ impl Transport for Nodes {
         }
         // On a node that lacks this number, shard 0 redirects.
         self.select(|number| number == wanted.0 || number == 0)
+    }
+
+    fn scheduler(&self) -> Scheduler {
+        scheduler_of(&self.own)
     }
 
     fn call<'a>(

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use forebay_archive::Keys;
+use forebay_archive::{Keys, RenewableKey};
 use forebay_core::keyring::Keyring;
 use forebay_core::liveness::SHARDS_PER_NODE;
 use forebay_net::replication::{
@@ -26,8 +26,6 @@ use crate::common::backup::Access;
 use crate::server::config::archive::ArchiveConfig;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// On the leader's own node, which flushes tables while their deletion waits.
-const POLL_INTERVAL_SHORT: Duration = Duration::from_millis(100);
 /// While the system group has no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// While the cluster has no archive.
@@ -79,7 +77,7 @@ impl Follower {
     }
 
     /// Runs until `stop` disconnects, and then flushes.
-    pub(super) fn run(mut self, stop: &Receiver<()>) {
+    pub(super) fn run(&mut self, stop: &Receiver<()>) {
         loop {
             let pause = self.poll().unwrap_or_else(|rejection| {
                 // The pump goes on without a leader.
@@ -96,7 +94,7 @@ impl Follower {
                 pause
             });
             if stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
-                return self.workers.into_iter().for_each(Workers::finish);
+                return self.workers.take().into_iter().for_each(Workers::finish);
             }
         }
     }
@@ -119,8 +117,9 @@ impl Follower {
             offer(&mut leader, settings, node.node_id)?;
             self.has_offered = true;
         }
+        self.files.node_id = node.node_id;
         let report = ArchiverReport {
-            node_id: node.node_id,
+            verifies: self.workers.is_some(),
             problems: self.report.problems(),
             retention_days: self.retention_days,
             ..self.files.clone()
@@ -143,8 +142,12 @@ impl Follower {
             workers.set_maintenance(leads);
             workers.flush_deleted(if leads { &deleting } else { &[] });
         }
+        let flushes = leads && self.workers.is_some();
+        if flushes {
+            leader.ask(ArchiveCommand::AwaitDeletion { known: deleting })?;
+        }
         self.leader = Some((leader, node));
-        Ok(if leads && self.workers.is_some() { POLL_INTERVAL_SHORT } else { POLL_INTERVAL })
+        Ok(if flushes { Duration::ZERO } else { POLL_INTERVAL })
     }
 
     fn follow(&mut self, archive: ClusterArchive) {
@@ -168,21 +171,27 @@ impl Follower {
         }
     }
 
-    /// Starts the workers, or replaces them if the settings, the credentials or the active key have changed.
+    /// Starts the workers, or replaces them if the settings or the active key have changed. They take new credentials
+    /// as they run.
     fn start_workers(&mut self, archive: ClusterArchive) -> Result<(), String> {
         directory::check(&archive)?;
         self.keys.check().map_err(|error| error.to_string())?;
-        let variables = credentials(self.config.credentials.as_deref())?;
+        let variables = credentials(self.config.credentials.as_deref());
         let current = self.workers.as_ref().map(Workers::target);
-        if current.is_some_and(|it| {
-            it.archive == archive && it.access.variables == variables && it.access.keys == self.keys
-        }) {
+        let kept = current.filter(|it| it.archive == archive && it.access.keys == self.keys);
+        // A file that is being rewritten must not end the work either.
+        self.report.set_problem("credentials", kept.and(variables.as_ref().err()).cloned());
+        if let Some(target) = kept {
+            target.access.s3_key.renew(&variables.unwrap_or_default());
             return Ok(());
         }
+        let (variables, s3_key) = (variables?, RenewableKey::default());
+        s3_key.renew(&variables);
         let marker = directory::required_marker(&archive);
         let access = Access {
             settings: archive.settings.clone(),
             variables,
+            s3_key,
             marker,
             keys: self.keys.clone(),
         };
@@ -195,6 +204,7 @@ impl Follower {
             archive,
             access,
             bucket,
+            node_id: self.files.node_id,
             allowed_buckets: self.config.allowed_buckets.clone(),
             shards: self.shards.clone(),
         };

@@ -1,4 +1,5 @@
-//! Serves backup calls, and runs the backups and restores that they begin, on the node that leads the system group.
+//! Serves backup calls, and runs the backups that they begin, on the node that leads the system group.
+//! Every node runs restores.
 //!
 //! Both kinds of job survive the node: a restore is stored with its table, and an incomplete backup in the archive.
 
@@ -10,30 +11,26 @@ use std::time::Duration;
 
 use forebay_archive::{Archive, ClusterId};
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupFault};
-use forebay_net::replication::{RestoreCommand, RestoreState};
+use forebay_net::replication::RestoreCommand;
 use forebay_services::archiver::{claiming, finish_backup};
 use forebay_services::backup::{
-    Catalog, Job, Result, SystemClient, UNMARKED, complete, of_archive,
+    Catalog, Reader, Result, Source, SystemClient, UNMARKED, of_archive, run_restores,
 };
+use forebay_services::scheduler::{Job, JobKind, JobSet};
 use futures_util::TryStreamExt as _;
-use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::transfers::Runner;
 use super::workers::Target;
-use crate::common::backup::{Access, on_thread};
+use crate::common::backup::{Access, on_job_thread};
 use crate::common::transport::Nodes;
 
-/// Each holds a replay's memory.
-const BACKUPS_AT_ONCE: usize = 2;
-const RESTORES_AT_ONCE: usize = 2;
 /// How long a backup first waits for the archive to reach its time. For a table that has opted out, that includes
 /// copying all its items, so it doubles with each attempt.
 const BACKUP_PATIENCE: Duration = Duration::from_secs(600);
 const DOUBLINGS_MAX: u32 = 8;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
-const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const CLUSTER_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 struct Worker {
@@ -42,38 +39,62 @@ struct Worker {
     id: ClusterId,
     /// The node's own.
     shards: Vec<SocketAddr>,
-    /// The backups that this node is completing, by id, each with its last error.
-    backups: RefCell<BTreeMap<String, Option<String>>>,
-    backup_places: Semaphore,
-    /// The ids of the tables that this node is restoring.
-    restoring: RefCell<BTreeSet<u64>>,
-    transfers: Rc<Runner>,
+    /// The backups that this node is completing, each with its table's name and its id.
+    backups: JobSet<(String, String)>,
+    /// Their last errors, by id.
+    errors: RefCell<BTreeMap<String, String>>,
+    transfers: Runner,
 }
 
 /// Never returns. Its tasks end with the thread's runtime, at any point.
 pub(super) async fn run(target: &Target) {
     let cluster = Nodes::around(target.shards.clone()).into_system_client();
     let worker = Rc::new(Worker {
-        transfers: Runner::start(target, cluster.clone()),
+        transfers: Runner::new(target, cluster.clone()),
         access: target.access.clone(),
         cluster,
         id: ClusterId(target.archive.cluster_id),
         shards: target.shards.clone(),
-        backups: RefCell::default(),
-        backup_places: Semaphore::new(BACKUPS_AT_ONCE),
-        restoring: RefCell::default(),
+        backups: JobSet::default(),
+        errors: RefCell::default(),
     });
-    spawn_local(Rc::clone(&worker).resume_backups());
-    loop {
-        let Ok(mut state) = worker.cluster.ask(RestoreCommand::Poll).await else {
-            sleep(CLUSTER_RETRY_PAUSE).await;
-            continue;
-        };
-        if let Some((id, call)) = state.call.take() {
-            spawn_local(Rc::clone(&worker).serve(id, call));
+    let serve = async {
+        loop {
+            match worker.cluster.ask(RestoreCommand::Poll).await.map(|state| state.call) {
+                Ok(Some((id, call))) => drop(spawn_local(Rc::clone(&worker).serve(id, call))),
+                Ok(None) => {}
+                Err(_) => sleep(CLUSTER_RETRY_PAUSE).await,
+            }
         }
-        worker.start_restores(state);
-    }
+    };
+    let backups = worker.backups.run(|(table, id)| worker.finish_backup(table, id));
+    tokio::join!(serve, worker.resume_backups(), backups, worker.transfers.run());
+}
+
+/// Never returns.
+pub(super) async fn restore(Target { access, shards, .. }: &Target) {
+    let read = async |source: &Source, job: &Job| {
+        let source = source.clone();
+        if source.is_unmarked(&access.open()?).await.unwrap_or(false) {
+            tracing::warn!("restoring {source}: {UNMARKED}");
+        }
+        Reader::prepare(|feeder| {
+            on_job_thread(access, job, async move |archive, _| {
+                feeder.run(archive, source, |_| {}).await
+            })
+        })
+        .await
+    };
+    let report = |name: &str, source: &Source, result: &Result<()>| match result {
+        Ok(()) => tracing::info!("restored {source} to table {name}"),
+        Err(error) => tracing::error!(
+            "the restore of {source} to table {name} was interrupted: {}; the table stays closed. \
+             `forebay restore {} --to {name}` shows whether it can be completed",
+            error.message,
+            source.name
+        ),
+    };
+    run_restores(&Nodes::around(shards.clone()).into_system_client(), read, report).await;
 }
 
 impl Worker {
@@ -83,31 +104,29 @@ impl Worker {
     }
 
     async fn serve(self: Rc<Worker>, id: u64, call: BackupCall) {
-        let creates = matches!(call.action, BackupAction::Create(_));
+        let (creates, table) = (matches!(call.action, BackupAction::Create(_)), call.table.clone());
         let mut result = match call.action {
             BackupAction::Transfer(direction, action) => {
                 self.transfers.serve(call.table, direction, action).await
             }
             _ => async { self.catalog()?.serve(call).await }.await,
         };
-        let mut begun = None;
         if let Ok(reply) = &mut result {
             reply.retention_days = self.access.settings.retention_days;
             for backup in &mut reply.backups {
-                backup.error = self.backups.borrow().get(&backup.id).cloned().flatten();
-                begun = creates.then(|| backup.id.clone());
+                backup.error = self.errors.borrow().get(&backup.id).cloned();
+                if creates {
+                    self.backups.start((table.clone(), backup.id.clone()));
+                }
             }
         }
         // The router's wait ends by itself if this fails.
         let _ = self.cluster.ask(RestoreCommand::Respond { id, result }).await;
-        if let Some(backup) = begun {
-            self.finish_backup(backup).await;
-        }
     }
 
     /// Completes the backups that other nodes, or earlier runs of this one, have begun. It keeps looking, because the
     /// previous leader may begin one after this node has started.
-    async fn resume_backups(self: Rc<Worker>) {
+    async fn resume_backups(&self) {
         let mut seen = BTreeSet::new();
         loop {
             let find = async {
@@ -118,7 +137,7 @@ impl Worker {
             for backup in find.await.unwrap_or_default() {
                 seen.insert(backup.id.clone());
                 if !backup.is_complete() {
-                    spawn_local(Rc::clone(&self).finish_backup(backup.id));
+                    self.backups.start((backup.table.name().to_owned(), backup.id));
                 }
             }
             sleep(SEARCH_INTERVAL).await;
@@ -126,26 +145,24 @@ impl Worker {
     }
 
     /// Tries until the backup is complete or deleted.
-    async fn finish_backup(self: Rc<Worker>, id: String) {
-        if self.backups.borrow().contains_key(&id) {
-            return;
-        }
-        self.backups.borrow_mut().insert(id.clone(), None);
+    async fn finish_backup(&self, table: String, id: String) {
+        let job = self.cluster.job(JobKind::Backup, &table, &id);
         for attempt in 0.. {
-            let factor = 1 << attempt.min(DOUBLINGS_MAX);
-            let error = match self.attempt_backup(&id, BACKUP_PATIENCE * factor).await {
+            let patience = BACKUP_PATIENCE * (1 << attempt.min(DOUBLINGS_MAX));
+            let error = match job.step(self.attempt_backup(&id, patience, &job)).await {
                 Err(error) if error.fault != BackupFault::NoBackup => error.message,
                 _ => break,
             };
-            tracing::warn!("backup {id} failed, and will be retried until it is deleted: {error}");
-            self.backups.borrow_mut().insert(id.clone(), Some(error));
-            sleep(RETRY_PAUSE * factor).await;
+            if self.errors.borrow_mut().insert(id.clone(), error.clone()).as_ref() != Some(&error) {
+                tracing::warn!(
+                    "backup {id} failed, and will be retried until it is deleted: {error}"
+                );
+            }
         }
-        self.backups.borrow_mut().remove(&id);
+        self.errors.borrow_mut().remove(&id);
     }
 
-    async fn attempt_backup(&self, id: &str, patience: Duration) -> Result<()> {
-        let _place = self.backup_places.acquire().await;
+    async fn attempt_backup(&self, id: &str, patience: Duration, job: &Job) -> Result<()> {
         let catalog = self.catalog()?;
         let backup = catalog.archive.backup(Some(self.id), id).await.map_err(of_archive)?;
         if backup.is_complete() {
@@ -158,49 +175,13 @@ impl Worker {
             false => Duration::ZERO,
         };
         let (shards, cluster_id) = (self.shards.clone(), self.id);
-        let finish = async move |archive: Archive| {
+        let finish = async move |archive: Archive, _: Job| {
             let cluster = Rc::new(Nodes::around(shards).into_system_client().shards(cluster_id));
             let archive = claiming(archive, Rc::clone(&cluster));
             finish_backup(&archive, &cluster, &backup, patience).await.map_err(of_archive)
         };
-        let backup = on_thread(&self.access, finish).await?;
+        let backup = on_job_thread(&self.access, job, finish).await?;
         tracing::info!("backup {} of table {} is complete", backup.name, backup.table.name());
         Ok(())
-    }
-
-    fn start_restores(self: &Rc<Worker>, state: RestoreState) {
-        let mut restoring = self.restoring.borrow_mut();
-        for stored in state.jobs {
-            let Some(job) = Job::of(&stored).filter(|job| job.waits_for_a_node(state.unix_millis))
-            else {
-                continue;
-            };
-            if restoring.len() >= RESTORES_AT_ONCE || !restoring.insert(stored.table) {
-                continue;
-            }
-            let worker = Rc::clone(self);
-            spawn_local(async move {
-                let (name, source) = (&stored.name, &job.source);
-                if let Ok(catalog) = worker.catalog()
-                    && source.is_unmarked(&catalog.archive).await.unwrap_or(false)
-                {
-                    tracing::warn!("restoring {source} to table {name}: {UNMARKED}");
-                }
-                let reader = worker.access.read(source.clone(), |_| {});
-                match complete(&worker.cluster, name, source, reader, |_, _| {}).await {
-                    Ok(()) => tracing::info!("restored {source} to table {name}"),
-                    Err(error) => {
-                        tracing::error!(
-                            "the restore of {source} to table {name} was interrupted: {}; the table stays closed. \
-                         `forebay restore {} --to {name}` shows whether it can be completed",
-                            error.message,
-                            source.name
-                        );
-                        sleep(RETRY_PAUSE).await;
-                    }
-                }
-                worker.restoring.borrow_mut().remove(&stored.table);
-            });
-        }
     }
 }

@@ -10,8 +10,8 @@
 //! |---|---|
 //! | `follow` | follows the archive that the cluster stores, whatever the node's own configuration says |
 //! | `workers` | the threads of the pump and of maintenance |
-//! | `jobs` | backups and restores, on the thread "archive-jobs" of the leader's node |
-//! | `transfers` | exports and imports, on the same thread |
+//! | `jobs` | backups, on the thread "archive-jobs" of the leader's node; restores, on "archive-restore" of every node |
+//! | `transfers` | exports and imports, on "archive-jobs" |
 //! | `access_keys` | archives the access keys, on the thread of maintenance |
 //! | `definitions` | keeps a copy of the tables' definitions, with or without an archive |
 //! | `audit` | uploads the audit log, on the thread of `jobs` |
@@ -135,7 +135,7 @@ impl Archiver {
         let natives = node.native_addrs();
         let spare_cores = cores::spare(node_config, natives.len());
         let (report, (stop, stopped)) = (Arc::<Report>::default(), channel());
-        let follower = Follower::new(
+        let mut follower = Follower::new(
             config,
             natives.iter().copied().map(local).collect(),
             definitions::Keeper::new(Arc::downgrade(node.directory())),
@@ -163,8 +163,8 @@ impl Archiver {
 fn spawn(
     name: &'static str,
     report: &Arc<Report>,
-    work: impl FnOnce() -> Result<(), Failure> + Send + 'static,
+    work: impl FnMut() -> Result<(), Failure> + Send + 'static,
 ) -> Receiver<()> {
     let report = Arc::clone(report);
-    background::spawn(name, move |problem| report.set_problem(name, Some(problem)), work)
+    background::spawn(name, move |problem| report.set_problem(name, problem), work)
 }

@@ -7,7 +7,7 @@ use forebay_archive::{GapCause, TableStatus};
 use forebay_net::control::status::Health;
 use forebay_net::control::{Family, Labelled, RoleSource};
 use forebay_net::tls::NodeTls;
-use forebay_services::archiver::{PumpStats, TableStats};
+use forebay_services::archiver::{Maintenance, PumpStats, TableStats};
 use serde_json::json;
 
 use crate::common::unix_seconds;
@@ -30,6 +30,7 @@ struct State {
     totals: [u64; 3],
     /// Empty unless this node does the maintenance.
     tables: Vec<TableStatus>,
+    overdue_micros: u64,
     maintenance_error: Option<String>,
 }
 
@@ -84,9 +85,11 @@ impl Report {
         *pump = stats;
     }
 
-    pub(super) fn set_maintenance(&self, tables: Vec<TableStatus>, error: Option<String>) {
+    /// None if another node does it.
+    pub(super) fn set_maintenance(&self, maintenance: Option<&Maintenance>) {
+        let read = maintenance.map(|it| (it.statuses(), it.overdue_micros(), it.last_error()));
         let state = &mut *self.state();
-        (state.tables, state.maintenance_error) = (tables, error);
+        (state.tables, state.overdue_micros, state.maintenance_error) = read.unwrap_or_default();
     }
 
     /// What an operator has to fix; of the tables' errors only the first.
@@ -216,6 +219,11 @@ impl RoleSource for Report {
                 "verification_age_seconds",
                 "The greatest age of a table's last verification",
                 verified.map_or(0, age_seconds),
+            ),
+            (
+                "verification_overdue_seconds",
+                "The longest time for which a table's verification or snapshot has been due",
+                state.overdue_micros / 1_000_000,
             ),
         ];
         let [gaps, segments, bytes] = state.totals;

@@ -11,15 +11,18 @@ use std::time::Duration;
 use forebay_archive::{Archive, Bucket, ClusterId};
 use forebay_net::replication::{ClusterArchive, retired_name};
 use forebay_services::archiver::{
-    Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, claiming, flush_deleted,
+    Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, VerificationTask, Verifier,
+    claiming, flush_deleted,
 };
+use forebay_services::backup::of_archive;
+use forebay_services::scheduler::Job;
 use futures_util::future::select;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::report::Report;
 use super::{access_keys, audit, jobs, spawn};
 use crate::common::archive::{archived_cluster, block_on, open};
-use crate::common::backup::Access;
+use crate::common::backup::{Access, on_thread};
 use crate::common::exit::Failure;
 use crate::common::transport::Nodes;
 
@@ -36,6 +39,7 @@ pub(super) struct Target {
     /// How `bucket` was opened.
     pub(super) access: Access,
     pub(super) bucket: Bucket,
+    pub(super) node_id: [u8; 16],
     /// For exports and imports.
     pub(super) allowed_buckets: Vec<String>,
     /// The node's own.
@@ -55,6 +59,8 @@ pub(super) struct Workers {
     report: Arc<Report>,
     orders: mpsc::UnboundedSender<Order>,
     pump_ended: Receiver<()>,
+    /// Dropping it ends the restores.
+    _restores: oneshot::Sender<()>,
     /// Dropping them ends maintenance and jobs.
     maintenance: Option<[oneshot::Sender<()>; 2]>,
     /// Deleted tables whose flush was ordered. Dropping a sender ends it.
@@ -63,29 +69,45 @@ pub(super) struct Workers {
 
 impl Workers {
     pub(super) fn start(target: Target, report: Arc<Report>) -> Workers {
-        let (target, (orders, ordered)) = (Arc::new(target), mpsc::unbounded_channel());
+        let (target, (orders, mut ordered)) = (Arc::new(target), mpsc::unbounded_channel());
         let shared = (Arc::clone(&target), Arc::clone(&report));
-        let pump_ended =
-            spawn("archive-pump", &report, move || block_on(pump(shared.0, &shared.1, ordered)));
-        Workers { target, report, orders, pump_ended, maintenance: None, flushing: BTreeMap::new() }
+        let pump_ended = spawn("archive-pump", &report, move || {
+            block_on(pump(Arc::clone(&shared.0), &shared.1, &mut ordered))
+        });
+        let (shared, (_restores, mut stopped)) = (Arc::clone(&target), oneshot::channel());
+        spawn("archive-restore", &report, move || {
+            block_on(async {
+                select(pin!(jobs::restore(&shared)), &mut stopped).await;
+                Ok(())
+            })
+        });
+        Workers {
+            target,
+            report,
+            orders,
+            pump_ended,
+            _restores,
+            maintenance: None,
+            flushing: BTreeMap::new(),
+        }
     }
 
     pub(super) fn target(&self) -> &Target {
         &self.target
     }
 
-    /// Starts or ends verification, snapshots, retention, backups and restores. They run while this node is the
+    /// Starts or ends verification, snapshots, retention, backups and transfers. They run while this node is the
     /// system group's leader.
     pub(super) fn set_maintenance(&mut self, leads: bool) {
         if !leads {
             self.maintenance = None;
         } else if self.maintenance.is_none() {
-            let (stop, stopped) = oneshot::channel();
+            let (stop, mut stopped) = oneshot::channel();
             let (target, report) = (Arc::clone(&self.target), Arc::clone(&self.report));
             spawn("archive-verify", &self.report, move || {
-                block_on(maintain(&target, &report, stopped))
+                block_on(maintain(&target, &report, &mut stopped))
             });
-            let (target, (stop_jobs, stopped)) = (Arc::clone(&self.target), oneshot::channel());
+            let (target, (stop_jobs, mut stopped)) = (Arc::clone(&self.target), oneshot::channel());
             let report = Arc::clone(&self.report);
             spawn("archive-jobs", &self.report, move || {
                 block_on(async {
@@ -93,7 +115,7 @@ impl Workers {
                     tokio::select! {
                         _ = jobs::run(&target) => {}
                         () = audit::run(target.open(), target.id(), cluster, &report) => {}
-                        _ = stopped => {}
+                        _ = &mut stopped => {}
                     }
                     report.set_problem("audit", None);
                     Ok(())
@@ -105,7 +127,8 @@ impl Workers {
 
     /// Flushes these tables, and no others.
     pub(super) fn flush_deleted(&mut self, tables: &[u64]) {
-        self.flushing.retain(|table, _| tables.contains(table));
+        // A restart of the pump's thread drops its flushes.
+        self.flushing.retain(|table, stop| tables.contains(table) && !stop.is_closed());
         for &table in tables {
             self.flushing.entry(table).or_insert_with(|| {
                 let (stop, stopped) = oneshot::channel();
@@ -143,6 +166,18 @@ impl Target {
         Rc::new(nodes.into_system_client().shards(self.id()))
     }
 
+    fn maintenance_options(&self) -> MaintenanceOptions {
+        let (settings, defaults) = (&self.archive.settings, MaintenanceOptions::default());
+        let verify_interval = Duration::from_secs(settings.verify_seconds);
+        MaintenanceOptions {
+            retention: Duration::from_secs(u64::from(settings.retention_days) * 86_400),
+            index_interval: defaults.index_interval.min(verify_interval),
+            verify_interval,
+            bytes_per_second: settings.verify_bytes_per_second,
+            ..defaults
+        }
+    }
+
     fn pump_options(&self) -> PumpOptions {
         let settings = &self.archive.settings;
         PumpOptions {
@@ -165,9 +200,23 @@ async fn every_interval(mut publish: impl FnMut()) {
 async fn pump(
     target: Arc<Target>,
     report: &Report,
-    mut orders: mpsc::UnboundedReceiver<Order>,
+    orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<(), Failure> {
     let pump = Pump::new(target.open(), target.own_node(), target.pump_options());
+    let verifier = Verifier::new(
+        target.open(),
+        target.own_node(),
+        target.maintenance_options(),
+        target.node_id,
+    );
+    let verify = async |task: VerificationTask, job: Job| {
+        let job = job.for_thread();
+        let work = on_thread(&target.access, async move |archive: Archive| {
+            let job = job(&archive.runtime);
+            task.run(archive, job).await.map_err(of_archive)
+        });
+        work.await.map_err(|error| error.message)
+    };
     let places = Rc::new(Semaphore::new(FLUSHES_MAX));
     let obey = async {
         while let Some(order) = orders.recv().await {
@@ -186,8 +235,11 @@ async fn pump(
     tokio::select! {
         () = pump.run() => {}
         () = every_interval(|| report.set_pump(pump.stats())) => {}
+        () = verifier.run(verify) => {}
+        () = every_interval(|| report.set_problem("verification", verifier.last_error())) => {}
         () = obey => {}
     }
+    report.set_problem("verification", None);
     report.set_pump(Default::default());
     Ok(())
 }
@@ -213,27 +265,19 @@ async fn keep_flushing(target: &Target, table: u64, places: &Semaphore) {
 async fn maintain(
     target: &Target,
     report: &Report,
-    stop: oneshot::Receiver<()>,
+    stop: &mut oneshot::Receiver<()>,
 ) -> Result<(), Failure> {
-    let (settings, defaults) = (&target.archive.settings, MaintenanceOptions::default());
-    let verify_interval = Duration::from_secs(settings.verify_seconds);
-    let options = MaintenanceOptions {
-        retention: Duration::from_secs(u64::from(settings.retention_days) * 86_400),
-        index_interval: defaults.index_interval.min(verify_interval),
-        verify_interval,
-        bytes_per_second: settings.verify_bytes_per_second,
-        ..defaults
-    };
+    let options = target.maintenance_options();
     let adopted = target.archive.ancestors.iter().filter(|it| it.is_adopted);
     let maintenance = Maintenance::new(target.open(), target.all_nodes().await, options)
         .adopting(adopted.map(|it| ClusterId(it.cluster_id)).collect());
     tokio::select! {
-        () = maintenance.run(|| true) => {}
-        () = every_interval(|| report.set_maintenance(maintenance.statuses(), maintenance.last_error())) => {}
+        () = maintenance.run() => {}
+        () = every_interval(|| report.set_maintenance(Some(&maintenance))) => {}
         () = access_keys::keep(target, target.open(), report), if target.access.keys.active.is_some() => {}
         _ = stop => {}
     }
     report.set_problem(access_keys::SOURCE, None);
-    report.set_maintenance(Vec::new(), None);
+    report.set_maintenance(None);
     Ok(())
 }

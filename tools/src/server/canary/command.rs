@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::mpsc::TryRecvError;
 
 use forebay_net::control::{ControlConfig, ControlServer};
 use forebay_net::metrics::ShardMetrics;
@@ -121,7 +122,7 @@ impl Running for Process {
     }
 
     fn failure(&mut self) -> Option<Failure> {
-        let has_ended = self.canary.thread.is_finished();
+        let has_ended = self.canary.ended.try_recv() == Err(TryRecvError::Disconnected);
         has_ended.then(|| Failure::new(Exit::Other, "the canary's thread has ended"))
     }
 

@@ -10,13 +10,14 @@ use std::sync::{Arc, Mutex};
 use forebay_dynamodb::auth::{Secret, signed_request};
 use forebay_net::client::Item;
 use forebay_net::client::availability::{CANARY_TABLE, Outcome, lock, unix_seconds};
+use forebay_services::canary::{self, COUNTER, Fault, KEY, Step, TIMEOUT};
+use futures_util::future::BoxFuture;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::probe::{COUNTER, Fault, KEY, Step, TIMEOUT};
 use crate::common::exit::{Exit, Failure};
 use crate::common::{address, admin_client};
 
@@ -111,16 +112,27 @@ pub(super) struct Api {
     idle: Mutex<Option<Box<dyn Stream>>>,
 }
 
+impl canary::Api for Api {
+    fn url(&self) -> String {
+        self.url.to_string()
+    }
+
+    fn request<'a>(
+        self: Arc<Self>,
+        step: Step,
+        id: &'a str,
+        key: (String, Secret),
+    ) -> BoxFuture<'a, Result<Option<Item>, Fault>> {
+        Box::pin(async move { self.send(step, id, key).await })
+    }
+}
+
 impl Api {
     pub(super) fn new(url: ApiUrl, trust: Trust) -> Api {
         Api { url, trust, idle: Mutex::default() }
     }
 
-    pub(super) fn url(&self) -> &ApiUrl {
-        &self.url
-    }
-
-    pub(super) async fn request(
+    async fn send(
         self: &Arc<Api>,
         step: Step,
         id: &str,

@@ -1,7 +1,8 @@
-//! Each node's *indexer*: the thread that runs the [pump and the coordinator](forebay_services) of indexes, streams, TTL
+//! Each node's *indexer*: the threads that run the [pump and the coordinator](forebay_services) of indexes, streams, TTL
 //! and global tables, and the recovery of transactions, off the shards' cores and as a client of the cluster.
 //!
-//! The first two start when the node first holds a change queue, or leads a system group whose tables have features.
+//! Each thread works for a few shards, and the first one also runs the coordinator.
+//! Pump and coordinator start when one of these shards first holds a change queue, or leads a system group whose tables have features.
 //! Recovery starts when it first leads a partition that has served transactions. The thread keeps no state that a
 //! restart needs, so a shutdown does not wait for it.
 //!
@@ -36,6 +37,7 @@ use crate::server::background;
 use report::Report;
 use shards::Shards;
 
+const SHARDS_PER_THREAD: usize = 4;
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a task that has not started looks for work.
 const START_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,8 +47,8 @@ const START_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Indexers {
     /// Of the first node.
     config: Option<NodeConfig>,
-    /// By the address of the node's first shard. Dropping the sender ends the thread.
-    running: BTreeMap<SocketAddr, oneshot::Sender<()>>,
+    /// By the address of the node's first shard. Dropping a sender ends its thread.
+    running: BTreeMap<SocketAddr, Vec<oneshot::Sender<()>>>,
 }
 
 impl Indexers {
@@ -73,30 +75,39 @@ fn has_transactions(shard: &ShardMetrics) -> bool {
     shard.transaction_partitions.get() > 0
 }
 
-fn start(config: &NodeConfig, node: &Node) -> oneshot::Sender<()> {
-    let natives = node.native_addrs();
+fn start(config: &NodeConfig, node: &Node) -> Vec<oneshot::Sender<()>> {
+    let natives = Vec::from_iter(node.native_addrs().iter().copied().map(local));
     let spare_cores = cores::spare(config, natives.len());
-    let own = natives.iter().copied().map(local).collect();
-    let metrics = node.metrics().to_vec();
-    let (report, (stop, stopped)) = (Arc::<Report>::default(), oneshot::channel());
+    let threads_max = spare_cores.as_ref().map_or(usize::MAX, |cores| cores.len().max(1));
+    let count = natives.len().div_ceil(threads_max).max(SHARDS_PER_THREAD);
+    let report = Arc::<Report>::default();
     node.show_roles(vec![report.clone()]);
-    let _span = log_span(natives[0]).entered();
-    let failed = Arc::clone(&report);
-    let work = move || {
-        spare_cores.as_deref().map_or(Ok(()), ring::confine_to_cores)?;
-        block_on(async {
-            tokio::select! {
-                () = run(Shards::new(own, Arc::clone(&metrics[0])), &metrics, &report) => {}
-                _ = stopped => {}
-            }
-            Ok(())
-        })
-    };
-    background::spawn("indexer", move |problem| failed.set_failure(problem), work);
-    stop
+    let _span = log_span(node.native_addrs()[0]).entered();
+    let mut stops = Vec::new();
+    for (worker, (own, metrics)) in
+        natives.chunks(count).zip(node.metrics().chunks(count)).enumerate()
+    {
+        let (natives, own, metrics) = (natives.clone(), own.to_vec(), metrics.to_vec());
+        let (spare_cores, (stop, mut stopped)) = (spare_cores.clone(), oneshot::channel());
+        let (report, failed) = (Arc::clone(&report), Arc::clone(&report));
+        let work = move || {
+            spare_cores.as_deref().map_or(Ok(()), ring::confine_to_cores)?;
+            block_on(async {
+                let shards = Shards::new(natives.clone(), own.clone(), Arc::clone(&metrics[0]));
+                tokio::select! {
+                    () = run(shards, &metrics, (&report, worker)) => {}
+                    _ = &mut stopped => {}
+                }
+                Ok(())
+            })
+        };
+        background::spawn("indexer", move |problem| failed.set_failure(worker, problem), work);
+        stops.push(stop);
+    }
+    stops
 }
 
-async fn run(shards: Shards, metrics: &[Arc<ShardMetrics>], report: &Report) {
+async fn run(shards: Shards, metrics: &[Arc<ShardMetrics>], (report, worker): (&Report, usize)) {
     let (shards, runtime) = (Rc::new(shards), runtime());
     shards.refresh().await;
     let pump = Pump::new(shards.clone(), Rc::clone(&runtime), PumpOptions::default());
@@ -109,7 +120,7 @@ async fn run(shards: Shards, metrics: &[Arc<ShardMetrics>], report: &Report) {
     };
     let publish = async {
         loop {
-            report.set_stats(pump.stats(), coordinator.stats(), recovery.stats());
+            report.set_stats(worker, pump.stats(), coordinator.stats(), recovery.stats());
             tokio::time::sleep(REPORT_INTERVAL).await;
         }
     };

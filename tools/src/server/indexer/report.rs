@@ -1,5 +1,6 @@
-//! An indexer's health, status and metrics, which its thread publishes for the node's operator port.
+//! An indexer's health, status and metrics, which its threads publish for the node's operator port.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_core::global::PeerState;
@@ -11,9 +12,9 @@ use forebay_services::{
 };
 use serde_json::json;
 
-/// See the module's docs.
+/// By thread.
 #[derive(Debug, Default)]
-pub(super) struct Report(Mutex<State>);
+pub(super) struct Report(Mutex<BTreeMap<usize, State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -21,30 +22,60 @@ struct State {
     /// Empty unless this node leads the system group.
     coordinator: CoordinatorStats,
     recovery: RecoveryStats,
-    /// Why the thread has ended.
+    /// Why the thread waits for its restart.
     failure: Option<String>,
 }
 
 impl Report {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn threads(&self) -> MutexGuard<'_, BTreeMap<usize, State>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The statistics of all threads together.
+    fn state(&self) -> State {
+        let (mut sum, mut tables, threads) = (State::default(), BTreeMap::new(), self.threads());
+        for State { pump, recovery, .. } in threads.values() {
+            sum.recovery.committed += recovery.committed;
+            sum.recovery.aborted += recovery.aborted;
+            for table in &pump.tables {
+                tables
+                    .entry(&table.name)
+                    .and_modify(|it| add(it, table))
+                    .or_insert_with(|| table.clone());
+            }
+        }
+        sum.pump.tables = tables.into_values().collect();
+        sum.coordinator = threads.get(&0).map(|it| it.coordinator.clone()).unwrap_or_default();
+        sum
     }
 
     pub(super) fn set_stats(
         &self,
+        worker: usize,
         pump: PumpStats,
         coordinator: CoordinatorStats,
         recovery: RecoveryStats,
     ) {
-        let state = &mut *self.state();
-        (state.pump, state.coordinator, state.recovery) = (pump, coordinator, recovery);
+        self.threads().insert(worker, State { pump, coordinator, recovery, failure: None });
     }
 
-    pub(super) fn set_failure(&self, failure: String) {
-        tracing::error!(
-            "indexes, streams, TTL and the recovery of transactions have stopped on this node: {failure}"
-        );
-        self.state().failure = Some(failure);
+    pub(super) fn set_failure(&self, worker: usize, failure: Option<String>) {
+        self.threads().entry(worker).or_default().failure = failure;
+    }
+}
+
+fn add(sum: &mut TableStats, table: &TableStats) {
+    let TableStats { name: _, lag_micros, backlog_bytes, delivered_changes, expired_items, peers } =
+        table;
+    sum.lag_micros = sum.lag_micros.max(*lag_micros);
+    sum.backlog_bytes += backlog_bytes;
+    sum.delivered_changes += delivered_changes;
+    sum.expired_items += expired_items;
+    for (region, PeerStats { lag_micros, backlog_bytes, copies }) in peers {
+        let sum = sum.peers.entry(region.clone()).or_default();
+        sum.lag_micros = sum.lag_micros.max(*lag_micros);
+        sum.backlog_bytes += backlog_bytes;
+        sum.copies += copies;
     }
 }
 
@@ -59,8 +90,8 @@ impl RoleSource for Report {
     }
 
     fn health(&self) -> Health {
-        let state = self.state();
-        let reason = state.failure.clone().or_else(|| state.pump.last_error.clone());
+        let problem = |it: &State| it.failure.clone().or_else(|| it.pump.last_error.clone());
+        let reason = self.threads().values().find_map(problem);
         let word = if reason.is_some() { "failing" } else { "running" };
         Health { ready: reason.is_none(), state: word.to_owned(), reason, at_risk: None }
     }

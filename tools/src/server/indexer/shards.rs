@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use forebay_archive::LocalBoxFuture;
 use forebay_net::metrics::ShardMetrics;
+use forebay_services::scheduler::Scheduler;
 use forebay_services::{CallError, Reply, Request, Transport};
 
 use super::regions::Regions;
@@ -16,14 +17,21 @@ pub(super) struct Shards {
     nodes: Rc<Nodes>,
     /// The shard that can lead the system group.
     first_shard: SocketAddr,
+    /// The shards that this thread works for.
+    own: Vec<SocketAddr>,
+    /// Of the first of them.
     first_metrics: Arc<ShardMetrics>,
     regions: Regions,
 }
 
 impl Shards {
-    pub(super) fn new(own: Vec<SocketAddr>, first_metrics: Arc<ShardMetrics>) -> Shards {
-        let (first_shard, regions) = (own[0], Regions::default());
-        Shards { nodes: Rc::new(Nodes::around(own)), first_shard, first_metrics, regions }
+    pub(super) fn new(
+        node: Vec<SocketAddr>,
+        own: Vec<SocketAddr>,
+        first_metrics: Arc<ShardMetrics>,
+    ) -> Shards {
+        let (first_shard, regions) = (node[0], Regions::default());
+        Shards { nodes: Rc::new(Nodes::around(node)), own, first_shard, first_metrics, regions }
     }
 
     /// Asks the node which shards it reaches. The list stays as it is if the node does not respond.
@@ -40,7 +48,7 @@ impl Shards {
 
 impl Transport for Shards {
     fn own_shards(&self) -> Vec<SocketAddr> {
-        self.nodes.own_shards()
+        self.own.clone()
     }
 
     fn all_shards(&self) -> Vec<SocketAddr> {
@@ -49,11 +57,16 @@ impl Transport for Shards {
 
     /// Also None while no table has features, which leaves a coordinator nothing to do.
     fn system_leader(&self) -> Option<SocketAddr> {
-        (self.first_metrics.feature_tables.get() > 0).then_some(self.first_shard)
+        (self.own[0] == self.first_shard && self.first_metrics.feature_tables.get() > 0)
+            .then_some(self.first_shard)
     }
 
     fn region(&self, name: &str) -> Option<Rc<dyn Transport>> {
         Some(self.regions.get(name)?)
+    }
+
+    fn scheduler(&self) -> Scheduler {
+        self.nodes.scheduler()
     }
 
     fn call<'a>(

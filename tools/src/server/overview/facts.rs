@@ -10,9 +10,10 @@ use forebay_net::client::{Client, ClientConfig};
 use forebay_net::replication::{AdminAnswer, AdminCommand, GroupDescription};
 
 use crate::common::admin_client::heat::{Heat, merge_reports};
-use crate::common::admin_client::survey::{Survey, SurveyedNode};
+use crate::common::admin_client::survey::{Survey, SurveyedNode, take_survey};
 use crate::common::admin_client::{ask_all, client_certificates};
 use crate::common::availability::summary::{Availability, GOAL_PERCENT, Summary};
+use crate::common::jobs::Jobs;
 
 const PERIOD_SECONDS: u64 = 86_400;
 /// Each table takes a request to every shard.
@@ -32,6 +33,7 @@ pub(super) struct Facts {
 pub(super) struct Cluster {
     pub(super) availability: Result<Availability, String>,
     pub(super) nodes: Vec<NodeFacts>,
+    pub(super) jobs: Jobs,
     pub(super) groups_at_risk: Vec<Risk>,
     /// The busiest tables.
     pub(super) tables: Vec<Heat>,
@@ -54,12 +56,12 @@ pub(super) struct Risk {
 }
 
 pub(super) fn gather(native: SocketAddr) -> Facts {
-    let (now, survey) = (unix_seconds(), Survey::take(&[native]));
+    let (now, survey) = (unix_seconds(), take_survey(&[native]));
     let cluster = survey.map(|survey| cluster(native, survey, now));
     Facts { now, native, cluster: cluster.map_err(|failure| failure.message) }
 }
 
-fn cluster(native: SocketAddr, survey: Survey, now: u64) -> Cluster {
+fn cluster(native: SocketAddr, mut survey: Survey, now: u64) -> Cluster {
     let up = survey.nodes.iter().filter(|node| !node.is_down);
     let shards: Vec<SocketAddr> = up.flat_map(|node| node.shards.clone()).collect();
     let (mut loads, mut tables) = (BTreeMap::new(), BTreeMap::<String, u64>::new());
@@ -73,6 +75,7 @@ fn cluster(native: SocketAddr, survey: Survey, now: u64) -> Cluster {
     }
     // The others would only time out again.
     let shards: Vec<SocketAddr> = loads.keys().copied().collect();
+    survey.nodes.iter_mut().for_each(|node| node.is_down |= !loads.contains_key(&node.shards[0]));
     let mut groups = BTreeMap::<u64, Vec<GroupDescription>>::new();
     for answer in ask_all(&shards, &AdminCommand::Groups) {
         let Ok(AdminAnswer::Groups(members)) = answer else { continue };
@@ -94,6 +97,7 @@ fn cluster(native: SocketAddr, survey: Survey, now: u64) -> Cluster {
         NodeFacts { phase, leads: loads().flatten().map(|load| load.leads).sum(), node }
     };
     Cluster {
+        jobs: Jobs::gather(&survey),
         groups_at_risk: risks.collect(),
         tables: tables.iter().take(TABLES_MAX).map(|(name, _)| heat(&shards, name)).collect(),
         table_count: tables.len(),

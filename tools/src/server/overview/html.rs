@@ -11,6 +11,7 @@ use super::facts::{Cluster, Facts, NodeFacts, Risk};
 use crate::common::admin_client::heat::Heat;
 use crate::common::availability::percent;
 use crate::common::availability::summary::{Availability, Bucket, Line};
+use crate::common::jobs::{Jobs, STALLED_SECONDS, cells, error_line};
 
 const STYLE: &str = include_str!("style.css");
 const REFRESH_SECONDS: u32 = 15;
@@ -90,6 +91,9 @@ pub(super) fn page(facts: &Facts) -> String {
     match &facts.cluster {
         Err(why) => _ = html.element("p", "alarm", why),
         Ok(cluster) => {
+            let problems = &cluster.jobs.problems;
+            problems.iter().take(ROWS_MAX).for_each(|it| _ = html.element("p", "alarm", it));
+            html.rest(ROWS_MAX, problems.len(), "problems; see forebay jobs");
             match &cluster.availability {
                 Ok(known) => availability(&mut html, known),
                 Err(why) => {
@@ -102,6 +106,7 @@ pub(super) fn page(facts: &Facts) -> String {
             }
             nodes(&mut html, &cluster.nodes);
             risks(&mut html, &cluster.groups_at_risk);
+            jobs(&mut html, &cluster.jobs);
             tables(&mut html, cluster);
         }
     }
@@ -214,6 +219,19 @@ fn risks(html: &mut Html, risks: &[Risk]) {
     let rows = worst.iter().take(ROWS_MAX).map(row).collect();
     html.table("", &["group", "table", "current replicas", "state"], rows);
     html.rest(ROWS_MAX, risks.len(), "groups; see forebay admin groups");
+}
+
+fn jobs(html: &mut Html, Jobs { jobs, omitted_jobs, .. }: &Jobs) {
+    html.element("h2", "", "Background jobs");
+    if jobs.is_empty() {
+        html.element("p", "note", "No job is running.");
+    }
+    let shown = || jobs.iter().take(ROWS_MAX);
+    let rows = shown()
+        .map(|it| (if it.stalled_seconds >= STALLED_SECONDS { "warning" } else { "" }, cells(it)));
+    html.table("", &Jobs::COLUMNS, rows.collect());
+    shown().filter_map(error_line).for_each(|line| _ = html.element("p", "warning", line));
+    html.rest(ROWS_MAX, jobs.len() + omitted_jobs, "jobs; see forebay jobs");
 }
 
 fn tables(html: &mut Html, cluster: &Cluster) {

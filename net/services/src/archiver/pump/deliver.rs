@@ -89,10 +89,22 @@ impl Reading {
                 return Err(invalid("has a key outside the partition"));
             }
         }
+        let slot = record.slot().0;
+        let (mut written_position, mut stable_slot, mut checkpoint) = (self.checked.as_ref())
+            .map_or((0, slot, None), |it| (it.written_position, it.stable_slot, it.checkpoint));
+        match control.as_ref().map(|it| it.event) {
+            Some(Event::Tick(logged)) if known.is_none_or(|it| Some(&it.0) == range) => {
+                checkpoint = logged.map(|(slot, digest)| (slot.0, digest.0)).or(checkpoint);
+            }
+            _ => (written_position, stable_slot) = (position, slot),
+        }
         let (mark, known) =
             (Mark::after(record), self.checked.take().and_then(|checked| checked.control));
         self.checked = Some(Checked {
             mark,
+            written_position,
+            stable_slot,
+            checkpoint,
             offset_bytes: record.head().offset_bytes,
             has_ended: control.as_ref().is_some_and(|control| control.event == Event::Stop),
             control: control.map(|control| (control.range, mark)).or(known),
@@ -106,7 +118,7 @@ impl Reading {
 impl Pump {
     /// A partition that fails is left out, and does not hold up the others.
     pub(super) async fn deliver(&self, table: u64) -> Result<(), Failure> {
-        let ticked = self.tick(table).await;
+        let ticked = self.tick(table, self.vouched_micros(table).await?).await;
         let space_bytes = Cell::new(self.options.segment_bytes.max(1));
         let readings = stream::iter(self.readings(table)?).map(|it| self.read(it, &space_bytes));
         let mut readings: Vec<_> = readings.buffered(READS_MAX).collect().await;
@@ -125,7 +137,7 @@ impl Pump {
         failure.map_or(Ok(()), Err)
     }
 
-    async fn tick(&self, id: u64) -> Result<(), Failure> {
+    async fn tick(&self, id: u64, vouched_micros: u64) -> Result<(), Failure> {
         let round = self.state.borrow_mut().next_round();
         let groups: Vec<u64> = self.with_table(id, |table| {
             let is_due =
@@ -133,10 +145,14 @@ impl Pump {
             table.partitions.iter().filter(|(_, it)| is_due(it)).map(|(group, _)| *group).collect()
         })?;
         let tick = async |group| {
-            let position = self.command((id, group), None, FeedCommand::Tick).await?.head.position;
+            let mut head = self.command((id, group), None, FeedCommand::Tick).await?.head;
+            if head.time_micros <= vouched_micros {
+                let raise = FeedCommand::Raise { time_micros: vouched_micros + 1 };
+                head = self.command((id, group), None, raise).await?.head;
+            }
             self.with_partition((id, group), |partition| {
                 partition.delivery.ticked_round = round;
-                partition.delivery.target_position = position;
+                partition.delivery.target_position = head.position;
             })
         };
         let results: Vec<_> =
@@ -213,6 +229,7 @@ impl Pump {
             if stored.is_err() && !planted::has(Flaw::AdvanceBeforeUpload) {
                 return;
             }
+            table.tick_round = table.tick_round.max(table.deferred_round);
             table.stats.uploaded_segments += 1;
             table.stats.uploaded_bytes += stored.as_ref().unwrap_or(&0);
             for Reading { run, checked, count, .. } in readings {
@@ -227,7 +244,7 @@ impl Pump {
                     partition.archived_micros = control
                         .map_or(partition.archived_micros, |(_, mark)| mark.closed_micros())
                         .min(self.archive.runtime.now_micros());
-                    partition.delivery.uploaded = checked;
+                    (partition.delivery.uploaded, partition.delivery.idle_micros) = (checked, None);
                 }
             }
         })?;

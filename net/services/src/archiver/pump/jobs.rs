@@ -1,16 +1,19 @@
 //! The pump's jobs, apart from delivery.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use forebay_archive::timeout;
+use forebay_core::archive::ArchiveCommand;
 use forebay_core::feed::{Base, FeedStatus, Records};
 use forebay_core::ids::TableId;
-use forebay_core::message::{FeedCommand, FeedRequest, list_feeds};
+use forebay_core::message::{FeedCommand, FeedRequest, SurveyScope, survey_feeds};
 use forebay_core::table::TableStatus;
 use futures_util::future::join_all;
 
-use super::state::{Job, PartitionId};
+use super::state::{Job, Partition, PartitionId};
 use super::{Failure, Pump};
+use crate::runtime::scheduler::{Budget, JobKind, JobSpec};
 
 /// Up to a backlog of so many segments, each trim is followed by a pause of so many times its duration.
 const PACED_SEGMENTS: u64 = 4;
@@ -27,6 +30,8 @@ impl Pump {
         match job {
             Job::List(shard) => self.list(shard).await,
             Job::Requests => self.list_requests().await,
+            Job::Catalog => self.compare_catalog().await,
+            Job::Heartbeat => self.heartbeat().await,
             Job::Describe(table) => self.describe(table).await,
             Job::Deliver(table) => self.deliver(table).await,
             Job::Begin(id) => self.begin(id).await,
@@ -39,41 +44,90 @@ impl Pump {
         }
     }
 
+    /// Lists all partitions once an interval, and otherwise only those that have changed.
     async fn list(&self, shard: SocketAddr) -> Result<(), Failure> {
-        let round = self.state.borrow_mut().next_round();
-        let mut reply = list_feeds(0, |request| self.send(shard, request)).await;
-        if let Ok(reply) = &mut reply {
+        let (round, scope) = {
+            let mut state = self.state.borrow_mut();
+            let serial = state.listings.entry(shard).or_default().serial.take();
+            let scope = match self.options.only_table {
+                Some(table) => SurveyScope::Table(table.0),
+                None if state.needs_standings(shard) => SurveyScope::Standings,
+                None => serial.map_or(SurveyScope::All, SurveyScope::Since),
+            };
+            (state.next_round(), scope)
+        };
+        let mut result = survey_feeds(scope, |request| self.send(shard, request)).await;
+        if let Ok((reply, survey)) = &mut result {
             self.time.set(reply.now_micros);
+            let count = reply.partitions.len();
             reply.partitions =
                 self.end_foreign_runs(shard, std::mem::take(&mut reply.partitions)).await;
+            survey.serial.take_if(|_| reply.partitions.len() < count);
         }
         let (mut state, now_micros) = (self.state.borrow_mut(), self.archive.runtime.now_micros());
-        // A shard that stays silent loses its partitions, so that their tables' deliveries do not wait for it.
-        if reply.is_err() && state.errors.contains_key(&Job::List(shard)) {
-            state.listed(shard, round, Vec::new(), now_micros);
+        // A shard that stays silent loses its partitions, so that deliveries and heartbeats do not wait for it.
+        if result.is_err() && state.listings[&shard].has_failed {
+            state.retain_listed(shard, &BTreeSet::new());
         }
-        let mut feeds = reply?.partitions;
+        state.listings.entry(shard).or_default().has_failed = result.is_err();
+        let (reply, survey) = result?;
+        let (mut feeds, is_complete) = (reply.partitions, !matches!(scope, SurveyScope::Since(_)));
         feeds.retain(|feed| self.options.only_table.is_none_or(|only| only.0 == feed.table));
+        if matches!(scope, SurveyScope::Standings) {
+            state.confirm(&feeds, &survey.standings);
+            state.listings.entry(shard).or_default().standings_round = round;
+        }
+        let groups = feeds.iter().map(|feed| feed.group).collect();
         state.listed(shard, round, feeds, now_micros);
-        state.listed_rounds.insert(shard, round);
+        if is_complete {
+            state.retain_listed(shard, &groups);
+        }
+        if is_complete || survey.serial.is_some() {
+            let listing = state.listings.entry(shard).or_default();
+            (listing.round, listing.serial) = (round, survey.serial);
+        }
         Ok(())
     }
 
     async fn list_requests(&self) -> Result<(), Failure> {
         let listed = self.archive.requests(self.cluster.id()).await;
         let mut state = self.state.borrow_mut();
+        if state.requests.is_none() || state.requests.as_ref() != listed.as_ref().ok() {
+            state.wake_all();
+        }
         let requests = state.requests.get_or_insert_default();
         *requests = listed?;
         Ok(())
     }
 
+    async fn compare_catalog(&self) -> Result<(), Failure> {
+        let known = self.state.borrow().generation;
+        let described = self.cluster.ask(ArchiveCommand::Describe).await;
+        let current = described.map_err(|_| Failure::Stale)?.generation;
+        let unchanged = self.cluster.unchanged_tables(known, current).await;
+        let Some(unchanged) = unchanged.map_err(|_| Failure::Stale)? else { return Ok(()) };
+        let state = &mut *self.state.borrow_mut();
+        state.generation = current;
+        let round = state.next_round();
+        for (id, table) in state.tables.iter_mut().filter(|(id, _)| !unchanged.contains(id)) {
+            table.changed_round = round;
+            state.awake.insert(*id);
+        }
+        Ok(())
+    }
+
     async fn describe(&self, id: u64) -> Result<(), Failure> {
         let name = self.with_table(id, |table| table.stats.name.clone())?;
+        let began_round = self.state.borrow_mut().next_round();
         let lookup = self.cluster.table(&name, TableId(id));
         let definition =
             timeout(&*self.archive.runtime, self.options.request_timeout, lookup).await;
         let definition =
             definition.ok_or_else(|| Failure::Error("the table's lookup timed out".into()))??;
+        if definition.is_none() {
+            // Only a complete listing shows that its partitions are gone.
+            self.state.borrow_mut().listings.values_mut().for_each(|it| it.serial = None);
+        }
         let round = self.state.borrow_mut().next_round();
         self.with_table(id, |table| {
             let is_deleting =
@@ -81,7 +135,7 @@ impl Pump {
             if is_deleting && definition != table.definition {
                 table.tick_round = round;
             }
-            table.definition = definition;
+            (table.definition, table.described_round) = (definition, began_round);
         })
     }
 
@@ -96,16 +150,24 @@ impl Pump {
     }
 
     async fn copy(&self, id: PartitionId) -> Result<(), Failure> {
+        let budget = Budget::Node { bytes_per_second: self.options.copy_bytes_per_second };
+        let spec =
+            self.with_table(id.0, |it| JobSpec::new(JobKind::Copy, &it.stats.name, budget))?;
+        let range =
+            |it: &mut Partition| Some(it.delivery.uploaded.as_ref()?.control.as_ref()?.0.hashes());
+        let hashes = self.with_partition(id, range)?.unwrap_or(spec.hashes);
+        let job = self.cluster.job(JobSpec { target: "archive".into(), hashes, ..spec });
         for _ in 0..COPY_SLICES_MAX {
             let before = self.with_partition(id, |it| it.feed.clone().filter(|_| it.may_copy()))?;
             let Some(before) = before else { break };
             let after = self.command(id, None, FeedCommand::Copy).await?;
-            if after.state.base == Base::Complete {
+            let Base::Copying(reached) = &after.state.base else {
                 return self
                     .with_partition(id, |it| it.delivery.target_position = after.head.position);
-            }
+            };
+            job.reach(reached);
             let bytes = after.head.offset_bytes.saturating_sub(before.head.offset_bytes);
-            self.copy_throttle.pay(&*self.archive.runtime, bytes.min(COPY_SLICE_BYTES)).await;
+            job.pay(bytes.min(COPY_SLICE_BYTES)).await;
         }
         Ok(())
     }

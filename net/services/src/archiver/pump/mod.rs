@@ -6,10 +6,12 @@
 //! ```
 //!
 //! The pump keeps nothing durable, and delivers at least once: it may die at any step, and two pumps may serve one
-//! partition. `state` decides which jobs are due, and `jobs` and `deliver` do them.
+//! partition. `state` decides which jobs are due, and `jobs` and `deliver` do them. `idle` replaces the ticks and
+//! segments of all unchanged tables with one heartbeat.
 
 mod deliver;
 mod fork;
+mod idle;
 mod jobs;
 mod state;
 
@@ -20,10 +22,10 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{Archive, Error, GapCause, Throttle, timeout};
+use forebay_archive::{Archive, Error, GapCause, timeout};
 use forebay_core::feed::FeedStatus;
 use forebay_core::ids::TableId;
-use forebay_core::message::{FeedCommand, FeedReply, FeedRequest};
+use forebay_core::message::{FeedCommand, FeedReply, FeedRequest, IDLE_MARGIN_MICROS};
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
@@ -38,10 +40,16 @@ const DELIVERIES_MAX: usize = 16;
 /// Partitions that copy their bases at once.
 const COPIES_MAX: usize = 8;
 
+/// With more tables, a heartbeat flushes the idle ones sooner than their own segments would.
+const FLUSH_TICKS_MAX: usize = 64;
+/// The turn of a pump for one table, at first: a client waits for it.
+const HURRIED_TURN: Duration = Duration::from_millis(2);
+const HURRY: Duration = Duration::from_millis(500);
+
 /// The pace and limits of a [`Pump`].
 #[derive(Clone, Copy, Debug)]
 pub struct PumpOptions {
-    /// How often each table gets a segment. It bounds what the loss of the cluster can lose.
+    /// How often each changing table gets a segment, and the idle ones a heartbeat. It bounds what the loss of the cluster can lose.
     pub interval: Duration,
     /// A segment is written early when so many bytes wait, and ends at about this size.
     pub segment_bytes: usize,
@@ -142,16 +150,16 @@ pub struct Pump {
     time: Rc<ClusterTime>,
     cluster: Rc<Shards>,
     options: PumpOptions,
-    copy_throttle: Throttle,
+    started_at: Duration,
     state: RefCell<State>,
 }
 
 impl Pump {
     /// It does nothing until [`Pump::run`] is polled.
     pub fn new(mut archive: Archive, cluster: Rc<Shards>, options: PumpOptions) -> Pump {
-        let copy_throttle = Throttle::new(options.copy_bytes_per_second);
         let time = ClusterTime::install(&mut archive);
-        Pump { archive, time, cluster, options, copy_throttle, state: RefCell::default() }
+        let started_at = archive.runtime.elapsed();
+        Pump { archive, time, cluster, options, started_at, state: RefCell::default() }
     }
 
     /// Never returns. The future may be dropped at any time.
@@ -190,7 +198,13 @@ impl Pump {
         let deadline = runtime.elapsed().saturating_add(patience);
         let round = self.state.borrow_mut().next_round();
         let began_micros = runtime.now_micros();
+        let mut vouch_at = runtime.elapsed() + Duration::from_micros(IDLE_MARGIN_MICROS);
         while let Some(missing) = self.unflushed(table, round, began_micros) {
+            if runtime.elapsed() >= vouch_at {
+                let state = &mut *self.state.borrow_mut();
+                state.pulse.round = state.next_round();
+                vouch_at += self.turn() * 5;
+            }
             if runtime.elapsed() >= deadline {
                 return Err(Error::Behind(missing));
             }
@@ -210,6 +224,11 @@ impl Pump {
 
     /// How often the pump looks for work.
     fn turn(&self) -> Duration {
+        if self.options.only_table.is_some()
+            && self.archive.runtime.elapsed() < self.started_at + HURRY
+        {
+            return HURRIED_TURN;
+        }
         (self.options.interval / 4).clamp(Duration::from_millis(4), Duration::from_millis(100))
     }
 
@@ -217,11 +236,13 @@ impl Pump {
     fn due_jobs(&self, running: &BTreeSet<Job>, resting: &mut BTreeMap<Job, Duration>) -> Vec<Job> {
         let (runtime, mut state) = (&self.archive.runtime, self.state.borrow_mut());
         let now = runtime.elapsed();
-        state.start_intervals(now, self.options.interval);
+        state.start_interval(now, self.options.interval);
         let mut wanted = BTreeSet::from_iter(state.jobs(&self.options, runtime.now_micros()));
-        wanted.extend(self.cluster.shards().into_iter().map(Job::List));
-        wanted.insert(Job::Requests);
-        state.errors.retain(|job, _| wanted.contains(job));
+        let shards = self.cluster.shards();
+        wanted.extend(state.needs_heartbeat(&shards).then_some(Job::Heartbeat));
+        wanted.extend(shards.into_iter().map(Job::List).chain([Job::Requests, Job::Catalog]));
+        // A failed heartbeat is repeated, but not while it waits for the shards.
+        state.errors.retain(|job, _| wanted.contains(job) || *job == Job::Heartbeat);
         resting.retain(|job, until| *until > now || wanted.contains(job));
 
         let is_ready =
@@ -259,11 +280,10 @@ impl Pump {
                 (interval / 10).max(self.turn())
             }
         };
-        let is_described = |id| state.tables.get(&id).is_some_and(|it| it.definition.is_some());
         retry.max(match job {
             Job::List(_) => self.turn() * 3 / 2,
             Job::Requests => interval / 2,
-            Job::Describe(id) if is_described(id) => interval / 5,
+            Job::Catalog => interval / 5,
             Job::Describe(_) => self.turn() * 2,
             _ => Duration::ZERO,
         })
@@ -272,20 +292,28 @@ impl Pump {
     /// Asks for the ticks that a flush needs, and returns what it still waits for.
     fn unflushed(&self, only: Option<TableId>, round: u64, began_micros: u64) -> Option<String> {
         let (mut state, now_micros) = (self.state.borrow_mut(), self.archive.runtime.now_micros());
-        let ids: Vec<_> =
-            state.tables.keys().copied().filter(|id| only.is_none_or(|it| it.0 == *id)).collect();
-        for (_, table) in state.tables.iter_mut().filter(|(id, _)| ids.contains(id)) {
+        let ids = state.tables.keys().copied().filter(|id| only.is_none_or(|it| it.0 == *id));
+        let mut ids: Vec<_> = ids.collect();
+        let spares_idle = ids.len() > FLUSH_TICKS_MAX;
+        ids.retain(|id| {
+            let table = state.table(*id).expect("it was just listed");
+            let is_idle = table.partitions.values().all(|it| it.delivery.idle_micros.is_some());
+            if spares_idle && is_idle && table.is_at_rest() {
+                return table.partitions.values().any(|it| it.archived_micros < began_micros);
+            }
             table.tick_round = table.tick_round.max(round);
             table.partitions.values_mut().for_each(|it| it.tick_until_closed(began_micros));
-        }
-        let is_listed = |shard: &SocketAddr| state.listed_rounds.get(shard) >= Some(&round);
+            true
+        });
+        let is_listed =
+            |shard: &SocketAddr| state.listings.get(shard).is_some_and(|it| it.round >= round);
         let silent = self.cluster.shards().into_iter().find(|shard| !is_listed(shard));
         let unflushed = ids.into_iter().find_map(|id| state.unflushed(id, round, now_micros));
         unflushed.or(silent.map(|shard| format!("the shard at {shard} has not responded")))
     }
 
     fn with_table<T>(&self, id: u64, visit: impl FnOnce(&mut Table) -> T) -> Result<T, Failure> {
-        self.state.borrow_mut().tables.get_mut(&id).map(visit).ok_or(Failure::Stale)
+        self.state.borrow_mut().table(id).map(visit).ok_or(Failure::Stale)
     }
 
     fn with_partition<T>(

@@ -1,19 +1,24 @@
 //! What a pump knows about its shards, and which jobs that calls for. Nothing here waits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use forebay_archive::format::{Mark, RunId};
 use forebay_archive::{Definition, GapCause, Request};
+use forebay_core::archive::Generation;
 use forebay_core::feed::{Base, FeedStatus, Stop};
 use forebay_core::message::PartitionFeed;
 use forebay_core::routing::KeyRange;
 
+use super::idle::Pulse;
 use super::{PumpOptions, TableStats};
 
 /// The copy sweep pauses at this backlog, or at a quarter of the budget if that is less.
 const COPY_BACKLOG_BYTES_MAX: u64 = 64 << 20;
+
+/// Moving the cursor logs a record, so a partition comes to rest only if a few uploaded ticks may stay.
+const TICKS_KEPT: u64 = 4;
 
 /// A table's id and a group.
 pub(super) type PartitionId = (u64, u64);
@@ -25,6 +30,10 @@ pub(super) enum Job {
     List(SocketAddr),
     /// Lists the requests in the archive.
     Requests,
+    /// Finds out which definitions have changed.
+    Catalog,
+    /// Vouches for the idle partitions.
+    Heartbeat,
     /// Looks up a table's definition.
     Describe(u64),
     /// Ticks a table's partitions, and uploads one segment.
@@ -42,7 +51,7 @@ pub(super) enum Job {
 impl Job {
     pub(super) fn table(self) -> Option<u64> {
         match self {
-            Job::List(_) | Job::Requests => None,
+            Job::List(_) | Job::Requests | Job::Catalog | Job::Heartbeat => None,
             Job::Describe(table) | Job::Deliver(table) => Some(table),
             Job::Begin(id) | Job::Stop(id) | Job::Copy(id) | Job::Advance(id) | Job::Trim(id) => {
                 Some(id.0)
@@ -59,6 +68,12 @@ pub(super) struct Checked {
     /// The range and place of the last control record.
     pub(super) control: Option<(KeyRange, Mark)>,
     pub(super) has_ended: bool,
+    /// The position of the last record that is no tick; 0 if this pump has read none.
+    pub(super) written_position: u64,
+    /// The slot from which on the items and the range have been the same.
+    pub(super) stable_slot: u64,
+    /// The last slot and digest in a tick.
+    pub(super) checkpoint: Option<(u64, u128)>,
 }
 
 /// What a pump knows about a partition's current run.
@@ -72,6 +87,8 @@ pub(super) struct Delivery {
     pub(super) ticked_round: u64,
     /// The records up to this position should be uploaded at once.
     pub(super) target_position: u64,
+    /// The leader has confirmed that no write after `uploaded` takes effect until this time.
+    pub(super) idle_micros: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -103,6 +120,13 @@ impl Partition {
     pub(super) fn delivered_position(&self) -> u64 {
         let uploaded = self.delivery.uploaded.as_ref().map_or(0, |it| it.mark.position);
         self.feed.as_ref().map_or(0, |feed| feed.state.cursor.max(uploaded))
+    }
+
+    fn needs_advance(&self, feed: &FeedStatus) -> bool {
+        let (cursor, uploaded) = (feed.state.cursor, self.delivery.uploaded.as_ref());
+        let has_only_ticks = uploaded.is_some_and(|it| it.written_position <= cursor);
+        let may_keep = has_only_ticks && self.is_running() && !self.is_copying();
+        self.delivered_position() > cursor + if may_keep { TICKS_KEPT } else { 0 }
     }
 
     /// Whether records wait that should not wait for the next interval.
@@ -146,12 +170,16 @@ impl Partition {
 pub(super) struct Table {
     /// None until it is looked up, and once the table is gone.
     pub(super) definition: Option<Definition>,
+    /// The rounds in which its lookup began, and in which the catalog last showed a change.
+    pub(super) described_round: u64,
+    pub(super) changed_round: u64,
     /// The definition that this pump last stored, and when.
     pub(super) stored: Option<(Definition, Duration)>,
     pub(super) partitions: BTreeMap<u64, Partition>,
     /// Every running partition needs a tick in this round or a later one.
     pub(super) tick_round: u64,
-    next_tick: Duration,
+    /// The next `tick_round`, once the store works again.
+    pub(super) deferred_round: u64,
     /// The last upload failed.
     pub(super) is_store_failing: bool,
     /// The time in the last segment's name.
@@ -180,6 +208,13 @@ impl Table {
         partition.feed = feed;
     }
 
+    /// During an outage, ticks would only add backlog, so they wait for the next upload.
+    pub(super) fn ask_for_ticks(&mut self, round: u64) {
+        let is_stuck = self.is_store_failing && self.partitions.values().any(Partition::is_behind);
+        let asked = if is_stuck { &mut self.deferred_round } else { &mut self.tick_round };
+        *asked = round.max(*asked);
+    }
+
     fn needs_delivery(&self, options: &PumpOptions) -> bool {
         let is_urgent = |partition: &Partition| {
             let budget_bytes = partition.feed.as_ref().map_or(0, |feed| feed.state.budget_bytes);
@@ -192,15 +227,32 @@ impl Table {
     }
 }
 
+/// How far a pump has followed one shard.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Listing {
+    /// The round in which the last successful listing was requested.
+    pub(super) round: u64,
+    /// The same for the last listing with standings.
+    pub(super) standings_round: u64,
+    /// The next listing needs only the changes since this serial.
+    pub(super) serial: Option<u64>,
+    /// The last attempt failed.
+    pub(super) has_failed: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) tables: BTreeMap<u64, Table>,
+    /// The tables that may have jobs. The pump's turns skip all others.
+    pub(super) awake: BTreeSet<u64>,
+    /// The catalog's, when it was last compared.
+    pub(super) generation: Option<Generation>,
+    pub(super) pulse: Pulse,
     /// A logical clock, which orders ticks, flushes, listings and replies.
     pub(super) round: u64,
     /// When the current interval ends. All tables share it, and so their uploads share claims.
     interval_end: Duration,
-    /// For each shard, the round in which its last successful listing was requested.
-    pub(super) listed_rounds: BTreeMap<SocketAddr, u64>,
+    pub(super) listings: BTreeMap<SocketAddr, Listing>,
     /// None until the first attempt to list them has ended.
     pub(super) requests: Option<Vec<Request>>,
     /// The last error of each job whose last run failed.
@@ -213,26 +265,40 @@ impl State {
         self.round
     }
 
-    pub(super) fn partition(&mut self, (table, group): PartitionId) -> Option<&mut Partition> {
-        self.tables.get_mut(&table)?.partitions.get_mut(&group)
+    /// Wakes the table.
+    pub(super) fn table(&mut self, id: u64) -> Option<&mut Table> {
+        self.awake.insert(id);
+        self.tables.get_mut(&id)
     }
 
-    /// Replaces what is known about a shard with a listing that was requested in `round`.
+    pub(super) fn wake_all(&mut self) {
+        self.awake.extend(self.tables.keys());
+    }
+
+    pub(super) fn partition(&mut self, (table, group): PartitionId) -> Option<&mut Partition> {
+        self.table(table)?.partitions.get_mut(&group)
+    }
+
+    /// Forgets the shard's partitions that a complete listing lacks.
+    pub(super) fn retain_listed(&mut self, shard: SocketAddr, groups: &BTreeSet<u64>) {
+        self.tables.retain(|_, table| {
+            table.partitions.retain(|group, it| it.shard != shard || groups.contains(group));
+            !table.partitions.is_empty()
+        });
+    }
+
+    /// Takes a listing that was requested in `round`.
     pub(super) fn listed(
         &mut self,
         shard: SocketAddr,
         round: u64,
-        mut feeds: Vec<PartitionFeed>,
+        feeds: Vec<PartitionFeed>,
         now_micros: u64,
     ) {
-        feeds.sort_by_key(|feed| feed.group);
-        for table in self.tables.values_mut() {
-            table.partitions.retain(|group, partition| {
-                partition.shard != shard || feeds.binary_search_by_key(group, |it| it.group).is_ok()
-            });
-        }
         for PartitionFeed { table, table_name, group, replicas, feed } in feeds {
-            let table = self.tables.entry(table).or_default();
+            self.awake.insert(table);
+            let new = || Table { tick_round: round, ..Table::default() };
+            let table = self.tables.entry(table).or_insert_with(new);
             table.stats.name = table_name;
             let partition = table.partitions.entry(group).or_insert_with(|| Partition {
                 shard,
@@ -243,11 +309,12 @@ impl State {
                 replied_round: 0,
             });
             (partition.shard, partition.replicas) = (shard, replicas);
-            if partition.replied_round < round {
+            // The next listing may not repeat it.
+            let position = |it: &Option<FeedStatus>| it.as_ref().map(|it| it.head.position);
+            if partition.replied_round < round || position(&feed) > position(&partition.feed) {
                 table.update(group, feed);
             }
         }
-        self.tables.retain(|_, table| !table.partitions.is_empty());
     }
 
     /// Whether the table should have runs; None while that is unknown.
@@ -262,27 +329,28 @@ impl State {
         }))
     }
 
-    /// Starts a round of ticks for each table whose interval has passed. During an outage, ticks would only add backlog.
-    pub(super) fn start_intervals(&mut self, now: Duration, interval: Duration) {
-        let round = self.next_round();
-        if self.interval_end <= now {
-            self.interval_end = now + interval;
+    /// Once an interval, asks for the standings of the tables at rest, and for ticks in all others.
+    pub(super) fn start_interval(&mut self, now: Duration, interval: Duration) {
+        if now < self.interval_end {
+            return;
         }
-        for table in self.tables.values_mut() {
-            let is_stuck =
-                table.is_store_failing && table.partitions.values().any(Partition::is_behind);
-            if table.next_tick <= now && !is_stuck {
-                (table.tick_round, table.next_tick) = (round, self.interval_end);
-            }
+        let round = self.next_round();
+        (self.interval_end, self.pulse.round) = (now + interval, round);
+        self.wake_all();
+        for table in self.tables.values_mut().filter(|table| !table.is_at_rest()) {
+            table.ask_for_ticks(round);
         }
     }
 
-    /// The jobs that have work for the tables.
-    pub(super) fn jobs(&self, options: &PumpOptions, now_micros: u64) -> Vec<Job> {
+    /// The jobs that have work for the tables. A table without any sleeps until something changes.
+    pub(super) fn jobs(&mut self, options: &PumpOptions, now_micros: u64) -> Vec<Job> {
         let mut jobs = Vec::new();
-        for (&table_id, table) in &self.tables {
+        for &table_id in &self.awake {
+            let Some(table) = self.tables.get(&table_id) else { continue };
             let is_wanted = self.is_wanted(table_id, now_micros);
-            jobs.push(Job::Describe(table_id));
+            if table.described_round < table.changed_round || table.definition.is_none() {
+                jobs.push(Job::Describe(table_id));
+            }
             if table.definition.is_some() && table.needs_delivery(options) {
                 jobs.push(Job::Deliver(table_id));
             }
@@ -298,7 +366,7 @@ impl State {
                     .iter()
                     .flatten()
                     .any(|it| *it == Request::NewBase { table: table_id, run });
-                if partition.delivered_position() > feed.state.cursor {
+                if partition.needs_advance(feed) {
                     jobs.push(Job::Advance(id));
                 }
                 // The old run's rows would count against the new run's budget.
@@ -315,6 +383,7 @@ impl State {
                 }
             }
         }
+        self.awake = jobs.iter().filter_map(|job| job.table()).collect();
         jobs
     }
 

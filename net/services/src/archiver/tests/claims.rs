@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use forebay_archive::{Archive, ClusterId, Error, LocalBoxFuture, Runtime};
+use forebay_archive::{Archive, ClusterId, Error, JobRecords, LocalBoxFuture, Runtime};
 use forebay_core::archive::{ArchiveCommand, ArchiveState, Claim, Claims, ClusterArchive};
 
 use super::model::TABLE;
@@ -95,6 +95,21 @@ fn a_copy_of_a_running_machine_forks_although_it_has_the_same_token() {
     write().unwrap();
     system.claims.replace(snapshot);
     assert!(write().is_err() && system.has_forked.get());
+}
+
+#[test]
+fn a_copy_overwrites_no_rights_and_ends_no_transfer_of_its_original() {
+    let world = Rc::new(World::new(4));
+    let (copy, _) = cluster(&world, Some(Claims::default()));
+    cluster(&world, Some(Claims::default())).1().unwrap();
+    let shards = Rc::new(Shards::new(FOLDER, copy, world.clone()));
+    let archive = claiming(Archive::new(world.clone(), world.clone()), shards);
+    let is_refused = |result| matches!(result, Err(Error::Unclaimed(_)));
+    assert!(is_refused(world.block_on(archive.put_rights(FOLDER, 1, &"rights"))));
+    for kind in ["export", "import"] {
+        let records = JobRecords::new(&archive, FOLDER, kind);
+        assert!(is_refused(world.block_on(records.end("1", &"failed"))));
+    }
 }
 
 #[test]

@@ -20,7 +20,7 @@ async fn index(setup: &Setup) {
         MaintenanceOptions { verify_interval: Duration::MAX, ..MaintenanceOptions::default() };
     setup.archive.verify(TABLE, STORE).await.unwrap();
     let maintenance = Maintenance::new(setup.archive.clone(), setup.client(0..NODES), options);
-    beside(maintenance.run(|| true), setup.world.pause(1000)).await;
+    beside(maintenance.run(), setup.world.pause(1000)).await;
     assert_eq!((maintenance.statuses().len(), maintenance.last_error()), (1, None));
 }
 

@@ -98,7 +98,7 @@ fn status_and_restores_read_only_the_segments_since_the_index_and_the_snapshot()
     };
     setup.run(async |_| {
         let maintenance = Maintenance::new(setup.archive.clone(), setup.client(0..NODES), options);
-        let time = beside(maintenance.run(|| true), setup.write_for(60_000)).await;
+        let time = beside(maintenance.run(), setup.write_for(60_000)).await;
         setup.world.segment_gets.set(0);
         let status = setup.archive.status(&setup.table().await).await.unwrap();
         for time in [time - 40_000_000, time - 2_000_000] {
@@ -142,7 +142,7 @@ fn a_backup_outlives_its_table_which_expires_entirely() {
         ..MaintenanceOptions::default()
     };
     let maintenance = Maintenance::new(archive.clone(), setup.client(0..3), options);
-    world.block_on(beside(maintenance.run(|| true), async {
+    world.block_on(beside(maintenance.run(), async {
         world.pause(20_000).await;
         assert!(setup.table().await.deleted_micros.is_some());
         // By the other nodes' clocks, the retention period has not passed.

@@ -9,10 +9,13 @@ use super::*;
 
 const RETENTION: Duration = Duration::from_secs(8);
 
-/// Odd seeds also stop runs, which leaves gaps. Every other pair of seeds has transactions. Returns the objects at the end.
+/// Odd seeds also stop runs, which leaves gaps. Every other pair of seeds has transactions, and every other four
+/// have idle periods. Returns the objects at the end.
 fn history(seed: u64) -> Vec<String> {
     let (mut setup, has_stops) = (Setup::new(seed), seed % 2 == 1);
     println!("seed {seed}");
+    let has_pauses = seed % 8 >= 4;
+    setup.model.vouches.set(has_pauses);
     if has_stops {
         setup.pump_options.budget_bytes = 12_000;
     }
@@ -26,12 +29,13 @@ fn history(seed: u64) -> Vec<String> {
         ..MaintenanceOptions::default()
     };
     let maintain = async || {
-        Maintenance::new(archive.clone(), setup.client(0..NODES), options).run(|| true).await;
+        Maintenance::new(archive.clone(), setup.client(0..NODES), options).run().await;
     };
     // The last pump duplicates all others. Each dies at any step.
     let pumps = [0..1, 1..2, 2..3, 0..NODES].map(async |nodes| {
         loop {
-            let lifetime = Duration::from_millis(world.below(8000));
+            let lifetime =
+                Duration::from_millis(world.below(if has_pauses { 30_000 } else { 8000 }));
             timeout(&**world, lifetime, setup.pump(nodes.clone()).run()).await;
             world.pause(world.below(nodes.len() as u64 * 700)).await;
         }
@@ -39,8 +43,16 @@ fn history(seed: u64) -> Vec<String> {
     let background = join3(join_all(pumps), maintain(), maintain());
     world.block_on(beside(background, async {
         world.fault_percent.set(seed % 3 * 2);
-        let transactions = join_all((0..seed / 2 % 2 * 2).map(|_| transact_for(&setup, 25_000)));
-        let writes = join(setup.write_for(25_000), transactions);
+        let writes = async {
+            let (bursts, millis, pause_millis) =
+                if has_pauses { (4, 1000, 14_000) } else { (1, 25_000, 1) };
+            for _ in 0..bursts {
+                let transactions =
+                    join_all((0..seed / 2 % 2 * 2).map(|_| transact_for(&setup, millis)));
+                join(setup.write_for(millis), transactions).await;
+                world.pause(pause_millis / 2 + world.below(pause_millis) / 2).await;
+            }
+        };
         beside(join(disturb(&setup, has_stops), check_restores(&setup)), writes).await;
         world.fault_percent.set(0);
         world.is_store_down.set(false);
@@ -128,7 +140,7 @@ async fn check_restores(setup: &Setup) {
 fn restores_equal_the_model_through_splits_faults_and_retention() {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let first = number("FOREBAY_SEED", 0);
-    (first..first + number("FOREBAY_ARCHIVE_SEEDS", 4)).for_each(|seed| drop(history(seed)));
+    (first..first + number("FOREBAY_ARCHIVE_SEEDS", 8)).for_each(|seed| drop(history(seed)));
 }
 
 #[test]

@@ -5,9 +5,11 @@ mod clocks;
 mod corruption;
 mod features;
 mod histories;
+mod idle;
+mod maintenance;
 mod model;
 mod transactions;
-mod world;
+pub(crate) mod world;
 
 use std::pin::pin;
 use std::rc::Rc;

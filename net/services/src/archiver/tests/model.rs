@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use forebay_archive::{ClusterId, Definition, LocalBoxFuture, Runtime, TableKey};
+use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport};
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
 use forebay_core::feed::{
@@ -14,13 +15,14 @@ use forebay_core::feed::{
 use forebay_core::ids::{GroupId, Slot, TableId};
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
-    ChangeReply, ChangeRequest, ErrorCode, FeedCommand, FeedReply, FeedRequest, PartitionFeed,
-    PartitionQueue,
+    ChangeReply, ChangeRequest, ErrorCode, FeedCommand, FeedReply, FeedRequest, IDLE_MARGIN_MICROS,
+    PartitionFeed, PartitionQueue, Standing, Survey, SurveyScope,
 };
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::table::{KeySchema, KeyType, TableRecord, TableSettings, TableStatus};
 
 use super::world::World;
+use crate::archiver::Admin;
 use crate::{CallError, Reply, Request, Transport};
 
 pub(super) const NODES: u16 = 3;
@@ -29,6 +31,8 @@ const HASH_SEED: [u8; 16] = [7; 16];
 const COPY_ITEMS: usize = 5;
 
 pub(super) type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
+
+type Heads = BTreeMap<u64, Option<u64>>;
 
 /// When a write takes effect, its key and item, which is empty for a delete.
 type PastWrite = (u64, Vec<u8>, Vec<u8>);
@@ -51,6 +55,11 @@ pub(super) fn key(number: u64) -> Vec<u8> {
     let mut key = KeyBuf::new();
     key.set(&HASH_SEED, number.to_string().as_bytes(), &[]).unwrap();
     key.as_bytes().to_vec()
+}
+
+/// All tables but the main one are empty.
+fn name_of(table: u64) -> String {
+    if table == TABLE.id { "orders".into() } else { table.to_string() }
 }
 
 fn address(node: u16) -> SocketAddr {
@@ -164,7 +173,7 @@ impl Partition {
             }
             (FeedCommand::Begin { .. }, _) | (_, None) => return None,
             (FeedCommand::Advance { position }, _) => {
-                let trimmed = self.rows.get(&self.feed.next_trimmed(position, u16::MAX));
+                let trimmed = self.rows.get(&self.feed.next_trimmed(position, u64::MAX));
                 let position_only =
                     Head { position: self.feed.next_trimmed(position, 0), ..Head::default() };
                 let trimmed = trimmed.map_or(position_only, |row| Record::trusted(row).head());
@@ -191,10 +200,20 @@ impl Partition {
         Some(())
     }
 
+    fn standing(&self, now_micros: u64) -> Standing {
+        Standing {
+            group: self.group,
+            until_micros: now_micros - IDLE_MARGIN_MICROS,
+            range_hash: Standing::hash_of(&self.range),
+            has_locks: !self.locks.is_empty(),
+            checkpoint: self.checkpoint.map(|(slot, digest)| (slot.0, digest.0)),
+        }
+    }
+
     fn describe(&self) -> PartitionFeed {
         PartitionFeed {
             table: self.table,
-            table_name: "orders".into(),
+            table_name: name_of(self.table),
             group: self.group,
             replicas: (0..NODES).filter(|node| *node != self.leader).map(address).collect(),
             feed: self.feed.status(),
@@ -211,6 +230,14 @@ pub(super) struct Model {
     pub(super) lying_node: Cell<Option<u16>>,
     /// How far each node's clock is ahead in its replies.
     pub(super) skew_micros: Cell<[i64; NODES as usize]>,
+    /// The leaders report standings, as from cluster version 14 on.
+    pub(super) vouches: Cell<bool>,
+    toggles: Cell<u64>,
+    pub(super) reports: RefCell<Vec<ArchiverReport>>,
+    /// The requests to shards, and the partitions in the replies to polls for changes.
+    pub(super) work: Cell<u64>,
+    /// Each node's different listings so far, as groups and heads. A serial is an index.
+    listings: RefCell<[Vec<Heads>; NODES as usize]>,
 }
 
 impl Model {
@@ -225,7 +252,18 @@ impl Model {
             history: RefCell::default(),
             lying_node: Cell::default(),
             skew_micros: Cell::default(),
+            vouches: Cell::default(),
+            toggles: Cell::default(),
+            reports: RefCell::default(),
+            work: Cell::default(),
+            listings: RefCell::default(),
         }
+    }
+
+    pub(super) fn add_empty_table(&self, table: u64) {
+        let mut partitions = self.partitions.borrow_mut();
+        let partition = Partition::new(partitions.len() as u64, KeyRange::ALL, Contents::new());
+        partitions.push(Partition { table, ..partition });
     }
 
     /// Puts or deletes one of `keys` keys.
@@ -313,6 +351,7 @@ impl Model {
     }
 
     pub(super) fn set_archive_disabled(&self, is_disabled: bool) {
+        self.toggles.set(self.toggles.get() + 1);
         self.definition.borrow_mut().as_mut().unwrap().settings.archive_disabled = is_disabled;
     }
 
@@ -322,6 +361,38 @@ impl Model {
             apply(&mut contents, key, item);
         }
         contents
+    }
+
+    fn survey(&self, node: u16, led: &[&Partition], scope: SurveyScope, reply: &mut FeedReply) {
+        let heads: Heads =
+            led.iter().map(|it| (it.group, it.feed.status().map(|it| it.head.hash))).collect();
+        let listings = &mut self.listings.borrow_mut()[usize::from(node)];
+        if listings.last() != Some(&heads) {
+            listings.push(heads.clone());
+        }
+        let mut survey = Survey { serial: Some(listings.len() as u64 - 1), ..Survey::default() };
+        let mut led = led.to_vec();
+        if let SurveyScope::Since(serial) = scope {
+            let known = &listings[serial as usize];
+            survey.serial.take_if(|_| known.keys().any(|group| !heads.contains_key(group)));
+            led.retain(|it| known.get(&it.group) != heads.get(&it.group));
+            self.work.set(self.work.get() + led.len() as u64);
+        } else if scope == SurveyScope::Standings && self.vouches.get() {
+            survey.standings = led.iter().map(|it| it.standing(reply.now_micros)).collect();
+        }
+        reply.partitions = led.iter().map(|it| it.describe()).collect();
+        reply.records = serde_json::to_vec(&survey).unwrap();
+    }
+
+    /// Any change of the main table counts as a new leader, which has all tables looked up.
+    fn archive_state(&self) -> ArchiveState {
+        let bytes = self.definition.borrow().as_ref().map(Definition::to_bytes).unwrap_or_default();
+        let generation = Some((Digest::of(&bytes, &self.toggles.get().to_le_bytes()).0 as u64, 0));
+        ArchiveState {
+            generation,
+            reports: self.reports.borrow().clone(),
+            ..ArchiveState::default()
+        }
     }
 
     fn serve(&self, node: u16, request: FeedRequest) -> Option<FeedReply> {
@@ -335,6 +406,10 @@ impl Model {
             FeedRequest::List | FeedRequest::ListFrom { .. } => {
                 let led = partitions.iter().filter(|it| it.leader == node);
                 reply.partitions = led.map(Partition::describe).collect();
+            }
+            FeedRequest::Survey { scope, .. } => {
+                let led: Vec<_> = partitions.iter().filter(|it| it.leader == node).collect();
+                self.survey(node, &led, scope, &mut reply);
             }
             FeedRequest::Read { group, position, bytes_max } => {
                 let partition = partitions.get(group as usize)?;
@@ -387,12 +462,29 @@ impl Transport for Client {
         request: Request<'a>,
     ) -> LocalBoxFuture<'a, Result<Reply, CallError>> {
         let serve = async move {
+            self.model.work.set(self.model.work.get() + 1);
             let reply = match request {
                 Request::Feed(request) => self
                     .model
                     .serve(shard.port(), *request)
                     .map(Reply::Feed)
                     .ok_or(ErrorCode::NotLeader),
+                Request::Admin(json) => {
+                    let Admin::Archive(command) = serde_json::from_slice(json).unwrap();
+                    assert!(matches!(
+                        command,
+                        ArchiveCommand::Describe | ArchiveCommand::Flushed { .. }
+                    ));
+                    Ok(Reply::Admin(
+                        serde_json::to_vec(&Admin::Archive(self.model.archive_state())).unwrap(),
+                    ))
+                }
+                Request::Settings(name) if name.parse::<u64>().is_ok() => {
+                    let mut empty = definition();
+                    (empty.record.id, empty.record.name) =
+                        (TableId(name.parse().unwrap()), name.into());
+                    Ok(Reply::Settings(empty.to_bytes()))
+                }
                 Request::Settings(_) => {
                     let bytes = self.model.definition.borrow().as_ref().map(Definition::to_bytes);
                     bytes.map(Reply::Settings).ok_or(ErrorCode::UnknownTable)

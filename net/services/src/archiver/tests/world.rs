@@ -18,7 +18,7 @@ use forebay_archive::{
 pub(super) const START_MICROS: u64 = 500_000 * 3_600_000_000 - 10_000_000;
 
 #[derive(Default)]
-pub(super) struct World {
+pub(crate) struct World {
     elapsed_micros: Cell<u64>,
     timers: RefCell<BTreeMap<(u64, u64), Waker>>,
     timer_count: Cell<u64>,
@@ -27,6 +27,7 @@ pub(super) struct World {
     pub(super) is_store_down: Cell<bool>,
     /// Of requests to the store and the shards: lost before or after their effect, or much delayed.
     pub(super) fault_percent: Cell<u64>,
+    pub(super) store_requests: Cell<u64>,
     pub(super) segment_gets: Cell<u64>,
     pub(super) scratch_files: Cell<u64>,
 }
@@ -44,7 +45,7 @@ impl World {
         World { random: seed.into(), ..World::default() }
     }
 
-    pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         let (woken, mut future) = (Arc::new(Woken(false.into())), pin!(future));
         let waker = Waker::from(woken.clone());
         loop {
@@ -89,6 +90,7 @@ impl World {
         &'a self,
         perform: LocalBoxFuture<'a, Result<T, ObjectError>>,
     ) -> LocalBoxFuture<'a, Result<T, ObjectError>> {
+        self.store_requests.set(self.store_requests.get() + 1);
         Box::pin(async move {
             let reply = if self.is_store_down.get() { None } else { self.request(perform).await };
             reply.unwrap_or(Err(ObjectError::Unavailable("no reply".into())))

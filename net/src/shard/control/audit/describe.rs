@@ -208,7 +208,9 @@ impl Names<'_> {
                 routine("ReportProgress", self.table(table.to_native()), "")
                     .filter(|_| !self.is_from_node)
             }
-            ArchivedCatalogRequest::Read { .. } | ArchivedCatalogRequest::Exists { .. } => None,
+            ArchivedCatalogRequest::Read { .. }
+            | ArchivedCatalogRequest::Follow(_)
+            | ArchivedCatalogRequest::Exists { .. } => None,
         }
     }
 
@@ -293,6 +295,7 @@ impl Names<'_> {
             | AdminCommand::Routes { .. }
             | AdminCommand::Moves
             | AdminCommand::Load
+            | AdminCommand::Jobs
             | AdminCommand::Heat { .. } => None,
         }
     }
@@ -319,6 +322,7 @@ impl Names<'_> {
                 always("DiscardUnarchived", self.table(table), "").filter(|_| !self.is_from_node)
             }
             ArchiveCommand::Describe
+            | ArchiveCommand::AwaitDeletion { .. }
             | ArchiveCommand::Claim { .. }
             | ArchiveCommand::Definitions { .. } => None,
         }
@@ -340,6 +344,7 @@ impl Names<'_> {
             RestoreCommand::Store { .. }
             | RestoreCommand::Describe { .. }
             | RestoreCommand::Read { .. }
+            | RestoreCommand::List
             | RestoreCommand::Poll
             | RestoreCommand::Respond { .. } => None,
         }

@@ -1,19 +1,24 @@
 //! A directory or an S3 bucket, through the crate `object_store`. S3 needs a tokio runtime with I/O and timers.
 
 mod foreign;
+mod key;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{
+    Certificate, ClientConfigKey, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig,
+};
 
 use super::{Entry, ObjectError, Objects};
+pub use key::RenewableKey;
 
+const NO_SYSTEM_CAS: Key = Key::Client(ClientConfigKey::NoSystemCertificates);
 const NO_SUCH_BUCKET: &str = "<Code>NoSuchBucket</Code>";
 
 /// Where an archive is.
@@ -77,6 +82,15 @@ impl Bucket {
         location: &Location,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Bucket, ObjectError> {
+        Bucket::open_renewable(location, variables.into_iter().collect(), &RenewableKey::default())
+    }
+
+    /// Like [`Bucket::open_with`]. If `key` has a value, its current one replaces the key in the variables.
+    pub fn open_renewable(
+        location: &Location,
+        variables: Vec<(String, String)>,
+        key: &RenewableKey,
+    ) -> Result<Bucket, ObjectError> {
         if let Some(directory) = location.directory() {
             if !std::fs::metadata(directory).map_err(|error| location.invalid(error))?.is_dir() {
                 return Err(location.invalid("it is not a directory"));
@@ -85,10 +99,20 @@ impl Bucket {
                 LocalFileSystem::new_with_prefix(directory).map_err(|it| location.invalid(it))?;
             return Ok(Bucket::new(store.with_fsync(true).with_automatic_cleanup(true)));
         }
-        let (builder, prefix) = location.s3(variables)?;
+        let (mut builder, prefix) = location.s3(variables)?;
+        if key.current().is_some() {
+            builder = builder.with_credentials(Arc::new(key.clone()));
+        }
         // reqwest takes the process's provider. An error means that one is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let store = builder.build().map_err(|error| location.invalid(error))?;
+        let store = builder.clone().build().map_err(|error| {
+            match builder.with_config(NO_SYSTEM_CAS, "true").build() {
+                Ok(_) => location.invalid(
+                    "this system has no CA certificates; install the package ca-certificates, or set AWS_CA_BUNDLE",
+                ),
+                Err(_) => location.invalid(error),
+            }
+        })?;
         Ok(Bucket::new(PrefixStore::new(store, prefix)))
     }
 }
@@ -109,29 +133,48 @@ impl Location {
         ObjectError::Configuration(format!("cannot open the archive {}: {problem}", self.url))
     }
 
-    fn s3(
-        &self,
-        variables: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<(AmazonS3Builder, Path), ObjectError> {
+    /// Options that also trust the CAs in a PEM file.
+    fn trusting(&self, file: &str) -> Result<ClientOptions, ObjectError> {
+        let invalid =
+            |problem: String| self.invalid(format!("AWS_CA_BUNDLE names {file}: {problem}"));
+        let pem = std::fs::read(file).map_err(|error| invalid(error.to_string()))?;
+        let found = Certificate::from_pem_bundle(&pem).ok().filter(|it| !it.is_empty());
+        let found = found.ok_or_else(|| invalid("it has no certificate in PEM format".into()))?;
+        Ok(found.into_iter().fold(ClientOptions::new(), ClientOptions::with_root_certificate))
+    }
+
+    fn s3(&self, variables: Vec<(String, String)>) -> Result<(AmazonS3Builder, Path), ObjectError> {
         let rest = self.url.strip_prefix("s3://").unwrap_or_default();
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.is_empty() {
             return Err(self.invalid("use a directory or s3://BUCKET/PREFIX"));
         }
         let mut builder = AmazonS3Builder::new();
+        let get = |name: &str| variables.iter().find(|it| it.0 == name && !it.1.is_empty());
+        if let Some((_, file)) = get("AWS_CA_BUNDLE") {
+            builder = builder.with_client_options(self.trusting(file)?);
+        }
+        // Object Lock requires a checksum, and some S3-compatible servers reject one.
+        if !get("AWS_REQUEST_CHECKSUM_CALCULATION")
+            .is_some_and(|it| it.1.eq_ignore_ascii_case("when_required"))
+        {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
         for (name, value) in variables.into_iter().filter(|(name, _)| name.starts_with("AWS_")) {
             if let Ok(key) = name.to_ascii_lowercase().parse() {
                 builder = builder.with_config(key, value);
             }
         }
         let has = |key| builder.get_config_value(&key).is_some();
-        let has_credentials = has(Key::AccessKeyId)
+        let has_key = has(Key::AccessKeyId);
+        let has_credentials = has_key
             || has(Key::WebIdentityTokenFile) && has(Key::RoleArn)
             || has(Key::ContainerCredentialsRelativeUri)
             || has(Key::ContainerCredentialsFullUri) && has(Key::ContainerAuthorizationTokenFile);
         if !has_credentials && !self.instance_credentials {
             return Err(self.invalid(
-                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or enable instance credentials",
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, set AWS_PROFILE to a profile that has a key in \
+                 ~/.aws/credentials, or enable instance credentials",
             ));
         }
         let configured = [Key::S3Endpoint, Key::Endpoint].map(|key| builder.get_config_value(&key));
@@ -146,6 +189,9 @@ impl Location {
             builder = builder
                 .with_config(Key::S3Endpoint, format!("{scheme}://{subdomain}{host}"))
                 .with_allow_http(scheme == "http");
+            if scheme == "http" && has_key {
+                builder = builder.with_config(NO_SYSTEM_CAS, "true");
+            }
         }
         if let Some(region) = &self.region {
             builder = builder.with_region(region);

@@ -85,6 +85,7 @@ impl Salvage {
         }
         use std::ops::Bound::Unbounded;
         let number = self.opening.groups.in_overlay(found.ordinal);
+        items.retain(|key: &Vec<u8>, _| self.opening.overlay.trimmed(number, key).is_none());
         for entry in self.opening.overlay.range(number, Unbounded, Unbounded, false) {
             match entry.item {
                 Some(item) => _ = items.insert(entry.key.to_vec(), item.to_vec()),

@@ -177,7 +177,12 @@ impl Client {
                     self.host.sleep(POLL_PAUSE).await;
                 }
             };
-            select(pin!(follow), pin!(join(pump.run(), maintenance.run(|| is_first)))).await;
+            let maintain = async {
+                if is_first {
+                    maintenance.run().await;
+                }
+            };
+            select(pin!(follow), pin!(join(pump.run(), maintain))).await;
         }
     }
 

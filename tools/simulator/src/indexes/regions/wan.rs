@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use forebay_archive::{LocalBoxFuture, Runtime, timeout};
 use forebay_core::message::ChangeRequest;
+use forebay_services::scheduler::Scheduler;
 use forebay_services::{CallError, Reply, Request, Transport};
 use forebay_storage::sim_disk::SimRandom;
 use futures_util::StreamExt;
@@ -140,6 +141,10 @@ impl Transport for Regional {
 
     fn system_leader(&self) -> Option<SocketAddr> {
         self.host.system_leader()
+    }
+
+    fn scheduler(&self) -> Scheduler {
+        self.host.scheduler()
     }
 
     fn call<'a>(

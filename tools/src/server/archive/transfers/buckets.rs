@@ -32,7 +32,7 @@ pub(super) fn open(
         }
         variables.push(("AWS_SERVER_SIDE_ENCRYPTION".to_owned(), algorithm.to_owned()));
     }
-    let opened = Bucket::open_with(&location, variables);
+    let opened = Bucket::open_renewable(&location, variables, &access.s3_key);
     opened.map_err(|error| invalid(&error.to_string().replace("the archive ", "")))
 }
 

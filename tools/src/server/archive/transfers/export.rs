@@ -9,6 +9,7 @@ use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::item_to_json;
 use forebay_dynamodb::transfer::{Direction, Outcome, Transfer};
 use forebay_services::backup::{Result, Source, Transfers, of_archive, time};
+use forebay_services::scheduler::Job;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::watch;
@@ -75,6 +76,7 @@ impl Export {
         archive: &Archive,
         cluster: ClusterId,
         progress: &watch::Sender<Outcome>,
+        job: &Job,
     ) -> Result<Transfer> {
         let corrupt = |why: String| BackupError::new(BackupFault::Corrupt, why);
         let records = JobRecords::new(archive, cluster, Direction::Export.name());
@@ -85,6 +87,7 @@ impl Export {
         let mut items = replay.items(Some(&resume)).await.map_err(of_archive)?;
         let mut file = DataEncoder::new(Vec::new());
         while let Some(batch) = items.next_batch().await.map_err(of_archive)? {
+            job.reach(&self.last.last_key);
             for (key, item) in batch.iter() {
                 let item = ItemRef::validate(item).map_err(|it| corrupt(it.to_string()))?;
                 file.add(&item_to_json(item)).expect("memory takes any bytes");

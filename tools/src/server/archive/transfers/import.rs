@@ -14,6 +14,7 @@ use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::item_from_json;
 use forebay_dynamodb::transfer::TransferRequest;
 use forebay_services::backup::{Chunk, Cursor, Result};
+use forebay_services::scheduler::Job;
 use serde::Deserialize;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
@@ -59,15 +60,20 @@ pub(super) async fn read(
     table: Definition,
     cursor: Cursor,
     chunks: mpsc::Sender<Chunk>,
+    job: Job,
 ) -> Result<()> {
-    let mut reader = Reader { table, cursor, chunks, items: BTreeMap::new(), chunk_bytes: 0 };
-    for (key, _) in objects(bucket, request).await? {
+    let mut reader = Reader { table, cursor, chunks, job, items: BTreeMap::new(), chunk_bytes: 0 };
+    let objects = objects(bucket, request).await?;
+    let (mut passed_bytes, total_bytes) = (0, objects.iter().map(|(_, bytes)| bytes).sum());
+    for (key, bytes) in objects {
+        passed_bytes += bytes;
         if key < reader.cursor.object {
             continue;
         }
         if key > reader.cursor.object {
             (reader.cursor.object, reader.cursor.line) = (key.clone(), 0);
         }
+        reader.job.set_done(passed_bytes - bytes, total_bytes);
         let mut file = scratch_file().map_err(of_scratch)?;
         bucket.download(&key, &mut file).await.map_err(of_bucket)?;
         let mut input = Input::new(format!("/proc/self/fd/{}", file.as_raw_fd()).into());
@@ -89,6 +95,7 @@ struct Reader {
     table: Definition,
     cursor: Cursor,
     chunks: mpsc::Sender<Chunk>,
+    job: Job,
     items: BTreeMap<Vec<u8>, Vec<u8>>,
     chunk_bytes: u64,
 }
@@ -190,7 +197,7 @@ impl Reader {
     }
 
     async fn flush(&mut self) {
-        self.chunk_bytes = 0;
+        self.job.charge(std::mem::take(&mut self.chunk_bytes));
         if self.chunks.send((std::mem::take(&mut self.items), self.cursor.clone())).await.is_err() {
             // The load has failed, and is about to cancel this thread's work.
             std::future::pending::<()>().await;

@@ -12,25 +12,20 @@ mod import;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::ClusterId;
 use forebay_dynamodb::backup::{BackupError, BackupFault, BackupReply};
 use forebay_dynamodb::transfer::{Direction, Outcome, Transfer, TransferAction};
 use forebay_services::backup::{Catalog, Result, SystemClient, Transfers};
-use tokio::sync::{Mutex, Semaphore, watch};
-use tokio::task::spawn_local;
+use forebay_services::scheduler::{Job, JobKind, JobSet};
+use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
 use super::workers::Target;
-use crate::common::backup::{Access, on_thread};
+use crate::common::backup::{Access, on_job_thread};
 
-/// Each holds a replay's memory, or an object in a temporary file.
-const AT_ONCE: usize = 2;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
-const DOUBLINGS_MAX: u32 = 7;
 
 /// See the module's docs.
 pub(super) struct Runner {
@@ -41,22 +36,33 @@ pub(super) struct Runner {
     beginning: Mutex<()>,
     /// By id, each with an export's progress and the error of the last attempt.
     running: RefCell<BTreeMap<String, watch::Receiver<Outcome>>>,
-    places: Semaphore,
+    /// Each with its table's name and its id.
+    jobs: JobSet<(JobKind, String, String)>,
 }
 
 impl Runner {
-    /// Also resumes the transfers that other nodes, or earlier runs of this one, have begun.
-    pub(super) fn start(target: &Target, cluster: SystemClient) -> Rc<Runner> {
-        let runner = Rc::new(Runner {
+    pub(super) fn new(target: &Target, cluster: SystemClient) -> Runner {
+        Runner {
             access: target.access.clone(),
             allowed_buckets: target.allowed_buckets.clone(),
             own: (cluster, ClusterId(target.archive.cluster_id)),
             beginning: Mutex::new(()),
             running: RefCell::default(),
-            places: Semaphore::new(AT_ONCE),
-        });
-        spawn_local(Rc::clone(&runner).resume());
-        runner
+            jobs: JobSet::default(),
+        }
+    }
+
+    /// Never returns. It also resumes the transfers that other nodes, or earlier runs of this one, have begun.
+    pub(super) async fn run(&self) {
+        tokio::join!(
+            self.resume(),
+            self.jobs.run(|(kind, table, id)| self.finish(kind, table, id))
+        );
+    }
+
+    fn start(&self, direction: Direction, transfer: &Transfer) {
+        let kind = if direction == Direction::Export { JobKind::Export } else { JobKind::Import };
+        self.jobs.start((kind, transfer.table.clone(), transfer.id.clone()));
     }
 
     fn transfers(&self, direction: Direction) -> Result<Transfers> {
@@ -65,7 +71,7 @@ impl Runner {
     }
 
     pub(super) async fn serve(
-        self: &Rc<Runner>,
+        &self,
         table: String,
         direction: Direction,
         action: TransferAction,
@@ -83,7 +89,7 @@ impl Runner {
                 };
                 let _beginning = self.beginning.lock().await;
                 let transfer = all.begin(table, *request, (&definition, bytes)).await?;
-                spawn_local(Rc::clone(self).finish(direction, transfer.id.clone()));
+                self.start(direction, &transfer);
                 vec![transfer]
             }
             TransferAction::Describe(id) => {
@@ -105,7 +111,7 @@ impl Runner {
         Ok(BackupReply { transfers, ..BackupReply::default() })
     }
 
-    async fn resume(self: Rc<Runner>) {
+    async fn resume(&self) {
         loop {
             let mut is_listed = true;
             for direction in [Direction::Export, Direction::Import] {
@@ -114,7 +120,10 @@ impl Runner {
                 let ids = async { self.transfers(direction)?.unfinished().await }.await;
                 is_listed &= ids.is_ok();
                 for id in ids.unwrap_or_default() {
-                    spawn_local(Rc::clone(&self).finish(direction, id));
+                    if !self.running.borrow().contains_key(&id) {
+                        let transfer = async { self.transfers(direction)?.get(&id).await }.await;
+                        is_listed &= transfer.map(|it| self.start(direction, &it)).is_ok();
+                    }
                 }
             }
             // One search lets other nodes' transfers report that this node does not allow their buckets.
@@ -126,19 +135,36 @@ impl Runner {
     }
 
     /// Tries until the transfer has an outcome.
-    async fn finish(self: Rc<Runner>, direction: Direction, id: String) {
-        if self.running.borrow().contains_key(&id) {
-            return;
-        }
+    async fn finish(&self, kind: JobKind, table: String, id: String) {
+        let direction = if kind == JobKind::Export { Direction::Export } else { Direction::Import };
         let (progress, shown) = watch::channel(Outcome::default());
         self.running.borrow_mut().insert(id.clone(), shown);
-        for attempt in 0.. {
-            let Err(error) = self.attempt(direction, &id, &progress).await else { break };
+        let job = self.own.0.job(kind, &table, &id);
+        if direction == Direction::Export {
+            // The first attempt reports what fails here.
+            let _ = self.fix_time(&id).await;
+        }
+        while let Err(error) = job.step(self.attempt(direction, &id, &progress, &job)).await {
             tracing::warn!("{} {id} will be retried: {}", direction.name(), error.message);
             progress.send_modify(|it| it.failure = Some(("Retrying".to_owned(), error.message)));
-            sleep(RETRY_PAUSE * (1 << attempt.min(DOUBLINGS_MAX))).await;
         }
         self.running.borrow_mut().remove(&id);
+    }
+
+    /// Fixes the state that an export writes, before it waits for its turn.
+    async fn fix_time(&self, id: &str) -> Result<()> {
+        let all = self.transfers(Direction::Export)?;
+        let transfer = all.get(id).await?;
+        if transfer.ended_unix_millis.is_none() {
+            let bucket = buckets::open(
+                &self.access,
+                &self.allowed_buckets,
+                Direction::Export,
+                &transfer.request,
+            )?;
+            export::Export::resume(&all, transfer, bucket).await?;
+        }
+        Ok(())
     }
 
     async fn attempt(
@@ -146,6 +172,7 @@ impl Runner {
         direction: Direction,
         id: &str,
         progress: &watch::Sender<Outcome>,
+        job: &Job,
     ) -> Result<()> {
         let all = self.transfers(direction)?;
         let transfer = all.get(id).await?;
@@ -153,7 +180,8 @@ impl Runner {
             return Ok(());
         }
         progress.send_modify(|it| it.failure = None);
-        let ended = match self.work(direction, &all, transfer.clone(), progress.clone()).await {
+        let ended = match self.work(direction, &all, transfer.clone(), progress.clone(), job).await
+        {
             // An import goes on until its table is deleted, so that no table stays closed without a job.
             Err(error)
                 if direction == Direction::Export && error.fault != BackupFault::Unavailable =>
@@ -180,23 +208,22 @@ impl Runner {
         all: &Transfers,
         transfer: Transfer,
         progress: watch::Sender<Outcome>,
+        job: &Job,
     ) -> Result<Transfer> {
         let request = transfer.request.clone();
         let bucket = buckets::open(&self.access, &self.allowed_buckets, direction, &request);
         if direction == Direction::Import {
-            let _place = self.places.acquire().await;
             let read = |table, cursor, chunks| {
-                on_thread(&self.access, async move |_| {
-                    import::read(&bucket?, &request, table, cursor, chunks).await
+                on_job_thread(&self.access, job, async move |_, job| {
+                    import::read(&bucket?, &request, table, cursor, chunks, job).await
                 })
             };
             return all.import(transfer, read).await;
         }
-        // The export's time is fixed before it waits for its turn.
         let export = export::Export::resume(all, transfer, bucket?).await?;
-        let (_place, cluster) = (self.places.acquire().await, self.own.1);
-        on_thread(&self.access, async move |archive| {
-            export.write(&archive, cluster, &progress).await
+        let cluster = self.own.1;
+        on_job_thread(&self.access, job, async move |archive, job| {
+            export.write(&archive, cluster, &progress, &job).await
         })
         .await
     }

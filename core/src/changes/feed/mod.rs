@@ -1,0 +1,29 @@
+//! The *feed*: the [change log](super) as the archive reads it, with its own positions and a running hash.
+//!
+//! ```text
+//!   position   1       2      3       4      5                6      7
+//!            Begin   Copy   Writes   Copy   Copy, complete   Tick   Writes …
+//!            └────────────── the base ────────────────────┘
+//! ```
+//!
+//! A *run* of the feed starts with [`Event::Begin`], has a random incarnation, and ends with [`Event::Stop`]. Replaying
+//! a run from nothing gives the partition's items, once its base is complete. The child of a split begins a run of its
+//! own, whose [`Inheritance`] names the parent's last record before the split.
+//!
+//! | module | job |
+//! |---|---|
+//! | `record` | the format of records |
+//! | `state` | the replicated state: cursor, budget, progress of the base |
+//! | `writer` | [`Feed`]: the leader's state machine, which makes the records |
+
+mod record;
+mod state;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use super::rows;
+pub use record::{Control, Event, Head, Inheritance, Record, Records, Times, Writes, push_record};
+pub(crate) use record::{push_numbers, take_numbers};
+pub use state::{Base, FeedStatus, State, Stop, StopReason};
+pub use writer::{Feed, Stamp, TRIM_ROWS_MAX};

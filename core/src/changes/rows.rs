@@ -1,0 +1,266 @@
+//! Reserved rows: how a group stores trees other than its items, and which rows a record writes.
+//!
+//! | offset | bytes | field |
+//! |---|---|---|
+//! | 0 | 10 | zero: no item has a partition key of length 0 |
+//! | 10 | 8 | the group, big-endian |
+//! | 18 | 1 | the tree: 1 the feed's state, 2 the feed's own records, 3 the queue's configuration, 4 its state, 5 the queue; 6 to 8 [transactions](TransactionRow) |
+//! | 19 | 8 | the position in the tree, big-endian; 0 in a tree of one row, except for [`retired_key`] |
+//!
+//! Reserved keys sort before every item, and each tree is a contiguous range in an order of its own. They share the
+//! group's B-tree, so checkpoints, snapshots, rebuilds, scrubbing and replica comparison cover them with the items, at
+//! one slot (**Rule F2**). They count for the content digest, but not as items or for a partition's size. No split cuts
+//! through them: the parent keeps its rows, and the child starts with none.
+
+use super::feed::Record;
+use crate::changes::{self, Body};
+use crate::entry::{Entry, Write};
+use crate::ids::GroupId;
+use crate::key::KEY_HEADER_BYTES;
+use crate::planted::{self, Flaw};
+use crate::trim::Trim;
+
+const STATE: u8 = 1;
+const FEED: u8 = 2;
+const CONFIG: u8 = 3;
+const QUEUE_STATE: u8 = 4;
+const QUEUE: u8 = 5;
+const FLOOR: u8 = 6;
+const ATTEMPTS: u8 = 7;
+const RECEIPTS: u8 = 8;
+const GROUP_END: usize = KEY_HEADER_BYTES + 8;
+
+/// A reserved key, or a bound between them.
+pub type RowKey = [u8; GROUP_END + 1 + 8];
+
+/// Above all reserved keys, and at or below every item's key.
+pub const ITEMS_FIRST: [u8; KEY_HEADER_BYTES] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
+
+/// Whether the key is a reserved row's.
+#[inline]
+#[must_use]
+pub fn is_reserved(key: &[u8]) -> bool {
+    key.len() == size_of::<RowKey>() && key.starts_with(&[0; KEY_HEADER_BYTES])
+}
+
+fn key(group: GroupId, tree: u8, position: u64) -> RowKey {
+    let mut key = RowKey::default();
+    key[KEY_HEADER_BYTES..GROUP_END].copy_from_slice(&group.0.to_be_bytes());
+    key[GROUP_END] = tree;
+    key[GROUP_END + 1..].copy_from_slice(&position.to_be_bytes());
+    key
+}
+
+/// The bounds of a group's reserved keys: the first inclusive, the second exclusive.
+#[must_use]
+pub fn bounds(group: GroupId) -> (RowKey, RowKey) {
+    (key(group, 0, 0), key(group, u8::MAX, u64::MAX))
+}
+
+/// The key of the group's [`State`](super::feed::State).
+#[must_use]
+pub fn state_key(group: GroupId) -> RowKey {
+    key(group, STATE, 0)
+}
+
+/// The key of a row, beside the state, that closes a deleted table's partition to clients. Since cluster version 13.
+#[must_use]
+pub fn retired_key(group: GroupId) -> RowKey {
+    key(group, STATE, 1)
+}
+
+/// The key of the record at `position`.
+#[must_use]
+pub fn feed_key(group: GroupId, position: u64) -> RowKey {
+    key(group, FEED, position)
+}
+
+/// What `forebay recover` stores as the configuration of a partition whose writes must wait for the next one.
+pub const CONFIG_AWAITED: &[u8] = b"null";
+
+/// The key of the queue's [`Config`](changes::Config).
+#[must_use]
+pub fn config_key(group: GroupId) -> RowKey {
+    key(group, CONFIG, 0)
+}
+
+/// The key of a row, beside the configuration, that holds the [sweep's](crate::sweep) cursor: an encoded key. Since
+/// cluster version 14.
+#[must_use]
+pub fn sweep_key(group: GroupId) -> RowKey {
+    key(group, CONFIG, 1)
+}
+
+/// The key of the queue's [`State`](changes::State).
+#[must_use]
+pub fn queue_state_key(group: GroupId) -> RowKey {
+    key(group, QUEUE_STATE, 0)
+}
+
+/// The key of the [`Findings`](changes::check::Findings) about the table `target`. Since cluster version 14.
+#[must_use]
+pub fn check_key(group: GroupId, target: u64) -> RowKey {
+    key(group, CONFIG, (1 << 63) | target)
+}
+
+/// The key of the queue's record at `position`.
+#[must_use]
+pub fn queue_key(group: GroupId, position: u64) -> RowKey {
+    key(group, QUEUE, position)
+}
+
+/// A row of [transactions](crate::transaction). An ordinary put or delete writes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum TransactionRow {
+    /// The partition's floor.
+    Floor,
+    /// A lock, or an unfinished commit.
+    Attempt(u64),
+    /// The receipt of this token.
+    Receipt(u64),
+}
+
+impl TransactionRow {
+    /// Its key.
+    #[must_use]
+    pub fn key(self, group: GroupId) -> RowKey {
+        match self {
+            TransactionRow::Floor => key(group, FLOOR, 0),
+            TransactionRow::Attempt(position) => key(group, ATTEMPTS, position),
+            TransactionRow::Receipt(token) => key(group, RECEIPTS, token),
+        }
+    }
+}
+
+/// The row with this key, if it is one of transactions.
+#[inline]
+#[must_use]
+pub fn transaction_row(key: &[u8]) -> Option<TransactionRow> {
+    let position = u64::from_be_bytes(*key.last_chunk().filter(|_| is_reserved(key))?);
+    match key[GROUP_END] {
+        FLOOR => Some(TransactionRow::Floor),
+        ATTEMPTS => Some(TransactionRow::Attempt(position)),
+        RECEIPTS => Some(TransactionRow::Receipt(position)),
+        _ => None,
+    }
+}
+
+/// The bounds of the rows that a new leader loads into its [`Locks`](crate::transaction::Locks).
+#[must_use]
+pub fn lock_bounds(group: GroupId) -> (RowKey, RowKey) {
+    (key(group, FLOOR, 0), key(group, RECEIPTS, 0))
+}
+
+/// The payload of an entry that writes several rows.
+#[derive(Clone, Copy, Debug)]
+pub enum Compound<'a> {
+    /// Of the feed.
+    Feed(Record<'a>),
+    /// Of the change queue.
+    Queue(changes::Record<'a>),
+}
+
+impl<'a> Compound<'a> {
+    /// The entry whose first row this is.
+    #[inline]
+    #[must_use]
+    pub fn entry_of(key: &[u8], record: &'a [u8]) -> Entry<'a> {
+        match key[GROUP_END] {
+            QUEUE => Entry::Queued(changes::Record::trusted(record)),
+            _ => Entry::Compound(Record::trusted(record)),
+        }
+    }
+
+    /// None if the entry writes at most one row.
+    #[must_use]
+    pub fn of(entry: Entry<'a>) -> Option<Compound<'a>> {
+        match entry {
+            Entry::Compound(record) => Some(Compound::Feed(record)),
+            Entry::Queued(record) => Some(Compound::Queue(record)),
+            _ => None,
+        }
+    }
+
+    /// Its encoding.
+    #[must_use]
+    pub fn bytes(self) -> &'a [u8] {
+        match self {
+            Compound::Feed(record) => record.bytes(),
+            Compound::Queue(record) => record.bytes(),
+        }
+    }
+
+    /// Visits every row that it writes. The first is the record's own.
+    ///
+    /// **Rule F2.** Every path that applies such an entry gets its rows from here.
+    ///
+    /// # Errors
+    /// The visitor's first.
+    #[inline]
+    pub fn for_each<E>(
+        self,
+        group: GroupId,
+        mut visit: impl FnMut(Write<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let record = match self {
+            Compound::Feed(record) => return for_each(group, record, visit),
+            Compound::Queue(record) => record,
+        };
+        visit(Write {
+            key: &queue_key(group, record.place().position),
+            item: Some(record.bytes()),
+        })?;
+        match record.body() {
+            Body::Change(change) => match change.archived {
+                Some(archived) if archived.position() != record.shared_position() => {
+                    for_each(group, archived, visit)
+                }
+                _ => visit(change.write),
+            },
+            Body::Control(changes::Control {
+                trim: (after, last),
+                keeps_earlier,
+                state,
+                config,
+                ..
+            }) => {
+                visit(Write { key: &queue_state_key(group), item: Some(state) })?;
+                if !config.is_empty() {
+                    visit(Write { key: &config_key(group), item: Some(config) })?;
+                }
+                let (first, end) = (queue_key(group, after + 1), queue_key(group, last + 1));
+                let trim =
+                    if keeps_earlier { Trim::between(&first, &end) } else { Trim::before(&end) };
+                visit_trim(trim.filter(|_| after < last), visit)
+            }
+        }
+    }
+}
+
+/// [`Compound::for_each`] of a feed's record.
+///
+/// # Errors
+/// The visitor's first.
+#[inline]
+pub fn for_each<E>(
+    group: GroupId,
+    record: Record<'_>,
+    mut visit: impl FnMut(Write<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    visit(Write { key: &feed_key(group, record.position()), item: Some(record.bytes()) })?;
+    let Some(control) = record.control() else { return record.writes().try_for_each(visit) };
+    let state = control.state;
+    if !planted::has(Flaw::ForgetFeedState) {
+        visit(Write { key: &state_key(group), item: Some(&state.to_bytes()) })?;
+    }
+    let end = feed_key(group, state.trimmed + 1);
+    visit_trim(Trim::before(&end).filter(|_| control.trimmed_rows > 0), visit)
+}
+
+/// Releases before cluster version 14 delete a record's few rows one by one. No earlier row exists, so that is equal.
+fn visit_trim<E>(
+    trim: Option<Trim<'_>>,
+    visit: impl FnOnce(Write<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    trim.map_or(Ok(()), |trim| visit(Write { key: &trim.key(), item: None }))
+}

@@ -1,0 +1,333 @@
+//! *Sweeps* delete what has expired: items with a TTL, tombstones below a floor, and a stream's old records.
+//!
+//! ```text
+//!   keys    ├── never ──┼── 12:05 ──┼── 12:00 ──┼───── unread ─────┤      spans, each with its earliest expiry
+//!                 ▲ a write lowers it           ▲ cursor
+//! ```
+//!
+//! A partition's leader keeps a [`Sweeper`] in memory. It reads each *span* of keys once, and again only when
+//! something in it can have expired. It also remembers the keys of new tombstones, and purges those without a search.
+//! Only the cursor is stored: a new leader reads everything once, and starts where the last one stopped.
+//!
+//! **Rule (sweeps).** No row expires before its span is due, whether a slice has read it or a write has added it.
+
+mod due;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+pub use due::{Due, Horizon};
+
+use crate::changes::Config;
+use crate::ids::Slot;
+use crate::planted::{self, Flaw};
+use crate::time::Nanos;
+
+/// The memory of a span or a tombstone besides its key, about.
+const ENTRY_BYTES: usize = 96;
+/// With more, inserting one would take too long.
+const SPANS_MAX: usize = 4_096;
+/// One slice reads at most so many, and so joins those that have become small.
+const SLICE_SPANS_MAX: usize = 16;
+/// A pass has a high yield if it deletes at least one byte for so many that it keeps.
+const KEPT_PER_DELETED: u64 = 8;
+/// Passes with a low yield are spaced out until they read no faster than this, on average.
+const RESTING_BYTES_PER_SECOND: u64 = 2 << 20;
+const REST_SECONDS_MAX: u64 = 600;
+/// The cursor is stored after so many bytes were read.
+const CURSOR_BYTES: u64 = 4 << 20;
+/// If the time goes back by more, a wrong clock may have made valid TTLs look too old.
+const CLOCK_STEP_MICROS: u64 = 3_600_000_000;
+
+/// The keys after `after`, up to the next span's.
+#[derive(Clone, Debug)]
+struct Span {
+    after: Vec<u8>,
+    /// Of the rows that the last slice has kept.
+    bytes: u64,
+    due: Due,
+    /// Of the last writes. A slice does not see them until their slot is applied.
+    written: (Due, Slot),
+}
+
+impl Span {
+    fn absorb(&mut self, next: &Span) {
+        self.bytes += next.bytes;
+        self.due = self.due.min(next.due);
+        self.written = (self.written.0.min(next.written.0), self.written.1.max(next.written.1));
+    }
+}
+
+/// How much a partition needs a sweep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Urgency {
+    /// Something can have expired.
+    Due,
+    /// So much has expired that the sweep should get a larger budget.
+    Behind,
+}
+
+/// What a slice has found.
+#[derive(Clone, Debug, Default)]
+pub struct Swept {
+    /// It began after this key.
+    pub after: Vec<u8>,
+    /// It covers the keys up to this one; None: to the partition's end.
+    pub last: Option<Vec<u8>>,
+    /// The earliest of the rows that stay.
+    pub due: Due,
+    /// Their size.
+    pub kept_bytes: u64,
+    /// That of the others.
+    pub deleted_bytes: u64,
+}
+
+/// The part of a configuration that [`Due::of`] depends on.
+fn policy(config: &Config) -> (Option<&str>, u64) {
+    match config {
+        Config::Base(base) => (base.ttl_attribute.as_deref(), 0),
+        Config::Index { oldest, .. } => (None, *oldest),
+        Config::Stream { retention_micros } => (None, *retention_micros),
+    }
+}
+
+/// See the module's docs.
+#[derive(Debug)]
+pub struct Sweeper {
+    policy: (Option<String>, u64),
+    /// The latest time by which a row was judged.
+    judged_micros: u64,
+    /// In key order. The first begins at the empty key.
+    spans: Vec<Span>,
+    span_bytes: usize,
+    /// At most that of any span.
+    earliest: Due,
+    /// By version and key. No span accounts for them.
+    tombstones: BTreeSet<(u64, Vec<u8>)>,
+    tombstone_bytes: usize,
+    /// The pass continues after this key.
+    cursor: Vec<u8>,
+    unstored_bytes: u64,
+    /// Of this pass.
+    kept_bytes: u64,
+    deleted_bytes: u64,
+    rest_seconds: u64,
+    rests_until: Nanos,
+    /// The memory for spans, and as much for tombstones. Less makes sweeps read more.
+    pub memory_bytes: usize,
+}
+
+impl Sweeper {
+    /// One that knows no row yet. None if nothing can expire under this configuration.
+    #[must_use]
+    pub fn new(config: &Config, memory_bytes: usize, now: Nanos) -> Option<Sweeper> {
+        let (attribute, number) = policy(config);
+        let is_needed = match config {
+            Config::Base(base) => attribute.is_some() || base.regions.is_some(),
+            Config::Index { floor, .. } => *floor > 0,
+            Config::Stream { .. } => true,
+        };
+        let written = (Due::NEVER, Slot(0));
+        is_needed.then(|| Sweeper {
+            policy: (attribute.map(str::to_owned), number),
+            judged_micros: 0,
+            spans: vec![Span { after: Vec::new(), bytes: 0, due: Due::UNREAD, written }],
+            span_bytes: 0,
+            earliest: Due::UNREAD,
+            tombstones: BTreeSet::new(),
+            tombstone_bytes: 0,
+            cursor: Vec::new(),
+            unstored_bytes: 0,
+            kept_bytes: 0,
+            deleted_bytes: 0,
+            rest_seconds: 0,
+            rests_until: now + due::delay_micros(config) * Nanos::PER_MICRO,
+            memory_bytes,
+        })
+    }
+
+    /// Whether what it knows still holds. If not, a new one has to replace it.
+    pub fn follows(&mut self, config: &Config, now_micros: u64) -> bool {
+        self.judged_micros = self.judged_micros.max(now_micros);
+        policy(config) == (self.policy.0.as_deref(), self.policy.1)
+            && self.judged_micros - now_micros < CLOCK_STEP_MICROS
+    }
+
+    /// The key after which the pass continues.
+    #[must_use]
+    pub fn cursor(&self) -> &[u8] {
+        &self.cursor
+    }
+
+    /// Continues an earlier leader's pass.
+    pub fn resume(&mut self, cursor: Vec<u8>) {
+        self.cursor = cursor;
+    }
+
+    /// The cursor, if it has moved far since it was stored.
+    #[must_use]
+    pub fn cursor_to_store(&self) -> Option<&[u8]> {
+        (self.unstored_bytes >= CURSOR_BYTES && !self.cursor.is_empty()).then_some(&self.cursor)
+    }
+
+    /// The cursor was proposed.
+    pub fn note_cursor_stored(&mut self) {
+        self.unstored_bytes = 0;
+    }
+
+    /// A row was proposed in `slot`, and `applied` is the partition's last applied slot.
+    pub fn note_write(&mut self, key: &[u8], due: Due, slot: Slot, applied: Slot) {
+        if due == Due::NEVER || planted::has(Flaw::SweepMissesWrites) {
+            return;
+        }
+        if due.time_micros == u64::MAX && self.tombstone_bytes < self.memory_bytes {
+            if self.tombstones.insert((due.version, key.to_vec())) {
+                self.tombstone_bytes += ENTRY_BYTES + key.len();
+            }
+            return;
+        }
+        let written = &mut self.lower(key, due).written;
+        *written = (if written.1 > applied { written.0.min(due) } else { due }, slot);
+    }
+
+    fn lower(&mut self, key: &[u8], due: Due) -> &mut Span {
+        self.earliest = self.earliest.min(due);
+        let at = self.spans.partition_point(|span| span.after[..] < *key).saturating_sub(1);
+        let span = &mut self.spans[at];
+        span.due = span.due.min(due);
+        span
+    }
+
+    /// None unless there is work now.
+    #[must_use]
+    pub fn urgency(&self, horizon: Horizon, now: Nanos) -> Option<Urgency> {
+        if self.purgeable(horizon).next().is_some() {
+            return Some(Urgency::Behind);
+        }
+        let is_due = now >= self.rests_until && self.earliest.is_past(horizon);
+        is_due.then(|| if self.has_high_yield() { Urgency::Behind } else { Urgency::Due })
+    }
+
+    /// How long it takes until there is work, without a write or a higher floor.
+    #[must_use]
+    pub fn idle_nanos(&self, horizon: Horizon, now: Nanos) -> u64 {
+        let micros = match self.earliest.is_past(horizon) {
+            true => 0,
+            false => self.earliest.time_micros - horizon.now_micros,
+        };
+        micros.saturating_mul(Nanos::PER_MICRO).max(self.rests_until.since(now))
+    }
+
+    /// The memory that it uses, about.
+    #[must_use]
+    pub fn used_bytes(&self) -> usize {
+        self.span_bytes + self.tombstone_bytes
+    }
+
+    fn has_high_yield(&self) -> bool {
+        self.deleted_bytes * KEPT_PER_DELETED > self.kept_bytes
+    }
+
+    /// The keys that have had a tombstone below the floor, the oldest first.
+    pub fn purgeable(&self, horizon: Horizon) -> impl Iterator<Item = &[u8]> {
+        self.tombstones.iter().take_while(move |it| it.0 < horizon.floor).map(|it| &it.1[..])
+    }
+
+    /// Forgets the first of those. A tombstone that `stays` is left to its span.
+    pub fn note_purged(&mut self, stays: bool) {
+        let Some((version, key)) = self.tombstones.pop_first() else { return };
+        self.tombstone_bytes -= ENTRY_BYTES + key.len();
+        if stays {
+            self.lower(&key, Due { version, ..Due::NEVER });
+        }
+    }
+
+    /// The index of the span that has the keys right after this one.
+    fn span_after(&self, key: &[u8]) -> usize {
+        self.spans.partition_point(|span| span.after[..] <= *key) - 1
+    }
+
+    /// The bounds of the next slice, as in [`Swept`]. None ends the pass.
+    pub fn next_slice(
+        &mut self,
+        horizon: Horizon,
+        now: Nanos,
+    ) -> Option<(Vec<u8>, Option<Vec<u8>>)> {
+        let is_due = |span: &Span| span.due.is_past(horizon);
+        let ahead = &self.spans[self.span_after(&self.cursor)..];
+        let Some(first) = ahead.iter().position(is_due) else {
+            self.end_pass(now);
+            return None;
+        };
+        let count = ahead[first..].iter().take(SLICE_SPANS_MAX).take_while(|it| is_due(it)).count();
+        let after = (&ahead[first].after).max(&self.cursor).clone();
+        Some((after, ahead.get(first + count).map(|span| span.after.clone())))
+    }
+
+    /// Takes in a slice of the state at slot `applied`.
+    pub fn note_swept(&mut self, swept: Swept, applied: Slot, now: Nanos) {
+        let Swept { after, last, due, kept_bytes, deleted_bytes } = swept;
+        let first = self.split_after(&after);
+        let end = last.as_ref().map_or(self.spans.len(), |last| self.split_after(last));
+        if first < end {
+            let in_flight =
+                self.spans[first..end].iter().map(|it| it.written).filter(|it| it.1 > applied);
+            let written =
+                in_flight.fold((Due::NEVER, applied), |all, it| (all.0.min(it.0), all.1.max(it.1)));
+            self.spans[first] = Span { after, bytes: kept_bytes, due: due.min(written.0), written };
+            self.spans.drain(first + 1..end);
+            self.earliest = self.earliest.min(due);
+        }
+        self.kept_bytes += kept_bytes;
+        self.deleted_bytes += deleted_bytes;
+        self.unstored_bytes += kept_bytes + deleted_bytes;
+        match last {
+            Some(last) => self.cursor = last,
+            None => self.end_pass(now),
+        }
+        self.fit_into_memory();
+    }
+
+    /// Makes a span begin after this key, and returns its index.
+    fn split_after(&mut self, key: &[u8]) -> usize {
+        let at = self.span_after(key);
+        if self.spans[at].after == key {
+            return at;
+        }
+        self.spans[at].bytes /= 2;
+        let upper = Span { after: key.to_vec(), ..self.spans[at] };
+        self.spans.insert(at + 1, upper);
+        at + 1
+    }
+
+    /// Joins the smallest neighbours. The boundary at the cursor stays, or the pass would lose what it has read.
+    fn fit_into_memory(&mut self) {
+        self.span_bytes = self.spans.iter().map(|span| ENTRY_BYTES + span.after.len()).sum();
+        if self.span_bytes <= self.memory_bytes && self.spans.len() <= SPANS_MAX {
+            return;
+        }
+        let bytes_max =
+            3 * self.spans.iter().map(|span| span.bytes).sum::<u64>() / self.spans.len() as u64;
+        self.spans.dedup_by(|next, span| {
+            let joins = span.bytes + next.bytes <= bytes_max && next.after != self.cursor;
+            if joins {
+                span.absorb(next);
+            }
+            joins
+        });
+    }
+
+    fn end_pass(&mut self, now: Nanos) {
+        self.earliest = self.spans.iter().fold(Due::NEVER, |all, span| all.min(span.due));
+        let seconds = (self.kept_bytes / RESTING_BYTES_PER_SECOND).min(REST_SECONDS_MAX);
+        // The rest grows slowly, because the first items to expire may be the start of many.
+        self.rest_seconds =
+            if self.has_high_yield() { 0 } else { seconds.min(2 * self.rest_seconds + 1) };
+        self.rests_until = now + self.rest_seconds * Nanos::PER_SECOND;
+        (self.kept_bytes, self.deleted_bytes, self.unstored_bytes) = (0, 0, 0);
+        self.cursor.clear();
+    }
+}

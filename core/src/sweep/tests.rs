@@ -1,0 +1,148 @@
+//! The sweeper against a model of a partition.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use super::*;
+
+const INDEX: Config = Config::Index { floor: 1, oldest: 1 };
+const ROW_BYTES: u64 = 100_000;
+
+struct Partition {
+    sweeper: Sweeper,
+    rows: BTreeMap<Vec<u8>, Due>,
+    in_flight: Vec<(Vec<u8>, Due)>,
+    applied: Slot,
+    now: Nanos,
+    rows_read: usize,
+}
+
+fn key(number: u64) -> Vec<u8> {
+    number.to_be_bytes().to_vec()
+}
+
+fn at(time: u64) -> Horizon {
+    Horizon { now_micros: time, floor: time + 1 }
+}
+
+impl Partition {
+    fn new(memory_bytes: usize) -> Partition {
+        Partition {
+            sweeper: Sweeper::new(&INDEX, memory_bytes, Nanos(0)).unwrap(),
+            rows: (0..1_000).map(|number| (key(number), Due::NEVER)).collect(),
+            in_flight: Vec::new(),
+            applied: Slot(1),
+            now: Nanos::default(),
+            rows_read: 0,
+        }
+    }
+
+    fn propose(&mut self, number: u64, due: Due) {
+        self.sweeper.note_write(&key(number), due, self.applied.next(), self.applied);
+        self.in_flight.push((key(number), due));
+    }
+
+    fn apply(&mut self) {
+        self.rows.extend(self.in_flight.drain(..));
+        self.applied = self.applied.next();
+    }
+
+    fn slice(&mut self, horizon: Horizon) {
+        let Some((after, end)) = self.sweeper.next_slice(horizon, self.now) else { return };
+        let bounds =
+            (Bound::Excluded(after.clone()), end.clone().map_or(Bound::Unbounded, Bound::Included));
+        let rows: Vec<_> =
+            self.rows.range(bounds).take(10).map(|(key, due)| (key.clone(), *due)).collect();
+        let mut swept =
+            Swept { after, last: rows.get(9).map(|it| it.0.clone()).or(end), ..Swept::default() };
+        self.rows_read += rows.len();
+        for (key, due) in rows {
+            if due.is_past(horizon) {
+                self.rows.remove(&key);
+                swept.deleted_bytes += ROW_BYTES;
+            } else {
+                (swept.due, swept.kept_bytes) = (swept.due.min(due), swept.kept_bytes + ROW_BYTES);
+            }
+        }
+        self.sweeper.note_swept(swept, self.applied, self.now);
+    }
+
+    /// Sweeps until nothing is due. Returns the rows that slices have read.
+    fn sweep(&mut self, horizon: Horizon) -> usize {
+        self.apply();
+        for key in self.sweeper.purgeable(horizon).map(<[u8]>::to_vec).collect::<Vec<_>>() {
+            self.rows.retain(|its, due| *its != key || !due.is_past(horizon));
+            self.sweeper.note_purged(false);
+        }
+        while self.sweeper.urgency(horizon, self.sweeper.rests_until).is_some() {
+            self.slice(horizon);
+        }
+        assert!(!self.rows.values().any(|due| due.is_past(horizon)));
+        std::mem::take(&mut self.rows_read)
+    }
+}
+
+#[test]
+fn only_the_spans_in_which_something_has_expired_are_read_again() {
+    let mut partition = Partition::new(1 << 20);
+    partition.rows.insert(key(333), Due::at(20));
+    assert_eq!(partition.sweep(at(1)), 1_000);
+    partition.propose(777, Due::at(10));
+    assert_eq!([9, 10, 19, 20, 99].map(|time| partition.sweep(at(time))), [0, 10, 0, 10, 0]);
+}
+
+#[test]
+fn tombstones_are_purged_without_a_search() {
+    let mut partition = Partition::new(1 << 20);
+    partition.sweep(at(1));
+    (0..100).for_each(|number| partition.propose(10 * number, Due { version: 5, ..Due::NEVER }));
+    assert_eq!((partition.sweep(at(4)), partition.rows.len()), (0, 1_000));
+    assert_eq!((partition.sweep(at(5)), partition.rows.len()), (0, 900));
+}
+
+#[test]
+fn a_slice_does_not_forget_a_write_in_flight() {
+    let mut partition = Partition::new(1 << 20);
+    partition.propose(3, Due::at(10));
+    partition.slice(at(1));
+    partition.sweep(at(10));
+    assert_eq!(partition.rows.len(), 999);
+}
+
+#[test]
+fn a_sweeper_with_little_memory_misses_nothing() {
+    let mut partition = Partition::new(1_000);
+    partition.sweeper.resume(key(500));
+    for time in 1..3_000 {
+        let (number, later) = (time * 7_919 % 1_200, time + time * 31 % 200);
+        let dues = [Due::at(later), Due { version: later, ..Due::NEVER }, Due::NEVER];
+        partition.propose(number, dues[time as usize % 3]);
+        match time % 50 {
+            0 => _ = partition.sweep(at(time)),
+            7 | 19 | 33 => partition.apply(),
+            _ => partition.slice(at(time)),
+        }
+        assert!(partition.sweeper.spans.len() < 16 && partition.sweeper.tombstones.len() < 16);
+    }
+}
+
+#[test]
+fn passes_that_delete_little_are_spaced_out() {
+    let mut partition = Partition::new(1 << 20);
+    let mut rest_after = |time: u64, step: usize| {
+        partition.sweeper.spans.iter_mut().for_each(|span| span.due = Due::UNREAD);
+        (0..1_000).step_by(step).for_each(|number| partition.propose(number, Due::at(time)));
+        partition.sweep(at(time));
+        partition.sweeper.rest_seconds
+    };
+    assert_eq!([1, 2, 3, 4, 5, 6].map(|time| rest_after(time, 100)), [1, 3, 7, 15, 31, 47]);
+    assert_eq!(rest_after(7, 4), 0);
+}
+
+#[test]
+fn a_rebuild_or_a_corrected_clock_needs_a_new_sweeper() {
+    let mut sweeper = Sweeper::new(&INDEX, 0, Nanos(0)).unwrap();
+    assert!(sweeper.follows(&Config::Index { floor: 9, oldest: 1 }, CLOCK_STEP_MICROS));
+    assert!(!sweeper.follows(&Config::Index { floor: 9, oldest: 9 }, CLOCK_STEP_MICROS));
+    assert!(!sweeper.follows(&INDEX, 0));
+}

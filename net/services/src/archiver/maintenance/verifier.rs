@@ -1,0 +1,153 @@
+//! Does the verifications, and with them the snapshots, that maintenance requests of one node.
+//!
+//! A request stays in the archive until its work is done, so a new leader of the system group interrupts nothing.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use forebay_archive::{
+    Archive, Error, LocalBoxFuture, Meter, Request, Runtime, TableKey, TableView, VerifyOptions,
+};
+use futures_util::future::join;
+
+use super::MaintenanceOptions;
+use crate::archiver::Shards;
+use crate::archiver::time::ClusterTime;
+use crate::runtime::scheduler::{Job, JobSet};
+
+/// One verification, which any thread can run.
+#[derive(Clone, Copy, Debug)]
+pub struct VerificationTask {
+    table: TableKey,
+    options: VerifyOptions,
+    /// About what it downloads.
+    pub(super) bytes: u64,
+    /// The cluster's time.
+    now_micros: u64,
+}
+
+impl VerificationTask {
+    pub(super) fn new(
+        table: TableKey,
+        view: &TableView,
+        options: &MaintenanceOptions,
+        time: &dyn Runtime,
+    ) -> VerificationTask {
+        let now_micros = time.now_micros();
+        let options = options.verify_options(view, now_micros);
+        VerificationTask {
+            table,
+            options,
+            bytes: view.verification_bytes(options.reads_everything),
+            now_micros,
+        }
+    }
+
+    /// Verifies at the job's rate, and stores the result.
+    pub async fn run(self, mut archive: Archive, job: Job) -> Result<(), Error> {
+        ClusterTime::install(&mut archive).set(self.now_micros);
+        metered(archive, job, self.bytes).verify(self.table, self.options).await.map(drop)
+    }
+}
+
+struct JobMeter {
+    job: Job,
+    total_bytes: u64,
+}
+
+impl Meter for JobMeter {
+    fn pay(&self, bytes: u64, read_bytes: u64) -> LocalBoxFuture<'_, ()> {
+        self.job.set_done(read_bytes.min(self.total_bytes), self.total_bytes);
+        Box::pin(self.job.pay(bytes))
+    }
+}
+
+/// The archive for a job that downloads about `total_bytes`.
+pub(super) fn metered(archive: Archive, job: Job, total_bytes: u64) -> Archive {
+    archive.metered(Rc::new(JobMeter { job, total_bytes }))
+}
+
+/// A node's name in a [`Request::Verify`].
+pub(super) fn short_id(node_id: [u8; 16]) -> u64 {
+    u128::from_be_bytes(node_id) as u64
+}
+
+/// See the module's docs.
+pub struct Verifier {
+    archive: Archive,
+    time: Rc<ClusterTime>,
+    cluster: Rc<Shards>,
+    options: MaintenanceOptions,
+    node: u64,
+    /// By table.
+    errors: RefCell<BTreeMap<u64, String>>,
+}
+
+impl Verifier {
+    /// It does nothing until [`Verifier::run`] is polled.
+    pub fn new(
+        mut archive: Archive,
+        cluster: Rc<Shards>,
+        options: MaintenanceOptions,
+        node_id: [u8; 16],
+    ) -> Verifier {
+        let (time, node) = (ClusterTime::install(&mut archive), short_id(node_id));
+        Verifier { archive, time, cluster, options, node, errors: RefCell::default() }
+    }
+
+    /// Never returns. `work` runs a task, best on a thread of its own; the scheduler limits how many run at once.
+    pub async fn run(&self, work: impl AsyncFn(VerificationTask, Job) -> Result<(), String>) {
+        let (tables, work) = (JobSet::default(), &work);
+        let search = async {
+            loop {
+                // The pump reports a failing store.
+                if let Ok(requests) = self.archive.requests(self.cluster.id()).await {
+                    let own = requests.into_iter().filter_map(|request| match request {
+                        Request::Verify { table, node } if node == self.node => Some(table),
+                        _ => None,
+                    });
+                    let own: Vec<u64> = own.collect();
+                    self.errors.borrow_mut().retain(|table, _| own.contains(table));
+                    own.into_iter().for_each(|table| tables.start(table));
+                }
+                self.time.sleep(self.options.index_interval).await;
+            }
+        };
+        let serve = tables.run(|table| async move {
+            match self.verify(table, work).await {
+                Ok(()) => self.errors.borrow_mut().remove(&table),
+                Err(error) => self.errors.borrow_mut().insert(table, error),
+            };
+        });
+        let _: ((), ()) = join(search, serve).await;
+    }
+
+    /// Why a requested verification has failed.
+    #[must_use]
+    pub fn last_error(&self) -> Option<String> {
+        self.errors.borrow().values().next().cloned()
+    }
+
+    async fn verify(
+        &self,
+        id: u64,
+        work: &impl AsyncFn(VerificationTask, Job) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let (key, text) = (TableKey { cluster: self.cluster.id(), id }, |it: Error| it.to_string());
+        let table = self.archive.table(key).await.map_err(text)?;
+        let job = self.cluster.job(self.options.job(table.name()));
+        let step = job.step(async {
+            self.time.synchronize(&self.cluster).await.map_err(text)?;
+            let view = self.archive.view(key).await.map_err(text)?;
+            // Another node may have done it meanwhile.
+            if self.options.due_micros(&view, self.time.now_micros()).is_some() {
+                work(VerificationTask::new(key, &view, &self.options, &*self.time), job.clone())
+                    .await?;
+            }
+            let request = Request::Verify { table: id, node: self.node };
+            self.archive.delete_request(key.cluster, request).await.map_err(text)
+        });
+        step.await.map_err(|error| format!("cannot verify table {}: {error}", table.name()))
+    }
+}

@@ -1,0 +1,78 @@
+//! When and where tables are verified.
+
+use std::cell::RefCell;
+
+use forebay_core::archive::ArchiverReport;
+use futures_util::future::join;
+
+use super::idle::brisk;
+use super::*;
+
+fn report(node: u8) -> ArchiverReport {
+    ArchiverReport { node_id: [node; 16], verifies: true, ..ArchiverReport::default() }
+}
+
+/// Never returns. It counts its verifications.
+async fn verify_on(
+    setup: &Setup,
+    node: u8,
+    options: MaintenanceOptions,
+    counts: &RefCell<[u64; 3]>,
+) {
+    let verifier =
+        Verifier::new(setup.archive.clone(), setup.client([node.into()]), options, [node; 16]);
+    let work = async |task: VerificationTask, job| {
+        counts.borrow_mut()[usize::from(node)] += 1;
+        task.run(setup.archive.clone(), job).await.map_err(|it| it.to_string())
+    };
+    verifier.run(work).await;
+}
+
+#[test]
+fn nodes_share_large_verifications_and_those_of_a_dead_node_are_overdue_until_they_move() {
+    let (setup, options) = (Setup::vouching(1), MaintenanceOptions { small_bytes: 0, ..brisk() });
+    (101..106).for_each(|table| setup.model.add_empty_table(table));
+    setup.model.reports.replace((0..3).map(report).collect());
+    let (maintenance, counts) = (setup.maintenance(options), RefCell::new([0_u64; 3]));
+    let verifiers = join_all([0, 1].map(|node| verify_on(&setup, node, options, &counts)));
+    let test = async {
+        setup.world.pause(30_000).await;
+        assert_eq!(*counts.borrow(), [2, 2, 0]);
+        assert!(maintenance.overdue_micros() > 30_000_000);
+        setup.model.reports.borrow_mut().pop();
+        setup.world.pause(10_000).await;
+        assert_eq!((*counts.borrow(), maintenance.overdue_micros()), ([3, 3, 0], 0));
+        assert_eq!(setup.paths("/requests/"), [""; 0]);
+    };
+    setup.run(async |_| {
+        setup.rest().await;
+        beside(join(maintenance.run(), verifiers), test).await;
+    });
+}
+
+#[test]
+fn a_large_table_is_read_again_only_after_enough_changes_or_by_the_scrub() {
+    let mut setup = Setup::vouching(2);
+    setup.pump_options.copy_bytes_per_second = 1 << 30;
+    setup.pump_options.segment_bytes = 1 << 20;
+    (0..3000).for_each(|_| setup.model.write(100_000));
+    setup.model.reports.replace(vec![report(0)]);
+    let read_everything_interval = Duration::from_secs(200);
+    let options = MaintenanceOptions { small_bytes: 0, read_everything_interval, ..brisk() };
+    let (maintenance, counts) = (setup.maintenance(options), RefCell::new([0_u64; 3]));
+    let test = async {
+        for (writes, verifications) in [(0, 1), (1, 1), (1000, 2)] {
+            (0..writes).for_each(|_| setup.model.write(100_000));
+            setup.rest().await;
+            assert_eq!(counts.borrow()[0], verifications, "after {writes} writes");
+        }
+        let oldest = setup.paths("/log/").swap_remove(0);
+        setup.world.objects.contents().remove(&oldest);
+        setup.world.sleep(read_everything_interval).await;
+        assert!(!maintenance.statuses()[0].problems.is_empty());
+    };
+    setup.run(async |_| {
+        setup.rest().await;
+        beside(join(maintenance.run(), verify_on(&setup, 0, options, &counts)), test).await;
+    });
+}

@@ -1,0 +1,188 @@
+//! Finds what a canary probes: the cluster's nodes, their endpoints, and a key in each partition of its table.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use forebay_client::availability::{CANARY_TABLE, History, Outcome, lock};
+use forebay_client::{Client, ClientConfig, ClientError, ErrorCode, KeySchema, KeyType, Table};
+use forebay_core::table::{RANGES_MAX, TableStatus};
+use forebay_dynamodb::auth::Secret;
+
+use super::probe::{self, Endpoint, Key};
+use super::{Problem, Shared, Survey, Target, Via, leaders};
+
+const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Between two rounds of [`leaders::spread`]: shorter than the rebalancer's minute.
+const SPREAD_INTERVAL: Duration = Duration::from_secs(15);
+
+/// What to probe until the next discovery.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) survey: Survey,
+    /// The canary's table, through a client of the nodes, and its keys. None if the canary does not probe.
+    pub(super) table: Option<(Table, Arc<[Key]>)>,
+    /// Routers and DynamoDB endpoints, each with whether its node is down.
+    pub(super) endpoints: Vec<(Arc<Endpoint>, bool)>,
+    pub(super) access_key: Option<(String, Secret)>,
+    /// The names of the canary's own node and router, as endpoints.
+    pub(super) host_names: [Option<String>; 2],
+}
+
+/// What one discovery keeps for the next.
+#[derive(Debug)]
+pub(super) struct Discovery {
+    survey: Option<Survey>,
+    client: Option<(Client, ClientConfig)>,
+    table: Option<(Table, Arc<[Key]>)>,
+    /// The table's id and number of partitions when its keys were chosen.
+    layout: (u64, usize),
+    spread_at: Instant,
+    endpoints: Vec<Arc<Endpoint>>,
+}
+
+fn of_client(error: ClientError) -> Problem {
+    (error.to_string(), Some(Outcome::of_error(&error)).filter(|outcome| outcome.is_failure()))
+}
+
+impl Discovery {
+    pub(super) fn new() -> Discovery {
+        let (survey, client, table, layout, endpoints) = Default::default();
+        Discovery { survey, client, table, layout, spread_at: Instant::now(), endpoints }
+    }
+
+    /// Updates the plan, and returns whether there is one. What cannot be found out stays as it was.
+    pub(super) async fn refresh(&mut self, shared: &Shared) -> bool {
+        let mut problem = self.survey(shared).await.err();
+        // At once: the steps below take long during an outage.
+        self.publish(shared);
+        if problem.is_none() {
+            problem = self.prepare(shared).await.err();
+            self.publish(shared);
+        }
+        let mut state = lock(&shared.state);
+        if let (Some((message, _)), None) = (&problem, &state.problem) {
+            tracing::info!("the canary's discovery is incomplete: {message}");
+        }
+        state.problem = problem;
+        state.plan.is_some()
+    }
+
+    async fn survey(&mut self, shared: &Shared) -> Result<(), Problem> {
+        let config = &shared.config;
+        let mut addresses = config.nodes.clone();
+        let known = self.survey.iter().filter(|_| config.probes).flat_map(Survey::addresses);
+        addresses.extend(known.filter(|at| !config.nodes.contains(at)));
+        self.survey = Some(shared.blocking(move |it| it.survey(&addresses)).await?);
+        Ok(())
+    }
+
+    async fn prepare(&mut self, shared: &Shared) -> Result<(), Problem> {
+        let survey = self.survey.clone().unwrap_or_default();
+        let client = self.connect(shared, &survey).await.map_err(of_client)?;
+        if !shared.config.probes {
+            return Ok(());
+        }
+        self.open_table(shared, &client, &survey).await.map_err(of_client)?;
+        let Some(leader) = survey.system_leader else { return Ok(()) };
+        shared.blocking(move |it| it.refresh_access_key(leader)).await
+    }
+
+    /// Connects anew when the certificates were reloaded, or plain text has ended.
+    async fn connect(&mut self, shared: &Shared, survey: &Survey) -> Result<Client, ClientError> {
+        let config = probe::client_config(shared.environment.client_tls());
+        let identity =
+            |config: &ClientConfig| config.tls.as_ref().map(|tls| Arc::as_ptr(&tls.config()));
+        if let Some((client, _)) =
+            self.client.as_ref().filter(|(_, old)| identity(old) == identity(&config))
+        {
+            return Ok(client.clone());
+        }
+        let client = Client::connect(&survey.addresses()[..], config.clone()).await?;
+        lock(&shared.state).history = Some(Arc::new(History::new(&client)));
+        (self.client, self.layout) = (Some((client.clone(), config)), (0, 0));
+        self.endpoints.clear();
+        Ok(client)
+    }
+
+    /// The table has a partition for each shard. It is created anew when the cluster has grown, because the halves of
+    /// a split would stay on their parent's shards.
+    async fn open_table(
+        &mut self,
+        shared: &Shared,
+        client: &Client,
+        survey: &Survey,
+    ) -> Result<(), ClientError> {
+        // A description has no more partitions than this.
+        let shards = survey.nodes.iter().flat_map(|node| &node.shards).take(RANGES_MAX).count();
+        let patient = client.with_request_timeout(CREATE_TIMEOUT);
+        let description = match client.describe_table(CANARY_TABLE).await {
+            Ok(table) if table.status != TableStatus::Active => return Ok(()),
+            Ok(table) if table.partitions.len() >= shards => table,
+            Ok(_) => {
+                patient.delete_table(CANARY_TABLE).await?;
+                return create(&patient, shards).await;
+            }
+            Err(error) if error.code() == Some(ErrorCode::UnknownTable) => {
+                return create(&patient, shards).await;
+            }
+            Err(error) => return Err(error),
+        };
+        let layout = (description.id.0, description.partitions.len());
+        if layout != self.layout {
+            let keys = Key::for_each_partition(&description);
+            (self.table, self.layout) = (Some((client.table(CANARY_TABLE).await?, keys)), layout);
+        }
+        let keys = self.table.iter().flat_map(|(_, keys)| keys.iter());
+        let partitions: Option<Vec<_>> = keys.map(|key| key.partition(&description)).collect();
+        if let Some(partitions) = partitions.filter(|_| Instant::now() >= self.spread_at) {
+            self.spread_at = Instant::now() + SPREAD_INTERVAL;
+            let survey = survey.clone();
+            shared.blocking(move |it| leaders::spread(it, &survey, partitions)).await;
+        }
+        Ok(())
+    }
+
+    fn publish(&mut self, shared: &Shared) {
+        let (Some(survey), Some((_, client))) = (&self.survey, &self.client) else { return };
+        let Shared { config, environment, .. } = shared;
+        if config.probes && self.table.is_none() {
+            return;
+        }
+        let mut wanted: Vec<(Endpoint, bool)> = Vec::new();
+        for Target { via, is_guess, is_down } in environment.targets(survey) {
+            let endpoint = match via {
+                Via::Router(at) => Endpoint::router(at, client.clone(), is_guess),
+                Via::DynamoDb(api) => Endpoint::dynamodb(api, is_guess),
+            };
+            if !wanted.iter().any(|(known, _)| known.name == endpoint.name) {
+                wanted.push((endpoint, is_down));
+            }
+        }
+        // An endpoint that is known already keeps its connections.
+        let reuse = |(endpoint, is_down): (Endpoint, bool)| {
+            let known = self.endpoints.iter().find(|known| known.name == endpoint.name);
+            (known.cloned().unwrap_or_else(|| Arc::new(endpoint)), is_down)
+        };
+        let endpoints: Vec<_> = wanted.into_iter().map(reuse).collect();
+        self.endpoints = endpoints.iter().map(|(endpoint, _)| endpoint.clone()).collect();
+        let own = &survey.nodes[survey.first];
+        let own_router = environment.own_router(own);
+        let plan = Plan {
+            survey: survey.clone(),
+            table: self.table.clone(),
+            endpoints,
+            access_key: environment.access_key(),
+            host_names: [Some(own.name()), own_router.map(probe::router_name)],
+        };
+        lock(&shared.state).plan = Some(Arc::new(plan));
+    }
+}
+
+/// Another canary may be creating it too. The next discovery opens it.
+async fn create(client: &Client, partitions: usize) -> Result<(), ClientError> {
+    let schema = KeySchema::partition_only(probe::KEY, KeyType::S);
+    match client.create_table(CANARY_TABLE, schema).partitions(partitions as u32).send().await {
+        Err(error) if error.code() != Some(ErrorCode::TableExists) => Err(error),
+        _ => Ok(()),
+    }
+}

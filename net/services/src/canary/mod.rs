@@ -1,0 +1,154 @@
+//! The canary: a client that never stops using the cluster, and reports what it sees.
+//!
+//! ```text
+//!   every 5 s   discovery ──► nodes, endpoints, the canary's table
+//!   every 1 s   probes, and the node's own counts ──► journal, alarms
+//!   every 5 s   journal ──► history, or the spool        history ──► tables' alarms, other canaries' alarms
+//! ```
+//!
+//! The three loops do not wait for each other, so probes keep their rate during an outage. Unlike the other services,
+//! the canary uses the applications' client and real time, because it measures what applications see.
+//!
+//! | module | job |
+//! |---|---|
+//! | `environment`, `survey` | what its process provides |
+//! | `discovery`, `leaders` | finds what to probe; keeps a partition of its table led by each shard |
+//! | `probe` | the requests, and the checks of their results |
+//! | `alarms` | raises an alarm when failures last |
+//! | `reports`, `state` | what it stores; what it knows at the moment |
+
+mod alarms;
+mod discovery;
+mod environment;
+mod leaders;
+mod probe;
+mod reports;
+mod state;
+mod survey;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use forebay_client::availability::{Journal, lock, unix_seconds};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+pub use alarms::{add_firing, explain, first_fresh_bucket};
+use discovery::Discovery;
+pub use environment::{Api, Environment, Problem, Target, Via};
+pub use probe::{COUNTER, Fault, KEY, Step, TIMEOUT};
+use reports::Reports;
+pub use state::CanaryStats;
+use state::State;
+pub use survey::{Survey, SurveyedNode};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a canary that stops tries to store its last report, before it spools it.
+const LAST_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a [`Canary`] starts with.
+#[derive(Debug)]
+pub struct CanaryOptions {
+    /// False: it only reports its node's counts, and shows the alarms of the others.
+    pub probes: bool,
+    /// Any nodes of the cluster.
+    pub nodes: Vec<SocketAddr>,
+    /// Its availability zone.
+    pub zone: Option<u16>,
+    /// The file for the reports that the cluster cannot store yet.
+    pub spool: PathBuf,
+}
+
+/// See the module's docs.
+#[derive(Debug)]
+pub struct Canary(Arc<Shared>);
+
+/// What the loops share with each other and with the operator port.
+#[derive(Debug)]
+struct Shared {
+    config: CanaryOptions,
+    environment: Arc<dyn Environment>,
+    journal: Mutex<Journal>,
+    state: Mutex<State>,
+}
+
+impl Shared {
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Environment) -> T + Send + 'static,
+    ) -> T {
+        let environment = Arc::clone(&self.environment);
+        let done = tokio::task::spawn_blocking(move || work(&*environment)).await;
+        done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    }
+}
+
+impl Canary {
+    /// Reads the spool. It sends nothing until [`Canary::run`] is polled.
+    pub fn new(config: CanaryOptions, environment: Arc<dyn Environment>) -> Canary {
+        let journal = Mutex::new(Journal::new(config.zone, reports::read_spool(&config.spool)));
+        let state = Mutex::new(State::new(config.zone, unix_seconds()));
+        Canary(Arc::new(Shared { config, environment, journal, state }))
+    }
+
+    /// Runs in a tokio runtime until `stopped` completes, and then stores or spools the last report.
+    pub async fn run(&self, stopped: impl Future) {
+        // The connections of an earlier run have ended with its runtime.
+        lock(&self.0.state).plan = None;
+        lock(&self.0.state).history = None;
+        run(&self.0, stopped).await;
+    }
+
+    /// The statistics now.
+    #[must_use]
+    pub fn stats(&self) -> CanaryStats {
+        self.0.stats()
+    }
+
+    /// The reports that the cluster has not stored.
+    #[must_use]
+    pub fn unsent_reports(&self) -> usize {
+        lock(&self.0.journal).unsent().len()
+    }
+}
+
+async fn run(shared: &Arc<Shared>, stopped: impl Future) {
+    let (mut discovery, mut reports) = (Discovery::new(), Reports::default());
+    let discover = async {
+        loop {
+            let is_complete = discovery.refresh(shared).await;
+            sleep(if is_complete { DISCOVERY_INTERVAL } else { PROBE_INTERVAL }).await;
+        }
+    };
+    let probe = async {
+        let mut ticks = interval(PROBE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        for round in 0.. {
+            ticks.tick().await;
+            probe::start_round(shared, round);
+            shared.collect_host_counts(unix_seconds());
+            shared.evaluate_alarms(unix_seconds());
+        }
+    };
+    let report = async {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            let is_stored = reports.store(shared).await;
+            reports.spool(shared, is_stored).await;
+            reports.read(shared).await;
+        }
+    };
+    tokio::select! {
+        _ = stopped => {}
+        _ = async { tokio::join!(discover, probe, report) } => {}
+    }
+    shared.collect_host_counts(unix_seconds());
+    if !lock(&shared.state).alarms.firing().is_empty() {
+        lock(&shared.journal).set_alarms(unix_seconds(), &[]);
+    }
+    let is_stored = timeout(LAST_REPORT_TIMEOUT, reports.store(shared)).await;
+    reports.spool(shared, is_stored.unwrap_or(false)).await;
+}

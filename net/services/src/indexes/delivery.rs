@@ -1,0 +1,377 @@
+//! Delivers the change logs of the partitions that are led here to indexes and streams.
+//!
+//! Each consumer of each table has a *lane*, which exists only while it has work, and waits for no other lane. A lane
+//! works in rounds, so that rows from many partitions share one request to each partition of the derived table:
+//!
+//! ```text
+//!   wake ─► queue ─► Read, one for each shard ─► rows ─► Apply, one for each target ─┐
+//!             ▲────────────────── the next Read acknowledges ────────────────────────┘
+//! ```
+//!
+//! A partition has at most one batch in flight for each consumer, which keeps a stream in order.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use forebay_archive::timeout;
+use forebay_core::changes::{Consumer, Record};
+use forebay_core::message::{ChangeRequest, ErrorCode, LogRead, ReadOutcome};
+use forebay_core::table::from_json;
+use futures_util::future::{join, join_all};
+use futures_util::stream::FuturesUnordered;
+
+use super::rows;
+use crate::runtime::client::{Client, RETRY_PAUSE, Result, Rows};
+use crate::runtime::cluster::Partition;
+use crate::runtime::led::{Inbox, Led};
+use crate::runtime::{CallError, ClusterError};
+use crate::streams;
+
+/// Partitions in one round.
+const SOURCES_MAX: usize = 1_024;
+/// A round lasts at least this long for each partition with records but the first, unless one has a backlog. Without it,
+/// writes that are spread over many partitions would travel one to a request.
+const LINGER: Duration = Duration::from_millis(3);
+const LINGER_MAX: Duration = Duration::from_millis(300);
+/// After this long, the next round starts beside one that waits for a partition of a stream table or a local index.
+const PATIENCE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
+
+/// A base table's id, and a consumer.
+type Lane = (u64, Consumer);
+
+/// One consumer of one partition.
+#[derive(Clone, Copy)]
+struct Source {
+    lane: Lane,
+    group: u64,
+    /// The acknowledgement that the next read carries.
+    delivered: Option<(u64, u64)>,
+    /// In a row.
+    failures: u32,
+    /// Its rows may be why a round has failed, and so travel alone.
+    is_suspect: bool,
+}
+
+impl Source {
+    fn id(self) -> (u64, Consumer) {
+        (self.group, self.lane.1)
+    }
+}
+
+/// Valid records, and their partition with a configuration that is at least as new.
+struct Batch {
+    source: Source,
+    partition: Rc<Partition>,
+    records: Vec<Vec<u8>>,
+}
+
+impl Batch {
+    fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        self.records.iter().map(|bytes| Record::trusted(bytes))
+    }
+
+    /// For a split's child: the parent's group, and the position that must be delivered first.
+    fn parent(&self) -> Option<(u64, u64)> {
+        self.records().find_map(|record| streams::rows::note_of(&record).after)
+    }
+}
+
+enum Task {
+    Lane(Lane),
+    /// The inbox is notified at the end.
+    Store(Vec<Batch>, Rc<Inbox>),
+    Retry(Source),
+}
+
+/// What deliveries add to a pump's statistics.
+#[derive(Default)]
+pub(super) struct Tally {
+    /// By table name.
+    pub(super) delivered_changes: BTreeMap<String, u64>,
+    /// By group and consumer.
+    pub(super) errors: BTreeMap<(u64, Consumer), String>,
+}
+
+/// See the module's docs.
+pub(super) struct Deliveries<'a> {
+    client: &'a Client,
+    led: &'a Led,
+    tally: &'a RefCell<Tally>,
+    /// The sources that are queued or in flight, and whether each was woken since its last read began.
+    active: RefCell<BTreeMap<(u64, Consumer), bool>>,
+    lanes: RefCell<BTreeMap<Lane, VecDeque<Source>>>,
+    spawned: RefCell<Vec<Task>>,
+    signal: Inbox,
+}
+
+impl<'a> Deliveries<'a> {
+    pub(super) fn new(
+        client: &'a Client,
+        led: &'a Led,
+        tally: &'a RefCell<Tally>,
+    ) -> Deliveries<'a> {
+        let (active, lanes, spawned, signal) = Default::default();
+        Deliveries { client, led, tally, active, lanes, spawned, signal }
+    }
+
+    /// The partition may have new records for this consumer.
+    pub(super) fn wake(&self, partition: &Partition, consumer: Consumer) {
+        let (lane, group) = ((partition.table, consumer), partition.group);
+        if self.active.borrow_mut().insert((group, consumer), true).is_none() {
+            self.enqueue(Source { lane, group, delivered: None, failures: 0, is_suspect: false });
+        }
+    }
+
+    /// Never returns.
+    pub(super) async fn run(&self) {
+        let mut tasks = FuturesUnordered::new();
+        loop {
+            self.signal.take();
+            tasks.extend(self.spawned.take().into_iter().map(|task| self.work(task)));
+            self.signal.or_next(&mut tasks).await;
+        }
+    }
+
+    fn spawn(&self, task: Task) {
+        self.spawned.borrow_mut().push(task);
+        self.signal.push(0);
+    }
+
+    fn enqueue(&self, source: Source) {
+        let start = || {
+            self.spawn(Task::Lane(source.lane));
+            VecDeque::new()
+        };
+        self.lanes.borrow_mut().entry(source.lane).or_insert_with(start).push_back(source);
+    }
+
+    async fn work(&self, task: Task) {
+        match task {
+            Task::Lane(lane) => {
+                while let Some(sources) = self.next_sources(lane) {
+                    self.round(lane.1, sources).await;
+                }
+            }
+            Task::Store(batches, done) => {
+                let result = self.store(&batches).await;
+                for batch in batches {
+                    match &result {
+                        Ok(()) => self.succeed(&batch),
+                        Err(error) => self.fail(batch.source, error),
+                    }
+                }
+                done.push(0);
+            }
+            Task::Retry(source) => {
+                self.client
+                    .runtime
+                    .sleep(RETRY_PAUSE.saturating_mul(source.failures).min(RETRY_PAUSE_MAX))
+                    .await;
+                self.enqueue(source);
+            }
+        }
+    }
+
+    /// Ends the lane if it has none.
+    fn next_sources(&self, lane: Lane) -> Option<Vec<Source>> {
+        let mut lanes = self.lanes.borrow_mut();
+        let mut queue = lanes.remove(&lane).filter(|it| !it.is_empty())?;
+        let sources = queue.drain(..queue.len().min(SOURCES_MAX)).collect();
+        lanes.insert(lane, queue);
+        Some(sources)
+    }
+
+    async fn round(&self, consumer: Consumer, sources: Vec<Source>) {
+        let runtime = &*self.client.runtime;
+        let (began, mut by_shard) = (runtime.elapsed(), BTreeMap::<_, Vec<_>>::new());
+        for source in sources {
+            self.active.borrow_mut().insert(source.id(), false);
+            match self.led.get(source.group) {
+                Ok(partition) => {
+                    by_shard.entry(partition.shard).or_default().push((source, partition))
+                }
+                Err(_) => self.rest(source),
+            }
+        }
+        let read =
+            join_all(by_shard.into_iter().map(|(shard, sources)| self.read(shard, sources))).await;
+        let has_backlog = read.iter().any(|(_, has_more)| *has_more);
+        let batches = read.into_iter().flat_map(|(batches, _)| batches);
+        let (alone, together): (Vec<_>, Vec<_>) =
+            batches.partition(|it| it.source.is_suspect || it.parent().is_some());
+        for batch in alone {
+            self.spawn(Task::Store(vec![batch], Rc::default()));
+        }
+        let Some(first) = together.first() else { return };
+        // Strongly consistent reads wait for local indexes.
+        let is_awaited = first.partition.base().is_some_and(|base| {
+            base.indexes.iter().any(|it| it.index.is_local && consumer.has_index(it))
+        });
+        let (linger, done) =
+            ((LINGER * (together.len() as u32 - 1)).min(LINGER_MAX), Rc::<Inbox>::default());
+        self.spawn(Task::Store(together, Rc::clone(&done)));
+        match consumer {
+            // Every partition writes to all of a global index, so another round would only add requests.
+            Consumer::Index(_) => done.changed().await,
+            _ => _ = timeout(runtime, PATIENCE, done.changed()).await,
+        }
+        let rest = (began + linger).saturating_sub(runtime.elapsed());
+        if !has_backlog && !is_awaited && !rest.is_zero() {
+            runtime.sleep(rest).await;
+        }
+    }
+
+    /// Returns the batches, and whether more could be read at once. Deals with the sources that have no batch.
+    async fn read(
+        &self,
+        shard: SocketAddr,
+        sources: Vec<(Source, Rc<Partition>)>,
+    ) -> (Vec<Batch>, bool) {
+        let reads = sources.iter().map(|(source, partition)| LogRead {
+            group: source.group,
+            consumer: source.lane.1,
+            delivered: source.delivered,
+            revision: partition.base().map_or(0, |it| it.revision),
+        });
+        let reply = self.client.call(shard, ChangeRequest::Read(reads.collect())).await;
+        let reply = reply.and_then(|reply| {
+            let outcomes: Option<Vec<ReadOutcome>> =
+                reply.definitions.first().and_then(|json| from_json(json));
+            Ok((outcomes.ok_or_else(|| CallError::unexpected(shard))?, reply))
+        });
+        let (outcomes, reply) = match reply {
+            Ok(reply) => reply,
+            Err(error) => {
+                sources.iter().for_each(|(source, _)| self.fail(*source, &error));
+                return (Vec::new(), false);
+            }
+        };
+        let reported = reply
+            .partitions
+            .into_iter()
+            .map(|it| Partition::new(shard, it).numbered(reply.generation));
+        let mut reported = BTreeMap::from_iter(reported.map(|it| (it.group, self.led.update(it))));
+        let (mut records, mut batches, mut has_more) =
+            (reply.records.into_iter(), Vec::new(), false);
+        let outcomes = outcomes.into_iter().chain(std::iter::repeat(ReadOutcome::Part(0)));
+        for ((source, known), outcome) in sources.into_iter().zip(outcomes) {
+            has_more |= matches!(outcome, ReadOutcome::Part(_));
+            match outcome {
+                ReadOutcome::All(0) => self.rest(source),
+                ReadOutcome::Part(0) => self.enqueue(source),
+                ReadOutcome::All(count) | ReadOutcome::Part(count) => {
+                    let records = Vec::from_iter(records.by_ref().take(count));
+                    let partition = reported.remove(&source.group).unwrap_or(known);
+                    if partition.status.is_some()
+                        && records.iter().all(|it| Record::parse(it).is_some())
+                    {
+                        batches.push(Batch { source, partition, records });
+                    } else {
+                        self.fail(
+                            source,
+                            &ClusterError::Failed(format!(
+                                "group {} sent an invalid record",
+                                source.group
+                            )),
+                        );
+                    }
+                }
+                ReadOutcome::Failed(code, message) => {
+                    let error = CallError {
+                        code: ErrorCode::from_wire(code),
+                        ..CallError::silent(message)
+                    };
+                    self.fail(source, &error.into());
+                }
+            }
+        }
+        (batches, has_more)
+    }
+
+    /// The source has nothing to deliver, unless it was woken meanwhile.
+    fn rest(&self, source: Source) {
+        self.tally.borrow_mut().errors.remove(&source.id());
+        let was_woken = self.active.borrow_mut().remove(&source.id()) == Some(true);
+        if was_woken && let Ok(partition) = self.led.get(source.group) {
+            self.wake(&partition, source.lane.1);
+        }
+    }
+
+    fn succeed(&self, batch @ Batch { source, partition, .. }: &Batch) {
+        let tally = &mut *self.tally.borrow_mut();
+        tally.errors.remove(&source.id());
+        // A change counts once, however many consumers it has.
+        let first = partition.status.as_ref().and_then(|it| it.consumers().next());
+        if partition.base().is_some() && first.is_some_and(|it| it.consumer == source.lane.1) {
+            let changes = batch.records().filter(|it| it.write().is_some()).count();
+            *tally.delivered_changes.entry(partition.table_name.clone()).or_default() +=
+                changes as u64;
+        }
+        let delivered =
+            batch.records().last().map(|it| (it.place().position, it.place().time_micros));
+        self.enqueue(Source { delivered, failures: 0, is_suspect: false, ..*source });
+    }
+
+    fn fail(&self, mut source: Source, error: &ClusterError) {
+        if let ClusterError::Failed(error) = error {
+            let errors = &mut self.tally.borrow_mut().errors;
+            if errors.is_empty() {
+                tracing::warn!(group = source.group, %error, "a delivery to an index or a stream failed, and will be retried");
+            }
+            errors.insert(source.id(), error.clone());
+        }
+        // A throttled global index must not get more requests than before.
+        source.is_suspect =
+            *error != ClusterError::Stale || !matches!(source.lane.1, Consumer::Index(_));
+        source.failures = source.failures.saturating_add(1);
+        self.spawn(Task::Retry(source));
+    }
+
+    async fn store(&self, batches: &[Batch]) -> Result<()> {
+        let (mut indexes, mut sequences) =
+            (BTreeMap::<u64, Rows>::new(), BTreeMap::<u64, Vec<Rows>>::new());
+        for batch in batches {
+            let Some(config) = batch.partition.base() else { continue };
+            self.check_parent(batch).await?;
+            let (consumer, records) = (batch.source.lane.1, Vec::from_iter(batch.records()));
+            for target in config.indexes.iter().filter(|it| consumer.has_index(it)) {
+                indexes.entry(target.table).or_default().extend(rows::of_changes(
+                    config,
+                    &target.index,
+                    &records,
+                ));
+            }
+            if let Some(table) = config.stream_table.filter(|_| consumer.has_stream()) {
+                let rows =
+                    streams::rows::of_stream(&config.hash_seed, batch.source.group, &records);
+                sequences.entry(table).or_default().push(rows);
+            }
+        }
+        let indexes = indexes.into_iter().map(|(table, rows)| self.client.apply(table, rows));
+        let streams =
+            sequences.into_iter().map(|(table, rows)| self.client.apply_sequences(table, rows));
+        let (indexes, streams) = join(join_all(indexes), join_all(streams)).await;
+        indexes.into_iter().chain(streams).collect()
+    }
+
+    /// Fails for the first batch of a split's child, until the consumer has the parent's records up to the split.
+    async fn check_parent(&self, batch @ Batch { source, partition, .. }: &Batch) -> Result<()> {
+        let Some((parent, position)) = batch.parent() else { return Ok(()) };
+        // A deposed leader that does not know of the split does not know the backlog either.
+        let is_parent = |it: &Partition| {
+            it.group == parent && it.end.as_ref().is_some_and(|end| *end <= partition.first)
+        };
+        let found =
+            self.client.survey(&[partition.table], |found| found.iter().any(is_parent)).await;
+        let mut statuses =
+            found.iter().filter(|it| is_parent(it)).filter_map(|it| it.status.as_ref());
+        statuses
+            .any(|it| it.has_delivered(source.lane.1, position))
+            .then_some(())
+            .ok_or(ClusterError::Stale)
+    }
+}

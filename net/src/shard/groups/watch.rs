@@ -1,0 +1,179 @@
+//! The journal of the queues that are led here, which pumps and the coordinator follow. An idle queue adds nothing.
+//!
+//! | event | readers learn |
+//! |---|---|
+//! | a watched queue has a new record | that, at once |
+//! | a queue is [stirred](super::queues::Queues::stirred): it arrives, leaves or is configured | its status, at once |
+//! | any other entry is applied, or a consumer lags | its status, within a second |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::changes::{Config, Queue};
+use forebay_core::time::Nanos;
+use forebay_storage::store::GroupOrdinal;
+
+use super::Groups;
+use crate::journal::Journal;
+
+/// How often the status of a busy queue is reported.
+const STATUS_NANOS: u64 = Nanos::PER_SECOND;
+
+/// An entry of the journal, with a group's id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::shard) enum News {
+    Status(u64),
+    Records(u64),
+}
+
+/// The tombstones that an index's partition has stored in this term, and may not purge yet.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tombstones {
+    /// An estimate, because a new floor usually passes only some of them.
+    count: u64,
+    newest_version: u64,
+    floor: u64,
+}
+
+/// See the module's docs.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Watch {
+    pub(in crate::shard) journal: Journal<News>,
+    /// The groups that are in the journal, with their ids.
+    listed: BTreeMap<GroupOrdinal, u64>,
+    /// The groups whose status is reported at `report_at`.
+    pub(in crate::shard) touched: BTreeSet<GroupOrdinal>,
+    report_at: Nanos,
+    tombstones: BTreeMap<GroupOrdinal, Tombstones>,
+    serial: u64,
+}
+
+impl Watch {
+    pub(super) fn new(random_seed: u64) -> Watch {
+        Watch { journal: Journal::new(random_seed), ..Watch::default() }
+    }
+
+    /// Orders the responses, which may overtake each other.
+    pub(in crate::shard) fn next_serial(&mut self, now: Nanos) -> u64 {
+        self.serial = now.0.max(self.serial + 1);
+        self.serial
+    }
+
+    pub(in crate::shard) fn note_tombstone(
+        &mut self,
+        group: GroupOrdinal,
+        version: u64,
+        floor: u64,
+    ) {
+        let known = self.tombstones.entry(group).or_default();
+        if known.floor != floor {
+            known.count = if known.newest_version < floor { 0 } else { known.count / 2 };
+        }
+        *known = Tombstones {
+            count: known.count + 1,
+            newest_version: known.newest_version.max(version),
+            floor,
+        };
+    }
+
+    /// See [`QueueStatus::tombstones`](forebay_core::changes::QueueStatus::tombstones).
+    pub(in crate::shard) fn tombstones(&self, group: GroupOrdinal, config: &Config) -> Option<u64> {
+        match (self.tombstones.get(&group), config) {
+            (Some(known), Config::Index { floor, .. }) if known.newest_version >= *floor => {
+                Some(known.count)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Groups {
+    /// Notifies the followers that an entry of the group was applied.
+    #[inline]
+    pub(in crate::shard) fn notify_followers(&mut self, group: GroupOrdinal) {
+        if self.watch.listed.is_empty() {
+            return;
+        }
+        let Some((queue, is_watched)) = self.queue_mut(group) else { return };
+        let has_records = *is_watched && queue.behind().next().is_some();
+        let is_global = !queue.state().cursors.is_empty();
+        *is_watched &= !has_records;
+        self.watch.touched.insert(group);
+        if has_records {
+            self.queues.has_news = true;
+            // Only a status shows which regions lack the records.
+            match self.watch.listed.get(&group).filter(|_| !is_global) {
+                Some(id) => self.watch.journal.note(News::Records(*id)),
+                None => self.report_status(group),
+            }
+        }
+    }
+
+    /// Makes the followers get the group's status, or learn that it has left.
+    pub(in crate::shard) fn report_status(&mut self, group: GroupOrdinal) {
+        self.queues.stirred.insert(group);
+        self.queues.has_news = true;
+    }
+
+    /// Whether the group's queue is loaded here, or waits for its parent's configuration.
+    pub(in crate::shard) fn is_followed(&self, group: GroupOrdinal) -> bool {
+        self.tables.table_of(group).is_some()
+            && !self.tables.is_retired(group)
+            && (self.queue(group).is_some() || self.is_heir(group))
+    }
+
+    /// Brings the journal up to date, before it is read.
+    pub(in crate::shard) fn update_journal(&mut self) {
+        let mut changed = std::mem::take(&mut self.tables.withdrawn);
+        if self.now >= self.watch.report_at {
+            self.watch.report_at = self.now + STATUS_NANOS;
+            changed.append(&mut self.watch.touched);
+            changed.extend(self.full_streams());
+        }
+        changed.append(&mut self.queues.stirred);
+        for group in changed {
+            let is_led = self.tables.table_of(group).is_some() && self.leads(group);
+            // A load fails on a full disk, for example. It also makes a running queue follow the cluster version.
+            let is_unloaded = is_led
+                && (self.queue(group).is_some() || self.may_have_queue(group))
+                && !self.load_queue(group).unwrap_or(false);
+            let id = self.is_followed(group).then(|| self.store.groups.id(group).0);
+            if is_unloaded || id.is_some() && self.queue(group).is_none_or(is_unfinished) {
+                self.watch.touched.insert(group);
+            }
+            let Watch { journal, listed, tombstones, .. } = &mut self.watch;
+            if let Some(former) = listed.remove(&group).filter(|it| Some(*it) != id) {
+                journal.discard(News::Records(former));
+                journal.remove(News::Status(former));
+                tombstones.remove(&group);
+            }
+            if let Some(id) = id {
+                listed.insert(group, id);
+                journal.note(News::Status(id));
+            }
+        }
+    }
+
+    /// The coordinator deletes disabled streams on a full disk, even if no client writes to them.
+    fn full_streams(&self) -> Vec<GroupOrdinal> {
+        if !self.store.pages.is_short_of_space(self.now)
+            && !self.cluster().is_some_and(|it| it.knows_full_peer())
+        {
+            return Vec::new();
+        }
+        let is_stream = |it: &Queue| matches!(it.config(), Config::Stream { .. });
+        let listed = self.watch.listed.keys().copied();
+        listed
+            .filter(|it| self.is_followed(*it) && self.queue(*it).is_some_and(is_stream))
+            .collect()
+    }
+}
+
+/// Whether a consumer lacks something, so that the status changes without any entry.
+fn is_unfinished(queue: &Queue) -> bool {
+    let mut peers = queue.state().cursors.values();
+    queue.behind().next().is_some()
+        || queue.state().backfill.is_some()
+        || peers.any(|it| {
+            it.copy_after.is_some() || it.delivered.is_none_or(|it| it.position < queue.due())
+        })
+}

@@ -1,0 +1,66 @@
+//! Passes the [orders of verifications](forebay_core::changes::check) to the pump, and stores its findings.
+
+use forebay_core::changes::check::{CheckRequest, Findings, Order};
+use forebay_core::feed::rows::check_key;
+use forebay_core::message::ChangeReply;
+use forebay_core::table::{from_json, to_json};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+use forebay_storage::store::GroupOrdinal;
+
+use super::feed::{NotLogged, STALLED, require_version};
+use crate::shard::groups::Groups;
+use crate::shard::request::refusal::Refusal;
+
+/// An order lapses unless the coordinator repeats it within this time.
+const ORDER_NANOS: u64 = 60 * Nanos::PER_SECOND;
+/// Enough for three keys in JSON.
+const REQUEST_BYTES_MAX: usize = 48 << 10;
+
+/// For the partition's status.
+pub(super) fn orders(groups: &Groups, group: GroupOrdinal) -> Option<Vec<Order>> {
+    require_version(groups, ClusterVersion::CHANGE_LOG, "a verification").ok()?;
+    let id = groups.store.groups.id(group).0;
+    let held = groups.queues.checks.range((id, 0)..=(id, u64::MAX)).map(|(_, held)| held);
+    Some(held.filter(|(_, until)| groups.now < *until).map(|(order, _)| order.clone()).collect())
+}
+
+pub(super) fn serve(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    json: &str,
+    reply: &mut ChangeReply,
+) -> Result<(), NotLogged> {
+    require_version(groups, ClusterVersion::CHANGE_LOG, "a verification")?;
+    let json = Some(json.as_bytes()).filter(|it| it.len() <= REQUEST_BYTES_MAX);
+    let request: CheckRequest = json.and_then(from_json).ok_or_else(Refusal::malformed)?;
+    let (CheckRequest::Order(Order { pass, .. })
+    | CheckRequest::Read(pass)
+    | CheckRequest::Store(Findings { pass, .. })) = request;
+    let (id, now) = (groups.store.groups.id(group), groups.now);
+    let (key, row) = ((id.0, pass.target), check_key(id, pass.target));
+    let range = groups.unfenced_range(group).ok_or_else(Refusal::not_here)?;
+    let end = range.end().map(|end| end.as_bytes().to_vec());
+    let is_current = |it: &Findings| it.pass == pass && it.end == end;
+    let mut stored = groups.stored_json::<Findings>(group, &row)?.filter(is_current);
+    let is_complete = |it: &Option<Findings>| it.as_ref().is_some_and(|it| it.next.is_none());
+    groups.queues.checks.retain(|_, (_, until)| now < *until);
+    let is_ordered = groups.queues.checks.get(&key).is_some_and(|(it, _)| it.pass == pass);
+    match request {
+        CheckRequest::Order(order) if !is_complete(&stored) => {
+            groups.queues.checks.insert(key, (order, now + ORDER_NANOS));
+            groups.report_status(group);
+        }
+        CheckRequest::Store(findings) if is_ordered && is_current(&findings) => {
+            groups.propose_row(group, &row, Some(to_json(&findings).as_bytes()))?.ok_or(STALLED)?;
+            stored = Some(findings);
+        }
+        _ => {}
+    }
+    // If the entry is lost, the coordinator's next order finds the findings incomplete.
+    if is_ordered && is_complete(&stored) {
+        groups.queues.checks.remove(&key);
+    }
+    reply.records.extend(stored.map(|it| to_json(&it).into_bytes()));
+    Ok(())
+}

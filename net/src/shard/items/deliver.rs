@@ -1,0 +1,202 @@
+//! Handlers that let services follow the shard's queues, and read their records.
+
+use forebay_core::changes::Consumer;
+use forebay_core::feed::rows::queue_key;
+use forebay_core::ids::GroupId;
+use forebay_core::message::{ChangeReply, JournalCursor, JournalPage, LogRead, ReadOutcome};
+use forebay_core::planted::{self, Flaw};
+use forebay_core::table::to_json;
+use forebay_core::time::Nanos;
+use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Visit};
+use forebay_storage::tree::PageRef;
+
+use super::feed::{NotLogged, unfit};
+use super::lists::{PAGE_BYTES, push_queue};
+use super::queue::{READ_BYTES_MAX, ROWS_MAX, describe};
+use crate::shard::Caller;
+use crate::shard::groups::Groups;
+use crate::shard::groups::watch::News;
+use crate::shard::request::dispatch::Outcome;
+use crate::shard::request::refusal::Refusal;
+
+/// Bytes of one partition's records in a response on a full disk. A batch is stored twice until all of it is delivered,
+/// so the unfinished batches of a few partitions could hold the whole reserve.
+const FULL_READ_BYTES_MAX: usize = 4 << 10;
+/// A response takes no further partition at this size.
+const RESPONSE_BYTES: usize = 2 * READ_BYTES_MAX;
+/// A smaller response waits for pages, so that a backlog on disk is delivered in batches too.
+const COLD_BYTES_MIN: usize = 64 << 10;
+/// What a page counts for each entry besides its contents, which bounds the work of one turn.
+const ENTRY_BYTES: usize = 128;
+/// How long a follower's request waits for a change.
+const FOLLOW_NANOS: u64 = Nanos::PER_SECOND / 2;
+
+/// Whether a request that has found no change, or lacks a page, may still wait.
+pub(in crate::shard) fn may_wait(groups: &Groups, caller: Caller) -> bool {
+    groups.now.since(caller.arrived_at) < FOLLOW_NANOS && !groups.stopping
+}
+
+/// Reads a page of the journal. `visit` gets the group unless it has left, and returns the bytes that it has added.
+fn read_journal(
+    groups: &mut Groups,
+    cursor: JournalCursor,
+    mut visit: impl FnMut(&Groups, News, Option<GroupOrdinal>, &mut JournalPage) -> usize,
+) -> JournalPage {
+    groups.update_journal();
+    let (mut page, mut bytes) = (JournalPage { cursor, ..JournalPage::default() }, 0);
+    while !page.has_more
+        && let Some(news) = groups.watch.journal.next(&mut page.cursor)
+    {
+        let (News::Status(id) | News::Records(id)) = news;
+        let group = groups.running(GroupId(id)).filter(|it| groups.is_followed(*it));
+        bytes += ENTRY_BYTES + visit(groups, news, group, &mut page);
+        page.has_more = bytes >= PAGE_BYTES;
+    }
+    page
+}
+
+/// See [`ChangeRequest::Follow`](forebay_core::message::ChangeRequest::Follow).
+pub(super) fn follow(
+    groups: &mut Groups,
+    cursor: JournalCursor,
+    reply: &mut ChangeReply,
+) -> JournalPage {
+    read_journal(groups, cursor, |groups, news, group, page| {
+        match (news, group.filter(|it| !groups.is_heir(*it))) {
+            (News::Status(_), Some(group)) => {
+                return push_queue(groups, group, &mut reply.partitions);
+            }
+            (News::Status(id), None) => page.removed.push(id),
+            (News::Records(id), _) => page.changed.push(id),
+        }
+        0
+    })
+}
+
+/// See [`ChangeRequest::ChangedTables`](forebay_core::message::ChangeRequest::ChangedTables).
+pub(super) fn changed_tables(groups: &mut Groups, cursor: JournalCursor) -> JournalPage {
+    let mut page = read_journal(groups, cursor, |groups, _, group, page| {
+        page.changed.extend(group.and_then(|it| groups.tables.table_of(it)).map(|it| it.0));
+        0
+    });
+    page.changed.sort_unstable();
+    page.changed.dedup();
+    page
+}
+
+/// See [`ChangeRequest::Read`](forebay_core::message::ChangeRequest::Read). Returns a page to wait for, if the response
+/// would be too small without it.
+pub(super) fn read_all(
+    groups: &mut Groups,
+    caller: Caller,
+    reads: &[LogRead],
+    reply: &mut ChangeReply,
+) -> Option<PageRef> {
+    let (mut outcomes, mut bytes, mut missing) = (Vec::new(), 0, None);
+    for wanted in reads {
+        if bytes >= RESPONSE_BYTES {
+            break;
+        }
+        let (records, partitions) = (reply.records.len(), reply.partitions.len());
+        let end = match read_one(groups, wanted, reply) {
+            Ok(end) => Ok(end),
+            Err(NotLogged::Later(Outcome::Fetch(page, _))) => Ok(RangeEnd::Wait(page)),
+            Err(NotLogged::Later(_)) => Ok(RangeEnd::Stopped),
+            Err(NotLogged::Refused(refusal)) => Err(refusal),
+        };
+        if let Ok(RangeEnd::Wait(page)) = end {
+            groups.store.fetch(page);
+            missing = Some(page);
+        }
+        outcomes.push(match end {
+            Ok(RangeEnd::Exhausted) => ReadOutcome::All(reply.records.len() - records),
+            Ok(_) => ReadOutcome::Part(reply.records.len() - records),
+            Err(refusal) => ReadOutcome::Failed(refusal.code as u16, refusal.message.to_string()),
+        });
+        let statuses =
+            reply.partitions[partitions..].iter().flat_map(|it| &it.status).map(String::len);
+        bytes += ENTRY_BYTES
+            + reply.records[records..].iter().map(Vec::len).chain(statuses).sum::<usize>();
+    }
+    reply.definitions.push(to_json(&outcomes).into_bytes());
+    missing.filter(|_| {
+        (reply.records.is_empty() || bytes < COLD_BYTES_MIN) && may_wait(groups, caller)
+    })
+}
+
+fn read_one(
+    groups: &mut Groups,
+    wanted: &LogRead,
+    reply: &mut ChangeReply,
+) -> Result<RangeEnd, NotLogged> {
+    let group = groups.running(GroupId(wanted.group)).filter(|it| groups.is_followed(*it));
+    let group = group.filter(|it| groups.leads(*it)).ok_or_else(Refusal::not_here)?;
+    let queue = groups.queue(group).ok_or_else(|| unfit("the partition has no configuration"))?;
+    if queue.config().base().is_some_and(|it| it.revision != wanted.revision) {
+        reply.partitions.push(describe(groups, group).ok_or_else(Refusal::not_here)?);
+    }
+    acknowledge(groups, group, wanted.consumer, wanted.delivered)?;
+    let (queue, is_watched) = groups.queue_mut(group).expect("it runs");
+    // Acknowledging a record that only logs the cursors would cause another.
+    if queue.behind().all(|it| it != wanted.consumer) {
+        *is_watched = true;
+        // The pump does not know yet that the upgrade has given each consumer its own cursor.
+        if wanted.consumer == Consumer::All && queue.behind().next().is_some() {
+            groups.report_status(group);
+        }
+        return Ok(RangeEnd::Exhausted);
+    }
+    read(groups, group, wanted.consumer, &mut reply.records)
+}
+
+/// Moves a cursor of a running queue.
+pub(super) fn acknowledge(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    consumer: Consumer,
+    delivered: Option<(u64, u64)>,
+) -> Result<(), NotLogged> {
+    let Some(delivered) = delivered else { return Ok(()) };
+    let awaits_start = |groups: &Groups| {
+        groups.queue(group).is_some_and(|it| !it.is_settled() && it.config().base().is_some())
+    };
+    let was_waiting = awaits_start(groups);
+    groups.acknowledge(group, consumer, delivered)?;
+    groups.watch.touched.insert(group);
+    // Backfills and copies can begin.
+    if was_waiting && !awaits_start(groups) {
+        groups.report_status(group);
+    }
+    Ok(())
+}
+
+/// Appends the applied records after a cursor of a running queue (**Rule F1**).
+pub(super) fn read(
+    groups: &mut Groups,
+    group: GroupOrdinal,
+    consumer: Consumer,
+    records: &mut Vec<Vec<u8>>,
+) -> Result<RangeEnd, NotLogged> {
+    let cursor = groups.queue(group).and_then(|queue| queue.cursor(consumer));
+    let Some(cursor) = cursor else { return Ok(RangeEnd::Exhausted) };
+    let bytes_max = if groups.lacks_space(group, 0) { FULL_READ_BYTES_MAX } else { READ_BYTES_MAX };
+    let (mut count, mut bytes) = (0, 0);
+    let end = groups.store.change_log(group).queued(cursor.position + 1, false, &mut |record| {
+        records.push(record.bytes().to_vec());
+        (count, bytes) = (count + 1, bytes + record.bytes().len());
+        if bytes < bytes_max && count < ROWS_MAX { Visit::Continue } else { Visit::Stop }
+    });
+    if planted::has(Flaw::DeliverInFlight) && end == RangeEnd::Exhausted {
+        let position = cursor.position + 1 + count as u64;
+        let (key, mut record) = (queue_key(groups.store.groups.id(group), position), Vec::new());
+        if let Current::Item { .. } = groups.store.current(group, &key, &mut record) {
+            records.push(record);
+            count += 1;
+        }
+    }
+    if count == 0 {
+        crate::shard::groups::feeds::read(end)?;
+        *groups.queue_mut(group).expect("it runs").1 = true;
+    }
+    Ok(end)
+}

@@ -1,0 +1,67 @@
+//! Wide leaves on a full disk whose free blocks are not contiguous.
+
+use super::*;
+
+const ITEMS: usize = 900;
+
+fn short_key(number: usize) -> Vec<u8> {
+    [&[1; 10][..], &number.to_be_bytes()].concat()
+}
+
+/// Far more wide leaves than the standing reserve has runs, and thousands of single free blocks.
+fn fragmented(item_bytes: usize) -> (Rig, u64) {
+    let mut config = tiny();
+    (config.log.segment_bytes, config.overlay_generation_bytes) = (2 << 20, 4 << 20);
+    let mut rig = Rig::new(config, 1);
+    let group = rig.create();
+    (0..ITEMS).for_each(|number| rig.put_patiently(group, &short_key(2 * number), item_bytes));
+    (0..3).for_each(|_| rig.checkpoint_if_changed());
+    assert!(rig.store.groups.get(rig.ordinal(group)).tree.wide_leaves_max() > 250);
+    let space = rig.store.pages.space_mut();
+    let grow = space.grow(1, 6_000, OpId(1)).expect("no growth under way");
+    assert_eq!(space.grown(Blocking(&mut rig.disk).carry_out(grow).result), Ok(true));
+    space.occupy(u64::MAX, 2);
+    rig.disk.set_bytes_max(ShardFile::Pages, rig.disk.file_bytes(ShardFile::Pages));
+    (rig, group)
+}
+
+/// Repeats a write until it is accepted (true) or rejected.
+fn decide(rig: &mut Rig, write: impl Fn(&mut Rig) -> Result<Ticket, Refused>) -> bool {
+    for _ in 0..50_000 {
+        match write(rig) {
+            Ok(_) => return true,
+            Err(Refused::DiskFull { .. }) => return false,
+            Err(_) => rig.pump(),
+        }
+    }
+    panic!("the write still waits: {}", rig.store.checkpoint_phase());
+}
+
+#[test]
+fn a_delete_in_every_wide_leaf_is_merged() {
+    for item_bytes in [2_100, 4_200] {
+        let (mut rig, group) = fragmented(item_bytes);
+        for number in (0..ITEMS).step_by(3) {
+            assert!(decide(&mut rig, |rig| rig.delete(group, &short_key(2 * number))));
+        }
+        rig.settle();
+        rig.checkpoint();
+        space::assert_no_leak_when_idle(&mut rig);
+        rig.reopen();
+    }
+}
+
+#[test]
+fn every_accepted_put_between_large_entries_is_merged() {
+    for (item_bytes, put_bytes) in [(5_200, 1_200), (4_200, 2_100), (2_100, 2_100)] {
+        let (mut rig, group) = fragmented(item_bytes);
+        let numbers = (0..ITEMS).step_by(3).map(|number| 2 * number + 1);
+        let accepted =
+            numbers.filter(|n| decide(&mut rig, |rig| rig.put(group, &short_key(*n), put_bytes)));
+        assert!(accepted.count() > 10);
+        rig.settle();
+        rig.checkpoint();
+        space::assert_no_leak_when_idle(&mut rig);
+        rig.reopen();
+    }
+}

@@ -1,0 +1,86 @@
+//! `jobs`: the background jobs of all nodes.
+
+use std::path::PathBuf;
+
+use super::status::block;
+use crate::common::address::AnyNode;
+use crate::common::admin_client::survey::take_survey;
+use crate::common::admin_client::{resolve, use_operator_certificate};
+use crate::common::availability::printable;
+use crate::common::console;
+use crate::common::exit::Failure;
+use crate::common::jobs::{Jobs, cells, error_line};
+
+const EXAMPLES: &str = "Examples:
+  forebay jobs                      the jobs of the local node's cluster
+  forebay jobs 10.0.0.1:4700 --json | jq '.jobs[] | select(.stalled_seconds > 60)'
+
+Jobs are backfills, TTL sweeps, purges, copies, verifications, backups, restores, exports and imports. A job is
+listed until it is complete.";
+
+/// Show the background jobs, with their progress and time left
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    node: AnyNode,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// For TLS: the directory with authority.pem, operator.pem and operator.key from `forebay certs`
+    #[arg(long, value_name = "DIR")]
+    certificates: Option<PathBuf>,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    args.certificates.as_deref().map(use_operator_certificate).transpose()?;
+    let jobs = Jobs::gather(&take_survey(&[resolve(&args.node.choose())?])?);
+    console::print(&match args.json {
+        true => format!("{:#}\n", serde_json::json!(jobs)),
+        false => render(&jobs),
+    });
+    Ok(())
+}
+
+fn render(Jobs { jobs, omitted_jobs, problems }: &Jobs) -> String {
+    let mut text = String::from(if jobs.is_empty() { "no job is running\n" } else { "" });
+    block(&mut text, "jobs", &Jobs::COLUMNS, jobs.iter().map(cells).collect());
+    text.extend((*omitted_jobs > 0).then(|| format!("  and {omitted_jobs} more\n")));
+    let problems = jobs.iter().filter_map(error_line).chain(problems.iter().cloned());
+    text.extend(problems.map(|problem| format!("PROBLEM   {problem}\n")));
+    printable(text.trim_start())
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_services::scheduler::JobStatus;
+
+    use super::*;
+
+    #[test]
+    fn the_ranges_of_all_nodes_make_one_line_with_the_slowest_ones_time() {
+        let range = |table: &str, seconds_left| JobStatus {
+            kind: "backfill".to_owned(),
+            table: table.to_owned(),
+            ranges: 1,
+            share_left: 0.125,
+            bytes: 1,
+            bytes_per_second: 1 << 20,
+            seconds_left: Some(seconds_left),
+            ..JobStatus::default()
+        };
+        let stalled =
+            JobStatus { stalled_seconds: 700, error: Some("disk full".into()), ..range("logs", 1) };
+        let jobs = JobStatus::combine(vec![range("shop", 5), stalled, range("shop", 90)]);
+        let text = render(&Jobs { jobs, ..Jobs::default() });
+        let text = Vec::from_iter(text.split_whitespace()).join(" ");
+        for words in [
+            "shop backfill 75 % 2 2 MiB/s 1 min 30 s running",
+            "unknown stalled for 11 min 40 s",
+            "PROBLEM logs backfill: disk full",
+        ] {
+            assert!(text.contains(words), "{text}");
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The schedulers of this process's nodes, and the jobs that a cluster's nodes report.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+
+use forebay_core::message::ErrorCode;
+use forebay_core::size::{ByteSize, duration};
+use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_services::scheduler::{JobStatus, Scheduler, SchedulerOptions};
+use serde::{Deserialize, Serialize};
+
+use super::admin_client::survey::{Survey, SurveyedNode};
+use super::admin_client::{try_ask, unexpected};
+
+/// A job is shown as stalled after this time. The alert `ForebayJobStalled` waits longer.
+pub(crate) const STALLED_SECONDS: u64 = 60;
+
+/// The scheduler that the threads of the node with these shards share.
+pub(crate) fn scheduler_of(shards: &[SocketAddr]) -> Scheduler {
+    static BY_NODE: Mutex<BTreeMap<Option<SocketAddr>, Scheduler>> = Mutex::new(BTreeMap::new());
+    let node_steps_max = (shards.len() / 4).clamp(2, 8);
+    let new = || Scheduler::new(SchedulerOptions { node_steps_max, ..SchedulerOptions::default() });
+    let mut by_node = BY_NODE.lock().unwrap_or_else(PoisonError::into_inner);
+    by_node.entry(shards.first().copied()).or_insert_with(new).clone()
+}
+
+/// The background work of a node, or of a cluster.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Jobs {
+    pub(crate) jobs: Vec<JobStatus>,
+    /// Those that did not fit in a node's report.
+    pub(crate) omitted_jobs: usize,
+    /// Services that are failing or were restarted, and nodes whose jobs are unknown.
+    pub(crate) problems: Vec<String>,
+}
+
+impl Jobs {
+    pub(crate) const COLUMNS: [&str; 8] =
+        ["table", "job", "target", "done", "ranges left", "rate", "time left", "state"];
+
+    /// Asks all nodes at once.
+    pub(crate) fn gather(survey: &Survey) -> Jobs {
+        let mut all = Jobs::default();
+        std::thread::scope(|scope| {
+            let asked =
+                Vec::from_iter(survey.nodes.iter().map(|it| (it, scope.spawn(move || ask(it)))));
+            for (node, thread) in asked {
+                let reported = thread.join().unwrap_or_else(|it| std::panic::resume_unwind(it));
+                let Jobs { jobs, omitted_jobs, problems } = reported.unwrap_or_else(|why| Jobs {
+                    problems: vec![format!("its jobs are unknown: {why}")],
+                    ..Jobs::default()
+                });
+                all.jobs.extend(jobs);
+                all.omitted_jobs += omitted_jobs;
+                all.problems.extend(problems.iter().map(|it| format!("{}: {it}", node.name())));
+            }
+        });
+        all.jobs = JobStatus::combine(all.jobs);
+        all.jobs.sort_by_key(|job| job.stalled_seconds < STALLED_SECONDS);
+        all
+    }
+}
+
+fn ask(node: &SurveyedNode) -> Result<Jobs, String> {
+    if node.is_down {
+        return Err("it does not respond".to_owned());
+    }
+    let send = || try_ask(node.shards[0], &AdminCommand::Jobs);
+    match send().or_else(|it| if it.code == Some(ErrorCode::Overloaded) { send() } else { Err(it) })
+    {
+        // A node publishes nothing during its recovery.
+        Ok(AdminAnswer::Jobs(json)) if json.is_empty() => Ok(Jobs::default()),
+        Ok(AdminAnswer::Jobs(json)) => serde_json::from_str(&json).map_err(|it| it.to_string()),
+        Ok(_) => Err(unexpected(node.shards[0]).message),
+        Err(it) if it.code == Some(ErrorCode::InvalidRequest) => {
+            Err("it runs an older release".to_owned())
+        }
+        Err(it) => Err(it.failure.message),
+    }
+}
+
+/// A row under [`Jobs::COLUMNS`].
+pub(crate) fn cells(job: &JobStatus) -> Vec<String> {
+    let is_stalled = job.stalled_seconds >= STALLED_SECONDS;
+    let state = match job.error {
+        _ if is_stalled => format!("stalled for {}", duration(job.stalled_seconds as f64)),
+        Some(_) => "retrying".to_owned(),
+        None if job.is_behind => "catching up".to_owned(),
+        None if job.bytes == 0 => "waiting".to_owned(),
+        None => "running".to_owned(),
+    };
+    let time_left = job.seconds_left.filter(|_| !is_stalled).map(|it| duration(it as f64));
+    vec![
+        job.table.clone(),
+        job.kind.clone(),
+        job.target.clone(),
+        format!("{} %", (((1.0 - job.share_left) * 100.0) as u8).min(99)),
+        job.ranges.to_string(),
+        format!("{}/s", ByteSize(job.bytes_per_second)),
+        time_left.unwrap_or_else(|| "unknown".to_owned()),
+        state,
+    ]
+}
+
+/// Why the job's last step failed.
+pub(crate) fn error_line(job: &JobStatus) -> Option<String> {
+    let name = format!("{} {} {}", job.table, job.kind, job.target);
+    job.error.as_ref().map(|error| format!("{}: {error}", name.trim_end()))
+}

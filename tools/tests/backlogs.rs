@@ -1,0 +1,249 @@
+//! Each consumer of a table's change log gets every write once, however far the others lag, also across an upgrade.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Command, Stdio};
+
+use forebay_core::admission::Capacity;
+use forebay_core::item::Item;
+use forebay_core::message::{ConfigureTableRequest, ConfigureTarget, CreateTableRequest};
+use forebay_core::table::{
+    Features, Index, KeySchema, KeyType, Projected, StreamView, TableSettings,
+};
+use forebay_net::client::{Client, StreamStart, Table};
+use forebay_net::frame;
+use forebay_net::machine::SendBuf;
+
+use crate::archive::{run_well, wait_until_archived};
+use crate::region_faults::{items, pair, start, well};
+use crate::support::nodes::{Layout, Nodes, PATIENCE, wait_for};
+use crate::support::process::{Node, code, forebay, stdout};
+use crate::support::writers::put_patiently;
+use crate::support::{released, scratch};
+use crate::upgrade::replace;
+
+const TABLE: &str = "things";
+const KEYS: u64 = 10;
+
+/// A table with a stream and two indexes, and what was written to it.
+struct Things {
+    table: Table,
+    node: String,
+    written: Vec<Item>,
+}
+
+impl Things {
+    /// The client cannot declare a local index.
+    async fn create(client: &Client, natives: &[SocketAddr]) -> Things {
+        let index = |name: &str, key| Index {
+            name: name.to_owned(),
+            schema: KeySchema::partition_only(key, KeyType::N)
+                .with_sort("number", KeyType::N)
+                .into(),
+            projected: Projected::All,
+            is_local: key == "id",
+            declared_capacity: None,
+        };
+        let indexes = vec![index("global", "part"), index("local", "id")];
+        let features =
+            Features { indexes, stream_view: Some(StreamView::NewImage), ..Features::default() };
+        let settings = TableSettings { features, ..TableSettings::default() };
+        let request = ConfigureTableRequest {
+            table: ConfigureTarget::New(CreateTableRequest {
+                name: TABLE,
+                partition_key: "id",
+                partition_key_type: b'N',
+                sort_key: "part",
+                sort_key_type: b'N',
+                partitions: 1,
+            }),
+            settings: &settings.add_to(Item::new()).to_bytes().unwrap(),
+            enforce_capacity: false,
+        };
+        let (mut bytes, node) = (SendBuf::new(), natives[0].to_string());
+        frame::append(&mut bytes, 1, &request);
+        wait_for("created", || {
+            for native in natives {
+                let mut connection = TcpStream::connect(native).unwrap();
+                connection.write_all(&bytes).unwrap();
+                connection.read_exact(&mut [0]).unwrap();
+            }
+            let scan = |index| code(&forebay(&["scan", TABLE, "--index", index, "--node", &node]));
+            ["global", "local"].map(scan) == [0, 0]
+        });
+        Things { table: client.table(TABLE).await.unwrap(), node, written: Vec::new() }
+    }
+
+    async fn limit_global_index(&self, write_units: u64) {
+        let capacity = Some(Capacity::Provisioned { read_units: 1_000, write_units });
+        let configured = self.table.configure(|_, settings| {
+            let global = settings.features.indexes.iter_mut().find(|it| !it.is_local);
+            global.unwrap().declared_capacity = capacity;
+            Ok(())
+        });
+        configured.await.unwrap();
+        run_well(&["admin", "table", &self.node, TABLE, "--on-demand"], &[]);
+    }
+
+    /// Each write moves its item's rows in both indexes.
+    async fn write(&mut self, count: u64) {
+        for _ in 0..count {
+            let number = self.written.len() as u64;
+            let item = Item::new().with("id", number % KEYS).with("part", 0).with("number", number);
+            let item = item.with("body", "x".repeat(20_000));
+            put_patiently(&self.table, &item).await;
+            self.written.push(item);
+        }
+    }
+
+    /// Gives the global index a backlog of many minutes.
+    async fn stall_global_index(&mut self, nodes: &[&Node]) {
+        self.limit_global_index(1).await;
+        let throttled = "forebay_shard_writes_throttled_total{shard=\"0\"}";
+        while nodes.iter().all(|node| node.metric(throttled) == 0) {
+            assert!(self.written.len() < 2_000, "the index is never throttled");
+            self.write(1).await;
+        }
+        self.write(60).await;
+    }
+
+    fn split(&self) {
+        run_well(&["admin", "split", &self.node, "--table", TABLE, "--at", "3"], &[]);
+    }
+
+    /// Whether a read of the index returns exactly the newest items.
+    async fn is_indexed(&self, name: &str, is_consistent: bool) -> bool {
+        let (index, mut found) = (self.table.index(name).await.unwrap(), Vec::new());
+        let mut rows = index.scan().consistent(is_consistent).items();
+        while let Some(row) = rows.next().await.unwrap() {
+            found.push(row);
+        }
+        let newest = &self.written[self.written.len() - KEYS as usize..];
+        found.len() == newest.len() && newest.iter().all(|item| found.contains(item))
+    }
+
+    async fn assert_only_the_global_index_lags(&self) {
+        assert!(self.is_indexed("local", true).await);
+        let (mut follower, mut streamed) =
+            (self.table.follow(StreamStart::Oldest).await.unwrap(), Vec::new());
+        while streamed.len() < self.written.len() {
+            let record = tokio::time::timeout(PATIENCE, follower.next()).await;
+            streamed.push(record.expect("the stream lacks a write").unwrap().unwrap().new.unwrap());
+        }
+        assert!(by_key(&streamed) == by_key(&self.written), "each write once, and in order");
+        assert!(!self.is_indexed("global", false).await);
+    }
+}
+
+fn by_key(items: &[Item]) -> BTreeMap<String, Vec<&Item>> {
+    let mut by_key = BTreeMap::<_, Vec<_>>::new();
+    items.iter().for_each(|it| by_key.entry(format!("{:?}", it.get("id"))).or_default().push(it));
+    by_key
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_global_index_delays_no_local_index_and_no_stream_across_a_split() {
+    let Some(dir) = scratch() else { return };
+    let node = start(dir.path(), "data");
+    let mut things =
+        Things::create(&crate::archive::connect(node.native()).await, &[node.native()]).await;
+    things.stall_global_index(&[&node]).await;
+    things.split();
+    things.write(KEYS).await;
+    things.assert_only_the_global_index_lags().await;
+    things.limit_global_index(1_000).await;
+    assert!(things.is_indexed("global", true).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: tools/upgrade runs it"]
+async fn an_upgrade_with_a_backlog_for_every_consumer_loses_and_repeats_nothing() {
+    let (old, Some(dir)) = (released("forebay"), scratch()) else { return };
+    let [archive, aside, spare] = ["archive", "aside", "spare"].map(|it| dir.path().join(it));
+    let section = format!("[archive]\nurl = {archive:?}\ninterval_seconds = 0.5\n");
+    let mut nodes = Layout::with_shards(&[1; 3]).sections(&section).program(&old).start(dir.path());
+    nodes.init(3);
+    let mut things = Things::create(&nodes.connect_patiently().await, &nodes.natives).await;
+    let node = things.node.clone();
+    let at = ["--node", &node];
+    let us = start(dir.path(), "us");
+    pair(nodes.node(0), &us);
+    well(nodes.node(0), "replicas add things us");
+    things.write(KEYS).await;
+    let (archived_from, _) = wait_until_archived(TABLE, &at);
+
+    // A file takes the place of the archive's directory. Until the switch, the slow index holds back the rest.
+    fs::write(&aside, "").unwrap();
+    let swap_archive = |nodes: &Nodes| {
+        (0..3).for_each(|place| nodes.node(place).signal("STOP"));
+        for (from, to) in [(&archive, &spare), (&aside, &archive), (&spare, &aside)] {
+            fs::rename(from, to).unwrap();
+        }
+        (0..3).for_each(|place| nodes.node(place).signal("CONT"));
+    };
+    swap_archive(&nodes);
+    us.stop();
+    things.stall_global_index(&[0, 1, 2].map(|place| nodes.node(place))).await;
+    things.split();
+    for (place, program) in [(0, None), (1, None), (2, None), (1, Some(old)), (1, None)] {
+        replace(&mut nodes, place, &program);
+        things.write(KEYS).await;
+    }
+    assert!(!things.is_indexed("local", false).await);
+    run_well(&["admin", "finish-upgrade", &node], &[]);
+    things.write(KEYS).await;
+    let leader = nodes.leader(TABLE);
+    nodes.kill(leader);
+    nodes.restart(leader);
+    things.write(KEYS).await;
+    things.assert_only_the_global_index_lags().await;
+
+    things.limit_global_index(1_000).await;
+    assert!(things.is_indexed("global", true).await);
+    let (us, expected) = (start(dir.path(), "us"), items(nodes.node(0)));
+    pair(nodes.node(0), &us);
+    wait_for("replicated", || items(&us) == expected);
+    swap_archive(&nodes);
+    assert_eq!(wait_until_archived(TABLE, &at).0, archived_from, "the archive has no gap");
+    run_well(&["archive", "verify", TABLE], &at);
+    run_well(&["restore", TABLE, "--to", "restored"], &at);
+    assert!(run_well(&["scan", "restored"], &at) == expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: tools/upgrade runs it"]
+async fn the_last_release_reads_the_indexes_and_the_stream_of_a_new_table() {
+    let (old, Some(dir)) = (released("forebay"), scratch()) else { return };
+    let node = start(dir.path(), "data");
+    let mut things =
+        Things::create(&crate::archive::connect(node.native()).await, &[node.native()]).await;
+    things.write(2 * KEYS).await;
+    let command = |args: &[&str]| {
+        let mut command = Command::new("timeout");
+        command.arg(PATIENCE.as_secs().to_string()).arg(&old);
+        command.args(args).args(["--node", &things.node]).stdout(Stdio::piped());
+        command
+    };
+    for index in ["global", "local"] {
+        assert!(things.is_indexed(index, true).await);
+        for args in
+            [&["scan", TABLE, "--index", index][..], &["query", TABLE, "0", "--index", index]]
+        {
+            let expected = run_well(args, &["--node", &things.node]);
+            assert!(
+                !expected.is_empty() && stdout(&command(args).output().unwrap()) == expected,
+                "{args:?}"
+            );
+        }
+    }
+    let mut tail = command(&["tail", TABLE, "--from-start"]).spawn().unwrap();
+    let lines = BufReader::new(tail.stdout.take().unwrap()).lines().take(things.written.len());
+    let records =
+        lines.map(|line| serde_json::from_str::<serde_json::Value>(&line.unwrap()).unwrap());
+    let numbers = Vec::from_iter(records.filter_map(|it| it["new"]["number"].as_u64()));
+    forebay_launcher::signal(&tail, "TERM");
+    tail.wait().unwrap();
+    assert_eq!(numbers, Vec::from_iter(0..2 * KEYS));
+}
