@@ -140,17 +140,17 @@ bugs! {
         SkipVerification,
         /// A replica gives up its state although the group may still need it.
         DropNeededState,
-        /// F1: a feed's reader gets records that are not chosen yet.
+        /// Rule (applied records): a feed's reader gets records that are not chosen yet.
         ExportInFlight,
-        /// F2: crash recovery applies a record's writes without its feed row.
+        /// Rule (atomic records): crash recovery applies a record's writes without its feed row.
         ReplayWithoutRecord,
-        /// F3: a feed's state stays in the leader's memory.
+        /// Rule (logged settings): a feed's state stays in the leader's memory.
         ForgetFeedState,
-        /// F4: the copy sweep reads applied items, whatever is in flight.
+        /// Rule (base copy): the copy sweep reads applied items, whatever is in flight.
         CopyStale,
-        /// F5: the pump moves the cursor although the upload has failed.
+        /// Rule (cursors): the pump moves the cursor although the upload has failed.
         AdvanceBeforeUpload,
-        /// F6: a record's timestamp is the wall clock's, even if the record before it is later.
+        /// Rule (rising timestamps): a record's timestamp is the wall clock's, even if the record before it is later.
         TrustWallClock,
         /// Checked clock: a shard uses its node's clock, whatever the other nodes' show.
         TrustOwnClock,
@@ -170,9 +170,9 @@ bugs! {
         IdleDespiteSplit,
         /// Idle: maintenance deletes a heartbeat that neither records nor a later heartbeat replace.
         DropLastHeartbeat,
-        /// F8: a restore goes ahead although no partition's records cover some keys.
+        /// Rule (coverage): a restore goes ahead although no partition's records cover some keys.
         IgnoreUncovered,
-        /// F10: a full disk rejects the records that would free space.
+        /// Rule (trim space): a full disk rejects the records that would free space.
         RejectCursorWhenFull,
         /// A full disk rejects the catalog's writes, such as those that delete a table or an index.
         RejectCatalogWhenFull,
@@ -180,13 +180,14 @@ bugs! {
         IgnoreFullFollowers,
         /// A lock reserves no space for the records of its commit.
         PrepareWithoutSpace,
-        /// F11: a restore accepts a time before its base is complete, inside a gap, or past the watermark.
+        /// Rule (restorable times): a restore accepts a time before its base is complete, inside a gap, or past the
+        /// watermark.
         RestoreIncomplete,
-        /// F13: retention deletes objects that no verified snapshot replaces.
+        /// Rule (retention): retention deletes objects that no verified snapshot replaces.
         ExpireNeeded,
-        /// F14: a feed continues its run after `forebay recover`.
+        /// Rule (recovered runs): a feed continues its run after `forebay recover`.
         KeepFeedAfterRecover,
-        /// F15: the child of a split relies on its parent's base for ever.
+        /// Rule (child's base): the child of a split relies on its parent's base for ever.
         ChildWithoutBase,
         /// A cluster writes to its folder in the archive although another history has claimed it.
         IgnoreForeignClaim,
@@ -200,13 +201,13 @@ bugs! {
         ForgetRetirement,
         /// The merge loses some items, on all replicas alike.
         MergeLosesItem,
-        /// F4: a change's old image is the applied item, whatever is in flight.
+        /// Rule (old images): a change's old image is the applied item, whatever is in flight.
         OldImageStale,
-        /// F1: a pump gets changes that are not chosen yet.
+        /// Rule (applied records): a pump gets changes that are not chosen yet.
         DeliverInFlight,
         /// A derived table stores a row although it has a newer one.
         IgnoreVersions,
-        /// F9: an index stores a row from below its floor.
+        /// Rule (index floor): an index stores a row from below its floor.
         IgnoreFloor,
         /// The child of a split takes its parent's unfinished backfill for finished.
         ChildSkipsBackfill,
@@ -246,7 +247,7 @@ bugs! {
         RestoreByRecordTime,
         /// A restore of all tables gives each its own latest time.
         RestoreToOwnLatest,
-        /// F4: a sweep deletes an expired item although a write in flight renews it.
+        /// Rule (renewed items): a sweep deletes an expired item although a write in flight renews it.
         ExpireStale,
         /// A write does not make its partition's sweep due.
         SweepMissesWrites,
@@ -268,15 +269,15 @@ bugs! {
         ContinueOnChangedItem,
         /// A replica of a global table stores whatever arrives last.
         KeepLastArrival,
-        /// F9: it stores a value from below its floor.
+        /// Rule (region floor): it stores a value from below its floor.
         ReplicateBelowFloor,
-        /// F9: its floor follows its own deliveries, whatever the other regions still owe.
+        /// Rule (region floor): its floor follows its own deliveries, whatever the other regions still owe.
         FloorOfOneRegion,
         /// The replicas do not copy to each other when one is removed.
         NoCopyAfterLoss,
         /// A write's version ignores the value that it replaces.
         VersionByOwnClock,
-        /// F5: a region's cursor passes a batch that has not arrived.
+        /// Rule (region cursors): a region's cursor passes a batch that has not arrived.
         SkipUnsentBatch,
         /// The verification of two replicas compares values that may still be on their way.
         VerifyPastWatermark,

@@ -46,14 +46,14 @@ impl Claim {
     #[inline]
     #[must_use]
     pub fn of_write(Write { key, item }: Write<'_>) -> Claim {
-        // **Rule T12.** A floor is what lets recovery remove locks.
+        // **Rule (commit space).** A floor is what lets recovery remove locks.
         match item.is_none() || transaction_row(key) == Some(TransactionRow::Floor) {
             true => Claim::Release,
             false => Claim::Growth,
         }
     }
 
-    /// Of a record and its rows (**Rule F10**).
+    /// Of a record and its rows (**Rule (trim space)**).
     #[must_use]
     pub fn of_record(record: Compound<'_>) -> Claim {
         match record {

@@ -202,6 +202,27 @@ fn the_store_leaves_the_work_to_its_parts() {
 }
 
 #[test]
+fn each_rule_has_one_name_and_comments_cite_it() {
+    let page = fs::read_to_string(root().join("core/README.md")).unwrap();
+    let (mut names, mut findings) = (Vec::new(), Vec::new());
+    for row in page.lines().filter(|it| it.starts_with("| ") && !it.starts_with("| rule |")) {
+        let name = row.strip_prefix("| **").and_then(|it| it.split_once(".**"));
+        match name.map(|(name, _)| format!("({})", name.to_lowercase())) {
+            Some(name) if !names.contains(&name) => names.push(name),
+            _ => findings.push(format!("core/README.md: {row}")),
+        }
+    }
+    for source in sources().iter().filter(|it| it.path != file!()) {
+        for cited in source.text.split("**Rule").skip(1) {
+            if !names.iter().any(|name| cited.trim_start().starts_with(name)) {
+                findings.push(format!("{}:{}", source.path, cited.lines().next().unwrap_or("")));
+            }
+        }
+    }
+    assert_none("rules without a name of their own in core/README.md", findings);
+}
+
+#[test]
 fn nothing_is_left_unfinished() {
     // In pieces, so that this file passes its own test.
     let leftovers = [

@@ -15,7 +15,8 @@ pub enum Config {
     Base(Box<BaseConfig>),
     /// Of an index's partition.
     Index {
-        /// Every change below this version was delivered. Apply ignores them, so their tombstones can go (**Rule F9**).
+        /// Every change below this version was delivered. Apply ignores them, so their tombstones can go
+        /// (**Rule (index floor)**).
         floor: u64,
         /// A complete backfill has given all rows at least this version. Older ones are left over, and go.
         oldest: u64,
@@ -56,7 +57,7 @@ pub struct BaseConfig {
 pub struct IndexTarget {
     /// Its definition.
     pub index: Index,
-    /// The id of its derived table. No namesake has the same (**Rule F5**).
+    /// The id of its derived table. No namesake has the same (**Rule (cursors)**).
     pub table: u64,
     /// See [`IndexState::backfill`](crate::table::IndexState::backfill).
     pub backfill: u64,

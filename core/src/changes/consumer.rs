@@ -40,7 +40,7 @@ pub enum Consumer {
     Stream,
     /// They have no capacity of their own, so they share a cursor.
     LocalIndexes,
-    /// A global index, by the id of its derived table (**Rule F5**).
+    /// A global index, by the id of its derived table (**Rule (cursors)**).
     Index(u64),
 }
 

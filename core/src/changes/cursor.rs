@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Place;
 use crate::global::Regions;
 
-/// By the id of the peer's table, which no other replica ever has (**Rule F5**).
+/// By the id of the peer's table, which no other replica ever has (**Rule (cursors)**).
 pub type Cursors = BTreeMap<u64, Cursor>;
 
 /// See the module's docs.

@@ -24,7 +24,7 @@ const RECORDS_PER_WRITE: u64 = 2;
 /// The replicated state of a queue. Control records carry it, and the group stores the newest in a row of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// The records up to here were delivered, and their rows are deleted (**Rule F5**).
+    /// The records up to here were delivered, and their rows are deleted (**Rule (cursors)**).
     pub trimmed: Place,
     /// The indexes whose [backfill](super::IndexTarget::backfill) is at most this have all items of the partition.
     pub backfilled: u64,
@@ -540,7 +540,7 @@ impl Queue {
         }
     }
 
-    /// **Rule F6.** Timestamps rise, whatever a new leader's clock says.
+    /// **Rule (rising timestamps).** Timestamps rise, whatever a new leader's clock says.
     #[must_use]
     pub fn next_time(&self, now_micros: u64) -> u64 {
         now_micros.max(self.head.time_micros + 1)

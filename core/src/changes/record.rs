@@ -56,7 +56,7 @@ const REMOTE: u8 = 4;
 pub struct Place {
     /// From 1, without gaps.
     pub position: u64,
-    /// In microseconds since 1970. It rises with every record, and along a lineage (**Rule F6**).
+    /// In microseconds since 1970. It rises with every record, and along a lineage (**Rule (rising timestamps)**).
     pub time_micros: u64,
     /// Bytes of the records up to here.
     pub offset_bytes: u64,

@@ -9,8 +9,8 @@
 //!
 //! Reserved keys sort before every item, and each tree is a contiguous range in an order of its own. They share the
 //! group's B-tree, so checkpoints, snapshots, rebuilds, scrubbing and replica comparison cover them with the items, at
-//! one slot (**Rule F2**). They count for the content digest, but not as items or for a partition's size. No split cuts
-//! through them: the parent keeps its rows, and the child starts with none.
+//! one slot (**Rule (atomic records)**). They count for the content digest, but not as items or for a partition's size.
+//! No split cuts through them: the parent keeps its rows, and the child starts with none.
 
 use super::feed::Record;
 use crate::changes::{self, Body};
@@ -192,7 +192,7 @@ impl<'a> Compound<'a> {
 
     /// Visits every row that it writes. The first is the record's own.
     ///
-    /// **Rule F2.** Every path that applies such an entry gets its rows from here.
+    /// **Rule (atomic records).** Every path that applies such an entry gets its rows from here.
     ///
     /// # Errors
     /// The visitor's first.

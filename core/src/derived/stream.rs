@@ -12,9 +12,9 @@
 //! after the shard's own row, and that after its parent's. Rows expire when their version is older than the table's
 //! retention, except those of open shards. They are [deleted a little later](stored_micros), so readers hide them.
 //!
-//! **Rule (checkpoints).** Each partition keeps a shard's last expired record, and its end. A reader thus meets an
-//! expired record exactly if it has missed one. After [`STORED_MICROS`], when no release returns that record any more,
-//! it becomes a *stub*, without key and images.
+//! **Rule (stream checkpoints).** Each partition keeps a shard's last expired record, and its end. A reader thus meets
+//! an expired record exactly if it has missed one. After [`STORED_MICROS`], when no release returns that record any
+//! more, it becomes a *stub*, without key and images.
 //!
 //! | bytes | field of an entry |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Carries a global table's definition between its regions (**Rule Definition**).
+//! Carries a global table's definition between its regions (**Rule (definition)**).
 //!
 //! The definition has *parts*: the capacity mode, the TTL, the stream, and each index. The last change of each part
 //! wins, as for items. Every greeting comes with its sender's settings, so only the parts' versions need storing.

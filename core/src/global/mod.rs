@@ -7,10 +7,12 @@
 //! A replica stores a peer's value only if it [outranks](Versioned::outranks) its own, so every order and every
 //! repetition of deliveries gives the same table. A replica sends its own writes only. Whenever the [`Members`] change,
 //! every partition also copies all its values to every peer. That one rule fills a new replica, makes up for a dropped
-//! [cursor](crate::changes::Cursor) (**Rule F15**), and spreads the writes that a lost region had sent to only one peer.
+//! [cursor](crate::changes::Cursor) (**Rule (full copy)**), and spreads the writes that a lost region had sent to only
+//! one peer.
 //!
 //! The *watermark* is the time up to which all partitions of all replicas have delivered to all peers, while they agree
-//! on the members. The *floor* follows it: replicas ignore values from before it, and purge such tombstones (**Rule F9**).
+//! on the members. The *floor* follows it: replicas ignore values from before it, and purge such tombstones
+//! (**Rule (region floor)**).
 //!
 //! | module | job |
 //! |---|---|

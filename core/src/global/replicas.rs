@@ -69,7 +69,7 @@ pub struct Regions {
     pub members: Members,
     /// The revision that last changed the members. It names the copies that follow.
     pub copy: u64,
-    /// Values that were written before this time have reached all replicas (**Rule F9**).
+    /// Values that were written before this time have reached all replicas (**Rule (region floor)**).
     pub floor_micros: u64,
     /// This replica is being removed, and rejects writes. Since cluster version 13.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -247,7 +247,7 @@ pub enum ReplicaChange {
     Resync {
         /// See above.
         after: u64,
-        /// A partition here has lost values to `forebay recover`, and needs old ones too (**Rule F14**).
+        /// A partition here has lost values to `forebay recover`, and needs old ones too (**Rule (recovered runs)**).
         has_lost_values: bool,
     },
     /// Raises the floor, unless the members have changed since the [copy](Regions::copy) with which it was computed.

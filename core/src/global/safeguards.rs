@@ -1,4 +1,4 @@
-//! Keeps a global table complete when a replica leaves (**Rule Drain**) or loses values (**Rule Resync**).
+//! Keeps a global table complete when a replica leaves (**Rule (region drain)**) or loses values (**Rule (resync)**).
 //!
 //! ```text
 //!   leave:   requested ─► the replica rejects writes ─► those that stay have its writes ─► detached

@@ -33,9 +33,9 @@ pub enum ChangeRequest {
     Follow(JournalCursor),
     /// Reads the same journal without waiting. The page names the tables. Earlier releases reject it.
     ChangedTables(JournalCursor),
-    /// Acknowledges records, and reads the next applied ones (**Rule F1**) into [`ChangeReply::records`]. The first of
-    /// [`ChangeReply::definitions`] has the [outcomes](super::ReadOutcome) of the first of these, in JSON.
-    /// A pump sends it only to its own node.
+    /// Acknowledges records, and reads the next applied ones (**Rule (applied records)**) into
+    /// [`ChangeReply::records`]. The first of [`ChangeReply::definitions`] has the [outcomes](super::ReadOutcome) of
+    /// the first of these, in JSON. A pump sends it only to its own node.
     Read(Vec<LogRead>),
 }
 
@@ -129,7 +129,7 @@ pub enum PartitionRequest {
     Sweep {
         /// Unused: the leader keeps the cursor.
         after: Vec<u8>,
-        /// The time by most nodes' clocks. The leader takes its own if that is earlier (**Rule F6**).
+        /// The time by most nodes' clocks. The leader takes its own if that is earlier (**Rule (checked clock)**).
         now_micros: u64,
     },
     /// Of a global table. Needs cluster version 12. The box keeps the other requests' encoding.
@@ -193,7 +193,7 @@ pub struct ChangeReply {
     /// Of a slice or a fetch: keys and values.
     pub rows: Vec<(Vec<u8>, Vec<u8>)>,
     /// Of a slice or a fetch: the timestamp of the queue's last applied record. Every change that the rows lack is
-    /// newer (**Rule F4**).
+    /// newer (**Rule (repeated delivery)**).
     pub version: u64,
     /// Of a slice or a sweep: the key after which the next one starts; None at the partition's end.
     pub next: Option<Vec<u8>>,
@@ -219,6 +219,6 @@ pub struct PartitionQueue {
     /// to [`PartitionRequest::Apply`].
     pub status: Option<String>,
     /// It is a split's child that waits for its configuration. Any other partition without one is new to the
-    /// coordinator, or has lost it to `forebay recover` (**Rule F14**).
+    /// coordinator, or has lost it to `forebay recover` (**Rule (recovered runs)**).
     pub is_heir: bool,
 }

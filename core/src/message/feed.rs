@@ -10,8 +10,8 @@ use crate::feed::FeedStatus;
 pub enum FeedRequest {
     /// Lists the table partitions that this shard leads. It fails if they do not fit in a frame.
     List,
-    /// Reads consecutive applied records (**Rule F1**). Any storage replica serves it. The reply has at least one
-    /// record if the replica has the first, and none if that is trimmed or not applied yet.
+    /// Reads consecutive applied records (**Rule (applied records)**). Any storage replica serves it. The reply has at
+    /// least one record if the replica has the first, and none if that is trimmed or not applied yet.
     Read {
         /// The partition's group.
         group: u64,
@@ -23,7 +23,7 @@ pub enum FeedRequest {
     /// Logs a record. Only the leader serves it, and responds when the record is applied.
     ///
     /// The error is [`ErrorCode::ConditionFailed`](super::ErrorCode::ConditionFailed) if the command does not fit the
-    /// feed's state, or the incarnation is another run's (**Rule F5**). List again then.
+    /// feed's state, or the incarnation is another run's (**Rule (cursors)**). List again then.
     Command {
         /// The partition's group.
         group: u64,

@@ -8,7 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::ErrorCode;
 use crate::expression::{Condition, Projection, Update};
 
-/// One step, for the partition that holds `key` (**Rule T11**). The reply is a [`TransactReply`].
+/// One step, for the partition that holds `key` (**Rule (steps by key)**). The reply is a [`TransactReply`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TransactRequest {
     /// Table id.
@@ -58,7 +58,7 @@ pub struct Identity {
     pub home: Address,
 }
 
-/// The one home at which a token may commit (**Rule T16**).
+/// The one home at which a token may commit (**Rule (token claims)**).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Claim {
     /// The token, the home, and the latest attempt that has claimed the token for that home.
@@ -126,9 +126,9 @@ pub struct Decide {
 /// See [`TransactRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Step {
-    /// Evaluates these actions, by position, and locks their keys. Sent once (**Rule T4**).
+    /// Evaluates these actions, by position, and locks their keys. Sent once (**Rule (send once)**).
     Prepare(Identity, Vec<(u8, Action)>),
-    /// To the home: prepares its own actions, logs the receipt, and commits them. Sent once (**Rule T4**).
+    /// To the home: prepares its own actions, logs the receipt, and commits them. Sent once (**Rule (send once)**).
     Decide(Decide),
     /// To an ancestor of the home: looks for a receipt.
     Lookup {
@@ -196,7 +196,7 @@ pub enum Reason {
     ConditionFailed(Option<Vec<u8>>),
     /// Another transaction has locked its key, or has written it during a read.
     Conflict,
-    /// Another attempt with the same token has locked its key. Clients never see this reason (**Rule T8**).
+    /// Another attempt with the same token has locked its key. Clients never see this reason (**Rule (receipts)**).
     OwnToken,
     /// It does not fit the current item, or its result is invalid.
     Invalid(Failure),
@@ -242,7 +242,7 @@ pub struct Cost {
 pub struct Commitment {
     /// The request's own, or an earlier one with its token.
     pub attempt: Attempt,
-    /// Later than all prepare times (**Rule T15**).
+    /// Later than all prepare times (**Rule (commit time)**).
     pub commit_micros: u64,
     /// The partitions that may still need a [`Step::Commit`].
     pub participants: Vec<Address>,
@@ -257,7 +257,7 @@ pub struct Commitment {
 pub enum TransactReply {
     /// A Commit or a Claim is chosen, a Release is proposed, or a Validate has found no change.
     Done,
-    /// The locks are chosen (**Rule T1**).
+    /// The locks are chosen (**Rule (durable locks)**).
     Prepared {
         /// The prepare time.
         time_micros: u64,

@@ -309,7 +309,7 @@ impl Configuration {
         found.filter(|_| !planted::has(Flaw::TwoVotesOnNode))
     }
 
-    /// The voter that must leave before this member is promoted (**Rule (one vote a node)**).
+    /// The voter that must leave before this member is promoted (**Rule (one vote per node)**).
     #[must_use]
     pub fn displaced_by(&self, id: MemberId) -> Option<&Member> {
         self.voter_beside(self.find(id)?.peer)

@@ -19,7 +19,7 @@ pub(super) fn delay_micros(config: &Config) -> u64 {
 pub struct Horizon {
     /// At 0, which pauses a TTL, no item expires.
     pub now_micros: u64,
-    /// No delivery below this version is accepted any more (**Rule F9**).
+    /// No delivery below this version is accepted any more (**Rule (index floor)**).
     pub floor: u64,
 }
 

@@ -278,7 +278,7 @@ impl PartitionDescription {
 impl From<&PartitionRecord> for PartitionDescription {
     fn from(record: &PartitionRecord) -> PartitionDescription {
         let (hash_first, hash_last) = record.range.hashes();
-        // **Rule S4 (never founded).** A child's members come into being by the split alone.
+        // **Rule (never founded).** A child's members come into being by the split alone.
         let begins = record.members.slot.0 == 0 || planted::has(Flaw::FoundChild);
         let mut founders = [None; super::FOUNDERS_MAX];
         if begins {

@@ -54,7 +54,7 @@ pub struct Request<'a> {
 /// How a transaction has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// All writes are visible (**Rule T9**).
+    /// All writes are visible (**Rule (complete commit)**).
     Committed {
         /// An earlier request with the token made them.
         is_replay: bool,
@@ -158,7 +158,7 @@ impl Coordinator {
         let Request { actions, token, home_table, now_micros, random, timeout_micros } = request;
         parts::check(&actions)?;
         let token = token.map_or(random, |token| xxh3_64(token.as_bytes()));
-        // **Rule T8.** The home depends on the request alone.
+        // **Rule (receipts).** The home depends on the request alone.
         let first = &actions[0].address;
         let home = match home_table {
             _ if actions.iter().all(|it| it.address.table == first.table) => first.clone(),
@@ -334,7 +334,7 @@ impl Coordinator {
                 self.cancel()
             }
             Ok(TransactReply::Rejected(failure)) => self.fail(failure),
-            // **Rule T5.** The Decide may have committed, or may still arrive.
+            // **Rule (safe release).** The Decide may have committed, or may still arrive.
             response if self.votes.may_commit() && !planted::has(Flaw::ReleaseAfterSilence) => {
                 self.votes.holders.push(self.identity.home.clone());
                 self.resolve(self.identity.home.clone(), failure_of(response), 0)
@@ -408,7 +408,7 @@ impl Coordinator {
             let is_own = self.attempts > 1 && self.may_repeat();
             return self.settle(None, (!is_own).then_some(Outcome::InProgress));
         }
-        // A part that has failed may hold a lock of this token, so other reasons are not final (**Rule T8**).
+        // A part that has failed may hold a lock of this token, so other reasons are not final (**Rule (receipts)**).
         if let Some(failure) = self.votes.failure.take() {
             return self.fail(failure);
         }
@@ -456,7 +456,7 @@ impl Coordinator {
         Next::round(requests)
     }
 
-    /// A Release that has failed is left to recovery. A Commit is repeated (**Rule T9**).
+    /// A Release that has failed is left to recovery. A Commit is repeated (**Rule (complete commit)**).
     fn settled(
         &mut self,
         commitment: Option<Commitment>,

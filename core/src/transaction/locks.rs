@@ -1,7 +1,7 @@
 //! [`Locks`]: what a partition's leader knows of transactions without reading a page.
 //!
 //! It reflects the rows as proposed, so a lock binds from its proposal on. A new leader builds it from the applied rows
-//! before it proposes any write (**Rule T3**).
+//! before it proposes any write (**Rule (binding locks)**).
 
 use std::collections::BTreeMap;
 
@@ -112,7 +112,7 @@ impl Locks {
         }
     }
 
-    /// **Rule T7.** Steps act only on the rows of their own attempt.
+    /// **Rule (own locks).** Steps act only on the rows of their own attempt.
     pub(super) fn held(&self, attempt: Attempt) -> Option<&Held> {
         self.attempts.get(&rows::number(attempt)).filter(|it| it.identity.attempt == attempt)
     }
@@ -170,7 +170,7 @@ impl Locks {
         self.attempts.values().filter(|held| !held.keys.is_empty())
     }
 
-    /// The earliest prepare time of the locks. Every commit still to come is later (**Rule F12**).
+    /// The earliest prepare time of the locks. Every commit still to come is later (**Rule (closed time)**).
     #[must_use]
     pub fn open_since_micros(&self) -> Option<u64> {
         self.locking().map(|held| held.prepared_micros).min()

@@ -10,18 +10,19 @@
 //! ```
 //!
 //! A coordinator runs in a router or a client, and keeps nothing. The decision is stored at the *home*: the partition of
-//! the first action, or for several tables a partition of [`HOME_TABLE`], which is never deleted (**Rule T13**). A
-//! transaction within its home is one Decide.
+//! the first action, or for several tables a partition of [`HOME_TABLE`], which is never deleted
+//! (**Rule (lasting home)**). A transaction within its home is one Decide.
 //!
 //! Two requests with one token can have different homes. So an attempt first *claims* its token for its home, in
-//! [`HOME_TABLE`] (**Rule T16**).
+//! [`HOME_TABLE`] (**Rule (token claims)**).
 //!
 //! Locks, receipts, claims and the floor are [reserved rows](crate::feed::rows), so they share slots, checkpoints and snapshots
-//! with the items (**Rule T10**). Each row and each item is an ordinary entry of its own. A step proposes its entries in
-//! one turn, in an order in which every prefix is safe, and may run again from its start.
+//! with the items (**Rule (lock rows)**). Each row and each item is an ordinary entry of its own. A step proposes its
+//! entries in one turn, in an order in which every prefix is safe, and may run again from its start.
 //!
 //! The home stores no abort records. It has a *floor* instead: no attempt that began at or before it can commit
-//! (**Rules T5 and T6**). An attempt that meets the floor by bad luck is followed by another.
+//! (**Rule (safe release)**, **Rule (attempt floor)**). An attempt that meets the floor by bad luck is followed by
+//! another.
 //!
 //! A partition splits only while it has no locks. Its receipts stay with the parent, and the child refers coordinators
 //! there. Clocks decide when recovery starts and how long receipts live, never atomicity.

@@ -101,7 +101,7 @@ pub trait Leader {
     /// Proposes a row's new value, or its deletion.
     fn log_row(&mut self, row: TransactionRow, value: Option<&[u8]>) -> Result<(), Self::Pause>;
 
-    /// Proposes a committed write, past its lock and past all throttles (**Rule T12**).
+    /// Proposes a committed write, past its lock and past all throttles (**Rule (commit space)**).
     fn log_item(
         &mut self,
         key: &[u8],
@@ -388,7 +388,7 @@ impl<L: Leader> Participant<'_, L> {
         self.raise_floor(0)?;
         let prepared_micros = self.next_micros();
         for Ready { key, position, evaluated } in ready {
-            // **Rule T2.** Checked and absent items are locked too.
+            // **Rule (checked items).** Checked and absent items are locked too.
             let is_skipped =
                 evaluated.effect() == Effect::None && planted::has(Flaw::CheckWithoutLock);
             if !self.0.locks().is_locked(key.as_bytes()) && !is_skipped {
@@ -482,7 +482,7 @@ impl<L: Leader> Participant<'_, L> {
         let (identity, digest): (Identity, _) =
             (owned(&decide.identity), decide.digest.to_native());
         let (attempt, token) = (identity.attempt, identity.token);
-        // **Rule T8.** A receipt outranks every other answer.
+        // **Rule (receipts).** A receipt outranks every other answer.
         self.replay(token, digest)?;
         let group = self.0.partition().0;
         if decide.consulted.as_ref().is_none_or(|it| *it != group)
@@ -509,7 +509,7 @@ impl<L: Leader> Participant<'_, L> {
 
         let prepared_micros = self.lock(&identity, &ready)?;
         if !participants.is_empty() {
-            // It precedes the receipt, which it keeps from expiring (**Rule T9**).
+            // It precedes the receipt, which it keeps from expiring (**Rule (complete commit)**).
             let body = Body::Unfinished(participants.clone());
             self.log_attempt_row(UNFINISHED, &AttemptRow { identity, prepared_micros, body })?;
         }
@@ -575,7 +575,7 @@ impl<L: Leader> Participant<'_, L> {
             return self.commitment(receipt);
         }
         self.check_time(attempt.start_micros)?;
-        // **Rule T5.** The answer waits until the floor is chosen.
+        // **Rule (safe release).** The answer waits until the floor is chosen.
         self.raise_floor(attempt.start_micros)?;
         Ok(TransactReply::Absent(self.parent().map(|(parent, _)| parent)))
     }
@@ -638,7 +638,7 @@ fn check_address<P>(address: &Address) -> Result<(), Stop<P>> {
     }
 }
 
-/// **Rule T9.** A receipt counts for as long as a participant may need it.
+/// **Rule (complete commit).** A receipt counts for as long as a participant may need it.
 fn is_expired(locks: &Locks, receipt: Receipt, now_micros: u64, lifetime_micros: u64) -> bool {
     now_micros >= receipt.commit_micros.saturating_add(lifetime_micros)
         && (locks.held(receipt.attempt).is_none() || planted::has(Flaw::ExpireUnfinished))

@@ -1,7 +1,7 @@
 //! [`Reader`]: reads several items as of one instant, without logging anything.
 //!
 //! The first round reads unlocked items, and has their keys watched. The second confirms that no watch has tripped
-//! (**Rule T14**), so all values were current between the rounds. One partition needs only the first.
+//! (**Rule (validated reads)**), so all values were current between the rounds. One partition needs only the first.
 
 use std::sync::Arc;
 

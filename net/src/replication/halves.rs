@@ -5,13 +5,13 @@
 //!   child's members     └► created by each member that passes 99: until then, "absent" proves nothing
 //! ```
 //!
-//! **Rule S5.** A checkpoint of the parent lets the slots up to a split be trimmed only where the child has a
-//! durable root too. A shard without a member of the child asks the child's leader, which it finds through the
-//! system group's leader. It remembers the result in memory, as soon as the child's replicas report it, because
-//! the child may leave this shard later.
+//! **Rule (slot continuity).** A checkpoint of the parent lets the slots up to a split be trimmed only where the child
+//! has a durable root too. A shard without a member of the child asks the child's leader, which it finds through the
+//! system group's leader. It remembers the result in memory, as soon as the child's replicas report it, because the
+//! child may leave this shard later.
 //!
-//! **Rule S8.** An absent member of the child counts as lost only if its shard will never create it: the shard
-//! was asked, and the parent's member there has passed the split or was removed.
+//! **Rule (every path).** An absent member of the child counts as lost only if its shard will never create it: the
+//! shard was asked, and the parent's member there has passed the split or was removed.
 
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::liveness::Peer;

@@ -604,7 +604,7 @@ impl Members {
         match effect {
             Effect::PersistPromise { id, ballot } => store.persist_promise(ordinal, id, ballot),
             Effect::PersistBase { id, base, configuration } => {
-                // **Rule S8 (every way past it).**
+                // **Rule (every path).**
                 if let Some(lineage) = self.passing.take() {
                     store.pass_splits(ordinal, lineage, base);
                 }

@@ -369,7 +369,7 @@ impl Replication {
         if let Change::Remove { id } | Change::Demote { id } = change {
             member.check_removal(&known.configuration, id, at.liveness, now)?;
         }
-        // **Rule (one vote a node).**
+        // **Rule (one vote per node).**
         let other_voter = match change {
             Change::AddLogReplica { peer, .. } => known.configuration.voter_beside(peer),
             Change::Promote { id } => known.configuration.displaced_by(id),

@@ -9,7 +9,7 @@
 //!
 //! A late or repeated order finds another epoch, or a split point outside the range, and has no effect.
 //!
-//! **Rule S9 (one at a time).** A split waits until the group's replicas have checkpoints of their own. The
+//! **Rule (one at a time).** A split waits until the group's replicas have checkpoints of their own. The
 //! leader asks those without one to write it now.
 
 use forebay_core::changes;
@@ -231,7 +231,8 @@ impl Members {
             let Some((child, id, role)) = made else { continue };
             let recovered = store.recovered(child);
             let may_trim = recovered.trimmed;
-            // As after a restart: an earlier life of this shard may have passed the split, too (**Rule S4**).
+            // As after a restart: an earlier life of this shard may have passed the split, too
+            // (**Rule (never founded)**).
             let mut replica = Replica::recover(id, Settings::DEFAULT, recovered);
             let follows = |parent: &mut Member| {
                 parent.replica.leader().is_some_and(|leader| leader != parent.id)

@@ -4,7 +4,7 @@
 //!   {A B C} c'  ─ probe: all accept an empty entry ─► remove C ─► {A B} c' ─► promote c' ─► {A B C'}
 //! ```
 //!
-//! **Rule (one vote a node).** From the removal to the promotion, the group needs both remaining voters. Heartbeats
+//! **Rule (one vote per node).** From the removal to the promotion, the group needs both remaining voters. Heartbeats
 //! reveal a death only after hundreds of milliseconds, so the leader first has every member accept an entry. It then
 //! takes each step in the turn in which the previous one completes, without the system group. If it steps down in
 //! between, the system group finds a learner and two voters, and completes the move as it would a replacement.

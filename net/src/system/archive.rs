@@ -88,7 +88,7 @@ impl SystemState {
         self.unflushed.keys().any(|table| known.binary_search(&table.0).is_err())
     }
 
-    /// **Rule (drain).** Shortens the retention once no node's configuration has a longer one.
+    /// **Rule (archive drain).** Shortens the retention once no node's configuration has a longer one.
     pub(crate) fn note_archiver(
         &mut self,
         report: ArchiverReport,

@@ -92,7 +92,7 @@ impl SystemState {
         let is_kept = table.is_some_and(|it| {
             it.record.status == TableStatus::Active || self.is_lingering(it.record.id)
         });
-        // **Rule S3.** No member of a child changes before its record is chosen.
+        // **Rule (unknown groups).** No member of a child changes before its record is chosen.
         if !is_kept || self.catalog.recorded(group) == 0 {
             return false;
         }

@@ -1,4 +1,4 @@
-//! Deleted tables whose last writes wait for the archive (**Rule (drain)**).
+//! Deleted tables whose last writes wait for the archive (**Rule (archive drain)**).
 //!
 //! ```text
 //!   DELETING ─┬─ flushed within 3 s ────────────────────────────────────────────────────► dropped

@@ -37,7 +37,7 @@ impl NotStored {
         ))
     }
 
-    /// **Rule T13.** Nobody deletes or configures the table of homes.
+    /// **Rule (lasting home).** Nobody deletes or configures the table of homes.
     pub(crate) fn check_not_home(name: &str) -> Result<(), NotStored> {
         match name == HOME_TABLE {
             true => Err(NotStored::Invalid(format!(

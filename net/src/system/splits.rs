@@ -7,7 +7,7 @@
 //!                        ◄─ drop the member ───────────────┘ Heard::Gone      the table was deleted
 //! ```
 //!
-//! **Rule S3 (nobody is unknown).** A group that names an existing table is recorded, whichever shard reports it
+//! **Rule (unknown groups).** A group that names an existing table is recorded, whichever shard reports it
 //! and in whatever order. While the table is being deleted, its shards are told to wait, and once it is gone they
 //! drop their members. So a deletion also covers groups that were never recorded.
 //!

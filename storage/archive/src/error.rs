@@ -56,7 +56,7 @@ pub enum Error {
         /// Its format.
         version: u16,
     },
-    /// The time is outside the table's restorable windows (**Rules F8, F11**).
+    /// The time is outside the table's restorable windows (**Rule (coverage)**, **Rule (restorable times)**).
     #[error(
         "{} is not restorable for {}: {cause}{}",
         time(*time_micros),

@@ -86,7 +86,8 @@ impl Archive {
     }
 
     /// Deletes the heartbeats from before `before_micros`. It first keeps, in their tables' folders, the claims that no
-    /// later heartbeat repeats and that `is_proved` does not find in the records (**Rule F13**). Returns those tables.
+    /// later heartbeat repeats and that `is_proved` does not find in the records (**Rule (retention)**). Returns those
+    /// tables.
     pub async fn prune_heartbeats(
         &self,
         cluster: ClusterId,

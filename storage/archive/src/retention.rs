@@ -1,8 +1,9 @@
 //! Retention: deletes what no restore within the retention period needs.
 //!
-//! **Rule F13.** Objects are deleted only if they are older than a snapshot that is itself no newer than the period's
-//! start, and that was just read in full. A snapshot has all keys, so it replaces them for every descendant. A table
-//! that is no longer archived expires entirely once its last segment and heartbeat have left the period. A mismatch suspends both.
+//! **Rule (retention).** Objects are deleted only if they are older than a snapshot that is itself no newer than the
+//! period's start, and that was just read in full. A snapshot has all keys, so it replaces them for every descendant. A
+//! table that is no longer archived expires entirely once its last segment and heartbeat have left the period. A
+//! mismatch suspends both.
 
 use std::future::ready;
 use std::time::Duration;

@@ -82,7 +82,7 @@ pub(crate) struct Parent {
     pub(crate) time_micros: u64,
 }
 
-/// The run has every write to `range` that takes effect until a time (**Rules F8 and F12**).
+/// The run has every write to `range` that takes effect until a time (**Rule (coverage)**, **Rule (closed time)**).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Coverage {
     #[serde(with = "json::range")]

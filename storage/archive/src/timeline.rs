@@ -8,9 +8,10 @@
 //! ```
 //!
 //! A *route* gives a run's items over a stretch of time: it starts at the newest snapshot or at a complete base, and
-//! follows consecutive records, through splits if necessary (**Rule F11**). A time is restorable if routes cover every
-//! key then (**Rule F8**). A route ends at the closed time of its last record, since a transaction that has locks there
-//! may still commit at any later time (**Rule F12**). A [heartbeat](crate::Heartbeat) for that record extends it.
+//! follows consecutive records, through splits if necessary (**Rule (restorable times)**). A time is restorable if
+//! routes cover every key then (**Rule (coverage)**). A route ends at the closed time of its last record, since a
+//! transaction that has locks there may still commit at any later time (**Rule (closed time)**). A
+//! [heartbeat](crate::Heartbeat) for that record extends it.
 
 use std::collections::BTreeMap;
 

@@ -15,7 +15,7 @@
 //! ([`crate::marks`]). A reach counts only if the WAL's last incarnation recorded it. It is ignored if the
 //! superblock, the chain or any header names a later incarnation, or if the chain extends that far.
 //!
-//! **Rule (tail or damage).** If the highest `durable_lsn` found anywhere (the chain, later headers, the
+//! **Rule (torn tail).** If the highest `durable_lsn` found anywhere (the chain, later headers, the
 //! superblock, the marks) is above P, the batch at P was acknowledged and is corrupt. The scan then ends with
 //! [`LogDamage`], and cuts nothing. Otherwise the batch was never acknowledged, and the WAL is cut at P. An
 //! unreadable block fails the scan ([`ScanError::Read`]).

@@ -1,4 +1,4 @@
-//! The space that each lock reserves for its commit (**Rule T12**).
+//! The space that each lock reserves for its commit (**Rule (commit space)**).
 //!
 //! A lock's row holds the new item, and its deletion pays for the item's write. But the commit also copies the item
 //! into the change queue and into the feed, so each lock reserves its size twice more. A large one also keeps a

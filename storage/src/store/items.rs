@@ -186,7 +186,7 @@ impl<'a> GroupItems<'a> {
         )
     }
 
-    /// Admits and stages all rows of a record, or none (**Rule F2**).
+    /// Admits and stages all rows of a record, or none (**Rule (atomic records)**).
     pub(super) fn stage_record(
         &mut self,
         record: Compound<'_>,

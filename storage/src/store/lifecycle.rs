@@ -96,7 +96,7 @@ impl Store {
     pub fn drop_group(&mut self, group: GroupOrdinal) -> Result<Ticket, Refused> {
         self.admit(0, Runs::default(), Claim::Release)?;
         if self.groups.is_splitting(group) && !planted::has(Flaw::DropHalf) {
-            // **Rule S10 (both or neither).**
+            // **Rule (both or neither).**
             self.checkpointer.hasten();
             return Err(Refused::Overloaded);
         }
@@ -211,7 +211,7 @@ impl Store {
     /// The caller has dropped the replica's state too ([`forebay_core::paxos::Replica::drop_state`]) before it takes
     /// the store's next reports.
     pub fn demote(&mut self, group: GroupOrdinal) -> bool {
-        // **Rule S10 (both or neither).**
+        // **Rule (both or neither).**
         if self.groups.is_splitting(group) || self.receiver.is_committing(group) {
             return false;
         }

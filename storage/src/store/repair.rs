@@ -26,7 +26,7 @@
 //! Blocks below a corrupt interior page are leaked.
 //!
 //! # WAL
-//! **Rule (tail or damage)**, **Rule (identity)**. Before the checkpoint's point, recovery needs only entries.
+//! **Rule (torn tail)**, **Rule (identity)**. Before the checkpoint's point, recovery needs only entries.
 //! Corrupt slots there become unknown, never empty, and peers send them again. After that point the WAL also
 //! holds promises of all the shard's groups, and a corrupt batch may have held any of them. So no member of the
 //! shard takes part again under its old id. The checkpointed state was chosen, and stays. The WAL restarts

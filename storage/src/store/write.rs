@@ -359,7 +359,7 @@ impl Store {
         }
         self.receiver.reset_verification(parent, &mut self.groups);
         self.memtable.withdraw(parent, split.cut().as_bytes());
-        // **Rule S9 (one at a time).** The next split waits for the checkpoint that follows.
+        // **Rule (one at a time).** The next split waits for the checkpoint that follows.
         self.checkpointer.note_split();
         match upper {
             Upper::Child(child) => {

@@ -4,7 +4,7 @@
 //! cancels the drain; or restarts a node with more shards, which begin with empty files. Sometimes a voter dies just
 //! after a learner was added, before its leader can notice.
 //!
-//! **Rule (one vote a node).** No configuration may give a node two votes. A healthy voter may leave only if the
+//! **Rule (one vote per node).** No configuration may give a node two votes. A healthy voter may leave only if the
 //! learner on its node has the data, and the other voters have been up since it got them.
 
 use std::collections::HashMap;

@@ -1,7 +1,7 @@
 //! GetShardIterator. It reads the table's settings, the shard's row, and then the record to continue at or after.
 //!
-//! **Rule (checkpoints).** A sequence number of any age is valid unless a record after it has expired, even if its shard
-//! is no longer listed.
+//! **Rule (stream checkpoints).** A sequence number of any age is valid unless a record after it has expired, even if
+//! its shard is no longer listed.
 
 use forebay_core::derived::stream::{Entry, Shard, ShardId, records_key, shards_key};
 use forebay_core::derived::stream_table_name;

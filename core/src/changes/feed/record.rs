@@ -115,7 +115,7 @@ pub struct Control {
     /// The feed's state from this record on.
     pub state: State,
     /// The partition's keys. Unless the feed is stopped, every write to them until now has a record, here or in an
-    /// ancestor (**Rule F8**).
+    /// ancestor (**Rule (coverage)**).
     pub range: KeyRange,
     /// How many feed rows it deletes, or [`TRIM_ROWS_MAX`] for more. The last one is at [`State::trimmed`].
     pub trimmed_rows: u16,
@@ -276,7 +276,7 @@ impl<'a> Record<'a> {
         self.number(2)
     }
 
-    /// Every write that takes effect up to this time is in this record or an earlier one (**Rule F12**).
+    /// Every write that takes effect up to this time is in this record or an earlier one (**Rule (closed time)**).
     #[must_use]
     pub fn closed_micros(&self) -> u64 {
         if self.bytes[0] & TIMED == 0 { self.time_micros() } else { self.number(5) }

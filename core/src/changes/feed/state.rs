@@ -30,7 +30,7 @@ pub enum StopReason {
     /// The backlog was discarded to free disk space.
     #[error("a disk was full")]
     DiskFull = 3,
-    /// `forebay recover` may have lost records, or kept some that were never chosen (**Rule F14**).
+    /// `forebay recover` may have lost records, or kept some that were never chosen (**Rule (recovered runs)**).
     #[error("the node was recovered with `forebay recover`")]
     Recovered = 4,
 }
@@ -65,7 +65,7 @@ pub struct State {
     pub incarnation: u64,
     /// The leader stops the feed when the backlog exceeds this.
     pub budget_bytes: u64,
-    /// The consumer has the records up to this position, or they were discarded. It only rises (**Rule F5**).
+    /// The consumer has the records up to this position, or they were discarded. It only rises (**Rule (cursors)**).
     pub cursor: u64,
     /// The rows up to this position are deleted.
     pub trimmed: u64,

@@ -1,8 +1,8 @@
 //! The leader's side of a feed: makes each next record.
 //!
 //! Making a record changes nothing, because the group may refuse the proposal. [`Feed::proposed`] follows once the
-//! record has its slot, so that a setting binds from its proposal on (**Rule F3**). A new leader builds its [`Feed`]
-//! from the applied rows.
+//! record has its slot, so that a setting binds from its proposal on (**Rule (logged settings)**). A new leader builds
+//! its [`Feed`] from the applied rows.
 
 use super::{
     Base, Control, Event, FeedStatus, Head, Inheritance, Record, State, Stop, StopReason, Times,
@@ -116,10 +116,10 @@ impl Feed {
         }
     }
 
-    /// **Rule F6.** Timestamps rise along a lineage, whatever a new leader's clock says.
+    /// **Rule (rising timestamps).** Timestamps rise along a lineage, whatever a new leader's clock says.
     fn time_after(stamp: Stamp, previous_micros: u64) -> (Slot, u64, Times) {
         let least = if planted::has(Flaw::TrustWallClock) { 0 } else { previous_micros + 1 };
-        // **Rule T15.** What follows a commit in the partition is later than its commit time.
+        // **Rule (commit time).** What follows a commit in the partition is later than its commit time.
         let least = least.max(stamp.times.commit_micros.unwrap_or(0));
         (stamp.slot, stamp.now_micros.max(least), stamp.times)
     }
@@ -169,8 +169,8 @@ impl Feed {
 
     /// Begins the first run of a split's child.
     ///
-    /// **Rule F15.** The child takes a base of its own. So it needs the parent's records only for the time until then,
-    /// and a backlog that the parent discards cannot leave a lasting gap in the child's keys.
+    /// **Rule (child's base).** The child takes a base of its own. So it needs the parent's records only for the time
+    /// until then, and a backlog that the parent discards cannot leave a lasting gap in the child's keys.
     #[must_use]
     pub fn inherit(range: KeyRange, parent: GroupId, inheritance: Inheritance) -> Control {
         let begin = Feed::default().begin(range, inheritance.incarnation, inheritance.budget_bytes);

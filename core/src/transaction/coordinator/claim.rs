@@ -1,4 +1,4 @@
-//! The rounds in which an attempt claims its token for its home (**Rule T16**). Usually there is one.
+//! The rounds in which an attempt claims its token for its home (**Rule (token claims)**). Usually there is one.
 //!
 //! ```text
 //!   Claim ─► claimed for another home ─► Resolve there ─► Lookup there ─► a receipt: mismatch
@@ -95,7 +95,7 @@ impl Coordinator {
         }
     }
 
-    /// **Rule T8.** An earlier request may have committed, so a Decide that cannot commit asks for its receipt.
+    /// **Rule (receipts).** An earlier request may have committed, so a Decide that cannot commit asks for its receipt.
     fn fail_claim(&mut self, failure: Failure) -> Next<Outcome> {
         if !self.has_time() || is_transient(&failure) && self.may_repeat() {
             return self.fail(failure);

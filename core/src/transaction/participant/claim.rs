@@ -1,4 +1,4 @@
-//! What a partition of the home table does for the steps that claim a token (**Rule T16**).
+//! What a partition of the home table does for the steps that claim a token (**Rule (token claims)**).
 
 use super::{Leader, Participant, SKEW_MICROS_MAX, Stepped, check_address};
 use crate::message::transact::{Address, Attempt, Claim, TransactReply};

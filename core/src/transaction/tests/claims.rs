@@ -1,4 +1,4 @@
-//! Single histories of a token that is used again (**Rule T16**).
+//! Single histories of a token that is used again (**Rule (token claims)**).
 
 use super::cluster::Op::{Add, Create};
 use super::cluster::*;

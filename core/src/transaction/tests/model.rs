@@ -46,7 +46,7 @@ pub(super) enum Fault {
     SplitHomeTable,
     /// The lifetime of a receipt passes, and sweeps begin.
     Expiry,
-    /// A Prepare arrives twice, which Rule T4 forbids.
+    /// A Prepare arrives twice, which Rule (send once) forbids.
     RepeatedPrepare,
 }
 
@@ -275,7 +275,7 @@ impl Scenario {
                     && keys.all(|key| is_visible(commit.1, key))
             }),
             Outcome::Mismatch => commit.is_some_and(|commit| !has_same_actions(commit)),
-            // **Rule T8.**
+            // **Rule (receipts).**
             Outcome::Cancelled(_) => !is_own && (!was_committed || world.elapsed_micros > 0),
             Outcome::InProgress | Outcome::Failed(_) => !is_own,
             Outcome::Unknown(_) => true,

@@ -1,4 +1,4 @@
-//! Archives the last writes of a deleted table, whose partitions wait for that (**Rule (drain)**).
+//! Archives the last writes of a deleted table, whose partitions wait for that (**Rule (archive drain)**).
 
 use std::pin::pin;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
-//! Chooses one time for all tables of a cluster. A transaction has one commit time in all its tables (**Rule F12**), so
-//! it is whole if every table that existed then is restored to the same time.
+//! Chooses one time for all tables of a cluster. A transaction has one commit time in all its tables
+//! (**Rule (closed time)**), so it is whole if every table that existed then is restored to the same time.
 //!
 //! ```text
 //!   orders   ═════════════════════════════╡         ═ restorable

@@ -1,4 +1,4 @@
-//! Keeps a copy of a region from sending to the original's peers (**Rule Clone**).
+//! Keeps a copy of a region from sending to the original's peers (**Rule (clone)**).
 //!
 //! A copy has the original's ids, pairings and certificates. Only its addresses differ, and the peers' pairings name
 //! the original's. So a process sends no write, setting or removal to a region until that region has greeted this

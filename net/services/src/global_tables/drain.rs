@@ -1,4 +1,4 @@
-//! Decides when a replica that is being removed can go (**Rule Drain**). It does no I/O.
+//! Decides when a replica that is being removed can go (**Rule (region drain)**). It does no I/O.
 //!
 //! The leaving region decides by itself, from its partitions' cursors. A region before cluster version 13 neither
 //! decides nor stops its writes, so its peers wait for the writes that it had when they first looked. If no replica

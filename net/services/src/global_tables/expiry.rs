@@ -1,4 +1,4 @@
-//! Pauses a replica's TTL unless its peers confirm it (**Rule Definition**).
+//! Pauses a replica's TTL unless its peers confirm it (**Rule (definition)**).
 //!
 //! An expiry deletes the item in all regions. A region that was down, cut off or put back from a copy may not know yet
 //! that the TTL was disabled in another one.

@@ -3,7 +3,7 @@
 //! 1. greets the peers, and merges their responses;
 //! 2. lists the partitions in all regions;
 //! 3. detaches a replica that is drained, asks for new copies if a cursor was dropped, opens a replica that is filled,
-//!    and raises the floor (**Rule F9**).
+//!    and raises the floor (**Rule (region floor)**).
 //!
 //! Beside the rounds, it verifies replicas, and completes their resynchronizations.
 

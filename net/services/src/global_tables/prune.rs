@@ -1,4 +1,4 @@
-//! Finds the items whose deletes a replica has lost, after its peers have purged the tombstones (**Rule Resync**).
+//! Finds the items whose deletes a replica has lost, after its peers have purged the tombstones (**Rule (resync)**).
 //!
 //! Every value below a replica's floor has reached that replica. So an item was deleted if a peer with a higher floor
 //! lacks it. If another peer has it, one of the two is wrong: the item stays, and verification reports it.

@@ -34,7 +34,7 @@ pub(super) fn cursors<'a>(
     Some(&partition.status.as_ref()?.state.cursors)
 }
 
-/// The time up to which one replica has delivered to all its peers (**Rule F8**).
+/// The time up to which one replica has delivered to all its peers (**Rule (coverage)**).
 pub(super) fn watermark(partitions: &[Partition], regions: &Regions) -> Option<u64> {
     let of_partition = |it| cursors(it, regions)?.values().map(Cursor::watermark_micros).min()?;
     partitions.iter().map(of_partition).min()?.filter(|_| cover_all(partitions))

@@ -80,7 +80,7 @@ impl Link {
             && self.batches.iter().map(|it| it.bytes).sum::<usize>() < WINDOW_BYTES
     }
 
-    /// **Rule F5.** The cursor passes only batches before which none is missing.
+    /// **Rule (region cursors).** The cursor passes only batches before which none is missing.
     fn retire(&mut self) {
         if planted::has(Flaw::SkipUnsentBatch) {
             self.batches

@@ -3,9 +3,9 @@
 //! It follows the journals of the catalog and of all shards, which name the tables that have changed. A round lists the
 //! partitions of those tables, and of those with unfinished work, and then for each table:
 //!
-//! 1. asks for a rebuild if a partition has lost its configuration to `forebay recover` (**Rule F14**);
-//! 2. configures the derived tables, with floors from the watermark (**Rule F9**), and then the base table;
-//! 3. reports what holds for partitions that cover all keys (**Rule F8**).
+//! 1. asks for a rebuild if a partition has lost its configuration to `forebay recover` (**Rule (recovered runs)**);
+//! 2. configures the derived tables, with floors from the watermark (**Rule (index floor)**), and then the base table;
+//! 3. reports what holds for partitions that cover all keys (**Rule (complete backfill)**).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

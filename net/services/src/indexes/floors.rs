@@ -1,4 +1,5 @@
-//! Decides when the floor of an index rises to its watermark, so that its tombstones can be purged (**Rule F9**).
+//! Decides when the floor of an index rises to its watermark, so that its tombstones can be purged
+//! (**Rule (index floor)**).
 //!
 //! A rise costs an entry in every partition of the index, and in every idle one of its table. So it comes the sooner the
 //! more tombstones wait, and never for a table that has not changed.
@@ -52,7 +53,7 @@ pub(super) fn plan(
     };
     let watermark =
         bases.iter().map(|it| progress(it).map_or(0, |it| it.delivered.time_micros)).min();
-    // **Rule F8.**
+    // **Rule (coverage).**
     let watermark = watermark.filter(|_| cover_all(bases.iter().copied()));
     let holds_back = |it: &Partition| {
         progress(it).is_some_and(|it| it.lag.bytes == 0 && it.delivered.time_micros < due_micros)

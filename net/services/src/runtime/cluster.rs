@@ -96,7 +96,7 @@ impl Partition {
     }
 }
 
-/// Whether the partitions' ranges cover all keys (**Rule F8**). They may overlap.
+/// Whether the partitions' ranges cover all keys (**Rule (coverage)**). They may overlap.
 pub(crate) fn cover_all<'a>(partitions: impl IntoIterator<Item = &'a Partition>) -> bool {
     let mut ranges: Vec<_> =
         partitions.into_iter().map(|it| (&it.first[..], it.end.as_deref())).collect();

@@ -272,7 +272,8 @@ impl Recovery {
             if !Class::of(ErrorCode::from_wire(failure.code)).keeps_route() {
                 self.client.forget(&partition);
             }
-            // A shard says so when its last partition of the table has moved. The Commit is still needed (**Rule T9**).
+            // A shard says so when its last partition of the table has moved. The Commit is still needed
+            // (**Rule (complete commit)**).
             match failure.is(ErrorCode::UnknownTable) {
                 true => Failure::new(ErrorCode::WrongPartition, failure.message),
                 false => failure,

@@ -121,7 +121,7 @@ impl<'a> Sweeps<'a> {
         Ok(reply.next.inspect(|key| job.reach(key)).is_some() && urgency.is_some())
     }
 
-    /// The median of the shards' clocks, so that one fast clock deletes nothing early (**Rule F6**).
+    /// The median of the shards' clocks, so that one fast clock deletes nothing early (**Rule (checked clock)**).
     async fn common_time(&self) -> Result<u64> {
         let runtime = &*self.client.runtime;
         let known = self.clock.get().filter(|(at, _)| runtime.elapsed() < *at + CLOCK_INTERVAL);

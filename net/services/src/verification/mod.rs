@@ -85,7 +85,7 @@ pub(crate) async fn run_pass(
     }
 }
 
-/// None unless adjacent ranges cover all keys (**Rule F8**). No key counts twice, although partitions split.
+/// None unless adjacent ranges cover all keys (**Rule (coverage)**). No key counts twice, although partitions split.
 fn add_up(tables: &[u64], done: &Done) -> Option<Findings> {
     let mut sum = Findings { up_to_micros: u64::MAX, ..Findings::default() };
     for table in tables {

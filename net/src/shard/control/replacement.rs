@@ -174,7 +174,7 @@ impl Control {
         self.replacement.holds_at = now + HOLDS_NANOS.max(groups.walk_pause_nanos());
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         let mut relics = replication.relics(now);
-        // **Rule S3 (nobody is unknown).** Do not ask about a group that the system group has not
+        // **Rule (unknown groups).** Do not ask about a group that the system group has not
         // recorded yet.
         let is_open = |id| {
             groups.store.groups.ordinal(id).is_some_and(|group| self.split_reports.is_open(group))

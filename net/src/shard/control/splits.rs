@@ -6,8 +6,8 @@
 //!                                          └ reads pages ┘       └ no: retried; `forebay status` shows why
 //! ```
 //!
-//! A partition's size is the size of its B-tree, so it changes only at checkpoints. **Rule S9 (one
-//! at a time):** a partition that has just split waits until both halves have their own trees.
+//! A partition's size is the size of its B-tree, so it changes only at checkpoints. **Rule (one at a time).**
+//! a partition that has just split waits until both halves have their own trees.
 
 use std::collections::BTreeMap;
 
@@ -86,7 +86,8 @@ impl Groups {
         let queue = self.queue(group).map(Queue::inheritance);
         let feed = self.led(group).and_then(|led| led.feed.inheritance());
         let mut transactions = self.locks(group).and_then(|it| it.inheritance(self.unix_micros()));
-        // **Rule F6.** A stopped feed passes nothing on, so a timestamp in the future goes with the transactions' clock.
+        // **Rule (rising timestamps).** A stopped feed passes nothing on, so a timestamp in the future goes with the
+        // transactions' clock.
         let last_micros = self.led(group).map_or(0, |led| led.feed.time_micros());
         if feed.is_none()
             && last_micros > self.unix_micros() + SKEW_MICROS_MAX
@@ -96,12 +97,12 @@ impl Groups {
                 transactions.get_or_insert(Inheritance { floor_micros: 0, split_micros: 0 });
             passed.split_micros = passed.split_micros.max(last_micros);
         }
-        // **Rule T11.** Locks are reserved rows, which would stay with the parent.
+        // **Rule (steps by key).** Locks are reserved rows, which would stay with the parent.
         let has_locks = self.locks(group).is_some_and(|it| it.count() > 0)
             && !planted::has(Flaw::SplitWithLocks);
         let replication = self.replication.as_deref_mut().ok_or(NotDivided::NotHere)?;
         let nodes = match replication.topology() {
-            // **Rule S13 (least version).**
+            // **Rule (minimum version).**
             Some(_)
                 if replication.version() < ClusterVersion::SPLITS
                     && !planted::has(Flaw::SplitTooEarly) =>

@@ -1,8 +1,8 @@
 //! The change feeds of the partitions that this shard leads: loads each once a term, and proposes its records.
 //!
 //! A partition without a feed costs its writes one check. With one, no write is proposed before the leader has loaded
-//! the feed's state (**Rule F3**), and each is proposed as a record. The [handlers](crate::shard::items::feed) serve the
-//! pump.
+//! the feed's state (**Rule (logged settings)**), and each is proposed as a record. The
+//! [handlers](crate::shard::items::feed) serve the pump.
 
 use forebay_core::entry::Write;
 use forebay_core::feed::{Control, Feed, Head, Record, Stamp, State, StopReason, Times, rows};

@@ -62,7 +62,7 @@ impl Groups {
         if is_intact { Ok(locks) } else { Err(Unread::Damaged) }
     }
 
-    /// **Rule T3.** Rejects a plain write of a locked key. The caller may let it wait and try again.
+    /// **Rule (binding locks).** Rejects a plain write of a locked key. The caller may let it wait and try again.
     #[inline]
     pub(super) fn check_unlocked(
         &mut self,
@@ -97,8 +97,8 @@ impl Groups {
         self.led_mut(group).into_iter().for_each(|led| led.contention.note(key, now));
     }
 
-    /// **Rule F12.** A commit from before the feed's run has no record, and its commit time may be ahead of this node's
-    /// clock. A base that is copied before that time would put its writes, alone, into an earlier restore.
+    /// **Rule (closed time).** A commit from before the feed's run has no record, and its commit time may be ahead of
+    /// this node's clock. A base that is copied before that time would put its writes, alone, into an earlier restore.
     pub(in crate::shard) fn may_copy_base(&self, group: GroupOrdinal) -> bool {
         self.led(group).is_none_or(|led| {
             led.locks.inheritance(0).is_none()

@@ -1,6 +1,6 @@
 //! The change queues of the partitions that this shard leads: loads each once a term, and proposes its records.
 //!
-//! No write is proposed before the leader has loaded the queue (**Rule F3**). The
+//! No write is proposed before the leader has loaded the queue (**Rule (logged settings)**). The
 //! [handlers](crate::shard::items::queue) serve pumps and the coordinator.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -333,8 +333,8 @@ impl Groups {
         write: Write<'_>,
         cause: Cause,
     ) -> Option<Result<Option<Mark>, Refusal>> {
-        // **Rule T12.** A commit was checked when it was prepared. An index that was added since skips an unfit key.
-        // But without a version, another region's older value would replace the commit's.
+        // **Rule (commit space).** A commit was checked when it was prepared. An index that was added since skips an
+        // unfit key. But without a version, another region's older value would replace the commit's.
         if !matches!(cause, Cause::Commit(_)) || self.awaits_config(group) {
             if cause != Cause::Remote
                 && let Err(refusal) = self.check_not_leaving(group)
@@ -351,7 +351,7 @@ impl Groups {
         self.queue(group).filter(|queue| queues_changes(queue))?;
         let mut old = std::mem::take(&mut self.queues.old);
         old.clear();
-        // **Rule F4.** The old image includes writes in flight, and the record follows in the same turn.
+        // **Rule (old images).** The old image includes writes in flight, and the record follows in the same turn.
         let proposed = match self.store.current(group, write.key, &mut old) {
             Current::Wait(page) => {
                 self.queues.missing_page = Some(page);
@@ -371,7 +371,7 @@ impl Groups {
         proposed
     }
 
-    /// **Rule Drain.** A write that a leaving replica acknowledged might reach no other region.
+    /// **Rule (region drain).** A write that a leaving replica acknowledged might reach no other region.
     pub(in crate::shard) fn check_not_leaving(&self, group: GroupOrdinal) -> Result<(), Refusal> {
         if !self.queue(group).is_some_and(Queue::is_leaving)
             || planted::has(Flaw::WriteWhileLeaving)

@@ -54,7 +54,7 @@ impl Groups {
         acknowledged: (u64, u64),
     ) -> Result<(), Unread> {
         let cursor = self.queue(group).and_then(|queue| queue.cursor(consumer));
-        // **Rule F5.** After `forebay recover`, a position can belong to another record.
+        // **Rule (cursors).** After `forebay recover`, a position can belong to another record.
         if cursor.is_some_and(|it| it.position < acknowledged.0)
             && let Some(place) = self.place_at(group, acknowledged.0)?
             && (place.position, place.time_micros) == acknowledged

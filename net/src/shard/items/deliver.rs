@@ -170,7 +170,7 @@ pub(super) fn acknowledge(
     Ok(())
 }
 
-/// Appends the applied records after a cursor of a running queue (**Rule F1**).
+/// Appends the applied records after a cursor of a running queue (**Rule (applied records)**).
 pub(super) fn read(
     groups: &mut Groups,
     group: GroupOrdinal,

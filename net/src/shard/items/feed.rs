@@ -316,7 +316,7 @@ fn copy(groups: &mut Groups, group: GroupOrdinal, after: &[u8]) -> Result<Option
         (RangeEnd::Wait(page), None) => return Err(Unread::Wait(page).into()),
         (_, None) => return Err(Unread::Damaged.into()),
     };
-    // **Rule F4.** A write in flight precedes this record, and has a newer item than the applied one.
+    // **Rule (base copy).** A write in flight precedes this record, and has a newer item than the applied one.
     items
         .retain(|(key, _)| planted::has(Flaw::CopyStale) || !groups.store.is_in_flight(group, key));
     let items = items.iter().map(|(key, item)| Write { key, item: Some(item) });

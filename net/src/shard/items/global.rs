@@ -80,7 +80,7 @@ impl Items {
     ) -> Result<(), NotLogged> {
         let new = Versioned::validate(value).ok_or_else(Refusal::malformed)?;
         let table = check_key(groups, group, key)?;
-        // **Rule F9.** The tombstone that would outrank such a value may be gone.
+        // **Rule (region floor).** The tombstone that would outrank such a value may be gone.
         let is_below_floor =
             new.written_micros() < floor_micros && !planted::has(Flaw::ReplicateBelowFloor);
         // A repair replaces stored values of any age. So do a pruning's tombstones, which the floor may have passed.
@@ -104,7 +104,7 @@ impl Items {
             (old.and_then(|it| it.item()).map_or(0, <[u8]>::len), new.item().unwrap_or_default());
         self.key.set_encoded(key);
         self.throttle_located(groups, caller, &RequestCost::put(Target { table, group }, item))?;
-        // **Rule F16.** A locked key rejects it, and the sender tries again.
+        // **Rule (committed writes).** A locked key rejects it, and the sender tries again.
         groups
             .propose_with_feed(group, Write { key, item: Some(value) }, Cause::Remote)
             .inspect_err(|refusal| groups.make_space(group, item.is_empty(), refusal))?
@@ -122,7 +122,7 @@ fn ship(
     after: u64,
     reply: &mut ChangeReply,
 ) -> Result<(), NotLogged> {
-    // **Rule F5.** After `forebay recover`, a position can belong to another record.
+    // **Rule (cursors).** After `forebay recover`, a position can belong to another record.
     if let Some(acknowledged @ (position, _)) = acknowledged
         && let Some(place) = groups.place_at(group, position)?
         && (place.position, place.time_micros) == acknowledged

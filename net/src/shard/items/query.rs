@@ -11,7 +11,7 @@
 //!   descending                 │◄───────  "continue before the boundary": goes to the previous one, at c
 //! ```
 //!
-//! **Rule S12 (range reads).** A range read belongs to the partition in which it continues. If a
+//! **Rule (range reads).** A range read belongs to the partition in which it continues. If a
 //! page ends at a boundary and the range does not, the response says where to continue. Each item
 //! is therefore returned once, even while partitions split.
 
@@ -437,7 +437,7 @@ impl Items {
         if groups.is_strong(walk.consistency)
             && let Some(cut) = groups.replication.as_deref().and_then(|known| known.fence(group))
         {
-            // **Rule S1 (fence).** The fence also covers the items that were read before the
+            // **Rule (fence).** The fence also covers the items that were read before the
             // request had to wait.
             let is_behind = |to: &Option<Vec<u8>>| to.as_ref().is_none_or(|to| cut < &to[..]);
             let is_fenced = match walk.descending {

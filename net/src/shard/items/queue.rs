@@ -204,7 +204,7 @@ impl Items {
     ) -> Result<(), NotLogged> {
         let row = Row::parse(value).ok_or_else(Refusal::malformed)?;
         let table = check_key(groups, group, key)?;
-        // **Rule F9.** The tombstone that would outrank such a row may be gone.
+        // **Rule (index floor).** The tombstone that would outrank such a row may be gone.
         if row.version < floor && !planted::has(Flaw::IgnoreFloor) {
             return Ok(());
         }

@@ -202,7 +202,7 @@ impl Items {
             && groups.is_strong(consistency)
             && self.is_any_fenced(groups, request, gets.next)
         {
-            // **Rule S1 (fence).** Items that were read before the request had to wait must not be
+            // **Rule (fence).** Items that were read before the request had to wait must not be
             // returned once their keys are fenced.
             gets = Gets::begin(gets.items, gets.keys);
         }
@@ -212,7 +212,7 @@ impl Items {
             Gathered::Fence(group) => {
                 Ok(Outcome::Wait(Wait::Fence(group), Some(Box::new(Progress::Gets(gets)))))
             }
-            // **Rule S11 (what waited).** Redirect only if none of the keys is served here.
+            // **Rule (waiting writes).** Redirect only if none of the keys is served here.
             // Otherwise two shards could redirect the batch to each other forever.
             Gathered::All if !gets.serves => {
                 self.scratch = gets.items;

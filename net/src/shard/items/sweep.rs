@@ -177,7 +177,8 @@ impl Step<'_> {
 
     /// Deletes an expired row, unless something may be about to renew it.
     fn delete(&mut self, key: &[u8]) -> Result<bool, NotLogged> {
-        // **Rule F4.** A write in flight may have renewed it. **Rule F16.** So may a transaction.
+        // **Rule (renewed items).** A write in flight may have renewed it. **Rule (committed writes).** So may a
+        // transaction.
         if self.groups.locks(self.group).is_some_and(|locks| locks.is_locked(key))
             || self.groups.store.is_in_flight(self.group, key) && !planted::has(Flaw::ExpireStale)
         {
@@ -283,7 +284,7 @@ impl Step<'_> {
     }
 
     /// Deletes a stream shard's first records, from the one at `first_micros` on and before `cutoff_micros`. The last of
-    /// them stays (**Rule (checkpoints)**). Returns its key, and when it is due.
+    /// them stays (**Rule (stream checkpoints)**). Returns its key, and when it is due.
     fn trim_shard(
         &mut self,
         shard: &[u8],

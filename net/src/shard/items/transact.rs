@@ -36,7 +36,7 @@ use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::{Request, Then, Wait};
 
-/// Locked keys of one partition (**Rule T12**).
+/// Locked keys of one partition (**Rule (commit space)**).
 const LOCKS_MAX: usize = 8_192;
 /// Receipts that one sweep of a partition reads.
 const SWEEP_ROWS_MAX: usize = 256;
@@ -85,7 +85,7 @@ impl Items {
                 check_certificate(requests, caller)?;
                 Ok((self.overdue(groups, caller, receipt_micros.to_native()), None))
             }
-            // **Rule T12.** The other steps end locks, and wait for a turn only after a slice of their own.
+            // **Rule (commit space).** The other steps end locks, and wait for a turn only after a slice of their own.
             ArchivedStep::Prepare(..) | ArchivedStep::Decide(_) | ArchivedStep::Read { .. }
                 if !self.budget.take(0) =>
             {

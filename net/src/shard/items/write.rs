@@ -390,7 +390,7 @@ impl Items {
             }
         }
         match batch.elsewhere.take().filter(|_| !batch.serves) {
-            // **Rule S11 (what waited).** Redirect only if none of the keys is served here.
+            // **Rule (waiting writes).** Redirect only if none of the keys is served here.
             // Otherwise two shards could redirect the batch to each other forever.
             Some(refusal) => Err(*refusal),
             None => {

@@ -129,7 +129,7 @@ impl Requests {
             Then::Step(_) => {}
             Then::Run(_, Some(progress)) if progress.has_written() => self.refuse(caller, unknown),
             Then::Run(..) | Then::Derived(_) => self.refuse(caller, not_started),
-            // **Rule S11 (what waited).** Each write gets its own outcome. Only a failed shard
+            // **Rule (waiting writes).** Each write gets its own outcome. Only a failed shard
             // fails the whole batch, so that the client stops using the shard.
             Then::Batch(mut outcomes, _) if unknown.code != ErrorCode::ShardFailed => {
                 let begun = outcomes.iter_mut().filter(|outcome| **outcome == 0);

@@ -10,7 +10,7 @@
 //! later writes queue behind it. Writes therefore slow down smoothly, and are rejected only when
 //! that queue is full.
 //!
-//! **Rule S1 (fence).** A request for a key that a split is moving waits until the fence ends. If
+//! **Rule (fence).** A request for a key that a split is moving waits until the fence ends. If
 //! the fence's queue is full, the request gets `NotLeader` with a retry delay, which clients of
 //! every version retry until their timeout.
 
@@ -134,7 +134,7 @@ impl Shard {
             Some(Progress::Gets(gets)) if gets.is_started() && refusal.fence.is_none() => {
                 self.items.reply_gets(&mut self.requests, caller, gets)
             }
-            // **Rule S11 (what waited).** Each write of the batch gets its own outcome.
+            // **Rule (waiting writes).** Each write of the batch gets its own outcome.
             Some(Progress::Writes(batch)) if batch.has_begun() || refusal.fence.is_none() => {
                 let (mark, request) = batch.cut_short(refusal.code).answer(caller);
                 self.wait(Wait::Chosen(mark), request);
@@ -192,7 +192,7 @@ impl Shard {
                 }
                 self.requests.connections.answer(caller, &BatchWriteReply { outcomes });
             }
-            // **Rule S1 (fence).** The client retries at the group that owns the key after the
+            // **Rule (fence).** The client retries at the group that owns the key after the
             // split.
             Then::Derived(derived) if self.groups.is_fenced(derived.group, &derived.key) => {
                 return self.requests.refuse(caller, &Refusal::at_fence(derived.group));

@@ -11,7 +11,7 @@
 //! the connection. Nodes and copies are reused, so a warm shard allocates nothing here.
 //! [`Waiting::can_queue`] enforces the limits.
 //!
-//! **Rule S11 (what waited).** Requests at a fence have separate limits, so they cannot crowd out
+//! **Rule (waiting writes).** Requests at a fence have separate limits, so they cannot crowd out
 //! other requests. A leader whose disk hangs keeps its fence for as long as the hang lasts, and
 //! serves the lower half meanwhile.
 

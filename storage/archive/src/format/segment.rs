@@ -57,12 +57,12 @@ impl Mark {
         Mark { position, time_micros, hash, open_micros: time_micros - record.closed_micros() }
     }
 
-    /// The writes of all later records take effect after this time (**Rule F12**).
+    /// The writes of all later records take effect after this time (**Rule (closed time)**).
     pub fn closed_micros(self) -> u64 {
         self.time_micros.saturating_sub(self.open_micros)
     }
 
-    /// Whether `record` is the next one: by position, hash chain and rising time (**Rule F6**).
+    /// Whether `record` is the next one: by position, hash chain and rising time (**Rule (rising timestamps)**).
     pub fn precedes(self, record: Record<'_>) -> bool {
         let before = Mark::before(record);
         (before.position, before.hash) == (self.position, self.hash)

@@ -2,7 +2,7 @@
 //!
 //! The scan does not trust the index. It takes a record only if it continues the hash chain, and a run is done only
 //! when the closed time of its records reaches the plan's time. Until then, a record after that time can still belong to
-//! a transaction that committed before it (**Rule F12**).
+//! a transaction that committed before it (**Rule (closed time)**).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

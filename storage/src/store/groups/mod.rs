@@ -439,7 +439,7 @@ impl Groups {
     }
 
     /// Whether a state that is to be replaced may be stopped now. After a split, the halves share a tree until
-    /// a checkpoint separates them, and only corrupt pages justify not waiting (**Rule S10**).
+    /// a checkpoint separates them, and only corrupt pages justify not waiting (**Rule (both or neither)**).
     #[must_use]
     pub fn may_stop(&self, group: GroupOrdinal) -> bool {
         let member = self.get(group).member.as_ref();

@@ -14,22 +14,22 @@
 //! ([`crate::tree::merge::Merge::reset_within`]). That writes new pages along one path, and leaves every other
 //! page to its half.
 //!
-//! **Rule S8 (every way past it).** A member creates the child's member whenever it passes the split entry: by
+//! **Rule (every path).** A member creates the child's member whenever it passes the split entry: by
 //! applying it ([`Store::choose`](crate::store::Store::choose)), by a snapshot of a later slot ([`SnapshotReceiver::describe_install`](crate::store::SnapshotReceiver::describe_install)), or
 //! by a log that begins later ([`Store::pass_splits`](crate::store::Store::pass_splits)). In the last two cases the child has no items. A member
 //! creates no child if the entry does not list it, or if the child already has a member here. The upper half is
 //! then an *orphan*, and its pages are freed.
 //!
-//! **Rule S6 (the birth proves the parent).** The child's birth record precedes its other records in the WAL,
+//! **Rule (child record).** The child's birth record precedes its other records in the WAL,
 //! and may use the reserve.
 //!
-//! **Rule S10 (both or neither).** Until a durable checkpoint has both halves, the parent is neither dropped
+//! **Rule (both or neither).** Until a durable checkpoint has both halves, the parent is neither dropped
 //! nor replaced by a snapshot. A crash restores the state before the split, and recovery applies the split
 //! again. If the parent's pages turn out corrupt meanwhile, so are the child's. All these members then transfer
 //! leadership and stop their states, and the children have no items here. Blocks that only they held are
 //! leaked, as are those of an orphan that cannot be separated.
 //!
-//! **Rule S5 (slots go on).** A checkpoint of the parent lets the slots up to a split be trimmed only where the
+//! **Rule (slot continuity).** A checkpoint of the parent lets the slots up to a split be trimmed only where the
 //! child has a durable root too ([`Groups::vouched_slot`]).
 
 use forebay_core::feed::rows::ITEMS_FIRST;
@@ -118,7 +118,7 @@ impl Groups {
         let state = self.get_mut(parent);
         let group = state.id;
         let member = state.member.as_deref_mut().expect(A_MEMBER);
-        // **Rule S2 (conditional entry).**
+        // **Rule (conditional entry).**
         let is_meant = member.restate(slot, split)
             && state.lineage.as_ref().is_none_or(|lineage| lineage.is_meant(split));
         if !is_meant {
@@ -265,8 +265,8 @@ impl Groups {
         children.filter(move |(slot, child)| !is_settled(*slot) && !has_root(*child))
     }
 
-    /// Two storage replicas have durable roots of what left the group at `slot`, wherever they are (**Rule S5**).
-    /// Nothing happens if the group has no member here.
+    /// Two storage replicas have durable roots of what left the group at `slot`, wherever they are
+    /// (**Rule (slot continuity)**). Nothing happens if the group has no member here.
     pub fn settle_split(&mut self, group: GroupId, slot: Slot) {
         let member = self.find(group).and_then(|group| {
             let state = self.get_mut(group);
@@ -276,7 +276,7 @@ impl Groups {
     }
 
     /// Whether this shard has that member of a child, or may still make it by passing the split that the child
-    /// began with (**Rule S8**).
+    /// began with (**Rule (every path)**).
     #[must_use]
     pub fn may_have_child(&self, child: GroupId, member: MemberId, origin: Origin) -> bool {
         if let Some(here) = self.find(child) {

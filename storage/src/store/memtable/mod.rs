@@ -184,7 +184,7 @@ impl Memtable {
         self.staged.for_each_row(handle, |row| {
             assert!(!row.in_flight, "an entry is proposed once");
             self.overlay.set_slot(row.staged, slot);
-            // **Rule F1.** Only applied entries are records.
+            // **Rule (applied records).** Only applied entries are records.
             row.in_flight = row.part != Part::Record
                 || planted::has(Flaw::ExportInFlight)
                 || planted::has(Flaw::DeliverInFlight);
@@ -275,7 +275,7 @@ impl Memtable {
         receiver: &mut SnapshotReceiver,
         reports: &mut Reports,
     ) -> Option<(Slot, Split, bool)> {
-        // A snapshot is about to replace the state, so a split must wait (**Rule S10**).
+        // A snapshot is about to replace the state, so a split must wait (**Rule (both or neither)**).
         let is_replaced = receiver.is_committing(group);
         let state = groups.get_mut(group);
         let member = state.member.as_deref_mut().expect(A_MEMBER);

@@ -19,7 +19,7 @@
 //! entry is corrupt.
 //!
 //! **Feeds.** Salvage may miss entries, and keeps some that were never chosen. So it takes only the item writes of
-//! compound entries, and deletes each feed's state, which ends its run (**Rule F14**).
+//! compound entries, and deletes each feed's state, which ends its run (**Rule (recovered runs)**).
 //!
 //! **Undo.** Salvage does not write to the WAL file. Its checkpoint uses no block that either superblock refers
 //! to, and replaces the older superblock. So restoring both superblocks undoes it, until the shard writes

@@ -40,7 +40,7 @@ impl SnapshotReceiver {
     ) {
         let Some(install) = self.install.as_deref() else { return };
         let (group, slot) = (install.group, install.head.slot);
-        // **Rule S10 (both or neither).** This checkpoint has the division, the next one the snapshot.
+        // **Rule (both or neither).** This checkpoint has the division, the next one the snapshot.
         let is_dividing = groups.is_splitting(group) && !planted::has(Flaw::DropHalf);
         if !matches!(install.stage, InstallPhase::Ready) || is_dividing {
             return;
@@ -74,7 +74,7 @@ impl SnapshotReceiver {
         (install.catalog, install.chosen) = (Some(catalog), chosen);
         install.stage = InstallPhase::Committing { adopted: 0, freed: 0 };
         let Some(lineage) = install.lineage.clone() else { return };
-        // **Rule S8 (every way past it).** In the same superblock as the snapshot.
+        // **Rule (every path).** In the same superblock as the snapshot.
         let children = groups.create_missed_children(group, &lineage, slot);
         for child in &children {
             let state = groups.get_mut(*child);

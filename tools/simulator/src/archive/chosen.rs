@@ -54,8 +54,8 @@ impl Chosen {
         }
     }
 
-    /// Each item in a slice of a base must be the last one chosen for its key (**Rule F4**). A restore would show a
-    /// stale one only until the key's next write.
+    /// Each item in a slice of a base must be the last one chosen for its key (**Rule (base copy)**). A restore would
+    /// show a stale one only until the key's next write.
     pub(super) fn check_copy(&self, id: GroupId, copy: Record<'_>) -> Result<(), String> {
         let Some(group) = self.groups.get(&id) else { return Ok(()) };
         let digests =

@@ -327,7 +327,7 @@ impl Archiving {
         Ok(restored)
     }
 
-    /// Checks the bases that pumps have read, and that no full disk keeps a cursor from moving (**Rule F10**).
+    /// Checks the bases that pumps have read, and that no full disk keeps a cursor from moving (**Rule (trim space)**).
     fn check_exchanges(&self) -> Result<(), String> {
         for exchange in std::mem::take(&mut self.shared.borrow_mut().exchanges) {
             match exchange {
@@ -345,7 +345,7 @@ impl Archiving {
         Ok(())
     }
 
-    /// Without a budget there is no gap, and only what has left the retention period expires (**Rule F13**).
+    /// Without a budget there is no gap, and only what has left the retention period expires (**Rule (retention)**).
     fn check_window(&mut self, timeline: &Timeline, now: u64) -> Result<(), String> {
         self.first_micros = self.first_micros.or(timeline.earliest_micros());
         let Some(first_micros) = self.first_micros.filter(|_| self.budget_bytes == UNLIMITED_BYTES)

@@ -343,7 +343,7 @@ impl Client {
             }
         };
         self.shared().note_answer(id, request, answer, is_calm);
-        // **Rule T9.** The writes are visible from the answer on.
+        // **Rule (complete commit).** The writes are visible from the answer on.
         let last = writes.last().filter(|_| answer == Answer::Committed && self.one_in(2));
         let reads = join_all(last.map(|write| self.get(write.key)));
         join(reads, self.round(&afterwards)).await;

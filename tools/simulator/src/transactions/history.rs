@@ -233,7 +233,7 @@ impl History {
         Ok(())
     }
 
-    /// **Rule T15.** No restore has a write without the one before it.
+    /// **Rule (commit time).** No restore has a write without the one before it.
     fn check_times(&self, key: usize, writes: &[(Id, Chosen)]) -> Result<(), String> {
         for ((_, earlier), (id, later)) in writes.iter().zip(writes.iter().skip(1)) {
             let times = earlier.effective_micros.zip(later.effective_micros);

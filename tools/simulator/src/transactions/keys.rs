@@ -15,7 +15,7 @@ use super::graph::Id;
 const PREFIX: &str = "transacted-";
 /// Accounts in the main table, whose restores must have their sum.
 pub(super) const ACCOUNTS: Range<usize> = 0..4;
-/// They always have the same one of two values, so their items repeat and name no writer (**Rule T14**).
+/// They always have the same one of two values, so their items repeat and name no writer (**Rule (validated reads)**).
 pub(super) const FLAGS: Range<usize> = 4..7;
 /// Accounts in both tables.
 pub(super) const SPREAD_ACCOUNTS: Range<usize> = 7..11;

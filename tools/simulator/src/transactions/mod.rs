@@ -10,10 +10,10 @@
 //! random, and the second table and the table of homes split. These faults come on top of the run's plan.
 //!
 //! Receipts expire within a run. In every fourth run they expire within seconds, and for a while some transactions lose
-//! all their Commits (**Rule T9**). Clients never use a token again in those runs.
+//! all their Commits (**Rule (complete commit)**). Clients never use a token again in those runs.
 //!
 //! In another fourth, no client claims its token, as in earlier releases. In the remaining runs, some tokens are used
-//! for two different transactions (**Rule T16**), and the retries of others mix both kinds of coordinator.
+//! for two different transactions (**Rule (token claims)**), and the retries of others mix both kinds of coordinator.
 
 mod client;
 mod connection;

@@ -72,7 +72,7 @@ impl Round {
         *slot = Some(response);
         let is_complete = self.steps.iter().all(|(_, response)| response.is_some());
         if is_complete && !self.plain.is_empty() {
-            // Their leaders have not even decoded these steps, so this repeats none (**Rule T4**).
+            // Their leaders have not even decoded these steps, so this repeats none (**Rule (send once)**).
             (self.sent, self.unsent) = std::mem::take(&mut self.plain).into_iter().unzip();
             self.sent.iter().for_each(|step| self.steps[*step].1 = None);
             return None;

@@ -225,7 +225,7 @@ impl Pump {
         let stored: Result<u64, Failure> = stored.await;
         self.with_table(id, |table| {
             table.is_store_failing = stored.is_err();
-            // Rule F5: only a verified upload lets the cursor move.
+            // Rule (cursors): only a verified upload lets the cursor move.
             if stored.is_err() && !planted::has(Flaw::AdvanceBeforeUpload) {
                 return;
             }

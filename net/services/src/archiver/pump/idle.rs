@@ -154,7 +154,8 @@ impl Pump {
         Ok(())
     }
 
-    /// **Rule F6.** The time that the table's ticks must pass: a heartbeat's, if the clocks have fallen since.
+    /// **Rule (rising timestamps).** The time that the table's ticks must pass: a heartbeat's, if the clocks have
+    /// fallen since.
     pub(super) async fn vouched_micros(&self, table: u64) -> Result<u64, Failure> {
         if self.state.borrow().pulse.ahead.is_none() {
             let now_micros = self.archive.runtime.now_micros();

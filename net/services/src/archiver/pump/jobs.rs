@@ -172,7 +172,8 @@ impl Pump {
         Ok(())
     }
 
-    /// **Rule F5.** One other storage replica, if there is any, confirms the last uploaded hash, and none contradicts it.
+    /// **Rule (cursors).** One other storage replica, if there is any, confirms the last uploaded hash, and none
+    /// contradicts it.
     async fn advance(&self, id: PartitionId) -> Result<(), Failure> {
         let candidate = self.with_partition(id, |partition| {
             let (state, delivery) = (&partition.feed.as_ref()?.state, &mut partition.delivery);

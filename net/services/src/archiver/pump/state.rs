@@ -138,7 +138,7 @@ impl Partition {
         self.delivered_position() < self.feed.as_ref().map_or(0, target)
     }
 
-    /// Asks for another tick if the last one is uploaded, and met a lock from before `micros` (**Rule F12**).
+    /// Asks for another tick if the last one is uploaded, and met a lock from before `micros` (**Rule (closed time)**).
     pub(super) fn tick_until_closed(&mut self, micros: u64) {
         let control = self.delivery.uploaded.as_ref().and_then(|it| it.control.as_ref());
         let is_open =

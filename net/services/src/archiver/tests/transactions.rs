@@ -1,4 +1,4 @@
-//! **Rule F12.** A transaction is whole or absent at every restorable time.
+//! **Rule (closed time).** A transaction is whole or absent at every restorable time.
 
 use forebay_core::feed::StopReason;
 use futures_util::future::join;

@@ -1,4 +1,4 @@
-//! Two regions change the table's definition, concurrently and in response to each other (**Rule Definition**).
+//! Two regions change the table's definition, concurrently and in response to each other (**Rule (definition)**).
 //!
 //! Every region that stays must end with the last acknowledged change of each part.
 

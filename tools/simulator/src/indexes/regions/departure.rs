@@ -1,4 +1,5 @@
-//! Removes a healthy region while it lags, or the table's home while the others are being filled (**Rule Drain**).
+//! Removes a healthy region while it lags, or the table's home while the others are being filled
+//! (**Rule (region drain)**).
 //!
 //! A client of that region writes each key once. Its *ledger* has the writes that were acknowledged while the table
 //! was still described as a replica. The other regions must end with all of them. No write may be acknowledged

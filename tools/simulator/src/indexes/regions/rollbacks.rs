@@ -1,4 +1,4 @@
-//! Regions are cloned, put back from copies, and recovered (**Rules Resync and Clone**).
+//! Regions are cloned, put back from copies, and recovered (**Rule (resync)**, **Rule (clone)**).
 //!
 //! ```text
 //!   copy ─► writes, also in a clone ─► check ─► last writes ─► put back or recovered ─► writes ─► check
