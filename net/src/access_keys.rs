@@ -23,14 +23,22 @@ const CONCURRENT_NANOS: u64 = Nanos::PER_SECOND;
 #[derive(Debug, Default)]
 pub(crate) struct KeyCache {
     copy: Option<Copy>,
+    /// It needs no copy, because a MemDS server that starts under a leader without the cluster key gets none.
+    remaining: Option<Remaining>,
+}
+
+/// See [`KeyList::remaining`].
+#[derive(Debug)]
+struct Remaining {
+    revision: u64,
+    ids: BTreeSet<String>,
+    asked_at: Nanos,
 }
 
 #[derive(Debug)]
 struct Copy {
     revision: u64,
     keys: Vec<AccessKey>,
-    /// See [`KeyList::remaining`].
-    remaining: Option<(u64, BTreeSet<String>)>,
     drives_encrypted: bool,
     /// The copy had this age at that time. A clock that has just started cannot name an earlier moment.
     age: (u64, Nanos),
@@ -59,47 +67,65 @@ impl KeyCache {
     ) -> Option<&[AccessKey]> {
         let age_nanos =
             list.age_millis.saturating_mul(Nanos::PER_MILLI).saturating_add(now.since(asked_at));
-        if let Some(own_age_nanos) = self.age_nanos(now)
-            && let Some(copy) = &mut self.copy
+        // A later confirmation outdates the ids, even a recreated cluster's with a lower revision.
+        self.remaining
+            .take_if(|it| now.since(it.asked_at).saturating_sub(age_nanos) > CONCURRENT_NANOS);
+        if let Some((revision, ids)) = list.remaining.take()
+            && self.remaining.as_ref().is_none_or(|known| known.revision <= revision)
         {
-            let is_newer = match age_nanos.abs_diff(own_age_nanos) > CONCURRENT_NANOS {
-                true => age_nanos < own_age_nanos,
-                false => list.revision > copy.revision,
-            };
-            if list.revision == copy.revision {
-                copy.age = (age_nanos.min(own_age_nanos), now);
-                list.keys = None;
-            } else if !is_newer {
-                return None;
-            }
-            // A lower revision is a recreated cluster's.
-            let known = copy.remaining.take().filter(|_| list.revision >= copy.revision);
-            list.remaining = list.remaining.max(known);
+            self.remaining = Some(Remaining { revision, ids, asked_at });
         }
-        let KeyList { revision, keys, remaining, drives_encrypted, .. } = list;
-        let is_replaced = keys.is_some();
-        if let Some(keys) = keys {
-            let age = (age_nanos, now);
-            self.copy = Some(Copy { revision, keys, remaining: None, drives_encrypted, age });
-        }
+        let is_replaced = self.replace(list, age_nanos, now);
         let copy = self.copy.as_mut()?;
         let count = copy.keys.len();
-        copy.remaining = remaining.filter(|(revision, _)| *revision > copy.revision);
-        if let Some((_, ids)) = &copy.remaining {
-            copy.keys.retain(|key| ids.contains(&key.info.id));
+        self.remaining.take_if(|it| it.revision <= copy.revision);
+        if let Some(remaining) = &self.remaining {
+            copy.keys.retain(|key| remaining.ids.contains(&key.info.id));
         }
         (is_replaced || copy.keys.len() < count).then_some(&copy.keys[..])
     }
 
-    /// The response to a router that has `revision`; None before the first list.
+    /// Confirms the copy, or replaces it with a newer list and returns true.
+    fn replace(&mut self, list: KeyList, age_nanos: u64, now: Nanos) -> bool {
+        if let Some(own_age_nanos) = self.age_nanos(now)
+            && let Some(copy) = &mut self.copy
+        {
+            if list.revision == copy.revision {
+                copy.age = (age_nanos.min(own_age_nanos), now);
+                return false;
+            }
+            let is_newer = match age_nanos.abs_diff(own_age_nanos) > CONCURRENT_NANOS {
+                true => age_nanos < own_age_nanos,
+                false => list.revision > copy.revision,
+            };
+            if !is_newer {
+                return false;
+            }
+        }
+        let KeyList { revision, keys: Some(keys), drives_encrypted, .. } = list else {
+            return false;
+        };
+        self.copy = Some(Copy { revision, keys, drives_encrypted, age: (age_nanos, now) });
+        true
+    }
+
+    /// The response to a router that has `revision`; None before the leader's first response.
     pub(crate) fn list(&self, revision: Option<u64>, now: Nanos) -> Option<KeyList> {
-        let (copy, age_nanos) = self.copy.as_ref().zip(self.age_nanos(now))?;
-        let age_millis = age_nanos.div_ceil(Nanos::PER_MILLI);
+        let (list, age_nanos) = match self.copy.as_ref().zip(self.age_nanos(now)) {
+            Some((copy, age)) => (KeyList::since(revision, copy.revision, &copy.keys), age),
+            None => {
+                let known = self.remaining.as_ref()?;
+                (
+                    KeyList::since(Some(known.revision), known.revision, &[]),
+                    now.since(known.asked_at),
+                )
+            }
+        };
         Some(KeyList {
-            age_millis,
-            remaining: copy.remaining.clone(),
-            drives_encrypted: copy.drives_encrypted,
-            ..KeyList::since(revision, copy.revision, &copy.keys)
+            age_millis: age_nanos.div_ceil(Nanos::PER_MILLI),
+            remaining: self.remaining.as_ref().map(|it| (it.revision, it.ids.clone())),
+            drives_encrypted: self.drives_encrypted(),
+            ..list
         })
     }
 }
@@ -141,6 +167,25 @@ mod tests {
         let lagging = KeyList::since(Some(6), 7, &keys);
         assert_eq!(router.update(lagging, now, now), Some(&keys[1..]));
         assert_eq!(publish(KeyList::since(Some(6), 9, &keys), &mut router).unwrap(), keys);
+    }
+
+    #[test]
+    fn such_a_revocation_passes_through_a_restarted_or_lagging_server() {
+        let keys =
+            [1, 2].map(|it: u8| AccessKey::generate(it.to_string(), Default::default(), 0, || it));
+        let (now, later) = (Nanos(0), Nanos(9 * Nanos::PER_SECOND));
+        for cached in [None, Some(6)] {
+            let (mut memds, mut router) = (KeyCache::default(), KeyCache::default());
+            router.update(KeyList::since(None, 7, &keys), now, now);
+            if let Some(revision) = cached {
+                memds.update(KeyList::since(None, revision, &keys), now, now);
+            }
+            memds.update(KeyList::without_secrets(cached, 8, &keys[1..]), now, now);
+            let list = memds.list(Some(7), now).unwrap();
+            assert_eq!(router.update(list, now, now), Some(&keys[1..]), "{cached:?}");
+            let recreated = KeyList::since(None, 2, &keys);
+            assert_eq!(memds.update(recreated, later, later), Some(&keys[..]));
+        }
     }
 
     #[test]

@@ -5,8 +5,7 @@
 //!
 //! [`Kind::Admin`]: forebay_core::message::Kind::Admin
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use forebay_core::admission::Capacity;

@@ -11,7 +11,9 @@ use forebay_core::transaction::HOME_TABLE;
 use forebay_dynamodb::auth::Rights;
 use forebay_net::audit::{AuditCommand, Log, Sender};
 use forebay_net::frame::{self, FrameSerializer, SendBuf};
-use forebay_net::replication::{AdminAnswer, AdminCommand, KeyCommand, RegionCommand};
+use forebay_net::replication::{
+    AdminAnswer, AdminCommand, ArchiveCommand, KeyCommand, RegionCommand, RestoreCommand,
+};
 use forebay_net::rights::{self, Limit, RightsCommand, TAGGED};
 
 use crate::requests::{absent, add, batch, bytes, delete, get, key, put, query, scan, update};
@@ -205,6 +207,11 @@ fn control_rows(table: u64) -> Vec<Row> {
         row("NO", &ChangeRequest::Partition(1, PartitionRequest::Check(String::new()))),
         command("NOG", AdminCommand::Describe),
         command("NO", AdminCommand::Jobs),
+        command("NO", AdminCommand::Restore(Box::new(RestoreCommand::List))),
+        command(
+            "NO",
+            AdminCommand::Archive(Box::new(ArchiveCommand::AwaitDeletion { known: Vec::new() })),
+        ),
         command("NO", AdminCommand::Keys(KeyCommand::List)),
         command("N", AdminCommand::Keys(KeyCommand::Fetch { revision: None })),
         command("N", AdminCommand::Regions(Box::new(RegionCommand::Fetch))),

@@ -31,6 +31,10 @@ pub(super) async fn keep(target: &Target, archive: Archive, report: &Report) {
                 stored = result.is_ok().then(|| (revision, Instant::now()));
                 result.err().map(|error| error.to_string())
             }
+            Ok(AdminAnswer::Keys(KeyList { remaining: Some(_), .. })) => Some(
+                "the system group's leader lacks their cluster key; see `forebay admin encryption`"
+                    .to_owned(),
+            ),
             Ok(AdminAnswer::Refused(reason)) => Some(reason),
             Ok(_) => None,
             Err(error) => Some(error.message),
