@@ -1,33 +1,17 @@
 //! Backups: a table's definition and items at one time, independent of all other objects and kept until deleted.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
 use crate::definition::ArchivedTable;
 use crate::error::Error;
-use crate::layout::{ClusterId, TableKey};
+use crate::layout::ClusterId;
 use crate::replay::{Replay, Source};
-use crate::requests::Request;
-use crate::runtime::micros;
 use crate::snapshot::{Snapshot, Totals};
 use crate::timeline::Timeline;
 
 const BEGUN: &str = "begun";
 const COMPLETE: &str = "complete";
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The least time between two marks for one backup.
-const MARK_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The result of asking a table's partitions for marks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Marked {
-    /// The state at this time has every write that was acknowledged before.
-    At(u64),
-    /// The table is gone.
-    Deleted,
-}
 
 /// A backup, complete or not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,7 +76,7 @@ fn check_id(id: &str) -> Result<(), Error> {
 }
 
 impl Archive {
-    /// Records a backup as incomplete, at once. [`Archive::finish_backup`] does the work.
+    /// Records a backup as incomplete, at once. [`Archive::write_backup`] completes it.
     pub async fn begin_backup(
         &self,
         table: ArchivedTable,
@@ -108,24 +92,15 @@ impl Archive {
         Ok(backup)
     }
 
-    /// Waits up to `patience` for the archive to reach a marked time, then writes the items. If the table has opted
-    /// out, the pumps archive it meanwhile. After an error, call this again or delete the backup.
-    pub async fn finish_backup(
+    /// Writes the items of a marked time, and then the manifest. After an error, call this again or delete the backup.
+    pub async fn write_backup(
         &self,
         backup: &Backup,
-        patience: Duration,
-        mark: impl AsyncFn() -> Result<Marked, Error>,
+        timeline: &Timeline,
+        time_micros: u64,
     ) -> Result<Backup, Error> {
         let (table, id) = (backup.table.key, &backup.id);
-        let until_micros = self.runtime.now_micros().saturating_add(micros(patience));
-        let request =
-            Request::Temporary { table: table.id, until_micros, author: self.runtime.random() };
-        self.put(&request.path(table.cluster), &[]).await?;
-        let restorable = self.wait_for_marks(backup, patience, mark).await;
-        // If this fails, the request expires.
-        let _ = self.delete(&request.path(table.cluster)).await;
-        let (timeline, time_micros) = restorable?;
-        let source = Source::scan(self, &timeline, time_micros).await?;
+        let source = Source::scan(self, timeline, time_micros).await?;
         let mut items = source.items(&[]).await?;
         let snapshot = source.write_chunks(&mut items, &chunks_folder(table.cluster, id)).await?;
         let contents = Some(Snapshot { anchors: Vec::new(), ..snapshot });
@@ -137,97 +112,6 @@ impl Archive {
             return Err(Error::UnknownBackup(id.clone()));
         }
         Ok(complete)
-    }
-
-    /// **Rule (completeness).** Waits until a marked time is restorable. The first one never is if it precedes a base
-    /// or lies in a gap.
-    async fn wait_for_marks(
-        &self,
-        backup: &Backup,
-        patience: Duration,
-        mark: impl AsyncFn() -> Result<Marked, Error>,
-    ) -> Result<(Timeline, u64), Error> {
-        let (table, deadline) = (backup.table.key, self.runtime.elapsed().saturating_add(patience));
-        let (mut marks, mut mark_at) = (Vec::from_iter(backup.marked_micros), Duration::ZERO);
-        let mut index = self.stored_index(table).await?;
-        loop {
-            let mut obstacle = match self.logged_timeline(table, &mut index).await {
-                Ok(timeline) => {
-                    match marks.iter().find(|it| timeline.first_from(**it) == Some(**it)) {
-                        Some(time_micros) => return Ok((timeline, *time_micros)),
-                        None => marks.last().and_then(|it| timeline.check(*it).err()),
-                    }
-                }
-                Err(error) if error.is_transient() => Some(error),
-                Err(error) => return Err(error),
-            };
-            let is_coming = obstacle.as_ref().is_some_and(Error::is_transient);
-            if !is_coming && self.runtime.elapsed() >= mark_at {
-                match (mark().await, marks.first()) {
-                    (Ok(Marked::At(time_micros)), _) => marks.push(time_micros),
-                    // Any later time has the marked writes too.
-                    (Ok(Marked::Deleted), Some(first)) => {
-                        return self.wait_marked(table, *first, patience).await;
-                    }
-                    (Ok(Marked::Deleted), None) => {
-                        return Err(Error::Behind("the table was deleted too soon".into()));
-                    }
-                    (Err(error), _) => obstacle = Some(error),
-                }
-                mark_at = self.runtime.elapsed() + MARK_INTERVAL;
-            }
-            if let Some(error) = obstacle.filter(|_| self.runtime.elapsed() >= deadline) {
-                return Err(error);
-            }
-            self.runtime.sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Waits up to `patience` until `from_micros` or a later time is restorable, and returns the first such time.
-    pub async fn wait_restorable(
-        &self,
-        table: TableKey,
-        from_micros: u64,
-        patience: Duration,
-    ) -> Result<(Timeline, u64), Error> {
-        self.wait_until(table, from_micros, patience, false).await
-    }
-
-    /// The same for a marked time, which only records can prove (**Rule (completeness)**).
-    pub async fn wait_marked(
-        &self,
-        table: TableKey,
-        from_micros: u64,
-        patience: Duration,
-    ) -> Result<(Timeline, u64), Error> {
-        self.wait_until(table, from_micros, patience, true).await
-    }
-
-    async fn wait_until(
-        &self,
-        table: TableKey,
-        from_micros: u64,
-        patience: Duration,
-        is_marked: bool,
-    ) -> Result<(Timeline, u64), Error> {
-        let deadline = self.runtime.elapsed().saturating_add(patience);
-        let mut index = self.stored_index(table).await?;
-        let timeline = loop {
-            let is_last = self.runtime.elapsed() >= deadline;
-            let read = match is_marked {
-                true => self.logged_timeline(table, &mut index).await,
-                false => self.refreshed_timeline(table, &mut index).await,
-            };
-            match read {
-                Ok(timeline) if !is_last && timeline.latest_micros() < Some(from_micros) => {}
-                Err(error) if !is_last && error.is_transient() => {}
-                result => break result?,
-            }
-            self.runtime.sleep(POLL_INTERVAL).await;
-        };
-        let time_micros = timeline.first_from(from_micros).unwrap_or(from_micros);
-        timeline.check(time_micros)?;
-        Ok((timeline, time_micros))
     }
 
     /// The backups of one cluster or of all, oldest first. A backup without an intact manifest is logged and left out.
@@ -287,7 +171,7 @@ impl Archive {
     }
 
     /// Deletes the chunks that an interrupted [`Archive::delete_backup`] has left.
-    pub(crate) async fn delete_orphaned_backups(&self, cluster: ClusterId) -> Result<(), Error> {
+    pub async fn delete_orphaned_backups(&self, cluster: ClusterId) -> Result<(), Error> {
         // Listed first, because a backup is recorded before its first chunk.
         let folders = self.list(&format!("{cluster}/backup-chunks")).await?;
         let ids = self.backup_ids(cluster).await?;

@@ -126,7 +126,7 @@ impl Archive {
     }
 
     /// Deletes the heartbeats of a folder that has no tables left.
-    pub(crate) async fn clear_heartbeats(&self, cluster: ClusterId) -> Result<(), Error> {
+    pub async fn clear_heartbeats(&self, cluster: ClusterId) -> Result<(), Error> {
         self.clear(&folder(cluster)).await
     }
 }

@@ -21,8 +21,9 @@ use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
 use crate::run::Run;
 use crate::snapshot::Snapshot;
 
+/// A summary of a table's segments and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Index {
+pub struct Index {
     /// By id.
     pub(crate) runs: Vec<Run>,
     /// By time.

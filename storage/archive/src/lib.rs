@@ -10,11 +10,10 @@
 //! | to | use |
 //! |---|---|
 //! | open an archive | [`Bucket`] or [`MemoryObjects`], then [`Archive::new`] and [`Archive::with_keys`] |
-//! | archive a node's partitions | `forebay_services::archiver` |
+//! | archive partitions, make backups, verify and expire | `forebay_services::archiver` |
 //! | find a table and its restorable times | [`Archive::tables`], [`Archive::timeline`], [`Archive::status`] |
 //! | read a table as it was | [`Archive::replay`], [`Archive::replay_backup`] |
-//! | make a backup | [`Archive::begin_backup`], then [`Archive::finish_backup`] |
-//! | verify, take snapshots and expire | [`Archive::verify`], [`Archive::expire`] |
+//! | compare a replay with the partitions' digests | [`Archive::reference`] |
 //!
 //! Only [`Bucket`] does I/O. Everything else reaches the world through [`Objects`] and [`Runtime`], and
 //! iterates in a fixed order, so the simulator runs the same code as a node. Futures are not `Send`. Replay sorts on the
@@ -31,6 +30,7 @@ mod backup;
 mod claims;
 mod definition;
 mod error;
+mod expiry;
 mod findings;
 pub mod format;
 mod heartbeat;
@@ -38,9 +38,9 @@ mod index;
 mod jobs;
 pub mod layout;
 mod objects;
+mod reference;
 mod replay;
 mod requests;
-mod retention;
 mod run;
 mod runtime;
 mod skipped;
@@ -50,19 +50,20 @@ mod table_list;
 #[cfg(test)]
 mod tests;
 mod timeline;
-mod upkeep;
-mod verify;
+mod view;
 
 pub use archive::{Archive, Guard, Limits, Meter};
-pub use backup::{Backup, Marked};
+pub use backup::Backup;
 pub use definition::{ArchivedTable, Definition};
 pub use error::Error;
 pub use findings::Mismatch;
 pub use format::{Batch, Heartbeat, Heartbeats, Idle, Keys};
 pub use futures_util::future::LocalBoxFuture;
+pub use index::Index;
 pub use jobs::JobRecords;
 pub use layout::{ClusterId, TableKey};
 pub use objects::{Bucket, Entry, Location, MemoryObjects, ObjectError, Objects, RenewableKey};
+pub use reference::{Reference, Unsnapshotted, Verification};
 pub use replay::{Items, Replay};
 pub use requests::Request;
 pub use run::GapCause;
@@ -71,5 +72,4 @@ pub use snapshot::Totals;
 pub use status::TableStatus;
 pub use table_list::TableList;
 pub use timeline::{Gap, Timeline, Window};
-pub use upkeep::TableView;
-pub use verify::{SnapshotPolicy, Verification, VerifyOptions};
+pub use view::TableView;

@@ -7,8 +7,8 @@ use crate::definition::ArchivedTable;
 use crate::error::Error;
 use crate::findings::Mismatch;
 use crate::layout::TableKey;
+use crate::reference::Verification;
 use crate::timeline::{Gap, Timeline, Window};
-use crate::verify::Verification;
 
 /// See the module's docs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -74,7 +74,8 @@ pub(crate) struct Plan<'a> {
 /// What the archive held of a table when [`Archive::timeline`] read it.
 #[derive(Clone, Debug)]
 pub struct Timeline {
-    pub(crate) table: TableKey,
+    /// The table.
+    pub table: TableKey,
     /// With the findings applied.
     pub(crate) index: Index,
     pub(crate) findings: Vec<Finding>,
@@ -91,14 +92,16 @@ impl Archive {
         self.refreshed_timeline(table, &mut index).await
     }
 
-    pub(crate) async fn stored_index(&self, table: TableKey) -> Result<Index, Error> {
+    /// The newest intact index, or else an empty one.
+    pub async fn stored_index(&self, table: TableKey) -> Result<Index, Error> {
         match self.newest(&table.folder(Folder::Indexes)).await {
             Err(Error::Corrupt { .. } | Error::Missing { .. }) => Ok(Index::default()),
             index => Ok(index?.unwrap_or_default()),
         }
     }
 
-    pub(crate) async fn refreshed_timeline(
+    /// [`Archive::timeline`] for a caller that polls: it downloads only the segments that `index` lacks.
+    pub async fn refreshed_timeline(
         &self,
         table: TableKey,
         index: &mut Index,
@@ -109,7 +112,7 @@ impl Archive {
     }
 
     /// The times that records alone prove.
-    pub(crate) async fn logged_timeline(
+    pub async fn logged_timeline(
         &self,
         table: TableKey,
         index: &mut Index,
@@ -210,7 +213,7 @@ impl Timeline {
     }
 
     /// The first restorable time from `from_micros` on.
-    pub(crate) fn first_from(&self, from_micros: u64) -> Option<u64> {
+    pub fn first_from(&self, from_micros: u64) -> Option<u64> {
         let window = self.windows.iter().find(|window| window.until_micros >= from_micros);
         window.map(|window| window.from_micros.max(from_micros))
     }
@@ -286,7 +289,7 @@ impl Timeline {
     }
 
     /// The runs that may still grow, but whose new records no route will ever reach.
-    pub(crate) fn broken_runs(&self) -> Vec<RunId> {
+    pub fn broken_runs(&self) -> Vec<RunId> {
         let is_broken = |run: &&Run| {
             let anchor = self.index.snapshots.last().and_then(|it| it.anchor(run.id));
             let start = anchor.map(|anchor| anchor.mark).or(self.begin_of(run));

@@ -9,7 +9,7 @@ use forebay_core::archive::ArchiveCommand;
 use forebay_core::ids::TableId;
 use futures_util::future::{Either, select};
 
-use super::{Pump, PumpOptions, Shards, mark};
+use super::{Pump, PumpOptions, Shards, mark, wait_marked};
 
 /// For each step. The nodes' own pumps go on between attempts.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ pub async fn flush_deleted(
     let prove = async {
         let time_micros = mark(cluster, &*archive.runtime, table, PATIENCE).await?;
         let _ = pump.flush(only_table, FLUSH_PATIENCE).await;
-        archive.wait_marked(key, time_micros, PATIENCE).await.map(drop)
+        wait_marked(archive, key, time_micros, PATIENCE).await.map(drop)
     };
     // The system group does not know that internal tables are left out.
     let is_left_out = async {

@@ -13,10 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use forebay_archive::{Archive, ArchivedTable, Backup, Error, Marked, Runtime, timeout};
+use forebay_archive::{Error, Runtime, timeout};
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::feed::Records;
-use forebay_core::ids::TableId;
 use forebay_core::message::{
     FeedCommand, FeedReply, FeedRequest, PartitionFeed, SurveyScope, survey_feeds,
 };
@@ -28,53 +27,12 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, FuturesUnordered};
 
 use super::Shards;
-use super::time::{ClusterTime, REQUEST_TIMEOUT};
+use super::time::REQUEST_TIMEOUT;
 use crate::ClusterError;
 
 /// Ticks in flight to one shard.
 pub(super) const TICKS_MAX: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long the request for a backup waits for its marks. It outlasts an election.
-const BEGIN_PATIENCE: Duration = Duration::from_secs(4);
-/// How long each later attempt waits.
-const MARK_PATIENCE: Duration = Duration::from_secs(15);
-
-/// Records a backup of the table as it is now. If its partitions can log marks at once, the backup has no write that
-/// begins after this call.
-pub async fn begin_backup(
-    archive: &Archive,
-    cluster: &Shards,
-    table: ArchivedTable,
-    name: &str,
-) -> Result<Backup, Error> {
-    let mut archive = archive.clone();
-    ClusterTime::install(&mut archive).synchronize(cluster).await?;
-    let marked_micros = match table.definition.settings.is_archived() {
-        true => mark(cluster, &*archive.runtime, table.key.id, BEGIN_PATIENCE).await.ok(),
-        false => None,
-    };
-    archive.begin_backup(table, name, marked_micros).await
-}
-
-/// Does the work of [`Archive::finish_backup`], with the marks that it needs.
-pub async fn finish_backup(
-    archive: &Archive,
-    cluster: &Shards,
-    backup: &Backup,
-    patience: Duration,
-) -> Result<Backup, Error> {
-    let (mut archive, id) = (archive.clone(), backup.table.key.id);
-    let time = ClusterTime::install(&mut archive);
-    time.synchronize(cluster).await?;
-    let mark_again = async || {
-        let lookup = cluster.table(backup.table.name(), TableId(id));
-        match timeout(&*time, REQUEST_TIMEOUT, lookup).await {
-            Some(Ok(None)) => Ok(Marked::Deleted),
-            _ => mark(cluster, &*time, id, MARK_PATIENCE.min(patience)).await.map(Marked::At),
-        }
-    };
-    archive.finish_backup(backup, patience, mark_again).await
-}
 
 /// Returns a time, in whole milliseconds, whose state has every write that was acknowledged before this call, and none
 /// that begins after it. `cluster` must name the shards of all nodes.

@@ -1,4 +1,4 @@
-//! The *archiver*: the work on the [archive](forebay_archive) that needs a live cluster.
+//! The *archiver*: fills, verifies and expires the [archive](forebay_archive).
 //!
 //! | module | job |
 //! |---|---|
@@ -8,27 +8,36 @@
 //! | `table_list` | stores which tables the cluster has, before their records |
 //! | `deleted` | archives a deleted table's last writes |
 //! | `maintenance` | on the system leader's node: indexes, verification, snapshots and retention; all nodes share the large verifications |
+//! | `verification`, `retention` | those steps for one table |
+//! | `backups`, `wait` | makes a backup; waits until a time is restorable |
 //! | `marks` | proves that a time is after all acknowledged writes, for backups |
 //! | `time`, `ahead` | the cluster's time; tables whose timestamps are ahead of it |
 //!
 //! A replay sorts on the calling thread, so a node runs [`Maintenance`] on another thread than its [`Pump`].
 
 mod ahead;
+mod backups;
 mod claims;
 mod cluster;
 mod deleted;
 mod maintenance;
 mod marks;
 mod pump;
+mod retention;
 mod table_list;
 #[cfg(test)]
 pub(crate) mod tests;
 mod time;
+mod verification;
+mod wait;
 
+pub use backups::{begin_backup, finish_backup};
 pub use claims::claiming;
 pub(crate) use cluster::Admin;
 pub use cluster::Shards;
 pub use deleted::flush_deleted;
 pub use maintenance::{Maintenance, MaintenanceOptions, VerificationTask, Verifier};
-pub use marks::{backlog, begin_backup, describe_backlog, finish_backup, mark};
+pub use marks::{backlog, describe_backlog, mark};
 pub use pump::{Pump, PumpOptions, PumpStats, TableStats};
+pub use verification::{SnapshotPolicy, VerifyOptions, verify};
+pub use wait::{wait_marked, wait_restorable};

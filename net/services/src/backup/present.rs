@@ -5,7 +5,7 @@ use std::time::Duration;
 use forebay_archive::{Archive, ArchivedTable};
 
 use super::{Catalog, Found, Result, Source, of_archive, time};
-use crate::archiver::{backlog, describe_backlog, mark};
+use crate::archiver::{backlog, describe_backlog, mark, wait_marked};
 
 /// **Rule (completeness).** What is said of a backup without marks, instead of "verified".
 pub const UNMARKED: &str = "an older release cut the backup by its clock, so it lacks earlier writes if any node's clock \
@@ -29,7 +29,7 @@ impl Catalog {
     pub async fn find_present(&self, table: ArchivedTable, patience: Duration) -> Result<Found> {
         let (cluster, id) = self.own.as_ref().expect("the table is live");
         let marked = mark(&cluster.shards(*id), cluster.runtime(), table.key.id, patience).await;
-        let reached = self.archive.wait_marked(table.key, marked.map_err(of_archive)?, patience);
+        let reached = wait_marked(&self.archive, table.key, marked.map_err(of_archive)?, patience);
         let (timeline, time_micros) = reached.await.map_err(of_archive)?;
         let source =
             Source { name: table.name().to_owned(), key: table.key, time_micros, backup: None };

@@ -42,8 +42,6 @@ fn sections_and_batches_have_their_golden_bytes() {
 #[test]
 fn an_archive_of_version_1_opens() {
     const TABLE: TableKey = TableKey { cluster: ClusterId([0xc1; 16]), id: 42 };
-    const EVERYTHING: VerifyOptions =
-        VerifyOptions { reads_everything: true, stores_result: true, snapshots: None };
     let record = TableRecord {
         id: TableId(TABLE.id),
         name: "orders".into(),
@@ -66,7 +64,10 @@ fn an_archive_of_version_1_opens() {
         assert_eq!(*table, ArchivedTable::new(TABLE.cluster, definition));
         assert_eq!(archive.stored_index(TABLE).await.unwrap().runs.len(), 3);
         let stored = archive.status(table).await.unwrap().verification.unwrap();
-        let verification = archive.verify(TABLE, EVERYTHING).await.unwrap();
+        let mut reference = archive.reference(TABLE, true).await.unwrap();
+        reference.read_everything().await.unwrap();
+        reference.rebuild(&|_| false).await.unwrap();
+        let (verification, _) = reference.finish();
         assert!(verification.is_ok() && verification.compared_partitions == 3, "{verification:?}");
         assert_eq!(verification.totals, stored.totals);
         assert_eq!(archive.backups(None).await.unwrap()[0].totals(), Some(stored.totals));

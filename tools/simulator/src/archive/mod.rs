@@ -26,8 +26,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, Batch, ClusterId, Definition, Limits, LocalBoxFuture, MemoryObjects, Replay,
-    SnapshotPolicy, TableKey, Timeline, VerifyOptions,
+    Archive, Batch, ClusterId, Definition, Limits, LocalBoxFuture, MemoryObjects, Replay, TableKey,
+    Timeline,
 };
 use forebay_core::feed::{Event, Records};
 use forebay_core::ids::{GroupId, ShardId};
@@ -35,7 +35,10 @@ use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest};
 use forebay_core::table::{TableDescription, TableSettings};
 use forebay_core::time::Nanos;
 use forebay_net::machine::Machine;
-use forebay_services::archiver::{Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards};
+use forebay_services::archiver::{
+    Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, SnapshotPolicy, VerifyOptions,
+    verify,
+};
 use forebay_services::{CallError, Reply, Request, Transport};
 use forebay_storage::sim_disk::SimRandom;
 
@@ -448,7 +451,7 @@ impl World {
         if archiving.is_finished {
             let options = VerifyOptions { reads_everything: true, ..VerifyOptions::default() };
             let verified =
-                finish(archive.verify(key, options)).map_err(|error| error.to_string())?;
+                finish(verify(&archive, key, options)).map_err(|error| error.to_string())?;
             self.stats.references_compared += verified.compared_partitions;
             (mismatches, problems) = (verified.mismatches, verified.problems);
         }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use forebay_archive::{Archive, Verification, VerifyOptions};
+use forebay_archive::{Archive, Verification};
 use forebay_core::calendar::utc;
 use forebay_core::size::ByteSize;
-use forebay_services::archiver::{backlog, describe_backlog};
+use forebay_services::archiver::{VerifyOptions, backlog, describe_backlog, verify};
 use serde::Serialize;
 
 use super::{Reading, Source, name_of, print_json, verdict};
@@ -71,7 +71,7 @@ pub(super) async fn run(source: Source, how: &Reading) -> Result<(), Failure> {
             None => None,
         };
         let mut verification = tokio::select! {
-            verification = archive.verify(key, options) => verification?,
+            verification = verify(&archive, key, options) => verification?,
             () = show_progress(&archive, &name) => unreachable!("it never ends"),
         };
         verification.problems.extend(definition.err().map(|error| error.to_string()));

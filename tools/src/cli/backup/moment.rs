@@ -6,6 +6,7 @@ use forebay_archive::ClusterId;
 use forebay_core::size::ByteSize;
 use forebay_dynamodb::backup::RestorePoint;
 use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand};
+use forebay_services::archiver::wait_restorable;
 use forebay_services::backup::{Catalog, Found, Source, UNMARKED, When, time};
 
 use crate::cli::data::Connection;
@@ -149,7 +150,7 @@ impl Moment {
             }
             // The search below reports what is wrong.
             let wait =
-                |patience| catalog.archive.wait_restorable(live.key, millis * 1000, patience);
+                |patience| wait_restorable(&catalog.archive, live.key, millis * 1000, patience);
             if wait(Duration::ZERO).await.is_err() {
                 console::note(&format!("waiting for the archive to reach {}", time(millis * 1000)));
                 let _ = wait(patience).await;

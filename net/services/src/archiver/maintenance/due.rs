@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use forebay_archive::{SnapshotPolicy, TableView, VerifyOptions, micros};
+use forebay_archive::{TableView, micros};
 
 use super::MaintenanceOptions;
+use crate::archiver::{SnapshotPolicy, VerifyOptions};
 use crate::runtime::scheduler::{Budget, JobKind, JobSpec};
 
 /// Verifications of a large table download about so many bytes for each byte of new segments.

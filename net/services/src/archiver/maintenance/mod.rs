@@ -24,16 +24,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use forebay_archive::{
-    Archive, ArchivedTable, ClusterId, Error, SnapshotPolicy, TableStatus, TableView,
-};
+use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, TableStatus, TableView};
 use forebay_core::archive::Generation;
 use futures_util::future::join4;
 use tokio::sync::Notify;
 
 use super::ahead::AheadWatch;
+use super::retention::{expire, expire_folder};
 use super::time::ClusterTime;
-use crate::archiver::Shards;
+use crate::archiver::{Shards, SnapshotPolicy};
 use verifier::metered;
 pub use verifier::{VerificationTask, Verifier};
 
@@ -176,7 +175,7 @@ impl Maintenance {
                 let mut result = self.drain(&self.unexpired, Self::expire).await;
                 for folder in &self.adopted {
                     result = result
-                        .and(self.archive.expire_folder(*folder, self.options.retention).await);
+                        .and(expire_folder(&self.archive, *folder, self.options.retention).await);
                 }
                 note(&self.unexpired.error, result);
             }
@@ -242,7 +241,7 @@ impl Maintenance {
     async fn expire(&self, table: ArchivedTable, view: Rc<TableView>) -> Result<(), Error> {
         let job = self.cluster.job(self.options.job(table.name()));
         let archive = metered(self.archive.clone(), job, view.verification_bytes(false));
-        let expired = archive.expire(&table, self.options.retention).await;
+        let expired = expire(&archive, &table, self.options.retention).await;
         self.outdated.borrow_mut().insert(table.key.id);
         expired
     }

@@ -16,7 +16,9 @@ use futures_util::{StreamExt, stream};
 use super::verifier::short_id;
 use super::{Known, Maintenance, VerificationTask};
 use crate::archiver::marks::{TICKS_MAX, list};
+use crate::archiver::retention::has_expired;
 use crate::archiver::time::REQUEST_TIMEOUT;
+use crate::archiver::verification::request_bases;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Tables that are read at once. Each has several segments in memory.
@@ -54,8 +56,10 @@ impl Maintenance {
             self.known.borrow().get(&id).is_some_and(|it| it.view.proves(idle))
         });
         result = result.and(pruned.await.map(|kept| self.outdated.borrow_mut().extend(kept)));
-        let undefined = keys.into_iter().filter(|it| !self.known.borrow().contains_key(&it.id));
-        result.and(archive.delete_leftovers(cluster, &Vec::from_iter(undefined)).await)
+        for key in keys.into_iter().filter(|it| !self.known.borrow().contains_key(&it.id)) {
+            archive.delete_leftovers(key).await?;
+        }
+        result.and(archive.delete_orphaned_backups(cluster).await)
     }
 
     /// Marks the tables whose definitions have changed, and returns the nodes' reports.
@@ -106,8 +110,9 @@ impl Maintenance {
             } else {
                 due.insert(*id);
             }
-            if timeline.has_expired(
+            if has_expired(
                 table,
+                &timeline,
                 self.time.now_micros().saturating_sub(micros(self.options.retention)),
             ) {
                 due.insert(*id);
@@ -135,7 +140,7 @@ impl Maintenance {
             before.as_ref().is_some_and(|it| it.view.verification != view.verification);
         let start_micros = self.time.now_micros().saturating_sub(micros(self.options.retention));
         // A deletion that was interrupted continues after the next verification.
-        if timeline.has_expired(&table, start_micros) || is_verified && view.has_deletions() {
+        if has_expired(&table, &timeline, start_micros) || is_verified && view.has_deletions() {
             self.unexpired.tables.borrow_mut().insert(key.id);
         }
         let due_micros = before.and_then(|it| it.due_micros).filter(|_| !is_verified);
@@ -143,7 +148,8 @@ impl Maintenance {
         // The status is current even if the store accepts no writes.
         let known = Known { table, view: Rc::clone(&view), status, read_at, due_micros };
         self.known.borrow_mut().insert(key.id, known);
-        self.archive.update_index(&view, heartbeats).await
+        self.archive.update_index(&view).await?;
+        request_bases(&self.archive, &timeline).await
     }
 
     /// The table's definition, which it stores if the archive's is outdated or lost.

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use forebay_archive::{
-    Archive, Error, LocalBoxFuture, Meter, Request, Runtime, TableKey, TableView, VerifyOptions,
+    Archive, Error, LocalBoxFuture, Meter, Request, Runtime, TableKey, TableView,
 };
 use futures_util::future::join;
 
 use super::MaintenanceOptions;
-use crate::archiver::Shards;
 use crate::archiver::time::ClusterTime;
+use crate::archiver::{Shards, VerifyOptions, verify};
 use crate::runtime::scheduler::{Job, JobSet};
 
 /// One verification, which any thread can run.
@@ -47,7 +47,7 @@ impl VerificationTask {
     /// Verifies at the job's rate, and stores the result.
     pub async fn run(self, mut archive: Archive, job: Job) -> Result<(), Error> {
         ClusterTime::install(&mut archive).set(self.now_micros);
-        metered(archive, job, self.bytes).verify(self.table, self.options).await.map(drop)
+        verify(&metered(archive, job, self.bytes), self.table, self.options).await.map(drop)
     }
 }
 

@@ -130,7 +130,7 @@ fn an_adopted_folder_expires_a_retention_after_its_last_claim_and_keeps_its_back
             .await
             .unwrap();
         for expected in [setup.paths("/tables/"), Vec::new()] {
-            archive.expire_folder(TABLE.cluster, PATIENCE).await.unwrap();
+            expire_folder(archive, TABLE.cluster, PATIENCE).await.unwrap();
             assert_eq!(setup.paths("/tables/"), expected);
             world.sleep(2 * PATIENCE).await;
         }

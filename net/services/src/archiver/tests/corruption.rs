@@ -18,7 +18,7 @@ async fn archive_some(setup: &Setup) -> (u64, String, u64) {
 async fn index(setup: &Setup) {
     let options =
         MaintenanceOptions { verify_interval: Duration::MAX, ..MaintenanceOptions::default() };
-    setup.archive.verify(TABLE, STORE).await.unwrap();
+    verify(&setup.archive, TABLE, STORE).await.unwrap();
     let maintenance = Maintenance::new(setup.archive.clone(), setup.client(0..NODES), options);
     beside(maintenance.run(), setup.world.pause(1000)).await;
     assert_eq!((maintenance.statuses().len(), maintenance.last_error()), (1, None));
@@ -62,7 +62,7 @@ fn a_lost_segment_fails_restores_after_it_and_leads_to_a_new_base() {
                     Error::LostRecords { .. } if is_indexed => {}
                     error => panic!("{error}"),
                 }
-                let problems = setup.archive.verify(TABLE, STORE).await.unwrap().problems;
+                let problems = verify(&setup.archive, TABLE, STORE).await.unwrap().problems;
                 assert!(!problems.is_empty());
                 assert_eq!(
                     problems.iter().any(|it| it.contains(&segment)),
@@ -73,7 +73,7 @@ fn a_lost_segment_fails_restores_after_it_and_leads_to_a_new_base() {
                 setup.write_for(1000).await;
                 setup.restore(setup.settle().await).await.unwrap();
                 assert_eq!(setup.gap_causes().await, [GapCause::Lost]);
-                setup.archive.verify(TABLE, STORE).await.unwrap();
+                verify(&setup.archive, TABLE, STORE).await.unwrap();
                 assert_eq!(setup.paths("/requests/"), [""; 0]);
             });
         }
@@ -86,16 +86,16 @@ fn a_corrupt_snapshot_is_reported_replaced_by_the_log_and_deletes_nothing() {
         let setup = Setup::new(2);
         setup.run(async |_| {
             archive_some(&setup).await;
-            setup.archive.verify(TABLE, SNAPSHOT).await.unwrap();
+            verify(&setup.archive, TABLE, SNAPSHOT).await.unwrap();
             let (chunk, time) = (setup.paths("/chunks/").swap_remove(1), setup.settle().await);
             corrupt(&setup, &chunk);
             assert!(setup.restore(time).await.unwrap_err().to_string().contains(&chunk));
-            setup.archive.expire(&setup.table().await, Duration::ZERO).await.unwrap_err();
+            expire(&setup.archive, &setup.table().await, Duration::ZERO).await.unwrap_err();
 
-            let verification = setup.archive.verify(TABLE, STORE).await.unwrap();
+            let verification = verify(&setup.archive, TABLE, STORE).await.unwrap();
             assert!(verification.problems[0].contains(&chunk));
             assert_eq!(verification.compared_partitions, 2);
-            setup.archive.expire(&setup.table().await, Duration::ZERO).await.unwrap();
+            expire(&setup.archive, &setup.table().await, Duration::ZERO).await.unwrap();
             setup.restore(time).await.unwrap();
         });
     }
@@ -108,16 +108,16 @@ fn reading_everything_finds_a_loss_before_the_newest_snapshot_until_it_is_repair
         let (_, segment, after) = archive_some(&setup).await;
         let latest = setup.settle().await;
         index(&setup).await;
-        setup.archive.verify(TABLE, SNAPSHOT).await.unwrap();
+        verify(&setup.archive, TABLE, SNAPSHOT).await.unwrap();
         let object = setup.world.objects.contents().remove(&segment).unwrap();
-        assert!(setup.archive.verify(TABLE, STORE).await.unwrap().is_ok());
-        assert!(!setup.archive.verify(TABLE, EVERYTHING).await.unwrap().is_ok());
+        assert!(verify(&setup.archive, TABLE, STORE).await.unwrap().is_ok());
+        assert!(!verify(&setup.archive, TABLE, EVERYTHING).await.unwrap().is_ok());
         assert_eq!(setup.gap_causes().await, [GapCause::Lost]);
         assert_eq!(setup.paths("/requests/"), [""; 0], "the snapshot is base enough");
 
         setup.world.objects.contents().insert(segment, object);
         setup.archive.clear_findings(TABLE).await.unwrap();
-        assert!(setup.archive.verify(TABLE, EVERYTHING).await.unwrap().is_ok());
+        assert!(verify(&setup.archive, TABLE, EVERYTHING).await.unwrap().is_ok());
         setup.restore(after).await.unwrap();
         setup.restore(latest).await.unwrap();
     });
@@ -145,7 +145,7 @@ fn two_different_records_at_one_position_fail_the_restore() {
 
             let error = setup.restore(after).await.unwrap_err();
             assert!(error.to_string().contains("conflicting records"), "{error}");
-            assert!(!setup.archive.verify(TABLE, STORE).await.unwrap().is_ok());
+            assert!(!verify(&setup.archive, TABLE, STORE).await.unwrap().is_ok());
             setup.restore(before).await.unwrap();
             setup.restore(setup.settle().await).await.unwrap();
             assert_eq!(setup.gap_causes().await, [GapCause::Conflict]);
@@ -167,7 +167,7 @@ fn a_feed_that_was_put_back_conflicts_with_the_archive_and_takes_a_new_base() {
     }
     setup.run(async |_| {
         setup.world.pause(2000).await;
-        assert!(!setup.archive.verify(TABLE, STORE).await.unwrap().is_ok());
+        assert!(!verify(&setup.archive, TABLE, STORE).await.unwrap().is_ok());
         let time = setup.settle().await;
         let timeline = setup.archive.timeline(TABLE).await.unwrap();
         let replay = setup.archive.replay(&timeline, time).await.unwrap();
@@ -187,7 +187,7 @@ fn a_corrupt_index_or_a_foreign_file_changes_nothing() {
             setup.world.objects.contents().insert(path, b"text".to_vec());
         }
         setup.restore(after).await.unwrap();
-        assert!(setup.archive.verify(TABLE, EVERYTHING).await.unwrap().is_ok());
+        assert!(verify(&setup.archive, TABLE, EVERYTHING).await.unwrap().is_ok());
         assert_eq!(setup.archive.tables(None).await.unwrap().len(), 1);
     });
 }
@@ -197,10 +197,10 @@ fn an_item_that_all_replicas_lose_is_a_mismatch_which_suspends_deletion() {
     let setup = Setup::new(6);
     setup.run(async |_| {
         archive_some(&setup).await;
-        assert!(setup.archive.verify(TABLE, SNAPSHOT).await.unwrap().is_ok());
+        assert!(verify(&setup.archive, TABLE, SNAPSHOT).await.unwrap().is_ok());
         let (key, item) = setup.model.partitions.borrow_mut()[1].items.pop_first().unwrap();
         setup.settle().await;
-        let mismatches = setup.archive.verify(TABLE, SNAPSHOT).await.unwrap().mismatches;
+        let mismatches = verify(&setup.archive, TABLE, SNAPSHOT).await.unwrap().mismatches;
         let [Mismatch { group: 1, live, archived, .. }] = mismatches[..] else {
             panic!("{mismatches:?}")
         };
@@ -210,14 +210,14 @@ fn an_item_that_all_replicas_lose_is_a_mismatch_which_suspends_deletion() {
         // It stays although the item is right again.
         setup.model.partitions.borrow_mut()[1].items.insert(key, item);
         setup.settle().await;
-        assert!(!setup.archive.verify(TABLE, STORE).await.unwrap().is_ok());
+        assert!(!verify(&setup.archive, TABLE, STORE).await.unwrap().is_ok());
         let (table, oldest) = (setup.table().await, setup.paths("/log/").swap_remove(0));
-        setup.archive.expire(&table, Duration::ZERO).await.unwrap();
+        expire(&setup.archive, &table, Duration::ZERO).await.unwrap();
         assert_eq!(setup.paths(&oldest).len(), 1);
 
         setup.archive.clear_findings(TABLE).await.unwrap();
-        assert!(setup.archive.verify(TABLE, STORE).await.unwrap().is_ok());
-        setup.archive.expire(&table, Duration::ZERO).await.unwrap();
+        assert!(verify(&setup.archive, TABLE, STORE).await.unwrap().is_ok());
+        expire(&setup.archive, &table, Duration::ZERO).await.unwrap();
         assert_eq!(setup.paths(&oldest).len(), 0);
     });
 }
@@ -249,7 +249,7 @@ fn the_pump_uploads_no_record_that_breaks_the_chain() {
         let [stalled, other] = [0, 1].map(|node| pumps[node].stats().tables.remove(0));
         assert!(stalled.last_error.unwrap().contains("does not continue"));
         assert!(stalled.lag_micros > 1_500_000 && other.lag_micros < 1_000_000);
-        assert!(setup.archive.verify(TABLE, EVERYTHING).await.unwrap().is_ok());
+        assert!(verify(&setup.archive, TABLE, EVERYTHING).await.unwrap().is_ok());
     });
 }
 

@@ -12,9 +12,9 @@ fn a_split_leaves_no_gap_while_the_child_has_no_base() {
         for parent in [1, 2, 3] {
             setup.model.split(parent);
             times.extend([setup.world.now_micros(), setup.write_for(300).await]);
-            setup.archive.verify(TABLE, SNAPSHOT).await.unwrap();
+            verify(&setup.archive, TABLE, SNAPSHOT).await.unwrap();
         }
-        setup.archive.wait_restorable(TABLE, setup.world.now_micros(), PATIENCE).await.unwrap();
+        wait_restorable(&setup.archive, TABLE, setup.world.now_micros(), PATIENCE).await.unwrap();
         let mut tables = pumps.iter().flat_map(|pump| pump.stats().tables);
         assert!(tables.any(|table| table.copying_partitions > 0));
         for time in times {

@@ -70,7 +70,7 @@ fn history(seed: u64) -> Vec<String> {
             );
             assert!(status.windows[0].from_micros > START_MICROS + 5_000_000, "nothing expired");
         }
-        let verification = archive.verify(TABLE, VerifyOptions::default()).await.unwrap();
+        let verification = verify(archive, TABLE, VerifyOptions::default()).await.unwrap();
         assert!(verification.is_ok(), "{verification:?}");
         assert_eq!(verification.compared_partitions, setup.model.partitions.borrow().len() as u64);
     }));

@@ -205,7 +205,7 @@ fn heartbeats_from_clocks_that_have_fallen_since_hide_no_write() {
         setup.write_for(1000).await;
         let marked = mark(&setup.client(0..NODES), &**world, TABLE.id, PATIENCE).await.unwrap();
         assert!(setup.latest_micros().await > marked);
-        archive.wait_marked(TABLE, marked, Duration::ZERO).await.unwrap_err();
+        wait_marked(archive, TABLE, marked, Duration::ZERO).await.unwrap_err();
     });
     setup.run(async |_| {
         let vouched = setup.latest_micros().await;

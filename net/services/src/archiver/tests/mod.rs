@@ -20,6 +20,7 @@ use futures_util::future::{Either, join_all, select};
 use model::{Client, Contents, Model, NODES, TABLE};
 use world::World;
 
+use super::retention::{expire, expire_folder};
 use super::*;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -85,10 +86,10 @@ impl Setup {
     /// Waits until the present is restorable, with a digest of every partition.
     async fn settle(&self) -> u64 {
         let now_micros = self.world.now_micros();
-        self.archive.wait_restorable(TABLE, now_micros, PATIENCE).await.unwrap();
+        wait_restorable(&self.archive, TABLE, now_micros, PATIENCE).await.unwrap();
         self.model.partitions.borrow_mut().iter_mut().for_each(model::Partition::checkpoint);
         self.world.pause(1200).await;
-        self.archive.wait_restorable(TABLE, self.world.now_micros(), PATIENCE).await.unwrap().1
+        wait_restorable(&self.archive, TABLE, self.world.now_micros(), PATIENCE).await.unwrap().1
     }
 
     /// Panics if the restore succeeds with other items than the model's.

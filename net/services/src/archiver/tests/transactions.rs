@@ -60,7 +60,7 @@ fn a_snapshot_with_a_late_commit_is_not_compared_with_earlier_digests() {
             world.pause(3000).await;
             while model.unlock_one(late) {}
             world.pause(2000).await;
-            let verification = archive.verify(TABLE, SNAPSHOT).await.unwrap();
+            let verification = verify(archive, TABLE, SNAPSHOT).await.unwrap();
             assert_eq!(verification.time_micros, Some(snapshot_micros));
             assert!(verification.is_ok() && setup.paths("/snapshots/").len() == 1);
             setup.restore(snapshot_micros).await.unwrap();
@@ -68,11 +68,11 @@ fn a_snapshot_with_a_late_commit_is_not_compared_with_earlier_digests() {
             // The ticks still carry the digests from before the late commit.
             model.unlock_one(holder);
             setup.write_for(2000).await;
-            let verification = archive.verify(TABLE, STORE).await.unwrap();
+            let verification = verify(archive, TABLE, STORE).await.unwrap();
             assert!(verification.is_ok(), "{verification:?}");
             setup.restore(snapshot_micros + 1).await.unwrap();
             setup.restore(setup.settle().await).await.unwrap();
-            let verification = archive.verify(TABLE, STORE).await.unwrap();
+            let verification = verify(archive, TABLE, STORE).await.unwrap();
             assert!(verification.is_ok(), "{verification:?}");
             assert_eq!(verification.compared_partitions, verification.partitions);
         });

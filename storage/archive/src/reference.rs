@@ -1,47 +1,20 @@
 //! The reference replica: rebuilds a table from the archive alone, and compares each partition with the digest that
 //! its leader logged. The same pass writes the next snapshot, which is published only if nothing differs.
 
-use std::time::Duration;
+use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::findings::{Finding, Mismatch};
+use crate::format::Heartbeats;
 use crate::index::Index;
 use crate::layout::{Folder, TableKey};
 use crate::replay::Source;
-use crate::requests::Request;
 use crate::run::{Break, GapCause, Run};
-use crate::runtime::micros;
 use crate::snapshot::Totals;
 use crate::timeline::Timeline;
-
-/// When a verification also writes a snapshot.
-#[derive(Clone, Copy, Debug)]
-pub struct SnapshotPolicy {
-    /// When the records since the last one have reached its size, and at least this size.
-    pub log_bytes_min: u64,
-    /// When the last one, or else the first restorable time, is this old.
-    pub age_max: Duration,
-}
-
-impl Default for SnapshotPolicy {
-    fn default() -> SnapshotPolicy {
-        SnapshotPolicy { log_bytes_min: 16 << 20, age_max: Duration::from_secs(7 * 86_400) }
-    }
-}
-
-/// How to verify. The default reads what a restore of the latest time needs, and writes nothing.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct VerifyOptions {
-    /// Also read every older segment and snapshot, and the table's backups.
-    pub reads_everything: bool,
-    /// Store the result and findings, and ask the pumps for a new base where records are lost.
-    pub stores_result: bool,
-    /// Write a snapshot if one is due.
-    pub snapshots: Option<SnapshotPolicy>,
-}
 
 /// The result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,52 +56,50 @@ impl Timeline {
     }
 }
 
-/// One verification's state.
-struct Verifier<'a> {
+/// What a new snapshot would replace.
+#[derive(Clone, Copy, Debug)]
+pub struct Unsnapshotted {
+    /// Of the last snapshot, or else of the first restorable time.
+    pub age_micros: u64,
+    /// Of the last snapshot's items.
+    pub snapshot_bytes: u64,
+    /// What reading the segments since then costs.
+    pub log_bytes: u64,
+}
+
+/// One table's reference replica. An error means that a step could not be finished; what is wrong with the table is in
+/// the [result](Reference::finish).
+pub struct Reference<'a> {
     archive: &'a Archive,
-    options: VerifyOptions,
+    stores_findings: bool,
+    shared: Rc<Heartbeats>,
+    kept: Heartbeats,
     timeline: Timeline,
     result: Verification,
 }
 
 impl Archive {
-    /// Verifies a table. It needs no cluster. An error means that the verification could not be finished; what is wrong
-    /// with the table is in the result.
-    pub async fn verify(
+    /// Reads what the table's folder holds.
+    pub async fn reference(
         &self,
         table: TableKey,
-        options: VerifyOptions,
-    ) -> Result<Verification, Error> {
+        stores_findings: bool,
+    ) -> Result<Reference<'_>, Error> {
         let shared = self.heartbeats(table.cluster, 0).await?;
         let kept = self.kept_heartbeats(table).await?;
         let timeline = self.logged_timeline(table, &mut self.stored_index(table).await?).await?;
         let result = Verification::default();
-        let mut verifier = Verifier { archive: self, options, timeline, result };
-        if options.reads_everything {
-            verifier.read_everything().await?;
-        }
-        // Each finding moves the latest restorable time back, or rules out a snapshot.
-        while let Some(finding) = verifier.rebuild().await? {
-            if !verifier.record(finding).await? {
-                break;
-            }
-        }
-        let Verifier { timeline, mut result, .. } = verifier;
-        let timeline = timeline.with_heartbeats([&*shared, &kept]);
-        result.recent_log_bytes = timeline.index.log_bytes_since(result.time_micros.unwrap_or(0));
-        result.mismatches = timeline.mismatches();
-        result.problems.extend(timeline.problems());
-        result.finished_micros = self.runtime.now_micros();
-        result.everything_read_micros = match options.reads_everything {
-            true => Some(result.finished_micros),
-            false => self.last_verification(table).await?.and_then(|it| it.everything_read_micros),
-        };
-        if options.stores_result {
-            self.request_bases(&timeline).await?;
-            self.put_version(&table.folder(Folder::Verifications), &result).await?;
-            self.prune(&table.folder(Folder::Verifications)).await?;
-        }
-        Ok(result)
+        Ok(Reference { archive: self, stores_findings, shared, kept, timeline, result })
+    }
+
+    /// Stores a result, and deletes old ones.
+    pub async fn put_verification(
+        &self,
+        table: TableKey,
+        result: &Verification,
+    ) -> Result<(), Error> {
+        self.put_version(&table.folder(Folder::Verifications), result).await?;
+        self.prune(&table.folder(Folder::Verifications)).await
     }
 
     /// The newest stored result.
@@ -138,46 +109,44 @@ impl Archive {
             result => result,
         }
     }
+}
 
-    /// Asks the pumps to replace the table's broken runs, and withdraws the requests that they have met.
-    pub(crate) async fn request_bases(&self, timeline: &Timeline) -> Result<(), Error> {
-        let (TableKey { cluster, id }, mut broken) = (timeline.table, timeline.broken_runs());
-        if !broken.is_empty() {
-            // A hole counts only if a listing that began after it was seen does not fill it.
-            let confirmed = self.timeline(timeline.table).await?.broken_runs();
-            broken.retain(|run| confirmed.contains(run));
-        }
-        for request in self.requests(cluster).await? {
-            if let Request::NewBase { table, run } = request
-                && table == id
-            {
-                match broken.iter().position(|it| *it == run) {
-                    Some(at) => _ = broken.remove(at),
-                    None => self.delete(&request.path(cluster)).await?,
-                }
+impl Reference<'_> {
+    /// Rebuilds the latest restorable time, and writes it as a snapshot if one `is_due`.
+    pub async fn rebuild(&mut self, is_due: &dyn Fn(Unsnapshotted) -> bool) -> Result<(), Error> {
+        // Each finding moves the latest restorable time back, or rules out a snapshot.
+        while let Some(finding) = self.try_rebuild(is_due).await? {
+            if !self.record(finding).await? {
+                break;
             }
-        }
-        for run in broken {
-            tracing::warn!(
-                table = id,
-                run.group,
-                "archived records are lost; requesting a new base"
-            );
-            self.put(&Request::NewBase { table: id, run }.path(cluster), &[]).await?;
         }
         Ok(())
     }
-}
 
-impl Verifier<'_> {
-    /// Rebuilds the latest restorable time. Returns what prevented that.
-    async fn rebuild(&mut self) -> Result<Option<Finding>, Error> {
+    /// The result, without `everything_read_micros`, and the timeline with all findings.
+    #[must_use]
+    pub fn finish(self) -> (Verification, Timeline) {
+        let Reference { archive, shared, kept, timeline, mut result, .. } = self;
+        let timeline = timeline.with_heartbeats([&*shared, &kept]);
+        result.recent_log_bytes = timeline.index.log_bytes_since(result.time_micros.unwrap_or(0));
+        result.mismatches = timeline.mismatches();
+        result.problems.extend(timeline.problems());
+        result.finished_micros = archive.runtime.now_micros();
+        (result, timeline)
+    }
+
+    /// Returns what prevented the rebuild.
+    async fn try_rebuild(
+        &mut self,
+        is_due: &dyn Fn(Unsnapshotted) -> bool,
+    ) -> Result<Option<Finding>, Error> {
         let Some(time_micros) = self.timeline.latest_micros() else { return Ok(None) };
         let source = match Source::scan(self.archive, &self.timeline, time_micros).await {
             Ok(source) => source,
             Err(error) => return break_of(error).map(Some),
         };
-        let error = match self.compare(&source, time_micros).await {
+        let writes_snapshot = self.unsnapshotted(&source, time_micros).is_some_and(is_due);
+        let error = match self.compare(&source, time_micros, writes_snapshot).await {
             Ok(()) => return Ok(None),
             Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) => error,
             Err(error) => return Err(error),
@@ -194,10 +163,15 @@ impl Verifier<'_> {
         }
     }
 
-    async fn compare(&mut self, source: &Source, time_micros: u64) -> Result<(), Error> {
+    async fn compare(
+        &mut self,
+        source: &Source,
+        time_micros: u64,
+        writes_snapshot: bool,
+    ) -> Result<(), Error> {
         let (archive, table) = (self.archive, self.timeline.table);
         let mut items = source.items(&[]).await?;
-        let snapshot = match self.is_snapshot_due(source, time_micros) {
+        let snapshot = match writes_snapshot {
             true => Some(source.write_chunks(&mut items, &table.folder(Folder::Chunks)).await?),
             false => None,
         };
@@ -220,13 +194,13 @@ impl Verifier<'_> {
         }
     }
 
-    fn is_snapshot_due(&self, source: &Source, time_micros: u64) -> bool {
-        let Some(policy) = self.options.snapshots else { return false };
-        let last = self.timeline.index.snapshots.last();
-        let Some(since) = self.timeline.unsnapshotted_since_micros() else { return false };
-        let age_micros = time_micros.max(self.archive.runtime.now_micros()).saturating_sub(since);
-        let bytes = policy.log_bytes_min.max(last.map_or(0, |it| it.totals.bytes));
-        source.cost_bytes >= bytes || age_micros >= micros(policy.age_max)
+    fn unsnapshotted(&self, source: &Source, time_micros: u64) -> Option<Unsnapshotted> {
+        let since = self.timeline.unsnapshotted_since_micros()?;
+        Some(Unsnapshotted {
+            age_micros: time_micros.max(self.archive.runtime.now_micros()).saturating_sub(since),
+            snapshot_bytes: self.timeline.index.snapshots.last().map_or(0, |it| it.totals.bytes),
+            log_bytes: source.cost_bytes,
+        })
     }
 
     /// Applies a finding to the timeline. False if it was known.
@@ -241,7 +215,7 @@ impl Verifier<'_> {
         if expired.last().is_some_and(|name| name.micros > index.expired_micros) {
             return Err(Error::Behind("objects expired during the verification; repeat it".into()));
         }
-        if self.options.stores_result {
+        if self.stores_findings {
             self.archive.put_json(&path, &finding).await?;
         }
         let findings = findings.iter().cloned().chain([finding]).collect();
@@ -250,7 +224,7 @@ impl Verifier<'_> {
     }
 
     /// Checks that the objects still hold all that the index says.
-    async fn read_everything(&mut self) -> Result<(), Error> {
+    pub async fn read_everything(&mut self) -> Result<(), Error> {
         let (archive, table) = (self.archive, self.timeline.table);
         let mut actual = Index::default();
         actual.refresh(archive, table).await?;

@@ -1,12 +1,12 @@
-//! The steps of maintenance that need no cluster: updating a table's index, and deleting leftover objects.
+//! What maintenance remembers of a table's folder, and the index that it stores.
 
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::format::{Heartbeats, Idle};
 use crate::index::Index;
-use crate::layout::{ClusterId, Folder, TableKey};
+use crate::layout::{Folder, TableKey};
+use crate::reference::Verification;
 use crate::timeline::Timeline;
-use crate::verify::Verification;
 
 /// What a table's folder held when it was read. With newer heartbeats, it describes an idle table without a request.
 #[derive(Debug)]
@@ -94,30 +94,14 @@ impl Archive {
         Ok(TableView { logged, kept, verification, new_index: (index != stored).then_some(index) })
     }
 
-    /// Stores the view's index, and requests new bases for its broken runs. `shared` must be older than the view.
-    pub async fn update_index(&self, view: &TableView, shared: &Heartbeats) -> Result<(), Error> {
+    /// Stores the view's index, if it is new.
+    pub async fn update_index(&self, view: &TableView) -> Result<(), Error> {
         let key = view.logged.table;
         if let Some(index) = &view.new_index {
             self.prune(&key.folder(Folder::Definitions)).await?;
             self.put_version(&key.folder(Folder::Indexes), index).await?;
             self.prune(&key.folder(Folder::Indexes)).await?;
         }
-        self.request_bases(&view.timeline(shared)).await
-    }
-
-    /// Deletes what interrupted backups have left, and what was written for the `undefined` tables while they expired.
-    pub async fn delete_leftovers(
-        &self,
-        cluster: ClusterId,
-        undefined: &[TableKey],
-    ) -> Result<(), Error> {
-        for &table in undefined {
-            let is_empty =
-                async |folder| Ok::<_, Error>(self.list(&table.folder(folder)).await?.is_empty());
-            if is_empty(Folder::Definitions).await? && is_empty(Folder::Log).await? {
-                self.forget(table).await?;
-            }
-        }
-        self.delete_orphaned_backups(cluster).await
+        Ok(())
     }
 }

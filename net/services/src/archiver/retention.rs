@@ -1,0 +1,76 @@
+//! Retention: deletes what no restore within the retention period needs.
+//!
+//! **Rule (retention).** Objects are deleted only if they are older than a snapshot that is itself no newer than the
+//! period's start, and that was just read in full. A snapshot has all keys, so it replaces them for every descendant. A
+//! table that is no longer archived expires entirely once its last segment and heartbeat have left the period. A
+//! mismatch suspends both.
+
+use std::time::Duration;
+
+use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, Timeline, micros};
+use forebay_core::planted::{self, Flaw};
+
+/// Whether the table is no longer archived, and has no time from `start_micros` on.
+fn has_ended(table: &ArchivedTable, timeline: &Timeline, start_micros: u64) -> bool {
+    (table.deleted_micros.is_some() || table.definition.settings.archive_disabled)
+        && timeline.newest_object_micros() < Some(start_micros)
+}
+
+/// Whether [`expire`] has anything new to delete if the retention period starts at this time.
+pub(super) fn has_expired(table: &ArchivedTable, timeline: &Timeline, start_micros: u64) -> bool {
+    let is_forgotten = table.deleted_micros.is_some_and(|it| it < start_micros);
+    timeline.has_replaced(start_micros)
+        || has_ended(table, timeline, start_micros)
+            && (is_forgotten || timeline.newest_object_micros().is_some())
+}
+
+/// Deletes what restores of the last `retention` do not need. It may be interrupted, and run twice at once.
+pub(super) async fn expire(
+    archive: &Archive,
+    table: &ArchivedTable,
+    retention: Duration,
+) -> Result<(), Error> {
+    let timeline = archive.timeline(table.key).await?;
+    if timeline.may_mismatch() {
+        return Ok(());
+    }
+    let start_micros = archive.runtime.now_micros().saturating_sub(micros(retention));
+    let has_ended = has_ended(table, &timeline, start_micros);
+    let before_micros = if has_ended || planted::has(Flaw::ExpireNeeded) {
+        start_micros
+    } else {
+        archive.replaced_micros(&timeline, start_micros).await?
+    };
+    archive.expire_before(&timeline, before_micros).await?;
+    if has_ended && table.deleted_micros.is_some_and(|deleted| deleted < start_micros) {
+        archive.delete_table(table.key).await?;
+    }
+    Ok(())
+}
+
+/// Deletes the tables of a folder that no cluster has claimed within `retention`. Its backups stay.
+pub(super) async fn expire_folder(
+    archive: &Archive,
+    cluster: ClusterId,
+    retention: Duration,
+) -> Result<(), Error> {
+    let start_micros = archive.runtime.now_micros().saturating_sub(micros(retention));
+    let is_claimed = async || {
+        let claims = archive.claims(cluster).await?;
+        Ok::<_, Error>(claims.last().is_some_and(|it| it.micros >= start_micros))
+    };
+    if is_claimed().await? {
+        return Ok(());
+    }
+    let tables = archive.tables(Some(cluster)).await?;
+    if tables.is_empty() {
+        archive.clear_heartbeats(cluster).await?;
+    }
+    for table in tables {
+        if is_claimed().await? {
+            break;
+        }
+        expire(archive, &ArchivedTable { deleted_micros: Some(0), ..table }, retention).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Verifies one table with its [reference replica](forebay_archive::Reference), and acts on the result.
+
+use std::time::Duration;
+
+use forebay_archive::{
+    Archive, Error, Request, TableKey, Timeline, Unsnapshotted, Verification, micros,
+};
+
+/// When a verification also writes a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub struct SnapshotPolicy {
+    /// When the records since the last one have reached its size, and at least this size.
+    pub log_bytes_min: u64,
+    /// When the last one, or else the first restorable time, is this old.
+    pub age_max: Duration,
+}
+
+impl Default for SnapshotPolicy {
+    fn default() -> SnapshotPolicy {
+        SnapshotPolicy { log_bytes_min: 16 << 20, age_max: Duration::from_secs(7 * 86_400) }
+    }
+}
+
+impl SnapshotPolicy {
+    fn is_due(&self, since: Unsnapshotted) -> bool {
+        since.log_bytes >= self.log_bytes_min.max(since.snapshot_bytes)
+            || since.age_micros >= micros(self.age_max)
+    }
+}
+
+/// How to verify. The default reads what a restore of the latest time needs, and writes nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct VerifyOptions {
+    /// Also read every older segment and snapshot, and the table's backups.
+    pub reads_everything: bool,
+    /// Store the result and findings, and ask the pumps for a new base where records are lost.
+    pub stores_result: bool,
+    /// Write a snapshot if one is due.
+    pub snapshots: Option<SnapshotPolicy>,
+}
+
+/// Verifies a table. It needs no cluster. An error means that the verification could not be finished; what is wrong
+/// with the table is in the result.
+pub async fn verify(
+    archive: &Archive,
+    table: TableKey,
+    options: VerifyOptions,
+) -> Result<Verification, Error> {
+    let mut reference = archive.reference(table, options.stores_result).await?;
+    if options.reads_everything {
+        reference.read_everything().await?;
+    }
+    reference.rebuild(&|since| options.snapshots.is_some_and(|it| it.is_due(since))).await?;
+    let (mut result, timeline) = reference.finish();
+    result.everything_read_micros = match options.reads_everything {
+        true => Some(result.finished_micros),
+        false => archive.last_verification(table).await?.and_then(|it| it.everything_read_micros),
+    };
+    if options.stores_result {
+        request_bases(archive, &timeline).await?;
+        archive.put_verification(table, &result).await?;
+    }
+    Ok(result)
+}
+
+/// Asks the pumps to replace the table's broken runs, and withdraws the requests that they have met.
+pub(super) async fn request_bases(archive: &Archive, timeline: &Timeline) -> Result<(), Error> {
+    let (TableKey { cluster, id }, mut broken) = (timeline.table, timeline.broken_runs());
+    if !broken.is_empty() {
+        // A hole counts only if a listing that began after it was seen does not fill it.
+        let confirmed = archive.timeline(timeline.table).await?.broken_runs();
+        broken.retain(|run| confirmed.contains(run));
+    }
+    for request in archive.requests(cluster).await? {
+        if let Request::NewBase { table, run } = request
+            && table == id
+        {
+            match broken.iter().position(|it| *it == run) {
+                Some(at) => _ = broken.remove(at),
+                None => archive.delete_request(cluster, request).await?,
+            }
+        }
+    }
+    for run in broken {
+        tracing::warn!(table = id, run.group, "archived records are lost; requesting a new base");
+        archive.put_request(cluster, Request::NewBase { table: id, run }).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! Deletes the objects of a table from before a time, in an order that is safe for readers. The caller chooses the time.
+
+use std::future::ready;
+
+use futures_util::TryStreamExt;
+
+use crate::archive::{Archive, REQUESTS_MAX};
+use crate::error::Error;
+use crate::findings::Finding;
+use crate::layout::{Folder, TableKey};
+use crate::timeline::Timeline;
+
+impl Timeline {
+    /// The latest time of any segment or heartbeat; None if the table has none left.
+    #[must_use]
+    pub fn newest_object_micros(&self) -> Option<u64> {
+        let segments = self.index.runs.iter().map(|run| run.segment_micros_max);
+        segments.chain(self.idle_micros.values().copied()).max()
+    }
+
+    /// Whether the table has a mismatch, or an unreadable finding that may be one.
+    #[must_use]
+    pub fn may_mismatch(&self) -> bool {
+        !self.mismatches().is_empty() || !self.unreadable_findings.is_empty()
+    }
+
+    /// Whether a snapshot up to this time replaces objects that have not expired yet.
+    #[must_use]
+    pub fn has_replaced(&self, micros: u64) -> bool {
+        let replacing = self.index.expired_micros + 1..=micros;
+        self.index.snapshots.iter().any(|it| replacing.contains(&it.name.micros))
+    }
+}
+
+impl Archive {
+    /// Deletes what is older than this time, and what an interrupted call has left.
+    pub async fn expire_before(
+        &self,
+        timeline: &Timeline,
+        before_micros: u64,
+    ) -> Result<(), Error> {
+        let (key, expired_micros) = (timeline.table, timeline.index.expired_micros);
+        // The marker comes first, so that no timeline offers a time whose objects are being deleted.
+        if before_micros > expired_micros && !timeline.index.runs.is_empty() {
+            self.put(&key.path(Folder::Expired, self.name_at(before_micros)), &[]).await?;
+        }
+        self.delete_before(timeline, before_micros.max(expired_micros)).await
+    }
+
+    /// Deletes the rest of a table that has no segments left.
+    pub async fn delete_table(&self, table: TableKey) -> Result<(), Error> {
+        self.forget(table).await?;
+        self.clear(&table.folder(Folder::Definitions)).await
+    }
+
+    /// Deletes what was written for a table while it was deleted. It leaves any other table alone.
+    pub async fn delete_leftovers(&self, table: TableKey) -> Result<(), Error> {
+        for folder in [Folder::Definitions, Folder::Log] {
+            if !self.list(&table.folder(folder)).await?.is_empty() {
+                return Ok(());
+            }
+        }
+        self.forget(table).await
+    }
+
+    /// Deletes what describes the segments of a table that has none left.
+    async fn forget(&self, table: TableKey) -> Result<(), Error> {
+        self.clear_findings(table).await?;
+        self.clear(&table.folder(Folder::Skipped)).await?;
+        self.clear(&table.folder(Folder::Heartbeats)).await?;
+        self.clear(&table.folder(Folder::Expired)).await
+    }
+
+    /// Reads all of the last snapshot up to `start_micros`, and returns its time; 0 if it replaces nothing new.
+    pub async fn replaced_micros(
+        &self,
+        timeline: &Timeline,
+        start_micros: u64,
+    ) -> Result<u64, Error> {
+        let Timeline { table, index, .. } = timeline;
+        let snapshot = index.snapshots.iter().rfind(|it| it.name.micros <= start_micros);
+        let Some(snapshot) = snapshot.filter(|it| it.name.micros > index.expired_micros) else {
+            return Ok(0);
+        };
+        self.get(&table.path(Folder::Snapshots, snapshot.name)).await?;
+        snapshot.chunks_in(&table.folder(Folder::Chunks)).check(self).await?;
+        Ok(snapshot.name.micros)
+    }
+
+    async fn delete_before(&self, timeline: &Timeline, before_micros: u64) -> Result<(), Error> {
+        let table = timeline.table;
+        for folder in [Folder::Snapshots, Folder::Heartbeats] {
+            let names = self.names(&table.folder(folder)).await?;
+            let old = names.iter().filter(|name| name.micros < before_micros);
+            self.delete_all(old.map(|name| table.path(folder, name)).collect()).await?;
+        }
+        for name in self.names(&table.folder(Folder::Chunks)).await? {
+            if name.micros < before_micros {
+                self.clear(&table.path(Folder::Chunks, name)).await?;
+            }
+        }
+        (self.segments(table, 0).await?)
+            .try_take_while(|(name, _)| ready(Ok(name.micros < before_micros)))
+            .map_ok(|(name, _)| async move { self.delete(&table.segment(name)).await })
+            .try_buffered(REQUESTS_MAX)
+            .try_collect::<()>()
+            .await?;
+        let has_expired = |finding: &&Finding| match finding {
+            // A break just after the oldest snapshot's anchor has a time before that snapshot's.
+            Finding::Break { run, at, .. } => {
+                let kept =
+                    timeline.index.snapshots.iter().find(|it| it.name.micros >= before_micros);
+                let anchor = kept.and_then(|snapshot| snapshot.anchor(*run));
+                at.after.time_micros < before_micros
+                    && anchor.is_none_or(|anchor| at.after.position < anchor.mark.position)
+            }
+            Finding::Snapshot { name, .. } => name.micros < before_micros,
+            Finding::Mismatch(_) => false,
+        };
+        let expired = timeline.findings.iter().filter(has_expired);
+        self.delete_all(expired.map(|finding| finding.path(table)).collect()).await?;
+        self.prune(&table.folder(Folder::Expired)).await
+    }
+}
