@@ -170,6 +170,8 @@ bugs! {
         IdleDespiteSplit,
         /// Idle: maintenance deletes a heartbeat that neither records nor a later heartbeat replace.
         DropLastHeartbeat,
+        /// Idle: a time stays restorable although a fallen clock has given it to later writes.
+        IgnoreFallenClock,
         /// Rule (coverage): a restore goes ahead although no partition's records cover some keys.
         IgnoreUncovered,
         /// Rule (trim space): a full disk rejects the records that would free space.

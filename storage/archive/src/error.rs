@@ -32,7 +32,7 @@ pub enum Error {
         /// How.
         source: FormatError,
     },
-    /// The keys do not fit the object. Unlike corruption, this is never stored as a finding or bypassed.
+    /// The keys do not fit the object. Unlike corruption, this is never stored as a finding.
     #[error("cannot use the archive object {path}: {source}")]
     Key {
         /// The object.

@@ -14,18 +14,48 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use forebay_core::feed::Event;
 use forebay_core::planted::{self, Flaw};
 
 use crate::archive::Archive;
 use crate::error::Error;
-use crate::format::{Heartbeat, Heartbeats, Idle};
+use crate::format::{Heartbeat, Heartbeats, Idle, KeyError, Section};
 use crate::layout::{ClusterId, Folder, Name, TableKey};
+use crate::run::Window;
 
 /// A reader lists again if maintenance deletes a heartbeat under it.
 const LISTINGS_MAX: usize = 4;
 
 fn folder(cluster: ClusterId) -> String {
     format!("{cluster}/heartbeats")
+}
+
+/// The times for which the claims deny a change that a segment's body has: its clock had fallen since the heartbeat.
+#[must_use]
+pub fn contradicted(claims: &[Idle], body: &[u8]) -> Option<Window> {
+    let mut found: Option<Window> = None;
+    for section in Section::parse_all(body)? {
+        let mut changes = Vec::new();
+        for record in section.records() {
+            // A new run reflects deletions that have no records.
+            let begin = record.control().filter(|it| it.event == Event::Begin(None));
+            changes.extend(begin.map(|it| (it.range.first().as_bytes().to_vec(), record)));
+            changes.extend(record.writes().map(|write| (write.key.to_vec(), record)));
+        }
+        changes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        for Idle { mark, range, until_micros, .. } in claims {
+            let first = changes.partition_point(|it| it.0.as_slice() < range.first().as_bytes());
+            for (_, record) in changes[first..].iter().take_while(|it| range.contains(&it.0)) {
+                let (from_micros, until_micros) = (record.effective_micros(), *until_micros);
+                if record.time_micros() > mark.time_micros && from_micros <= until_micros {
+                    let window = found.get_or_insert(Window { from_micros, until_micros });
+                    window.from_micros = window.from_micros.min(from_micros);
+                    window.until_micros = window.until_micros.max(until_micros);
+                }
+            }
+        }
+    }
+    found
 }
 
 impl Archive {
@@ -51,7 +81,15 @@ impl Archive {
         Ok(heartbeats)
     }
 
-    /// Those that maintenance has kept for one table. Read them after the cluster's, from which they come.
+    /// All claims for one table that reach `from_micros`.
+    pub async fn idle_claims(&self, table: TableKey, from_micros: u64) -> Result<Vec<Idle>, Error> {
+        let shared = self.heartbeats(table.cluster, from_micros).await?;
+        let kept = self.heartbeats_in(table.folder(Folder::Heartbeats), from_micros).await?;
+        let claims = shared.of(table.id).chain(kept.of(table.id));
+        Ok(claims.filter(|it| it.until_micros >= from_micros).cloned().collect())
+    }
+
+    /// The heartbeats that maintenance has kept for one table. Read them after the cluster's, from which they come.
     pub(crate) async fn kept_heartbeats(&self, table: TableKey) -> Result<Heartbeats, Error> {
         self.heartbeats_in(table.folder(Folder::Heartbeats), 0).await
     }
@@ -74,9 +112,11 @@ impl Archive {
                         Ok(heartbeat) => found.newest.push((name, Rc::new(heartbeat))),
                         Err(Error::Missing { .. }) if listings < LISTINGS_MAX => continue 'list,
                         Err(Error::Missing { .. }) => {}
-                        Err(error @ Error::Corrupt { .. }) => {
-                            found.corrupt.push((name, error.to_string()))
-                        }
+                        // All tables share it, so one from before the cluster key must not block them or its deletion.
+                        Err(
+                            error @ (Error::Corrupt { .. }
+                            | Error::Key { source: KeyError::Unencrypted, .. }),
+                        ) => found.corrupt.push((name, error.to_string())),
                         Err(error) => return Err(error),
                     }
                 }

@@ -59,6 +59,7 @@ pub use error::Error;
 pub use findings::Mismatch;
 pub use format::{Batch, Heartbeat, Heartbeats, Idle, Keys};
 pub use futures_util::future::LocalBoxFuture;
+pub use heartbeat::contradicted;
 pub use index::Index;
 pub use jobs::JobRecords;
 pub use layout::{ClusterId, TableKey};

@@ -1,6 +1,7 @@
 //! The times of day that a table's timestamps have skipped, because a wrong clock put them into the future.
 //!
 //! Writes of such a period have timestamps after its end. A restore to a time within it would silently lack them.
+//! A period also covers the idle times that a fallen clock has given to later writes, which a restore would include.
 
 use futures_util::TryStreamExt;
 
@@ -47,9 +48,14 @@ impl Archive {
         };
         let next = self.segments(table, coming.until_micros).await?.try_next().await?;
         let until_micros = next.map_or(coming.until_micros, |(name, _)| name.micros);
-        self.put(&table.path(Folder::Skipped, format!("{from_micros}-{until_micros}")), &[])
-            .await?;
-        Ok(Window { from_micros, until_micros })
+        let period = Window { from_micros, until_micros };
+        self.put_skipped(table, period).await.map(|()| period)
+    }
+
+    /// Records a period, without its last microsecond.
+    pub async fn put_skipped(&self, table: TableKey, period: Window) -> Result<(), Error> {
+        let name = format!("{}-{}", period.from_micros, period.until_micros);
+        self.put(&table.path(Folder::Skipped, name), &[]).await.map(drop)
     }
 
     /// The time just after the last segment that is named before `now_micros`; without one, `now_micros`.

@@ -1,6 +1,6 @@
 //! A heartbeat's body, in JSON, and what a reader makes of a folder of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use forebay_core::message::IDLE_MARGIN_MICROS;
@@ -48,6 +48,12 @@ pub struct Heartbeats {
 }
 
 impl Heartbeats {
+    /// The tables that have claims.
+    #[must_use]
+    pub fn tables(&self) -> BTreeSet<u64> {
+        self.newest.iter().flat_map(|(_, it)| it.tables.keys().copied()).collect()
+    }
+
     /// The claims of one table's partitions.
     pub fn of(&self, table: u64) -> impl Iterator<Item = &Idle> {
         self.newest.iter().filter_map(move |(_, it)| it.tables.get(&table)).flatten()

@@ -67,3 +67,20 @@ fn only_the_newest_access_keys_count_and_only_encrypted_ones() {
     objects.contents().insert(path.clone(), seal(&path, b"11"));
     assert!(matches!(read(), Err(Error::Key { .. })));
 }
+
+#[test]
+fn a_heartbeat_from_before_the_key_is_reported_and_deleted_but_not_believed() {
+    let (objects, table) =
+        (MemoryObjects::default(), TableKey { cluster: ClusterId([1; 16]), id: 1 });
+    let plain = Archive::new(Rc::new(objects.clone()), Rc::new(Frozen::default()));
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+        let heartbeat = Heartbeat { interval_micros: 1, tables: [(table.id, Vec::new())].into() };
+        plain.put_heartbeat(table.cluster, (1, 1), &heartbeat).await.unwrap();
+        let archive = plain.clone().with_keys(keys(""));
+        assert!(archive.timeline(table).await.unwrap().problems()[0].contains("not encrypted"));
+        let heartbeats = archive.heartbeats(table.cluster, 0).await.unwrap();
+        assert!(heartbeats.tables().is_empty());
+        archive.prune_heartbeats(table.cluster, &heartbeats, 2, |_, _| false).await.unwrap();
+    });
+    assert!(objects.contents().is_empty());
+}

@@ -92,6 +92,8 @@ impl Maintenance {
         }));
         due.extend(self.delegated.replace(requested.clone()).difference(&requested));
         due.extend(keys.iter().map(|key| key.id).filter(|id| !known.contains_key(id)));
+        let listed = BTreeSet::from_iter(keys.iter().map(|key| key.id));
+        due.extend(known.keys().filter(|id| !listed.contains(id)));
         // An operator's command may have changed any table's folder.
         due.extend(known.iter().min_by_key(|(_, it)| it.read_at).map(|(id, _)| *id));
         let recent_micros = self.time.now_micros().saturating_sub(heartbeats.age_micros_max());
@@ -249,6 +251,12 @@ impl Maintenance {
             let claims = heartbeats.of(*id).filter(|it| it.mark.time_micros < least_micros);
             behind.extend(claims.map(|it| (it.run.group, it.mark.position)));
         }
+        // If a table's definition is lost, only its pump can store it again, and does so with a segment.
+        let is_lost = |id: &u64| {
+            !self.known.borrow().contains_key(id) && !self.outdated.borrow().contains(id)
+        };
+        let lost = heartbeats.tables().into_iter().filter(is_lost).flat_map(|id| heartbeats.of(id));
+        behind.extend(lost.map(|it| (it.run.group, it.mark.position)));
         if behind.is_empty() {
             return;
         }

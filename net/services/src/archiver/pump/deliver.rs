@@ -33,6 +33,8 @@ struct Reading {
     checked: Option<Checked>,
     records: Vec<u8>,
     count: u64,
+    /// When the earliest record that is no tick takes effect.
+    changed_micros: Option<u64>,
     failure: Option<Failure>,
     /// The next record has a key that cannot be the partition's. All replicas have that record, so no retry helps.
     is_poisoned: bool,
@@ -53,6 +55,7 @@ impl Reading {
             checked,
             records: Vec::new(),
             count: 0,
+            changed_micros: None,
             failure: None,
             is_poisoned: false,
         })
@@ -96,7 +99,11 @@ impl Reading {
             Some(Event::Tick(logged)) if known.is_none_or(|it| Some(&it.0) == range) => {
                 checkpoint = logged.map(|(slot, digest)| (slot.0, digest.0)).or(checkpoint);
             }
-            _ => (written_position, stable_slot) = (position, slot),
+            _ => {
+                (written_position, stable_slot) = (position, slot);
+                self.changed_micros =
+                    Some(record.effective_micros().min(self.changed_micros.unwrap_or(u64::MAX)));
+            }
         }
         let (mark, known) =
             (Mark::after(record), self.checked.take().and_then(|checked| checked.control));
@@ -220,6 +227,9 @@ impl Pump {
             TableKey { cluster: self.cluster.id(), id }.segment(self.archive.name_at(micros));
         let stored = async {
             self.store_definition(id, self.options.interval * DEFINITION_INTERVALS).await?;
+            if let Some(changed_micros) = readings.iter().filter_map(|it| it.changed_micros).min() {
+                self.note_fallen_clock(id, changed_micros, &body).await?;
+            }
             Ok(self.archive.put_verified(&path, &body).await?)
         };
         let stored: Result<u64, Failure> = stored.await;

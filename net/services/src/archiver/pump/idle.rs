@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use forebay_archive::format::RunId;
-use forebay_archive::{Heartbeat, Heartbeats, Idle, micros};
+use forebay_archive::{Heartbeat, Heartbeats, Idle, TableKey, contradicted, micros};
 use forebay_core::message::{PartitionFeed, Standing};
 use forebay_core::planted::{self, Flaw};
 
@@ -152,6 +152,30 @@ impl Pump {
             }
         }
         Ok(())
+    }
+
+    /// **Rule (idle).** If the clocks fall during a restart of all nodes, writes can get times for which a heartbeat has
+    /// vouched. Those times stop being restorable before the segment `body`, with changes from `from_micros` on, is stored.
+    pub(super) async fn note_fallen_clock(
+        &self,
+        id: u64,
+        from_micros: u64,
+        body: &[u8],
+    ) -> Result<(), Failure> {
+        let table = TableKey { cluster: self.cluster.id(), id };
+        let (since_micros, claims) = match self.with_table(id, |it| it.old_claims.take())? {
+            Some(known) if known.0 <= from_micros => known,
+            _ => (from_micros, self.archive.idle_claims(table, from_micros).await?),
+        };
+        if claims.iter().any(|it| it.until_micros >= from_micros)
+            && !planted::has(Flaw::IgnoreFallenClock)
+            && let Some(mut period) = contradicted(&claims, body)
+        {
+            period.until_micros += 1;
+            self.archive.put_skipped(table, period).await?;
+            tracing::warn!(table = id, "{}", forebay_archive::Error::Skipped(period));
+        }
+        self.with_table(id, |it| it.old_claims = Some((since_micros, claims)))
     }
 
     /// **Rule (rising timestamps).** The time that the table's ticks must pass: a heartbeat's, if the clocks have

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use forebay_archive::format::{Mark, RunId};
-use forebay_archive::{Definition, GapCause, Request};
+use forebay_archive::{Definition, GapCause, Idle, Request};
 use forebay_core::archive::Generation;
 use forebay_core::feed::{Base, FeedStatus, Stop};
 use forebay_core::message::PartitionFeed;
@@ -186,6 +186,8 @@ pub(super) struct Table {
     pub(super) segment_micros: u64,
     /// The last group in that segment. The next segment begins after it, so that no partition starves.
     pub(super) last_group: u64,
+    /// A time, and the claims that reached it when this pump looked. They include those from before its start.
+    pub(super) old_claims: Option<(u64, Vec<Idle>)>,
     /// Its name and counters.
     pub(super) stats: TableStats,
 }

@@ -217,6 +217,61 @@ fn heartbeats_from_clocks_that_have_fallen_since_hide_no_write() {
     });
 }
 
+#[test]
+fn idle_times_that_a_fallen_clock_gives_to_later_writes_are_rejected() {
+    // The archive may be unreachable until the clocks have caught up.
+    for outage_millis in [0, 60_000] {
+        let (setup, mut idle) = (Setup::vouching(10), 0);
+        let Setup { archive, model, world, .. } = &setup;
+        setup.run(async |_| {
+            idle = setup.rest().await;
+            model.skew_micros.set([20_000_000; 3]);
+            world.pause(3000).await;
+        });
+        model.skew_micros.set([0; 3]);
+        let vouched = world.block_on(setup.latest_micros());
+        model.write(KEYS);
+        let written = world.now_micros();
+        world.block_on(world.pause(outage_millis));
+        setup.run(async |_| {
+            world.pause(30_000).await;
+            for time in [written, vouched] {
+                archive.check_time_of_day(TABLE, time).await.unwrap_err();
+            }
+            for time in [idle, written - 1, vouched + 1_000_000] {
+                archive.check_time_of_day(TABLE, time).await.unwrap();
+                setup.restore(time).await.unwrap();
+            }
+        });
+    }
+}
+
+#[test]
+fn a_backlog_beside_the_heartbeats_of_other_partitions_skips_no_time() {
+    let setup = Setup::vouching(11);
+    setup.run(async |_| {
+        setup.rest().await;
+        setup.model.partitions.borrow_mut()[0].leader = NODES;
+        setup.write_for(1000).await;
+        setup.world.pause(15_000).await;
+    });
+    setup.model.partitions.borrow_mut()[0].leader = 0;
+    setup.run(async |_| _ = setup.rest().await);
+    assert_eq!(setup.paths("/skipped/"), [""; 0]);
+}
+
+#[test]
+fn an_idle_table_whose_folder_is_lost_is_archived_again() {
+    let setup = Setup::vouching(12);
+    setup.run(async |_| {
+        setup.rest().await;
+        setup.world.objects.contents().retain(|path, _| !path.contains("/tables/"));
+        beside(setup.maintenance(brisk()).run(), setup.world.pause(200_000)).await;
+        setup.rest().await;
+        setup.table().await;
+    });
+}
+
 /// The time is virtual, and a request takes up to 5 ms of it.
 #[test]
 fn the_flush_of_a_deleted_table_waits_for_no_timer() {
@@ -234,6 +289,7 @@ fn the_flush_of_a_deleted_table_waits_for_no_timer() {
 
 forebay_core::catches! {
     IdleDespiteWrite => a_write_wakes_an_idle_table_and_every_second_stays_restorable,
+    IgnoreFallenClock => idle_times_that_a_fallen_clock_gives_to_later_writes_are_rejected,
     IdleDespiteLock => no_heartbeat_passes_a_lock,
     IdleDespiteSplit => no_heartbeat_covers_the_keys_of_a_child_that_is_not_archived,
     DropLastHeartbeat => idle_times_before_a_gap_stay_restorable_for_the_retention_period_and_no_longer,
