@@ -13,7 +13,7 @@ use forebay_net::client::{BatchWrite, CapacityMeter, Client, ClientConfig, Table
 use crate::support::nodes::PATIENCE;
 use crate::support::process::{Node, command, forebay, piped, refused, stderr, stdout};
 use crate::support::scratch;
-use crate::support::writers::create;
+use crate::support::writers::{create, repeat};
 
 fn addresses(node: &Node, name: &str) -> Vec<SocketAddr> {
     node.value(name).split(',').map(|at| at.parse().unwrap()).collect()
@@ -36,13 +36,15 @@ async fn says_what_is_consumed(table: &Table) {
     };
     let key = |id: usize| Item::new().with("id", format!("c{id}"));
     for id in 0..8 {
-        let put = table.put(&item(id, 5000)).send_with_consumed_capacity();
+        let put = repeat(|| table.put(&item(id, 5000)).send_with_consumed_capacity());
         let (_, consumed) = put.await.expect("it is written");
         assert_eq!((consumed.write_capacity_units, consumed.is_complete), (5.0, true));
     }
     let update = UpdateExpression::new().add("seen", 1);
     let (_, updated) =
-        table.update(&key(0), update).send_with_consumed_capacity().await.expect("it is there");
+        repeat(|| table.update(&key(0), update.clone()).send_with_consumed_capacity())
+            .await
+            .expect("it is there");
     let (_, strong) = table.get(&key(0)).send_with_consumed_capacity().await.expect("it is there");
     // A replica may have nothing yet, which costs half a unit.
     let eventual = loop {
@@ -58,13 +60,17 @@ async fn says_what_is_consumed(table: &Table) {
     let units = [updated, strong, eventual, queried].map(|consumed| consumed.capacity_units);
     assert_eq!(units, [5.0, 2.0, 1.0, 2.0]);
 
-    let meter = CapacityMeter::new();
+    let writes: Vec<BatchWrite> = (8..16).map(|id| BatchWrite::Put(item(id, 100))).collect();
+    let begun = Instant::now();
+    let meter = loop {
+        let meter = CapacityMeter::new();
+        let written = table.metered(&meter).batch_write(&writes).await.expect("they are good");
+        let Some(error) = written.into_iter().find_map(Result::err) else { break meter };
+        assert!(error.outcome_unknown() && begun.elapsed() < PATIENCE, "{error}");
+    };
     let metered = table.metered(&meter);
     let keys: Vec<Item> = (0..8).map(key).collect();
     assert_eq!(metered.batch_get(&keys).send().await.expect("they are there").len(), 8);
-    let writes: Vec<BatchWrite> = (8..16).map(|id| BatchWrite::Put(item(id, 100))).collect();
-    let written = metered.batch_write(&writes).await.expect("they are good");
-    assert!(written.iter().all(Result::is_ok), "{written:?}");
     let consumed = meter.by_table().swap_remove(0);
     assert_eq!((consumed.read_capacity_units, consumed.write_capacity_units), (16.0, 8.0));
     let mut items = metered.scan().items();

@@ -12,7 +12,7 @@ use crate::support::nodes::{Layout, Members, Nodes, PATIENCE, leads};
 use crate::support::process::{
     Node, code, command, forebay, free_addresses, piped, refused, stderr,
 };
-use crate::support::writers::{Load, check, create, put_patiently};
+use crate::support::writers::{Load, check, create, delete, put_patiently};
 use crate::support::{scratch, text};
 
 async fn connect(addresses: &[SocketAddr]) -> Client {
@@ -238,7 +238,7 @@ async fn a_cluster_in_one_process_finds_its_data_again() {
         let key = Item::new().with("id", format!("w1-{}", number % 50));
         assert_eq!(table.get(&key).send().await.expect("it is read"), Some(item(1, number)));
     }
-    client.delete_table("kept").await.expect("it is deleted");
+    delete(&client, "kept").await;
     node.stop();
 }
 

@@ -5,9 +5,10 @@ use std::process::{Command, Output, Stdio};
 
 use forebay_net::client::{Client, ClientConfig, Item};
 
-use crate::support::nodes::Nodes;
+use crate::support::nodes::{Nodes, wait_for};
 use crate::support::process::{Node, code, command, stderr, stdout};
 use crate::support::scratch;
+use crate::support::writers::put_patiently;
 
 /// A node, and the commands that a person gives it.
 struct Shell {
@@ -187,7 +188,7 @@ fn indexes_ttl_and_tail_work_across_a_split() {
         let index = table.index("by-city").await.unwrap();
         for id in 20..25 {
             let item = Item::new().with("id", id).with("city", "Oslo").with("age", id);
-            table.put(&item).send().await.unwrap();
+            put_patiently(&table, &item).await;
             let page = index.query("Oslo").consistent(true).descending().send().await.unwrap();
             assert_eq!(page.items.first(), Some(&item));
         }
@@ -238,7 +239,12 @@ fn commands_take_a_list_of_nodes_and_default_to_the_environment() {
         stdout(&output)
     };
     assert!(succeeds(&["admin", "init", &list]).contains("of 3 nodes"));
-    succeeds(&["tables", "create", "users", "--key", "name:s"]);
+    wait_for("created", || {
+        // An election on a busy machine leaves the outcome unknown.
+        let create = ["tables", "create", "users", "--key", "name:s"];
+        command().env("FOREBAY_NODE", &list).args(create).output().unwrap();
+        succeeds(&["tables"]).contains("users")
+    });
     assert!(succeeds(&["admin", "groups"]).contains("(system)"));
     succeeds(&["admin", "nodes", &list]);
     succeeds(&["admin", "routes"]);

@@ -11,7 +11,7 @@ use forebay_net::node::definitions::Definitions;
 use crate::archive::{run_well, wait_until_archived};
 use crate::support::nodes::{Layout, PATIENCE, wait_for};
 use crate::support::process::{Node, code, forebay, smallest_config, stderr};
-use crate::support::writers::{create, delete, put_patiently};
+use crate::support::writers::{create, delete, put_patiently, repeat};
 use crate::support::{scratch, text};
 
 const KEYS: [&str; 3] = ["shared", "original", "copy"];
@@ -126,8 +126,14 @@ async fn a_recovered_copy_keeps_its_tables_definitions_and_leaves_the_originals_
     nodes.init(4);
     let table = create(&nodes.connect_patiently().await, "orders", 4).await;
     let schema = KeySchema::partition_only("size", KeyType::N);
-    table.add_index("by-size", schema, Projected::KeysOnly).await.unwrap();
-    table.set_stream_view(Some(StreamView::KeysOnly)).await.unwrap();
+    let add_index = || async {
+        if !table.indexes().await?.is_empty() {
+            return Ok(());
+        }
+        table.add_index("by-size", schema.clone(), Projected::KeysOnly).await
+    };
+    repeat(add_index).await.unwrap();
+    repeat(|| table.set_stream_view(Some(StreamView::KeysOnly))).await.unwrap();
     table.wait_for_index("by-size", |_| {}).await.unwrap();
     patiently_on(nodes.node(0), &["put", "orders", r#"{"id":"shared"}"#]);
     let capacity = |node: &Node, more: &[&str]| {
@@ -135,7 +141,7 @@ async fn a_recovered_copy_keeps_its_tables_definitions_and_leaves_the_originals_
         patiently(&[&["admin", "table", native.as_str(), "orders"][..], more].concat())
     };
     capacity(nodes.node(0), &["--on-demand"]);
-    table.set_ttl(Some("last-change")).await.unwrap();
+    repeat(|| table.set_ttl(Some("last-change"))).await.unwrap();
     let before = wait_until_archived("orders", &["--node", &nodes.natives[0].to_string()]).1;
     wait_for("saved", || {
         let saved = Definitions::read(&nodes.data_dir(3)).tables;
@@ -180,7 +186,7 @@ async fn a_recovery_closes_the_streams_old_shards() {
     let data = dir.path().join("data");
     let node = Node::dev(&data, &[]);
     let table = create(&connect(&node).await, "orders", 2).await;
-    table.set_stream_view(Some(StreamView::KeysOnly)).await.unwrap();
+    repeat(|| table.set_stream_view(Some(StreamView::KeysOnly))).await.unwrap();
     put_patiently(&table, &Item::new().with("id", "a")).await;
     table.follow(StreamStart::Oldest).await.unwrap().next().await.unwrap();
     node.stop();
@@ -189,7 +195,7 @@ async fn a_recovery_closes_the_streams_old_shards() {
     let node = Node::dev(&data, &[]);
     let table = connect(&node).await.table("orders").await.unwrap();
     let mut follower = table.follow(StreamStart::Oldest).await.unwrap();
-    table.set_stream_view(None).await.unwrap();
+    repeat(|| table.set_stream_view(None)).await.unwrap();
     assert!(follower.next().await.unwrap().is_some());
     let end = tokio::time::timeout(PATIENCE, follower.next()).await.expect("every shard ends");
     assert_eq!(end.unwrap(), None);

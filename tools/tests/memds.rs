@@ -18,7 +18,7 @@ use forebay_net::memds::{MemdsConfig, MemdsServer};
 use crate::support::http::get;
 use crate::support::nodes::{Nodes, PATIENCE, wait_for};
 use crate::support::process::{Node, code, forebay, refused, stderr, stdout};
-use crate::support::writers::create;
+use crate::support::writers::{create, delete};
 use crate::support::{read_some, scratch};
 
 /// Where a key is, as a server says.
@@ -149,7 +149,7 @@ async fn each_key_is_found_through_tables_that_come_and_go_and_leaders_that_die(
         });
     }
 
-    client.delete_table("late").await.unwrap();
+    delete(&client, "late").await;
     wait_for("forgotten", || {
         find(&server, &late, 0..9).iter().all(|found| found.state == AnswerState::Unknown)
     });

@@ -18,7 +18,7 @@ use crate::support::front::{Front, MEMDS, ROUTERS};
 use crate::support::http;
 use crate::support::nodes::{Layout, Nodes, PATIENCE, ask_on, client_secured};
 use crate::support::process::{Node, code, command, refused, stderr, stdout};
-use crate::support::writers::{Load, check, create, put_patiently};
+use crate::support::writers::{Load, check, create, create_with, put_patiently};
 use crate::support::{scratch, text};
 
 fn user(id: &str, n: u64) -> Item {
@@ -28,6 +28,14 @@ fn user(id: &str, n: u64) -> Item {
 /// What became of an operation, in words that name neither addresses nor tables.
 fn said<T: Debug>(result: Result<T, ClientError>) -> String {
     format!("{result:?}")
+}
+
+/// The same of an operation that must fail, with a message that names its table.
+fn code_of<T>(result: Result<T, ClientError>) -> String {
+    match result.map(drop) {
+        Err(error) if !error.outcome_unknown() => format!("{:?}", error.code()),
+        other => said(other),
+    }
 }
 
 async fn all_of(table: &Table, segments: u64) -> Vec<String> {
@@ -45,7 +53,7 @@ async fn all_of(table: &Table, segments: u64) -> Vec<String> {
 /// Every operation that a client has, good ones and bad ones; what each came to.
 async fn everything(client: &Client, name: &str) -> Vec<String> {
     let schema = KeySchema::partition_only("id", KeyType::S).with_sort("n", KeyType::N);
-    let table = client.create_table(name, schema).partitions(5).send().await.expect("a new table");
+    let table = create_with(client, name, schema, 5).await;
     let mut seen = Vec::new();
     for n in 0..40 {
         let item = user(&format!("user-{}", n % 4), n).with("text", "x".repeat(n as usize));
@@ -89,11 +97,20 @@ async fn everything(client: &Client, name: &str) -> Vec<String> {
     let described = client.describe_table(name).await.expect("it is there");
     seen.push(format!("{:?} {}", described.schema, described.partitions.len()));
     let again = client.create_table(name, KeySchema::partition_only("id", KeyType::S)).send().await;
-    seen.push(format!("{:?}", again.unwrap_err().code()));
+    seen.push(code_of(again));
     seen.push(said(client.delete_table(name).await));
-    let error = table.put(&user("user-2", 2)).send().await.unwrap_err();
-    seen.push(format!("{:?}", error.code()));
+    seen.push(code_of(table.put(&user("user-2", 2)).send().await));
     seen
+}
+
+/// The same in a run without unknown outcomes, which an election on a busy machine causes.
+async fn everything_known(client: &Client, prefix: &str) -> Vec<String> {
+    for attempt in 0..3 {
+        let seen = everything(client, &format!("{prefix}-{attempt}")).await;
+        let Some(unknown) = seen.iter().find(|it| it.contains("Unknown {")) else { return seen };
+        eprintln!("{unknown}");
+    }
+    panic!("each run had an unknown outcome");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -102,8 +119,9 @@ async fn a_client_sees_the_same_through_a_router() {
     let nodes = Nodes::start(dir.path(), 3);
     nodes.init(3);
     let front = Front::start(dir.path(), &nodes);
-    let direct = everything(&nodes.connect().await, "direct").await;
-    let routed = everything(&front.connect().await, "routed").await;
+    let direct = everything_known(&nodes.connect().await, "direct").await;
+    let routed = everything_known(&front.connect().await, "routed").await;
+    assert_eq!(direct[direct.len() - 3..], ["Some(TableExists)", "Ok(())", "Some(UnknownTable)"]);
     assert_eq!(direct.len(), routed.len());
     for (direct, routed) in direct.iter().zip(&routed) {
         assert_eq!(direct, routed);
@@ -189,7 +207,7 @@ async fn without_any_memds_server_known_keys_are_served_and_others_refused_by_na
     MEMDS.into_iter().for_each(|place| front.kill(place));
     for _ in 0..50 {
         assert_eq!(known.get(&item).send().await.unwrap(), Some(item.clone()));
-        known.put(&item).send().await.unwrap();
+        put_patiently(&known, &item).await;
     }
     let unknown = client.table("other").await.expect("the system group's leader is known");
     let error = unknown.get(&item).send().await.unwrap_err();

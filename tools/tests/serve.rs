@@ -8,7 +8,7 @@ use forebay_net::client::{Client, ClientConfig, Item};
 
 use crate::support::process::{Node, command, log_path, piped, smallest_config, stderr};
 use crate::support::scratch;
-use crate::support::writers::{create, put_patiently};
+use crate::support::writers::{create, delete, put_patiently};
 
 fn status(http: &str, more: &[&str]) -> String {
     let mut command = command();
@@ -131,7 +131,7 @@ async fn dev_starts_light_suggests_commands_and_is_quiet_about_tables() {
     assert!(kib < 200 << 10, "{kib} KiB of the 512 MiB were taken at the start");
     let client = Client::connect(dev.value("native"), ClientConfig::default()).await.unwrap();
     create(&client, "passing", 6).await;
-    client.delete_table("passing").await.unwrap();
+    delete(&client, "passing").await;
     tokio::time::sleep(Duration::from_millis(1200)).await;
     let said = dev.stop();
     assert!(said.contains("forebay tables create") && said.contains("aws dynamodb"), "{said}");

@@ -14,7 +14,7 @@ use forebay_net::client::{Client, Resume, SortKey, Table};
 use crate::support::front::{Front, MEMDS, ROUTERS};
 use crate::support::nodes::{Nodes, wait_for};
 use crate::support::process::{code, stderr, stdout};
-use crate::support::writers::{Load, check, create, put_patiently};
+use crate::support::writers::{Load, check, create, create_with, delete, put_patiently};
 use crate::support::{scratch, steady};
 
 /// An operator divides a partition of the table; both halves are shown. None: no keys are on one side of the cut. Each
@@ -164,7 +164,7 @@ fn visit(day: u64) -> Item {
 /// A table of one partition with all of them.
 async fn visits(client: &Client) -> Table {
     let schema = KeySchema::partition_only("user", KeyType::S).with_sort("day", KeyType::N);
-    let table = client.create_table("visits", schema).partitions(1).send().await.unwrap();
+    let table = create_with(client, "visits", schema, 1).await;
     for day in 0..DAYS {
         put_patiently(&table, &visit(day)).await;
     }
@@ -295,7 +295,7 @@ async fn what_cannot_be_divided_is_refused_by_name_and_a_deletion_takes_all_halv
     let output = nodes.admin(&["split", &node, "--table", "users", "--at", &cut]);
     assert!(stdout(&output).contains("already starts at that key"), "{cut}: {}", stderr(&output));
     split(&nodes, "users", &[]);
-    client.delete_table("users").await.unwrap();
+    delete(&client, "users").await;
     // The name is free when all members are gone.
     while client.list_tables().await.unwrap().contains(&"users".to_owned()) {
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -7,7 +7,7 @@ use forebay_net::client::{Client, ClientConfig, Table};
 
 use crate::support::nodes::{Layout, wait_for};
 use crate::support::process::{Node, code, command, forebay, piped, refused, stderr, stdout};
-use crate::support::writers::{create, put_patiently};
+use crate::support::writers::{create, delete, put_patiently};
 use crate::support::{scratch, text};
 
 const ITEMS: u64 = 500;
@@ -31,7 +31,7 @@ async fn write_alone(data: &Path) {
         put_patiently(&table, &item(number)).await;
     }
     create(&client, "gone", 1).await;
-    client.delete_table("gone").await.expect("it is deleted");
+    delete(&client, "gone").await;
     node.stop();
 }
 
@@ -75,7 +75,7 @@ async fn a_lone_node_s_data_begin_a_cluster_and_outlive_the_node() {
     let table = nodes.connect_to(0..1).await.table("ledger").await.expect("it is there");
     check(&table).await;
     put_patiently(&table, &item(ITEMS)).await;
-    client.delete_table("ledger").await.expect("it is deleted");
+    delete(&client, "ledger").await;
     // What it held belongs to the cluster now.
     let data = nodes.data_dir(1);
     refused(

@@ -6,8 +6,11 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use forebay_core::item::Item;
+
 use crate::support::nodes::Nodes;
 use crate::support::process::{Node, code, command, forebay, stderr, stdout};
+use crate::support::writers::{create, put_patiently};
 use crate::support::{scratch, text};
 
 struct Place {
@@ -300,8 +303,8 @@ fn a_tables_capacity_goes_with_it() {
     assert_eq!(shown("again", &[]), own);
 }
 
-#[test]
-fn a_table_that_is_made_again_is_divided_for_the_capacity_that_it_had() {
+#[tokio::test]
+async fn a_table_that_is_made_again_is_divided_for_the_capacity_that_it_had() {
     let Some(dir) = scratch() else { return };
     let nodes = Nodes::start(dir.path(), 3);
     nodes.init(3);
@@ -314,8 +317,8 @@ fn a_table_that_is_made_again_is_divided_for_the_capacity_that_it_had() {
     };
     // Four partitions; it begins with one for each shard.
     let limit = ["--read-units", "10000", "--write-units", "100", "--json"];
-    does(&["tables", "create", "large", "--key", "id:S", "--partitions", "4", "--node", &all]);
-    does(&["put", "large", "{\"id\":\"a\"}", "--node", &all]);
+    let table = create(&nodes.connect_patiently().await, "large", 4).await;
+    put_patiently(&table, &Item::new().with("id", "a")).await;
     let (had, _) = does(&[&["admin", "table", &at[0], "large"], &limit[..]].concat());
     does(&["export", "large", text(&copy), "--node", &all]);
     let (_, said) = does(&["import", "again", text(&copy), "--node", &all]);

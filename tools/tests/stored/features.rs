@@ -19,6 +19,7 @@ use crate::support::client::Answer;
 use crate::support::http;
 use crate::support::nodes::PATIENCE;
 use crate::support::process::Node;
+use crate::support::writers::{put_patiently, repeat};
 
 /// The table with a local index. Only the DynamoDB API creates one, so only clusters have it.
 pub(super) const ORDERS: &str = "orders";
@@ -65,12 +66,15 @@ async fn expire_an_item(table: &Table) {
     let mut follower = table.follow(StreamStart::Latest).await.expect("it has a stream");
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
     let item = Item::new().with("id", "expired").with("number", 0).with(TTL, now - 1);
-    table.put(&item).send().await.expect("it is written");
+    put_patiently(table, &item).await;
     for expected in [(Event::Insert, None), (Event::Expire, Some(item))] {
         let record = tokio::time::timeout(PATIENCE, follower.next()).await.expect("it arrives");
         let record = record.expect("it is read").expect("the stream is enabled");
         assert_eq!((record.event, record.old), expected);
     }
+    // A repeated Put may have inserted it again.
+    let key = Item::new().with("id", "expired");
+    repeat(|| table.delete(&key).send()).await.expect("it is deleted");
 }
 
 /// The index has these attributes of the items that have the last of them.

@@ -32,6 +32,7 @@ use forebay_net::client::{Client, ClientConfig, Scan};
 use placement::Placement;
 
 use crate::support::process::{Node, piped, smallest_config};
+use crate::support::writers::{create_with, put_patiently, repeat};
 use crate::support::{self, scratch, text};
 
 /// How a directory was written.
@@ -102,7 +103,7 @@ fn shards(node: &Node) -> impl Iterator<Item = support::client::Client> {
 }
 
 async fn connect(node: &Node) -> Client {
-    let config = ClientConfig { request_timeout: support::nodes::PATIENCE, ..Default::default() };
+    let config = support::nodes::patient(ClientConfig::default());
     Client::connect(&addresses(node, "native")[..], config).await.expect("it serves")
 }
 
@@ -121,12 +122,13 @@ async fn updates_the_deepest(client: &Client) {
     let key = Item::new().with("id", "deepest");
     let before = table.get(&key).send().await.expect("it is read").expect("it is there");
     let update = UpdateExpression::new().set("mark", Value::from(1));
-    table.update(&key, update).send().await.expect("it is updated");
+    repeat(|| table.update(&key, update.clone()).send()).await.expect("it is updated");
     let marked = table.get(&key).send().await.expect("it is read").expect("it is there");
     assert_eq!(marked, before.clone().with("mark", 1));
     let update = UpdateExpression::new().remove("mark");
-    table.update(&key, update).send().await.expect("it is updated");
-    let refused = table.put(&before).send().await.expect_err("it is too deep for a new one");
+    repeat(|| table.update(&key, update.clone()).send()).await.expect("it is updated");
+    let refused =
+        repeat(|| table.put(&before).send()).await.expect_err("it is too deep for a new one");
     assert!(refused.to_string().contains("31 maps and lists"), "{refused}");
 }
 
@@ -175,9 +177,9 @@ async fn opens_whole(case: Case) {
         }
         // It goes on from there.
         let schema = KeySchema::partition_only("id", KeyType::S);
-        let table = client.create_table("later", schema.clone()).send().await;
+        let table = create_with(&client, "later", schema.clone(), 3).await;
         let item = Item::new().with("id", "later");
-        table.expect("it is created").put(&item).send().await.expect("it is written");
+        put_patiently(&table, &item).await;
         let items = BTreeMap::from([(key_of(&schema, &item), vec![Some(digest(&item))])]);
         expected.0.insert("later".to_owned(), (schema, items));
         drop(client);

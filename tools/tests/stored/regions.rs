@@ -8,6 +8,7 @@ use super::{all_items, stored};
 use crate::support::nodes::PATIENCE;
 use crate::support::process::command;
 use crate::support::regions::DevRegions;
+use crate::support::writers::put_patiently;
 use crate::support::{scratch, text};
 
 const TARBALL: &str = "regions.tar.gz";
@@ -61,7 +62,7 @@ async fn two_regions_open_whole_and_go_on_replicating() {
             })
             .await;
             expected.push(key(100 + expected.len() as u64));
-            table.put(expected.last().unwrap()).send().await.unwrap();
+            put_patiently(&table, expected.last().unwrap()).await;
         }
     }
 }

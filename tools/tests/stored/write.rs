@@ -19,6 +19,7 @@ use super::{
     features, games, stored, transactions,
 };
 use crate::support::process::{Node, stderr};
+use crate::support::writers::{put_patiently, repeat};
 use crate::support::{self, http, text};
 
 /// Maps and lists in each other, in the deepest item.
@@ -43,12 +44,12 @@ impl Book {
     }
 
     async fn put(&mut self, item: &Item) {
-        self.table.put(item).send().await.expect("it is written");
+        put_patiently(&self.table, item).await;
         self.items.insert(key_of(&self.schema, item), vec![Some(digest(item))]);
     }
 
     async fn delete(&mut self, key: &Item) {
-        self.table.delete(key).send().await.expect("it is deleted");
+        repeat(|| self.table.delete(key).send()).await.expect("it is deleted");
         self.items.insert(key_of(&self.schema, key), vec![None]);
     }
 }

@@ -200,6 +200,16 @@ pub fn client_secured(certificates: &Path) -> ClientConfig {
     ClientConfig { tls: Some(tls), ..ClientConfig::default() }
 }
 
+/// These settings, for a client that waits for a slow node.
+pub fn patient(config: ClientConfig) -> ClientConfig {
+    ClientConfig {
+        request_timeout: PATIENCE,
+        connect_timeout: PATIENCE,
+        silence_max: PATIENCE,
+        ..config
+    }
+}
+
 /// Nodes, each in a process of its own. They end with their test. Their addresses and settings are in the [`Plan`].
 pub struct Nodes {
     dir: PathBuf,
@@ -410,12 +420,7 @@ impl Nodes {
 
     /// A client of them all that gives up nobody who is merely slow.
     pub async fn connect_patiently(&self) -> Client {
-        let config = ClientConfig {
-            request_timeout: PATIENCE,
-            connect_timeout: PATIENCE,
-            silence_max: PATIENCE,
-            ..self.client_config()
-        };
+        let config = patient(self.client_config());
         Client::connect(&self.natives[..], config).await.expect("a node answers")
     }
 

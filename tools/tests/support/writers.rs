@@ -20,7 +20,7 @@ const KEYS: u64 = 100;
 const WRITERS: usize = 4;
 
 /// Repeats an operation while its outcome is unknown: on a busy machine a leader may lose its lease at any time.
-async fn repeat<T, F>(mut act: impl FnMut() -> F) -> Result<T, ClientError>
+pub async fn repeat<T, F>(mut act: impl FnMut() -> F) -> Result<T, ClientError>
 where
     F: Future<Output = Result<T, ClientError>>,
 {
@@ -35,7 +35,11 @@ where
 
 /// Creates a table of items with a string `id`.
 pub async fn create(client: &Client, name: &str, partitions: u32) -> Table {
-    let schema = KeySchema::partition_only("id", KeyType::S);
+    create_with(client, name, KeySchema::partition_only("id", KeyType::S), partitions).await
+}
+
+/// Creates a table with any key.
+pub async fn create_with(client: &Client, name: &str, schema: KeySchema, partitions: u32) -> Table {
     let mut attempts = 0;
     let created = repeat(|| {
         attempts += 1;
