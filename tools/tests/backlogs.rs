@@ -20,23 +20,23 @@ use crate::archive::{run_well, wait_until_archived};
 use crate::region_faults::{items, pair, start, well};
 use crate::support::nodes::{Layout, Nodes, PATIENCE, wait_for};
 use crate::support::process::{Node, code, forebay, stdout};
-use crate::support::writers::put_patiently;
-use crate::support::{released, scratch};
+use crate::support::writers::{put_patiently, repeat};
+use crate::support::{http, released, scratch};
 use crate::upgrade::replace;
 
-const TABLE: &str = "things";
+pub(crate) const TABLE: &str = "things";
 const KEYS: u64 = 10;
 
 /// A table with a stream and two indexes, and what was written to it.
-struct Things {
-    table: Table,
-    node: String,
-    written: Vec<Item>,
+pub(crate) struct Things {
+    pub(crate) table: Table,
+    pub(crate) node: String,
+    pub(crate) written: Vec<Item>,
 }
 
 impl Things {
     /// The client cannot declare a local index.
-    async fn create(client: &Client, natives: &[SocketAddr]) -> Things {
+    pub(crate) async fn create(client: &Client, natives: &[SocketAddr]) -> Things {
         let index = |name: &str, key| Index {
             name: name.to_owned(),
             schema: KeySchema::partition_only(key, KeyType::N)
@@ -76,14 +76,16 @@ impl Things {
         Things { table: client.table(TABLE).await.unwrap(), node, written: Vec::new() }
     }
 
-    async fn limit_global_index(&self, write_units: u64) {
+    pub(crate) async fn limit_global_index(&self, write_units: u64) {
         let capacity = Some(Capacity::Provisioned { read_units: 1_000, write_units });
-        let configured = self.table.configure(|_, settings| {
-            let global = settings.features.indexes.iter_mut().find(|it| !it.is_local);
-            global.unwrap().declared_capacity = capacity;
-            Ok(())
-        });
-        configured.await.unwrap();
+        let configured = || {
+            self.table.configure(|_, settings| {
+                let global = settings.features.indexes.iter_mut().find(|it| !it.is_local);
+                global.unwrap().declared_capacity = capacity;
+                Ok(())
+            })
+        };
+        repeat(configured).await.unwrap();
         run_well(&["admin", "table", &self.node, TABLE, "--on-demand"], &[]);
     }
 
@@ -99,10 +101,15 @@ impl Things {
     }
 
     /// Gives the global index a backlog of many minutes.
-    async fn stall_global_index(&mut self, nodes: &[&Node]) {
+    pub(crate) async fn stall_global_index(&mut self, nodes: &[&Node]) {
         self.limit_global_index(1).await;
-        let throttled = "forebay_shard_writes_throttled_total{shard=\"0\"}";
-        while nodes.iter().all(|node| node.metric(throttled) == 0) {
+        let has_throttled = |at: &str| {
+            let metrics = http::get(at.parse().unwrap(), "/metrics").body;
+            metrics.lines().any(|it| {
+                it.starts_with("forebay_shard_writes_throttled_total") && !it.ends_with(" 0")
+            })
+        };
+        while !nodes.iter().flat_map(|node| node.value("http").split(',')).any(has_throttled) {
             assert!(self.written.len() < 2_000, "the index is never throttled");
             self.write(1).await;
         }
@@ -114,7 +121,7 @@ impl Things {
     }
 
     /// Whether a read of the index returns exactly the newest items.
-    async fn is_indexed(&self, name: &str, is_consistent: bool) -> bool {
+    pub(crate) async fn is_indexed(&self, name: &str, is_consistent: bool) -> bool {
         let (index, mut found) = (self.table.index(name).await.unwrap(), Vec::new());
         let mut rows = index.scan().consistent(is_consistent).items();
         while let Some(row) = rows.next().await.unwrap() {
@@ -124,7 +131,7 @@ impl Things {
         found.len() == newest.len() && newest.iter().all(|item| found.contains(item))
     }
 
-    async fn assert_only_the_global_index_lags(&self) {
+    pub(crate) async fn assert_only_the_global_index_lags(&self) {
         assert!(self.is_indexed("local", true).await);
         let (mut follower, mut streamed) =
             (self.table.follow(StreamStart::Oldest).await.unwrap(), Vec::new());

@@ -1,6 +1,7 @@
 //! The archive that a stored directory has from format 9 on.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
@@ -8,7 +9,7 @@ use forebay_net::client::Client;
 
 use super::security::key_options;
 use super::{addresses, all_items};
-use crate::support::nodes::PATIENCE;
+use crate::support::nodes::{PATIENCE, wait_for};
 use crate::support::process::{Node, command, stderr, stdout};
 
 /// Beside `data`. A cluster stores its archive's absolute path, and this one holds wherever the two are unpacked.
@@ -26,6 +27,15 @@ fn run(dir: &Path, arguments: &[&str]) {
 async fn scan(client: &Client, name: &str) -> Vec<Item> {
     let table = client.table(name).await.expect("it is there");
     all_items(table.scan()).await
+}
+
+/// Waits until a node has uploaded a heartbeat for its idle tables.
+pub(super) fn wait_for_heartbeat(dir: &Path) {
+    wait_for("a heartbeat", || {
+        let mut find = Command::new("find");
+        find.arg(dir.join("archive")).args(["-type", "f", "-path", "*/heartbeats/*"]);
+        !find.output().expect("find is there").stdout.is_empty()
+    });
 }
 
 /// Reads every object, without a cluster.

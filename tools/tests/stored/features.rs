@@ -143,12 +143,18 @@ pub(super) async fn check(node: &Node, client: &Client) {
         assert!(orders.indexes().await.expect("they are listed")[0].is_local);
         check_index(&orders, "by-price", &["user", "number", "note", "price"]).await;
     }
-    let stream = client.describe_table(&stream_table_name("mixed")).await.expect("it is there");
-    let items = Some(all_items(mixed.scan()).await.iter().map(digest).collect());
+    check_stream(node, &mixed).await;
+    expire_an_item(&mixed).await;
+}
+
+/// The stream's records lead to the table's items.
+pub(super) async fn check_stream(node: &Node, table: &Table) {
+    let name = stream_table_name(table.name());
+    let stream = table.client().describe_table(&name).await.expect("it is there");
+    let items = Some(all_items(table.scan()).await.iter().map(digest).collect());
     let begun = Instant::now();
     while replay(&rows(node, stream.id.0)) != items {
         assert!(begun.elapsed() < PATIENCE, "the stream does not lead to the table's items");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    expire_an_item(&mixed).await;
 }

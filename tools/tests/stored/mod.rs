@@ -9,6 +9,7 @@
 //! README.md beside this file says how the directories were made, and how the next format gets its own.
 
 mod archive;
+mod backlog;
 mod expected;
 mod features;
 mod games;
@@ -171,6 +172,9 @@ async fn opens_whole(case: Case) {
         placement.iter().for_each(|placement| placement.check(&node));
         if has_features {
             features::check(&node, &client).await;
+        }
+        if format.map(ClusterVersion) >= Some(ClusterVersion::CHANGE_LOG) {
+            backlog::check(&node, &client).await;
         }
         if is_first {
             updates_the_deepest(&client).await;

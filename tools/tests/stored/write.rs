@@ -15,8 +15,8 @@ use super::expected::{Expected, Key, State, digest, key_of};
 use super::placement::{Placement, call_on_table};
 use super::security::KEY_FILE;
 use super::{
-    CLUSTER_CLOSED, CLUSTER_KILLED, Case, LONE_CLOSED, LONE_KILLED, addresses, archive, connect,
-    features, games, stored, transactions,
+    CLUSTER_CLOSED, CLUSTER_KILLED, Case, LONE_CLOSED, LONE_KILLED, addresses, archive, backlog,
+    connect, features, games, stored, transactions,
 };
 use crate::support::process::{Node, stderr};
 use crate::support::writers::{put_patiently, repeat};
@@ -133,6 +133,7 @@ async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
     mixed.put(&features::lasting_item()).await;
     let orders = if case.nodes > 1 { Some(fill_orders(node, client).await) } else { None };
     let games = if case.nodes > 1 { Some(fill_games(node, client).await) } else { None };
+    let things = fill_things(node, client).await;
     let before = checkpoints(node);
     for round in 0..2 {
         let again = |number: u64| round == 0 || number.is_multiple_of(3);
@@ -146,7 +147,9 @@ async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
             let item = Item::new().with("user", user).with("day", number as i64 - 40);
             visits.put(&item.with("pages", long(&format!("page-{number}-{round}"), 90))).await;
         }
-        for (number, bytes) in [3_000, 5_000, 20_000, 100_000, 390_000].into_iter().enumerate() {
+        // The last sizes make leaves of several blocks.
+        let sizes = [3_000, 5_000, 20_000, 100_000, 390_000].into_iter();
+        for (number, bytes) in sizes.chain([2_100; 8]).chain([4_200; 8]).enumerate() {
             let item = Item::new().with("hash", vec![number as u8, 255]).with("round", round);
             if again(number as u64) {
                 blobs.put(&item.with("body", long(&format!("blob-{number}"), bytes))).await;
@@ -167,7 +170,15 @@ async fn fill(case: Case, node: &Node, client: &Client) -> Vec<Book> {
     }
     blobs.delete(&Item::new().with("hash", vec![1, 255])).await;
     client.delete_table("gone").await.expect("it is deleted");
-    [mixed, bank, visits, blobs].into_iter().chain(orders).chain(games).collect()
+    [mixed, bank, visits, blobs, things].into_iter().chain(orders).chain(games).collect()
+}
+
+async fn fill_things(node: &Node, client: &Client) -> Book {
+    let things = backlog::create(node, client).await;
+    let schema = things.table.description().schema.clone();
+    let mut items = BTreeMap::new();
+    items.extend(things.written.iter().map(|it| (key_of(&schema, it), vec![Some(digest(it))])));
+    Book { table: things.table, schema, items }
 }
 
 async fn fill_games(node: &Node, client: &Client) -> Book {
@@ -254,6 +265,7 @@ async fn write(case: Case) {
     let output =
         backup.args(["--node", &addresses(&node, "native")[0].to_string()]).output().unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
+    archive::wait_for_heartbeat(dir.path());
     let names: Vec<String> = books.iter().map(|book| book.table.name().to_owned()).collect();
     let observe = |node: &Node| {
         let mut found = None;
