@@ -19,10 +19,10 @@ impl ChangeLog<'_> {
         visit: &mut dyn FnMut(Record<'_>) -> Visit,
     ) -> RangeEnd {
         loop {
-            let (mut next_own, mut step) = (u64::MAX, Visit::Continue);
+            let (mut resume_at, mut step) = (u64::MAX, Visit::Continue);
             let end = self.own_records(position, false, &mut |record| {
                 if record.position() != position {
-                    next_own = record.position();
+                    resume_at = record.position();
                     return Visit::Stop;
                 }
                 (position, step) = (position + 1, visit(record));
@@ -34,17 +34,20 @@ impl ChangeLog<'_> {
             let shared = self.find_shared(position).and_then(|from| {
                 let Some(from) = from else { return Ok(()) };
                 completed(self.queued(from, false, &mut |row| {
-                    if let Some(record) = row.shared().filter(|it| it.position() < next_own) {
+                    if let Some(record) = row.shared().filter(|it| it.position() < resume_at) {
                         step = visit(record);
+                    } else if row.write().is_some() {
+                        // A backlog of unshared changes may be larger than the cache, so a new search passes over it.
+                        resume_at = resume_at.min(row.shared_position() + 1);
                     }
-                    if row.shared_position() + 1 >= next_own { Visit::Stop } else { step }
+                    if row.shared_position() + 1 >= resume_at { Visit::Stop } else { step }
                 }))
             });
             match shared {
                 Err(end) => return end,
                 Ok(()) if step == Visit::Stop => return RangeEnd::Stopped,
-                Ok(()) if next_own == u64::MAX => return RangeEnd::Exhausted,
-                Ok(()) => position = next_own,
+                Ok(()) if resume_at == u64::MAX => return RangeEnd::Exhausted,
+                Ok(()) => position = resume_at,
             }
         }
     }

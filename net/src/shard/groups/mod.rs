@@ -230,7 +230,7 @@ impl Groups {
         let is_fenced = |replication: &Replication| {
             replication.fence(group).is_some_and(|cut| proposal.has_key(|key| cut <= key))
         };
-        if replication.holds_writes() && replication.leads(group) {
+        if replication.holds_writes() && replication.leads(group) && !self.queues.is_trimming {
             return if is_fenced(replication) { Err(Refusal::at_fence(group)) } else { Ok(None) };
         }
         if !self.holds.is_empty() && proposal.has_key(|key| self.holds.has(key)) {

@@ -52,6 +52,8 @@ pub(in crate::shard) struct Queues {
     pub(super) missing_page: Option<PageRef>,
     /// When each group's log is [tidied](Groups::tidy_soon) next, in that order.
     pub(super) untidy: VecDeque<(Nanos, GroupOrdinal)>,
+    /// The entry being proposed is [a trim](Groups::propose_trim).
+    pub(super) is_trimming: bool,
     /// The orders of verifications, by group id and target, each with the time at which it lapses.
     pub(in crate::shard) checks: BTreeMap<(u64, u64), (Order, Nanos)>,
     /// Groups that have just become leaders here.

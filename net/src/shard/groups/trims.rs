@@ -10,8 +10,9 @@ use forebay_core::trim::TRIM_BYTES_MAX;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Visit};
 
-use super::Groups;
 use super::feeds::{Unread, read};
+use super::{Groups, Mark};
+use crate::shard::request::refusal::Refusal;
 
 const TIDY_NANOS: u64 = Nanos::PER_SECOND;
 /// Logs that the timer tidies in one turn.
@@ -92,8 +93,7 @@ impl Groups {
 
     /// To be called after a cursor has moved.
     pub(in crate::shard) fn trim_delivered(&mut self, group: GroupOrdinal) {
-        // On a full disk, the next deliveries need the space of these records.
-        self.tidy(group, self.is_disk_full(group));
+        self.tidy(group, false);
         self.tidy_soon(group);
     }
 
@@ -153,7 +153,10 @@ impl Groups {
             });
             is_done = matches!(closed, Ok(Some(_)));
         }
-        is_done &= self.find_held(group)? && self.trim_queue(group, is_thorough)?;
+        // On a full disk, the next deliveries need the space of even a few rows. A record that frees none would use up
+        // the last reserve, so only the timer logs one.
+        let trims_all = is_thorough || self.is_disk_full(group);
+        is_done &= self.find_held(group)? && self.trim_queue(group, trims_all)?;
         if is_thorough && self.running_queue(group).has_unlogged_progress() {
             let logged = self.log_queued(group, |queue, now, to| queue.progress(now, to));
             is_done &= matches!(logged, Ok(Some(_)));
@@ -209,28 +212,42 @@ impl Groups {
             .first_queued(from, false, |row| Span { after: row.start(), last: row.place() })?)
     }
 
+    /// Proposes a trim of about `bytes`. Neither the pacer nor flow control delays it: clients' waiting writes take all
+    /// that those release, so the logs of a saturated shard would grow without end.
+    pub(in crate::shard) fn propose_trim(
+        &mut self,
+        bytes: u64,
+        propose: impl FnOnce(&mut Groups) -> Result<Option<Mark>, Refusal>,
+    ) -> Result<Option<Mark>, Refusal> {
+        let outer = self.store.checkpointer.set_within_batch(true);
+        self.queues.is_trimming = true;
+        let proposed = propose(self);
+        self.queues.is_trimming = false;
+        self.store.checkpointer.set_within_batch(outer);
+        if let Ok(Some(_)) = proposed {
+            self.store.checkpointer.note_trim(bytes.min(TRIM_BYTES_MAX));
+        }
+        proposed
+    }
+
     /// Returns whether nothing is left to trim.
-    fn trim_queue(&mut self, group: GroupOrdinal, is_thorough: bool) -> Result<bool, Unread> {
+    fn trim_queue(&mut self, group: GroupOrdinal, trims_all: bool) -> Result<bool, Unread> {
         for _ in 0..TRIMS_MAX {
             let queue = self.running_queue(group);
             let span = queue.trimmable();
             // A trim leaves a row itself, which is no reason for the next.
             let has_due = span.rows() > 0 && span.after.position < queue.due();
-            if span.rows() < TRIM_ROWS_MIN && !(is_thorough && has_due) {
+            if span.rows() < TRIM_ROWS_MIN && !(trims_all && has_due) {
                 return Ok(true);
             }
-            let last = self.end_of_trim(group, span)?;
-            if !self
-                .store
-                .checkpointer
-                .admit_trim(Span { last, ..span }.bytes().min(TRIM_BYTES_MAX))
-                || !matches!(
-                    self.log_queued(group, |queue, now, to| queue.trim(last, now, to)),
-                    Ok(Some(_))
-                )
-            {
+            if !self.store.checkpointer.may_trim() {
                 break;
             }
+            let last = self.end_of_trim(group, span)?;
+            let proposed = self.propose_trim(Span { last, ..span }.bytes(), |groups| {
+                groups.log_queued(group, |queue, now, to| queue.trim(last, now, to))
+            });
+            let Ok(Some(_)) = proposed else { break };
             self.running_queue(group).note_trimmed(last);
         }
         Ok(false)
@@ -263,7 +280,10 @@ impl Groups {
     ) -> Result<Head, Unread> {
         let feed = &self.feeds.led[&group].feed;
         let status = feed.status().expect("a run has begun");
-        let (trimmed, trimmed_bytes) = (status.state.trimmed, status.state.trimmed_bytes);
+        let trimmed = status.state.trimmed;
+        if !self.store.checkpointer.may_trim() {
+            return Ok(Head { position: trimmed, ..Head::default() });
+        }
         let rows_max = match self.has_change_log() {
             true => {
                 rows_at_once(status.head.position.saturating_sub(trimmed), status.backlog_bytes())
@@ -276,9 +296,6 @@ impl Groups {
             false => self.store.change_log(group).head_at(position)?,
         };
         let offset_bytes = head.map_or(0, |head| head.offset_bytes);
-        Ok(match self.store.checkpointer.admit_trim(offset_bytes.saturating_sub(trimmed_bytes)) {
-            true => Head { position, offset_bytes, ..Head::default() },
-            false => Head { position: trimmed, ..Head::default() },
-        })
+        Ok(Head { position, offset_bytes, ..Head::default() })
     }
 }

@@ -277,10 +277,11 @@ fn trim(groups: &mut Groups, group: GroupOrdinal, cursor: u64) -> Result<Option<
     if trimmed.position == state.trimmed && cursor <= state.cursor {
         return Ok(None);
     }
-    groups
-        .log_control(group, [], |feed, range| feed.advance(range, cursor, trimmed))?
-        .map(Some)
-        .ok_or(STALLED)
+    let bytes = trimmed.offset_bytes.saturating_sub(state.trimmed_bytes);
+    let mark = groups.propose_trim(bytes, |groups| {
+        groups.log_control(group, [], |feed, range| feed.advance(range, cursor, trimmed))
+    })?;
+    mark.map(Some).ok_or(STALLED)
 }
 
 /// Proposes the next slice of the base.

@@ -342,11 +342,17 @@ impl Step<'_> {
         let stub = stub.ok_or_else(Refusal::malformed)?;
         let kept = entry_key(shard, stub.time_micros);
         if self.has_change_log() && !older.is_empty() {
-            if !self.groups.store.checkpointer.admit_trim(bytes) {
+            if !self.groups.store.checkpointer.may_trim() {
                 let words = "earlier trims are waiting for a checkpoint";
                 return Err(Refusal::constant(ErrorCode::Overloaded, words).into());
             }
-            older = Vec::from_iter(Trim::before(&kept).map(Trim::key));
+            let key = Trim::before(&kept).ok_or_else(Refusal::malformed)?.key();
+            if !self.groups.store.is_in_flight(group, &key) {
+                self.groups
+                    .propose_trim(bytes, |it| it.propose_row(group, &key, None))?
+                    .ok_or(STALLED)?;
+            }
+            older.clear();
         }
         for key in older {
             if !self.groups.store.is_in_flight(group, &key) {

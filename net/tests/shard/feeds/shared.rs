@@ -1,9 +1,9 @@
 //! The archive and a stream read the same rows, each at its own pace.
 
-use forebay_core::changes::{BaseConfig, Config, Limits, Record};
+use forebay_core::changes::{BaseConfig, Config, Limits, QueueStatus, Record};
 use forebay_core::feed::rows::{RowKey, feed_key, queue_key};
 use forebay_core::message::{ChangeReply, ChangeRequest, PartitionRequest};
-use forebay_core::table::{Stream, StreamView, to_json};
+use forebay_core::table::{Stream, StreamView, from_json, to_json};
 use forebay_storage::store::Read;
 
 use super::*;
@@ -54,6 +54,20 @@ impl Rig {
             }
             delivered = Some((last.position, last.time_micros));
         }
+    }
+
+    /// Acknowledges the stream's records up to this one.
+    fn acknowledge(&mut self, record: &[u8]) -> QueueStatus {
+        let place = Record::trusted(record).place();
+        let delivered = Some((place.position, place.time_micros));
+        let status =
+            self.ask_queue(PartitionRequest::Read { delivered }).partitions.remove(0).status;
+        from_json(status.unwrap().as_bytes()).unwrap()
+    }
+
+    fn applied_slot(&self) -> u64 {
+        let groups = &self.sim.hosts[0].shard.store().groups;
+        groups.stats(groups.ordinal(GroupId(self.group)).unwrap()).applied_slot.0
     }
 
     /// Lets the shard's timers run.
@@ -138,6 +152,69 @@ fn after_disaster_recovery_a_new_run_follows_the_shared_rows() {
     rig.deliver(&mut Items::new());
     rig.replay(&mut archived);
     assert!(archived.items == rig.items);
+}
+
+#[test]
+fn a_recovered_partition_serves_with_an_unshared_backlog_larger_than_the_cache() {
+    let mut rig = Rig::streamed(6, BUDGET_BYTES);
+    rig.write_randomly(10);
+    rig.command(FeedCommand::Stop { discard: true });
+    rig.trim(0);
+    rig.deliver(&mut Items::new());
+    (0..2 * SimConfig::SMALL.cache_bytes / 9_000).for_each(|_| rig.write(1, Some(9_000)));
+    rig.checkpoint();
+    rig.restart(|sim| sim.after_recover(None));
+    rig.write(1, Some(20));
+}
+
+#[test]
+fn both_consumers_trim_while_the_pacer_holds_writes() {
+    let mut rig = Rig::streamed(7, BUDGET_BYTES);
+    (0..100).for_each(|number| rig.write(number, Some(20)));
+    let records = rig.ask_queue(PartitionRequest::Read { delivered: None }).records;
+    rig.sim.hosts[0].hold_pages = true;
+    (100..400).for_each(|number| _ = rig.send_write(number, Some(5_000)));
+    rig.sim.steps(3_000);
+    rig.client = rig.sim.connect(0);
+    let feed = rig.command(FeedCommand::Advance { position: 101 });
+    assert!(feed.state.trimmed == 101 && feed.head.position < 400, "{feed:?}");
+    assert_eq!(rig.acknowledge(&records[100]).state.trimmed.position, 101);
+}
+
+#[test]
+fn on_a_full_disk_an_acknowledgement_that_frees_nothing_logs_nothing() {
+    let mut rig = Rig::streamed(8, BUDGET_BYTES);
+    (0..50).for_each(|number| rig.write(number, Some(20)));
+    let records = rig.ask_queue(PartitionRequest::Read { delivered: None }).records;
+    let disk = &mut rig.sim.hosts[0].disk;
+    disk.set_bytes_max(ShardFile::Pages, disk.file_bytes(ShardFile::Pages));
+    let refused = (0..100_000).find_map(|number| {
+        let sent = rig.send_write(number, Some(9_000));
+        rig.sim.wait(rig.client, sent).code()
+    });
+    assert_eq!(refused, Some(ErrorCode::DiskFull));
+    let before = rig.applied_slot();
+    records.iter().for_each(|record| drop(rig.acknowledge(record)));
+    rig.rest();
+    let logged = rig.applied_slot() - before;
+    assert!((1..5).contains(&logged), "{logged} records");
+}
+
+#[test]
+fn a_deleted_table_drains_its_shared_rows_across_restarts() {
+    let (mut rig, mut archived) = (Rig::streamed(9, BUDGET_BYTES), Replayed::default());
+    rig.write_randomly(100);
+    rig.deliver(&mut Items::new());
+    rig.write_randomly(100);
+    let order = ShardMessage::RetirePartitions { table: rig.table.id, from: Peer(0) };
+    rig.sim.hosts[0].shard.deliver(order, rig.sim.now);
+    rig.rest();
+    rig.restart(Sim::after_power_cut);
+    rig.command(FeedCommand::Tick);
+    rig.rest();
+    rig.replay(&mut archived);
+    assert!(archived.items == rig.items);
+    assert!(rig.trim(archived.head.unwrap().position).backlog_bytes() < 1_000);
 }
 
 forebay_core::catches! {

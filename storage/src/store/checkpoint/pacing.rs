@@ -81,22 +81,25 @@ impl Checkpointer {
 
     /// While this is set, writes are not paced: they belong to a service's batch whose first row was admitted. Later
     /// writes wait for it instead. Otherwise a service would get a few rows for each round trip, while clients' batches
-    /// keep their place in the queue, and it would fall ever further behind.
-    pub fn set_within_batch(&mut self, is_within_batch: bool) {
-        self.pacer.is_within_batch = is_within_batch;
+    /// keep their place in the queue, and it would fall ever further behind. Returns the previous value.
+    pub fn set_within_batch(&mut self, is_within_batch: bool) -> bool {
+        std::mem::replace(&mut self.pacer.is_within_batch, is_within_batch)
     }
 
-    /// Whether a leader should propose a [trim](forebay_core::trim) of about `bytes` now, which are then counted. A merge
-    /// reads every trimmed leaf, so writes would wait for a checkpoint with too many. After a refusal, the next checkpoint
-    /// begins as soon as it can, and renews the budget.
-    pub fn admit_trim(&mut self, bytes: u64) -> bool {
+    /// Whether a leader should propose a [trim](forebay_core::trim) now. A merge reads every trimmed leaf, so writes would
+    /// wait for a checkpoint with too many. After a refusal, the next checkpoint begins as soon as it can, and renews the
+    /// budget.
+    pub fn may_trim(&mut self) -> bool {
         let bytes_max = TRIMMED_GENERATIONS_MAX * self.config.overlay_generation_bytes as u64;
         if self.trimmed_bytes >= bytes_max {
             self.demand();
-            return false;
         }
+        self.trimmed_bytes < bytes_max
+    }
+
+    /// A trim of about `bytes` has its slot. One that has to wait must not count, or it would block its own retry.
+    pub fn note_trim(&mut self, bytes: u64) {
         self.trimmed_bytes = self.trimmed_bytes.saturating_add(bytes);
-        true
     }
 
     /// To be called as a checkpoint begins.

@@ -134,10 +134,10 @@ fn a_full_disk_admits_a_trim_which_frees_it() {
 #[test]
 fn a_checkpoint_renews_the_leaders_budget_for_trims() {
     let mut rig = Rig::new(tiny(), 1);
-    assert!(rig.store.checkpointer.admit_trim(1 << 30));
-    assert!(!rig.store.checkpointer.admit_trim(1));
+    rig.store.checkpointer.note_trim(1 << 30);
+    assert!(!rig.store.checkpointer.may_trim());
     rig.settle();
-    assert!(rig.store.checkpointer.admit_trim(1));
+    assert!(rig.store.checkpointer.may_trim());
 }
 
 #[test]
