@@ -26,8 +26,10 @@ use std::collections::BTreeMap;
 use forebay_core::space::Claim;
 
 use super::SpaceMap;
+use crate::block::BLOCK_BYTES;
 use crate::tree::page::{
-    CHILD_BYTES, ENTRY_BYTES_MAX, PAGE_BLOCKS_MAX, SLOT_BYTES, goes_to_overflow, overflow_blocks,
+    CHILD_BYTES, ENTRY_BYTES_MAX, PAGE_BLOCKS_MAX, SLOT_BYTES, goes_to_overflow, is_large_entry,
+    overflow_blocks,
 };
 
 /// Length of the runs kept for tree pages.
@@ -36,6 +38,8 @@ const PAGE_RUN: u16 = PAGE_BLOCKS_MAX as u16;
 const PAGE_RUNS_OF_LONG_KEY: u8 = 3;
 /// Longer keys may make a tree page larger than a block: fewer than three separators fit one.
 const SHORT_KEY_BYTES_MAX: usize = ENTRY_BYTES_MAX - SLOT_BYTES - CHILD_BYTES;
+/// The bytes for which [`blocks_max`](crate::tree::merge::blocks_max) counts one block.
+const COUNTED_BLOCK_BYTES: usize = BLOCK_BYTES / 4 * 3;
 /// Runs that the reserve frees in one turn.
 const SHRINK_RUNS_MAX: usize = 256;
 
@@ -46,24 +50,28 @@ pub struct Runs {
     extent: u16,
     /// Runs for tree pages.
     pages: u8,
+    /// What an item that may take a block by itself must count beyond its own bytes.
+    padding_bytes: u16,
+    /// The item may make a leaf wide.
+    is_large: bool,
 }
 
 impl Runs {
     /// What an entry of this key and item needs.
     #[must_use]
     pub fn of(key: &[u8], item: Option<&[u8]>) -> Runs {
-        let extent = match item {
-            Some(item) if goes_to_overflow(key.len(), item.len()) => overflow_blocks(item.len()),
-            _ => 0,
-        };
+        let bytes = item.map(<[u8]>::len).filter(|bytes| goes_to_overflow(key.len(), *bytes));
+        let extent = bytes.map_or(0, overflow_blocks);
         let long = key.len() > SHORT_KEY_BYTES_MAX;
         Runs {
             extent: if extent > 1 { extent as u16 } else { 0 },
             pages: if long { PAGE_RUNS_OF_LONG_KEY } else { 0 },
+            padding_bytes: bytes.map_or(0, |it| COUNTED_BLOCK_BYTES.saturating_sub(it) as u16),
+            is_large: bytes.is_some_and(|bytes| is_large_entry(key, bytes)),
         }
     }
 
-    /// Single blocks will do.
+    /// Whether there is nothing to reserve.
     #[must_use]
     pub fn is_none(&self) -> bool {
         *self == Runs::default()
@@ -89,7 +97,7 @@ impl Runs {
 
     /// Bytes of the item that are in whole blocks of its extent.
     fn extent_bytes(&self) -> u64 {
-        u64::from(self.extent.saturating_sub(1)) * crate::block::BLOCK_BYTES as u64
+        u64::from(self.extent.saturating_sub(1)) * BLOCK_BYTES as u64
     }
 }
 
@@ -102,6 +110,7 @@ pub(super) struct Aside {
     blocks: u64,
     /// Of the items that the extents are for, those already merged included.
     extent_bytes: u64,
+    padding_bytes: u64,
 }
 
 impl Aside {
@@ -217,6 +226,8 @@ impl SpaceMap {
             self.aside.active.push_page(id);
             taken.pages += 1;
         }
+        self.aside.active.padding_bytes += u64::from(runs.padding_bytes);
+        self.wide.count_large(runs.is_large);
         true
     }
 
@@ -248,6 +259,7 @@ impl SpaceMap {
 
     /// The inverse of [`SpaceMap::set_aside`]: the entry was not written after all.
     pub fn give_back(&mut self, runs: Runs) {
+        self.aside.active.padding_bytes -= u64::from(runs.padding_bytes);
         if runs.extent > 0 {
             let id = self.aside.active.pop_extent(runs.extent).expect("set aside before");
             self.aside.active.extent_bytes -= runs.extent_bytes();
@@ -266,7 +278,9 @@ impl SpaceMap {
         let SetAside { active, frozen, .. } = &mut self.aside;
         assert_eq!(frozen.blocks, 0, "the last merge gave back what it did not use");
         std::mem::swap(active, frozen);
+        active.padding_bytes = 0;
         for runs in in_flight {
+            active.padding_bytes += u64::from(runs.padding_bytes);
             if runs.extent > 0 {
                 let id = frozen.pop_extent(runs.extent).expect("set aside before");
                 active.push_extent(runs.extent, id);
@@ -328,6 +342,12 @@ impl SpaceMap {
     #[must_use]
     pub fn active_aside_bytes(&self) -> u64 {
         self.aside.active.extent_bytes
+    }
+
+    /// What the active generation's items may leave empty in their blocks, beyond the quarter that any page may.
+    #[must_use]
+    pub fn active_padding_bytes(&self) -> u64 {
+        self.aside.active.padding_bytes
     }
 
     /// Bytes of items in both generations for which extents were set aside.

@@ -1,8 +1,7 @@
 //! Space for *wide leaves*: leaves of several blocks, which hold large entries with little waste.
 //!
-//! Any write may fall into a wide leaf, and admission cannot know, because it reads no page. So each write adds runs
-//! to the standing reserve, until the reserve covers all wide leaves of the shard. A shard without them reserves
-//! nothing.
+//! Admission reads no page, so it cannot know whether a write falls into a wide leaf. Each write to a tree with such
+//! leaves therefore adds runs to the standing reserve, until the reserve covers all wide leaves of the shard.
 //!
 //! New wide leaves need no reservation. If the file cannot grow, the merge writes narrow leaves instead, and an item
 //! that exceeds a block goes to the extent that was reserved for it.
@@ -10,7 +9,7 @@
 use forebay_core::space::Claim;
 
 use super::SpaceMap;
-use crate::block::BLOCK_BYTES;
+use crate::tree::TreeRef;
 
 /// Of the standing reserve, the runs that Puts leave to higher claims.
 const KEPT_RUNS: usize = 16;
@@ -18,7 +17,10 @@ const KEPT_RUNS: usize = 16;
 /// The writes of one generation.
 #[derive(Clone, Copy, Default)]
 struct Writes {
+    /// Those that may fall into a wide leaf.
     all: u64,
+    /// Of these, the writes to trees that had none yet.
+    to_narrow_trees: u64,
     /// Those that may make a leaf wide.
     large: u64,
 }
@@ -41,6 +43,15 @@ impl WideLeaves {
         let later = count + self.frozen.large.div_ceil(2);
         let touched = self.frozen.all.min(count) + (self.active.all + more).min(later);
         (3 * touched).div_ceil(2) as usize
+    }
+
+    /// Whether one more write to this tree needs runs. The merge under way may give any tree its first wide leaves.
+    fn may_touch(&self, tree: &TreeRef) -> bool {
+        tree.wide_leaves_max() > 0 || self.active.to_narrow_trees < self.frozen.large
+    }
+
+    pub(super) fn count_large(&mut self, is_large: bool) {
+        self.active.large += u64::from(is_large);
     }
 
     pub(super) fn end_merge(&mut self) {
@@ -69,15 +80,20 @@ impl SpaceMap {
 
     /// The active generation is frozen, except for `in_flight` entries.
     pub fn freeze_wide_writes(&mut self, in_flight: u64) {
-        let Writes { all, large } = self.wide.active;
+        // Nothing is counted while pages have version 1.
+        let all = self.wide.count.map_or(0, |_| in_flight);
+        let large = self.wide.active.large.min(in_flight);
         self.wide.frozen = self.wide.active;
-        self.wide.active = Writes { all: all.min(in_flight), large: large.min(in_flight) };
+        self.wide.active = Writes { all, large, to_narrow_trees: 0 };
     }
 
-    /// Reserves the runs for one more write of an item. False if they are missing.
+    /// Reserves the runs for one more write of an item to this tree. False if they are missing.
     #[must_use]
     #[inline]
-    pub fn reserve_wide_leaf(&mut self, claim: Claim) -> bool {
+    pub fn reserve_wide_leaf(&mut self, tree: &TreeRef, claim: Claim) -> bool {
+        if !self.wide.may_touch(tree) {
+            return true;
+        }
         let (before, needed) = (self.wide.runs(0), self.wide.runs(1));
         if needed == before {
             return true;
@@ -90,23 +106,19 @@ impl SpaceMap {
         }
     }
 
-    /// Whether the active generation has writes of items.
+    /// Whether the active generation has writes that may fall into wide leaves.
     #[must_use]
     pub fn has_wide_writes(&self) -> bool {
         self.wide.active.all > 0
     }
 
-    /// The write was staged.
+    /// A write of an item to this tree was staged.
     #[inline]
-    pub fn count_wide_write(&mut self, is_large: bool) {
-        self.wide.active.all += 1;
-        self.wide.active.large += u64::from(is_large);
-    }
-
-    /// What the active generation's large entries would waste in narrow leaves, beyond the quarter that any page may.
-    #[must_use]
-    pub fn narrow_waste_bytes(&self) -> u64 {
-        self.wide.active.large * BLOCK_BYTES as u64 / 4
+    pub fn count_wide_write(&mut self, tree: &TreeRef) {
+        if self.wide.may_touch(tree) {
+            self.wide.active.all += 1;
+            self.wide.active.to_narrow_trees += u64::from(tree.wide_leaves_max() == 0);
+        }
     }
 
     /// Frees the extent that was reserved for an item that goes into a leaf.

@@ -25,7 +25,7 @@ use super::{
 use crate::cache::PageCache;
 use crate::overlay::KeyHash;
 use crate::space::Runs;
-use crate::tree::page::{PAGE_BLOCKS_MAX, PageVersion, is_large_entry};
+use crate::tree::page::{PAGE_BLOCKS_MAX, PageVersion};
 use crate::tree::walk::Cursor;
 use crate::tree::{PageRef, Value};
 
@@ -119,7 +119,8 @@ impl<'a> GroupItems<'a> {
         let trim = Trim::of(Write { key, item });
         let is_item = *trim.map_or(key, |trim| trim.end) >= ITEMS_FIRST[..]
             && self.pages.cache().page_version() > PageVersion::V1;
-        if is_item && !self.pages.space_mut().reserve_wide_leaf(claim) {
+        let tree = &self.groups.get(self.group).tree;
+        if is_item && !self.pages.space_mut().reserve_wide_leaf(tree, claim) {
             return Err(self.pages.lack_run(PAGE_BLOCKS_MAX as u64, claim));
         }
         self.pages.set_aside(runs, claim)?;
@@ -130,10 +131,10 @@ impl<'a> GroupItems<'a> {
             return Err(Refused::Overloaded);
         };
         if is_item {
-            let is_large = item.is_some_and(|item| is_large_entry(key, item.len()));
+            self.checkpointer.count_delete(tree, item.map_or(0, <[u8]>::len), self.pages);
             // A trim rewrites the leaves at both its edges.
             for _ in 0..1 + usize::from(trim.is_some()) {
-                self.pages.space_mut().count_wide_write(is_large);
+                self.pages.space_mut().count_wide_write(tree);
             }
         }
         Ok(handle)

@@ -163,6 +163,8 @@ pub struct Checkpointer {
     is_early: bool,
     /// What this shard's leaders have trimmed since the last freeze.
     trimmed_bytes: u64,
+    /// The share of their budget that deletes have used since then; see [`Checkpointer::count_delete`].
+    deletes_used: f64,
 
     begun_at: Nanos,
     finished_at: Nanos,
@@ -223,6 +225,7 @@ impl Checkpointer {
             wanted: false,
             is_early: false,
             trimmed_bytes: 0,
+            deletes_used: 0.0,
 
             begun_at: now,
             finished_at: now,
@@ -352,14 +355,14 @@ impl Checkpointer {
         true
     }
 
-    /// Whether the overlay or the WAL has reached its checkpoint threshold.
+    /// Whether the overlay, the WAL or the deletes' budget has reached its checkpoint threshold.
     fn is_filling(&self, wal: &Wal, memtable: &Memtable) -> bool {
         let (config, end) = (&self.config, wal.log().end_lsn().0);
         let percent = u64::from(config.log_fill_percent) * config.log.client_bytes();
         // The WAL is trimmed to the older superblock, so it holds the writes of two checkpoints.
         let log_filling = (end - wal.log().trim_lsn().0) * 100 >= percent
             && (end - self.superblock.log_start.lsn.0) * 200 >= percent;
-        let overlay = memtable.overlay().fill().active * 100.0;
+        let overlay = memtable.overlay().fill().active.max(self.deletes_used) * 100.0;
         overlay >= f64::from(config.overlay_fill_percent) || log_filling
     }
 
@@ -428,6 +431,7 @@ impl Checkpointer {
         self.wanted = false;
         self.is_early = false;
         self.trimmed_bytes = 0;
+        self.deletes_used = 0.0;
         self.point = point;
         self.begun_at = now;
         self.frozen_entries = visible_keys;

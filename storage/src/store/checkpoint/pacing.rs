@@ -19,7 +19,10 @@ use forebay_core::time::Nanos;
 
 use super::pacer::{DONE_AT, HEAD_START};
 use super::{Checkpointer, Phase};
+use crate::block::BLOCK_BYTES;
+use crate::space::GROW_BLOCKS_MIN;
 use crate::store::{Groups, Memtable, PageStore, Refused, Wal, Work};
+use crate::tree::TreeRef;
 
 /// A unit of merge work is about 100 ns.
 const UNITS_PER_MICRO: usize = 10;
@@ -48,6 +51,13 @@ const FOLLOWER_WINDOW_BYTES_MAX: u64 = 6 << 20;
 const WRITES_KNOWN: u64 = 1_000;
 /// Leaders may trim this many generations' bytes for each checkpoint: more than writes can add.
 const TRIMMED_GENERATIONS_MAX: u64 = 4;
+/// One generation's deletes may reserve this part of the trees for wide leaves, or a generation's bytes.
+const DELETES_PART: u64 = 8;
+/// What a write reserves for a wide leaf, and the large items of such a leaf.
+const WIDE_RESERVE_BLOCKS: f64 = 6.0;
+const WIDE_LEAF_ITEMS: u64 = 3;
+/// An item below this part of its tree's mean counts as a tombstone.
+const TOMBSTONE_PART: u64 = 16;
 
 /// The WAL position and the counters at the checkpoint's start.
 #[derive(Clone, Copy, Debug, Default)]
@@ -100,6 +110,26 @@ impl Checkpointer {
     /// A trim of about `bytes` has its slot. One that has to wait must not count, or it would block its own retry.
     pub fn note_trim(&mut self, bytes: u64) {
         self.trimmed_bytes = self.trimmed_bytes.saturating_add(bytes);
+    }
+
+    /// Counts a write of `item_bytes` against the headroom if it is a delete or a tombstone among wide leaves. These
+    /// hardly fill the overlay, so one generation of them would reserve several times the table's size.
+    #[inline]
+    pub(in crate::store) fn count_delete(
+        &mut self,
+        tree: &TreeRef,
+        item_bytes: usize,
+        pages: &PageStore,
+    ) {
+        let totals = tree.totals();
+        let wide_items = (WIDE_LEAF_ITEMS * tree.wide_leaves_max()).min(totals.items);
+        if wide_items > 0 && TOMBSTONE_PART * item_bytes as u64 <= totals.bytes / totals.items {
+            let generation = (self.config.overlay_generation_bytes / BLOCK_BYTES) as u64;
+            let budget =
+                (pages.space().live_blocks() / DELETES_PART).max(generation).max(GROW_BLOCKS_MIN);
+            let blocks = WIDE_RESERVE_BLOCKS * wide_items as f64 / totals.items as f64;
+            self.deletes_used += blocks / budget as f64;
+        }
     }
 
     /// To be called as a checkpoint begins.
@@ -240,7 +270,7 @@ impl Checkpointer {
         let begun = &self.begun;
         let of_log = (wal.log().end_lsn().0 - begun.end_lsn.0) as f64
             / (begun.log_headroom_bytes as f64).max(1.0);
-        of_log.max(memtable.overlay().active_used())
+        of_log.max(memtable.overlay().active_used()).max(self.deletes_used)
     }
 
     /// Whether writes outrun the checkpoint or wait for its end. Page writes then run at full speed.

@@ -21,7 +21,7 @@
 //! ```
 //!
 //! All three conditions hold for each admitted entry. A large value or a long key also needs its run, and
-//! so does any item on a shard with wide leaves.
+//! so does any item of a tree with wide leaves.
 //!
 //! **Reserves.** An entry also leaves free the reserve of each higher [`Claim`]; see [`kept_blocks`]. Without space, a
 //! Put is rejected at once. A higher claim waits if checkpoints will make its space.
@@ -235,7 +235,7 @@ impl Checkpointer {
     pub(super) fn active_single_bytes(&self, memtable: &Memtable, pages: &PageStore) -> u64 {
         (memtable.overlay().active_bytes() as u64)
             .saturating_sub(pages.space().active_aside_bytes())
-            + pages.space().narrow_waste_bytes()
+            + pages.space().active_padding_bytes()
     }
 
     /// Whether what is to be merged next may need blocks that an empty checkpoint would set free.

@@ -130,3 +130,16 @@ fn what_was_admitted_on_a_full_disk_is_merged_after_a_crash_at_any_moment() {
     println!("{crashes} crashes, {full} puts refused, in {cleared} steps room was made");
     assert!(full > 1_000 && cleared > 10);
 }
+
+#[test]
+fn items_that_fill_a_third_of_their_extents_are_merged_on_a_full_disk() {
+    let mut rig = Rig::new(config(32 << 20, 64), 2);
+    rig.version_2_from = u64::MAX;
+    let group = rig.create();
+    all_merged(&mut rig);
+    rig.disk.set_bytes_max(ShardFile::Pages, 16 << 20);
+    while !matches!(put_any(&mut rig, group, 1 << 30, 1_400), Err(Refused::DiskFull { .. })) {}
+    all_merged(&mut rig);
+    assert!(rig.model.chosen[&group].len() > 2_000);
+    rig.reopen();
+}

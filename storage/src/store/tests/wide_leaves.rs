@@ -65,3 +65,39 @@ fn every_accepted_put_between_large_entries_is_merged() {
         rig.reopen();
     }
 }
+
+/// A store with `count` items in wide leaves, whose checkpoints begin only by volume.
+fn loaded(count: usize) -> (Rig, u64) {
+    let checkpoint_interval_nanos = 3_600 * Nanos::PER_SECOND;
+    let mut rig = Rig::new(StoreConfig { checkpoint_interval_nanos, ..trim::roomy() }, 1);
+    let group = rig.create();
+    (0..count).for_each(|number| rig.put_patiently(group, &short_key(number), 4_500));
+    full::all_merged(&mut rig);
+    (rig, group)
+}
+
+#[test]
+fn deleting_the_items_of_wide_leaves_hardly_grows_the_file() {
+    let count = 9_000;
+    let (mut rig, group) = loaded(count);
+    let before = rig.disk.file_bytes(ShardFile::Pages);
+    (0..count).for_each(|number| rig.delete_patiently(group, &short_key(number * 3_499 % count)));
+    let after = rig.disk.file_bytes(ShardFile::Pages);
+    assert!(after <= before + before / 4, "from {before} to {after} bytes");
+    rig.settle();
+    rig.reopen();
+}
+
+#[test]
+fn only_writes_to_a_tree_with_wide_leaves_reserve_runs() {
+    let (mut rig, wide) = loaded(ITEMS);
+    let narrow = rig.create();
+    let mut reserved_by = |group| {
+        rig.settle();
+        let before = rig.store.pages.space().aside_blocks();
+        (0..200).for_each(|number| rig.put_patiently(group, &short_key(number), 500));
+        rig.store.pages.space().aside_blocks() - before
+    };
+    assert_eq!(reserved_by(narrow), 0);
+    assert!(reserved_by(wide) >= 200 * 4);
+}
