@@ -8,4 +8,5 @@ mod model;
 mod packing;
 mod pages;
 mod read_ahead;
+mod sparse;
 mod versions;

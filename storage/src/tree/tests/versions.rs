@@ -12,7 +12,7 @@ const CACHE: usize = 32 << 20;
 const KEY_BYTES: usize = 24;
 
 /// The benchmark's records, whose key and value have `user_bytes` together.
-fn records(numbers: impl Iterator<Item = usize>, user_bytes: usize) -> Batch {
+pub(super) fn records(numbers: impl Iterator<Item = usize>, user_bytes: usize) -> Batch {
     let record = |n: usize| {
         let (name, hash) = (format!("user{n:020}"), SimRandom::new(n as u64).bits());
         let key = [&hash.to_be_bytes()[..], &[0, KEY_BYTES as u8], name.as_bytes()].concat();
