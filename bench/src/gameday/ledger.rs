@@ -42,11 +42,15 @@ impl Operation {
     }
 }
 
-/// The item of a key's write with this number. Most have a few hundred bytes, and one in a hundred has 20 KB.
+/// The item of a key's write with this number. Most have a few hundred bytes; some need a wide leaf or an extent.
 pub(super) fn item(id: &str, number: u64) -> Item {
     let mut rng =
         SmallRng::seed_from_u64((u64::from(crc32fast::hash(id.as_bytes())) << 32) ^ number);
-    let bytes = if rng.random_ratio(1, 100) { 20_000 } else { rng.random_range(50..1000) };
+    let bytes = match rng.random_range(0..100) {
+        0 => 20_000,
+        1..5 => rng.random_range(1000..5000),
+        _ => rng.random_range(50..1000),
+    };
     let mut value = vec![0; bytes];
     rng.fill(&mut value[..]);
     Item::new().with("id", id).with("number", number).with("value", Value::B(value))

@@ -65,6 +65,9 @@ pub(crate) struct GamedayArgs {
     /// Path of an older `forebay` binary: the cluster starts with it, and is upgraded and rolled back
     #[arg(long, value_name = "PATH", value_parser = fleet::program)]
     previous: Option<PathBuf>,
+    /// Upgrade all nodes from --previous and finish the upgrade, so that the faults hit data of both formats
+    #[arg(long, requires = "previous")]
+    finish_upgrade: bool,
     /// Nodes in each of the three zones
     #[arg(long, value_name = "NODES", default_value_t = 2, value_parser = count32(1..=8))]
     nodes_per_zone: u32,
@@ -92,12 +95,13 @@ impl GamedayArgs {
 
     /// The chosen kinds of faults, each once.
     fn kinds(&self) -> Result<Vec<Kind>, BenchError> {
-        if self.faults.contains(&Kind::Upgrade) && self.previous.is_none() {
-            let words = "--faults upgrade needs --previous, the binary to upgrade from";
+        let can_roll_back = self.previous.is_some() && !self.finish_upgrade;
+        if self.faults.contains(&Kind::Upgrade) && !can_roll_back {
+            let words = "--faults upgrade needs --previous, the binary to upgrade from, and no --finish-upgrade";
             return Err(BenchError::Usage(words.to_owned()));
         }
         let is_chosen = |kind: &Kind| match self.faults.is_empty() {
-            true => *kind != Kind::Upgrade || self.previous.is_some(),
+            true => *kind != Kind::Upgrade || can_roll_back,
             false => self.faults.contains(kind),
         };
         Ok(Kind::value_variants().iter().copied().filter(is_chosen).collect())
@@ -229,7 +233,8 @@ struct Day<'a> {
 impl Day<'_> {
     fn run(&mut self, rounds: impl Iterator<Item = Vec<Fault>>) -> Result<(), BenchError> {
         let rounds = rounds.take(self.args.rounds.map_or(usize::MAX, |rounds| rounds as usize));
-        for fault in rounds.flatten() {
+        let first = self.args.finish_upgrade.then(|| Fault::finish_upgrade(self.args.nodes()));
+        for fault in first.into_iter().chain(rounds.flatten()) {
             self.pause(fault.calm)?;
             let start_s = self.traffic.elapsed().as_secs_f64();
             let is_over = self.args.rounds.is_none() && start_s >= self.args.duration as f64;
@@ -261,6 +266,11 @@ impl Day<'_> {
                 self.site.set_cut([&fault.nodes, &fault.peers], true)?;
                 self.pause(fault.hold)?;
                 self.site.set_cut([&fault.nodes, &fault.peers], false)?;
+            }
+            Kind::FinishUpgrade => {
+                self.inject(&Fault { kind: Kind::Upgrade, ..fault.clone() })?;
+                let finish = || self.site.forebay("admin finish-upgrade NODE");
+                until("finishing the upgrade", || finish().map_err(|it| it.to_string()))?;
             }
             Kind::Restart | Kind::Upgrade | Kind::Rollback => {
                 for &node in &fault.nodes {

@@ -31,6 +31,8 @@ pub(crate) enum Kind {
     Upgrade,
     #[value(skip)]
     Rollback,
+    #[value(skip)]
+    FinishUpgrade,
 }
 
 impl Kind {
@@ -53,6 +55,12 @@ pub(super) struct Fault {
 }
 
 impl Fault {
+    /// Upgrades all nodes for good, once the older binary has stored some data.
+    pub(super) fn finish_upgrade(nodes: usize) -> Fault {
+        let (nodes, calm) = (Vec::from_iter(0..nodes), Duration::from_secs(30));
+        Fault { kind: Kind::FinishUpgrade, nodes, peers: Vec::new(), calm, hold: Duration::ZERO }
+    }
+
     pub(super) fn name(&self) -> String {
         let (node, zone, count) = (self.nodes[0] + 1, self.nodes[0] % ZONES + 1, self.nodes.len());
         match self.kind {
@@ -64,6 +72,7 @@ impl Fault {
             Kind::Restart => format!("restart zone {zone}"),
             Kind::Upgrade => format!("upgrade {count} nodes"),
             Kind::Rollback => format!("roll back {count} nodes"),
+            Kind::FinishUpgrade => "finish the upgrade".to_owned(),
         }
     }
 }
@@ -92,7 +101,7 @@ fn draw(kind: Kind, count: usize, rng: &mut SmallRng) -> Fault {
     let (nodes, peers) = match kind {
         Kind::PowerNode => (vec![all[0]], Vec::new()),
         Kind::PowerZone | Kind::Restart => (zone, Vec::new()),
-        Kind::PowerAll => (all, Vec::new()),
+        Kind::PowerAll | Kind::FinishUpgrade => (all, Vec::new()),
         Kind::CutLink => (vec![all[0]], vec![others[0]]),
         Kind::CutZone => (zone, others),
         Kind::Upgrade | Kind::Rollback => {

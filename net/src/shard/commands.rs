@@ -307,6 +307,11 @@ impl Shard {
         self.groups.store.holes.set_period(nanos);
     }
 
+    /// See [`forebay_storage::store::HolePuncher::force_moves`].
+    pub fn force_page_moves(&mut self) {
+        self.groups.store.holes.force_moves();
+    }
+
     /// Starts or cancels the draining of a node.
     ///
     /// # Errors

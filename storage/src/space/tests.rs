@@ -260,7 +260,7 @@ fn runs(item_bytes: usize) -> Runs {
 #[test]
 fn what_needs_no_run_sets_nothing_aside() {
     for item_bytes in [0, 100, 1_300, 1_400, 4_000] {
-        assert!(runs(item_bytes).is_none(), "{item_bytes}");
+        assert_eq!(runs(item_bytes).blocks(), 0, "{item_bytes}");
     }
     assert_eq!(runs(4_060).blocks(), 2);
     assert_eq!(runs(30_000).blocks(), 8);

@@ -56,6 +56,11 @@ impl HolePuncher {
         self.period_nanos = Some(nanos);
     }
 
+    /// For simulations: moves pages every few seconds, whether or not that gains space.
+    pub fn force_moves(&mut self) {
+        (self.period_nanos, self.mover.is_forced) = (Some(Nanos::PER_SECOND), true);
+    }
+
     /// Sets whether every binary that may open the directory supports holes.
     pub fn allow(&mut self, are_known: bool) {
         self.is_allowed = are_known;

@@ -63,6 +63,8 @@ pub(super) struct PageMover {
     batch: (u64, u64),
     due_at: Nanos,
     pub(super) moved_blocks: u64,
+    /// For simulations: one pass follows another, and also moves a quarter of the pages below the boundary.
+    pub(super) is_forced: bool,
 }
 
 #[derive(Debug, Default)]
@@ -112,10 +114,11 @@ impl PageMover {
         let gain_min = (live / GAIN_PART).max(kept).max(GAIN_BLOCKS_MIN);
         // Otherwise another pass would find what the last one could not move.
         let change = stored.abs_diff(self.begun_with.0).max(live.abs_diff(self.begun_with.1));
+        let is_worthwhile = trapped >= gain_min && change >= gain_min / GAIN_PART;
         match &mut self.stage {
             Stage::Idle if planted::has(Flaw::MoveNoPages) => {}
-            Stage::Idle if trapped >= gain_min && change >= gain_min / GAIN_PART => {
-                space.vacate_last(trapped);
+            Stage::Idle if is_worthwhile || self.is_forced => {
+                space.vacate_last(trapped.max(1));
                 (self.stage, self.begun_with) = (Stage::Due, (stored, live));
                 self.batch_blocks_max = (kept / BATCH_PART).clamp(SLICE_BLOCKS, BATCH_BLOCKS_MAX);
                 self.batch_nanos = period_nanos / BATCHES_PER_PERIOD;
@@ -124,7 +127,11 @@ impl PageMover {
             Stage::Returning { periods_left } if *periods_left > 1 => *periods_left -= 1,
             Stage::Due | Stage::Moving { .. } | Stage::Freeing { .. }
                 if stored <= self.begun_with.0 => {}
-            _ => {
+            stage => {
+                // An unfinished pass is repeated, even if the file returns to its former size.
+                if matches!(stage, Stage::Due | Stage::Moving { .. }) {
+                    self.begun_with = (0, 0);
+                }
                 space.end_vacating();
                 self.stage = Stage::Idle;
             }
@@ -272,8 +279,11 @@ impl MoverTurn<'_> {
             view.key_into(index, &mut key);
             key
         };
+        let must_move = |page: PageRef| {
+            space.is_beyond_boundary(page.id) || self.mover.is_forced && page.crc.is_multiple_of(4)
+        };
         // An interior page moves with its first leaf.
-        let (mut page, mut is_beyond) = (root.page, space.is_beyond_boundary(root.page.id));
+        let (mut page, mut is_beyond) = (root.page, must_move(root.page));
         let mut parent = None;
         while let Some(view) = cache.peek(&page).map(PageView::new) {
             if page.level == 0 {
@@ -281,7 +291,7 @@ impl MoverTurn<'_> {
                 let (Ok(first) | Err(first)) = view.search(key);
                 for index in first..view.count() {
                     if let Value::Overflow(extent) = view.value(index)
-                        && space.is_beyond_boundary(extent.page.id)
+                        && must_move(extent.page)
                     {
                         leaf.rows.push((key_at(&view, index), extent.page));
                     }
@@ -298,7 +308,7 @@ impl MoverTurn<'_> {
                 leaf.next = Some(key_at(&view, index + 1));
             }
             (page, parent) = (view.child_page(index), Some((view, index)));
-            is_beyond = (is_beyond && index == 0) || space.is_beyond_boundary(page.id);
+            is_beyond = (is_beyond && index == 0) || must_move(page);
         }
         if self.pages.is_unreadable(page) {
             return Ok(leaf);
@@ -328,5 +338,28 @@ impl MoverTurn<'_> {
             Read::Wait(page) => Err(Pause::Missing(page)),
             Read::Absent | Read::Damaged => Ok(None),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use forebay_core::ids::ShardId;
+
+    use super::*;
+    use crate::block::OpId;
+
+    #[test]
+    fn a_pass_that_growth_has_ended_begins_again() {
+        let (mut mover, mut space) = (PageMover::default(), SpaceMap::new(ShardId(0)));
+        let mut is_due = |space: &mut SpaceMap| {
+            mover.period_ended(1_024, 512, Nanos::PER_SECOND, space);
+            matches!(mover.stage, Stage::Due)
+        };
+        for expected in [true, false] {
+            assert!(space.grow(1, 1, OpId(1)).is_some() && space.grown(Ok(())) == Ok(true));
+            assert_eq!(is_due(&mut space), expected);
+        }
+        space.make_holes(space.file_blocks() / 2);
+        assert!(is_due(&mut space));
     }
 }

@@ -284,6 +284,8 @@ pub struct Options {
     pub full_disks: bool,
     /// The cluster begins at version 12 or 13, and is upgraded while its indexers stand still.
     pub backlogs: bool,
+    /// Stores move pages all the time. The cluster is upgraded halfway, so its trees have pages of both versions.
+    pub page_moves: bool,
     /// Nothing happens but that nodes are restarted one after the other, and clients write on.
     pub restarts: bool,
     /// Nothing goes wrong but in the middle of splits.
@@ -339,6 +341,7 @@ impl Options {
             disks: false,
             full_disks: false,
             backlogs: false,
+            page_moves: false,
             restarts: false,
             splits: false,
             moves: false,

@@ -77,6 +77,7 @@ pub(super) struct Variant {
     pub(super) marker_nanos: u64,
     /// Old entries are copied to the log's head, whether or not they might be trimmed.
     pub(super) keeps_old: bool,
+    pub(super) moves_pages: bool,
     /// In runs with several drives: how long groups wait for an absent node.
     pub(super) rebuild_after_nanos: Option<u64>,
     /// A table has a limit; partitions that use their whole part may divide by themselves.
@@ -109,6 +110,7 @@ impl Variant {
             shares_zone,
             marker_nanos,
             keeps_old,
+            moves_pages: false,
             rebuild_after_nanos: None,
             limited,
             moves: false,
@@ -443,6 +445,9 @@ impl Node {
         shard.set_compare_period(Some(COMPARE_NANOS));
         if self.variant.moves {
             shard.give_back_after(super::moves::GIVE_BACK_NANOS);
+        }
+        if self.variant.moves_pages {
+            shard.force_page_moves();
         }
         if self.variant.keeps_old {
             shard.keep_old();

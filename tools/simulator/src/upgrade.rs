@@ -5,7 +5,7 @@
 //! that it supports it. In half of these runs, a node is killed while the new list is being distributed. At the
 //! end, every node must have the newest version, and no data may be lost.
 //!
-//! With [`Options::backlogs`], the cluster starts with a version that has indexes, and the indexers stand still from
+//! With [`Options::backlogs`] or [`Options::page_moves`], the cluster starts with a version that has indexes, and the indexers stand still from
 //! shortly before the upgrade until all nodes know of it.
 
 use forebay_core::version::ClusterVersion;
@@ -53,7 +53,7 @@ impl Upgrade {
             if options.transactions || options.regions { options.nanos / 3 } else { options.nanos };
         let from = between(&mut random, 3 * SECOND, latest);
         let ends_one = random.chance(1, 2);
-        if options.backlogs && options.nodes > 1 {
+        if (options.backlogs || options.page_moves) && options.nodes > 1 {
             let version =
                 [ClusterVersion::GLOBAL_TABLES, ClusterVersion::COMPLETENESS][random.below(2)];
             return Some(Upgrade { random, from: options.nanos / 2, ends_one, version });

@@ -132,6 +132,7 @@ impl World {
         let mut variant = Variant::draw(shape, &mut random);
         variant.limited = options.routers.then(|| roles::limits(seed)).flatten();
         variant.moves = options.moves;
+        variant.moves_pages = options.page_moves;
         variant.rebuild_after_nanos = options.drives.then(|| drives::rebuild_after_nanos(seed));
         variant.balances = options.shard_moves;
         if options.rebuilds {

@@ -78,6 +78,7 @@ forebay_core::catches! {
     Flaw::IgnoreMarks => by_seed(mixed, 9, "as if its log had not lost"),
     Flaw::IgnoreWitnesses => by_seed(mixed, 1, "an older copy of its data"),
     Flaw::NeverYield => by_seed(heavy, 0, "beside expensive requests"),
+    Flaw::MoveOlderItem => by_seed(page_moves, 0, "content"),
     Flaw::EndAtBorder => by_seed(splits, 0, "a range read misses"),
     Flaw::RemoveNeeded => by_seed(moves, 0, "third copy"),
     Flaw::TwoVotesOnNode => by_seed(shard_moves, 0, "two votes"),

@@ -99,6 +99,10 @@ pub(crate) fn departures(seed: u64) -> Options {
     regions(2 * seed + 3)
 }
 
+pub(crate) fn page_moves(seed: u64) -> Options {
+    Options { page_moves: true, ..half_minute(seed) }
+}
+
 pub(crate) fn backlogs(seed: u64) -> Options {
     Options { backlogs: true, archive: true, ..indexes_and_splits(seed) }
 }

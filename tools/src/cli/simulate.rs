@@ -123,6 +123,9 @@ pub(crate) struct Args {
     #[arg(long, requires = "indexes")]
     #[arg(conflicts_with_all = ["gray", "disks", "restarts", "outage", "drives", "forks", "clocks", "shard_moves"])]
     backlogs: bool,
+    /// Move pages all the time, and finish an upgrade halfway, so that trees have pages of both versions
+    #[arg(long, conflicts_with_all = ["gray", "heavy", "disks", "full_disks", "restarts", "outage", "drives", "forks", "clocks", "shard_moves", "idle"])]
+    page_moves: bool,
     /// Archive the tables to an object store with faults, and compare restores with the history;
     /// combines with the other options
     #[arg(long)]
@@ -436,6 +439,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         drives: args.drives,
         full_disks: args.full_disks,
         backlogs: args.backlogs,
+        page_moves: args.page_moves,
         restarts: args.restarts,
         splits: args.splits,
         moves: args.moves || args.shard_moves,
@@ -702,6 +706,7 @@ fn again(args: &Args, seed: u64) -> String {
         (args.drives, " --drives"),
         (args.full_disks, " --full-disks"),
         (args.backlogs, " --backlogs"),
+        (args.page_moves, " --page-moves"),
         (args.restarts, " --restarts"),
         (args.splits, " --splits"),
         (args.moves, " --moves"),
