@@ -255,6 +255,8 @@ bugs! {
         SweepMissesWrites,
         /// Reads go on skipping a run of dead rows after a put into it.
         KeepDeadRun,
+        /// A stream shard's records are deleted, and no stub marks the gap.
+        TrimWithoutStub,
         /// A strongly consistent read of an index does not wait for its table's backlog.
         SkipBarrier,
         /// A change log is trimmed up to its fastest index's or stream's cursor.

@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::derived::stream::stored_micros;
 use crate::global::Regions;
-use crate::table::{Index, KeySchema, Stream};
+use crate::table::{Index, KeySchema, Stream, TableSettings};
 
 /// DynamoDB takes an older TTL for a mistake, such as another unit, and keeps the item.
 pub const TTL_AGE_SECONDS_MAX: u64 = 5 * 365 * 86_400;
@@ -23,8 +24,11 @@ pub enum Config {
     },
     /// Of a stream table's partition.
     Stream {
-        /// How long rows stay.
+        /// How long records stay.
         retention_micros: u64,
+        /// That of the table's settings, if those have a retention. Since cluster version 14.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        revision: Option<u64>,
     },
 }
 
@@ -118,6 +122,16 @@ impl BaseConfig {
 }
 
 impl Config {
+    /// Of the stream table of a table with these settings.
+    #[must_use]
+    pub fn of_stream(settings: &TableSettings) -> Config {
+        let seconds = settings.extended.as_ref().and_then(|it| it.stream_retention_seconds);
+        Config::Stream {
+            retention_micros: stored_micros(settings.stream_retention_micros()),
+            revision: seconds.map(|_| settings.revision),
+        }
+    }
+
     /// The base table's configuration, if it is one.
     #[inline]
     #[must_use]
@@ -143,7 +157,13 @@ impl Config {
                 &Config::Index { floor, oldest },
                 &Config::Index { floor: new_floor, oldest: new_oldest },
             ) => Config::Index { floor: floor.max(new_floor), oldest: oldest.max(new_oldest) },
-            (Config::Stream { .. }, Config::Stream { .. }) => offered.clone(),
+            // A longer retention deletes nothing, so it may come from settings that were put back.
+            (
+                &Config::Stream { retention_micros: own_micros, revision: own },
+                &Config::Stream { retention_micros, revision },
+            ) if revision >= own || retention_micros > own_micros => {
+                Config::Stream { retention_micros, revision: revision.max(own) }
+            }
             _ => return None,
         };
         (updated != *self).then_some(updated)

@@ -12,9 +12,9 @@
 //! after the shard's own row, and that after its parent's. Rows expire when their version is older than the table's
 //! retention, except those of open shards. They are [deleted a little later](stored_micros), so readers hide them.
 //!
-//! **Rule (stream checkpoints).** Each partition keeps a shard's last expired record, and its end. A reader thus meets
-//! an expired record exactly if it has missed one. After [`STORED_MICROS`], when no release returns that record any
-//! more, it becomes a *stub*, without key and images.
+//! **Rule (stream checkpoints).** Before a partition deletes a shard's records, it replaces the last of them with a
+//! *stub*, which has no key and no images. A reader thus meets a stub exactly if it has missed a deleted record,
+//! whatever retention it assumes. A closed shard stays listed for [`STORED_MICROS`], so that a slow reader finds it.
 //!
 //! | bytes | field of an entry |
 //! |---|---|
@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Row;
 use crate::changes::{push_part, take_part};
+use crate::expression::{ArchivedSortKeyCondition, SortKeyCondition};
 use crate::key::KeyRef;
 
 /// How long a stream keeps a record, by default and at most.
@@ -64,6 +65,40 @@ pub fn stored_micros(retention_micros: u64) -> u64 {
 pub fn entry_of<'a>(key: &[u8], value: &'a [u8]) -> Option<Entry<'a>> {
     let is_entry = KeyRef::trusted(key).partition_key().starts_with(b"r");
     Entry::parse(Row::parse(value).filter(|_| is_entry)?.payload)
+}
+
+/// Selects a shard's entries from this timestamp on, stubs included.
+#[must_use]
+pub fn entries_from(time_micros: u64) -> SortKeyCondition {
+    SortKeyCondition::Between(time_micros.to_be_bytes().to_vec(), u64::MAX.to_be_bytes().to_vec())
+}
+
+/// A follower or router of commit 9d1ece1. It assumes the default retention and cannot decode a stub, so the stream
+/// table's leader checks stubs for it.
+#[derive(Clone, Copy, Debug)]
+pub struct LegacyReader {
+    /// When it started; 0 if it has read a record of the shard.
+    started_micros: u64,
+}
+
+impl LegacyReader {
+    /// The reader that queries entries with this condition. Later releases use [`entries_from`].
+    #[must_use]
+    pub fn of(condition: &ArchivedSortKeyCondition, now_micros: u64) -> Option<LegacyReader> {
+        use ArchivedSortKeyCondition::{Greater, GreaterOrEqual};
+        let (Greater(bound) | GreaterOrEqual(bound)) = condition else { return None };
+        // The bound is the last record that it has read, or else 24 hours before its start.
+        let started_micros =
+            u64::from_be_bytes(bound.as_slice().try_into().ok()?).saturating_add(RETENTION_MICROS);
+        let is_start = started_micros <= now_micros.saturating_add_signed(CLOCK_LAG_MICROS_MAX);
+        Some(LegacyReader { started_micros: if is_start { started_micros } else { 0 } })
+    }
+
+    /// Whether it should have read this stub's record. Otherwise it starts after the stub.
+    #[must_use]
+    pub fn has_missed(self, stub_micros: u64) -> bool {
+        stub_micros >= self.started_micros
+    }
 }
 
 /// Identifies a shard among all of a table's streams.
@@ -169,6 +204,13 @@ pub enum Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
+    /// Its timestamp, if it is a stub.
+    #[must_use]
+    pub fn stub_micros(self) -> Option<u64> {
+        let Entry::Record(record) = self else { return None };
+        record.is_stub().then_some(record.time_micros)
+    }
+
     /// Its encoding.
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {

@@ -2,7 +2,7 @@
 
 use crate::changes::{Config, TTL_AGE_SECONDS_MAX};
 use crate::derived::Row;
-use crate::derived::stream::{self, Entry, OPEN_VERSION, STUB_MICROS};
+use crate::derived::stream::{self, Entry, OPEN_VERSION, STORED_MICROS, STUB_MICROS};
 use crate::global::{Versioned, item_of};
 use crate::item::{ItemRef, ValueRef};
 
@@ -10,7 +10,7 @@ const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// How long a stream's expired records wait for later ones, so that one trim deletes many.
 pub(super) fn delay_micros(config: &Config) -> u64 {
-    let Config::Stream { retention_micros } = config else { return 0 };
+    let Config::Stream { retention_micros, .. } = config else { return 0 };
     (retention_micros / 8).min(300 * MICROS_PER_SECOND)
 }
 
@@ -81,13 +81,13 @@ impl Due {
             },
             (Config::Index { .. }, Some(row)) if row.payload.is_empty() => tombstone(row.version),
             (Config::Index { oldest, .. }, Some(row)) if row.version < *oldest => Due::at(0),
-            (Config::Stream { retention_micros }, Some(row)) if row.version != OPEN_VERSION => {
+            (Config::Stream { retention_micros, .. }, Some(row)) if row.version != OPEN_VERSION => {
                 let micros = match stream::entry_of(key, value) {
-                    None => *retention_micros,
+                    None => STORED_MICROS,
                     Some(Entry::Record(record)) if !record.is_stub() => {
                         retention_micros.saturating_add(delay_micros(config))
                     }
-                    Some(_) => STUB_MICROS.max(*retention_micros),
+                    Some(_) => STUB_MICROS,
                 };
                 Due::at(row.version.saturating_add(micros))
             }

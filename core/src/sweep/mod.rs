@@ -90,7 +90,7 @@ fn policy(config: &Config) -> (Option<&str>, u64) {
     match config {
         Config::Base(base) => (base.ttl_attribute.as_deref(), 0),
         Config::Index { oldest, .. } => (None, *oldest),
-        Config::Stream { retention_micros } => (None, *retention_micros),
+        Config::Stream { retention_micros, .. } => (None, *retention_micros),
     }
 }
 

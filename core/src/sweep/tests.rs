@@ -146,3 +146,15 @@ fn a_rebuild_or_a_corrected_clock_needs_a_new_sweeper() {
     assert!(!sweeper.follows(&Config::Index { floor: 9, oldest: 9 }, CLOCK_STEP_MICROS));
     assert!(!sweeper.follows(&INDEX, 0));
 }
+
+#[test]
+fn a_late_offer_does_not_shorten_a_streams_retention() {
+    let stream = |retention_micros, revision| Config::Stream { retention_micros, revision };
+    let (default, short, raised) = (stream(90, None), stream(10, Some(1)), stream(90, Some(2)));
+    assert_eq!(crate::table::to_json(&default), r#"{"Stream":{"retention_micros":90}}"#);
+    for (own, offered) in [(&default, &short), (&short, &raised), (&default, &raised)] {
+        assert_eq!(own.updated(offered).as_ref(), Some(offered));
+    }
+    assert_eq!([raised.updated(&short), raised.updated(&default)], [None, None]);
+    assert_eq!(short.updated(&default).unwrap().updated(&short), Some(short));
+}

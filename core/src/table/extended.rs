@@ -25,7 +25,7 @@ pub struct ExtendedSettings {
     pub indexes: BTreeMap<String, Throughput>,
     /// The ARN for `SSEDescription`, or empty. Nothing is encrypted with it.
     pub kms_key: String,
-    /// How long the table's streams keep a record, unless that is 24 hours. Since cluster version 14.
+    /// How long the table's streams keep a record; None is 24 hours. Since cluster version 14.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream_retention_seconds: Option<u64>,
 }

@@ -194,7 +194,7 @@ impl Table {
                 "a stream's retention is between 10 seconds and 24 hours".to_owned(),
             ));
         }
-        let seconds = (retention < max).then_some(retention.as_secs());
+        let seconds = Some(retention.as_secs());
         self.configure(|_, settings| {
             settings.extended.get_or_insert_default().stream_retention_seconds = seconds;
             Ok(())

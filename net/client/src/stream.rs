@@ -169,15 +169,26 @@ impl Follower {
             if parent.is_none_or(|parent| !open.contains(&parent)) {
                 // **Rule (fork).** The last record is read again, unless it may have expired.
                 let is_at_record = after > horizon_micros;
-                let later =
-                    SortKey::greater((after - u64::from(is_at_record)).to_be_bytes().to_vec());
-                let mut pages = self.entries(id).sort_key(later).pages();
+                // Only a range with two bounds returns stubs.
+                let [first, last] =
+                    [after + u64::from(!is_at_record), ENDED].map(|it| it.to_be_bytes().to_vec());
+                let mut pages = self.entries(id).sort_key(SortKey::between(first, last)).pages();
+                // After the retention was raised, the oldest record follows a stub that has not expired.
+                let is_before_start = |time| {
+                    after == self.start_micros && time < self.start_micros + self.retention_micros
+                };
                 let mut rows = Vec::new();
                 // A page that ends at a partition's border can be empty.
                 while rows.len() <= usize::from(is_at_record)
                     && let Some(page) = pages.next().await?
                 {
-                    rows.extend(page.items);
+                    for row in page.items {
+                        match entry(&row)?.stub_micros() {
+                            Some(time) if rows.is_empty() && is_before_start(time) => {}
+                            Some(time) if time != after => return Err(self.fell_behind()),
+                            _ => rows.push(row),
+                        }
+                    }
                 }
                 self.check_not_trimmed()?;
                 if is_at_record && (rows.is_empty() || position(entry(&rows.remove(0))?) != after) {
@@ -224,16 +235,16 @@ impl Follower {
         {
             return Ok(());
         }
+        Err(self.fell_behind())
+    }
+
+    fn fell_behind(&self) -> ClientError {
         let message = format!(
-            "the reader of table {}'s stream fell more than {} behind, and may have missed records; start \
-             again at the oldest record",
-            self.table.name(),
-            match self.retention_micros / 1_000_000 {
-                seconds @ ..7_200 => format!("{seconds} seconds"),
-                seconds => format!("{} hours", seconds / 3_600),
-            }
+            "the reader of table {}'s stream fell further behind than its retention, and may have missed records; \
+             start again at the oldest record",
+            self.table.name()
         );
-        Err(ClientError::refused(ErrorCode::TooStale, message))
+        ClientError::refused(ErrorCode::TooStale, message)
     }
 
     /// In the order of their ids, which puts a parent before its children.

@@ -109,6 +109,15 @@ fn empty_disk() -> SimDisk {
 impl Cluster {
     /// Nodes in these AZs, of which the first `founders` make a cluster.
     pub(crate) fn new(seed: u64, azs: &[u16], founders: usize) -> Cluster {
+        Cluster::of_version(ClusterVersion::NEWEST, seed, azs, founders)
+    }
+
+    pub(crate) fn of_version(
+        version: ClusterVersion,
+        seed: u64,
+        azs: &[u16],
+        founders: usize,
+    ) -> Cluster {
         let node = |place: usize| Node {
             shard: None,
             node_id: 0x5eed_0000 + place as u128,
@@ -131,7 +140,6 @@ impl Cluster {
             inbox: Inbox::default(),
         };
         let nodes = (0..founders).map(|place| cluster.described(place)).collect();
-        let version = ClusterVersion::NEWEST;
         let topology = Topology { cluster_id: [0x5e; 16], version, secured: false, nodes };
         for place in 0..azs.len() {
             let founds = place < founders;
@@ -411,7 +419,14 @@ impl Cluster {
             sort_key_type: 0,
             partitions,
         };
-        let payload = self.ask_all(&request, Kind::TableReply);
+        self.ask_for_table(&request)
+    }
+
+    pub(crate) fn ask_for_table<M>(&mut self, request: &M) -> TableDescription
+    where
+        M: Message + for<'a> rkyv::Serialize<FrameSerializer<'a>>,
+    {
+        let payload = self.ask_all(request, Kind::TableReply);
         let mut aligned = SendBuf::new();
         aligned.extend_from_slice(&payload);
         let reply = rkyv::access::<ArchivedTableReply<'_>, rkyv::rancor::Failure>(&aligned);

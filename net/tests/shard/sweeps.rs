@@ -1,19 +1,26 @@
 //! What sweeps read and delete, and what a Query pays for dead rows.
 
 use forebay_core::changes::{BaseConfig, Config, Limits, QueueStatus};
-use forebay_core::derived::stream::{Entry, Event, Record, STORED_MICROS, ShardId, records_key};
+use forebay_core::derived::stream::{
+    Entry, Event, RETENTION_MICROS, Record, STORED_MICROS, ShardId, entries_from, records_key,
+    shards_key,
+};
 use forebay_core::derived::{Row, index_table_name, stream_table_name};
+use forebay_core::expression::SortKeyCondition;
 use forebay_core::item::Item;
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{
     BatchOperation, ChangeReply, ChangeRequest, ConfigureTableRequest, ConfigureTarget,
-    DescribeTableRequest, PartitionRequest, QueryRequest,
+    DescribeTableRequest, Kind, PageBudget, PartitionRequest, QueryRequest,
 };
 use forebay_core::table::{
     Features, Index, KeySchema, KeyType, Projected, Stream, StreamView, TableDescription,
     TableSettings, from_json, to_json,
 };
+use forebay_core::version::ClusterVersion;
+use forebay_net::machine::SendBuf;
 
+use super::cluster::Cluster;
 use super::requests::{batch, bytes, item, put, query};
 use super::shell::{Client, Reply, Sim, SimConfig, create_table};
 
@@ -56,20 +63,7 @@ impl Partition {
     fn derived(name: &str, config: &Config) -> Partition {
         let mut sim = Sim::new(SimConfig::SMALL, 1);
         let client = sim.connect(0);
-        let index = Index {
-            name: "by-value".to_owned(),
-            schema: KeySchema::partition_only("value", KeyType::S).into(),
-            projected: Projected::All,
-            is_local: false,
-            declared_capacity: None,
-        };
-        let features = Features {
-            indexes: vec![index],
-            stream_view: Some(StreamView::NewImage),
-            ttl_attribute: None,
-        };
-        let settings =
-            &bytes(&TableSettings { features, ..Default::default() }.add_to(Item::new()));
+        let settings = &base_settings();
         let table = ConfigureTarget::New(create_table("base", b'S', None, 1));
         sim.call(client, &ConfigureTableRequest { table, settings, enforce_capacity: false });
         sim.steps(2_000);
@@ -99,12 +93,6 @@ impl Partition {
         self.ask(PartitionRequest::Configure(to_json(config)));
     }
 
-    fn row(&self, partition_key: &[u8], number: u64, row: Row<'_>) -> (Vec<u8>, Vec<u8>) {
-        let mut key = KeyBuf::new();
-        key.set(&self.table.hash_seed, partition_key, &number.to_be_bytes()).unwrap();
-        (key.as_bytes().to_vec(), row.to_bytes())
-    }
-
     fn apply(&mut self, mut rows: &[(Vec<u8>, Vec<u8>)]) {
         while !rows.is_empty() {
             let request = PartitionRequest::Apply { rows: rows[..rows.len().min(200)].to_vec() };
@@ -116,7 +104,7 @@ impl Partition {
     fn write(&mut self, numbers: impl Iterator<Item = u64>, version: u64, is_live: bool) {
         let row = |number| {
             let payload = if is_live { bytes(&item("job", number)) } else { Vec::new() };
-            self.row(b"pending", number, Row { version, payload: &payload })
+            keyed(&self.table, b"pending", number, Row { version, payload: &payload })
         };
         let rows: Rows = numbers.map(row).collect();
         self.apply(&rows);
@@ -156,6 +144,33 @@ impl Partition {
         assert_eq!(page.items, [item("job", expected)]);
         self.sim.hosts[0].shard.work_steps() - before
     }
+}
+
+fn base_settings() -> Vec<u8> {
+    let index = Index {
+        name: "by-value".to_owned(),
+        schema: KeySchema::partition_only("value", KeyType::S).into(),
+        projected: Projected::All,
+        is_local: false,
+        declared_capacity: None,
+    };
+    let features = Features {
+        indexes: vec![index],
+        stream_view: Some(StreamView::NewImage),
+        ttl_attribute: None,
+    };
+    bytes(&TableSettings { features, ..Default::default() }.add_to(Item::new()))
+}
+
+fn keyed(
+    table: &TableDescription,
+    partition_key: &[u8],
+    number: u64,
+    row: Row<'_>,
+) -> (Vec<u8>, Vec<u8>) {
+    let mut key = KeyBuf::new();
+    key.set(&table.hash_seed, partition_key, &number.to_be_bytes()).unwrap();
+    (key.as_bytes().to_vec(), row.to_bytes())
 }
 
 fn index() -> Partition {
@@ -243,15 +258,17 @@ fn a_query_skips_a_run_of_tombstones_but_no_row_that_is_put_into_it() {
     }
 }
 
-#[test]
-fn a_stream_is_trimmed_unread_and_keeps_each_shards_last_expired_record() {
-    const HOUR: u64 = 3_600_000_000;
-    let mut partition =
-        Partition::derived(&stream_table_name("base"), &Config::Stream { retention_micros: HOUR });
-    let now = partition.step().now_micros;
+const HOUR: u64 = 3_600_000_000;
+const STREAM: Config = Config::Stream { retention_micros: HOUR, revision: None };
+
+fn shard(group: u64) -> Vec<u8> {
+    records_key(ShardId { opened_micros: 2, group })
+}
+
+/// A stream table's rows before and after a sweep. Shard 1 is closed, and half of shard 2 has expired.
+fn stream_rows(table: &TableDescription, now: u64) -> (Rows, Rows) {
     let row = |group, version, entry: Entry<'_>| {
-        let shard = records_key(ShardId { opened_micros: 2, group });
-        partition.row(&shard, version, Row { version, payload: &entry.to_bytes() })
+        keyed(table, &shard(group), version, Row { version, payload: &entry.to_bytes() })
     };
     let record = |time_micros| Record {
         event: Event::Insert,
@@ -260,24 +277,100 @@ fn a_stream_is_trimmed_unread_and_keeps_each_shards_last_expired_record() {
         old: None,
         new: Some(&[7; 200]),
     };
-    let records = |group, first: u64| {
-        Vec::from_iter((first..first + 500).map(|it| row(group, it, Entry::Record(record(it)))))
+    // More than one slice.
+    let records = |group, end: u64| {
+        Vec::from_iter((end - 600..end).map(|it| row(group, it, Entry::Record(record(it)))))
     };
-    let closed = now - STORED_MICROS - HOUR;
-    let (old, expired, fresh) =
-        (records(1, closed - 500), records(2, now - 2 * HOUR), records(2, now - 500));
-    let (stub, end) =
-        (row(1, closed - 1, Entry::Record(record(closed - 1).stub())), row(1, closed, Entry::End));
-    let mut kept = [&[stub, end.clone()][..], &expired[499..], &fresh[..]].concat();
+    let stub = |group, end: u64| row(group, end - 1, Entry::Record(record(end - 1).stub()));
+    let listed = |version| keyed(table, &shards_key(1), version, Row { version, payload: b"{}" });
+    let (closed, expired) = (now - STORED_MICROS - HOUR, now - 2 * HOUR);
+    let mut kept = [records(2, now), vec![row(1, closed, Entry::End), listed(expired)]].concat();
+    let all =
+        [records(1, closed), records(2, expired), vec![listed(closed)], kept.clone()].concat();
+    kept.extend([stub(1, closed), stub(2, expired)]);
     kept.sort();
-    partition.apply(&[old, vec![end], expired, fresh].concat());
+    (all, kept)
+}
+
+#[test]
+fn a_stream_is_trimmed_unread_and_keeps_a_stub_of_each_shards_last_deleted_record() {
+    let mut partition = Partition::derived(&stream_table_name("base"), &STREAM);
+    let now = partition.step().now_micros;
+    let (all, kept) = stream_rows(&partition.table, now);
+    partition.apply(&all);
     partition.sim.steps(2_000);
     assert!(partition.pass().1 < 2_000);
     assert!(partition.slices().concat() == kept);
     assert_eq!(partition.pass(), (0, 0));
 }
 
+#[test]
+fn a_released_reader_gets_no_stub_but_an_error_if_it_has_missed_a_record() {
+    let mut partition = Partition::derived(&stream_table_name("base"), &STREAM);
+    let now = partition.step().now_micros;
+    partition.apply(&stream_rows(&partition.table, now).1);
+    let after = |time: u64| SortKeyCondition::Greater(time.to_be_bytes().to_vec());
+    let (stub, key) = (now - 2 * HOUR - 1, shard(2));
+    for (condition, expected) in [
+        (entries_from(0), Some(601)),
+        (after(stub), Some(600)),
+        (after(stub - 1), None),
+        // Readers without a position, which started now and before the stub's record.
+        (after(now - RETENTION_MICROS), Some(600)),
+        (after(stub - RETENTION_MICROS), None),
+    ] {
+        let request =
+            QueryRequest { sort_key: Some(condition), ..query(partition.table.id.0, &key) };
+        let count =
+            match partition.sim.call_within(partition.client, PageBudget::default(), &request) {
+                Reply::Counted(count, _) => Some(count),
+                Reply::Error(it) if it.message.contains("has missed records") => None,
+                other => panic!("{other:?}"),
+            };
+        assert_eq!(count, expected);
+    }
+}
+
+#[test]
+fn before_version_14_a_stream_is_trimmed_row_by_row_with_the_same_result() {
+    let mut cluster = Cluster::of_version(ClusterVersion::GLOBAL_TABLES, 1, &[0, 1, 2], 3);
+    let (table, settings) =
+        (ConfigureTarget::New(create_table("base", b'S', None, 1)), &base_settings());
+    cluster.ask_all(
+        &ConfigureTableRequest { table, settings, enforce_capacity: false },
+        Kind::TableReply,
+    );
+    let table = cluster.ask_for_table(&DescribeTableRequest { name: &stream_table_name("base") });
+    assert_eq!(table.partitions.len(), 1);
+    let mut ask = |request| {
+        let request = ChangeRequest::Partition(table.partitions[0].group.0, request);
+        let mut aligned = SendBuf::new();
+        aligned.extend_from_slice(&cluster.ask_all(&request, Kind::ChangeReply));
+        rkyv::from_bytes::<ChangeReply, rkyv::rancor::Failure>(&aligned).unwrap()
+    };
+    let now = ask(PartitionRequest::Configure(to_json(&STREAM))).now_micros;
+    let (mut all, kept) = stream_rows(&table, now);
+    while !all.is_empty() {
+        let rows = all[..all.len().min(200)].to_vec();
+        all.drain(..ask(PartitionRequest::Apply { rows }).count as usize);
+    }
+    let (mut read_bytes, mut next) = (0, Some(Vec::new()));
+    while let Some(after) = next {
+        let reply = ask(PartitionRequest::Sweep { after, now_micros: u64::MAX });
+        (read_bytes, next) = (read_bytes + reply.version, reply.next);
+    }
+    assert!(read_bytes > 1_200 * 200, "earlier releases know no trim by range");
+    let (mut rows, mut next) = (Rows::new(), Some(Vec::new()));
+    while let Some(after) = next {
+        let reply = ask(PartitionRequest::Slice { after });
+        rows.extend(reply.rows);
+        next = reply.next;
+    }
+    assert!(rows == kept);
+}
+
 forebay_core::catches! {
+    TrimWithoutStub => a_stream_is_trimmed_unread_and_keeps_a_stub_of_each_shards_last_deleted_record,
     KeepDeadRun => a_query_skips_a_run_of_tombstones_but_no_row_that_is_put_into_it,
     SweepMissesWrites => a_partition_is_due_again_only_when_something_has_expired,
 }

@@ -549,6 +549,8 @@ pub struct Stats {
     pub stream_records: u64,
     /// The shards that held them.
     pub stream_shards: u64,
+    /// Those of the records that were trimmed, none of them early or without a stub.
+    pub trimmed_records: u64,
     /// Items that a TTL deleted, none of them early.
     pub expired_items: u64,
     /// Strongly consistent reads of a local index that had every acknowledged write.

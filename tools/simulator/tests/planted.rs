@@ -53,6 +53,7 @@ forebay_core::catches! {
     Flaw::IgnoreVersions => by_seed(indexes, 0, "two effects"),
     Flaw::IgnoreFloor => by_seed(indexes, 2, "two effects"),
     Flaw::SweepMissesWrites => by_seed(indexes, 0, "expired"),
+    Flaw::TrimWithoutStub => by_seed(indexes, 3, "without a stub"),
     Flaw::ExpireStale => by_seed(indexes, 0, "lacks session"),
     Flaw::TrimByFastest => by_seed(backlogs, 0, "a strong read"),
     Flaw::SwitchSkipsBacklog => by_seed(backlogs, 0, "a strong read"),

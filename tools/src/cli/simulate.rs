@@ -244,6 +244,7 @@ impl Totals {
         sum.index_rows += stats.index_rows;
         sum.stream_records += stats.stream_records;
         sum.stream_shards += stats.stream_shards;
+        sum.trimmed_records += stats.trimmed_records;
         sum.expired_items += stats.expired_items;
         sum.strong_index_reads += stats.strong_index_reads;
         sum.forged_rows += stats.forged_rows;
@@ -620,8 +621,8 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
             stats.index_rows, stats.stream_records, stats.stream_shards
         ));
         console::print(&format!(
-            "          {} items expired, {} strong reads of a local index, {} forged rows found and removed\n",
-            stats.expired_items, stats.strong_index_reads, stats.forged_rows
+            "          {} records trimmed, {} items expired, {} strong reads of a local index, {} forged rows found and removed\n",
+            stats.trimmed_records, stats.expired_items, stats.strong_index_reads, stats.forged_rows
         ));
     }
     let transactions = stats.transactions;

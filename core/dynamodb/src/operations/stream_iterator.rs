@@ -3,7 +3,10 @@
 //! **Rule (stream checkpoints).** A sequence number of any age is valid unless a record after it has expired, even if
 //! its shard is no longer listed.
 
-use forebay_core::derived::stream::{Entry, Shard, ShardId, records_key, shards_key};
+use forebay_core::derived::stream::{
+    Entry, ITERATOR_LIFETIME_MICROS, RETENTION_MICROS, Shard, ShardId, entries_from, records_key,
+    shards_key,
+};
 use forebay_core::derived::stream_table_name;
 use forebay_core::expression::SortKeyCondition;
 use forebay_core::table::Stream;
@@ -42,6 +45,8 @@ struct GetShardIterator {
     is_unlisted: bool,
     /// The entries from a sequence number on: each record's timestamp, and None for the shard's end.
     entries: Vec<Option<u64>>,
+    /// Just after the last stub among those.
+    deleted_before_micros: u64,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
@@ -84,6 +89,7 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         shard: None,
         is_unlisted: false,
         entries: Vec::new(),
+        deleted_before_micros: 0,
     }))
 }
 
@@ -106,8 +112,7 @@ fn no_shard() -> Error {
 impl GetShardIterator {
     /// Reads the entries around a sequence number. Consumers also add one to a number, or subtract one.
     fn query_entries(&self, context: &Context, time: u64, resume: Option<&[u8]>) -> Next {
-        let sort_key =
-            Some(SortKeyCondition::GreaterOrEqual(time.saturating_sub(1).to_be_bytes().to_vec()));
+        let sort_key = Some(entries_from(time.saturating_sub(1)));
         let partition_key = &records_key(self.shard_id);
         RowQuery { partition_key, sort_key, descending: false, limit: 3, resume }
             .send(&context.tables[0])
@@ -123,9 +128,13 @@ impl GetShardIterator {
         &self,
         shard: &Shard,
         (time, after_micros): (u64, u64),
-        horizon_micros: u64,
+        context: &Context,
     ) -> Result<()> {
-        let ends = [Some(shard.id.opened_micros), shard.closed_micros];
+        let horizon_micros = self.clock.horizon_micros(context).max(self.deleted_before_micros);
+        // Earlier releases left no stub, so an older shard may lack its first records.
+        let age_micros = self.clock.now_micros(context).saturating_sub(shard.id.opened_micros);
+        let is_intact = age_micros <= RETENTION_MICROS + ITERATOR_LIFETIME_MICROS;
+        let ends = [is_intact.then_some(shard.id.opened_micros), shard.closed_micros];
         let is_known = self.entries.iter().chain(&ends).flatten().any(|it| it.abs_diff(time) <= 1);
         match self.entry_after(after_micros) {
             Some(None) if is_known => Ok(()),
@@ -199,7 +208,11 @@ impl Operation for GetShardIterator {
                     return Ok(self.query_entries(context, time, None));
                 }
                 for row in &rows.payloads {
-                    self.entries.push(match Entry::parse(row).ok_or_else(unreadable)? {
+                    let entry = Entry::parse(row).ok_or_else(unreadable)?;
+                    if let Some(stub_micros) = entry.stub_micros() {
+                        self.deleted_before_micros = stub_micros + 1;
+                    }
+                    self.entries.push(match entry {
                         Entry::Record(record) => Some(record.time_micros),
                         Entry::End => None,
                     });
@@ -208,7 +221,7 @@ impl Operation for GetShardIterator {
                 if rows.resume.is_some() && self.entry_after(after_micros).is_none() {
                     return Ok(self.query_entries(context, time, rows.resume));
                 }
-                self.check_position(&shard, (time, after_micros), horizon_micros)?;
+                self.check_position(&shard, (time, after_micros), context)?;
                 Some(after_micros)
             }
             Start::Latest | Start::AtTimestamp(_) if self.shard.is_none() => {

@@ -1,8 +1,7 @@
 //! GetRecords: one Query of the stream table. The iterator has all else, so polling never reaches the system group.
 
-use forebay_core::derived::stream::{Entry, Event, Record, records_key};
+use forebay_core::derived::stream::{Entry, Event, Record, entries_from, records_key};
 use forebay_core::derived::stream_table_name;
-use forebay_core::expression::SortKeyCondition;
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyRef;
 use forebay_core::limits::PAGE_ITEM_BYTES_MAX;
@@ -30,6 +29,8 @@ struct GetRecords {
     expected_micros: Option<u64>,
     /// The next reply has the cluster's time.
     awaits_clock: bool,
+    /// The last stub before the shard's oldest record.
+    skipped_micros: u64,
 }
 
 pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
@@ -47,20 +48,16 @@ pub(super) fn parse(params: &mut Params<'_>) -> Parsed {
         limit: limit as u32,
         expected_micros: None,
         awaits_clock: false,
+        skipped_micros: 0,
     }))
 }
 
 impl GetRecords {
     fn query(&self, context: &Context, resume: Option<&[u8]>) -> Next {
-        let sort_key = Some(match self.iterator.after_micros {
-            Some(time) if self.iterator.is_at_record => {
-                SortKeyCondition::GreaterOrEqual(time.to_be_bytes().to_vec())
-            }
-            Some(time) => SortKeyCondition::Greater(time.to_be_bytes().to_vec()),
-            None => SortKeyCondition::GreaterOrEqual(
-                self.iterator.clock.horizon_micros(context).to_be_bytes().to_vec(),
-            ),
-        });
+        let sort_key = Some(entries_from(match self.iterator.after_micros {
+            Some(time) => time.saturating_add((!self.iterator.is_at_record).into()),
+            None => self.iterator.clock.horizon_micros(context),
+        }));
         let partition_key = &records_key(self.iterator.shard);
         let limit = self.limit + u32::from(self.expected_micros.is_some());
         RowQuery { partition_key, sort_key, descending: false, limit, resume }
@@ -151,7 +148,20 @@ impl Operation for GetRecords {
         {
             match rows.payloads.first().and_then(|row| Entry::parse(row)) {
                 Some(Entry::Record(it)) if it.time_micros == time => _ = rows.payloads.remove(0),
+                Some(Entry::Record(it)) if it.is_stub() => return Err(trimmed()),
                 _ => return Err(rolled_back()),
+            }
+        }
+        if self.iterator.after_micros.is_none() {
+            // After the retention was raised, the oldest record follows a stub that has not expired.
+            let age_micros = context.now_micros.saturating_sub(self.iterator.issued_micros);
+            let issued_micros = self.iterator.clock.now_micros(context).saturating_sub(age_micros);
+            while let Some(time) =
+                rows.payloads.first().and_then(|row| Entry::parse(row)?.stub_micros())
+                && time < issued_micros
+            {
+                self.skipped_micros = time;
+                rows.payloads.remove(0);
             }
         }
         if rows.payloads.is_empty() && rows.resume.is_some() {
@@ -159,8 +169,14 @@ impl Operation for GetRecords {
         }
         let horizon_micros = self.iterator.clock.horizon_micros(context);
         let mut next = ShardIterator { issued_micros: context.now_micros, ..self.iterator.clone() };
+        // A position that followed the horizon would skip records that reach the stream after they have expired.
+        let after_micros = *next
+            .after_micros
+            .get_or_insert(horizon_micros.saturating_sub(1).max(self.skipped_micros));
         // The end of a shard expires like its records.
-        let mut is_over = next.closed_micros.is_some_and(|closed| closed < horizon_micros);
+        let mut is_over = next
+            .closed_micros
+            .is_some_and(|closed| closed < horizon_micros || closed <= after_micros);
         let (mut records, mut page_bytes) = (Vec::new(), 0);
         for row in rows.payloads {
             // A native page includes the row that exceeds its budget.

@@ -89,6 +89,14 @@ impl World {
         }
     }
 
+    /// Makes the parent an open shard without entries.
+    fn empty_and_reopen(&mut self) {
+        self.rows.retain(|(key, _), _| *key != records_key(PARENT));
+        let open = Shard { stream: CREATED, id: PARENT, parent: None, closed_micros: None };
+        self.rows
+            .insert((shards_key(CREATED), PARENT.to_bytes().to_vec()), to_json(&open).into_bytes());
+    }
+
     fn query(&self, request: &NativeRequest) -> NativeReply {
         let preamble = PageBudget { item_bytes_max: 0, content: PageContent::Items }.preamble();
         let query = access::<ArchivedQueryRequest<'_>>(&request.payload[preamble.len()..]).unwrap();
@@ -354,6 +362,61 @@ fn a_shorter_retention_applies_to_records_and_iterators() {
     assert_eq!(world.read(start.clone()).len(), 2);
     world.now_micros += 29 * SECOND;
     assert_error(&world.call("GetRecords", &start), "ExpiredIterator");
+}
+
+#[test]
+fn a_gap_is_reported_whatever_retention_the_reader_assumes() {
+    let mut world = World::new();
+    let [first, third] = [json!("100001767268801000000"), json!("100001767268803000000")];
+    let overtaken = world.iterator("AFTER_SEQUENCE_NUMBER", &first);
+    // The retention was short for a while.
+    let key =
+        |second: u64| (records_key(PARENT), (CREATED + second * SECOND).to_be_bytes().to_vec());
+    world.rows.retain(|it, _| !(key(1)..key(3)).contains(it));
+    let Some(Entry::Record(record)) = Entry::parse(&world.rows[&key(3)]) else {
+        panic!("no record")
+    };
+    let stub = Entry::Record(record.stub()).to_bytes();
+    world.rows.insert(key(3), stub);
+    for response in [
+        world.call("GetRecords", &overtaken),
+        world.iterator("AFTER_SEQUENCE_NUMBER", &first),
+        world.iterator("AT_SEQUENCE_NUMBER", &third),
+        world.iterator("AT_SEQUENCE_NUMBER", &json!("100001767268800000001")),
+    ] {
+        assert!(response.to_string().contains("past the oldest stream record"), "{response}");
+    }
+    for (kind, number) in [("TRIM_HORIZON", Value::Null), ("AFTER_SEQUENCE_NUMBER", third)] {
+        assert_eq!(
+            world.read(merged(world.iterator(kind, &number), &json!({ "Limit": 1 }))).len(),
+            1
+        );
+    }
+}
+
+#[test]
+fn the_start_of_a_shard_that_an_earlier_release_has_trimmed_is_rejected() {
+    let mut world = World { now_micros: CLOSED + STORED_MICROS, ..World::new() };
+    world.empty_and_reopen();
+    let start = json!("100001767268800000001");
+    assert_error(&world.iterator("AT_SEQUENCE_NUMBER", &start), "TrimmedDataAccess");
+}
+
+#[test]
+fn a_reader_of_an_empty_shard_notices_records_that_arrive_expired() {
+    let mut world = World { now_micros: CREATED + RETENTION_MICROS, ..World::new() };
+    world.empty_and_reopen();
+    let page = world.call("GetRecords", &world.iterator("TRIM_HORIZON", &Value::Null));
+    let world = World { now_micros: world.now_micros + 60 * SECOND, ..World::new() };
+    let next = json!({ "ShardIterator": page["NextShardIterator"] });
+    assert_error(&world.call("GetRecords", &next), "TrimmedDataAccess");
+}
+
+#[test]
+fn a_shard_ends_after_its_ending_sequence_number() {
+    let world = World::new();
+    let after_end = world.iterator("AFTER_SEQUENCE_NUMBER", &json!("100001767268850000000"));
+    assert_eq!(world.call("GetRecords", &after_end), json!({ "Records": [] }));
 }
 
 #[test]

@@ -43,7 +43,11 @@ fn serve(asked: &Asked, now_micros: u64, time_micros: u64) -> Act {
         let (event, key) = (Event::Insert, key.as_bytes());
         Entry::Record(Record { event, time_micros, key, old: None, new: None }).to_bytes()
     };
-    let items = &[&(row.len() as u32).to_le_bytes(), &row[..]].concat();
+    page(asked, &row)
+}
+
+fn page(asked: &Asked, row: &[u8]) -> Act {
+    let items = &[&(row.len() as u32).to_le_bytes(), row].concat();
     asked.reply(&PageReply { items, count: 1, scanned_count: 1, resume: None, next_hash: None })
 }
 
@@ -96,4 +100,23 @@ async fn a_follower_goes_on_when_the_clusters_time_catches_up_after_an_outage() 
     for time_micros in [NOW_MICROS, later_micros] {
         assert_eq!(follower.next().await.unwrap().unwrap().time_micros, time_micros);
     }
+}
+
+#[tokio::test]
+async fn a_follower_starts_after_a_stub_and_fails_at_a_later_one() {
+    let mut queries = 0;
+    let node = FakeNode::start(1, move |asked| {
+        queries += u64::from(asked.kind == Kind::Query);
+        // A poll has two queries. Only the second poll finds a record.
+        let time_micros = NOW_MICROS - HOUR_MICROS + queries;
+        if asked.kind != Kind::Query || queries % 2 == 1 || queries == 4 {
+            return serve(&asked, NOW_MICROS, time_micros);
+        }
+        let stub = Record { event: Event::Insert, time_micros, key: &[], old: None, new: None };
+        page(&asked, &Entry::Record(stub).to_bytes())
+    })
+    .await;
+    let mut follower = follow(&node).await;
+    assert_eq!(follower.next().await.unwrap().unwrap().time_micros, NOW_MICROS - HOUR_MICROS + 4);
+    assert!(follower.next().await.unwrap_err().to_string().contains("missed records"));
 }

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use forebay_archive::{Runtime, timeout};
 use forebay_core::changes::{BaseConfig, Config, Consumer, IndexTarget, Limits, QueueStatus};
-use forebay_core::derived::stream::stored_micros;
 use forebay_core::global::{PeerState, ReplicaChange};
 use forebay_core::key::hash_hint;
 use forebay_core::message::{CatalogRequest, ChangeRequest, JournalCursor, PartitionRequest};
@@ -379,9 +378,7 @@ impl Coordinator {
             ticks.extend(plan.ticks);
             pauses.extend(plan.pause.map(|it| it.max(self.options.check_interval / 2)));
         }
-        let retention_micros = stored_micros(table.settings.stream_retention_micros());
-        offers
-            .extend(config.stream_table.map(|table| (table, Config::Stream { retention_micros })));
+        offers.extend(config.stream_table.map(|it| (it, Config::of_stream(&table.settings))));
         offers.push((id, Config::Base(Box::new(config.clone()))));
         let offers =
             offers.iter().flat_map(|(table, offer)| of(*table).iter().map(move |it| (*it, offer)));

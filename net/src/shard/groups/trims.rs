@@ -39,7 +39,7 @@ fn rows_at_once(rows: u64, bytes: u64) -> u64 {
 
 impl Groups {
     /// Whether cluster version 14 is active.
-    pub(super) fn has_change_log(&self) -> bool {
+    pub(in crate::shard) fn has_change_log(&self) -> bool {
         self.cluster().is_none_or(|it| it.version() >= ClusterVersion::CHANGE_LOG)
     }
 

@@ -17,6 +17,7 @@
 
 use forebay_core::admission::Units;
 use forebay_core::changes::Consumer;
+use forebay_core::derived::stream::{self, Entry, LegacyReader};
 use forebay_core::derived::{self, Row};
 use forebay_core::digest::Digest;
 use forebay_core::expression::work::{Evaluation, pass_steps};
@@ -131,6 +132,18 @@ impl PageBuilder {
         }
         if payload.is_empty() {
             return self.skip_tombstone(key);
+        }
+        if let Some(reader) = walk.legacy_reader
+            && let Some(stub_micros) = stream::entry_of(key, value).and_then(Entry::stub_micros)
+        {
+            if !reader.has_missed(stub_micros) {
+                return self.skip_tombstone(key);
+            }
+            // After TooStale, the client would try the other replicas and report that there is no leader.
+            let words = "the reader fell further behind than the stream's retention, and has missed records; start \
+                         again at the oldest record";
+            self.error = Some(Refusal::constant(ErrorCode::InvalidRequest, words));
+            return Visit::Stop;
         }
         key.clone_into(&mut self.last);
         (self.count, self.scanned) = (self.count + 1, self.scanned + 1);
@@ -254,6 +267,7 @@ pub(in crate::shard) enum Continuation {
 /// A walk over part of a table.
 struct Walk<'a> {
     is_query: bool,
+    legacy_reader: Option<LegacyReader>,
     table: u64,
     epoch: u64,
     consistency: Consistency,
@@ -346,6 +360,9 @@ impl Items {
         }
         let walk = Walk {
             is_query: true,
+            legacy_reader: option(&request.sort_key)
+                .filter(|_| table.derived == Some(derived::Kind::Stream))
+                .and_then(|it| LegacyReader::of(it, groups.unix_micros())),
             table: request.table.to_native(),
             epoch: request.epoch.to_native(),
             consistency,
@@ -392,6 +409,7 @@ impl Items {
         let to = hash_last.checked_add(1).map(Separator::before_hash);
         let walk = Walk {
             is_query: false,
+            legacy_reader: None,
             table: request.table.to_native(),
             epoch: request.epoch.to_native(),
             consistency,

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use forebay_core::changes::Config;
 use forebay_core::derived::Row;
-use forebay_core::derived::stream::{self, Entry, STORED_MICROS};
+use forebay_core::derived::stream::{self, Entry};
 use forebay_core::feed::rows::sweep_key;
 use forebay_core::key::KeyRef;
 use forebay_core::message::{ChangeReply, ErrorCode};
@@ -17,7 +17,6 @@ use forebay_core::space::Claim;
 use forebay_core::sweep::{Due, Horizon, Sweeper, Swept};
 use forebay_core::time::Nanos;
 use forebay_core::trim::{TRIM_BYTES_MAX, Trim};
-use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal, LongReads, RangeEnd, Read, Visit};
 
 use super::feed::{NotLogged, STALLED};
@@ -132,10 +131,6 @@ impl Step<'_> {
         &mut self.led().sweeper
     }
 
-    fn has_change_log(&self) -> bool {
-        self.groups.cluster().is_none_or(|it| it.version() >= ClusterVersion::CHANGE_LOG)
-    }
-
     fn run(mut self) -> Result<(), NotLogged> {
         let (group, horizon, now) = (self.group, self.horizon, self.groups.now);
         let cursor_key = sweep_key(self.groups.store.groups.id(group));
@@ -164,7 +159,7 @@ impl Step<'_> {
             self.reply.next.clone_from(&swept.last);
             self.sweeper().note_swept(swept, applied, now);
         }
-        if self.has_change_log()
+        if self.groups.has_change_log()
             && let Some(cursor) = self.sweeper().cursor_to_store().map(<[u8]>::to_vec)
             && let Ok(Some(_)) = self
                 .groups
@@ -229,7 +224,7 @@ impl Step<'_> {
             slice_up_to(self.groups, self.caller, self.group, (&after, end), |key, value| {
                 let due = Due::of(&self.config, key, value, self.own_micros);
                 let bytes = (key.len() + value.len()) as u64;
-                if let Config::Stream { retention_micros } = self.config
+                if let Config::Stream { retention_micros, .. } = self.config
                     && let Some(Entry::Record(it)) = stream::entry_of(key, value)
                     && !it.is_stub()
                 {
@@ -284,7 +279,7 @@ impl Step<'_> {
     }
 
     /// Deletes a stream shard's first records, from the one at `first_micros` on and before `cutoff_micros`. The last of
-    /// them stays (**Rule (stream checkpoints)**). Returns its key, and when it is due.
+    /// them becomes a stub (**Rule (stream checkpoints)**). Returns its key, and when it is due.
     fn trim_shard(
         &mut self,
         shard: &[u8],
@@ -307,7 +302,7 @@ impl Step<'_> {
             Entry::End => None,
         };
         let (mut stub, mut older) = (None, Vec::new());
-        if self.has_change_log() {
+        if self.groups.has_change_log() {
             let (from, to) = (Bound::Included(shard), Bound::Excluded(&end[..]));
             read(self.groups.store.range(group, from, to, true, &mut |key, value| {
                 if stub.is_some() {
@@ -320,7 +315,7 @@ impl Step<'_> {
         } else {
             let before_end = entry_key(shard, cutoff_micros - 1);
             let before_first = entry_key(shard, first_micros.saturating_sub(1));
-            // The record that the last slice has kept.
+            // The stub of the last slice.
             let (from, to) = (Bound::Included(shard), Bound::Excluded(&first[..]));
             read(self.groups.store.range(group, from, to, true, &mut |key, _| {
                 older.push(key.to_vec());
@@ -341,39 +336,36 @@ impl Step<'_> {
         }
         let stub = stub.ok_or_else(Refusal::malformed)?;
         let kept = entry_key(shard, stub.time_micros);
-        if self.has_change_log() && !older.is_empty() {
+        let is_range = self.groups.has_change_log() && !older.is_empty();
+        if is_range {
             if !self.groups.store.checkpointer.may_trim() {
                 let words = "earlier trims are waiting for a checkpoint";
                 return Err(Refusal::constant(ErrorCode::Overloaded, words).into());
             }
-            let key = Trim::before(&kept).ok_or_else(Refusal::malformed)?.key();
-            if !self.groups.store.is_in_flight(group, &key) {
-                self.groups
-                    .propose_trim(bytes, |it| it.propose_row(group, &key, None))?
-                    .ok_or(STALLED)?;
-            }
-            older.clear();
+            older = Vec::from_iter(Trim::before(&kept).map(Trim::key));
         }
-        for key in older {
-            if !self.groups.store.is_in_flight(group, &key) {
-                self.groups.propose_row(group, &key, None)?.ok_or(STALLED)?;
-            }
-        }
-        let due = Due::at(stub.time_micros.saturating_add(STORED_MICROS));
-        if !due.is_past(self.horizon) {
-            return Ok((kept, due));
-        }
+        // The stub comes first, because any later entry may be lost with this leader.
         let row =
             Row { version: stub.time_micros, payload: &Entry::Record(stub).to_bytes() }.to_bytes();
-        Ok(
-            match self
-                .groups
-                .claiming(Claim::Release, |it| it.propose_row(group, &kept, Some(&row)))
-            {
-                Ok(Some(_)) => (kept.clone(), Due::of(&self.config, &kept, &row, self.own_micros)),
-                _ => (kept, due),
-            },
-        )
+        if !planted::has(Flaw::TrimWithoutStub) {
+            self.groups
+                .claiming(Claim::Release, |it| it.propose_row(group, &kept, Some(&row)))?
+                .ok_or(STALLED)?;
+        }
+        self.groups.store.checkpointer.set_within_batch(true);
+        for key in older {
+            if !self.groups.store.is_in_flight(group, &key) {
+                let delete = |it: &mut Groups| it.propose_row(group, &key, None);
+                let mark = if is_range {
+                    self.groups.propose_trim(bytes, delete)
+                } else {
+                    delete(self.groups)
+                };
+                mark?.ok_or(STALLED)?;
+            }
+        }
+        let due = Due::of(&self.config, &kept, &row, self.own_micros);
+        Ok((kept, due))
     }
 }
 

@@ -342,10 +342,6 @@ fn roomy(checkpoint_rest_nanos: u64) -> Client {
     config.overlay_generation_bytes = 128 << 20;
     let mut client = Client::new(config, device, 10_000, 300);
     client.run(20, 64);
-    while client.rig.store.checkpointer.is_idle() {
-        client.run(1, 1);
-        client.run(20, 0);
-    }
     client
 }
 
@@ -422,4 +418,27 @@ fn large_values_are_read_side_by_side_for_snapshots_and_ranges() {
         }
         assert!(waits > 1, "the cache was cold");
     }
+}
+
+#[test]
+fn the_rest_of_a_batch_is_not_paced_but_cannot_overfill_the_log() {
+    let device = Device { nanos_each: 60_000, bytes_per_second: 20 << 20, flush_nanos: 3_000_000 };
+    let mut client = Client::new(config(), device, 20_000, 300);
+    let burst = |client: &mut Client| (0..20_000).take_while(|it| client.put(*it).is_ok()).count();
+    while client.rig.store.checkpointer.is_idle() {
+        client.run(1, 2);
+    }
+    // Until the pacer, and not a lack of the log's buffers, has ended a burst.
+    let has_passed = (0..2_000).any(|_| {
+        client.turn();
+        burst(&mut client);
+        client.rig.store.checkpointer.set_within_batch(true);
+        let rest = burst(&mut client);
+        client.rig.store.checkpointer.set_within_batch(false);
+        assert!(rest < 20_000);
+        rest > 0
+    });
+    assert!(has_passed);
+    client.run(100, 1);
+    client.end();
 }

@@ -22,7 +22,7 @@ use super::super::items::{FORGED_KEY, register_name};
 use super::super::process::{Host, Response};
 use super::super::workload::REGISTERS;
 use super::compare::{self, Compared, Rows};
-use super::{Shared, forgery, sessions};
+use super::{Shared, forgery, retention, sessions};
 
 pub(super) const RETRY: Duration = Duration::from_millis(200);
 pub(super) const TIMEOUT: Duration = Duration::from_millis(500);
@@ -230,7 +230,19 @@ impl Auditor {
             let rows = self.until("an index without tombstones", purged).await;
             compared.index_rows += compare::index(table, index, &items, &rows)?;
         }
-        let rows = read(&stream_table_name(&table.name)).await;
+        let (name, retention_micros) =
+            (stream_table_name(&table.name), settings.stream_retention_micros());
+        let is_trimmed = |rows: &Rows| {
+            self.0.shared.borrow().sent_rows.is_none()
+                || retention::is_trimmed(rows, retention_micros, quiet_micros)
+        };
+        let mut rows = self
+            .until("a trimmed stream", async || self.read(&name).await.filter(is_trimmed))
+            .await;
+        if let Some(sent) = &self.0.shared.borrow().sent_rows {
+            let horizon_micros = self.0.now_micros() - retention_micros;
+            compared.trimmed_records += retention::fill_gaps(&mut rows, sent, horizon_micros)?;
+        }
         let stream = settings.feature_state.stream().expect("it was enabled").created;
         let shards = compare::lineage(stream, &rows)?;
         compared.stream_records +=

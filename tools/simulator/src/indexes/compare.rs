@@ -26,6 +26,7 @@ pub(super) struct Compared {
     pub(super) index_rows: u64,
     pub(super) stream_records: u64,
     pub(super) stream_shards: u64,
+    pub(super) trimmed_records: u64,
     pub(super) expired_items: u64,
     pub(super) forged_rows: u64,
 }

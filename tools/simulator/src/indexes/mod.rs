@@ -11,6 +11,7 @@
 //! closes shards many times. These faults come on top of the run's plan.
 //!
 //! A second table, of [`sessions`], has a TTL and a local index. Every fourth short run ends with a [`forgery`].
+//! In another fourth, the sessions' stream has a short [`retention`].
 //! The same indexers replicate a global table, in runs with [`regions`].
 
 mod auditor;
@@ -18,6 +19,7 @@ mod compare;
 mod forgery;
 mod full_disks;
 pub(super) mod regions;
+mod retention;
 mod sessions;
 
 use std::cell::RefCell;
@@ -31,7 +33,7 @@ use forebay_core::changes::Limits;
 use forebay_core::derived;
 use forebay_core::ids::GroupId;
 use forebay_core::item::ItemRef;
-use forebay_core::message::{CatalogRequest, ChangeRequest};
+use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
 use forebay_core::routing::Separator;
 use forebay_core::table::{
     Features, Index, KeySchema, KeyType, Progress, Projected, StreamView, TableDescription,
@@ -54,7 +56,7 @@ use super::process::{Host, Process, unix_micros};
 use super::world::World;
 use super::{FailureKind, Options, between, mixed, transactions};
 use auditor::Auditor;
-use compare::{Compared, Writes};
+use compare::{Compared, Rows, Writes};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -91,6 +93,8 @@ struct Shared {
     /// Requests that are to arrive again, by their time in microseconds.
     repeats: BTreeMap<u64, (SocketAddr, ChangeRequest)>,
     writes: Writes,
+    /// The rows that pumps have sent to derived tables, in runs with a short [`retention`].
+    sent_rows: Option<Rows>,
     /// A difference that a coordinator has reported.
     alarm: Option<String>,
     /// What the auditor waits for.
@@ -109,6 +113,11 @@ impl Shared {
                 let count = index.differences;
                 self.alarm = Some(format!("verification finds {count} differences in {name}"));
             }
+        }
+        if let (Some(sent), ChangeRequest::Partition(_, PartitionRequest::Apply { rows })) =
+            (&mut self.sent_rows, request)
+        {
+            sent.extend(rows.iter().cloned());
         }
         let has_effect = !matches!(
             request,
@@ -233,8 +242,10 @@ impl Indexing {
         let has_indexes = options.indexes;
         let is_small = !has_indexes && !options.full_disks && random.chance(1, 3);
         let filling = options.full_disks.then(Default::default);
+        let sent_rows =
+            (has_indexes && options.seed % 4 == 3 && !step_together(options)).then(Rows::new);
         Indexing {
-            shared: Rc::new(RefCell::new(Shared { filling, ..Shared::default() })),
+            shared: Rc::new(RefCell::new(Shared { filling, sent_rows, ..Shared::default() })),
             random,
             features,
             times,
@@ -304,6 +315,9 @@ impl Indexing {
                 Box::pin(auditor().run(self.features.clone(), (from, quiet), self.forges)),
             );
             tasks.push(Box::pin(sessions::run(auditor(), from, end)));
+        }
+        if self.shared.borrow().sent_rows.is_some() {
+            tasks.push(Box::pin(retention::shorten(auditor(), end)));
         }
         if self.shared.borrow().filling.is_some() {
             tasks.push(Box::pin(full_disks::run(auditor())));
@@ -375,6 +389,7 @@ impl World {
                 self.stats.index_rows = compared.index_rows;
                 self.stats.stream_records = compared.stream_records;
                 self.stats.stream_shards = compared.stream_shards;
+                self.stats.trimmed_records = compared.trimmed_records;
                 self.stats.expired_items = compared.expired_items;
                 self.stats.forged_rows = compared.forged_rows;
             }
