@@ -337,3 +337,11 @@ fn a_node_that_sees_another_directory_writes_nothing_there() {
     wait_for("restorable", || window("orders", &["--node", &native]).is_some());
     node.stop();
 }
+
+#[test]
+fn the_package_and_the_images_bring_the_cas_for_s3() {
+    let depends = include_str!("../Cargo.toml").lines().find(|it| it.starts_with("depends"));
+    let images =
+        [include_str!("../package/Containerfile"), include_str!("../package/Containerfile.source")];
+    assert!(images.into_iter().chain([depends.unwrap()]).all(|it| it.contains("ca-certificates")));
+}

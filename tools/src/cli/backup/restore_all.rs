@@ -70,8 +70,8 @@ pub(super) async fn run(
         }
         match archive.check_time_of_day(found.source.key, plan.time_micros).await {
             Err(forebay_archive::Error::Skipped(period)) => console::note(&format!(
-                "table {name} will lack writes since {}, which a wrong clock has stamped later. To get them, leave it out \
-                 with --skip and restore it alone",
+                "table {name} will lack writes since {}, which a wrong clock has stamped later, or have later writes if \
+                 the clock had fallen. For an exact state, leave it out with --skip and restore it alone",
                 time(period.from_micros)
             )),
             checked => checked?,

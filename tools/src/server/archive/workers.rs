@@ -202,7 +202,9 @@ async fn pump(
     report: &Report,
     orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<(), Failure> {
-    let pump = Pump::new(target.open(), target.own_node(), target.pump_options());
+    // Flushes share its claims: a new claimant would first read the entire catalog.
+    let archive = target.open();
+    let pump = Pump::new(archive.clone(), target.own_node(), target.pump_options());
     let verifier = Verifier::new(
         target.open(),
         target.own_node(),
@@ -226,9 +228,10 @@ async fn pump(
                 }
                 break;
             };
-            let (target, places) = (Arc::clone(&target), Rc::clone(&places));
+            let (target, archive, places) =
+                (Arc::clone(&target), archive.clone(), Rc::clone(&places));
             tokio::task::spawn_local(async move {
-                select(pin!(keep_flushing(&target, table, &places)), stopped).await;
+                select(pin!(keep_flushing(&target, &archive, table, &places)), stopped).await;
             });
         }
     };
@@ -245,11 +248,11 @@ async fn pump(
 }
 
 /// Tries until the archive has the table's last writes.
-async fn keep_flushing(target: &Target, table: u64, places: &Semaphore) {
+async fn keep_flushing(target: &Target, archive: &Archive, table: u64, places: &Semaphore) {
     for attempt in 0_u64.. {
         let place = places.acquire().await;
         let cluster = target.all_nodes().await;
-        match flush_deleted(&target.open(), &cluster, target.pump_options(), table).await {
+        match flush_deleted(archive, &cluster, target.pump_options(), table).await {
             Ok(()) => return,
             Err(error) if attempt == 0 => tracing::warn!(
                 "a table is being deleted, but {error}; to give up its unarchived writes, delete the table {}",
