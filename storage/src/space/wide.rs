@@ -13,6 +13,9 @@ use crate::tree::TreeRef;
 
 /// Of the standing reserve, the runs that Puts leave to higher claims.
 const KEPT_RUNS: usize = 16;
+/// So many runs may be missing, because no checkpoint would free any for the rows of a generation's first entry. The
+/// [long run](super::long_run) stands in for them.
+const FIRST_ENTRY_RUNS: usize = 12;
 
 /// The writes of one generation.
 #[derive(Clone, Copy, Default)]
@@ -21,6 +24,8 @@ struct Writes {
     all: u64,
     /// Of these, the writes to trees that had none yet.
     to_narrow_trees: u64,
+    /// And the writes of reserved rows.
+    of_reserved_rows: u64,
     /// Those that may make a leaf wide.
     large: u64,
 }
@@ -30,6 +35,8 @@ struct Writes {
 pub(super) struct WideLeaves {
     /// In the last checkpoint's trees. None until they are counted.
     count: Option<u64>,
+    /// The trees that have any.
+    trees: u64,
     active: Writes,
     frozen: Writes,
     /// Of extents that the merge released. Leaves take these blocks without using up the merge's own reservation.
@@ -46,8 +53,13 @@ impl WideLeaves {
     }
 
     /// Whether one more write to this tree needs runs. The merge under way may give any tree its first wide leaves.
-    fn may_touch(&self, tree: &TreeRef) -> bool {
-        tree.wide_leaves_max() > 0 || self.active.to_narrow_trees < self.frozen.large
+    /// Reserved rows share only one leaf of each tree with items.
+    #[inline]
+    fn may_touch(&self, tree: &TreeRef, is_item: bool) -> bool {
+        match tree.wide_leaves_max() {
+            0 => self.active.to_narrow_trees < self.frozen.large,
+            _ => is_item || self.active.of_reserved_rows < self.trees,
+        }
     }
 
     pub(super) fn count_large(&mut self, is_large: bool) {
@@ -66,13 +78,15 @@ impl SpaceMap {
         self.is_full
     }
 
-    /// Between checkpoints: the trees have `count` wide leaves, and `entries` are not merged yet.
-    pub fn set_wide_leaves(&mut self, count: u64, entries: u64) {
+    /// Between checkpoints: the trees have these `counts` of wide leaves, and `entries` are not merged yet.
+    pub fn set_wide_leaves(&mut self, counts: impl Iterator<Item = u64>, entries: u64) {
+        let (count, trees) = counts.fold((0, 0), |(sum, trees), it| (sum + it, trees + it.min(1)));
         let wide = &mut self.wide;
         // Replayed entries were never counted, and discarded ones still are.
         wide.active.all = wide.count.map_or(entries, |_| wide.active.all.min(entries));
+        wide.active.of_reserved_rows = wide.active.of_reserved_rows.min(wide.active.all);
         wide.active.large = wide.active.large.min(entries);
-        (wide.count, wide.frozen) = (Some(count), Writes::default());
+        (wide.count, wide.trees, wide.frozen) = (Some(count), trees, Writes::default());
         if count > 0 {
             self.fill_reserve();
         }
@@ -84,14 +98,14 @@ impl SpaceMap {
         let all = self.wide.count.map_or(0, |_| in_flight);
         let large = self.wide.active.large.min(in_flight);
         self.wide.frozen = self.wide.active;
-        self.wide.active = Writes { all, large, to_narrow_trees: 0 };
+        self.wide.active = Writes { all, large, ..Writes::default() };
     }
 
-    /// Reserves the runs for one more write of an item to this tree. False if they are missing.
+    /// Reserves the runs for one more write to this tree. False if they are missing.
     #[must_use]
     #[inline]
-    pub fn reserve_wide_leaf(&mut self, tree: &TreeRef, claim: Claim) -> bool {
-        if !self.wide.may_touch(tree) {
+    pub fn reserve_wide_leaf(&mut self, tree: &TreeRef, is_item: bool, claim: Claim) -> bool {
+        if !self.wide.may_touch(tree, is_item) {
             return true;
         }
         let (before, needed) = (self.wide.runs(0), self.wide.runs(1));
@@ -101,8 +115,7 @@ impl SpaceMap {
         let reserved = self.fill_reserve_for(needed);
         match claim {
             Claim::Growth => reserved >= needed + KEPT_RUNS,
-            // No checkpoint would free a run for the first write.
-            _ => reserved >= needed || before == 0,
+            _ => reserved >= needed || needed <= FIRST_ENTRY_RUNS,
         }
     }
 
@@ -112,12 +125,15 @@ impl SpaceMap {
         self.wide.active.all > 0
     }
 
-    /// A write of an item to this tree was staged.
+    /// A write to this tree was staged.
     #[inline]
-    pub fn count_wide_write(&mut self, tree: &TreeRef) {
-        if self.wide.may_touch(tree) {
+    pub fn count_wide_write(&mut self, tree: &TreeRef, is_item: bool) {
+        if self.wide.may_touch(tree, is_item) {
             self.wide.active.all += 1;
-            self.wide.active.to_narrow_trees += u64::from(tree.wide_leaves_max() == 0);
+            match tree.wide_leaves_max() {
+                0 => self.wide.active.to_narrow_trees += 1,
+                _ => self.wide.active.of_reserved_rows += u64::from(!is_item),
+            }
         }
     }
 

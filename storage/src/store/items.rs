@@ -117,10 +117,10 @@ impl<'a> GroupItems<'a> {
         unlogged_bytes: usize,
     ) -> Result<Handle, Refused> {
         let trim = Trim::of(Write { key, item });
-        let is_item = *trim.map_or(key, |trim| trim.end) >= ITEMS_FIRST[..]
-            && self.pages.cache().page_version() > PageVersion::V1;
+        let is_item = *trim.map_or(key, |trim| trim.end) >= ITEMS_FIRST[..];
+        let is_v2 = self.pages.cache().page_version() > PageVersion::V1;
         let tree = &self.groups.get(self.group).tree;
-        if is_item && !self.pages.space_mut().reserve_wide_leaf(tree, claim) {
+        if is_v2 && !self.pages.space_mut().reserve_wide_leaf(tree, is_item, claim) {
             return Err(self.pages.lack_run(PAGE_BLOCKS_MAX as u64, claim));
         }
         self.pages.set_aside(runs, claim)?;
@@ -132,9 +132,11 @@ impl<'a> GroupItems<'a> {
         };
         if is_item {
             self.checkpointer.count_delete(tree, item.map_or(0, <[u8]>::len), self.pages);
+        }
+        if is_v2 {
             // A trim rewrites the leaves at both its edges.
             for _ in 0..1 + usize::from(trim.is_some()) {
-                self.pages.space_mut().count_wide_write(tree);
+                self.pages.space_mut().count_wide_write(tree, is_item);
             }
         }
         Ok(handle)

@@ -120,9 +120,9 @@ impl PageStore {
             && !self.wide_leaves_counted.is_some_and(is_recent)
         {
             self.wide_leaves_counted = Some((checkpoint, now));
-            let count = groups.iter().map(|(_, group)| group.tree.wide_leaves_max()).sum();
+            let counts = groups.iter().map(|(_, group)| group.tree.wide_leaves_max());
             let entries = memtable.overlay().active_entries() + memtable.unapplied_entries();
-            self.space.set_wide_leaves(count, entries as u64);
+            self.space.set_wide_leaves(counts, entries as u64);
         }
     }
 

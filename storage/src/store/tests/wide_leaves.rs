@@ -101,3 +101,51 @@ fn only_writes_to_a_tree_with_wide_leaves_reserve_runs() {
     assert_eq!(reserved_by(narrow), 0);
     assert!(reserved_by(wide) >= 200 * 4);
 }
+
+#[test]
+fn reserved_rows_reserve_runs_for_one_leaf_of_each_tree() {
+    let (mut rig, group) = loaded(30);
+    let tree = rig.store.groups.get(rig.ordinal(group)).tree;
+    let space = rig.store.pages.space_mut();
+    space.set_wide_leaves([10; 100].into_iter(), 0);
+    (0..500).for_each(|_| space.count_wide_write(&tree, false));
+    // Half of the standing reserve counts.
+    assert_eq!(space.aside_blocks() + space.reserve_missing_blocks(), 100 * 6 + 128);
+}
+
+#[test]
+fn a_disk_that_stays_full_merges_every_write_and_can_be_emptied() {
+    let mixes = [[2_100, 2_100], [4_200, 5_200], [100, 4_200], [1_400, 5_200]];
+    for seed in 0..forebay_core::testing::or_soak(4, 24) {
+        let (sizes, keys) = (mixes[seed as usize % 4], 12_000);
+        let mut rig = Rig::new(trim::roomy(), seed);
+        let (group, mut rejected) = (rig.create(), 0);
+        for round in 0..6 {
+            rig.disk.set_bytes_max(ShardFile::Pages, 12 << 20);
+            rig.store.pages.allow_version_2();
+            rig.store.memtable.set_claim([Claim::Growth, Claim::Replication][round / 3]);
+            for _ in 0..2_000 {
+                let (key, bytes) = (short_key(rig.random.below(keys)), sizes[rig.random.below(2)]);
+                match rig.random.chance(1, 4) {
+                    true => assert!(decide(&mut rig, |rig| rig.delete(group, &key))),
+                    false => {
+                        rejected += u32::from(!decide(&mut rig, |rig| rig.put(group, &key, bytes)))
+                    }
+                }
+            }
+            let disk = rig.disk.after_power_cut(&mut rig.random);
+            rig = rig.after_crash(disk);
+        }
+        assert!(rejected > 0, "seed {seed}");
+        rig.disk.set_bytes_max(ShardFile::Pages, 12 << 20);
+        for number in 0..keys {
+            let key = short_key(number * 3_499 % keys);
+            if rig.model.chosen[&group].contains_key(&key) {
+                assert!(decide(&mut rig, |rig| rig.delete(group, &key)));
+            }
+        }
+        full::all_merged(&mut rig);
+        space::assert_no_leak_when_idle(&mut rig);
+        assert!(rig.reopen().model.chosen[&group].is_empty());
+    }
+}
