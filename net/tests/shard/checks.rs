@@ -1,9 +1,9 @@
 //! The orders of verifications, and their stored findings.
 
-use forebay_core::changes::QueueStatus;
 use forebay_core::changes::check::{CheckRequest, Findings, Order, Pass};
+use forebay_core::changes::{Config, IndexTarget, QueueStatus};
 use forebay_core::message::PartitionRequest;
-use forebay_core::table::{from_json, to_json};
+use forebay_core::table::{Index, KeySchema, KeyType, Projected, from_json, to_json};
 
 use super::sweeps::Partition;
 
@@ -15,14 +15,48 @@ fn check(partition: &mut Partition, request: CheckRequest) -> (Option<Findings>,
     (reply.records.first().and_then(|json| from_json(json)), status.checks.unwrap().len())
 }
 
+fn order(pass: Pass) -> CheckRequest {
+    let (table, table_name, target_name, is_region, up_to_micros) = Default::default();
+    CheckRequest::Order(Order { pass, table, table_name, target_name, is_region, up_to_micros })
+}
+
+#[test]
+fn a_deleted_index_leaves_no_order_and_no_findings() {
+    let partition = &mut Partition::with_items(1, 0);
+    let status = partition.ask(PartitionRequest::Tick).partitions.remove(0).status.unwrap();
+    let mut base =
+        from_json::<QueueStatus>(status.as_bytes()).unwrap().config.base().unwrap().clone();
+    let target = |&table: &u64| {
+        let (name, schema) = (table.to_string(), KeySchema::partition_only("a", KeyType::S).into());
+        let index = Index {
+            name,
+            schema,
+            projected: Projected::All,
+            is_local: false,
+            declared_capacity: None,
+        };
+        IndexTarget { index, table, backfill: 0 }
+    };
+    let mut configure = |partition: &mut Partition, tables: &[u64]| {
+        (base.revision, base.indexes) = (base.revision + 1, tables.iter().map(target).collect());
+        partition.ask(PartitionRequest::Configure(to_json(&Config::Base(base.clone().into()))));
+    };
+    configure(partition, &[7, 8]);
+    let [deleted, kept] = [7, 8].map(|target| {
+        let pass = Pass { target, ..Pass::default() };
+        let findings = Findings { pass, next: Some(vec![128]), ..Findings::default() };
+        check(partition, order(pass));
+        check(partition, CheckRequest::Store(findings)).0.unwrap()
+    });
+    configure(partition, &[8]);
+    assert_eq!(check(partition, CheckRequest::Read(deleted.pass)), (None, 1));
+    assert_eq!(check(partition, CheckRequest::Read(kept.pass)), (Some(kept), 1));
+}
+
 #[test]
 fn findings_survive_a_restart_and_answer_only_their_own_pass_and_range() {
     let (partition, pass) =
         (&mut Partition::with_items(1, 0), Pass { target: 7, revision: 1, follows: 2 });
-    let order = |pass| {
-        let (table, table_name, target_name, is_region, up_to_micros) = Default::default();
-        CheckRequest::Order(Order { pass, table, table_name, target_name, is_region, up_to_micros })
-    };
     let half = Findings { pass, next: Some(vec![128]), differences: 3, ..Findings::default() };
     let complete = Findings { next: None, ..half.clone() };
     assert_eq!(check(partition, CheckRequest::Store(half.clone())), (None, 0), "it has no order");

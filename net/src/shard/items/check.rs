@@ -3,6 +3,7 @@
 use forebay_core::changes::check::{CheckRequest, Findings, Order};
 use forebay_core::feed::rows::check_key;
 use forebay_core::message::ChangeReply;
+use forebay_core::space::Claim;
 use forebay_core::table::{from_json, to_json};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
@@ -23,6 +24,29 @@ pub(super) fn orders(groups: &Groups, group: GroupOrdinal) -> Option<Vec<Order>>
     let id = groups.store.groups.id(group).0;
     let held = groups.queues.checks.range((id, 0)..=(id, u64::MAX)).map(|(_, held)| held);
     Some(held.filter(|(_, until)| groups.now < *until).map(|(order, _)| order.clone()).collect())
+}
+
+/// The ids of the tables that the partition is compared with.
+pub(super) fn targets(groups: &Groups, group: GroupOrdinal) -> Vec<u64> {
+    let Some(base) = groups.queue(group).and_then(|it| it.config().base()) else {
+        return Vec::new();
+    };
+    let peers = base.regions.iter().flat_map(|it| it.peers()).filter_map(|(_, it)| it.table);
+    base.indexes.iter().map(|it| it.table).chain(peers).collect()
+}
+
+/// Deletes the orders and findings for those of the `former` targets that a new configuration has removed.
+pub(super) fn forget_removed(groups: &mut Groups, group: GroupOrdinal, former: Vec<u64>) {
+    if require_version(groups, ClusterVersion::CHANGE_LOG, "a verification").is_err() {
+        return;
+    }
+    let (id, current) = (groups.store.groups.id(group), targets(groups, group));
+    for target in former.into_iter().filter(|it| !current.contains(it)) {
+        groups.queues.checks.remove(&(id.0, target));
+        // A row that stays is harmless, because no other table gets this id.
+        let _ = groups
+            .claiming(Claim::Release, |it| it.propose_row(group, &check_key(id, target), None));
+    }
 }
 
 pub(super) fn serve(
@@ -52,7 +76,11 @@ pub(super) fn serve(
             groups.report_status(group);
         }
         CheckRequest::Store(findings) if is_ordered && is_current(&findings) => {
-            groups.propose_row(group, &row, Some(to_json(&findings).as_bytes()))?.ok_or(STALLED)?;
+            // A rejection by a full disk would discard the backlogs of the archive and the regions.
+            let json = to_json(&findings);
+            groups
+                .claiming(Claim::Release, |it| it.propose_row(group, &row, Some(json.as_bytes())))?
+                .ok_or(STALLED)?;
             stored = Some(findings);
         }
         _ => {}

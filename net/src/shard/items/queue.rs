@@ -140,7 +140,10 @@ impl Items {
                 }
                 groups.check_sweep_soon(group);
                 groups.report_status(group);
-                groups.configure(group, &config)?
+                let targets = super::check::targets(groups, group);
+                let logged = groups.configure(group, &config)?;
+                super::check::forget_removed(groups, group, targets);
+                logged
             }
             _ if groups.queue(group).is_none() => {
                 return Err(unfit("the partition has no configuration"));
