@@ -249,6 +249,8 @@ bugs! {
         RestoreByRecordTime,
         /// A restore of all tables gives each its own latest time.
         RestoreToOwnLatest,
+        /// A restored table opens when its first hash range is complete.
+        OpenAfterOneRange,
         /// Rule (renewed items): a sweep deletes an expired item although a write in flight renews it.
         ExpireStale,
         /// A write does not make its partition's sweep due.

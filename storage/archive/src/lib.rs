@@ -65,7 +65,7 @@ pub use jobs::JobRecords;
 pub use layout::{ClusterId, TableKey};
 pub use objects::{Bucket, Entry, Location, MemoryObjects, ObjectError, Objects, RenewableKey};
 pub use reference::{Reference, Unsnapshotted, Verification};
-pub use replay::{Items, Replay};
+pub use replay::{ALL_HASHES, Items, Replay, SnapshotShare};
 pub use requests::Request;
 pub use run::GapCause;
 pub use runtime::{Runtime, Scratch, micros, timeout};

@@ -109,7 +109,7 @@ pub(crate) fn chunk_path(folder: &str, number: u64) -> String {
 pub(crate) struct Chunks {
     folder: String,
     count: u64,
-    totals: Totals,
+    pub(crate) totals: Totals,
 }
 
 impl Chunks {

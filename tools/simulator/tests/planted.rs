@@ -102,6 +102,7 @@ forebay_core::catches! {
     Flaw::ForgetLocks => by_seed(transactions, 2, "has had a lock"),
     Flaw::ReleaseAnyLock => by_seed(transactions, 0, "whose sum is not 0"),
     Flaw::SkipValidation => by_seed(transactions, 2, "flags that differ"),
+    Flaw::OpenAfterOneRange => by_seed(restores, 1, "the restore"),
     Flaw::RestoreToOwnLatest => by_seed(restores, 1, "all tables gives the balances"),
     Flaw::RestoreByRecordTime => by_seed(transactions_and_archive, 3, "gives the balances"),
 }

@@ -1,7 +1,6 @@
 //! Connects [backups and restores](forebay_services::backup) to real archives and threads.
 
-use std::pin::pin;
-use std::time::Duration;
+use std::rc::Rc;
 
 use forebay_archive::{Archive, Bucket, Keys, ObjectError, RenewableKey};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
@@ -12,8 +11,6 @@ use tokio::sync::oneshot;
 
 use crate::common::archive::{block_on, credentials, location, open};
 use crate::common::exit::{Exit, Failure};
-
-const CHARGE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What any thread needs to open an archive.
 #[derive(Clone)]
@@ -81,7 +78,7 @@ impl From<BackupError> for Failure {
     }
 }
 
-/// [`on_thread`] for a scheduled job, which is charged for what the work reads from the archive.
+/// [`on_thread`] for a scheduled job, which pays for what the work reads from the archive and writes to it.
 pub(crate) fn on_job_thread<
     T: Send + 'static,
     W: AsyncFnOnce(Archive, Job) -> Result<T> + Send + 'static,
@@ -92,17 +89,8 @@ pub(crate) fn on_job_thread<
 ) -> impl Future<Output = Result<T>> + use<T, W> {
     let job = job.for_thread();
     on_thread(access, async move |archive: Archive| {
-        let (job, mut charged) = (job(&archive.runtime), 0);
-        let mut work = pin!(work(archive.clone(), job.clone()));
-        loop {
-            let ended = tokio::time::timeout(CHARGE_INTERVAL, &mut work).await;
-            job.charge(
-                archive.read_bytes() - std::mem::replace(&mut charged, archive.read_bytes()),
-            );
-            if let Ok(result) = ended {
-                return result;
-            }
-        }
+        let job = job(&archive.runtime);
+        work(archive.metered(Rc::new(job.clone())), job).await
     })
 }
 

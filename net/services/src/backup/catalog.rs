@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use forebay_archive::{
-    Archive, ArchivedTable, Backup, ClusterId, Error, Replay, TableKey, Timeline, timeout,
+    ALL_HASHES, Archive, ArchivedTable, Backup, ClusterId, Error, Replay, TableKey, Timeline,
+    timeout,
 };
 use forebay_core::calendar::utc;
 use forebay_dynamodb::backup::{BackupError, BackupFault, RestorePoint};
@@ -43,13 +44,26 @@ impl Source {
     }
 
     /// Reads everything that the items need, except a backup's chunks. `show` gets the downloaded bytes meanwhile.
-    pub async fn replay(&self, archive: &Archive, mut show: impl FnMut(u64)) -> Result<Replay> {
+    pub async fn replay(&self, archive: &Archive, show: impl FnMut(u64)) -> Result<Replay> {
+        self.replay_range(archive, ALL_HASHES, show).await
+    }
+
+    pub(super) async fn replay_range(
+        &self,
+        archive: &Archive,
+        hashes: (u64, u64),
+        mut show: impl FnMut(u64),
+    ) -> Result<Replay> {
         let mut replay = std::pin::pin!(async {
             match &self.backup {
                 Some(id) => {
-                    archive.replay_backup(&archive.backup(Some(self.key.cluster), id).await?)
+                    let backup = archive.backup(Some(self.key.cluster), id).await?;
+                    archive.replay_backup(&backup)?.narrow(hashes).await
                 }
-                None => archive.replay(&archive.timeline(self.key).await?, self.time_micros).await,
+                None => {
+                    let timeline = archive.timeline(self.key).await?;
+                    archive.replay_range(&timeline, self.time_micros, hashes).await
+                }
             }
         });
         loop {

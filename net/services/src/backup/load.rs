@@ -151,7 +151,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Has the leaders read every item, and returns their count and digest.
+    /// Has the leaders read every item of the lease's range, and returns their count and digest.
     pub(super) async fn read_digest(&self, show: impl Fn(u64)) -> Result<(u64, Digest)> {
         let read = RefCell::new((0, Digest::EMPTY));
         let add = |items: u64, digest: Digest| {
@@ -159,7 +159,10 @@ impl<'a> Loader<'a> {
             *read = (read.0 + items, read.1 + digest);
             show(read.0);
         };
+        let (first, last) = self.lease.hashes();
         let segments = split_evenly(DIGEST_SEGMENTS).into_iter();
+        let segments =
+            segments.map(|it| (it.0.max(first), it.1.min(last))).filter(|it| it.0 <= it.1);
         try_join_all(segments.map(|hashes| self.read_segment(hashes, &add))).await?;
         Ok(read.into_inner())
     }

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::task::Poll;
 
-use forebay_archive::{Archive, Definition, Totals};
+use forebay_archive::{ALL_HASHES, Archive, Definition, SnapshotShare, Totals};
 use forebay_core::key::KeyRef;
 use forebay_core::table::{Restore, TableRecord, TableSettings};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
@@ -40,11 +40,12 @@ pub async fn create_closed(
     let Definition { record, mut settings } = table.definition;
     settings.features.ttl_attribute = None;
     settings.history.deleted_unix_millis = None;
+    let ranges = if is_for_nodes { cluster.range_count(bytes) } else { 1 };
     let restore = Restore {
         source_table: source.name.clone(),
         backup: source.backup.clone(),
         unix_millis: source.time_micros / 1000,
-        job: Some(Job::new(source.clone(), is_for_nodes).to_json()),
+        job: Some(Job::new(source.clone(), is_for_nodes, ranges).to_json()),
     };
     let settings = TableSettings { revision: 0, restore: Some(restore), ..settings };
     let table = settings.add_to(TableRecord { name: name.to_owned(), ..record }.to_item());
@@ -65,6 +66,7 @@ pub async fn create_closed(
 pub struct Reader {
     /// Of all items.
     pub totals: Totals,
+    share: SnapshotShare,
     /// Tells the feeder which items to skip.
     start: oneshot::Sender<Prefix>,
     batches: mpsc::Receiver<Batch>,
@@ -74,16 +76,23 @@ pub struct Reader {
 /// The end of a [`Reader`] that replays the archive. It sorts for a long time without yielding, so a node or a command
 /// runs it on another thread than the restore's lease.
 pub struct Feeder {
-    prepared: oneshot::Sender<Totals>,
+    hashes: (u64, u64),
+    prepared: oneshot::Sender<(Totals, SnapshotShare)>,
     started: oneshot::Receiver<Prefix>,
     batches: mpsc::Sender<Batch>,
 }
 
 impl Feeder {
+    /// The same feeder for one hash range.
+    #[must_use]
+    pub fn within(self, hashes: (u64, u64)) -> Feeder {
+        Feeder { hashes, ..self }
+    }
+
     /// Sends the source's items to the reader. For `show`, see [`Source::replay`].
     pub async fn run(self, archive: Archive, source: Source, show: impl FnMut(u64)) -> Result<()> {
-        let replay = source.replay(&archive, show).await?;
-        let _ = self.prepared.send(replay.totals());
+        let replay = source.replay_range(&archive, self.hashes, show).await?;
+        let _ = self.prepared.send((replay.totals(), replay.snapshot_share()));
         let Ok(loaded) = self.started.await else { return Ok(()) };
         let mut items = replay.items(Some(&loaded.last_key)).await.map_err(of_archive)?;
         let mut batch = Batch::after(loaded);
@@ -107,9 +116,12 @@ impl Reader {
     ) -> Result<Reader> {
         let ((prepared, totals), (start, started)) = (oneshot::channel(), oneshot::channel());
         let (sender, batches) = mpsc::channel(QUEUED_BATCHES);
-        let feeding = run(Feeder { prepared, started, batches: sender }).boxed_local().shared();
+        let feeder = Feeder { hashes: ALL_HASHES, prepared, started, batches: sender };
+        let feeding = run(feeder).boxed_local().shared();
         match select(totals, feeding.clone()).await {
-            Either::Left((Ok(totals), _)) => Ok(Reader { totals, start, batches, feeding }),
+            Either::Left((Ok((totals, share)), _)) => {
+                Ok(Reader { totals, share, start, batches, feeding })
+            }
             _ => Err(feeding.await.expect_err("only an error ends it before the totals")),
         }
     }
@@ -137,18 +149,20 @@ pub async fn complete(
     reader: impl Future<Output = Result<Reader>>,
     show: impl Fn(Step, u64),
 ) -> Result<()> {
-    complete_under(Lease::take(cluster, name, source).await?, cluster, reader, show).await
+    complete_under(Lease::take(cluster, name, source).await?, cluster, reader, show).await.map(drop)
 }
 
+/// Returns whether the table is open, or awaits other ranges.
 pub(super) async fn complete_under(
     lease: Lease<'_>,
     cluster: &SystemClient,
     reader: impl Future<Output = Result<Reader>>,
     show: impl Fn(Step, u64),
-) -> Result<()> {
+) -> Result<bool> {
     let work = async {
         let reader = reader.await?;
-        let (totals, loaded) = (reader.totals, lease.job.borrow().loaded.clone());
+        let (totals, share, loaded) =
+            (reader.totals, reader.share, lease.job.borrow().loaded.clone());
         let loader = Loader::new(cluster, &lease).await?;
         loader.load(reader.into_batches(loaded), |items| show(Step::Loading, items)).await?;
         let (items, digest) = loader.read_digest(|items| show(Step::Verifying, items)).await?;
@@ -162,14 +176,14 @@ pub(super) async fn complete_under(
             return Err(BackupError::new(BackupFault::Corrupt, message));
         }
         lease.outlast_doubts().await;
-        Ok(())
+        Ok(share)
     };
     let result = match select(pin!(work), pin!(lease.keep())).await {
         Either::Left((result, _)) => result,
         Either::Right((error, _)) => return Err(error),
     };
     match result {
-        Ok(()) => lease.open().await,
+        Ok(share) => lease.complete(share).await,
         Err(error) if matches!(error.fault, BackupFault::Unavailable | BackupFault::DiskFull) => {
             Err(error)
         }

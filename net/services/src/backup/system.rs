@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{ClusterId, Definition, Runtime};
+use forebay_core::ids::ShardId;
 use forebay_core::item::ItemRef;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::TableDescription;
@@ -13,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Result;
+use super::job::RANGES_MAX;
 use crate::archiver::Shards;
 use crate::runtime::client::Client;
 use crate::runtime::cluster::Transport;
@@ -23,6 +25,8 @@ use crate::runtime::{CallError, Reply, Request};
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// Longer than the system group's leader waits for a backup call's result. A link notices a dead node sooner.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// A job that would take longer gets a larger budget.
+const JOB_DEADLINE: Duration = Duration::from_secs(3_600);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -83,11 +87,30 @@ impl SystemClient {
         Shards::new(id, Rc::clone(&self.0.cluster), Rc::clone(&self.0.runtime)).of_all_nodes()
     }
 
-    /// Adds a job that a user waits for. Only the shards' admission and the object store limit its rate.
+    /// Adds a job that moves a table to or from an object store.
     #[must_use]
     pub fn job(&self, kind: JobKind, table: &str, target: &str) -> Job {
-        let spec = JobSpec::new(kind, table, Budget::Node { bytes_per_second: u64::MAX });
-        self.0.job(JobSpec { target: target.to_owned(), ..spec })
+        self.0.job(JobSpec { target: target.to_owned(), ..self.job_spec(kind, table) })
+    }
+
+    pub(super) fn job_spec(&self, kind: JobKind, table: &str) -> JobSpec {
+        let shards = self.0.cluster.own_shards().len().max(1) as u64;
+        let bytes_per_second = self.0.scheduler.options().transfer_bytes_per_second * shards;
+        let spec = JobSpec::new(kind, table, Budget::Node { bytes_per_second });
+        JobSpec { deadline: Some(JOB_DEADLINE), ..spec }
+    }
+
+    /// The ranges of one restore that this node runs at once. They leave turns for another restore.
+    pub(super) fn ranges_per_node(&self) -> usize {
+        self.0.scheduler.options().node_steps_max.div_ceil(2)
+    }
+
+    /// For a restore of this size. Each range downloads all segments since the snapshot, so there are only as many as can
+    /// run at once.
+    pub(super) fn range_count(&self, bytes: u64) -> usize {
+        let workers = self.0.cluster.shards_numbered(ShardId(0)).len() * self.ranges_per_node();
+        let for_size = bytes.div_ceil(self.0.scheduler.options().restore_range_bytes);
+        for_size.min(workers.min(RANGES_MAX) as u64) as usize
     }
 
     pub(super) fn runtime(&self) -> &dyn Runtime {

@@ -15,9 +15,7 @@ use std::time::Duration;
 use forebay_archive::timeout;
 use forebay_core::calendar;
 use forebay_core::changes::check::{Order, Pass};
-use forebay_core::global::{
-    Coverage, Greeting, LOST_TABLE, OTHER_TABLE, Observed, PeerState, ReplicaChange, Replicas,
-};
+use forebay_core::global::{Coverage, Greeting, Observed, PeerState, ReplicaChange, Replicas};
 use forebay_core::key::hash_hint;
 use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
 use forebay_core::planted::{self, Flaw};
@@ -33,11 +31,11 @@ use super::prune::{prune, ranges};
 use super::round::{Peer, Round, backlog_bytes, changed_micros, watermark};
 use super::verify::Side;
 use crate::CoordinatorOptions;
-use crate::runtime::ClusterError;
 use crate::runtime::catalog::{Catalog, Table};
 use crate::runtime::client::{Client, Result, Rows};
 use crate::runtime::cluster::cover_all;
 use crate::runtime::scheduler::{Budget, Job, JobKind, JobSet, JobSpec, bytes_of};
+use crate::runtime::{ClusterError, Reply, Request};
 use crate::verification::{STARTS_MAX, run_pass};
 
 /// A table gets so many times more rounds while a replica is leaving, because that replica rejects writes.
@@ -91,11 +89,6 @@ fn global_tables(catalog: &Catalog) -> impl Iterator<Item = (&Table, &Replicas)>
     catalog
         .global()
         .filter_map(|table| Some((table, table.settings.feature_state.replicas.as_ref()?)))
-}
-
-/// Whether a greeting was refused because the replica's table does not exist any more.
-fn is_gone(error: &ClusterError) -> bool {
-    matches!(error, ClusterError::Failed(it) if it.contains(LOST_TABLE) || it.contains(OTHER_TABLE))
 }
 
 /// Whether a peer's current problem replaces the stored one. `age` is None if another process has stored that.
@@ -167,13 +160,14 @@ impl<'a> Overseer<'a> {
         self.client.call(leader, ChangeRequest::Catalog(request)).await.map(drop)
     }
 
-    /// Returns the peer's response.
+    /// Returns the peer's response. Sets `is_gone` if the peer has no replica any more.
     async fn greet(
         &self,
         table: &Table,
         replicas: &Replicas,
         region: &str,
         has_contact: bool,
+        is_gone: &mut bool,
     ) -> Result<Greeting> {
         let (id, remote) = (table.record.id.0, self.remotes.get(self.client, region));
         let greeted = async {
@@ -197,22 +191,24 @@ impl<'a> Overseer<'a> {
                 .cluster
                 .all_shards()
                 .into_iter()
-                .map(|shard| remote.call(shard, request.clone()));
+                .map(|shard| remote.call_shard(shard, Request::Change(&request)));
             let mut calls: FuturesUnordered<_> = calls.collect();
             while let Some(called) = calls.next().await {
                 match called {
-                    Ok(reply) => {
+                    Ok(Reply::Change(reply)) => {
                         return Ok(reply.definitions.first().and_then(|json| from_json(json)));
                     }
-                    Err(error) if refusal == ClusterError::Stale || is_gone(&error) => {
-                        refusal = error
+                    Err(error) if refusal == ClusterError::Stale || error.is_replica_gone() => {
+                        *is_gone = error.is_replica_gone();
+                        refusal = error.into();
                     }
-                    Err(_) => {}
+                    _ => {}
                 }
             }
             Err(refusal)
         };
         let greeted = greeted.await;
+        *is_gone &= greeted.is_err();
         let silent_rounds = self.remember(id, |it| {
             let rounds = it.silent_rounds.entry(region.to_owned()).or_default();
             *rounds = if has_contact || !matches!(greeted, Ok(Some(_))) {
@@ -250,18 +246,13 @@ impl<'a> Overseer<'a> {
     async fn visit<'r>(&self, table: &Table, replicas: &Replicas, region: &'r str) -> Peer<'r> {
         let has_contact = self.remotes.get(self.client, region).is_ok()
             && self.contacts.has(self.client, region).await;
-        let greeted = self.greet(table, replicas, region, has_contact).await;
+        let mut is_gone = false;
+        let greeted = self.greet(table, replicas, region, has_contact, &mut is_gone).await;
         let partitions = match (&greeted, self.remotes.get(self.client, region)) {
             (Ok(it), Ok(remote)) => remote.survey(&[it.table], |found| cover_all(found)).await,
             _ => Vec::new(),
         };
-        Peer {
-            region,
-            is_gone: greeted.as_ref().is_err_and(is_gone),
-            has_contact,
-            greeting: greeted.ok(),
-            partitions,
-        }
+        Peer { region, is_gone, has_contact, greeting: greeted.ok(), partitions }
     }
 
     /// Stores the peer's state for users, and raises its counter if the items here have changed.

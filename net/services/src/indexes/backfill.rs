@@ -26,8 +26,6 @@ use crate::runtime::cluster::Partition;
 use crate::runtime::led::Led;
 use crate::runtime::scheduler::{Job, JobKind, JobSpec, bytes_of, hashes};
 
-/// The memory for one shard's runs, which its tables share.
-const RUNS_BYTES_MAX: u64 = 64 << 20;
 /// What a row takes in memory besides its bytes.
 const ROW_OVERHEAD_BYTES: u64 = 80;
 /// A run is written from so many places at once, so that several partitions of the index share the load.
@@ -58,14 +56,14 @@ fn due(partition: &Partition) -> Option<(u64, Vec<u64>)> {
     Some((unfinished(partition)?.revision, targets(partition).map(|it| it.table).collect()))
 }
 
-/// Never returns.
-pub(super) async fn run(client: &Client, led: &Led) {
+/// Never returns. `runs_bytes` is the memory for one shard's runs, which its tables share.
+pub(super) async fn run(client: &Client, led: &Led, runs_bytes: u64) {
     let buffers = &Buffers::default();
     let task = |group, _| async move {
         let partition = led.get(group)?;
         let target = Vec::from_iter(targets(&partition).map(|it| &*it.index.name)).join(", ");
         let spec = JobSpec { target, deadline: Some(DEADLINE), ..partition.job(JobKind::Backfill) };
-        Filler { client, led, job: client.job(spec), partition }.fill(buffers).await
+        Filler { client, led, job: client.job(spec), partition }.fill(buffers, runs_bytes).await
     };
     led.run_jobs(|it| Vec::from_iter(due(it)), task).await;
 }
@@ -79,7 +77,7 @@ struct Filler<'a> {
 }
 
 impl Filler<'_> {
-    async fn fill(&self, buffers: &Buffers) -> Result<()> {
+    async fn fill(&self, buffers: &Buffers, runs_bytes: u64) -> Result<()> {
         let Partition { shard, table, .. } = *self.partition;
         let backfill = unfinished(&self.partition).ok_or(ClusterError::Stale)?;
         buffers.borrow_mut().retain(|_, it| it.strong_count() > 0);
@@ -89,15 +87,17 @@ impl Filler<'_> {
         let bytes_max = || {
             let buffers = buffers.borrow();
             let tables = buffers.range((shard, 0)..=(shard, u64::MAX));
-            RUNS_BYTES_MAX / tables.filter(|(_, it)| it.strong_count() > 0).count() as u64
+            runs_bytes / tables.filter(|(_, it)| it.strong_count() > 0).count() as u64
         };
         let mut up_to = Some(backfill.after.clone());
         while let Some(from) = up_to.clone() {
             self.job.reach(&from);
             let _held = buffer.lock().await;
             let (mut run, mut bytes) = (BTreeMap::<u64, Rows>::new(), 0);
-            while let Some(after) = up_to.clone().filter(|_| bytes < bytes_max()) {
-                if let Ok((added_bytes, next)) = self.job.step(self.read(after, &mut run)).await {
+            while let Some(after) = up_to.clone().filter(|_| bytes <= bytes_max()) {
+                if let Ok((added_bytes, next)) =
+                    self.job.monitored_step(self.read(after, &mut run)).await
+                {
                     (bytes, up_to) = (bytes + added_bytes, next);
                 }
             }
@@ -107,7 +107,7 @@ impl Filler<'_> {
                 let request = PartitionRequest::Backfilled { revision, up_to };
                 self.client.ask(&self.partition, request).await.map(|(_, now)| self.led.update(now))
             };
-            while self.job.step(log()).await.is_err() {}
+            while self.job.monitored_step(log()).await.is_err() {}
         }
         Ok(())
     }
@@ -151,7 +151,7 @@ impl Filler<'_> {
                     self.job.charge(parts.iter().map(|rows| bytes_of(rows)).sum());
                     Ok::<_, ClusterError>(())
                 };
-                while self.job.step(store()).await.is_err() {}
+                while self.job.monitored_step(store()).await.is_err() {}
                 reached += hashes_per_row * parts.iter().map(|rows| rows.len() as u64).sum::<u64>();
                 self.job.reach(&reached.to_be_bytes());
             }

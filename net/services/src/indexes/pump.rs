@@ -43,11 +43,13 @@ const FORGET_PAUSE: Duration = Duration::from_secs(10);
 pub struct PumpOptions {
     /// The least pause between two sweeps of a partition.
     pub ttl_pause: Duration,
+    /// The memory in which one shard's backfills sort their rows.
+    pub backfill_bytes: u64,
 }
 
 impl Default for PumpOptions {
     fn default() -> PumpOptions {
-        PumpOptions { ttl_pause: Duration::from_secs(1) }
+        PumpOptions { ttl_pause: Duration::from_secs(1), backfill_bytes: 64 << 20 }
     }
 }
 
@@ -108,7 +110,7 @@ impl Pump {
         let deliveries = Deliveries::new(client, led, &self.tally);
         let own =
             join4(self.follow_all(&deliveries), deliveries.run(), self.ship_all(), self.forget());
-        let backfills = backfill::run(client, led);
+        let backfills = backfill::run(client, led, self.options.backfill_bytes);
         let verifications = join(
             verification::ranges::run(client, led, WithIndex),
             verification::ranges::run(client, led, Remotes::default()),
@@ -127,6 +129,7 @@ impl Pump {
         }
         // Another region's outage is no fault of this node, and shows as that peer's lag.
         let error = self.errors.borrow().values().chain(tally.errors.values()).next().cloned();
+        let error = error.or_else(|| self.client.scheduler.failure());
         PumpStats { tables: tables.borrow().clone(), last_error: error }
     }
 

@@ -108,7 +108,7 @@ impl Walk {
 pub(crate) struct Client {
     pub(crate) cluster: Rc<dyn Transport>,
     pub(crate) runtime: Rc<dyn Runtime>,
-    scheduler: Scheduler,
+    pub(crate) scheduler: Scheduler,
     routes: RefCell<Routes>,
     /// Of the groups that are addressed by id.
     pub(super) leaders: RefCell<BTreeMap<GroupId, SocketAddr>>,

@@ -1,8 +1,9 @@
-//! Why a request failed. Errors are classified here alone, and only by their codes.
+//! Why a request failed. Errors are classified here alone, and by their codes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use forebay_core::global::{LOST_TABLE, OTHER_TABLE};
 use forebay_core::message::ErrorCode;
 
 /// One request's error response, or the lack of any response.
@@ -79,6 +80,16 @@ impl CallError {
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         self.class() == Class::Rejected
+    }
+
+    /// Whether a region has rejected a greeting because its replica does not exist any more. This alone needs a phrase
+    /// too: released regions use both codes for other errors as well.
+    pub(crate) fn is_replica_gone(&self) -> bool {
+        match self.code {
+            Some(ErrorCode::InvalidRequest) => self.message.contains(LOST_TABLE),
+            Some(ErrorCode::TableExists) => self.message.contains(OTHER_TABLE),
+            _ => false,
+        }
     }
 
     /// Whether the request may have taken effect, or still may.

@@ -91,7 +91,7 @@ impl<'a> Sweeps<'a> {
             let has_ttl = partition.base().is_some_and(|it| it.ttl_attribute.is_some());
             let spec = partition.job(if has_ttl { JobKind::Ttl } else { JobKind::Purge });
             let job = self.client.job(JobSpec { deadline: Some(PASS_DEADLINE), ..spec });
-            while job.step(self.step(&job, group)).await.unwrap_or(true) {}
+            while job.monitored_step(self.step(&job, group)).await.unwrap_or(true) {}
             drop(job);
             self.client.runtime.sleep(self.pause).await;
         }

@@ -14,8 +14,10 @@ mod sort;
 
 use forebay_core::digest::Digest;
 use forebay_core::global::item_of;
+use forebay_core::key::hash_hint;
 use forebay_core::routing::KeyRange;
 use scan::Piece;
+use serde::{Deserialize, Serialize};
 use sort::{Merger, Sorted};
 
 use crate::archive::Archive;
@@ -26,35 +28,89 @@ use crate::layout::Folder;
 use crate::snapshot::{Anchor, Chunks, LiveDigest, Reader, Snapshot, Totals, chunk_path};
 use crate::timeline::Timeline;
 
-/// A table at one time, ready to be read any number of times.
+/// The first and the last hash of a whole table's keys.
+pub const ALL_HASHES: (u64, u64) = (0, u64::MAX);
+
+/// What the replay of a hash range has read of its snapshot. It cannot compare that with the manifest by itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotShare {
+    /// The snapshot's items in the range.
+    pub read: Totals,
+    /// All its items, according to the manifest.
+    pub of: Totals,
+}
+
+impl SnapshotShare {
+    /// Whether the shares of all ranges contradict the manifest. Shares of different snapshots prove nothing.
+    #[must_use]
+    pub fn contradict(shares: &[SnapshotShare]) -> bool {
+        let read: Digest = shares.iter().map(|it| it.read.digest).sum();
+        shares.iter().all(|it| it.of == shares[0].of && it.of.digest != read)
+    }
+}
+
+/// A table, or a hash range of it, at one time, ready to be read any number of times.
 pub struct Replay {
     source: Source,
     totals: Totals,
+    share: SnapshotShare,
 }
 
 impl Archive {
     /// Prepares the table's items at a time. This reads every object that they need, so missing data fails here.
     pub async fn replay(&self, timeline: &Timeline, time_micros: u64) -> Result<Replay, Error> {
-        let source = Source::scan(self, timeline, time_micros).await?;
-        let mut items = source.items(&[]).await?;
-        while items.next_batch().await?.is_some() {}
-        Ok(Replay { totals: items.plain_totals, source })
+        self.replay_range(timeline, time_micros, ALL_HASHES).await
+    }
+
+    /// The same for a hash range. It reads all segments since the snapshot, but only the range's chunks.
+    pub async fn replay_range(
+        &self,
+        timeline: &Timeline,
+        time_micros: u64,
+        hashes: (u64, u64),
+    ) -> Result<Replay, Error> {
+        Replay::measure(Source::scan_range(self, timeline, time_micros, hashes).await?).await
     }
 }
 
 impl Replay {
+    async fn measure(source: Source) -> Result<Replay, Error> {
+        let mut items = source.items(&[]).await?;
+        items.snapshot_totals = (source.hashes != ALL_HASHES).then(Totals::default);
+        while items.next_batch().await?.is_some() {}
+        let of = source.snapshot.as_ref().map(|it| it.totals).unwrap_or_default();
+        let share = SnapshotShare { read: items.snapshot_totals.unwrap_or(of), of };
+        Ok(Replay { totals: items.plain_totals, share, source })
+    }
+
+    /// Keeps only a range within its own. It reads that range for the totals.
+    pub async fn narrow(self, hashes: (u64, u64)) -> Result<Replay, Error> {
+        if hashes == self.source.hashes {
+            return Ok(self);
+        }
+        Replay::measure(Source { hashes, ..self.source }).await
+    }
+
+    /// See [`SnapshotShare`].
+    #[must_use]
+    pub fn snapshot_share(&self) -> SnapshotShare {
+        self.share
+    }
+
     pub(crate) fn of_snapshot(archive: &Archive, snapshot: &Snapshot, parent: &str) -> Replay {
         let range = KeyRange::ALL;
         let source = Source {
             archive: archive.clone(),
             time_micros: snapshot.name.micros,
+            hashes: ALL_HASHES,
             snapshot: Some(snapshot.chunks_in(parent)),
             pieces: vec![Piece { range, starts_at_snapshot: true, live: None }],
             writes: Vec::new(),
             anchors: Vec::new(),
             cost_bytes: 0,
         };
-        Replay { source, totals: snapshot.plain_totals() }
+        let share = SnapshotShare { read: snapshot.totals, of: snapshot.totals };
+        Replay { source, totals: snapshot.plain_totals(), share }
     }
 
     /// The time of the items.
@@ -80,6 +136,7 @@ impl Replay {
 pub(crate) struct Source {
     archive: Archive,
     time_micros: u64,
+    hashes: (u64, u64),
     snapshot: Option<Chunks>,
     pieces: Vec<Piece>,
     writes: Vec<Sorted>,
@@ -94,16 +151,28 @@ impl Source {
         timeline: &Timeline,
         time_micros: u64,
     ) -> Result<Source, Error> {
+        Source::scan_range(archive, timeline, time_micros, ALL_HASHES).await
+    }
+
+    async fn scan_range(
+        archive: &Archive,
+        timeline: &Timeline,
+        time_micros: u64,
+        hashes: (u64, u64),
+    ) -> Result<Source, Error> {
         let plan = timeline.plan(time_micros)?;
         let scan::Scanned { pieces, writes, anchors, cost_bytes } =
-            scan::scan(archive, timeline, &plan).await?;
+            scan::scan(archive, timeline, &plan, hashes).await?;
         let snapshot = plan.snapshot.filter(|_| pieces.iter().any(|it| it.starts_at_snapshot));
         let snapshot = snapshot.map(|it| it.chunks_in(&timeline.table.folder(Folder::Chunks)));
         let archive = archive.clone();
-        Ok(Source { archive, time_micros, snapshot, pieces, writes, anchors, cost_bytes })
+        Ok(Source { archive, time_micros, hashes, snapshot, pieces, writes, anchors, cost_bytes })
     }
 
     pub(crate) async fn items(&self, after: &[u8]) -> Result<Items, Error> {
+        // Every key is longer than its hash, and sorts after it.
+        let start = self.hashes.0.to_be_bytes();
+        let after = if self.hashes.0 == 0 { after } else { after.max(&start[..]) };
         let snapshot = match &self.snapshot {
             Some(chunks) => chunks.read(&self.archive, after).await?,
             None => Reader::empty(),
@@ -117,6 +186,8 @@ impl Source {
             writes,
             pieces: self.pieces.iter().map(|piece| (piece.clone(), Digest::EMPTY)).collect(),
             piece: 0,
+            hash_last: self.hashes.1,
+            snapshot_totals: None,
             batch_bytes: self.archive.limits.chunk_bytes.max(1),
             is_plain: false,
             totals: Totals::default(),
@@ -158,6 +229,9 @@ pub struct Items {
     /// Each with the digest of its items so far, as of the slot of its live digest.
     pieces: Vec<(Piece, Digest)>,
     piece: usize,
+    hash_last: u64,
+    /// Of the snapshot's items so far, if they are counted.
+    snapshot_totals: Option<Totals>,
     batch_bytes: usize,
     /// It yields what clients read, instead of the stored values.
     is_plain: bool,
@@ -173,7 +247,8 @@ impl Items {
         while batch.bytes().len() < self.batch_bytes {
             self.snapshot.fill().await?;
             let next = [self.snapshot.peek().map(|it| it.0), self.writes.peek().map(|it| it.key)];
-            let Some(least) = next.into_iter().flatten().min() else { break };
+            let least = next.into_iter().flatten().min();
+            let Some(least) = least.filter(|it| hash_hint(it) <= self.hash_last) else { break };
             least.clone_into(&mut key);
             self.merge_key(&key, &mut item)?;
             let value = if self.is_plain { item_of(&item) } else { Some(&item[..]) };
@@ -201,6 +276,9 @@ impl Items {
         if let Some((_, stored)) = self.snapshot.peek().filter(|(found, _)| *found == key) {
             if piece.starts_at_snapshot {
                 item.extend_from_slice(stored);
+            }
+            if let Some(totals) = &mut self.snapshot_totals {
+                totals.add(key, stored);
             }
             self.snapshot.advance();
         }

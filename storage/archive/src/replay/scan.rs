@@ -144,9 +144,10 @@ pub(super) async fn scan(
     archive: &Archive,
     timeline: &Timeline,
     plan: &Plan<'_>,
+    key_hashes: (u64, u64),
 ) -> Result<Scanned, Error> {
     let (table, (runs, from_micros)) = (timeline.table, starts(timeline, plan));
-    let sorter = Sorter::new(archive.runtime.clone(), archive.limits.sort_bytes);
+    let sorter = Sorter::new(archive.runtime.clone(), archive.limits.sort_bytes, key_hashes);
     let (hashes, corrupt) = Default::default();
     let mut scan =
         Scan { table, plan, runs, sorter, hashes, hash_count: 0, corrupt, cost_bytes: 0 };

@@ -74,6 +74,8 @@ impl Sorted {
 pub(super) struct Sorter {
     runtime: Rc<dyn Runtime>,
     memory_bytes: usize,
+    /// It drops the writes outside this hash range.
+    hashes: (u64, u64),
     unsorted: Vec<u8>,
     /// Each write's hash prefix, which decides most comparisons, and its offset.
     offsets: Vec<(u64, usize)>,
@@ -81,13 +83,17 @@ pub(super) struct Sorter {
 }
 
 impl Sorter {
-    pub(super) fn new(runtime: Rc<dyn Runtime>, memory_bytes: usize) -> Sorter {
+    pub(super) fn new(runtime: Rc<dyn Runtime>, memory_bytes: usize, hashes: (u64, u64)) -> Sorter {
         let (unsorted, offsets, files) = Default::default();
-        Sorter { runtime, memory_bytes, unsorted, offsets, files }
+        Sorter { runtime, memory_bytes, hashes, unsorted, offsets, files }
     }
 
     pub(super) fn push(&mut self, change: Change<'_>) -> io::Result<()> {
-        self.offsets.push((forebay_core::key::hash_hint(change.key), self.unsorted.len()));
+        let hash = forebay_core::key::hash_hint(change.key);
+        if !(self.hashes.0..=self.hashes.1).contains(&hash) {
+            return Ok(());
+        }
+        self.offsets.push((hash, self.unsorted.len()));
         change.encode(&mut self.unsorted)?;
         if self.unsorted.len() < self.memory_bytes {
             return Ok(());

@@ -39,6 +39,7 @@ use forebay_services::archiver::{
     Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, SnapshotPolicy, VerifyOptions,
     verify,
 };
+use forebay_services::scheduler::{Scheduler, SchedulerOptions};
 use forebay_services::{CallError, Reply, Request, Transport};
 use forebay_storage::sim_disk::SimRandom;
 
@@ -88,6 +89,11 @@ impl Transport for Host<Shared> {
 
     fn all_shards(&self) -> Vec<SocketAddr> {
         self.shared.borrow().shards.concat()
+    }
+
+    fn scheduler(&self) -> Scheduler {
+        // Even these small tables are restored by all nodes.
+        Scheduler::new(SchedulerOptions { restore_range_bytes: 1 << 10, ..Default::default() })
     }
 
     fn shards_numbered(&self, number: ShardId) -> Vec<SocketAddr> {

@@ -25,6 +25,7 @@ use forebay_services::backup::{
     Catalog, Occupant, Reader, Result, Selection, Source, SystemClient, When, of_archive,
     run_restores,
 };
+use forebay_services::scheduler::Job;
 use forebay_services::{Reply, Transport};
 use forebay_storage::store::Store;
 
@@ -203,7 +204,13 @@ impl Operator {
         let report = |_: &str, _: &Source, result: &Result<()>| {
             result.clone().unwrap_or_else(|error| self.note(Goal::Backup, error));
         };
-        run_restores(&self.cluster, async |source, _| self.read(source).await, report).await;
+        let read = async |source: &Source, hashes: (u64, u64), _: &Job| {
+            // The last range ends well after the others.
+            self.host.sleep(PAUSE * 6 * u32::from(hashes.0 > 0 && hashes.1 == u64::MAX)).await;
+            let (archive, source) = (self.archive.clone(), source.clone());
+            Reader::prepare(|feeder| feeder.within(hashes).run(archive, source, |_| {})).await
+        };
+        run_restores(&self.cluster, read, report).await;
     }
 
     fn note(&self, goal: Goal, BackupError { fault, message }: BackupError) {

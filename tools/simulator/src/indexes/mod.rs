@@ -270,6 +270,8 @@ impl Indexing {
         let options = PumpOptions {
             // Sweeps often meet a renewal in flight.
             ttl_pause: Duration::from_millis(50),
+            // A backfill stores its progress after each slice.
+            backfill_bytes: 1,
         };
         let cluster: Rc<dyn Transport> = match &self.site {
             Some(site) => Rc::new(regions::Regional::new(&host, site)),

@@ -73,14 +73,14 @@ pub(super) async fn run(target: &Target) {
 
 /// Never returns.
 pub(super) async fn restore(Target { access, shards, .. }: &Target) {
-    let read = async |source: &Source, job: &Job| {
+    let read = async |source: &Source, hashes: (u64, u64), job: &Job| {
         let source = source.clone();
         if source.is_unmarked(&access.open()?).await.unwrap_or(false) {
             tracing::warn!("restoring {source}: {UNMARKED}");
         }
         Reader::prepare(|feeder| {
             on_job_thread(access, job, async move |archive, _| {
-                feeder.run(archive, source, |_| {}).await
+                feeder.within(hashes).run(archive, source, |_| {}).await
             })
         })
         .await

@@ -38,6 +38,8 @@ use report::Report;
 use shards::Shards;
 
 const SHARDS_PER_THREAD: usize = 4;
+/// Backfills sort in at most this fraction of the node's `memory`.
+const BACKFILL_MEMORY_DIVISOR: u64 = 8;
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a task that has not started looks for work.
 const START_INTERVAL: Duration = Duration::from_millis(100);
@@ -80,6 +82,9 @@ fn start(config: &NodeConfig, node: &Node) -> Vec<oneshot::Sender<()>> {
     let spare_cores = cores::spare(config, natives.len());
     let threads_max = spare_cores.as_ref().map_or(usize::MAX, |cores| cores.len().max(1));
     let count = natives.len().div_ceil(threads_max).max(SHARDS_PER_THREAD);
+    let mut options = PumpOptions::default();
+    let shard_bytes = config.memory_bytes / natives.len() as u64;
+    options.backfill_bytes = options.backfill_bytes.min(shard_bytes / BACKFILL_MEMORY_DIVISOR);
     let report = Arc::<Report>::default();
     node.show_roles(vec![report.clone()]);
     let _span = log_span(node.native_addrs()[0]).entered();
@@ -95,7 +100,7 @@ fn start(config: &NodeConfig, node: &Node) -> Vec<oneshot::Sender<()>> {
             block_on(async {
                 let shards = Shards::new(natives.clone(), own.clone(), Arc::clone(&metrics[0]));
                 tokio::select! {
-                    () = run(shards, &metrics, (&report, worker)) => {}
+                    () = run(shards, options, &metrics, (&report, worker)) => {}
                     _ = &mut stopped => {}
                 }
                 Ok(())
@@ -107,10 +112,15 @@ fn start(config: &NodeConfig, node: &Node) -> Vec<oneshot::Sender<()>> {
     stops
 }
 
-async fn run(shards: Shards, metrics: &[Arc<ShardMetrics>], (report, worker): (&Report, usize)) {
+async fn run(
+    shards: Shards,
+    options: PumpOptions,
+    metrics: &[Arc<ShardMetrics>],
+    (report, worker): (&Report, usize),
+) {
     let (shards, runtime) = (Rc::new(shards), runtime());
     shards.refresh().await;
-    let pump = Pump::new(shards.clone(), Rc::clone(&runtime), PumpOptions::default());
+    let pump = Pump::new(shards.clone(), Rc::clone(&runtime), options);
     let recovery = Recovery::new(shards.clone(), Rc::clone(&runtime), RecoveryOptions::default());
     let coordinator = Coordinator::new(shards.clone(), runtime, CoordinatorOptions::default());
     let once = async |has_work: fn(&ShardMetrics) -> bool| {

@@ -28,9 +28,10 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_archive::{Runtime, timeout};
+use forebay_archive::{LocalBoxFuture, Meter, Runtime, timeout};
 use tokio::sync::Notify;
 
+use super::ClusterError;
 use schedule::{JobId, Schedule, Turn};
 pub use set::JobSet;
 pub use spec::{Budget, JobKind, JobSpec, JobStatus, SchedulerOptions, hashes};
@@ -48,18 +49,29 @@ pub struct Scheduler(Arc<Mutex<Shared>>);
 struct Shared {
     schedule: Schedule,
     wakers: BTreeMap<JobId, Arc<Notify>>,
+    /// See [`Job::monitored_step`].
+    failures: BTreeMap<JobId, String>,
 }
 
 impl Scheduler {
     /// A scheduler without jobs.
     #[must_use]
     pub fn new(options: SchedulerOptions) -> Scheduler {
-        let shared = Shared { schedule: Schedule::new(options), wakers: BTreeMap::new() };
+        let shared = Shared { schedule: Schedule::new(options), ..Shared::default() };
         Scheduler(Arc::new(Mutex::new(shared)))
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn options(&self) -> SchedulerOptions {
+        self.lock().schedule.options
+    }
+
+    /// A current failure of a [monitored step](Job::monitored_step).
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.lock().failures.values().next().cloned()
     }
 
     /// Adds a job. Dropping the result ends it.
@@ -90,6 +102,7 @@ impl Drop for Registration {
         let mut shared = self.scheduler.lock();
         shared.schedule.remove(self.id);
         shared.wakers.remove(&self.id);
+        shared.failures.remove(&self.id);
     }
 }
 
@@ -143,6 +156,27 @@ impl Job {
         result
     }
 
+    /// The same for work within the cluster. Until it succeeds again, a failure shows in the node's health; a throttle or
+    /// a change of leader does not.
+    pub(crate) async fn monitored_step<T>(
+        &self,
+        work: impl Future<Output = Result<T, ClusterError>>,
+    ) -> Result<T, ClusterError> {
+        let result = self.step(work).await;
+        let failures = &mut self.entry.scheduler.lock().failures;
+        match &result {
+            Ok(_) => _ = failures.remove(&self.entry.id),
+            Err(ClusterError::Failed(error)) => {
+                if failures.is_empty() {
+                    tracing::warn!(%error, "a backfill or a sweep failed, and will be retried");
+                }
+                failures.insert(self.entry.id, error.clone());
+            }
+            Err(ClusterError::Stale) => {}
+        }
+        result
+    }
+
     /// Counts bytes that were read or written. They delay the next turns on the job's budget.
     pub fn charge(&self, bytes: u64) {
         self.update_and_wake(|schedule, id, now| schedule.charge(id, bytes, now));
@@ -176,5 +210,11 @@ impl Job {
     pub fn for_thread(&self) -> impl FnOnce(&Rc<dyn Runtime>) -> Job + Send + use<> {
         let entry = Arc::clone(&self.entry);
         move |runtime| Job { entry, runtime: Rc::clone(runtime) }
+    }
+}
+
+impl Meter for Job {
+    fn pay(&self, bytes: u64, _: u64) -> LocalBoxFuture<'_, ()> {
+        Box::pin(Job::pay(self, bytes))
     }
 }

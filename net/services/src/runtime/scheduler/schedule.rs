@@ -92,7 +92,7 @@ struct Share {
 /// See the module's docs.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    options: SchedulerOptions,
+    pub(super) options: SchedulerOptions,
     last_id: JobId,
     jobs: BTreeMap<JobId, Entry>,
     pools: BTreeMap<PoolKey, Pool>,
@@ -283,7 +283,8 @@ impl Schedule {
         let (job, share) = (self.entry(id).0, share.min(1.0));
         job.first_done.get_or_insert((now, share));
         if share > job.done {
-            job.done = share;
+            // Unrelated failures during a step of several days must not add up to hours of back-off.
+            (job.done, job.failures) = (share, 0);
             job.note_progress(now);
         }
     }

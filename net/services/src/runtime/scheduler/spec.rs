@@ -17,6 +17,10 @@ pub struct SchedulerOptions {
     pub verify_bytes_per_second: u64,
     /// The jobs of one kind that run at once on [`Budget::Node`]. Each holds a replay's memory.
     pub node_steps_max: usize,
+    /// The rate of a node's backups, restores, exports or imports, for each of its shards.
+    pub transfer_bytes_per_second: u64,
+    /// A larger restore is split into hash ranges.
+    pub restore_range_bytes: u64,
 }
 
 impl Default for SchedulerOptions {
@@ -26,6 +30,8 @@ impl Default for SchedulerOptions {
             sweep_bytes_per_second: 8 << 20,
             verify_bytes_per_second: 4 << 20,
             node_steps_max: 2,
+            transfer_bytes_per_second: 64 << 20,
+            restore_range_bytes: 16 << 20,
         }
     }
 }

@@ -191,3 +191,30 @@ fn a_key_has_one_task_and_may_start_again_as_soon_as_it_is_cancelled() {
     set.retain(|key| *key == 2);
     assert_eq!(counts(), (1, 1));
 }
+
+#[test]
+fn failures_between_which_a_long_step_progresses_do_not_add_up() {
+    let (mut node, hours) = (Node::default(), Cell::new(0));
+    let spec = JobSpec::new(JobKind::Restore, "huge", Budget::Node { bytes_per_second: MIB });
+    node.add(spec, async move |job: &Job| {
+        job.runtime.sleep(Duration::from_secs(3_600)).await;
+        job.set_done(hours.replace(hours.get() + 1) + 1, 30);
+        Err("the store is unavailable")
+    });
+    node.run(31 * 3_600);
+    assert_eq!(node.status("huge").share_left, 0.0);
+}
+
+#[test]
+fn a_failure_shows_in_the_health_until_its_job_succeeds_or_ends_and_a_throttle_never() {
+    let world = Rc::new(crate::archiver::tests::world::World::default());
+    let (scheduler, runtime): (_, Rc<dyn Runtime>) = (Scheduler::default(), world.clone());
+    let job = scheduler.job(&runtime, backfill("shop", 1));
+    let (failed, stale) = (Err(ClusterError::Failed("disk full".into())), Err(ClusterError::Stale));
+    let shown = [&stale, &failed, &stale, &Ok(()), &failed].map(|result| {
+        let _ = world.block_on(job.monitored_step(async { result.clone() }));
+        scheduler.failure().is_some()
+    });
+    drop(job);
+    assert_eq!((shown, scheduler.failure()), ([false, true, true, false, true], None));
+}

@@ -197,7 +197,7 @@ impl Reader {
     }
 
     async fn flush(&mut self) {
-        self.job.charge(std::mem::take(&mut self.chunk_bytes));
+        self.job.pay(std::mem::take(&mut self.chunk_bytes)).await;
         if self.chunks.send((std::mem::take(&mut self.items), self.cursor.clone())).await.is_err() {
             // The load has failed, and is about to cancel this thread's work.
             std::future::pending::<()>().await;

@@ -4,12 +4,20 @@
 //! reject it after that. A table is opened only when all leases under which requests may still be in flight have ended,
 //! so no load can overwrite a client's write. A lease that a wrong clock has put far into the future is not awaited: an
 //! open table rejects its loads as too early.
+//!
+//! The nodes split a large restore into equal hash ranges, each with its own lease and progress. A range is complete when
+//! it is verified and its own loads cannot be in flight, and the last one opens the table. The job's lease outlasts those
+//! of its ranges. So a command or an older node can take the whole job over: it drops the ranges, and loads all items.
+
+#[cfg(test)]
+mod tests;
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use forebay_archive::Definition;
-use forebay_core::table::Restore;
+use forebay_archive::{ALL_HASHES, Definition, SnapshotShare};
+use forebay_core::planted::{self, Flaw};
+use forebay_core::table::{Restore, even_range};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::restore::{LEASE_AHEAD_MILLIS_MAX, RestoreCommand, StoredJob};
 use serde::{Deserialize, Serialize};
@@ -23,6 +31,10 @@ const CLOCK_MARGIN_MILLIS: u64 = 1_000;
 /// How long a name may be taken by a table that is being created or deleted.
 const NAME_PATIENCE: Duration = Duration::from_secs(10);
 const NAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Each range stores the whole job at every renewal.
+pub(super) const RANGES_MAX: usize = 32;
+/// A range stores so much of its last key. After a shorter key, the next runner loads some items again.
+const RANGE_KEY_BYTES_MAX: usize = 64;
 
 /// Items in key order, from the first one on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,12 +59,54 @@ pub struct Job {
     /// A random number for each run.
     runner: u64,
     lease_until_unix_millis: u64,
+    /// Empty if one runner loads all items.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ranges: Vec<Range>,
+}
+
+/// One hash range of a [`Job`], whose fields these mirror.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Range {
+    loaded: Prefix,
+    runner: u64,
+    lease_until_unix_millis: u64,
+    complete: Option<SnapshotShare>,
 }
 
 impl Job {
-    pub(super) fn new(source: Source, is_for_nodes: bool) -> Job {
+    pub(super) fn new(source: Source, is_for_nodes: bool, ranges: usize) -> Job {
         let (loaded, failure) = Default::default();
-        Job { source, is_for_nodes, loaded, failure, runner: 0, lease_until_unix_millis: 0 }
+        let ranges = vec![Range::default(); if ranges > 1 { ranges } else { 0 }];
+        Job { source, is_for_nodes, loaded, failure, runner: 0, lease_until_unix_millis: 0, ranges }
+    }
+
+    /// How many runners can work on it at once.
+    pub(super) fn range_count(&self) -> usize {
+        self.ranges.len().max(1)
+    }
+
+    /// The first range that needs a runner.
+    fn free_range(&self, unix_millis: u64) -> Option<usize> {
+        let is_free = |it: &Range| has_ended(it.lease_until_unix_millis, unix_millis);
+        self.ranges.iter().position(|it| it.complete.is_none() && is_free(it))
+    }
+
+    /// The job with one range replaced; None if that opens the table (**Rule (restore ranges)**).
+    fn with_range(mut self, at: usize, range: Range, unix_millis: u64) -> Option<Job> {
+        self.lease_until_unix_millis = awaited_end(self.lease_until_unix_millis, unix_millis)
+            .max(range.lease_until_unix_millis);
+        if planted::has(Flaw::OpenAfterOneRange) && range.complete.is_some() {
+            return None;
+        }
+        self.ranges[at] = range;
+        match self.ranges.iter().map(|it| it.complete).collect::<Option<Vec<_>>>() {
+            Some(shares) if SnapshotShare::contradict(&shares) => {
+                let failure = Some("the snapshot's chunks differ from its manifest".to_owned());
+                Some(Job { failure, ..self })
+            }
+            Some(_) => None,
+            None => Some(self),
+        }
     }
 
     /// None if the table is open, or the job is of a later release.
@@ -66,11 +120,16 @@ impl Job {
 
     /// Whether a node should take it, by the system leader's clock.
     pub fn waits_for_a_node(&self, unix_millis: u64) -> bool {
-        self.is_for_nodes
-            && self.failure.is_none()
-            && (self.lease_until_unix_millis < unix_millis
-                || is_far_ahead(self.lease_until_unix_millis, unix_millis))
+        let is_free = match self.ranges.is_empty() {
+            true => has_ended(self.lease_until_unix_millis, unix_millis),
+            false => self.free_range(unix_millis).is_some(),
+        };
+        self.is_for_nodes && self.failure.is_none() && is_free
     }
+}
+
+fn has_ended(until_unix_millis: u64, now_unix_millis: u64) -> bool {
+    until_unix_millis < now_unix_millis || is_far_ahead(until_unix_millis, now_unix_millis)
 }
 
 /// Whether shards reject loads with this deadline for longer than any request stays in flight.
@@ -121,13 +180,15 @@ impl SystemClient {
     }
 }
 
-/// A job that this process runs.
+/// A job, or one range of it, that this process runs.
 pub(super) struct Lease<'a> {
     cluster: &'a SystemClient,
     pub(super) table: u64,
     revision: Cell<u64>,
-    /// What the next renewal stores.
+    /// What the next renewal stores. For a range, it has that range's progress, runner and lease.
     pub(super) job: RefCell<Job>,
+    /// The range's number, and the whole job as of `revision`.
+    range: Option<(usize, RefCell<Job>)>,
     /// The end of the stored lease.
     until_unix_millis: Cell<u64>,
     /// Until then, a load without a known outcome may take effect.
@@ -143,28 +204,47 @@ impl<'a> Lease<'a> {
         name: &str,
         source: &Source,
     ) -> Result<Lease<'a>> {
-        Lease::take_if(cluster, name, |job, _| job.source == *source).await?.ok_or_else(lost)
+        Lease::take_if(cluster, name, |job, _| (job.source == *source).then_some(None))
+            .await?
+            .ok_or_else(lost)
     }
 
-    /// The same if `is_wanted` accepts the job at the system leader's time.
-    pub(super) async fn take_if(
+    /// Takes the job, or one of its ranges, if it waits for a node.
+    pub(super) async fn take_free(
         cluster: &'a SystemClient,
         name: &str,
-        is_wanted: impl Fn(&Job, u64) -> bool,
+    ) -> Result<Option<Lease<'a>>> {
+        Lease::take_if(cluster, name, |job, now| {
+            job.waits_for_a_node(now).then(|| job.free_range(now))
+        })
+        .await
+    }
+
+    /// `choose` gets the system leader's time. If it wants the job, it returns a range's number, or None for all keys.
+    async fn take_if(
+        cluster: &'a SystemClient,
+        name: &str,
+        choose: impl Fn(&Job, u64) -> Option<Option<usize>>,
     ) -> Result<Option<Lease<'a>>> {
         let runner = cluster.runtime().random();
         loop {
             let state = cluster.ask(RestoreCommand::Read { name: name.to_owned() }).await?;
             let Some(stored) = state.jobs.first() else { return Ok(None) };
-            let job = Job::of(stored).filter(|job| is_wanted(job, state.unix_millis));
-            let Some(job) = job else { return Ok(None) };
+            let Some(mut job) = Job::of(stored) else { return Ok(None) };
+            let Some(at) = choose(&job, state.unix_millis) else { return Ok(None) };
+            let range = at.map(|at| (at, RefCell::new(job.clone())));
+            if let Some(own) = at.map(|at| job.ranges[at].clone()) {
+                (job.loaded, job.lease_until_unix_millis) =
+                    (own.loaded, own.lease_until_unix_millis);
+            }
             let lease = Lease {
                 cluster,
                 table: stored.table,
                 revision: stored.revision.into(),
                 until_unix_millis: 0.into(),
                 in_doubt_until_unix_millis: job.lease_until_unix_millis.into(),
-                job: Job { runner, failure: None, ..job }.into(),
+                job: Job { runner, failure: None, ranges: Vec::new(), ..job }.into(),
+                range,
                 clock: (state.unix_millis, cluster.runtime().elapsed()).into(),
             };
             match lease.renew().await {
@@ -173,6 +253,12 @@ impl<'a> Lease<'a> {
                 renewed => return renewed.map(|()| Some(lease)),
             }
         }
+    }
+
+    /// The first and the last hash of its keys.
+    pub(super) fn hashes(&self) -> (u64, u64) {
+        let Some((at, whole)) = &self.range else { return ALL_HASHES };
+        even_range(*at as u64, whole.borrow().ranges.len() as u64)
     }
 
     fn now_unix_millis(&self) -> u64 {
@@ -203,8 +289,14 @@ impl<'a> Lease<'a> {
         let (stored, now) = (self.job.borrow().lease_until_unix_millis, self.now_unix_millis());
         let until = now + LEASE_MILLIS;
         self.job.borrow_mut().lease_until_unix_millis = awaited_end(stored, now).max(until);
-        let json = self.job.borrow().to_json();
-        self.store(Some(json)).await.map(|()| self.until_unix_millis.set(until))
+        if let Some((at, whole)) = &self.range {
+            self.store_range(*at, whole, None).await?;
+        } else {
+            let json = self.job.borrow().to_json();
+            self.store(Some(json)).await?;
+        }
+        self.until_unix_millis.set(until);
+        Ok(())
     }
 
     /// Waits until no load can take effect any more.
@@ -222,15 +314,55 @@ impl<'a> Lease<'a> {
         self.store(None).await
     }
 
+    /// Records that its keys are loaded and verified. Returns whether the table is open.
+    pub(super) async fn complete(self, share: SnapshotShare) -> Result<bool> {
+        match &self.range {
+            Some((at, whole)) => self.store_range(*at, whole, Some(share)).await,
+            None => self.open().await.map(|()| true),
+        }
+    }
+
+    /// Repeats the change while other ranges' changes come first. Returns whether the table is open.
+    async fn store_range(
+        &self,
+        at: usize,
+        whole: &RefCell<Job>,
+        complete: Option<SnapshotShare>,
+    ) -> Result<bool> {
+        let Job { mut loaded, failure, runner, lease_until_unix_millis, .. } =
+            self.job.borrow().clone();
+        loaded.last_key.truncate(RANGE_KEY_BYTES_MAX);
+        let range = Range { loaded, runner, lease_until_unix_millis, complete };
+        loop {
+            let mut job = whole.borrow().clone();
+            job.failure = job.failure.or_else(|| failure.clone());
+            let job = job.with_range(at, range.clone(), self.now_unix_millis());
+            let stored = self.offer(job.as_ref().map(Job::to_json)).await?;
+            if stored.job.is_none() && complete.is_some() {
+                return Ok(true);
+            }
+            let is_own = |job: &Job| job.ranges.get(at).is_some_and(|it| it.runner == runner);
+            let job = Job::of(&stored).filter(is_own).ok_or_else(lost)?;
+            let is_stored = job.ranges[at] == range && (failure.is_none() || job.failure.is_some());
+            self.revision.set(stored.revision);
+            whole.replace(job);
+            if is_stored {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Stores the job if the revision is still current. Returns what is stored then.
+    async fn offer(&self, job: Option<String>) -> Result<StoredJob> {
+        let (table, revision) = (self.table, self.revision.get());
+        let mut state = self.cluster.ask(RestoreCommand::Store { table, revision, job }).await?;
+        self.clock.set((state.unix_millis, self.cluster.runtime().elapsed()));
+        state.jobs.pop().ok_or_else(lost)
+    }
+
     async fn store(&self, job: Option<String>) -> Result<()> {
         loop {
-            let (table, revision) = (self.table, self.revision.get());
-            let state = self
-                .cluster
-                .ask(RestoreCommand::Store { table, revision, job: job.clone() })
-                .await?;
-            self.clock.set((state.unix_millis, self.cluster.runtime().elapsed()));
-            let stored = state.jobs.first().ok_or_else(lost)?;
+            let stored = &self.offer(job.clone()).await?;
             self.revision.set(stored.revision);
             if stored.job == job {
                 return Ok(());
@@ -246,22 +378,4 @@ impl<'a> Lease<'a> {
 fn lost() -> BackupError {
     let words = "the new table was deleted, or another process has taken over its restore";
     BackupError::new(BackupFault::TableInUse, words)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stored_job_is_read_and_waits_for_a_node_only_without_a_lease_or_a_failure() {
-        let golden = r#"{"source":{"name":"orders","key":{"cluster":"01010101010101010101010101010101","id":7},"time_micros":5,"backup":null},"is_for_nodes":true,"loaded":{"last_key":[1,2],"items":3},"failure":null,"runner":9,"lease_until_unix_millis":100}"#;
-        let job: Job = serde_json::from_str(golden).unwrap();
-        assert_eq!(job.to_json(), golden);
-        assert!(job.waits_for_a_node(101) && !job.waits_for_a_node(100));
-        let jumped = Job { lease_until_unix_millis: 86_400_000, ..job.clone() };
-        assert!(jumped.waits_for_a_node(100) && !jumped.waits_for_a_node(86_390_000));
-        assert_eq!([9_000, 86_400_000].map(|until| awaited_end(until, 100)), [9_000, 6_100]);
-        assert!(!Job { failure: Some(String::new()), ..job.clone() }.waits_for_a_node(101));
-        assert!(!Job { is_for_nodes: false, ..job }.waits_for_a_node(101));
-    }
 }
