@@ -19,6 +19,7 @@ mod overseer;
 mod prune;
 mod round;
 mod shipper;
+mod turns;
 mod verify;
 
 use std::cell::RefCell;

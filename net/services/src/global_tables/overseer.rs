@@ -5,7 +5,7 @@
 //! 3. detaches a replica that is drained, asks for new copies if a cursor was dropped, opens a replica that is filled,
 //!    and raises the floor (**Rule (region floor)**).
 //!
-//! Beside the rounds, it verifies replicas, and completes their resynchronizations.
+//! Idle tables [take turns](super::turns). Beside the rounds, it verifies replicas, and completes their resynchronizations.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,11 +29,13 @@ use super::contacts::Contacts;
 use super::drain::{Drains, End};
 use super::prune::{prune, ranges};
 use super::round::{Peer, Round, backlog_bytes, changed_micros, watermark};
+use super::turns::{Finding, Turns};
 use super::verify::Side;
 use crate::CoordinatorOptions;
 use crate::runtime::catalog::{Catalog, Table};
 use crate::runtime::client::{Client, Result, Rows};
 use crate::runtime::cluster::cover_all;
+use crate::runtime::led::Inbox;
 use crate::runtime::scheduler::{Budget, Job, JobKind, JobSet, JobSpec, bytes_of};
 use crate::runtime::{ClusterError, Reply, Request};
 use crate::verification::{STARTS_MAX, run_pass};
@@ -113,36 +115,39 @@ impl<'a> Overseer<'a> {
         }
     }
 
-    /// Never returns.
-    pub(crate) async fn run(&self) {
-        join3(self.run_rounds(), self.run_verifications(), self.run_resyncs()).await;
+    /// Never returns. `changed` gets the tables whose definitions or partitions change.
+    pub(crate) async fn run(&self, changed: &Inbox) {
+        join3(self.run_rounds(changed), self.run_verifications(), self.run_resyncs()).await;
     }
 
     /// Each table has its own rounds, so that a silent region delays only the tables that it has a replica of.
-    async fn run_rounds(&self) {
+    async fn run_rounds(&self, changed: &Inbox) {
         let runtime = &*self.client.runtime;
         let pause = self.options.check_interval / 2 / REMOVAL_SPEEDUP;
-        let (mut running, mut rounds) = (BTreeSet::new(), FuturesUnordered::new());
+        let (mut turns, mut rounds) = (Turns::default(), FuturesUnordered::new());
         for tick in (0..REMOVAL_SPEEDUP).cycle() {
             let catalog = Rc::clone(&self.catalog.borrow());
             let active = || global_tables(&catalog).filter(|(_, it)| it.regions.has_peers());
             let ids: BTreeSet<u64> = active().map(|(_, it)| it.regions.table).collect();
             self.memories.borrow_mut().retain(|id, _| ids.contains(id));
+            turns.retain(&ids);
+            changed.take().into_iter().for_each(|id| turns.wake(id));
+            if tick == 0 {
+                turns.wake_next();
+            }
             for (table, replicas) in active().filter(|(_, it)| tick == 0 || it.has_removal()) {
-                if running.insert(replicas.regions.table) {
+                if turns.begin(replicas.regions.table) {
                     let (table, replicas) = (table.clone(), replicas.clone());
                     rounds.push(async move {
-                        // The next round repeats what fails.
-                        let _ = self.look_at(&table, &replicas).await;
-                        replicas.regions.table
+                        (replicas.regions.table, self.run_round(&table, &replicas).await)
                     });
                 }
             }
             // While it is shared, each change copies it.
             drop(catalog);
             let finish = async {
-                while let Some(id) = rounds.next().await {
-                    running.remove(&id);
+                while let Some((id, finding)) = rounds.next().await {
+                    turns.end(id, finding);
                 }
                 std::future::pending::<()>().await;
             };
@@ -305,15 +310,36 @@ impl<'a> Overseer<'a> {
         self.change(regions.table, ReplicaChange::Detach { copy, region, lost_after_micros }).await
     }
 
-    async fn look_at(&self, table: &Table, replicas: &Replicas) -> Result<()> {
-        let (regions, state) = (&replicas.regions, &table.settings.feature_state);
-        let (id, runtime) = (regions.table, &*self.client.runtime);
+    async fn run_round(&self, table: &Table, replicas: &Replicas) -> Finding {
+        let regions = &replicas.regions;
         let peers =
             join_all(regions.peers().map(|(region, _)| self.visit(table, replicas, region))).await;
-        let own = self.client.survey(&[id], |found| cover_all(found)).await;
+        let own = self.client.survey(&[regions.table], |found| cover_all(found)).await;
         let round = Round { replicas, own, peers };
-        let Round { own, peers, .. } = &round;
-        join_all(peers.iter().map(|peer| self.note_peer(&round, peer))).await;
+        // The next round repeats what fails.
+        let is_done = self.look_at(table, &round).await.is_ok();
+        if let Some(silent) = round.peers.iter().find(|it| it.greeting.is_none()) {
+            return Finding::Silent(silent.region.to_owned());
+        }
+        let changes = changed_micros(&round.own).fold(0, u64::wrapping_add);
+        let is_counted = |peer| {
+            self.remember(regions.table, |it| {
+                it.counted.get(&peer).is_some_and(|it| it.1 == changes)
+            })
+        };
+        let are_counted = replicas.safeguards.is_none()
+            || regions.peers().all(|(_, it)| it.table.is_some_and(is_counted));
+        match is_done && are_counted && !table.is_changing() && round.is_idle() {
+            true => Finding::Idle(regions.peers().map(|(region, _)| region.to_owned()).collect()),
+            false => Finding::Busy,
+        }
+    }
+
+    async fn look_at(&self, table: &Table, round: &Round<'_>) -> Result<()> {
+        let (replicas, Round { own, peers, .. }) = (round.replicas, round);
+        let (regions, state) = (&replicas.regions, &table.settings.feature_state);
+        let (id, runtime) = (regions.table, &*self.client.runtime);
+        join_all(peers.iter().map(|peer| self.note_peer(round, peer))).await;
         // Such a response may have revealed a rollback, after which the peers' cursors prove nothing.
         if peers
             .iter()
@@ -324,8 +350,7 @@ impl<'a> Overseer<'a> {
         }
 
         let (now, limit) = (runtime.elapsed(), self.options.removal_timeout);
-        if let Some((region, end)) = self.remember(id, |it| it.drains.next_end(&round, now, limit))
-        {
+        if let Some((region, end)) = self.remember(id, |it| it.drains.next_end(round, now, limit)) {
             return self.detach(table, replicas, region, end).await;
         }
         if round.needs_copies() {

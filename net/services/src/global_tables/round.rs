@@ -76,6 +76,21 @@ impl Round<'_> {
             && regions.peers().filter_map(|(_, it)| it.table).all(knows_members)
     }
 
+    /// Whether all replicas are complete, stay, and have received each other's last changes.
+    pub(super) fn is_idle(&self) -> bool {
+        let Round { replicas, own, peers } = self;
+        let all = || peers.iter().map(|it| &it.partitions).chain([own]);
+        let changed_micros = all().flat_map(|it| changed_micros(it)).max();
+        let is_ready = |it: &Peer<'_>| {
+            it.has_contact && it.greeting.as_ref().is_some_and(|it| !it.is_resyncing())
+        };
+        replicas.resync().is_none()
+            && !replicas.is_filling()
+            && !replicas.has_removal()
+            && peers.iter().all(is_ready)
+            && all().all(|it| watermark(it, &replicas.regions) > changed_micros)
+    }
+
     /// Whether a partition here has dropped the cursor of a peer that responds again.
     pub(super) fn needs_copies(&self) -> bool {
         let own = || self.own.iter().filter_map(|it| cursors(it, &self.replicas.regions));

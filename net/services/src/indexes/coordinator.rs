@@ -96,6 +96,8 @@ pub struct Coordinator {
     without_orphans: RefCell<BTreeSet<u64>>,
     /// The base tables that need a look now.
     changed: Inbox,
+    /// The same for the overseer.
+    to_oversee: Inbox,
     /// None after the catalog has changed.
     stats: RefCell<Option<CoordinatorStats>>,
 }
@@ -114,6 +116,7 @@ impl Coordinator {
             catalog,
             without_orphans,
             changed,
+            to_oversee: Inbox::default(),
             stats,
         }
     }
@@ -127,7 +130,7 @@ impl Coordinator {
             self.follow_shards(),
             self.run_rounds(),
             verifications,
-            overseer.run(),
+            overseer.run(&self.to_oversee),
         )
         .await;
     }
@@ -154,6 +157,11 @@ impl Coordinator {
             }));
         }
         CoordinatorStats { indexes: catalog.bases().flat_map(of_table).collect(), peers }
+    }
+
+    fn note_change(&self, base: u64) {
+        self.changed.push(base);
+        self.to_oversee.push(base);
     }
 
     async fn follow_catalog(&self) {
@@ -203,7 +211,7 @@ impl Coordinator {
             for (id, table) in changes {
                 catalog.set(id, table);
                 match catalog.base_of(id) {
-                    Some(base) => self.changed.push(base),
+                    Some(base) => self.note_change(base),
                     None => _ = self.without_orphans.borrow_mut().remove(&id),
                 }
             }
@@ -226,7 +234,7 @@ impl Coordinator {
                 .map(|it| self.read_shard(*it, cursors.get(it).copied().unwrap_or_default()));
             let read = join_all(reads).await;
             if read.contains(&None) {
-                self.catalog.borrow().bases().for_each(|it| self.changed.push(it.record.id.0));
+                self.catalog.borrow().bases().for_each(|it| self.note_change(it.record.id.0));
             }
             cursors =
                 shards.into_iter().zip(read).filter_map(|(shard, it)| Some((shard, it?))).collect();
@@ -246,7 +254,7 @@ impl Coordinator {
                     Err(error) => return (!error.is_lasting()).then_some(cursor),
                 };
             for base in page.changed.iter().filter_map(|id| self.catalog.borrow().base_of(*id)) {
-                self.changed.push(base);
+                self.note_change(base);
             }
             cursor = page.cursor;
             if !page.has_more {
