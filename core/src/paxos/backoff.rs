@@ -11,8 +11,8 @@
 //! heartbeats would queue behind them, and more leases would expire. Such an election storm
 //! sustains itself; ten thousand groups are enough to cause one. So the first attempts are quick,
 //! because a few groups elect in one round trip, and later ones back off (Metcalfe and Boggs,
-//! "Ethernet", CACM 1976, section 3.5.2). At the longest interval, all groups of a shard together
-//! send only a fraction of what a shard can answer.
+//! "Ethernet", CACM 1976, section 3.5.2). That is not enough on a slow or busy core, so the shell
+//! also limits the elections that run at once ([`super::Campaign`]).
 //!
 //! *Invariant*: attempts count from the last time that a leader was heard, not per candidacy. A
 //! candidate that gives up and starts again keeps its count.

@@ -83,7 +83,43 @@ impl Candidacy {
     }
 }
 
+/// A member's part in an election, for a shell that limits how many run at once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Campaign {
+    /// It follows, serves, or waits for its timer.
+    #[default]
+    Idle,
+    /// Its election is due. It has no timer, and starts at the first Tick that allows it to.
+    Deferred {
+        /// An earlier attempt has failed.
+        is_retry: bool,
+    },
+    /// It is a candidate, or a leader that does not serve yet.
+    Running,
+}
+
 impl Replica {
+    /// While this is set, the member starts no election, unless it is the named successor or the
+    /// only member. It still votes.
+    #[inline]
+    pub fn defer_elections(&mut self, defers: bool) {
+        self.defers_elections = defers;
+    }
+
+    /// Its part in an election now.
+    #[inline]
+    #[must_use]
+    pub fn campaign(&self) -> Campaign {
+        match &self.role {
+            Role::Following if self.has_deferred && !self.failed && !self.removed => {
+                Campaign::Deferred { is_retry: self.attempts > 0 }
+            }
+            Role::Following => Campaign::Idle,
+            Role::Leading(leadership) if leadership.serving => Campaign::Idle,
+            _ => Campaign::Running,
+        }
+    }
+
     /// Whether this member may start an election. It must be a storage replica in the newest
     /// configuration, be listed in a chosen one (so that its number is unique), and have a complete
     /// state.
@@ -144,6 +180,7 @@ impl Replica {
     }
 
     fn consider_election(&mut self, at: At<'_>, effects: &mut Vec<Effect>) {
+        self.has_deferred = false;
         if !self.misses_leader(at) {
             self.election_at = None;
             self.attempts = 0;
@@ -163,6 +200,10 @@ impl Replica {
         let spread = self.spread(at, nanos);
         let due = *self.election_at.get_or_insert(at.now + spread);
         if at.now < due {
+            return;
+        }
+        if self.defers_elections && !self.is_sole() {
+            self.has_deferred = true;
             return;
         }
         if self.abandoned > Ballot(0) {

@@ -107,6 +107,7 @@ mod tests;
 
 pub use ballot::MemberNumber;
 pub use effect::{Effect, Handle, PersistId};
+pub use election::Campaign;
 pub use encoding::{CONFIGURATION_AT_BYTES_MAX, CONFIGURATION_BYTES_MAX};
 pub use input::{At, Figures, Input, Recovered, RoleName};
 pub use journal::Held;

@@ -108,6 +108,9 @@ pub struct Replica {
     pub(super) election_at: Option<Nanos>,
     /// Election attempts since a leader was last heard.
     pub(super) attempts: u8,
+    /// See [`Replica::defer_elections`].
+    pub(super) defers_elections: bool,
+    pub(super) has_deferred: bool,
     /// A Promise to send once it is durable.
     pub(super) promise_due: Option<(Ballot, MemberId)>,
     pub(super) answer_due: bool,
@@ -243,6 +246,8 @@ impl Replica {
             role: Role::Following,
             election_at: None,
             attempts: 0,
+            defers_elections: false,
+            has_deferred: false,
             promise_due: None,
             answer_due: false,
             gap: false,
@@ -716,7 +721,7 @@ impl Replica {
             return None;
         }
         match &self.role {
-            Role::Following => self.election_at,
+            Role::Following => self.election_at.filter(|_| !self.has_deferred),
             Role::Canvassing(canvass) => Some(canvass.retry_at.min(canvass.give_up_at)),
             Role::Preparing(candidacy) => Some(candidacy.retry_at.min(candidacy.give_up_at)),
             Role::Learning(learning) => Some(learning.retry_at.min(learning.give_up_at)),

@@ -13,8 +13,8 @@ use forebay_core::ids::{GroupId, IdMap, Slot};
 use forebay_core::liveness::{Liveness, PairEffect, Peer};
 use forebay_core::message::peer::{GroupMessage, Route};
 use forebay_core::paxos::{
-    At, Effect, Input, MemberId, MemberRole, Message, NotProposed as Unready, Offered, PersistId,
-    Refusal, Replica,
+    At, Campaign, Effect, Input, MemberId, MemberRole, Message, NotProposed as Unready, Offered,
+    PersistId, Refusal, Replica,
 };
 use forebay_core::space::Claim;
 use forebay_core::split::Lineage;
@@ -23,6 +23,7 @@ use forebay_storage::store::{AcceptedEntry, GroupOrdinal, Refused, Store};
 
 use super::arrivals::{Arrivals, Late};
 use super::compare::Compared;
+use super::elections::{Elections, RUNNING_MAX};
 use super::flow::Flow;
 use super::followers::Ahead;
 use super::full_disks::FullDisks;
@@ -40,6 +41,11 @@ use super::{Event, TURN_STEPS_MAX};
 
 /// How many senders outside the known configurations are remembered, so that they can be answered.
 const STRANGERS_MAX: usize = 4;
+
+/// Ticks of woken members in one turn. Each may cause several messages, and as many responses.
+const TICKS_MAX: usize = TURN_STEPS_MAX / 4;
+/// The same while messages wait. They may be the responses for which the timers were set.
+const BACKLOG_TICKS_MAX: usize = TURN_STEPS_MAX / 32;
 
 /// Why a write was not proposed. The write had no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +80,6 @@ pub(super) struct Member {
     /// The earliest time for the next attempt to transfer leadership.
     pub(super) hand_over_at: Nanos,
     touched: bool,
-    woken: bool,
     due: Option<Nanos>,
     /// A cached lease check: the time of the check, and the lease's end.
     lease: (Nanos, Nanos),
@@ -121,6 +126,11 @@ pub(super) struct Members {
     touched: Vec<GroupOrdinal>,
     /// To be ticked, in slices: their time has come, or something about a peer changed.
     woken: VecDeque<GroupOrdinal>,
+    /// By ordinal: whether it is in that queue.
+    is_woken: Vec<bool>,
+    elections: Elections,
+    /// A member here has contradicted its leader since the start.
+    pub(super) has_contradicted: bool,
     due: BTreeSet<(Nanos, GroupOrdinal)>,
     pub(super) effects: Vec<Effect>,
     /// The lineage in the `Trimmed` message that is being handled.
@@ -182,6 +192,9 @@ impl Members {
             news: Vec::new(),
             touched: Vec::new(),
             woken: VecDeque::new(),
+            is_woken: Vec::new(),
+            elections: Elections::default(),
+            has_contradicted: false,
             due: BTreeSet::new(),
             effects: Vec::new(),
             passing: None,
@@ -222,6 +235,7 @@ impl Members {
         let index = ordinal.0 as usize;
         if self.list.len() <= index {
             self.list.resize_with(index + 1, || None);
+            self.is_woken.resize(index + 1, false);
         }
         if let Some(replaced) = &self.list[index] {
             self.partners.remove(ordinal, &replaced.partners);
@@ -240,7 +254,6 @@ impl Members {
             stopped: false,
             hand_over_at: Nanos(0),
             touched: false,
-            woken: false,
             due: None,
             lease: (Nanos(0), Nanos(0)),
             strangers: Vec::new(),
@@ -263,6 +276,7 @@ impl Members {
             return;
         };
         self.partners.remove(ordinal, &member.partners);
+        self.elections.update(ordinal, Campaign::Idle);
         self.by_group.remove(&member.group);
         self.damaged.retain(|damaged| *damaged != ordinal);
         self.ahead.retain(|ahead| *ahead != ordinal);
@@ -322,8 +336,7 @@ impl Members {
 
     /// Schedules a tick of the group in this turn or a later one.
     fn wake(&mut self, ordinal: GroupOrdinal) {
-        let Some(member) = self.find(ordinal) else { return };
-        if !std::mem::replace(&mut member.woken, true) {
+        if !std::mem::replace(&mut self.is_woken[ordinal.0 as usize], true) {
             self.woken.push_back(ordinal);
         }
     }
@@ -336,18 +349,24 @@ impl Members {
     }
 
     pub(super) fn wake_all_on(&mut self, peer: Peer) {
-        self.wake_shared_with(peer, |_| true);
+        self.wake_shared_with(peer, |_, _| true);
     }
 
     /// Wakes the members whose leader is on `peer` or unknown, so that they can start an election.
     pub(super) fn wake_led_by(&mut self, peer: Peer) {
-        self.wake_shared_with(peer, |it| it.leader().is_none() || it.leader_peer() == Some(peer));
+        self.wake_shared_with(peer, |partners, ordinal| partners.may_follow(ordinal, peer));
     }
 
-    fn wake_shared_with(&mut self, peer: Peer, is_affected: impl Fn(&Replica) -> bool) {
+    fn wake_shared_with(
+        &mut self,
+        peer: Peer,
+        is_affected: impl Fn(&Partners, GroupOrdinal) -> bool,
+    ) {
         for ordinal in self.partners.groups_with(peer) {
-            let member = self.list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER);
-            if is_affected(&member.replica) && !std::mem::replace(&mut member.woken, true) {
+            if is_affected(&self.partners, ordinal)
+                && !self.elections.is_deferred(ordinal)
+                && !std::mem::replace(&mut self.is_woken[ordinal.0 as usize], true)
+            {
                 self.woken.push_back(ordinal);
             }
         }
@@ -364,19 +383,27 @@ impl Members {
         }
     }
 
-    /// Ticks a bounded number of woken members.
-    pub(super) fn tick_woken(&mut self, store: &mut Store, now: Nanos) {
-        for _ in 0..TURN_STEPS_MAX {
+    /// Starts the deferred elections that may run now, and ticks a bounded number of woken members.
+    pub(super) fn tick_woken(&mut self, store: &mut Store, has_backlog: bool, now: Nanos) {
+        self.elections.expire(now);
+        for _ in 0..RUNNING_MAX {
+            let Some(ordinal) = self.elections.take_next() else { break };
+            self.step_deferring(store, ordinal, Input::Tick, false, now);
+        }
+        let ticks_max = if has_backlog { BACKLOG_TICKS_MAX } else { TICKS_MAX };
+        for _ in 0..ticks_max {
             let Some(ordinal) = self.woken.pop_front() else { return };
-            let Some(member) = self.find(ordinal) else { continue };
-            member.woken = false;
+            self.is_woken[ordinal.0 as usize] = false;
             self.step(store, ordinal, Input::Tick, now);
         }
     }
 
     /// Whether work is left for the next turn.
     pub(super) fn is_behind(&self) -> bool {
-        !self.woken.is_empty() || !self.persisted.is_empty() || !self.checkpointed.is_empty()
+        !self.woken.is_empty()
+            || !self.persisted.is_empty()
+            || !self.checkpointed.is_empty()
+            || self.elections.has_next()
     }
 
     pub(super) fn tick_touched(&mut self, store: &mut Store, now: Nanos) {
@@ -560,12 +587,25 @@ impl Members {
         input: Input<'_>,
         now: Nanos,
     ) {
+        self.step_deferring(store, ordinal, input, self.elections.defers(), now);
+    }
+
+    #[inline]
+    fn step_deferring(
+        &mut self,
+        store: &mut Store,
+        ordinal: GroupOrdinal,
+        input: Input<'_>,
+        defers_election: bool,
+        now: Nanos,
+    ) {
         let random = self.draw();
         let Members { liveness, list, effects, .. } = self;
         let Some(member) = list.get_mut(ordinal.0 as usize).and_then(Option::as_deref_mut) else {
             return;
         };
         let at = At { now, liveness, random };
+        member.replica.defer_elections(defers_election && member.group != GroupId::SYSTEM);
         member.replica.step(input, at, effects);
         self.carry_out(store, ordinal);
     }
@@ -579,6 +619,7 @@ impl Members {
         self.effects = effects;
         let member = self.list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER);
         self.partners.update(ordinal, member);
+        self.elections.update(ordinal, member.replica.campaign());
         member.lease = (Nanos(0), Nanos(0));
         let (before, due) = (member.due, member.replica.next_due());
         member.due = due;
@@ -650,7 +691,7 @@ impl Members {
                 self.wants(ordinal, Want { from: Some(from), at_least });
             }
             Effect::Contradicted { slot } => {
-                member.watched.contradicted = true;
+                (member.watched.contradicted, self.has_contradicted) = (true, true);
                 self.events.push(Event::Contradicted(ordinal, slot));
             }
             Effect::Removed { .. } => {

@@ -464,7 +464,8 @@ impl Replication {
     /// Members that have stopped because their logs and their leaders' contradict each other, and the
     /// shards of the others of their groups.
     pub fn contradicted(&self) -> impl Iterator<Item = (GroupId, MemberId, Vec<Peer>)> + '_ {
-        let members = self.members.list.iter().flatten();
+        let members =
+            self.members.list.iter().take_while(|_| self.members.has_contradicted).flatten();
         let stopped = members.filter(|member| member.watched.contradicted);
         let me = self.me.peer;
         stopped.map(move |member| {

@@ -36,7 +36,7 @@
 //! When a shard fails or returns, all groups with a member there have work at once. A turn handles a bounded
 //! number of messages ([`Links::take_waiting`]), store reports and ticks (`TURN_STEPS_MAX`). Heartbeats never
 //! queue behind that work, because lapsed leases would cause more of it. A group with new writes goes before
-//! groups that were only woken.
+//! groups that were only woken. Module `elections` limits the elections that run at once.
 //!
 //! # Reads
 //! **Rule (leases).** A strong read is served between two lease checks. [`Replication::may_read`] checks before
@@ -60,6 +60,7 @@ mod admin;
 mod arrivals;
 mod compare;
 mod dispatch;
+mod elections;
 mod flow;
 mod followers;
 mod full_disks;
@@ -140,7 +141,7 @@ pub use crate::system::{
     peer_of,
 };
 
-/// The limit per turn of ticks of idle groups, and of store reports. At a few microseconds each, a turn stays
+/// The limit per turn of store reports. At a few microseconds each, a turn stays
 /// far shorter than the heartbeat interval, even on an oversubscribed machine.
 const TURN_STEPS_MAX: usize = 1024;
 
@@ -656,12 +657,13 @@ impl Replication {
         self.tell_witnesses(store);
         self.look_for_witnesses(store, now);
         self.members.take_done(store, now);
-        fx.run_again |= self.take_waiting(store, now);
+        let has_backlog = self.take_waiting(store, now);
+        fx.run_again |= has_backlog;
         let takes_part = !self.members.witnesses.waits();
         if takes_part {
             self.members.take_late(store, now);
             self.members.wake_due(now);
-            self.members.tick_woken(store, now);
+            self.members.tick_woken(store, has_backlog, now);
             self.members.tick_touched(store, now);
         }
         let speaks_of_digests = self.version() >= SPOKEN_SINCE;

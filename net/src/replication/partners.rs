@@ -12,8 +12,18 @@ use super::member::Member;
 #[derive(Debug, Default)]
 pub(super) struct Partners {
     groups: BTreeMap<Peer, BTreeSet<GroupOrdinal>>,
+    /// By ordinal. A silent peer causes several scans a second, which must not read every member.
+    leaders: Vec<Leader>,
     /// Partners that may have no link yet.
     pub(super) added: Vec<Peer>,
+}
+
+/// A group's leader, according to the member here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Leader {
+    Unknown,
+    Here,
+    On(Peer),
 }
 
 fn peers_of(replica: &Replica) -> impl Iterator<Item = Peer> + '_ {
@@ -24,6 +34,15 @@ impl Partners {
     /// Follows a member's configurations and leader. Call it after each of its steps.
     #[inline]
     pub(super) fn update(&mut self, ordinal: GroupOrdinal, member: &mut Member) {
+        let index = ordinal.0 as usize;
+        if self.leaders.len() <= index {
+            self.leaders.resize(index + 1, Leader::Unknown);
+        }
+        self.leaders[index] = match member.replica.leader_peer() {
+            Some(peer) => Leader::On(peer),
+            None if member.replica.leader().is_some() => Leader::Here,
+            None => Leader::Unknown,
+        };
         if peers_of(&member.replica).eq(member.partners.iter().copied()) {
             return;
         }
@@ -59,11 +78,19 @@ impl Partners {
         self.groups.get(&peer).into_iter().flatten().copied()
     }
 
+    /// Whether the group's leader is on `peer`, or unknown.
+    pub(super) fn may_follow(&self, ordinal: GroupOrdinal, peer: Peer) -> bool {
+        [Leader::On(peer), Leader::Unknown].contains(&self.leaders[ordinal.0 as usize])
+    }
+
     /// The shards of the groups that `leader` leads. Only their view of it matters for an election.
     pub(super) fn followers_of(&self, leader: Peer, members: &[Option<Box<Member>>]) -> Vec<Peer> {
-        let shared = self.groups_with(leader).filter_map(|it| members[it.0 as usize].as_deref());
-        let led = shared.filter(|member| member.replica.leader_peer() == Some(leader));
-        let followers: BTreeSet<Peer> = led.flat_map(|member| member.replica.peers()).collect();
+        let shared = self.groups_with(leader).map(|it| it.0 as usize);
+        let led = shared.filter(|index| self.leaders[*index] == Leader::On(leader));
+        let mut followers = BTreeSet::new();
+        for member in led.filter_map(|index| members[index].as_deref()) {
+            followers.extend(member.partners.iter().copied());
+        }
         followers.into_iter().collect()
     }
 }

@@ -2,6 +2,7 @@
 //! promotion of a log replica.
 
 mod catch_up;
+mod elections;
 mod mesh;
 mod moves;
 mod pacing;
