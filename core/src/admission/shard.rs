@@ -588,6 +588,12 @@ impl Admission {
         groups.filter(move |(_, group)| is_used(group)).map(|(number, _)| number)
     }
 
+    /// The partitions that served or throttled a request during the last complete second.
+    pub fn requested(&self) -> impl Iterator<Item = u32> {
+        let groups = (0..).zip(&self.groups);
+        groups.filter(|(_, it)| it.last_second != Consumed::default()).map(|(number, _)| number)
+    }
+
     /// The shard's total usage since it started, in half read units.
     #[inline]
     #[must_use]

@@ -188,6 +188,7 @@ impl Store {
         self.repair.forget(group, &mut self.pages);
         let member = self.groups.get_mut(group).member.as_deref_mut().expect("just looked");
         member.lost = true;
+        self.groups.note_fault();
     }
 
     /// Stops a corrupt state until it is replaced: it serves no reads, applies no entries, and checkpoints skip

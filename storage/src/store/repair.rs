@@ -128,6 +128,7 @@ impl Repair {
             );
         }
         self.damaged_pages += 1;
+        groups.note_fault();
         for other in groups.damaged_with(group) {
             self.found_damaged(other, page, groups, receiver);
         }
@@ -151,6 +152,7 @@ impl Repair {
             self.damaged.push(group);
         }
         member.differs = true;
+        groups.note_fault();
         self.different += 1;
         true
     }

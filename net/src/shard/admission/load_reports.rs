@@ -2,7 +2,7 @@
 //! throttles and [hot keys](super::sample) during the last second.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_core::admission::{Capacity, Consumed};
 use forebay_core::item::ValueRef;
@@ -193,8 +193,14 @@ impl Metering {
     /// Publishes the last second's hottest partitions and the recent split decisions to the
     /// control lane.
     pub(super) fn publish_heat(&self, groups: &Groups) {
+        let contended =
+            groups.used_locks().map(|it| it.0).filter(|it| contention(groups, *it).0 > 0);
+        let requested = self.admission.requested().map(GroupOrdinal);
+        let ids = BTreeSet::from_iter(
+            requested.chain(contended).filter_map(|it| groups.tables.table_of(it)),
+        );
         let mut used: Vec<(Consumed, &Table, GroupOrdinal, &KeyRange)> = Vec::new();
-        for table in groups.tables.iter() {
+        for table in ids.iter().filter_map(|id| groups.tables.get(id.0).ok()) {
             let partitions = table.partitions().map(|(group, range)| {
                 (self.admission.in_last_second(group.0), table, group, range)
             });

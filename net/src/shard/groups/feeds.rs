@@ -4,6 +4,8 @@
 //! the feed's state (**Rule (logged settings)**), and each is proposed as a record. The
 //! [handlers](crate::shard::items::feed) serve the pump.
 
+use std::collections::BTreeSet;
+
 use forebay_core::entry::Write;
 use forebay_core::feed::{Control, Feed, Head, Record, Stamp, State, StopReason, Times, rows};
 use forebay_core::ids::{GroupId, IdMap, Slot};
@@ -56,6 +58,8 @@ pub(in crate::shard) struct Led {
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Feeds {
     pub(super) led: IdMap<GroupOrdinal, Led>,
+    /// Those among them that may have served transactions.
+    pub(super) with_locks: BTreeSet<GroupOrdinal>,
     /// The record being proposed.
     pub(super) record: Vec<u8>,
 }
@@ -96,6 +100,7 @@ impl Groups {
     /// Forgets the feed of a group that this shard no longer leads.
     pub(super) fn forget_feed(&mut self, group: GroupOrdinal) {
         self.feeds.led.remove(&group);
+        self.feeds.with_locks.remove(&group);
     }
 
     /// Makes [`Groups::led`] know the feed and the locks of a group that this shard leads. False if that has to wait.
@@ -119,6 +124,7 @@ impl Groups {
         };
         let (id, term) = (self.store.groups.id(group), self.term(group));
         let (begun_slot, queue, contention) = Default::default();
+        self.feeds.with_locks.extend(locks.is_used().then_some(group));
         self.feeds.led.insert(
             group,
             Led {

@@ -42,6 +42,14 @@ impl Groups {
         self.led(group).map(|led| &led.locks)
     }
 
+    /// The same for a step of a transaction.
+    pub(in crate::shard) fn locks_mut(&mut self, group: GroupOrdinal) -> Option<&mut Locks> {
+        if !self.locks(group)?.is_used() {
+            self.feeds.with_locks.insert(group);
+        }
+        self.feeds.led.get_mut(&group).map(|led| &mut led.locks)
+    }
+
     /// Whether the group has served transactions, or may have.
     pub(super) fn may_have_locks(&self, group: GroupOrdinal) -> bool {
         let floor = || rows::TransactionRow::Floor.key(self.store.groups.id(group));
@@ -148,7 +156,7 @@ impl Groups {
 
     /// The loaded locks of the partitions that have served transactions, by group.
     pub(in crate::shard) fn used_locks(&self) -> impl Iterator<Item = (GroupOrdinal, &Locks)> {
-        let used = self.feeds.led.iter().filter(|(_, led)| led.locks.is_used());
-        used.filter_map(|(group, _)| Some((*group, self.locks(*group)?)))
+        let loaded = self.feeds.with_locks.iter().filter_map(|it| Some((*it, self.locks(*it)?)));
+        loaded.filter(|(_, locks)| locks.is_used())
     }
 }

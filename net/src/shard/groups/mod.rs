@@ -31,6 +31,8 @@ pub(super) mod tables;
 mod trims;
 pub(super) mod watch;
 
+use std::cell::Cell;
+
 use forebay_core::entry::Write;
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::liveness::Peer;
@@ -107,6 +109,8 @@ pub(super) struct Groups {
     terms: Vec<Term>,
     /// Children of splits that this shard led, each with the deadline for its first election.
     new_children: Vec<(GroupOrdinal, Nanos)>,
+    /// [`Groups::began_alone`] was false in a cluster, and so stays false.
+    began_clustered: Cell<bool>,
     pub(super) stopping: bool,
     /// Time of the event being handled.
     pub(super) now: Nanos,
@@ -137,6 +141,7 @@ impl Groups {
             clock: clock::Timekeeping::default(),
             terms,
             new_children,
+            began_clustered: Cell::new(false),
             stopping: false,
             now,
         }
@@ -174,7 +179,10 @@ impl Groups {
     pub(super) fn began_alone(&self) -> bool {
         let me = ReplicationIdentity::alone(self.context.node_id, self.context.shard);
         let mut members = self.store.groups.members();
-        members.any(|(group, id, _)| me.sole_member(self.store.groups.id(group)).0 == id)
+        let has_any = !self.began_clustered.get()
+            && members.any(|(group, id, _)| me.sole_member(self.store.groups.id(group)).0 == id);
+        self.began_clustered.set(!has_any && self.cluster().is_some());
+        has_any
     }
 
     /// This shard's peer id.

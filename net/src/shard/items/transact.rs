@@ -194,7 +194,6 @@ impl Items {
         receipt_micros: u64,
     ) -> TransactReply {
         let mut used: Vec<GroupOrdinal> = groups.used_locks().map(|(group, _)| group).collect();
-        used.sort_unstable();
         used.retain(|it| groups.tables.table_of(*it).is_some() && groups.readable(*it).is_ok());
         let (mut attempts, mut is_behind, now_micros) = (Vec::new(), false, groups.unix_micros());
         // The sweeps start anywhere, because one request may not reach all partitions.
@@ -325,7 +324,7 @@ impl Leader for Leading<'_> {
     type Pause = NotLogged;
 
     fn locks(&mut self) -> &mut Locks {
-        &mut self.groups.led_mut(self.target.group).expect("they are loaded").locks
+        self.groups.locks_mut(self.target.group).expect("they are loaded")
     }
 
     fn partition(&self) -> (u64, Address) {

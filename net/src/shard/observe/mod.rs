@@ -173,7 +173,10 @@ impl Shard {
         metrics
             .archive_wanted
             .set((archive.is_none() && self.control.relay.awaits_archive()).into());
-        metrics.change_queues.set(self.groups.queue_count() as u64);
+        // The node's indexer starts on the first queue.
+        if walks || metrics.change_queues.get() == 0 {
+            metrics.change_queues.set(self.groups.queue_count() as u64);
+        }
         let used = Vec::from_iter(self.groups.used_locks().map(|(_, it)| it));
         let (locks, now_micros) = (|| used.iter(), self.groups.unix_micros());
         metrics.transaction_partitions.set(used.len() as u64);

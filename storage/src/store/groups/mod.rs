@@ -106,6 +106,8 @@ pub struct Groups {
     numbers_given: u32,
     /// No group with a lower ordinal has changed. Every mutable access lowers it.
     unchanged_below: Cell<usize>,
+    /// A scan has found no corrupt or lost member, so none is needed until [`Groups::note_fault`].
+    is_faultless: Cell<bool>,
     /// Members that have not been dropped.
     members: usize,
     /// Approximate WAL bytes of the entries that those members may not trim.
@@ -304,7 +306,7 @@ impl Groups {
 
     /// Members that were lost with this shard's log, and are still to be replaced or dropped.
     pub fn lost_members(&self) -> impl Iterator<Item = LostMember> + '_ {
-        let lost = self.live_members().filter(|(_, member)| member.lost);
+        let lost = self.faulty_members().filter(|(_, member)| member.lost);
         lost.map(|(group, member)| LostMember {
             group: self.id(group),
             member: member.id,
@@ -312,9 +314,14 @@ impl Groups {
         })
     }
 
-    /// Members whose state is damaged at the moment.
-    fn damaged_members(&self) -> usize {
-        self.live_members().filter(|(_, member)| member.is_damaged()).count()
+    /// Call it when a member becomes corrupt or lost.
+    pub(super) fn note_fault(&mut self) {
+        self.is_faultless.set(false);
+    }
+
+    fn faulty_members(&self) -> impl Iterator<Item = (GroupOrdinal, &MemberState)> {
+        let members = self.live_members().take_while(|_| !self.is_faultless.get());
+        members.filter(|(_, member)| member.lost || member.is_damaged())
     }
 
     /// Groups without a member.
@@ -471,8 +478,11 @@ impl Groups {
     /// Fills in its part of the statistics.
     pub(super) fn add_stats(&self, stats: &mut StoreStats) {
         stats.log_history_bytes = self.history_bytes;
-        stats.members_damaged = self.damaged_members() as u64;
-        stats.members_lost = self.lost_members().count() as u64;
+        for (_, member) in self.faulty_members() {
+            stats.members_damaged += u64::from(member.is_damaged());
+            stats.members_lost += u64::from(member.lost);
+        }
+        self.is_faultless.set(stats.members_damaged + stats.members_lost == 0);
     }
 
     pub(super) fn member_count(&self) -> usize {
