@@ -223,7 +223,7 @@ impl Shard {
     /// the shard learns the topology.
     pub fn certify(&mut self, name: String) {
         assert!(self.groups.cluster().is_none(), "links are made with what they demand of peers");
-        self.control.certified = Some(name);
+        self.control.settings.certified = Some(name);
     }
 
     /// Records changes and denials in the audit log, as every node's shards do.
@@ -240,7 +240,7 @@ impl Shard {
 
     /// Also accepts peers without a certificate, until the cluster has ended plain text.
     pub fn accept_plain_text(&mut self) {
-        self.control.accepts_plain_text = true;
+        self.control.settings.accepts_plain_text = true;
     }
 
     /// Closes a client's connection after its queued responses are sent.
@@ -255,17 +255,17 @@ impl Shard {
 
     /// How often the replicas of each group are compared at most; None: never.
     pub fn set_compare_period(&mut self, nanos: Option<u64>) {
-        self.control.comparisons.period_nanos = nanos;
+        self.control.settings.comparisons.period_nanos = nanos;
         if let Some(replication) = self.groups.replication.as_deref_mut() {
-            replication.set_compare_settings(self.control.comparisons);
+            replication.set_compare_settings(self.control.settings.comparisons);
         }
     }
 
     /// How fast snapshots for members of replicated groups are served and fetched; None: as fast as needed.
     pub fn set_snapshot_bytes_per_second(&mut self, bytes_per_second: Option<u64>) {
-        self.control.snapshots.bytes_per_second = bytes_per_second;
+        self.control.settings.snapshots.bytes_per_second = bytes_per_second;
         if let Some(replication) = self.groups.replication.as_deref_mut() {
-            replication.set_snapshot_settings(self.control.snapshots);
+            replication.set_snapshot_settings(self.control.settings.snapshots);
         }
     }
 
@@ -283,7 +283,7 @@ impl Shard {
 
     /// Makes this shard's rebuilds and moves count against its node's budget. Call it before the first turn.
     pub fn set_copy_budget(&mut self, budget: CopyBudget) {
-        self.control.copy_budget = budget;
+        self.control.settings.copy_budget = budget;
     }
 
     /// Enables automatic rebalancing of replicas and leaders. Used while this shard leads the

@@ -166,7 +166,8 @@ impl Shard {
         let system_at = self.control.run_system(&mut self.groups, &mut self.requests, now);
         self.apply_capacities();
         let warm_at = self.items.metering.warm.run(&mut self.groups, now);
-        let relay_at = self.control.run_relay(&self.groups, &mut self.requests, now);
+        let relay_at =
+            self.control.relay.run(&self.control.system, &self.groups, &mut self.requests, now);
         earliest([partitions_at, system_at, warm_at, relay_at, audit_at])
     }
 
@@ -178,7 +179,7 @@ impl Shard {
         }
         let heal_at = control.heal(groups, requests, now);
         control.report_loads(groups, requests, &items.metering, now);
-        let split_at = control.split_large(groups, now);
+        let split_at = control.size_splits.split_large(groups, now);
         if !groups.stopping {
             items.metering.split_hot(groups, now);
         }
@@ -213,7 +214,7 @@ impl Shard {
 
     /// Asks for another turn at once if the control plane or a request can make progress.
     fn run_again_if_work_remains(&mut self, now: Nanos, fx: &mut Effects) {
-        fx.run_again |= self.control.is_system_busy(&self.groups, now);
+        fx.run_again |= self.control.system.has_work(&self.groups, now);
         // Another reader may have loaded an awaited page during this turn.
         self.collect_loaded_pages();
         let is_queued = self.requests.fair.end_turn(self.items.metering.admission.served_halves());

@@ -93,12 +93,12 @@ impl SystemState {
     /// It stays as it is, for this reason, for people.
     pub(crate) fn set_capacity(&mut self, id: TableId, capacity: Capacity) -> Result<bool, String> {
         // A node that stands alone has marked its directory as of the newest version.
-        if self.topology.is_some() && self.version < ClusterVersion::SPLITS {
+        if self.context.topology.is_some() && self.context.version < ClusterVersion::SPLITS {
             return Err(format!(
                 "capacity limits require cluster version {} (active: {}); upgrade every node, then run `forebay \
                  admin finish-upgrade`",
                 ClusterVersion::SPLITS,
-                self.version
+                self.context.version
             ));
         }
         let takes_over = self.takes_over();
@@ -154,7 +154,7 @@ impl SystemState {
             let notice =
                 CapacityNotice { capacity, partitions, weight, on_demand_max, warm_partitions };
             let tell = |to| Order::Capacity { to, table: id, notice };
-            self.orders.extend(table.partitions.holders().map(tell));
+            self.context.orders.extend(table.partitions.holders().map(tell));
             let (_, pause) = self.telling.tables[&id];
             self.telling.set(id, now + pause, (2 * pause).min(AGAIN_NANOS.1));
         }

@@ -13,7 +13,7 @@
 //! A shard that has lost its WAL may have to decline its members. If a group can then have no majority, the creation is
 //! cancelled: the table is deleted, and the client is told to create it again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::key::KeyBuf;
@@ -29,8 +29,8 @@ use forebay_core::table::{
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use super::catalog::{Partitions, Table};
-use super::{Answer, Chosen, Order, SLICE, SystemState, Write, system_key};
+use super::catalog::{Catalog, Partitions, Table};
+use super::{Answer, Chosen, Context, Order, SLICE, SystemState, Write, system_key};
 
 /// Partitions of one table at most, when created.
 const PARTITIONS_MAX: u32 = 1 << 17;
@@ -69,8 +69,8 @@ pub(super) struct Creation {
 
 /// When to ask again, for which part of which table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Due {
-    pub(super) at: Nanos,
+struct Due {
+    at: Nanos,
     table: TableId,
     part: GroupId,
 }
@@ -132,6 +132,70 @@ impl Change {
     }
 }
 
+/// The creations and deletions that wait for shards.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    pub(super) by_table: BTreeMap<TableId, Change>,
+    /// Changes with orders to send.
+    pub(super) asking: VecDeque<TableId>,
+    /// When to repeat which order.
+    due: BTreeSet<Due>,
+    /// Active tables whose groups may still lack some of their initial members.
+    pub(super) unfounded: VecDeque<TableId>,
+}
+
+impl Changes {
+    pub(super) fn is_busy(&self) -> bool {
+        !self.asking.is_empty() || !self.unfounded.is_empty()
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Nanos> {
+        self.due.first().map(|due| due.at)
+    }
+
+    /// Frees one slice. Returns true while more may remain.
+    pub(super) fn shed(&mut self) -> bool {
+        (0..SLICE).all(|_| self.by_table.pop_last().is_some() | self.due.pop_last().is_some())
+    }
+
+    /// Gives the orders of a part to all who have not answered.
+    fn order(&self, context: &mut Context, catalog: &Catalog, id: TableId, first: GroupId) {
+        let (Some(change), Some(table)) = (self.by_table.get(&id), catalog.get(id)) else {
+            return;
+        };
+        let Some(part) = change.parts.get(&first) else { return };
+        if change.dropping {
+            let drop = |to: &Peer| Order::Drop { to: *to, table: id };
+            return context.orders.extend(part.waits_for.iter().map(drop));
+        }
+        let some = table.partitions.some(part.at, part.len);
+        let description = Box::new(table.record.describe_some(some));
+        let found = |to: &Peer| Order::Found { to: *to, part: description.clone() };
+        context.orders.extend(part.waits_for.iter().map(found));
+    }
+
+    /// For an order to found the table's groups that is about to go to a shard whose incarnation is at least `heard`: no
+    /// incarnation before the result got such an order. **Rule (identity).** A shard that has lost its WAL needs this proof.
+    pub(crate) fn first_incarnation(&mut self, id: TableId, to: Peer, heard: u64) -> u64 {
+        let first = self.by_table.get_mut(&id).and_then(|it| it.first_incarnations.as_mut());
+        first.map_or(0, |first| *first.entry(to).or_insert(heard))
+    }
+
+    /// A split has made one partition more, in this place: what is being founded stands behind it, or has it
+    /// within. It is founded by nobody.
+    pub(super) fn make_place(&mut self, id: TableId, place: usize) {
+        let Some(change) = self.by_table.get_mut(&id) else { return };
+        for part in change.parts.values_mut() {
+            if part.at >= place {
+                part.at += 1;
+            } else if part.at + part.len > place {
+                part.len += 1;
+            }
+        }
+        change.next += usize::from(change.next >= place);
+    }
+}
+
 /// The shards that the group begins on.
 fn founders(record: &PartitionRecord) -> impl Iterator<Item = Peer> + '_ {
     let begins = record.members.slot == Slot(0);
@@ -161,16 +225,16 @@ fn has_majorities(table: &Table, part: &Part, counts: impl Fn(&Peer) -> bool) ->
 impl SystemState {
     /// Partitions that a new table can have.
     pub(crate) fn partitions_max(&self) -> u32 {
-        if self.writes_partitions() { PARTITIONS_MAX } else { PARTITIONS_MAX_WHOLE }
+        if self.context.writes_partitions() { PARTITIONS_MAX } else { PARTITIONS_MAX_WHOLE }
     }
 
     /// Begins to create a table, of a name that no other has.
     pub(crate) fn create(&mut self, new: NewTable) -> TableId {
-        let id = TableId(self.random() | 1);
+        let id = TableId(self.context.random() | 1);
         self.audit.bind_creation(id, &new.name);
         let mut hash_seed = [0; 16];
-        hash_seed[..8].copy_from_slice(&self.random().to_le_bytes());
-        hash_seed[8..].copy_from_slice(&self.random().to_le_bytes());
+        hash_seed[..8].copy_from_slice(&self.context.random().to_le_bytes());
+        hash_seed[8..].copy_from_slice(&self.context.random().to_le_bytes());
         let record = TableRecord {
             id,
             name: new.name,
@@ -182,10 +246,10 @@ impl SystemState {
             capacity: None,
         };
         let count = match new.partitions {
-            0 => self.shard_count(),
+            0 => self.context.shard_count(),
             count => count as usize,
         };
-        let (partitions, is_whole) = (Partitions::default(), !self.writes_partitions());
+        let (partitions, is_whole) = (Partitions::default(), !self.context.writes_partitions());
         let settings = TableSettings::default();
         self.creations.push_back(Creation { record, settings, count, partitions, is_whole });
         id
@@ -198,7 +262,7 @@ impl SystemState {
             let record = self.new_partition(&creation);
             self.known(&record);
             if !creation.is_whole {
-                self.write_partition(&record, None);
+                self.context.write_partition(&record, None);
             }
             creation.partitions.push(record);
         }
@@ -220,13 +284,15 @@ impl SystemState {
             self.whole.insert(id);
         }
         let first_incarnations = Some(BTreeMap::new());
-        self.changes.insert(id, Change { asked: true, first_incarnations, ..Change::founding() });
+        self.changes
+            .by_table
+            .insert(id, Change { asked: true, first_incarnations, ..Change::founding() });
         self.write_table(&record, Some(Chosen::Creating(id)));
     }
 
     fn new_partition(&mut self, creation: &Creation) -> PartitionRecord {
         let index = creation.partitions.len();
-        let group = GroupId(self.random() | 1);
+        let group = GroupId(self.context.random() | 1);
         let (first, last) = even_range(index as u64, creation.count as u64);
         // Neighbours that are described as one range begin on the same shards.
         let place = index / partitions_a_range(creation.count);
@@ -237,11 +303,11 @@ impl SystemState {
             before.iter().map(|member| (member.peer, member.az)).collect()
         };
         let shard = members.first().map(|(peer, _)| peer.shard()).unwrap_or_default();
-        if self.topology.is_none() {
+        if self.context.topology.is_none() {
             // A standalone shard names its member itself.
             members.clear();
         }
-        let founder = |(peer, az)| Founder { id: MemberId(self.random() | 1), peer, az };
+        let founder = |(peer, az)| Founder { id: MemberId(self.context.random() | 1), peer, az };
         let founders: Vec<Founder> = members.into_iter().map(founder).collect();
         PartitionRecord {
             table: creation.record.id,
@@ -259,7 +325,7 @@ impl SystemState {
         let Some(table) = self.catalog.get_mut(id) else { return };
         table.record.status = TableStatus::Deleting;
         let record = table.record.clone();
-        self.changes.insert(id, Change { asked: true, ..Change::dropping() });
+        self.changes.by_table.insert(id, Change { asked: true, ..Change::dropping() });
         self.write_table(&record, Some(Chosen::Deleting(id)));
     }
 
@@ -281,7 +347,7 @@ impl SystemState {
         let id = write.table;
         match write.then {
             Some(Chosen::Creating(_)) => {
-                self.changes.remove(&id);
+                self.changes.by_table.remove(&id);
                 self.whole.remove(id);
                 self.remove_table(id);
             }
@@ -293,14 +359,14 @@ impl SystemState {
                     self.leave(creation.partitions, creation.is_whole);
                 }
                 self.remove_table(id);
-                self.changes.remove(&id);
+                self.changes.by_table.remove(&id);
             }
             _ => {
-                self.write_later(write);
+                self.context.write_later(write);
                 return None;
             }
         }
-        self.writes.retain(|write| write.table != id);
+        self.context.writes.retain(|write| write.table != id);
         Some(id)
     }
 
@@ -316,13 +382,13 @@ impl SystemState {
     fn begins(&self, id: TableId) -> bool {
         let begins = |write: &Write| write.table == id && write.then == Some(Chosen::Creating(id));
         self.creations.iter().any(|creation| creation.record.id == id)
-            || self.writes.iter().any(begins)
+            || self.context.writes.iter().any(begins)
     }
 
     /// What was logged with a [`Write`] is chosen.
     pub(crate) fn chosen(&mut self, chosen: Chosen, now: Nanos) {
         match chosen {
-            Chosen::Creating(id) => self.asking.push_back(id),
+            Chosen::Creating(id) => self.changes.asking.push_back(id),
             Chosen::Active(id) => {
                 if let Some(table) = self.catalog.get_mut(id) {
                     table.record.status = TableStatus::Active;
@@ -338,7 +404,7 @@ impl SystemState {
             Chosen::Retired(id) => self.answer(id),
             Chosen::Deleted(id) => {
                 self.answer(id);
-                self.changes.remove(&id);
+                self.changes.by_table.remove(&id);
                 self.whole.remove(id);
                 self.remove_table(id);
             }
@@ -357,7 +423,9 @@ impl SystemState {
     }
 
     fn answer(&mut self, id: TableId) {
-        let Some(change) = self.changes.get_mut(&id).filter(|change| change.asked) else { return };
+        let Some(change) = self.changes.by_table.get_mut(&id).filter(|change| change.asked) else {
+            return;
+        };
         change.asked = false;
         let is_cancelled = change.is_cancelled;
         if let Some(description) = self.describe(id) {
@@ -368,28 +436,31 @@ impl SystemState {
     /// Asks shards to found some parts, and once more those that have not answered.
     pub(super) fn ask_some(&mut self, now: Nanos) {
         for _ in 0..SLICE {
-            let Some(due) = self.due.first().copied().filter(|due| due.at <= now) else { break };
-            self.due.pop_first();
+            let Some(due) = self.changes.due.first().copied().filter(|due| due.at <= now) else {
+                break;
+            };
+            self.changes.due.pop_first();
             self.ask_again(due, now);
         }
-        while self.asking.len() < PARTS_AT_ONCE
-            && let Some(id) = self.unfounded.pop_front()
+        while self.changes.asking.len() < PARTS_AT_ONCE
+            && let Some(id) = self.changes.unfounded.pop_front()
         {
             let lacks =
                 |table: &Table| table.record.status == TableStatus::Active && !table.record.founded;
-            if self.catalog.get(id).is_some_and(lacks) && !self.changes.contains_key(&id) {
-                self.changes.insert(id, Change { finished: true, ..Change::founding() });
-                self.asking.push_back(id);
+            if self.catalog.get(id).is_some_and(lacks) && !self.changes.by_table.contains_key(&id) {
+                self.changes.by_table.insert(id, Change { finished: true, ..Change::founding() });
+                self.changes.asking.push_back(id);
             }
         }
-        if let Some(id) = self.asking.pop_front() {
+        if let Some(id) = self.changes.asking.pop_front() {
             self.ask_next(id, now);
         }
     }
 
     /// Asks for the next part of a table.
     fn ask_next(&mut self, id: TableId, now: Nanos) {
-        let Some(change) = self.changes.get_mut(&id).filter(|change| !change.dropping) else {
+        let Some(change) = self.changes.by_table.get_mut(&id).filter(|change| !change.dropping)
+        else {
             return;
         };
         let Some(table) = self.catalog.get(id) else { return };
@@ -407,42 +478,22 @@ impl SystemState {
         change.next = at + len;
         change.lacking += 1;
         change.parts.insert(first, part);
-        self.due.insert(Due { at: again_at, table: id, part: first });
-        self.order(id, first);
-        self.asking.push_back(id);
+        self.changes.due.insert(Due { at: again_at, table: id, part: first });
+        self.changes.order(&mut self.context, &self.catalog, id, first);
+        self.changes.asking.push_back(id);
         self.look_at(id, first);
-    }
-
-    /// Gives the orders of a part to all who have not answered.
-    fn order(&mut self, id: TableId, first: GroupId) {
-        let (Some(change), Some(table)) = (self.changes.get(&id), self.catalog.get(id)) else {
-            return;
-        };
-        let Some(part) = change.parts.get(&first) else { return };
-        if change.dropping {
-            let drop = |to: &Peer| Order::Drop { to: *to, table: id };
-            return self.orders.extend(part.waits_for.iter().map(drop));
-        }
-        let some = table.partitions.some(part.at, part.len);
-        let description = Box::new(table.record.describe_some(some));
-        let found = |to: &Peer| Order::Found { to: *to, part: description.clone() };
-        self.orders.extend(part.waits_for.iter().map(found));
-    }
-
-    /// For an order to found the table's groups that is about to go to a shard whose incarnation is at least `heard`: no
-    /// incarnation before the result got such an order. **Rule (identity).** A shard that has lost its WAL needs this proof.
-    pub(crate) fn first_incarnation(&mut self, id: TableId, to: Peer, heard: u64) -> u64 {
-        let first = self.changes.get_mut(&id).and_then(|it| it.first_incarnations.as_mut());
-        first.map_or(0, |first| *first.entry(to).or_insert(heard))
     }
 
     fn ask_again(&mut self, due: Due, now: Nanos) {
         let Due { at, table, part: first } = due;
-        let gone: Vec<Peer> = self.changes.get(&table).map_or_else(Vec::new, |change| {
+        let gone: Vec<Peer> = self.changes.by_table.get(&table).map_or_else(Vec::new, |change| {
             let waits_for = change.parts.get(&first).into_iter().flat_map(|part| &part.waits_for);
-            waits_for.copied().filter(|peer| change.dropping && self.is_gone(*peer)).collect()
+            waits_for
+                .copied()
+                .filter(|peer| change.dropping && self.context.is_gone(*peer))
+                .collect()
         });
-        let Some(change) = self.changes.get_mut(&table) else { return };
+        let Some(change) = self.changes.by_table.get_mut(&table) else { return };
         let Some(part) = change.parts.get_mut(&first).filter(|part| part.again_at == at) else {
             return;
         };
@@ -458,8 +509,8 @@ impl SystemState {
         if part.enough {
             part.pause_nanos = (2 * part.pause_nanos).min(AGAIN_NANOS_MAX);
         }
-        self.due.insert(Due { at: part.again_at, ..due });
-        self.order(table, first);
+        self.changes.due.insert(Due { at: part.again_at, ..due });
+        self.changes.order(&mut self.context, &self.catalog, table, first);
         self.look_at(table, first);
     }
 
@@ -471,7 +522,8 @@ impl SystemState {
         from: Peer,
         dropped: bool,
     ) {
-        let Some(change) = self.changes.get_mut(&id).filter(|c| c.dropping == dropped) else {
+        let Some(change) = self.changes.by_table.get_mut(&id).filter(|c| c.dropping == dropped)
+        else {
             return;
         };
         let first = part.or_else(|| change.parts.keys().next().copied());
@@ -484,8 +536,8 @@ impl SystemState {
     /// A shard will never create its members of the part.
     pub(crate) fn declined(&mut self, id: TableId, part: Option<GroupId>, from: Peer) {
         // In an active table, the other founders replace those members.
-        if self.check_version(ClusterVersion::COMPLETENESS).is_ok()
-            && let Some(change) = self.changes.get_mut(&id).filter(|it| !it.finished)
+        if self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()
+            && let Some(change) = self.changes.by_table.get_mut(&id).filter(|it| !it.finished)
             && let Some(first) = part.or_else(|| change.parts.keys().next().copied())
             && let Some(part) =
                 change.parts.get_mut(&first).filter(|it| !it.declined.contains(&from))
@@ -497,10 +549,11 @@ impl SystemState {
 
     /// Deletes a table that is being created, if a group of the part can never have a quorum.
     fn cancel_if_hopeless(&mut self, id: TableId, first: GroupId) -> Option<()> {
-        self.check_version(ClusterVersion::COMPLETENESS).ok()?;
-        let change = self.changes.get(&id).filter(|it| !it.dropping && !it.finished)?;
-        if has_majorities(self.catalog.get(id)?, change.parts.get(&first)?, |it| !self.is_gone(*it))
-        {
+        self.context.check_version(ClusterVersion::COMPLETENESS).ok()?;
+        let change = self.changes.by_table.get(&id).filter(|it| !it.dropping && !it.finished)?;
+        if has_majorities(self.catalog.get(id)?, change.parts.get(&first)?, |it| {
+            !self.context.is_gone(*it)
+        }) {
             return None;
         }
         let table = self.catalog.get_mut(id)?;
@@ -511,7 +564,7 @@ impl SystemState {
         // The deletion must not wait for the archive, which cannot read such a group.
         table.settings.archive_disabled = true;
         self.delete(id);
-        self.changes.get_mut(&id)?.is_cancelled = true;
+        self.changes.by_table.get_mut(&id)?.is_cancelled = true;
         Some(())
     }
 
@@ -520,7 +573,9 @@ impl SystemState {
         if self.cancel_if_hopeless(id, first).is_some() {
             return;
         }
-        let (Some(change), Some(table)) = (self.changes.get_mut(&id), self.catalog.get(id)) else {
+        let (Some(change), Some(table)) =
+            (self.changes.by_table.get_mut(&id), self.catalog.get(id))
+        else {
             return;
         };
         let Some(part) = change.parts.get_mut(&first) else { return };
@@ -532,12 +587,12 @@ impl SystemState {
             change.lacking -= 1;
         }
         if part.waits_for.is_empty() {
-            self.due.remove(&Due { at: part.again_at, table: id, part: first });
+            self.changes.due.remove(&Due { at: part.again_at, table: id, part: first });
             change.parts.remove(&first);
         }
         let count = table.partitions.len();
-        if change.next < count && !self.asking.contains(&id) {
-            self.asking.push_back(id);
+        if change.next < count && !self.changes.asking.contains(&id) {
+            self.changes.asking.push_back(id);
         }
         if change.next == count && change.lacking == 0 && !change.finished {
             change.finished = true;
@@ -551,31 +606,17 @@ impl SystemState {
         self.end_founding(id);
     }
 
-    /// A split has made one partition more, in this place: what is being founded stands behind it, or has it
-    /// within. It is founded by nobody.
-    pub(super) fn make_place(&mut self, id: TableId, place: usize) {
-        let Some(change) = self.changes.get_mut(&id) else { return };
-        for part in change.parts.values_mut() {
-            if part.at >= place {
-                part.at += 1;
-            } else if part.at + part.len > place {
-                part.len += 1;
-            }
-        }
-        change.next += usize::from(change.next >= place);
-    }
-
     /// All members that the groups of an active table begin with exist, or never will.
     fn end_founding(&mut self, id: TableId) {
         let Some(table) = self.catalog.get_mut(id) else { return };
-        let Some(change) = self.changes.get(&id) else { return };
+        let Some(change) = self.changes.by_table.get(&id) else { return };
         let is_asked = change.next == table.partitions.len() && change.parts.is_empty();
         if change.dropping || !is_asked || table.record.status != TableStatus::Active {
             return;
         }
         let is_news = !std::mem::replace(&mut table.record.founded, true) && !table.is_whole;
         let record = table.record.clone();
-        self.changes.remove(&id);
+        self.changes.by_table.remove(&id);
         if is_news {
             self.write_table(&record, None);
         }
@@ -585,7 +626,8 @@ impl SystemState {
     pub(super) fn founders_replaced(&mut self, group: GroupId) {
         let Some((table, index)) = self.catalog.find(group) else { return };
         let id = table.record.id;
-        let Some(change) = self.changes.get_mut(&id).filter(|change| !change.dropping) else {
+        let Some(change) = self.changes.by_table.get_mut(&id).filter(|change| !change.dropping)
+        else {
             return;
         };
         let has_it = |part: &Part| (part.at..part.at + part.len).contains(&index);
@@ -602,20 +644,24 @@ impl SystemState {
     pub(super) fn begin_dropping(&mut self, id: TableId, now: Nanos) {
         let Some(table) = self.catalog.get(id) else { return };
         // Where a node is gone, its data went with it.
-        let waits_for = table.partitions.holders().filter(|peer| !self.is_gone(*peer)).collect();
-        let Some(change) = self.changes.get_mut(&id).filter(|change| change.dropping) else {
+        let waits_for =
+            table.partitions.holders().filter(|peer| !self.context.is_gone(*peer)).collect();
+        let Some(change) = self.changes.by_table.get_mut(&id).filter(|change| change.dropping)
+        else {
             return;
         };
         let (pause_nanos, again_at) = (AGAIN_NANOS, now + AGAIN_NANOS);
         let part = Part { waits_for, pause_nanos, again_at, ..Part::default() };
         change.parts.insert(GroupId::SYSTEM, part);
-        self.due.insert(Due { at: again_at, table: id, part: GroupId::SYSTEM });
-        self.order(id, GroupId::SYSTEM);
+        self.changes.due.insert(Due { at: again_at, table: id, part: GroupId::SYSTEM });
+        self.changes.order(&mut self.context, &self.catalog, id, GroupId::SYSTEM);
         self.end_dropping(id);
     }
 
     fn end_dropping(&mut self, id: TableId) {
-        let (Some(change), Some(table)) = (self.changes.get_mut(&id), self.catalog.get(id)) else {
+        let (Some(change), Some(table)) =
+            (self.changes.by_table.get_mut(&id), self.catalog.get(id))
+        else {
             return;
         };
         let Some(part) = change.parts.get(&GroupId::SYSTEM) else { return };
@@ -632,14 +678,14 @@ impl SystemState {
             }
             return;
         }
-        self.due.remove(&Due { at: part.again_at, table: id, part: GroupId::SYSTEM });
+        self.changes.due.remove(&Due { at: part.again_at, table: id, part: GroupId::SYSTEM });
         if !std::mem::replace(&mut change.finished, true) {
             // Nothing is written to the item any more.
             self.whole.remove(id);
             let mut key = KeyBuf::new();
             system_key(&self.catalog.name_of(&table.record), &mut key);
             let then = Some(Chosen::Deleted(id));
-            self.writes.push_back(Write { key, item: None, table: id, then, shows: true });
+            self.context.writes.push_back(Write { key, item: None, table: id, then, shows: true });
         }
     }
 }

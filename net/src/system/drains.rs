@@ -5,35 +5,46 @@
 
 use std::collections::BTreeSet;
 
-use forebay_core::ids::TableId;
-use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
 use forebay_core::version::ClusterVersion;
 
 use super::items::{DRAINS_KEY, drains_item};
-use super::{SystemState, Write, name_of, system_key};
+use super::{Context, Placement, SystemState, name_of};
 
-impl SystemState {
+/// See the module's docs.
+#[derive(Debug, Default)]
+pub(crate) struct Drains {
+    nodes: BTreeSet<[u8; 16]>,
+}
+
+impl Drains {
     /// These nodes, and no others, are to be emptied.
-    pub(super) fn set_drains(&mut self, nodes: BTreeSet<[u8; 16]>) {
-        self.drains = nodes;
-        self.apply_drains();
+    pub(super) fn set(
+        &mut self,
+        context: &Context,
+        placement: &mut Placement,
+        nodes: BTreeSet<[u8; 16]>,
+    ) {
+        self.nodes = nodes;
+        self.apply(context, placement);
     }
 
     /// Nodes that are to be emptied, by place.
-    pub(crate) fn drains(&self) -> impl Iterator<Item = usize> + '_ {
-        let nodes = self.topology.iter().flat_map(|topology| topology.nodes.iter().enumerate());
+    pub(crate) fn places(&self, context: &Context) -> impl Iterator<Item = usize> {
+        let nodes = context.topology.iter().flat_map(|topology| topology.nodes.iter().enumerate());
         let drains =
-            nodes.filter(|(_, node)| !node.is_gone() && self.drains.contains(&node.node_id));
+            nodes.filter(|(_, node)| !node.is_gone() && self.nodes.contains(&node.node_id));
         drains.map(|(place, _)| place)
     }
 
     /// The list of nodes has changed, or which ones are to be emptied.
-    pub(super) fn apply_drains(&mut self) {
-        let places: BTreeSet<usize> = self.drains().collect();
-        self.placement.set_drains(&places);
+    pub(super) fn apply(&self, context: &Context, placement: &mut Placement) {
+        let places: BTreeSet<usize> = self.places(context).collect();
+        placement.set_drains(&places);
     }
+}
 
+impl SystemState {
     /// Has a node emptied, or no longer. Whether that is news: then it is being written down.
     ///
     /// # Errors
@@ -44,8 +55,8 @@ impl SystemState {
         cancel: bool,
         hears: &dyn Fn(Peer) -> bool,
     ) -> Result<bool, String> {
-        let topology = self.topology.as_ref().ok_or("this node is in no cluster")?;
-        let (version, needed) = (self.version, ClusterVersion::MOVES);
+        let topology = self.context.topology.as_ref().ok_or("this node is in no cluster")?;
+        let (version, needed) = (self.context.version, ClusterVersion::MOVES);
         if version < needed {
             return Err(format!(
                 "drain requires cluster version {needed} (active: {version}); run `forebay admin finish-upgrade`"
@@ -56,7 +67,7 @@ impl SystemState {
         let is_listed = |id: &[u8; 16]| {
             topology.place_of(id).is_some_and(|place| !topology.nodes[place].is_gone())
         };
-        let mut nodes = self.drains.clone();
+        let mut nodes = self.drains.nodes.clone();
         nodes.retain(is_listed);
         let is_news = if cancel { nodes.remove(node_id) } else { nodes.insert(*node_id) };
         if !is_news {
@@ -67,13 +78,9 @@ impl SystemState {
             let name = name_of(place, &topology.nodes[place]);
             judged.map_err(|refusal| format!("{name} cannot be drained: {refusal}"))?;
         }
-        let mut key = KeyBuf::new();
-        system_key(DRAINS_KEY, &mut key);
         // Even an empty list is stored, because a deletion cannot carry an audit record.
-        let item = Some(drains_item(&nodes));
-        let (table, then, shows) = (TableId(0), None, true);
-        self.writes.push_back(Write { key, item, table, then, shows });
-        self.set_drains(nodes);
+        self.context.store(DRAINS_KEY, drains_item(&nodes));
+        self.drains.set(&self.context, &mut self.placement, nodes);
         Ok(true)
     }
 }

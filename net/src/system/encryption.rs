@@ -10,11 +10,11 @@ use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use super::SystemState;
 use super::keys::AccessKeys;
 use super::pairings::Pairings;
 use super::protocol::{ArchiverReport, EncryptionReport, EncryptionState};
 use super::topology::peer_of;
+use super::{Archiving, Context, SystemState};
 
 const KEY_MISSING: &str = "the system group's leader lacks the cluster key of the stored secrets; add it to the node's \
                            key file, and restart the node (see `forebay admin encryption`)";
@@ -67,9 +67,20 @@ impl Secrets for Pairings {
     }
 }
 
-impl SystemState {
+/// The stored items that contain secrets, and the keys that wrap them.
+#[derive(Debug, Default)]
+pub(crate) struct Credentials {
+    pub(super) access_keys: AccessKeys,
+    pub(super) pairings: Pairings,
+    /// Set it before the items are loaded.
+    pub(crate) node: NodeEncryption,
+    /// Why no key could be activated at this revision of the access keys.
+    failure: Option<(u64, String)>,
+}
+
+impl Credentials {
     pub(super) fn unwrapped<T: Secrets>(&self, mut item: T) -> T {
-        item.replace_secrets(|owner, secret| self.encryption.keys.unwrap_secret(owner, secret));
+        item.replace_secrets(|owner, secret| self.node.keys.unwrap_secret(owner, secret));
         item
     }
 
@@ -78,7 +89,7 @@ impl SystemState {
         let (mut item, mut lacks_key) = (item.clone(), false);
         item.replace_secrets(|owner, secret| {
             let key = key.filter(|_| !is_wrapped(secret))?;
-            let wrapped = self.encryption.keys.wrap_secret(key, owner, secret);
+            let wrapped = self.node.keys.wrap_secret(key, owner, secret);
             lacks_key |= wrapped.is_err();
             wrapped.ok()
         });
@@ -94,33 +105,59 @@ impl SystemState {
     }
 
     /// The shard that should lead instead, because its node has the active key and this one does not.
-    pub(crate) fn successor_with_key(&self, report: &ArchiverReport) -> Option<Peer> {
+    pub(crate) fn successor_with_key(
+        &self,
+        context: &Context,
+        report: &ArchiverReport,
+    ) -> Option<Peer> {
         let key = self.access_keys.cluster_key?;
-        let place = self.topology.as_ref()?.place_of(&report.node_id)?;
-        (report.encryption.keys.contains(&key) && !self.encryption.keys.ids().contains(&key))
+        let place = context.topology.as_ref()?.place_of(&report.node_id)?;
+        (report.encryption.keys.contains(&key) && !self.node.keys.ids().contains(&key))
             .then(|| peer_of(place, ShardId(0)))
     }
 
     /// Fails if a new secret would reach the WAL unwrapped, although a node has a key.
-    pub(super) fn check_new_secret(&self) -> Result<(), String> {
-        let has_key = !self.encryption.keys.is_empty()
-            || self.archiving.reports.values().any(|(_, it)| !it.encryption.keys.is_empty());
+    pub(super) fn check_new_secret(
+        &self,
+        context: &Context,
+        archiving: &Archiving,
+    ) -> Result<(), String> {
+        let has_key = !self.node.keys.is_empty()
+            || archiving.reports.values().any(|(_, it)| !it.encryption.keys.is_empty());
         let is_pending = has_key
             && self.access_keys.cluster_key.is_none()
-            && self.check_version(ClusterVersion::ENCRYPTION).is_ok();
+            && context.check_version(ClusterVersion::ENCRYPTION).is_ok();
         if is_pending { Err(KEY_NOT_ACTIVE.to_owned()) } else { Ok(()) }
     }
 
+    /// A file without the active key may be there by mistake. Once that is corrected, nobody could read the objects
+    /// with its key, and the feeds would have dropped their records.
+    fn may_replace_key(&self, archiving: &Archiving) -> bool {
+        let own = self.node.keys.ids();
+        let has_active = self.access_keys.cluster_key.is_none_or(|it| own.contains(&it));
+        self.check_unwrapped().is_ok()
+            && (has_active || archiving.archive().is_none_or(|it| !it.is_on))
+    }
+
+    pub(super) fn encryption_state(&self) -> EncryptionState {
+        let AccessKeys { cluster_key, drives_encrypted, revision, .. } = self.access_keys;
+        let failure = self.failure.clone().filter(|(failed, _)| *failed == revision);
+        let problem = self.check_unwrapped().err().or(failure.map(|(_, problem)| problem));
+        EncryptionState { key: cluster_key, drives_encrypted, problem }
+    }
+}
+
+impl SystemState {
     /// Stores what follows from the nodes' reports. A node without a recent report keeps both values as they are.
     pub(crate) fn settle_encryption(&mut self, now: Nanos) {
-        if self.check_version(ClusterVersion::ENCRYPTION).is_err() {
+        if self.context.check_version(ClusterVersion::ENCRYPTION).is_err() {
             return;
         }
-        let own = self.encryption.report();
-        let nodes = self.topology.iter().flat_map(|list| &list.nodes).filter(|it| !it.is_gone());
+        let own = self.credentials.node.report();
+        let nodes = self.context.nodes();
         let reports = nodes.map(|it| Some(&self.archiving.recent(&it.node_id, now)?.encryption));
         let reports: Vec<_> = reports.chain([Some(&own)]).collect();
-        let stored = &self.access_keys;
+        let stored = &self.credentials.access_keys;
         let drives_encrypted =
             reports.iter().all(|it| it.map_or(stored.drives_encrypted, |it| it.drives_encrypted));
         let is_agreed =
@@ -129,48 +166,38 @@ impl SystemState {
             own.keys.last().copied().filter(|it| is_agreed && stored.cluster_key != Some(*it));
         let mut result = Ok(());
         // What has failed fails again until the keys change, and wrapping them all takes milliseconds.
-        let revision = self.access_keys.revision;
-        if let Some(key) = key.filter(|_| self.may_replace_key())
-            && self.encryption_failure.as_ref().is_none_or(|(failed, _)| *failed != revision)
+        let revision = self.credentials.access_keys.revision;
+        if let Some(key) = key.filter(|_| self.credentials.may_replace_key(&self.archiving))
+            && self.credentials.failure.as_ref().is_none_or(|(failed, _)| *failed != revision)
         {
             result = self.activate(key, now);
         }
         // Second, because the item's first write carries the activation's audit record.
-        if drives_encrypted != self.access_keys.drives_encrypted {
-            let next = AccessKeys { drives_encrypted, ..self.access_keys.clone() };
-            result = self.store_keys_item(next, now);
+        if drives_encrypted != self.credentials.access_keys.drives_encrypted {
+            let next = AccessKeys { drives_encrypted, ..self.credentials.access_keys.clone() };
+            result = self.credentials.store_keys_item(&mut self.context, next, now);
         }
         if let Err(problem) = result {
-            self.encryption_failure = Some((revision, problem));
+            self.credentials.failure = Some((revision, problem));
         }
-    }
-
-    /// A file without the active key may be there by mistake. Once that is corrected, nobody could read the objects
-    /// with its key, and the feeds would have dropped their records.
-    fn may_replace_key(&self) -> bool {
-        let own = self.encryption.keys.ids();
-        let has_active = self.access_keys.cluster_key.is_none_or(|it| own.contains(&it));
-        self.check_unwrapped().is_ok() && (has_active || self.archive().is_none_or(|it| !it.is_on))
     }
 
     fn activate(&mut self, key: KeyId, now: Nanos) -> Result<(), String> {
         // The access keys come last, so that the next leader repeats an interrupted activation.
-        if self.pairings.peers.values().any(|it| it.tls.is_some()) {
-            self.store_pairings(self.pairings.clone(), Some(key))?;
+        if self.credentials.pairings.peers.values().any(|it| it.tls.is_some()) {
+            self.credentials.store_pairings(
+                &mut self.context,
+                self.credentials.pairings.clone(),
+                Some(key),
+            )?;
         }
-        self.store_keys_item(
-            AccessKeys { cluster_key: Some(key), ..self.access_keys.clone() },
+        self.credentials.store_keys_item(
+            &mut self.context,
+            AccessKeys { cluster_key: Some(key), ..self.credentials.access_keys.clone() },
             now,
         )?;
-        self.bind_own_change("ActivateClusterKey", &key.to_string(), now);
+        self.audit.bind_own_change(&self.context, "ActivateClusterKey", &key.to_string(), now);
         tracing::info!("the cluster key {key} is active");
         Ok(())
-    }
-
-    pub(super) fn encryption_state(&self) -> EncryptionState {
-        let AccessKeys { cluster_key, drives_encrypted, revision, .. } = self.access_keys;
-        let failure = self.encryption_failure.clone().filter(|(failed, _)| *failed == revision);
-        let problem = self.check_unwrapped().err().or(failure.map(|(_, problem)| problem));
-        EncryptionState { key: cluster_key, drives_encrypted, problem }
     }
 }

@@ -70,20 +70,20 @@ impl SystemState {
         match known {
             Known::Nodes(nodes) => Ok((1, nodes)),
             Known::Drains(nodes) => {
-                self.set_drains(nodes);
+                self.drains.set(&self.context, &mut self.placement, nodes);
                 Ok((1, None))
             }
             Known::Maintenance(nodes) => {
-                self.maintenance = nodes.into_iter().collect();
-                self.apply_maintenance();
+                self.maintenance.until = nodes.into_iter().collect();
+                self.maintenance.apply(&self.context, &mut self.placement);
                 Ok((1, None))
             }
             Known::AccessKeys(keys) => {
-                self.access_keys = self.unwrapped(keys);
+                self.credentials.access_keys = self.credentials.unwrapped(keys);
                 Ok((1, None))
             }
             Known::Pairings(pairings) => {
-                self.pairings = self.unwrapped(pairings);
+                self.credentials.pairings = self.credentials.unwrapped(pairings);
                 Ok((1, None))
             }
             Known::Archive(archive) => {
@@ -136,7 +136,7 @@ impl SystemState {
                     self.free_name(id, &name);
                 }
                 self.loading = None;
-                self.file_carried();
+                self.audit.file_carried(&mut self.context);
                 return Ok(true);
             };
             let mut partitions = loading.partitions.remove(&id).unwrap_or_default();
@@ -155,14 +155,14 @@ impl SystemState {
             }
             match status {
                 // An initial member may have been down when the table was created.
-                TableStatus::Active if !founded => self.unfounded.push_back(id),
+                TableStatus::Active if !founded => self.changes.unfounded.push_back(id),
                 TableStatus::Active => {}
                 TableStatus::Creating => {
-                    self.changes.insert(id, Change::founding());
-                    self.asking.push_back(id);
+                    self.changes.by_table.insert(id, Change::founding());
+                    self.changes.asking.push_back(id);
                 }
                 TableStatus::Deleting => {
-                    self.changes.insert(id, Change::dropping());
+                    self.changes.by_table.insert(id, Change::dropping());
                     self.drop_after_flush(id, now);
                 }
             }
@@ -181,7 +181,7 @@ pub(super) struct Remains {
 impl SystemState {
     pub(super) fn leave(&mut self, partitions: Partitions, is_whole: bool) {
         // A table in the old format also has partition items if its migration had begun.
-        let have_items = !is_whole || self.writes_partitions();
+        let have_items = !is_whole || self.context.writes_partitions();
         self.remains.push_back(Remains { partitions, have_items });
     }
 
@@ -201,7 +201,13 @@ impl SystemState {
                 let mut key = KeyBuf::new();
                 partition_key(&record, &mut key);
                 let table = record.table;
-                self.writes.push_back(Write { key, item: None, table, then: None, shows: false });
+                self.context.writes.push_back(Write {
+                    key,
+                    item: None,
+                    table,
+                    then: None,
+                    shows: false,
+                });
             }
         }
     }

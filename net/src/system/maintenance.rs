@@ -2,26 +2,35 @@
 //!
 //! [Placement](super::placement) decides what it means for the node's members.
 
-use forebay_core::ids::TableId;
-use forebay_core::key::KeyBuf;
+use std::collections::BTreeMap;
+
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use super::items::{MAINTENANCE_KEY, maintenance_item};
-use super::{SystemState, Write, system_key};
+use super::{Context, Placement, SystemState};
 
-impl SystemState {
+/// See the module's docs.
+#[derive(Debug, Default)]
+pub(super) struct Maintenance {
+    /// By node id, in wall-clock milliseconds: the next leader has another clock.
+    pub(super) until: BTreeMap<[u8; 16], u64>,
+}
+
+impl Maintenance {
     /// The list of nodes has changed, or which ones are in maintenance.
-    pub(super) fn apply_maintenance(&mut self) {
-        let nodes = self.topology.iter().flat_map(|topology| topology.nodes.iter().enumerate());
+    pub(super) fn apply(&self, context: &Context, placement: &mut Placement) {
+        let nodes = context.topology.iter().flat_map(|topology| topology.nodes.iter().enumerate());
         let until = nodes.filter(|(_, node)| !node.is_gone()).filter_map(|(place, node)| {
-            let unix_millis = self.maintenance.get(&node.node_id)?;
-            let millis = unix_millis.saturating_sub(self.unix_millis_at_zero);
+            let unix_millis = self.until.get(&node.node_id)?;
+            let millis = unix_millis.saturating_sub(context.unix_millis_at_zero);
             Some((place, Nanos(millis.saturating_mul(Nanos::PER_MILLI))))
         });
-        self.placement.set_maintenance(until.collect());
+        placement.set_maintenance(until.collect());
     }
+}
 
+impl SystemState {
     /// Lets a node be absent until `until`; a time that has passed ends its maintenance. A change is written to
     /// the log.
     ///
@@ -33,8 +42,8 @@ impl SystemState {
         until: Nanos,
         now: Nanos,
     ) -> Result<(), String> {
-        let topology = self.topology.as_ref().ok_or("this node is in no cluster")?;
-        let (active, required) = (self.version, ClusterVersion::MAINTENANCE);
+        let topology = self.context.topology.as_ref().ok_or("this node is in no cluster")?;
+        let (active, required) = (self.context.version, ClusterVersion::MAINTENANCE);
         if active < required {
             return Err(format!(
                 "maintenance requires cluster version {required} (active: {active}); run `forebay admin \
@@ -43,18 +52,14 @@ impl SystemState {
         }
         let place = topology.place_of(node_id).filter(|place| !topology.nodes[*place].is_gone());
         place.ok_or("the cluster has no such node")?;
-        let unix_millis = |at: Nanos| self.unix_millis_at_zero + at.0 / Nanos::PER_MILLI;
-        let mut nodes = self.maintenance.clone();
-        nodes.insert(*node_id, unix_millis(until));
-        nodes.retain(|_, until| unix_millis(now) < *until);
-        if nodes != self.maintenance {
-            let mut key = KeyBuf::new();
-            system_key(MAINTENANCE_KEY, &mut key);
+        let mut nodes = self.maintenance.until.clone();
+        nodes.insert(*node_id, self.context.unix_millis(until));
+        nodes.retain(|_, until| self.context.unix_millis(now) < *until);
+        if nodes != self.maintenance.until {
             // Even an empty list is stored, because a deletion cannot carry an audit record.
-            let item = Some(maintenance_item(&nodes));
-            self.writes.push_back(Write { key, item, table: TableId(0), then: None, shows: true });
-            self.maintenance = nodes;
-            self.apply_maintenance();
+            self.context.store(MAINTENANCE_KEY, maintenance_item(&nodes));
+            self.maintenance.until = nodes;
+            self.maintenance.apply(&self.context, &mut self.placement);
         }
         Ok(())
     }

@@ -110,13 +110,13 @@ impl SystemState {
         for _ in 0..SLICE {
             let Some(group) = self.dirty.pop_first() else { break };
             let Some((table, index)) = self.catalog.find(group) else { continue };
-            if table.is_whole && !self.writes_partitions() {
+            if table.is_whole && !self.context.writes_partitions() {
                 self.whole.dirty.insert(table.record.id);
                 continue;
             }
             let record = table.partitions.get(index).clone();
             let then = Chosen::Members(group, record.members.slot, record.epoch);
-            self.write_partition(&record, Some(then));
+            self.context.write_partition(&record, Some(then));
         }
         if self.whole.write_at().is_some_and(|at| at <= now) {
             self.write_whole(now);
@@ -145,7 +145,7 @@ impl SystemState {
 
     /// Whether tables are waiting for migration.
     pub(super) fn takes_over(&self) -> bool {
-        self.writes_partitions() && !self.whole.tables.is_empty()
+        self.context.writes_partitions() && !self.whole.tables.is_empty()
     }
 
     /// Migrates one slice of partitions to their own items. After a table's last one, rewrites its item without
@@ -164,7 +164,7 @@ impl SystemState {
         let is_last = upto == table.partitions.len();
         for record in some {
             let then = Chosen::Members(record.group, record.members.slot, record.epoch);
-            self.write_partition(&record, Some(then));
+            self.context.write_partition(&record, Some(then));
         }
         if !is_last {
             self.whole.taken = Some((id, upto));
@@ -184,7 +184,7 @@ impl SystemState {
         see: impl Fn(Peer) -> Seen<'a>,
     ) -> (Vec<(Peer, MemberStep)>, bool) {
         let mut orders = Vec::new();
-        let random_state = &mut self.random_state;
+        let random_state = &mut self.context.random_state;
         let goes_on = self.placement.step(now, see, || random::next(random_state), &mut orders);
         orders.retain_mut(|(_, order)| self.fill_in(order));
         (orders, goes_on)

@@ -11,6 +11,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `context` | what all parts share: the nodes, the version, the queued writes and orders |
 //! | `items` | the group's items and their keys |
 //! | `catalog` | tables and partitions in memory |
 //! | `capacity` | tables' capacity limits |
@@ -53,6 +54,7 @@ mod balance;
 mod capacity;
 mod catalog;
 mod changes;
+mod context;
 mod drains;
 pub(crate) mod encryption;
 mod features;
@@ -95,15 +97,18 @@ pub use capacity::CapacityNotice;
 use capacity::Telling;
 use catalog::{Catalog, Table};
 pub(crate) use changes::NewTable;
-use changes::{Change, Creation, Due};
+use changes::{Changes, Creation};
+use context::Context;
+use drains::Drains;
+use encryption::Credentials;
 use features::Deriving;
 pub(crate) use items::{
     ARCHIVE_KEY, Known, NODES_KEY, archive_item, audit_end, audit_key, is_partition, items_of,
     nodes_item, part_bytes, read, read_definition, read_part, read_tables, system_key,
 };
-use keys::AccessKeys;
 pub(crate) use loading::Malformed;
 use loading::{Loading, Remains};
+use maintenance::Maintenance;
 use members::Whole;
 pub(crate) use members::{exact_range, with_boundaries};
 pub(crate) use nodes::{name_of, with_newest_version, with_node};
@@ -224,53 +229,34 @@ pub(crate) struct Begin {
     pub(crate) unix_millis_at_zero: u64,
 }
 
-/// The state of the system group's leader. See the module's docs.
+/// The state of the system group's leader. Its own methods change tables, or several parts together.
 #[derive(Debug)]
 pub(crate) struct SystemState {
     /// The leader's ballot.
     pub(crate) ballot: Ballot,
-    random_state: u64,
-    shards: usize,
-    topology: Option<Arc<Topology>>,
-    version: ClusterVersion,
+    pub(crate) context: Context,
     balances: bool,
-    /// Nodes that are being drained.
-    drains: BTreeSet<[u8; 16]>,
-    /// Nodes in maintenance, and until when, in wall-clock milliseconds: the next leader has another clock.
-    maintenance: BTreeMap<[u8; 16], u64>,
-    access_keys: AccessKeys,
-    pairings: pairings::Pairings,
+    pub(crate) drains: Drains,
+    maintenance: Maintenance,
+    pub(crate) credentials: Credentials,
     /// The regions that have greeted this leader. It is not stored, because a copy of the cluster must not have it.
-    contacts: std::collections::BTreeSet<String>,
-    /// This node's own. Set it before the items are loaded.
-    pub(crate) encryption: encryption::NodeEncryption,
-    /// Why no key could be activated at this revision of the access keys.
-    encryption_failure: Option<(u64, String)>,
-    archiving: Archiving,
+    contacts: BTreeSet<String>,
+    pub(crate) archiving: Archiving,
     pub(crate) audit: audit::Auditing,
     policy: Arc<crate::rights::Policy>,
     unflushed: BTreeMap<TableId, retired::Unflushed>,
     deriving: Deriving,
-    unix_millis_at_zero: u64,
     loading: Option<Loading>,
     catalog: Catalog,
     pub(crate) placement: Placement,
     creations: VecDeque<Creation>,
-    changes: BTreeMap<TableId, Change>,
-    /// Changes with orders to send.
-    asking: VecDeque<TableId>,
-    /// When to repeat which order.
-    due: BTreeSet<Due>,
-    /// Active tables whose groups may still lack some of their initial members.
-    unfounded: VecDeque<TableId>,
+    pub(crate) changes: Changes,
     /// Groups whose membership needs to be recorded.
     dirty: BTreeSet<GroupId>,
     whole: Whole,
     telling: Telling,
     /// Partitions of deleted tables, waiting for removal.
     remains: VecDeque<Remains>,
-    writes: VecDeque<Write>,
-    orders: Vec<Order>,
     answers: Vec<Answer>,
 }
 
@@ -279,38 +265,26 @@ impl SystemState {
     pub(crate) fn new(begin: Begin) -> SystemState {
         let mut state = SystemState {
             ballot: begin.ballot,
-            random_state: begin.random_seed,
-            shards: begin.shards,
-            topology: None,
-            version: ClusterVersion::RELEASED,
+            context: Context::new(&begin),
             balances: begin.balances,
-            drains: BTreeSet::new(),
-            maintenance: BTreeMap::new(),
-            access_keys: AccessKeys::default(),
-            pairings: pairings::Pairings::default(),
+            drains: Drains::default(),
+            maintenance: Maintenance::default(),
+            credentials: Credentials::default(),
             contacts: Default::default(),
-            encryption: Default::default(),
-            encryption_failure: None,
             archiving: Archiving::new(random::next(&mut !begin.random_seed)),
             audit: audit::Auditing::default(),
             policy: Arc::default(),
             unflushed: BTreeMap::new(),
             deriving: Deriving::new(begin.random_seed),
-            unix_millis_at_zero: begin.unix_millis_at_zero,
             loading: Some(Loading::default()),
             catalog: Catalog::default(),
             placement: Placement::new(begin.replace_after_nanos),
             creations: VecDeque::new(),
-            changes: BTreeMap::new(),
-            asking: VecDeque::new(),
-            due: BTreeSet::new(),
-            unfounded: VecDeque::new(),
+            changes: Changes::default(),
             dirty: BTreeSet::new(),
             whole: Whole::default(),
             telling: Telling::default(),
             remains: VecDeque::new(),
-            writes: VecDeque::new(),
-            orders: Vec::new(),
             answers: Vec::new(),
         };
         if let Some(topology) = begin.topology {
@@ -323,28 +297,18 @@ impl SystemState {
 
     /// Sets the list of nodes, and with it the active cluster version.
     pub(crate) fn set_nodes(&mut self, topology: Arc<Topology>) {
-        self.version = self.version.max(topology.version);
+        self.context.version = self.context.version.max(topology.version);
         self.placement.set_nodes(&topology);
-        self.placement.set_moves(self.version >= ClusterVersion::MOVES, self.balances);
-        self.topology = Some(topology);
-        self.apply_drains();
-        self.apply_maintenance();
-    }
-
-    /// The next random number. The node got the seed from the operating system.
-    fn random(&mut self) -> u64 {
-        random::next(&mut self.random_state)
-    }
-
-    /// Whether each partition has an item of its own from now on.
-    fn writes_partitions(&self) -> bool {
-        self.version >= ClusterVersion::PARTITION_ITEMS
+        self.placement.set_moves(self.context.version >= ClusterVersion::MOVES, self.balances);
+        self.context.topology = Some(topology);
+        self.drains.apply(&self.context, &mut self.placement);
+        self.maintenance.apply(&self.context, &mut self.placement);
     }
 
     /// Does one slice of the pending work.
     pub(crate) fn work(&mut self, now: Nanos) {
         // A request's record must not be bound to a write of this work.
-        if self.is_loading() || !self.writes.is_empty() || self.audit.request.is_some() {
+        if self.is_loading() || !self.context.writes.is_empty() || self.audit.request.is_some() {
             return;
         }
         self.derive_some(now);
@@ -359,62 +323,24 @@ impl SystemState {
 
     /// Whether there is more to do at once.
     pub(crate) fn is_busy(&self) -> bool {
-        let has_work = !(self.creations.is_empty()
-            && self.dirty.is_empty()
-            && self.remains.is_empty()
-            && self.asking.is_empty()
-            && self.unfounded.is_empty())
-            || self.deriving.is_busy()
-            || self.takes_over();
-        has_work && !self.is_loading() && self.writes.is_empty()
+        let has_work =
+            !(self.creations.is_empty() && self.dirty.is_empty() && self.remains.is_empty())
+                || self.changes.is_busy()
+                || self.deriving.is_busy()
+                || self.takes_over();
+        has_work && !self.is_loading() && self.context.writes.is_empty()
     }
 
     /// When the next timer is due.
     pub(crate) fn wake_at(&self) -> Option<Nanos> {
-        let asks = self.due.first().map(|due| due.at);
+        let asks = self.changes.wake_at();
         let retires = self.unflushed.values().map(|it| it.due_at).min();
         let timers = [asks, self.whole.write_at(), self.telling.wake_at(), retires];
         timers.into_iter().flatten().chain(self.deriving.wake_at()).min()
     }
 
-    /// Takes the next item to log.
-    pub(crate) fn next_write(&mut self) -> Option<Write> {
-        self.writes.pop_front()
-    }
-
-    /// Puts back a write that the log had no space for, as the next one.
-    pub(crate) fn write_later(&mut self, write: Write) {
-        self.writes.push_front(write);
-    }
-
-    /// Whether a change that clients can see is still waiting to be logged.
-    pub(crate) fn has_writes(&self) -> bool {
-        self.writes.iter().any(|write| write.shows)
-    }
-
-    pub(crate) fn take_orders(&mut self) -> Vec<Order> {
-        std::mem::take(&mut self.orders)
-    }
-
     pub(crate) fn take_answers(&mut self) -> Vec<Answer> {
         std::mem::take(&mut self.answers)
-    }
-
-    fn write(&mut self, table: TableId, then: Option<Chosen>, item: Vec<u8>, key: KeyBuf) {
-        let shows = !matches!(then, Some(Chosen::Members(..) | Chosen::MembersOf(_)));
-        self.writes.push_back(Write { key, item: Some(item), table, then, shows });
-    }
-
-    fn write_partition(&mut self, record: &PartitionRecord, then: Option<Chosen>) {
-        let mut located = record.clone();
-        if let Some(topology) = &self.topology {
-            let members = record.members.configuration.members().iter();
-            located.addresses = members.map(|member| topology.native(member.peer)).collect();
-        }
-        let mut key = KeyBuf::new();
-        items::partition_key(record, &mut key);
-        let item = Some(items::partition_item(&located));
-        self.writes.push_back(Write { key, item, table: record.table, then, shows: false });
     }
 
     /// Logs a table's item as `record` has it; with its partitions, if it has them now.
@@ -434,7 +360,7 @@ impl SystemState {
         let mut key = KeyBuf::new();
         system_key(&self.catalog.name_of(record), &mut key);
         self.archiving.note_table(record.id, true);
-        self.write(record.id, then, bytes, key);
+        self.context.write(record.id, then, bytes, key);
     }
 
     /// The table of this name.
@@ -466,7 +392,7 @@ impl SystemState {
     pub(crate) fn describe(&self, table: TableId) -> Option<TableDescription> {
         let mut description = self.catalog.get(table).map(Table::describe)?;
         // A client fails if none of the nodes that it knows has the number. Larger nodes redirect.
-        let common = self.shard_count().max(1) as u16;
+        let common = self.context.shard_count().max(1) as u16;
         description.partitions.iter_mut().for_each(|partition| partition.shard.0 %= common);
         Some(description)
     }
@@ -491,10 +417,7 @@ impl SystemState {
     pub(crate) fn shed(&mut self) -> bool {
         let has_groups = self.placement.shed(SLICE);
         let has_tables = self.catalog.shed(SLICE);
-        let mut has_changes = false;
-        for _ in 0..SLICE {
-            has_changes = self.changes.pop_last().is_some() | self.due.pop_last().is_some();
-        }
+        let has_changes = self.changes.shed();
         has_groups || has_tables || has_changes
     }
 
@@ -502,13 +425,5 @@ impl SystemState {
         self.catalog.know(record);
         let peers = record.members.configuration.members().iter().map(|member| member.peer);
         self.placement.know(record.group, record.shard(), peers);
-    }
-
-    fn is_gone(&self, peer: Peer) -> bool {
-        self.topology.as_ref().is_some_and(|topology| topology.is_gone(peer))
-    }
-
-    fn shard_count(&self) -> usize {
-        self.topology.as_ref().map_or(self.shards, |topology| topology.shards().max(1))
     }
 }

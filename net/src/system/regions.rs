@@ -1,18 +1,16 @@
 //! The cluster's name and its [pairings](Pairings) with other regions: one item of the system group.
 
 use forebay_core::global::check_region_name;
-use forebay_core::ids::TableId;
-use forebay_core::key::KeyBuf;
 use forebay_core::keyring::KeyId;
 use forebay_core::version::ClusterVersion;
 
 use super::items::{REGIONS_KEY, pairings_item};
 use super::pairings::{Pairings, RegionCommand};
-use super::{NotStored, SystemState, Write, system_key};
+use super::{Context, Credentials, NotStored, SystemState};
 
 const UNNAMED: &str = "this cluster has no region name; run `forebay admin regions name`";
 
-impl SystemState {
+impl Credentials {
     pub(crate) fn pairings(&self) -> &Pairings {
         &self.pairings
     }
@@ -27,34 +25,39 @@ impl SystemState {
         Ok(name)
     }
 
-    pub(crate) fn change_pairings(&mut self, command: RegionCommand) -> Result<(), NotStored> {
-        match &command {
-            RegionCommand::Fetch => self.check_unwrapped(),
-            RegionCommand::Add(_, pairing) if pairing.tls.is_some() => self.check_new_secret(),
-            _ => Ok(()),
-        }
-        .map_err(NotStored::Invalid)?;
-        let mut next = self.pairings.clone();
-        self.edit(&mut next, command).map_err(NotStored::Invalid)?;
-        if next == self.pairings {
-            return Ok(());
-        }
-        self.check_version(ClusterVersion::GLOBAL_TABLES)?;
-        self.store_pairings(next, self.access_keys.cluster_key).map_err(NotStored::Invalid)
-    }
-
     pub(super) fn store_pairings(
         &mut self,
+        context: &mut Context,
         next: Pairings,
         cluster_key: Option<KeyId>,
     ) -> Result<(), String> {
         let item = pairings_item(&self.wrapped(&next, cluster_key)?)
             .ok_or("all pairings together must fit into 400 KB")?;
-        let (item, mut key) = (Some(item), KeyBuf::new());
-        system_key(REGIONS_KEY, &mut key);
-        self.writes.push_back(Write { key, item, table: TableId(0), then: None, shows: true });
+        context.store(REGIONS_KEY, item);
         self.pairings = next;
         Ok(())
+    }
+}
+
+impl SystemState {
+    pub(crate) fn change_pairings(&mut self, command: RegionCommand) -> Result<(), NotStored> {
+        match &command {
+            RegionCommand::Fetch => self.credentials.check_unwrapped(),
+            RegionCommand::Add(_, pairing) if pairing.tls.is_some() => {
+                self.credentials.check_new_secret(&self.context, &self.archiving)
+            }
+            _ => Ok(()),
+        }
+        .map_err(NotStored::Invalid)?;
+        let mut next = self.credentials.pairings.clone();
+        self.edit(&mut next, command).map_err(NotStored::Invalid)?;
+        if next == self.credentials.pairings {
+            return Ok(());
+        }
+        self.context.check_version(ClusterVersion::GLOBAL_TABLES)?;
+        self.credentials
+            .store_pairings(&mut self.context, next, self.credentials.access_keys.cluster_key)
+            .map_err(NotStored::Invalid)
     }
 
     fn edit(&self, pairings: &mut Pairings, command: RegionCommand) -> Result<(), String> {

@@ -18,7 +18,7 @@ impl SystemState {
 
     /// The paired regions of which that is not known.
     pub(crate) fn silent_regions(&self) -> impl Iterator<Item = &String> {
-        self.pairings.peers.keys().filter(|it| !self.contacts.contains(*it))
+        self.credentials.pairings.peers.keys().filter(|it| !self.contacts.contains(*it))
     }
 
     /// The settings keep their revision, so that no user's update conflicts with the change.
@@ -28,13 +28,17 @@ impl SystemState {
         change: &ReplicaChange,
         now_micros: u64,
     ) -> Result<(), NotStored> {
-        self.check_version(match change {
+        self.context.check_version(match change {
             ReplicaChange::Repair(_) | ReplicaChange::ShareDefinition => {
                 ClusterVersion::COMPLETENESS
             }
             _ => ClusterVersion::GLOBAL_TABLES,
         })?;
-        let version = if self.topology.is_some() { self.version } else { ClusterVersion::NEWEST };
+        let version = if self.context.topology.is_some() {
+            self.context.version
+        } else {
+            ClusterVersion::NEWEST
+        };
         let table = self.changeable(id)?;
         NotStored::check_not_home(&table.record.name)?;
         if table.settings.derived.is_some() {
@@ -114,7 +118,7 @@ impl SystemState {
         partitions_min: u32,
         now_micros: u64,
     ) -> Result<(), NotStored> {
-        self.check_version(ClusterVersion::GLOBAL_TABLES)?;
+        self.context.check_version(ClusterVersion::GLOBAL_TABLES)?;
         // However slow the clock here is, no write may be older than the other regions' floors.
         let revision = now_micros.max(settings.feature_state.revision);
         let mut replicas = Replicas::joining(greeting, region, 0, revision).ok_or_else(|| {
@@ -123,12 +127,12 @@ impl SystemState {
                 source.name
             ))
         })?;
-        if self.check_version(ClusterVersion::COMPLETENESS).is_ok() {
+        if self.context.check_version(ClusterVersion::COMPLETENESS).is_ok() {
             let repair = greeting.safeguards.as_ref().map_or(0, |it| it.repair);
             replicas.safeguards = Some(Safeguards { repair, ..Safeguards::default() });
             replicas.sharing = settings.feature_state.replicas.and_then(|it| it.sharing);
         }
-        let is_extended = self.check_version(ClusterVersion::EXTENDED_SETTINGS).is_ok();
+        let is_extended = self.context.check_version(ClusterVersion::EXTENDED_SETTINGS).is_ok();
         let TableSettings { declared_capacity, infrequent_access, features, .. } = settings;
         let settings = TableSettings {
             declared_capacity,

@@ -115,7 +115,7 @@ impl Topology {
 impl SystemState {
     /// The place of a node whose draining shards have become empty, which its entry does not say yet.
     pub(crate) fn newly_drained(&self) -> Option<usize> {
-        let mut nodes = self.topology.iter().flat_map(|known| &known.nodes).enumerate();
+        let mut nodes = self.context.topology.iter().flat_map(|known| &known.nodes).enumerate();
         nodes.position(|(place, node)| {
             let keeps = node.resize.keeps.filter(|_| !node.resize.is_drained && !node.is_gone());
             keeps.is_some_and(|keeps| {
@@ -126,7 +126,7 @@ impl SystemState {
 
     /// The list that records this. None if `known` has changes that placement has not seen.
     pub(crate) fn with_drained(&self, known: &Topology, place: usize) -> Option<Topology> {
-        let seen = self.topology.as_deref().filter(|seen| *seen == known)?;
+        let seen = self.context.topology.as_deref().filter(|seen| *seen == known)?;
         Some(seen.with_resize(place, Resize { is_drained: true, ..seen.nodes[place].resize }))
     }
 }

@@ -21,13 +21,15 @@ pub(crate) fn mark_closed(description: Item, is_closed: bool) -> Item {
 impl SystemState {
     /// Whether the table's new members are created [`CLOSED`]. An older leader would never open them.
     pub(crate) fn closes_members(&self, id: TableId) -> bool {
-        self.is_closed(id) && self.check_version(ClusterVersion::COMPLETENESS).is_ok()
+        self.is_closed(id) && self.context.check_version(ClusterVersion::COMPLETENESS).is_ok()
     }
 
     /// The table's opening is chosen.
     pub(super) fn open_members(&mut self, id: TableId) {
         if let Some(table) = self.catalog.get(id).filter(|_| self.closes_members(id)) {
-            self.orders.extend(table.partitions.holders().map(|to| Order::Open { to, table: id }));
+            self.context
+                .orders
+                .extend(table.partitions.holders().map(|to| Order::Open { to, table: id }));
         }
     }
 

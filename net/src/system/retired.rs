@@ -58,19 +58,15 @@ impl SystemState {
     /// Whether so many nodes were removed that a partition can never log anything again.
     fn has_lost_quorum(&self, id: TableId) -> bool {
         let Some(partitions) = self.catalog.get(id).map(|it| &it.partitions) else { return false };
-        partitions.holders().any(|peer| self.is_gone(peer))
+        partitions.holders().any(|peer| self.context.is_gone(peer))
             && partitions.some(0, partitions.len()).any(|partition| {
-                !partition.members.configuration.quorum_value(|it| !self.is_gone(it.peer))
+                !partition.members.configuration.quorum_value(|it| !self.context.is_gone(it.peer))
             })
-    }
-
-    fn is_archiving(&self) -> bool {
-        self.archive().is_some_and(|archive| archive.is_on)
     }
 
     /// Drops a DELETING table's partitions, once the archive has their last writes.
     pub(super) fn drop_after_flush(&mut self, id: TableId, now: Nanos) {
-        if !(self.is_archiving() && self.settings(id).is_some_and(|it| it.is_archived())) {
+        if !(self.archiving.is_on() && self.settings(id).is_some_and(|it| it.is_archived())) {
             return self.begin_dropping(id, now);
         }
         let due_at = if self.is_retired(id) { now } else { now + FLUSH_WAIT_NANOS };
@@ -107,8 +103,8 @@ impl SystemState {
 
     /// Notes the time of a deletion that is about to be stored. The table's feeds go on after it.
     pub(crate) fn date_deletion(&mut self, id: TableId, unix_millis: u64) {
-        let is_known =
-            self.is_archiving() && self.check_version(ClusterVersion::COMPLETENESS).is_ok();
+        let is_known = self.archiving.is_on()
+            && self.context.check_version(ClusterVersion::COMPLETENESS).is_ok();
         if let Some(table) = self.catalog.get_mut(id).filter(|_| is_known) {
             table.settings.history.deleted_unix_millis = Some(unix_millis);
         }
@@ -117,7 +113,7 @@ impl SystemState {
     /// Orders the shards of one table that is due to close its partitions.
     pub(super) fn retire_one(&mut self, now: Nanos) {
         let (is_archiving, version) =
-            (self.is_archiving(), self.check_version(ClusterVersion::COMPLETENESS));
+            (self.archiving.is_on(), self.context.check_version(ClusterVersion::COMPLETENESS));
         let Some((&id, wait)) = self.unflushed.iter_mut().find(|(_, it)| it.due_at <= now) else {
             return;
         };
@@ -133,7 +129,7 @@ impl SystemState {
             return self.abandon_flush(id, "the nodes of a partition were removed", now);
         }
         let holders = self.catalog.get(id).into_iter().flat_map(|table| table.partitions.holders());
-        self.orders.extend(holders.map(|to| Order::Retire { to, table: id }));
+        self.context.orders.extend(holders.map(|to| Order::Retire { to, table: id }));
     }
 
     /// A shard's members have logged that the table is retired. The name is free once no client can write to it.
@@ -141,7 +137,7 @@ impl SystemState {
         let Some(wait) = self.unflushed.get_mut(&id) else { return };
         wait.closed.insert(from);
         let Some(table) = self.catalog.get(id).filter(|_| !self.is_retired(id)) else { return };
-        let holders = || table.partitions.holders().filter(|peer| !self.is_gone(*peer));
+        let holders = || table.partitions.holders().filter(|peer| !self.context.is_gone(*peer));
         let open = holders().filter(|peer| !self.unflushed[&id].closed.contains(peer));
         let (nodes, open) =
             (BTreeSet::from_iter(holders().map(node_of)), BTreeSet::from_iter(open.map(node_of)));
@@ -165,7 +161,7 @@ impl SystemState {
     pub(super) fn free_name(&mut self, table: TableId, name: &str) {
         let mut key = KeyBuf::new();
         system_key(name, &mut key);
-        self.writes.push_back(Write {
+        self.context.writes.push_back(Write {
             key,
             item: None,
             table,

@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use forebay_core::ids::TableId;
-use forebay_core::key::KeyBuf;
-
+use super::SystemState;
 use super::items::{RIGHTS_KEY, json_item};
-use super::{SystemState, Write, system_key};
 use crate::rights::Policy;
 
 /// It leaves space in the item for an audit record.
@@ -22,12 +19,9 @@ impl SystemState {
     /// Nothing was begun, for this reason, for people.
     pub(crate) fn store_policy(&mut self, policy: Policy) -> Result<(), String> {
         let item = json_item(RIGHTS_KEY, &policy).filter(|it| it.len() <= POLICY_BYTES_MAX);
-        let item = Some(
-            item.ok_or("the rights of all certificates must fit into 384 KB; use fewer patterns")?,
-        );
-        let mut key = KeyBuf::new();
-        system_key(RIGHTS_KEY, &mut key);
-        self.writes.push_back(Write { key, item, table: TableId(0), then: None, shows: true });
+        let item =
+            item.ok_or("the rights of all certificates must fit into 384 KB; use fewer patterns")?;
+        self.context.store(RIGHTS_KEY, item);
         self.policy = Arc::new(policy);
         Ok(())
     }

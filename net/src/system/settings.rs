@@ -55,27 +55,19 @@ impl SystemState {
 
     fn check_stores(&self, settings: &TableSettings) -> Result<(), NotStored> {
         if settings.extended.as_ref().is_some_and(|it| it.stream_retention_seconds.is_some()) {
-            return self.check_version(ClusterVersion::CHANGE_LOG);
+            return self.context.check_version(ClusterVersion::CHANGE_LOG);
         }
         let mut indexes = settings.features.indexes.iter();
         if settings.extended.is_some() || indexes.any(|it| it.schema.is_multi_attribute()) {
-            return self.check_version(ClusterVersion::EXTENDED_SETTINGS);
+            return self.context.check_version(ClusterVersion::EXTENDED_SETTINGS);
         }
         if settings.features != Features::default() {
-            return self.check_version(ClusterVersion::INDEXES);
+            return self.context.check_version(ClusterVersion::INDEXES);
         }
-        self.check_version(match settings.archive_disabled || settings.restore.is_some() {
+        self.context.check_version(match settings.archive_disabled || settings.restore.is_some() {
             true => ClusterVersion::FEEDS,
             false => ClusterVersion::TABLE_SETTINGS,
         })
-    }
-
-    pub(crate) fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
-        // A standalone node has marked its directory with the newest version.
-        match self.topology.is_none() || self.version >= required {
-            true => Ok(()),
-            false => Err(NotStored::TooEarly { active: self.version, required }),
-        }
     }
 
     /// Begins to create a table with these settings, an enforced capacity, and at least the partitions for that.
@@ -97,7 +89,7 @@ impl SystemState {
         let mut settings = TableSettings { feature_state, derived: None, ..settings };
         settings.prune_throughput();
         if new.partitions == 0 {
-            new.partitions = self.shard_count() as u32;
+            new.partitions = self.context.shard_count() as u32;
         }
         new.partitions = new.partitions.max(partitions_min).max(self.warm_partitions(&settings));
         let id = self.create(new);
@@ -113,11 +105,11 @@ impl SystemState {
 
     /// Begins to create [`HOME_TABLE`].
     pub(crate) fn create_home(&mut self, created_unix_millis: u64) -> Result<TableId, NotStored> {
-        self.check_version(ClusterVersion::TRANSACTIONS)?;
+        self.context.check_version(ClusterVersion::TRANSACTIONS)?;
         let new = NewTable {
             name: HOME_TABLE.to_owned(),
             schema: KeySchema::partition_only("token", KeyType::B),
-            partitions: self.shard_count().min(HOME_PARTITIONS_MAX) as u32,
+            partitions: self.context.shard_count().min(HOME_PARTITIONS_MAX) as u32,
             created_unix_millis,
         };
         let settings = TableSettings { archive_disabled: true, ..TableSettings::default() };

@@ -55,10 +55,10 @@ impl SystemState {
             let child = table.partitions.get(place).clone();
             self.catalog.know(&child);
             self.placement.balance.divided(parent.group);
-            self.make_place(told.table, place);
+            self.changes.make_place(told.table, place);
             for record in [child, parent] {
                 let then = Chosen::Members(record.group, record.members.slot, record.epoch);
-                self.write_partition(&record, Some(then));
+                self.context.write_partition(&record, Some(then));
             }
             return Heard::Later;
         }

@@ -117,8 +117,9 @@ impl World {
         self.now = self.now + Nanos::PER_MILLI;
         let (writes, orders) = self.measure(|world| {
             world.state.work(world.now);
-            let writes: Vec<Write> = std::iter::from_fn(|| world.state.next_write()).collect();
-            (writes, world.state.take_orders())
+            let writes: Vec<Write> =
+                std::iter::from_fn(|| world.state.context.next_write()).collect();
+            (writes, world.state.context.take_orders())
         });
         self.most = self.most.max(writes.len() + orders.len());
         for Write { key, item, then, .. } in writes {
@@ -174,8 +175,8 @@ impl World {
     fn settle(&mut self) {
         for _ in 0..1_000_000 {
             self.turn();
-            let writes = !self.state.writes.is_empty();
-            if !(writes || self.state.is_busy()) && self.state.changes.is_empty() {
+            let writes = !self.state.context.writes.is_empty();
+            if !(writes || self.state.is_busy()) && self.state.changes.by_table.is_empty() {
                 return;
             }
         }
@@ -346,7 +347,7 @@ fn a_table_is_active_with_majorities_and_founded_with_all() {
     world.settle();
     world.check();
     world.lead_anew();
-    assert!(world.state.unfounded.is_empty(), "nobody is asked again");
+    assert!(world.state.changes.unfounded.is_empty(), "nobody is asked again");
 }
 
 #[test]
@@ -371,7 +372,7 @@ fn a_creation_that_finds_no_room_is_given_up_and_leaves_nothing() {
     let table = world.create("table", 50);
     world.turn();
     world.state.work(world.now);
-    let write = world.state.next_write().expect("more partitions");
+    let write = world.state.context.next_write().expect("more partitions");
     assert_eq!(world.state.no_room(write), Some(table));
     world.settle();
     assert!(world.items.is_empty() && world.state.names_after("").next().is_none());

@@ -33,14 +33,16 @@ impl Control {
         if matches!(command, KeyCommand::Fetch { .. }) {
             lead.settle_encryption(groups.now);
         }
-        let stored = lead.access_keys();
+        let stored = lead.credentials.access_keys();
         let answer = match command {
             KeyCommand::Create(key) => accepted(lead.create_key(*key, groups.now)),
-            KeyCommand::Revoke { id } => accepted(lead.revoke_key(&id, groups.now)),
+            KeyCommand::Revoke { id } => {
+                accepted(lead.credentials.revoke_key(&mut lead.context, &id, groups.now))
+            }
             KeyCommand::List => {
                 AdminAnswer::KeyInfos(stored.keys.iter().map(|key| key.info.clone()).collect())
             }
-            KeyCommand::Fetch { revision } => match lead.check_unwrapped() {
+            KeyCommand::Fetch { revision } => match lead.credentials.check_unwrapped() {
                 Ok(()) => AdminAnswer::Keys(KeyList {
                     drives_encrypted: stored.drives_encrypted,
                     ..KeyList::since(revision, stored.revision, &stored.keys)

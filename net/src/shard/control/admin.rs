@@ -277,7 +277,7 @@ impl Control {
             node_id: groups.context.node_id,
             clustered: cluster.is_some(),
             az: cluster.map_or(0, |cluster| cluster.az),
-            certified: self.certified.clone(),
+            certified: self.settings.certified.clone(),
             native_ports: groups.context.ports.clone(),
             peer: cluster.map_or_else(Vec::new, |cluster| cluster.peer.clone()),
             topology: replication

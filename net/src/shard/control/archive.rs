@@ -6,8 +6,8 @@ use forebay_core::space::Claim;
 use forebay_core::table::TableSettings;
 use forebay_core::time::Nanos;
 
-use super::Control;
 use super::system_group::named;
+use super::{Control, Relay, System};
 use crate::replication::{AdminAnswer, ArchiveCommand, ArchiveState};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -19,23 +19,26 @@ use crate::shard::request::waiting::{Request, Then, Wait};
 /// How long [`ArchiveCommand::AwaitDeletion`] waits.
 const WATCH_NANOS: u64 = Nanos::PER_SECOND / 5;
 
-impl Control {
+impl Relay {
     /// Ends the archiver's wait for a deletion, with an empty response. Returns when that is due otherwise.
     pub(super) fn end_deletion_watch(
         &mut self,
+        system: &System,
         requests: &mut Requests,
         now: Nanos,
     ) -> Option<Nanos> {
-        let (caller, known) = self.relay.deletion_watch.as_ref()?;
+        let (caller, known) = self.deletion_watch.as_ref()?;
         let due_at = caller.arrived_at + WATCH_NANOS;
-        if now < due_at && self.system.leader().is_some_and(|it| !it.has_other_deletion(known)) {
+        if now < due_at && system.leader().is_some_and(|it| !it.has_other_deletion(known)) {
             return Some(due_at);
         }
         requests.answer_admin(*caller, &AdminAnswer::Archive(Box::default()));
-        self.relay.deletion_watch = None;
+        self.deletion_watch = None;
         None
     }
+}
 
+impl Control {
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.
     pub(super) fn archive_command(
         &mut self,
@@ -53,10 +56,10 @@ impl Control {
         match command {
             ArchiveCommand::Describe => lead.settle_encryption(now),
             ArchiveCommand::Report(report) => {
-                successor = lead.successor_with_key(&report);
+                successor = lead.credentials.successor_with_key(&lead.context, &report);
                 begun = lead
                     .note_archiver(report, now)
-                    .and_then(|()| lead.check_directories(now_micros))
+                    .and_then(|()| lead.archiving.check_directories(&mut lead.context, now_micros))
             }
             ArchiveCommand::AwaitDeletion { known } => {
                 if let Some((earlier, _)) = self.relay.deletion_watch.replace((caller, known)) {
@@ -64,13 +67,16 @@ impl Control {
                 }
                 return Ok(Outcome::Done);
             }
-            ArchiveCommand::Adopt { cluster_id } => begun = lead.adopt_folder(cluster_id),
-            ArchiveCommand::Claim { .. } if lead.may_be_copy() => {
+            ArchiveCommand::Adopt { cluster_id } => {
+                begun = lead.archiving.adopt_folder(&mut lead.context, cluster_id)
+            }
+            ArchiveCommand::Claim { .. } if lead.archiving.may_be_copy() => {
                 let words = "too few nodes have reported whether their files are copies";
                 return Err(Refusal::constant(ErrorCode::Overloaded, words));
             }
             ArchiveCommand::Claim { cluster_id, checked } => {
-                if let Some((archive, key, item)) = lead.next_claim(cluster_id, checked, now_micros)
+                if let Some((archive, key, item)) =
+                    lead.archiving.next_claim(&lead.context, cluster_id, checked, now_micros)
                 {
                     let group = system.expect("this shard leads it");
                     // Uploads wait for it, and they free the backlogs.
@@ -78,7 +84,7 @@ impl Control {
                     let Some(mark) = groups.claiming(Claim::Release, propose)? else {
                         return Ok(Outcome::Wait(Wait::Space, None));
                     };
-                    lead.claimed(archive);
+                    lead.archiving.claimed(archive);
                     let answer = AdminAnswer::Archive(Box::new(lead.archive_state(now)));
                     let answer = serde_json::to_vec(&answer).expect("plain data serializes");
                     return Ok(Outcome::Answer(
@@ -88,20 +94,20 @@ impl Control {
                 }
             }
             ArchiveCommand::Fork { cluster_id } => {
-                begun = lead.fork_archive(cluster_id, now_micros)
+                begun = lead.archiving.fork(&mut lead.context, cluster_id, now_micros)
             }
             ArchiveCommand::Definitions { known, after } => {
                 definitions = lead.definitions(known, after)
             }
             ArchiveCommand::Start { settings, node_id } => {
-                begun = lead.start_archive(settings, node_id)
+                begun = lead.archiving.start(&mut lead.context, settings, node_id)
             }
-            ArchiveCommand::Stop => begun = lead.stop_archive(),
+            ArchiveCommand::Stop => begun = lead.archiving.stop(&mut lead.context),
             ArchiveCommand::Flushed { table } => lead.table_flushed(TableId(table), now),
             ArchiveCommand::Table { name, is_archived } => {
                 let (table, _) = named(lead, &name)?;
                 let stored = lead.settings(table).expect("it was just found");
-                if lead.archive().is_none() {
+                if lead.archiving.archive().is_none() {
                     begun = Err("this cluster has no archive".to_owned());
                 } else if stored.archive_disabled == is_archived {
                     let (revision, archive_disabled) = (stored.revision + 1, !is_archived);

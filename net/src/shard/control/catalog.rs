@@ -114,7 +114,7 @@ fn greet(
     let (source, settings) = (TableRecord::from_item(item)?, TableSettings::from_item(item)?);
     let greeting =
         settings.feature_state.replicas.as_ref().ok_or_else(Refusal::malformed)?.greeting();
-    let (from, name) = (&greeting.from, lead.name_for(&greeting.from)?);
+    let (from, name) = (&greeting.from, lead.credentials.name_for(&greeting.from)?);
     if name != region || name == from {
         let words = format!("the address that {from} has for {region} belongs to {name}");
         return Err(Refusal::new(ErrorCode::InvalidRequest, words));

@@ -56,7 +56,7 @@ impl Control {
         let mut lines = String::new();
         for (place, node) in known.nodes.iter().enumerate().filter(|(_, node)| !node.is_gone()) {
             let is_plain = match Some(place) == me {
-                true => self.certified.is_none(),
+                true => self.settings.certified.is_none(),
                 false => replication.speaks_plain_text(place),
             };
             let words = match node.certified {

@@ -27,6 +27,7 @@ mod moves;
 pub(super) mod nodes;
 mod regions;
 mod replacement;
+mod replication_settings;
 mod restores;
 mod rights;
 mod routes;
@@ -46,9 +47,7 @@ use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
-use crate::replication::snapshot::CopyBudget;
-use crate::replication::{CompareSettings, Joined, SnapshotSettings};
-use crate::replication::{Replication, ReplicationIdentity, Topology, peer_of};
+use crate::replication::{Joined, Replication, ReplicationIdentity, Topology, peer_of};
 use crate::shard::Envelope;
 use crate::shard::Unreadable;
 use crate::shard::groups::Groups;
@@ -58,6 +57,7 @@ use crate::shard::request::Requests;
 use crate::system::{CLOSED, CapacityNotice, mark_closed, part_bytes, read_part};
 use moves::Loads;
 use replacement::ReplacementTimers;
+use replication_settings::ReplicationSettings;
 use restores::Relay;
 use routes::Routes;
 use split_reports::SplitReports;
@@ -86,13 +86,7 @@ pub(super) struct Control {
     pub(super) outbox: Vec<Envelope>,
     /// Capacity changes that admission control has yet to apply.
     pub(super) capacities: Vec<(TableId, CapacityNotice)>,
-    pub(super) snapshots: SnapshotSettings,
-    pub(super) copy_budget: CopyBudget,
-    pub(super) comparisons: CompareSettings,
-    /// The name in this node's certificate, if it uses TLS.
-    pub(super) certified: Option<String>,
-    /// Peers without a certificate are accepted too.
-    pub(super) accepts_plain_text: bool,
+    pub(super) settings: ReplicationSettings,
     /// Why the shard can never serve.
     pub(super) unreadable: Option<Unreadable>,
 }
@@ -112,11 +106,7 @@ impl Control {
             joins: None,
             outbox: Vec::new(),
             capacities: Vec::new(),
-            snapshots: SnapshotSettings::DEFAULT,
-            copy_budget: CopyBudget::default(),
-            comparisons: CompareSettings::DEFAULT,
-            certified: None,
-            accepts_plain_text: false,
+            settings: ReplicationSettings::default(),
             unreadable: None,
         }
     }
@@ -149,15 +139,7 @@ impl Control {
             };
             let seed = groups.context.random_seed;
             let mut replication = Replication::new(identity, &groups.store, seed, now);
-            replication.set_snapshot_settings(self.snapshots);
-            replication.set_copy_budget(&self.copy_budget);
-            replication.set_compare_settings(self.comparisons);
-            if self.certified.is_some() {
-                replication.demand_certificates();
-            }
-            if self.accepts_plain_text {
-                replication.accept_plain_text();
-            }
+            self.settings.apply(&mut replication);
             groups.replication = Some(Box::new(replication));
         }
         let Some(replication) = groups.replication.as_deref_mut() else { return };

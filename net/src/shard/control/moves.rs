@@ -176,7 +176,12 @@ impl Control {
             leads_moved: moved.leads,
             moving,
             moves: moves.into_iter().take(MOVES_MAX).map(describe).collect(),
-            drains: lead.drains().map(|place| drain(place, None)).chain(partial).collect(),
+            drains: lead
+                .drains
+                .places(&lead.context)
+                .map(|place| drain(place, None))
+                .chain(partial)
+                .collect(),
             maintenance: placement.maintenance(now).map(maintenance).collect(),
         })
     }

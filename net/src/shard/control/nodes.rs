@@ -179,7 +179,10 @@ impl Control {
             .claiming(Claim::Release, |groups| groups.propose(group, key.as_bytes(), Some(&bytes)))
         {
             Ok(Some(mark)) => {
-                self.system.leader_mut().into_iter().for_each(|lead| lead.proposed(&key));
+                self.system
+                    .leader_mut()
+                    .into_iter()
+                    .for_each(|lead| lead.audit.proposed(&mut lead.context, &key));
                 self.system.writing_nodes = Some(list);
                 requests.step_later(mark, Step::NodesWritten);
                 Ok(())

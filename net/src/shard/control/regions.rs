@@ -33,7 +33,7 @@ impl Control {
         lead.change_pairings(command)?;
         let mut pairings = match self.leads_system(groups, requests)? {
             (_, Some(behind)) => return Ok(Outcome::Wait(Wait::Chosen(behind), None)),
-            (lead, None) => lead.pairings().clone(),
+            (lead, None) => lead.credentials.pairings().clone(),
         };
         if !wants_keys {
             pairings.peers.values_mut().flat_map(|it| &mut it.tls).for_each(|tls| tls.key.clear());
@@ -51,7 +51,7 @@ pub(super) fn replica_change(
     let region = region.to_owned();
     Ok(match action {
         ArchivedReplicaAction::Add => {
-            ReplicaChange::Add { own: lead.name_for(&region)?.to_owned(), region }
+            ReplicaChange::Add { own: lead.credentials.name_for(&region)?.to_owned(), region }
         }
         ArchivedReplicaAction::Remove if settings == ReplicaAction::NEVER_GIVE_UP => {
             ReplicaChange::Drain(region)

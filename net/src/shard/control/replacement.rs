@@ -362,7 +362,9 @@ impl Control {
                     lead.placement.weigh(from, (drive, room_bytes), &loads);
                 }
             }
-            MemberStep::Recorded { group, epoch } => self.recorded(groups, group, epoch),
+            MemberStep::Recorded { group, epoch } => {
+                self.split_reports.recorded(groups, group, epoch)
+            }
         }
     }
 

@@ -18,9 +18,9 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFault, BackupResult};
 
-use super::Control;
 use super::system_group::check_name_is_free;
 use super::table_settings::{definition_of, partitions_for};
+use super::{Control, System};
 use crate::audit::{Record, Verdict};
 use crate::replication::{AdminAnswer, RestoreCommand, RestoreState};
 use crate::shard::Caller;
@@ -66,6 +66,61 @@ impl Relay {
     pub(in crate::shard) fn awaits_archive(&self) -> bool {
         self.calls.iter().any(|pending| pending.starts_archive)
     }
+
+    /// Hands calls to polling workers, and ends the waits that are too long. Returns when to run again.
+    pub(in crate::shard) fn run(
+        &mut self,
+        system: &System,
+        groups: &Groups,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Option<Nanos> {
+        let watch_at = self.end_deletion_watch(system, requests, now);
+        let Relay { calls, polls, .. } = self;
+        if calls.is_empty() && polls.is_empty() {
+            return watch_at;
+        }
+        let mut answer_poll = |poll: Caller, call| {
+            // The jobs are only a hint: a worker claims one by storing it.
+            let lead = system.leader().into_iter();
+            let jobs = lead.flat_map(|lead| lead.restoring_tables().filter_map(|id| lead.job(id)));
+            let state = RestoreState {
+                unix_millis: groups.unix_micros() / 1000,
+                jobs: jobs.collect(),
+                definition: None,
+                call,
+            };
+            requests.answer_admin(poll, &AdminAnswer::Restore(Box::new(state)));
+        };
+        for pending in calls.iter_mut().filter(|pending| pending.call.is_some()) {
+            // The newest poll is the least likely to come from a dead node.
+            let Some(poll) = polls.pop_back() else { break };
+            answer_poll(poll, pending.call.take().map(|call| (pending.id, call)));
+        }
+        let is_due = |poll: &mut Caller| groups.stopping || now >= poll.arrived_at + POLL_NANOS;
+        while let Some(poll) = polls.pop_front_if(is_due) {
+            answer_poll(poll, None);
+        }
+        // Workers poll the next leader.
+        let has_ended = groups.stopping || system.leader().is_none();
+        let is_late = |it: &mut Pending| has_ended || now >= it.caller.arrived_at + CALL_NANOS;
+        while let Some(late) = calls.pop_front_if(is_late) {
+            // A call that a worker has taken may still take effect.
+            let code =
+                if late.call.is_some() { ErrorCode::Overloaded } else { ErrorCode::LeadershipLost };
+            let words = "the archive's worker did not respond; see `forebay archive status`";
+            if let Some(record) = late.record.filter(|_| late.call.is_some()) {
+                requests.record(record.refused(Verdict::Failed, words));
+            }
+            requests.refuse(late.caller, &Refusal::constant(code, words));
+        }
+        let poll_at = polls.front().map(|poll| poll.arrived_at + POLL_NANOS);
+        poll_at
+            .into_iter()
+            .chain(watch_at)
+            .chain(calls.front().map(|it| it.caller.arrived_at + CALL_NANOS))
+            .min()
+    }
 }
 
 impl Control {
@@ -79,14 +134,14 @@ impl Control {
         let may_start = self.relay.archives_on_demand && call.action.wants_archive();
         let (lead, _) = self.leads_system(groups, requests)?;
         if let BackupAction::Transfer(..) = call.action
-            && lead.check_version(ClusterVersion::TRANSFERS).is_err()
+            && lead.context.check_version(ClusterVersion::TRANSFERS).is_err()
         {
             let words = "exports and imports require cluster version 13; run `forebay admin finish-upgrade`";
             let error = BackupError::new(BackupFault::Invalid, words);
             return Ok(requests.answer_admin(caller, &AdminAnswer::Backup(Err(error))));
         }
-        let starts_archive = may_start && lead.archive().is_none();
-        if !starts_archive && !lead.archive().is_some_and(|archive| archive.is_on) {
+        let starts_archive = may_start && lead.archiving.archive().is_none();
+        if !starts_archive && !lead.archiving.archive().is_some_and(|archive| archive.is_on) {
             return Ok(requests.answer_admin(caller, &AdminAnswer::Backup(no_archive())));
         }
         if self.relay.calls.len() >= CALLS_MAX {
@@ -211,60 +266,6 @@ impl Control {
         let (name, schema) = (source.name.clone(), source.schema.clone());
         let new = NewTable { name, schema, partitions: 0, created_unix_millis };
         Ok(lead.create_closed(new, &source, settings, partitions_min)?)
-    }
-
-    /// Hands calls to polling workers, and ends the waits that are too long. Returns when to run again.
-    pub(in crate::shard) fn run_relay(
-        &mut self,
-        groups: &Groups,
-        requests: &mut Requests,
-        now: Nanos,
-    ) -> Option<Nanos> {
-        let watch_at = self.end_deletion_watch(requests, now);
-        let Relay { calls, polls, .. } = &mut self.relay;
-        if calls.is_empty() && polls.is_empty() {
-            return watch_at;
-        }
-        let mut answer_poll = |poll: Caller, call| {
-            // The jobs are only a hint: a worker claims one by storing it.
-            let lead = self.system.leader().into_iter();
-            let jobs = lead.flat_map(|lead| lead.restoring_tables().filter_map(|id| lead.job(id)));
-            let state = RestoreState {
-                unix_millis: groups.unix_micros() / 1000,
-                jobs: jobs.collect(),
-                definition: None,
-                call,
-            };
-            requests.answer_admin(poll, &AdminAnswer::Restore(Box::new(state)));
-        };
-        for pending in calls.iter_mut().filter(|pending| pending.call.is_some()) {
-            // The newest poll is the least likely to come from a dead node.
-            let Some(poll) = polls.pop_back() else { break };
-            answer_poll(poll, pending.call.take().map(|call| (pending.id, call)));
-        }
-        let is_due = |poll: &mut Caller| groups.stopping || now >= poll.arrived_at + POLL_NANOS;
-        while let Some(poll) = polls.pop_front_if(is_due) {
-            answer_poll(poll, None);
-        }
-        // Workers poll the next leader.
-        let has_ended = groups.stopping || self.system.leader().is_none();
-        let is_late = |it: &mut Pending| has_ended || now >= it.caller.arrived_at + CALL_NANOS;
-        while let Some(late) = calls.pop_front_if(is_late) {
-            // A call that a worker has taken may still take effect.
-            let code =
-                if late.call.is_some() { ErrorCode::Overloaded } else { ErrorCode::LeadershipLost };
-            let words = "the archive's worker did not respond; see `forebay archive status`";
-            if let Some(record) = late.record.filter(|_| late.call.is_some()) {
-                requests.record(record.refused(Verdict::Failed, words));
-            }
-            requests.refuse(late.caller, &Refusal::constant(code, words));
-        }
-        let poll_at = polls.front().map(|poll| poll.arrived_at + POLL_NANOS);
-        poll_at
-            .into_iter()
-            .chain(watch_at)
-            .chain(calls.front().map(|it| it.caller.arrived_at + CALL_NANOS))
-            .min()
     }
 }
 

@@ -54,7 +54,7 @@ impl Control {
             }
             RightsCommand::Set { name, limit } => {
                 let (lead, _) = self.leads_system(groups, requests)?;
-                lead.check_version(ClusterVersion::AUDIT)?;
+                lead.context.check_version(ClusterVersion::AUDIT)?;
                 // After `forebay recover`, the node's copy may be newer than the system group's.
                 let next = requests.policy.with(&name, limit, groups.unix_millis(caller));
                 let begun = next.and_then(|next| next.map_or(Ok(()), |it| lead.store_policy(it)));
@@ -79,7 +79,7 @@ impl Control {
             if policy.revision > revision && self.system.is_chosen(groups) {
                 self.adopt_policy(groups, requests, &Arc::clone(policy));
             }
-        } else if self.certified.is_some()
+        } else if self.settings.certified.is_some()
             && now >= self.ask_policy_at
             && let Some(leader) = self.auditing_leader(groups)
         {

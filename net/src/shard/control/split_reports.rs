@@ -60,6 +60,28 @@ impl SplitReports {
     pub(super) fn is_open(&self, group: GroupOrdinal) -> bool {
         self.open.contains(&group)
     }
+
+    /// The current step of the group's split, for operators. `None` if no split is in progress.
+    pub(super) fn step(&self, groups: &Groups, group: GroupOrdinal) -> Option<&'static str> {
+        let replication = groups.replication.as_deref()?;
+        if replication.leads(group) && replication.is_dividing(group) {
+            return Some("proposed");
+        }
+        if groups.store.groups.is_splitting(group) {
+            return Some("cutting");
+        }
+        (groups.is_clustered() && self.is_open(group)).then_some("recording")
+    }
+
+    /// Handles the acknowledgement that the system group has recorded the partition at `epoch`.
+    pub(in crate::shard) fn recorded(&mut self, groups: &Groups, group: GroupId, epoch: u64) {
+        self.described.push_back((group, epoch, groups.now + DESCRIBED_NANOS));
+        let Some(group) = groups.store.groups.ordinal(group) else { return };
+        let known = groups.tables.partition_of(group);
+        if known.is_none_or(|(_, _, own)| own <= epoch) {
+            self.open.remove(&group);
+        }
+    }
 }
 
 impl Control {
@@ -86,18 +108,6 @@ impl Control {
         if let Some(child) = child {
             self.split_reports.add(child);
         }
-    }
-
-    /// The current step of the group's split, for operators. `None` if no split is in progress.
-    pub(super) fn split_step(&self, groups: &Groups, group: GroupOrdinal) -> Option<&'static str> {
-        let replication = groups.replication.as_deref()?;
-        if replication.leads(group) && replication.is_dividing(group) {
-            return Some("proposed");
-        }
-        if groups.store.groups.is_splitting(group) {
-            return Some("cutting");
-        }
-        (groups.is_clustered() && self.split_reports.is_open(group)).then_some("recording")
     }
 
     /// Expires outdated descriptions, and reports some splits. Returns when to run again.
@@ -190,16 +200,6 @@ impl Control {
                     );
                 }
             }
-        }
-    }
-
-    /// Handles the acknowledgement that the system group has recorded the partition at `epoch`.
-    pub(in crate::shard) fn recorded(&mut self, groups: &Groups, group: GroupId, epoch: u64) {
-        self.split_reports.described.push_back((group, epoch, groups.now + DESCRIBED_NANOS));
-        let Some(group) = groups.store.groups.ordinal(group) else { return };
-        let known = groups.tables.partition_of(group);
-        if known.is_none_or(|(_, _, own)| own <= epoch) {
-            self.split_reports.open.remove(&group);
         }
     }
 }

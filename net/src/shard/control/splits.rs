@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A partition's size is the size of its B-tree, so it changes only at checkpoints. **Rule (one at a time).**
-//! a partition that has just split waits until both halves have their own trees.
+//! A partition that has just split waits until both halves have their own trees.
 
 use std::collections::BTreeMap;
 
@@ -125,7 +125,7 @@ impl Groups {
         };
         replication.split(&mut self.store, group, order, now)?;
         if has_locks {
-            self.defer_split(group, cut);
+            self.lock_waits.defer_split(self.now, group, cut);
         }
         Ok(())
     }
@@ -148,20 +148,10 @@ impl Groups {
     }
 }
 
-impl Control {
-    /// Describes a split's progress, or why an oversized partition is not split yet.
-    pub(in crate::shard) fn describe_split(
-        &self,
-        groups: &Groups,
-        group: GroupOrdinal,
-    ) -> Option<String> {
-        let step = self.split_step(groups, group).map(str::to_owned);
-        step.or_else(|| Some(format!("waits: {}", self.size_splits.pending.get(&group)?)))
-    }
-
+impl SizeSplits {
     /// The number of oversized partitions that are waiting to split.
-    pub(in crate::shard) fn pending_split_count(&self) -> u64 {
-        self.size_splits.pending.len() as u64
+    pub(in crate::shard) fn pending_count(&self) -> u64 {
+        self.pending.len() as u64
     }
 
     /// Splits partitions that have grown too large. Returns when to run again.
@@ -170,25 +160,24 @@ impl Control {
         groups: &mut Groups,
         now: Nanos,
     ) -> Option<Nanos> {
-        let bytes_max = self.size_splits.bytes_max.filter(|_| !groups.stopping)?;
-        if now < self.size_splits.look_at {
-            return Some(self.size_splits.look_at);
+        let bytes_max = self.bytes_max.filter(|_| !groups.stopping)?;
+        if now < self.look_at {
+            return Some(self.look_at);
         }
-        self.size_splits.look_at = now + LOOK_NANOS;
+        self.look_at = now + LOOK_NANOS;
         let checkpoint = groups.store.checkpointer.number();
         let places = groups.replication.as_deref().map_or(0, |replication| replication.places());
-        let is_news =
-            checkpoint != self.size_splits.checkpoint || !self.size_splits.pending.is_empty();
-        if self.size_splits.next == 0 && !is_news {
+        let is_news = checkpoint != self.checkpoint || !self.pending.is_empty();
+        if self.next == 0 && !is_news {
             // Idle: the next turn looks again.
             return None;
         }
-        if self.size_splits.next == 0 {
-            self.size_splits.checkpoint = checkpoint;
+        if self.next == 0 {
+            self.checkpoint = checkpoint;
         }
-        let first = self.size_splits.next;
+        let first = self.next;
         let end = places.min(first + LOOKED_AT_ONCE);
-        self.size_splits.next = if end < places { end } else { 0 };
+        self.next = if end < places { end } else { 0 };
         for place in first..end {
             let group = GroupOrdinal(place);
             let leads =
@@ -197,7 +186,7 @@ impl Control {
                 && groups.store.groups.stats(group).bytes > bytes_max
                 && groups.tables.partition_of(group).is_some();
             if !is_large {
-                self.size_splits.pending.remove(&group);
+                self.pending.remove(&group);
                 continue;
             }
             let split = match groups.middle(group) {
@@ -205,16 +194,28 @@ impl Control {
                 Err(NoMidpoint::Nowhere(reason)) => Err(reason),
                 Err(NoMidpoint::Wait(page)) => {
                     groups.store.fetch(page);
-                    self.size_splits.next = place;
-                    self.size_splits.look_at = now + PAGE_NANOS;
+                    self.next = place;
+                    self.look_at = now + PAGE_NANOS;
                     break;
                 }
             };
             match split {
-                Ok(()) => _ = self.size_splits.pending.remove(&group),
-                Err(reason) => _ = self.size_splits.pending.insert(group, reason),
+                Ok(()) => _ = self.pending.remove(&group),
+                Err(reason) => _ = self.pending.insert(group, reason),
             }
         }
-        Some(self.size_splits.look_at)
+        Some(self.look_at)
+    }
+}
+
+impl Control {
+    /// Describes a split's progress, or why an oversized partition is not split yet.
+    pub(in crate::shard) fn describe_split(
+        &self,
+        groups: &Groups,
+        group: GroupOrdinal,
+    ) -> Option<String> {
+        let step = self.split_reports.step(groups, group).map(str::to_owned);
+        step.or_else(|| Some(format!("waits: {}", self.size_splits.pending.get(&group)?)))
     }
 }

@@ -147,7 +147,7 @@ impl System {
 
     /// Whether this shard leads, and all its writes that requests can see are chosen.
     pub(super) fn is_chosen(&self, groups: &Groups) -> bool {
-        self.leader().is_some_and(|lead| !lead.has_writes())
+        self.leader().is_some_and(|lead| !lead.context.has_writes())
             && self.last_write.is_none_or(|last| groups.is_settled(last))
     }
 
@@ -158,6 +158,77 @@ impl System {
         lead.is_some_and(|lead| lead.is_busy() || (reads && lead.is_loading()))
             || drops
             || !self.former.is_empty()
+    }
+
+    fn begin_lead(&mut self, groups: &Groups, group: GroupOrdinal) -> SystemState {
+        let replication = groups.replication.as_deref();
+        let begin = Begin {
+            ballot: replication.map(|replication| replication.ballot(group)).unwrap_or_default(),
+            random_seed: self.random_seed,
+            shards: groups.context.ports.len(),
+            topology: replication.and_then(|replication| replication.topology()).cloned(),
+            replace_after_nanos: self.replace_after_nanos,
+            balances: self.balances,
+            unix_millis_at_zero: groups.context.unix_millis_at_zero,
+        };
+        // The next term must generate different ids.
+        self.random_seed = self.random_seed.wrapping_mul(0x5851_f42d_4c95_7f2d) | 1;
+        let mut lead = SystemState::new(begin);
+        lead.placement.hasten(self.haste);
+        lead.credentials.node = self.encryption.clone();
+        if let Some(replication) = replication {
+            let peers = replication.members_of(group).map(|member| member.peer);
+            lead.placement.absences.rebuild_after_nanos = self.rebuild_after_nanos;
+            lead.placement.know(GroupId::SYSTEM, ShardId(0), peers);
+        }
+        lead
+    }
+
+    /// Whether this shard of a cluster lacks the lease of the system group.
+    fn has_lapsed(&self, groups: &Groups, now: Nanos) -> bool {
+        let system = groups.cluster().zip(self.group);
+        system.is_some_and(|(replication, group)| !replication.holds_lease(group, now))
+    }
+
+    /// Whether there is more to do at once for the system group.
+    pub(in crate::shard) fn has_work(&self, groups: &Groups, now: Nanos) -> bool {
+        !groups.stopping && groups.store.failure().is_none() && self.is_busy(now)
+    }
+
+    /// Proposes the state machine's pending writes while the store has space.
+    pub(super) fn propose_writes(&mut self, groups: &mut Groups, requests: &mut Requests) {
+        let Some(group) = self.group else { return };
+        self.leader_mut().into_iter().for_each(|lead| lead.audit.bind_request(&lead.context));
+        while let Some(write) = self.leader_mut().and_then(|lead| lead.context.next_write()) {
+            let claim = self.leader().map(|lead| lead.claim_of(&write)).unwrap_or_default();
+            let item = write.item.as_deref();
+            let stamped = self.leader().and_then(|lead| lead.audit.stamp(&write.key, item?));
+            let begun = groups.claiming(claim, |groups| {
+                groups.propose(group, write.key.as_bytes(), stamped.as_deref().or(item))
+            });
+            let Some(lead) = self.leader_mut() else { return };
+            let refusal = match begun {
+                Ok(Some(mark)) => {
+                    lead.audit.proposed(&mut lead.context, &write.key);
+                    if write.shows {
+                        self.last_write = Some(mark);
+                    }
+                    if let Some(then) = write.then {
+                        requests.step_later(mark, Step::Chosen(then));
+                    }
+                    continue;
+                }
+                Err(refusal) if refusal.code == ErrorCode::DiskFull => refusal,
+                // There is no space right now, or another shard is about to lead and will
+                // continue.
+                Ok(None) | Err(_) => return lead.context.write_later(write),
+            };
+            let Some(table) = lead.no_room(write) else { return };
+            if let Some(record) = lead.audit.unbind(table) {
+                requests.record(record.refused(Verdict::Failed, &refusal.message));
+            }
+            requests.fail_queue(Wait::Table(table), &refusal, &refusal);
+        }
     }
 }
 
@@ -195,13 +266,13 @@ impl Control {
         let Some(group) = self.system.group else { return Err(groups.no_system_member()) };
         groups.readable(group)?;
         // Propose this turn's decisions before any response reveals them.
-        self.write_system(groups, requests);
+        self.system.propose_writes(groups, requests);
         let behind = self.system.last_write.filter(|last| groups.is_ahead(*last));
         let Some(lead) = self.system.leader_mut() else {
             return Err(Refusal::constant(ErrorCode::Overloaded, "tables are being loaded")
                 .retry_after(50 * Nanos::PER_MILLI));
         };
-        if lead.has_writes() {
+        if lead.context.has_writes() {
             return Err(no_space_for_records());
         }
         Ok((lead, behind))
@@ -288,36 +359,12 @@ impl Control {
         self.system.load_waits = None;
         // Take the state machine out of `self`, so that both can be borrowed while loading.
         let lead = self.system.lead.take();
-        let mut lead = lead.unwrap_or_else(|| Box::new(self.begin_lead(groups, group)));
+        let mut lead = lead.unwrap_or_else(|| Box::new(self.system.begin_lead(groups, group)));
         let loaded = self.load_some(groups, group, &mut lead, now);
         self.system.lead = Some(lead);
         if let Err(Malformed { item }) = loaded {
             self.give_up(groups, Unreadable::Table { number: item });
         }
-    }
-
-    fn begin_lead(&mut self, groups: &Groups, group: GroupOrdinal) -> SystemState {
-        let replication = groups.replication.as_deref();
-        let begin = Begin {
-            ballot: replication.map(|replication| replication.ballot(group)).unwrap_or_default(),
-            random_seed: self.system.random_seed,
-            shards: groups.context.ports.len(),
-            topology: replication.and_then(|replication| replication.topology()).cloned(),
-            replace_after_nanos: self.system.replace_after_nanos,
-            balances: self.system.balances,
-            unix_millis_at_zero: groups.context.unix_millis_at_zero,
-        };
-        // The next term must generate different ids.
-        self.system.random_seed = self.system.random_seed.wrapping_mul(0x5851_f42d_4c95_7f2d) | 1;
-        let mut lead = SystemState::new(begin);
-        lead.placement.hasten(self.system.haste);
-        lead.encryption = self.system.encryption.clone();
-        if let Some(replication) = replication {
-            let peers = replication.members_of(group).map(|member| member.peer);
-            lead.placement.absences.rebuild_after_nanos = self.system.rebuild_after_nanos;
-            lead.placement.know(GroupId::SYSTEM, ShardId(0), peers);
-        }
-        lead
     }
 
     fn load_some(
@@ -395,22 +442,24 @@ impl Control {
             self.system.former.pop();
         }
         self.system.leader_mut()?.work(now);
-        self.write_system(groups, requests);
+        self.system.propose_writes(groups, requests);
         let lead = self.system.leader_mut()?;
-        let (orders, answers, wake_at) = (lead.take_orders(), lead.take_answers(), lead.wake_at());
+        let (orders, answers, wake_at) =
+            (lead.context.take_orders(), lead.take_answers(), lead.wake_at());
         let from = groups.me();
         for order in orders {
             match order {
                 // **Rule (identity).** Without the lease, another leader may have moved the
                 // founders elsewhere. The order will be repeated.
-                Order::Found { .. } if self.has_lapsed(groups, now) => {}
+                Order::Found { .. } if self.system.has_lapsed(groups, now) => {}
                 Order::Found { to, part: description } => {
                     let heard = groups.replication.as_deref().map_or(0, |it| it.incarnation_of(to));
                     let lead = self.system.leader_mut();
                     let is_closed =
                         lead.as_ref().is_some_and(|it| it.closes_members(description.id));
-                    let first_incarnation =
-                        lead.map_or(0, |lead| lead.first_incarnation(description.id, to, heard));
+                    let first_incarnation = lead.map_or(0, |lead| {
+                        lead.changes.first_incarnation(description.id, to, heard)
+                    });
                     let message = ShardMessage::CreatePartitions {
                         description,
                         first_incarnation,
@@ -456,53 +505,6 @@ impl Control {
             }
         }
         wake_at
-    }
-
-    /// Whether this shard of a cluster lacks the lease of the system group.
-    fn has_lapsed(&self, groups: &Groups, now: Nanos) -> bool {
-        let system = groups.cluster().zip(self.system.group);
-        system.is_some_and(|(replication, group)| !replication.holds_lease(group, now))
-    }
-
-    /// Whether there is more to do at once for the system group.
-    pub(in crate::shard) fn is_system_busy(&self, groups: &Groups, now: Nanos) -> bool {
-        !groups.stopping && groups.store.failure().is_none() && self.system.is_busy(now)
-    }
-
-    /// Proposes the state machine's pending writes while the store has space.
-    pub(super) fn write_system(&mut self, groups: &mut Groups, requests: &mut Requests) {
-        let Some(group) = self.system.group else { return };
-        self.system.leader_mut().into_iter().for_each(SystemState::bind_request);
-        while let Some(write) = self.system.leader_mut().and_then(SystemState::next_write) {
-            let claim = self.system.leader().map(|lead| lead.claim_of(&write)).unwrap_or_default();
-            let item = write.item.as_deref();
-            let stamped = self.system.leader().and_then(|lead| lead.audit.stamp(&write.key, item?));
-            let begun = groups.claiming(claim, |groups| {
-                groups.propose(group, write.key.as_bytes(), stamped.as_deref().or(item))
-            });
-            let Some(lead) = self.system.leader_mut() else { return };
-            let refusal = match begun {
-                Ok(Some(mark)) => {
-                    lead.proposed(&write.key);
-                    if write.shows {
-                        self.system.last_write = Some(mark);
-                    }
-                    if let Some(then) = write.then {
-                        requests.step_later(mark, Step::Chosen(then));
-                    }
-                    continue;
-                }
-                Err(refusal) if refusal.code == ErrorCode::DiskFull => refusal,
-                // There is no space right now, or another shard is about to lead and will
-                // continue.
-                Ok(None) | Err(_) => return lead.write_later(write),
-            };
-            let Some(table) = lead.no_room(write) else { return };
-            if let Some(record) = lead.audit.unbind(table) {
-                requests.record(record.refused(Verdict::Failed, &refusal.message));
-            }
-            requests.fail_queue(Wait::Table(table), &refusal, &refusal);
-        }
     }
 
     pub(in crate::shard) fn create_table(

@@ -35,6 +35,35 @@ pub(in crate::shard) struct LockWaits {
     splits: Vec<(GroupOrdinal, Separator, Nanos)>,
 }
 
+impl LockWaits {
+    /// Has the partition split as soon as it has no locks.
+    pub(in crate::shard) fn defer_split(
+        &mut self,
+        now: Nanos,
+        group: GroupOrdinal,
+        cut: Separator,
+    ) {
+        if self.splits.iter().all(|(other, ..)| *other != group) {
+            self.splits.push((group, cut, now));
+        }
+    }
+
+    /// Whether new locks must wait for a split.
+    pub(in crate::shard) fn is_draining(&self, now: Nanos, group: GroupOrdinal) -> bool {
+        let drains = |since: Nanos| now.since(since) % Nanos::PER_SECOND < DRAIN_NANOS;
+        self.splits.iter().any(|(other, _, since)| *other == group && drains(*since))
+    }
+
+    /// Whether the requests that wait for locks should run now, and when to ask again.
+    pub(in crate::shard) fn poll(&mut self, now: Nanos) -> (bool, Nanos) {
+        let is_due = std::mem::take(&mut self.has_news) || now >= self.look_at;
+        if is_due {
+            self.look_at = now + LOOK_NANOS;
+        }
+        (is_due, self.look_at)
+    }
+}
+
 impl Groups {
     /// The group's locks, if they were loaded in this term.
     #[inline]
@@ -114,19 +143,6 @@ impl Groups {
         })
     }
 
-    /// Has the partition split as soon as it has no locks.
-    pub(in crate::shard) fn defer_split(&mut self, group: GroupOrdinal, cut: Separator) {
-        if self.lock_waits.splits.iter().all(|(other, ..)| *other != group) {
-            self.lock_waits.splits.push((group, cut, self.now));
-        }
-    }
-
-    /// Whether new locks must wait for a split.
-    pub(in crate::shard) fn is_draining(&self, group: GroupOrdinal) -> bool {
-        let drains = |since: Nanos| self.now.since(since) % Nanos::PER_SECOND < DRAIN_NANOS;
-        self.lock_waits.splits.iter().any(|(other, _, since)| *other == group && drains(*since))
-    }
-
     /// Proposes the splits whose partitions have no more locks. One that fails is ordered again, like one that a new
     /// leader has lost.
     pub(in crate::shard) fn propose_deferred_splits(&mut self) {
@@ -142,16 +158,6 @@ impl Groups {
                 _ => {}
             }
         }
-    }
-
-    /// Whether the requests that wait for locks should run now, and when to ask again.
-    pub(in crate::shard) fn poll_lock_waits(&mut self) -> (bool, Nanos) {
-        let waits = &mut self.lock_waits;
-        let is_due = std::mem::take(&mut waits.has_news) || self.now >= waits.look_at;
-        if is_due {
-            waits.look_at = self.now + LOOK_NANOS;
-        }
-        (is_due, waits.look_at)
     }
 
     /// The loaded locks of the partitions that have served transactions, by group.

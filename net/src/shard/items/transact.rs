@@ -436,7 +436,9 @@ impl Leader for Leading<'_> {
 
     fn admit(&mut self, demand: Demand<'_>) -> Result<Result<(), Failure>, NotLogged> {
         let (target, count) = (self.target, demand.costs.len());
-        if demand.begins_to_hold && self.groups.is_draining(target.group) {
+        if demand.begins_to_hold
+            && self.groups.lock_waits.is_draining(self.groups.now, target.group)
+        {
             return Err(WAITS_FOR_LOCKS);
         }
         let (cost, operation, limits) = match demand.is_write {

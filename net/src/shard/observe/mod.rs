@@ -168,7 +168,7 @@ impl Shard {
         metrics.gac_lost_since_boottime_nanoseconds.set(gac_lost_since.map_or(0, |at| at.0.max(1)));
         metrics.pending_replies.set(self.requests.waiting.counts().chosen as u64);
         metrics.waiting_writes.set(self.requests.waiting.counts().space as u64);
-        let archive = self.control.system.leader().and_then(|lead| lead.archive());
+        let archive = self.control.system.leader().and_then(|lead| lead.archiving.archive());
         metrics.archive_configured.set(archive.is_some().into());
         metrics
             .archive_wanted
@@ -185,7 +185,7 @@ impl Shard {
         metrics
             .transaction_oldest_lock_nanoseconds
             .set(oldest_micros.saturating_mul(Nanos::PER_MICRO));
-        metrics.partitions_undivided.set(self.control.pending_split_count());
+        metrics.partitions_undivided.set(self.control.size_splits.pending_count());
         metrics.waiting_reads.set(self.requests.waiting.counts().page as u64);
         metrics.waiting_page_reads.set(self.requests.waiting.pages() as u64);
         self.groups.observe_store(&self.groups.store.stats());

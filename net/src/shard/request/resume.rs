@@ -285,7 +285,7 @@ impl Shard {
         if self.requests.waiting.counts().locks == 0 {
             return None;
         }
-        let (is_due, look_at) = self.groups.poll_lock_waits();
+        let (is_due, look_at) = self.groups.lock_waits.poll(self.groups.now);
         if is_due {
             self.resume_all(Wait::Locks);
         }

@@ -21,10 +21,10 @@ pub(super) fn start(
         verify_seconds: 3600,
         verify_bytes_per_second: 1 << 20,
     };
-    world.state.start_archive(settings, [1; 16])?;
+    world.state.archiving.start(&mut world.state.context, settings, [1; 16])?;
     world.turn();
     world.lead_anew();
-    let stored = world.state.archive().expect("it survives a change of leader");
+    let stored = world.state.archiving.archive().expect("it survives a change of leader");
     assert_eq!((stored.cluster_id, stored.is_on), ([7; 16], true));
     Ok((stored.settings.url.clone(), stored.settings.retention_days))
 }
@@ -37,7 +37,7 @@ fn settings_can_change_at_any_time_but_the_location_only_after_a_stop() {
     assert_eq!(start(&mut world, "/a", 35), Ok(("/a".to_owned(), 35)));
     assert_eq!(start(&mut world, "/a", 90), Ok(("/a".to_owned(), 90)));
     assert_eq!(start(&mut world, "/b", 1), Ok(("/a".to_owned(), 90)));
-    world.state.stop_archive().unwrap();
+    world.state.archiving.stop(&mut world.state.context).unwrap();
     assert_eq!(start(&mut world, "/b", 1), Ok(("/b".to_owned(), 1)));
 }
 
@@ -80,9 +80,12 @@ fn a_copy_of_all_nodes_leaves_the_folder_before_it_can_claim_it() {
                 ..ArchiverReport::default()
             };
             world.state.note_archiver(report, world.now).unwrap();
-            world.state.check_directories(1).unwrap();
+            world.state.archiving.check_directories(&mut world.state.context, 1).unwrap();
         }
-        (world.state.may_be_copy(), world.state.archive().unwrap().ancestors.len())
+        (
+            world.state.archiving.may_be_copy(),
+            world.state.archiving.archive().unwrap().ancestors.len(),
+        )
     };
     assert_eq!(restart(&[1, 1, 1], false), (false, 0));
     assert_eq!(restart(&[2], false), (true, 0));
@@ -101,7 +104,7 @@ fn a_shorter_retention_applies_once_every_nodes_configuration_agrees() {
         let report =
             ArchiverReport { node_id: [node; 16], retention_days, ..ArchiverReport::default() };
         world.state.note_archiver(report, world.now).unwrap();
-        world.state.archive().unwrap().settings.retention_days
+        world.state.archiving.archive().unwrap().settings.retention_days
     };
     assert_eq!([report(0, Some(1)), report(1, Some(1))], [35, 35], "node 2 is down");
     assert_eq!(report(2, None), 35, "it runs an older release");
@@ -159,7 +162,7 @@ fn a_new_leader_completes_a_retirement_and_the_end_of_archiving_drops_the_table(
     world.items.extend(before);
     world.lead_anew();
     assert!(world.state.is_retired(table) && world.state.named("table").is_none());
-    world.state.stop_archive().unwrap();
+    world.state.archiving.stop(&mut world.state.context).unwrap();
     world.settle();
     assert_eq!((world.groups.len(), world.items.len()), (0, 1));
 }

@@ -24,8 +24,8 @@ fn the_next_leader_files_a_record_that_only_its_change_has_and_drops_the_oldest(
     world.lead_anew();
     world.state.audit.request = Some(Record::new("DeleteTable", "shop", ""));
     world.state.delete(table);
-    world.state.bind_request();
-    let Write { key, item, .. } = world.state.next_write().unwrap();
+    world.state.audit.bind_request(&world.state.context);
+    let Write { key, item, .. } = world.state.context.next_write().unwrap();
     world
         .items
         .insert(key.as_bytes().to_vec(), world.state.audit.stamp(&key, &item.unwrap()).unwrap());
@@ -51,12 +51,12 @@ fn the_end_of_the_last_drain_or_maintenance_carries_its_record() {
     ];
     for end in ends {
         let state = &mut World::new(ClusterVersion::NEWEST).state;
-        state.set_drains([[2; 16]].into());
-        state.maintenance.insert([2; 16], u64::MAX);
+        state.drains.set(&state.context, &mut state.placement, [[2; 16]].into());
+        state.maintenance.until.insert([2; 16], u64::MAX);
         state.audit.request = Some(Record::new("End", "", ""));
         end(state);
-        state.bind_request();
-        let Write { key, item, .. } = state.next_write().unwrap();
+        state.audit.bind_request(&state.context);
+        let Write { key, item, .. } = state.context.next_write().unwrap();
         assert!(state.audit.stamp(&key, &item.unwrap()).is_some());
     }
 }

@@ -15,7 +15,10 @@ fn four(version: ClusterVersion) -> Arc<Topology> {
 
 fn refused(world: &mut World, place: u8) -> String {
     let words = world.state.drain(&[place; 16], false, HEARD).unwrap_err();
-    assert!(world.state.writes.is_empty() && world.state.drains().count() == 0);
+    assert!(
+        world.state.context.writes.is_empty()
+            && world.state.drains.places(&world.state.context,).count() == 0
+    );
     words
 }
 
@@ -42,13 +45,13 @@ fn the_order_to_empty_a_node_outlives_whoever_leads_and_can_be_taken_back() {
     world.turn();
     world.lead_anew();
     world.state.set_nodes(four(world.version));
-    assert_eq!(world.state.drains().collect::<Vec<_>>(), [2]);
+    assert_eq!(world.state.drains.places(&world.state.context,).collect::<Vec<_>>(), [2]);
     world.create("table", 20);
     world.settle();
     assert!(world.groups.iter().all(|(_, peer)| node_of(*peer) != 2), "new ones begin elsewhere");
     assert!(order(&mut world, true));
     world.turn();
     world.lead_anew();
-    assert_eq!(world.state.drains().count(), 0);
+    assert_eq!(world.state.drains.places(&world.state.context,).count(), 0);
     world.check();
 }

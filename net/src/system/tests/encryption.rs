@@ -30,7 +30,7 @@ impl World {
     fn restart_with(&mut self, nodes: &[NodeEncryption]) -> Option<KeyId> {
         self.turn();
         self.state = begin(self.version, 2);
-        self.state.encryption = nodes[0].clone();
+        self.state.credentials.node = nodes[0].clone();
         self.load();
         for (place, node) in (0..).zip(nodes) {
             let report = ArchiverReport {
@@ -40,7 +40,7 @@ impl World {
             };
             self.state.note_archiver(report, self.now).unwrap();
         }
-        self.state.encryption_state().key
+        self.state.credentials.encryption_state().key
     }
 
     fn stores_text(&mut self, text: &str) -> bool {
@@ -73,8 +73,8 @@ fn a_key_becomes_active_once_all_nodes_have_it_and_then_wraps_every_secret() {
     {
         assert_eq!(world.restart_with(&files.map(node)), id(active));
         world.state.create_key(key(2), world.now).unwrap();
-        assert_eq!(world.state.access_keys().keys, [key(1), key(2)]);
-        assert_eq!(world.state.pairings().peers["us"], pairing);
+        assert_eq!(world.state.credentials.access_keys().keys, [key(1), key(2)]);
+        assert_eq!(world.state.credentials.pairings().peers["us"], pairing);
         for secret in [key(1).secret.expose(), key(2).secret.expose(), "PRIVATE"] {
             assert!(!world.stores_text(secret));
         }
@@ -89,18 +89,34 @@ fn a_leader_without_the_key_loses_no_secret_and_stores_none_unwrapped() {
     (1..=3).for_each(|seed| world.state.create_key(key(seed), world.now).unwrap());
     for (file, revoked) in [("", 1), ("2", 2)] {
         assert_eq!(world.restart_with(&[file; 3].map(node)), id("1"));
-        assert!(world.state.encryption_state().problem.unwrap().contains("lacks the cluster key"));
+        assert!(
+            world
+                .state
+                .credentials
+                .encryption_state()
+                .problem
+                .unwrap()
+                .contains("lacks the cluster key")
+        );
         assert!(world.state.create_key(key(4), world.now).is_err());
-        world.state.revoke_key(&key(revoked).info.id, world.now).unwrap();
+        world
+            .state
+            .credentials
+            .revoke_key(&mut world.state.context, &key(revoked).info.id, world.now)
+            .unwrap();
     }
     world.restart_with(&[node("1")]);
-    assert_eq!(world.state.access_keys().keys, [key(3)]);
+    assert_eq!(world.state.credentials.access_keys().keys, [key(3)]);
 
     // The key is lost for good.
     world.restart_with(&["2"; 3].map(node));
-    world.state.revoke_key(&key(3).info.id, world.now).unwrap();
+    world
+        .state
+        .credentials
+        .revoke_key(&mut world.state.context, &key(3).info.id, world.now)
+        .unwrap();
     world.state.settle_encryption(world.now);
-    assert_eq!(world.state.encryption_state().key, id("2"));
+    assert_eq!(world.state.credentials.encryption_state().key, id("2"));
 }
 
 #[test]
@@ -110,7 +126,7 @@ fn a_file_without_the_active_key_gets_no_key_activated_until_the_archive_stops()
     for (file, active) in [("1", "1"), ("12", "2"), ("1", "2"), ("3", "2")] {
         assert_eq!(world.restart_with(&[file; 3].map(node)), id(active), "{file}");
     }
-    world.state.stop_archive().unwrap();
+    world.state.archiving.stop(&mut world.state.context).unwrap();
     assert_eq!(world.restart_with(&["3"; 3].map(node)), id("3"));
 }
 
@@ -119,11 +135,11 @@ fn the_report_that_activates_a_key_displaces_no_later_audit_record() {
     let mut world = World::new(ClusterVersion::NEWEST);
     let carried = |state: &mut SystemState, action: &str| {
         state.audit.request = Some(crate::audit::Record::new(action, "", ""));
-        state.bind_request();
+        state.audit.bind_request(&state.context);
         let mut items = Vec::new();
-        while let Some(Write { key, item, .. }) = state.next_write() {
+        while let Some(Write { key, item, .. }) = state.context.next_write() {
             items.extend(item.and_then(|it| state.audit.stamp(&key, &it)).unwrap_or_default());
-            state.proposed(&key);
+            state.audit.proposed(&mut state.context, &key);
         }
         String::from_utf8_lossy(&items).into_owned()
     };
@@ -150,6 +166,10 @@ fn drives_count_as_encrypted_from_all_nodes_reports_until_one_denies_it() {
     {
         let nodes = drives.iter().map(|it| NodeEncryption { drives_encrypted: *it, ..node("") });
         world.restart_with(&Vec::from_iter(nodes));
-        assert_eq!(world.state.encryption_state().drives_encrypted, expected, "{drives:?}");
+        assert_eq!(
+            world.state.credentials.encryption_state().drives_encrypted,
+            expected,
+            "{drives:?}"
+        );
     }
 }

@@ -16,10 +16,10 @@ fn keys_survive_a_leader_change_and_every_change_has_a_higher_revision() {
     let mut world = World::new(ClusterVersion::NEWEST);
     let mut revision = 0;
     let mut stored = |world: &mut World| {
-        assert_eq!(world.state.writes.len(), 1, "a repeated request writes nothing");
+        assert_eq!(world.state.context.writes.len(), 1, "a repeated request writes nothing");
         world.turn();
         world.lead_anew();
-        let stored = world.state.access_keys();
+        let stored = world.state.credentials.access_keys();
         assert!(std::mem::replace(&mut revision, stored.revision) < stored.revision);
         stored.keys.clone()
     };
@@ -27,7 +27,13 @@ fn keys_survive_a_leader_change_and_every_change_has_a_higher_revision() {
     assert_eq!(stored(&mut world), [key("a", 1)]);
     (0..2).for_each(|_| world.state.create_key(key("b", 2), NOW).unwrap());
     assert_eq!(stored(&mut world), [key("a", 1), key("b", 2)]);
-    (0..2).for_each(|_| world.state.revoke_key(&key("a", 1).info.id, Nanos(0)).unwrap());
+    (0..2).for_each(|_| {
+        world
+            .state
+            .credentials
+            .revoke_key(&mut world.state.context, &key("a", 1).info.id, Nanos(0))
+            .unwrap()
+    });
     assert_eq!(stored(&mut world), [key("b", 2)]);
 }
 
@@ -40,5 +46,5 @@ fn a_key_is_rejected_before_the_upgrade_under_a_taken_name_and_beyond_the_items_
     (0..15).for_each(|n| assert_eq!(error(&mut world, key(&n.to_string(), n)), ""));
     assert!(error(&mut world, key("0", 77)).contains("a key named 0 exists"));
     assert!(error(&mut world, key("last", 77)).contains("400 KB"));
-    assert_eq!(world.state.access_keys().keys.len(), 15);
+    assert_eq!(world.state.credentials.access_keys().keys.len(), 15);
 }

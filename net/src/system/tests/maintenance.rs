@@ -12,7 +12,7 @@ fn maintenance_is_rejected_for_an_unknown_node_and_before_the_upgrade_is_finishe
     {
         let mut world = World::new(version);
         let error = world.state.announce_maintenance(&[node; 16], UNTIL, NOW).unwrap_err();
-        assert!(error.contains(reason) && world.state.writes.is_empty(), "{error}");
+        assert!(error.contains(reason) && world.state.context.writes.is_empty(), "{error}");
     }
 }
 
@@ -21,14 +21,14 @@ fn maintenance_survives_a_leader_change_and_can_be_ended_early() {
     let mut world = World::new(ClusterVersion::NEWEST);
     let announced = |world: &World| world.state.placement.maintenance(NOW).collect::<Vec<_>>();
     (0..2).for_each(|_| world.state.announce_maintenance(&[2; 16], UNTIL, NOW).unwrap());
-    assert_eq!(world.state.writes.len(), 1, "a repeated request writes nothing");
+    assert_eq!(world.state.context.writes.len(), 1, "a repeated request writes nothing");
     world.turn();
     world.lead_anew();
     assert_eq!(announced(&world), [(2, UNTIL)]);
 
     // The end is a wall-clock time: a leader that booted a second later has a second less on its own clock.
-    world.state.unix_millis_at_zero += 1_000;
-    world.state.apply_maintenance();
+    world.state.context.unix_millis_at_zero += 1_000;
+    world.state.maintenance.apply(&world.state.context, &mut world.state.placement);
     assert_eq!(announced(&world), [(2, Nanos(UNTIL.0 - Nanos::PER_SECOND))]);
 
     world.state.announce_maintenance(&[2; 16], NOW, NOW).unwrap();

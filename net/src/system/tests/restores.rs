@@ -45,7 +45,12 @@ fn a_table_stays_closed_and_unmetered_until_its_opening_is_chosen() {
     assert_eq!(world.state.store_settings(copy, without_restore(2), None, 1), Err(NotStored::Busy));
     let tells_capacity = |world: &mut World| {
         world.state.work(world.now);
-        world.state.take_orders().iter().any(|order| matches!(order, Order::Capacity { .. }))
+        world
+            .state
+            .context
+            .take_orders()
+            .iter()
+            .any(|order| matches!(order, Order::Capacity { .. }))
     };
     assert!(!tells_capacity(&mut world));
 

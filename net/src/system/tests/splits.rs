@@ -128,7 +128,7 @@ fn no_key_is_nobodys_whatever_of_a_split_is_written_when_the_lead_changes() {
         }
         world.state.write_members(world.now);
         for _ in 0..written {
-            let Some(Write { key, item, .. }) = world.state.next_write() else { break };
+            let Some(Write { key, item, .. }) = world.state.context.next_write() else { break };
             world.items.insert(key.as_bytes().to_vec(), item.expect("a partition"));
         }
         world.lead_anew();

@@ -258,7 +258,8 @@ impl Names<'_> {
                 &format!("{} ({}): {}", key.info.name, key.info.id, key.info.rights),
             ),
             AdminCommand::Keys(KeyCommand::Revoke { id }) => {
-                let mut keys = self.lead.into_iter().flat_map(|lead| &lead.access_keys().keys);
+                let mut keys =
+                    self.lead.into_iter().flat_map(|lead| &lead.credentials.access_keys().keys);
                 let key = keys.find(|key| key.info.id == id);
                 change(
                     "RevokeKey",

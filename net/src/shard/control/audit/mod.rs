@@ -129,12 +129,12 @@ impl Shard {
         recorded: Recorded,
         record: Record,
     ) -> Result<Outcome, Refusal> {
-        self.control.write_system(&mut self.groups, &mut self.requests);
+        self.control.system.propose_writes(&mut self.groups, &mut self.requests);
         let lead = self.control.system.leader_mut().filter(|it| {
-            recorded != Recorded::Always && it.check_version(ClusterVersion::AUDIT).is_ok()
+            recorded != Recorded::Always && it.context.check_version(ClusterVersion::AUDIT).is_ok()
         });
         if let Some(lead) = lead {
-            if lead.has_writes() {
+            if lead.context.has_writes() {
                 return Err(no_space_for_records());
             }
             lead.audit.request = Some(record.clone());
@@ -142,7 +142,7 @@ impl Shard {
         (self.requests.recorder.running, self.requests.recorder.failure) = (Some(record), None);
         let outcome = self.call_handler(caller, payload, None);
         if let Some(lead) = self.control.system.leader_mut() {
-            lead.bind_request();
+            lead.audit.bind_request(&lead.context);
             lead.audit.request = None;
         }
         let requests = &mut self.requests;
@@ -222,8 +222,9 @@ impl Control {
         let must_wait = records.iter().any(|it| it.log() == Log::Refusals)
             && self.system.group.is_some_and(|group| groups.lacks_space(group, 0));
         let lead = self.system.leader_mut();
-        let lead = lead.filter(|it| !must_wait && it.check_version(ClusterVersion::AUDIT).is_ok());
-        lead.is_some_and(|it| it.file_batch(from, id, records, now))
+        let lead =
+            lead.filter(|it| !must_wait && it.context.check_version(ClusterVersion::AUDIT).is_ok());
+        lead.is_some_and(|it| it.audit.file_batch(&mut it.context, from, id, records, now))
             && self.system.is_chosen(groups)
     }
 

@@ -1,0 +1,42 @@
+//! The node's settings for replication, which starts only when the shard knows the topology.
+
+use crate::replication::snapshot::CopyBudget;
+use crate::replication::{CompareSettings, Replication, SnapshotSettings};
+
+/// See the module's docs.
+#[derive(Debug)]
+pub(in crate::shard) struct ReplicationSettings {
+    pub(in crate::shard) snapshots: SnapshotSettings,
+    pub(in crate::shard) copy_budget: CopyBudget,
+    pub(in crate::shard) comparisons: CompareSettings,
+    /// The name in this node's certificate, if it uses TLS.
+    pub(in crate::shard) certified: Option<String>,
+    /// Peers without a certificate are accepted too.
+    pub(in crate::shard) accepts_plain_text: bool,
+}
+
+impl Default for ReplicationSettings {
+    fn default() -> ReplicationSettings {
+        ReplicationSettings {
+            snapshots: SnapshotSettings::DEFAULT,
+            copy_budget: CopyBudget::default(),
+            comparisons: CompareSettings::DEFAULT,
+            certified: None,
+            accepts_plain_text: false,
+        }
+    }
+}
+
+impl ReplicationSettings {
+    pub(super) fn apply(&self, replication: &mut Replication) {
+        replication.set_snapshot_settings(self.snapshots);
+        replication.set_copy_budget(&self.copy_budget);
+        replication.set_compare_settings(self.comparisons);
+        if self.certified.is_some() {
+            replication.demand_certificates();
+        }
+        if self.accepts_plain_text {
+            replication.accept_plain_text();
+        }
+    }
+}

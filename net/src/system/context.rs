@@ -1,0 +1,126 @@
+//! What the parts of the [state machine](super::SystemState) share: facts about the cluster, and the queued outputs.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use forebay_core::ids::TableId;
+use forebay_core::key::KeyBuf;
+use forebay_core::liveness::Peer;
+use forebay_core::random;
+use forebay_core::routing::PartitionRecord;
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use super::{Begin, Chosen, NotStored, Order, Topology, TopologyNode, Write, items, system_key};
+
+/// See the module's docs.
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(super) random_state: u64,
+    /// The number of shards, on a standalone node.
+    shards: usize,
+    /// None on a standalone node.
+    pub(super) topology: Option<Arc<Topology>>,
+    pub(super) version: ClusterVersion,
+    pub(super) unix_millis_at_zero: u64,
+    pub(super) writes: VecDeque<Write>,
+    pub(super) orders: Vec<Order>,
+}
+
+impl Context {
+    pub(super) fn new(begin: &Begin) -> Context {
+        Context {
+            random_state: begin.random_seed,
+            shards: begin.shards,
+            topology: None,
+            version: ClusterVersion::RELEASED,
+            unix_millis_at_zero: begin.unix_millis_at_zero,
+            writes: VecDeque::new(),
+            orders: Vec::new(),
+        }
+    }
+
+    pub(super) fn unix_millis(&self, at: Nanos) -> u64 {
+        self.unix_millis_at_zero + at.0 / Nanos::PER_MILLI
+    }
+
+    /// The listed nodes that were not removed.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &TopologyNode> {
+        self.topology.iter().flat_map(|list| &list.nodes).filter(|it| !it.is_gone())
+    }
+
+    /// Queues the write of an item that belongs to no table.
+    pub(super) fn store(&mut self, name: &str, item: Vec<u8>) {
+        let mut key = KeyBuf::new();
+        system_key(name, &mut key);
+        self.write(TableId(0), None, item, key);
+    }
+
+    /// The next random number. The node got the seed from the operating system.
+    pub(super) fn random(&mut self) -> u64 {
+        random::next(&mut self.random_state)
+    }
+
+    /// Whether each partition has an item of its own from now on.
+    pub(super) fn writes_partitions(&self) -> bool {
+        self.version >= ClusterVersion::PARTITION_ITEMS
+    }
+
+    /// Takes the next item to log.
+    pub(crate) fn next_write(&mut self) -> Option<Write> {
+        self.writes.pop_front()
+    }
+
+    /// Puts back a write that the log had no space for, as the next one.
+    pub(crate) fn write_later(&mut self, write: Write) {
+        self.writes.push_front(write);
+    }
+
+    /// Whether a change that clients can see is still waiting to be logged.
+    pub(crate) fn has_writes(&self) -> bool {
+        self.writes.iter().any(|write| write.shows)
+    }
+
+    pub(crate) fn take_orders(&mut self) -> Vec<Order> {
+        std::mem::take(&mut self.orders)
+    }
+
+    pub(super) fn write(
+        &mut self,
+        table: TableId,
+        then: Option<Chosen>,
+        item: Vec<u8>,
+        key: KeyBuf,
+    ) {
+        let shows = !matches!(then, Some(Chosen::Members(..) | Chosen::MembersOf(_)));
+        self.writes.push_back(Write { key, item: Some(item), table, then, shows });
+    }
+
+    pub(super) fn write_partition(&mut self, record: &PartitionRecord, then: Option<Chosen>) {
+        let mut located = record.clone();
+        if let Some(topology) = &self.topology {
+            let members = record.members.configuration.members().iter();
+            located.addresses = members.map(|member| topology.native(member.peer)).collect();
+        }
+        let mut key = KeyBuf::new();
+        items::partition_key(record, &mut key);
+        let item = Some(items::partition_item(&located));
+        self.writes.push_back(Write { key, item, table: record.table, then, shows: false });
+    }
+
+    pub(super) fn is_gone(&self, peer: Peer) -> bool {
+        self.topology.as_ref().is_some_and(|topology| topology.is_gone(peer))
+    }
+
+    pub(super) fn shard_count(&self) -> usize {
+        self.topology.as_ref().map_or(self.shards, |topology| topology.shards().max(1))
+    }
+
+    pub(crate) fn check_version(&self, required: ClusterVersion) -> Result<(), NotStored> {
+        // A standalone node has marked its directory with the newest version.
+        match self.topology.is_none() || self.version >= required {
+            true => Ok(()),
+            false => Err(NotStored::TooEarly { active: self.version, required }),
+        }
+    }
+}
