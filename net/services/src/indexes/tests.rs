@@ -19,7 +19,7 @@ use forebay_core::message::{
     ChangeReply, ChangeRequest, ErrorCode, LogRead, PartitionQueue, PartitionRequest, ReadOutcome,
 };
 use forebay_core::table::{Index, KeySchema, KeyType, Projected, to_json};
-use futures_util::future::select;
+use futures_util::future::{join_all, select};
 
 use super::delivery::Deliveries;
 use super::floors::{self, Plan};
@@ -88,6 +88,9 @@ struct Shard {
     requests: Cell<u64>,
     throttles: Cell<u64>,
     lists: Cell<u64>,
+    /// How long each request keeps the others waiting.
+    cost: Cell<Duration>,
+    busy_until: Cell<Duration>,
 }
 
 impl Shard {
@@ -180,7 +183,9 @@ impl Transport for Shard {
     ) -> LocalBoxFuture<'a, Result<Reply, CallError>> {
         Box::pin(async move {
             let Request::Change(request) = request else { panic!("{request:?}") };
-            self.world.sleep(Duration::from_micros(500)).await;
+            let now = self.world.elapsed();
+            self.busy_until.update(|it| it.max(now) + self.cost.get());
+            self.world.sleep(self.busy_until.get() - now + Duration::from_micros(500)).await;
             self.respond(request).map(Reply::Change)
         })
     }
@@ -226,6 +231,19 @@ fn a_throttled_index_delays_no_other_and_gets_one_request_for_each_retry_delay()
         shard.world.sleep(Duration::from_secs(2)).await;
         assert_eq!((shard.rows(), shard.lists.get()), ([1_000; 2], 2));
     });
+}
+
+#[test]
+fn requests_outlast_their_timeout_only_in_a_queue_that_moves() {
+    let shard = Rc::<Shard>::default();
+    let client = Client::new(shard.clone(), shard.world.clone());
+    let successes = |count: u64, cost| {
+        shard.cost.set(cost);
+        let lists = join_all((0..count).map(|_| client.list(SHARD, vec![1])));
+        shard.world.block_on(lists).iter().flatten().count()
+    };
+    assert_eq!(successes(200, Duration::from_millis(30)), 200);
+    assert_eq!(successes(1, Duration::from_secs(3)), 0);
 }
 
 /// A new leader of a split's parent repeats changes of keys that the child has changed since.

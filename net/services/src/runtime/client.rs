@@ -115,13 +115,24 @@ pub(crate) struct Client {
     /// Where a search for such a leader begins.
     pub(super) turn: Cell<usize>,
     pub(super) timeout: Duration,
+    /// When each shard last sent a response that took more than half of the timeout.
+    pub(super) slow_at: RefCell<BTreeMap<SocketAddr, Duration>>,
 }
 
 impl Client {
     pub(crate) fn new(cluster: Rc<dyn Transport>, runtime: Rc<dyn Runtime>) -> Client {
-        let (routes, leaders, turn) = Default::default();
+        let (routes, leaders, turn, slow_at) = Default::default();
         let scheduler = cluster.scheduler();
-        Client { cluster, runtime, scheduler, routes, leaders, turn, timeout: REQUEST_TIMEOUT }
+        Client {
+            cluster,
+            runtime,
+            scheduler,
+            routes,
+            leaders,
+            turn,
+            slow_at,
+            timeout: REQUEST_TIMEOUT,
+        }
     }
 
     /// The same client with another timeout for each response.

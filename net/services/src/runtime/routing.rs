@@ -1,6 +1,7 @@
 //! Sends one request: to a shard, or to a group's leader as [`forebay_core::routing`] decides.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
 use forebay_archive::timeout;
@@ -17,6 +18,8 @@ const DELAY_MAX: Duration = Duration::from_secs(5);
 /// Few of each, because every caller retries too, with newer routes.
 const RETRIES_MAX: u32 = 2;
 const REDIRECTS_MAX: u32 = 3;
+/// How many timeouts a request waits in a queue that moves.
+const WAITS_MAX: u32 = 10;
 
 /// The shards to which one request may go.
 pub(super) struct Members {
@@ -66,11 +69,27 @@ fn nanos(duration: Duration) -> u64 {
 }
 
 impl Client {
+    /// A thousand busy tables can queue more requests than a shard serves within the timeout. If those gave up and
+    /// queued again, each would reach the shard just before its deadline, and none would succeed.
     async fn exchange(&self, shard: SocketAddr, request: Request<'_>) -> Result<Reply, CallError> {
-        let response =
-            timeout(&*self.runtime, self.timeout, self.cluster.call(shard, request)).await;
-        response
-            .ok_or_else(|| CallError::silent(format!("the shard at {shard} does not respond")))?
+        let (runtime, slow) = (&*self.runtime, self.timeout / 2);
+        let began = runtime.elapsed();
+        let mut call = pin!(self.cluster.call(shard, request));
+        for _ in 0..WAITS_MAX {
+            let response = timeout(runtime, self.timeout, call.as_mut()).await;
+            let now = runtime.elapsed();
+            if let Some(response) = response {
+                if now > began + slow && response.as_ref().err().is_none_or(|it| it.code.is_some())
+                {
+                    self.slow_at.borrow_mut().insert(shard, now);
+                }
+                return response;
+            }
+            if self.slow_at.borrow().get(&shard).is_none_or(|at| now > *at + slow) {
+                break;
+            }
+        }
+        Err(CallError::silent(format!("the shard at {shard} does not respond")))
     }
 
     /// Returns a throttle only after its retry delay, so that no caller can retry too early.
