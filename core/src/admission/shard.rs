@@ -16,6 +16,8 @@
 //! loads every replica's shard, so all of them must have some. GAC servers tell each shard which
 //! others are saturated ([`Admission::set_saturated`]).
 
+use std::collections::BTreeSet;
+
 use super::bucket::{Bucket, Partition, UNIT, UNIT_A_SECOND, amount};
 use super::reservations::{BucketState, Reservations, WAIT_NANOS_MAX};
 use super::share::{GRANT_NANOS, Share, WHOLE};
@@ -196,6 +198,8 @@ pub struct Admission {
     metered: Vec<Metered>,
     /// Each table's index in `metered`.
     indexes: IdMap<TableId, usize>,
+    /// The tables that have a share. Most on-demand tables have none.
+    shared: BTreeSet<TableId>,
     /// By group ordinal.
     groups: Vec<Group>,
     all: Consumed,
@@ -222,9 +226,19 @@ impl Admission {
     pub fn new(caps: Caps, now: Nanos) -> Admission {
         let mut shard = Bucket::new(thousandths(caps.shard_units), 1, now);
         shard.fill();
-        let (metered, indexes, groups, all, fruitless_lookups) = Default::default();
+        let (metered, indexes, shared, groups, all, fruitless_lookups) = Default::default();
         let saturated = (Vec::new(), now);
-        Admission { caps, shard, metered, indexes, groups, all, fruitless_lookups, saturated }
+        Admission {
+            caps,
+            shard,
+            metered,
+            indexes,
+            shared,
+            groups,
+            all,
+            fruitless_lookups,
+            saturated,
+        }
     }
 
     /// The throughput limits of partitions and of the shard.
@@ -270,6 +284,10 @@ impl Admission {
         });
         let metered = &mut self.metered[index];
         (metered.capacity, metered.limits) = (capacity, limits);
+        match limits {
+            [None, None] => self.shared.remove(&table),
+            _ => self.shared.insert(table),
+        };
         for ((share, limit), part) in metered.shares.iter_mut().zip(limits).zip(parts) {
             match (limit.map(thousandths), share) {
                 (Some(limit), Some(share)) => share.configure(limit, part, now),
@@ -288,6 +306,7 @@ impl Admission {
     /// again.
     fn lift_limit(&mut self, table: TableId) {
         let Some(index) = self.indexes.remove(&table) else { return };
+        self.shared.remove(&table);
         self.metered.swap_remove(index);
         let last = self.metered.len();
         self.indexes.extend(self.metered.get(index).map(|moved| (moved.table, index)));
@@ -621,16 +640,15 @@ impl Admission {
         now: Nanos,
     ) -> (Vec<Report>, bool) {
         let mut reports = Vec::new();
-        for Metered { table, shares, .. } in
-            self.metered.iter_mut().take(tables.end).skip(tables.start)
-        {
+        for table in self.shared.iter().take(tables.end).skip(tables.start) {
+            let shares = &mut self.metered[self.indexes[table]].shares;
             for (share, operation) in shares.iter_mut().zip([Operation::Read, Operation::Write]) {
                 let Some(share) = share else { continue };
                 let (wanted, saved) = share.report(now);
                 reports.push(Report { table: table.0, operation, wanted, saved });
             }
         }
-        (reports, tables.end < self.metered.len())
+        (reports, tables.end < self.shared.len())
     }
 
     /// Applies a GAC server's grant.

@@ -53,6 +53,9 @@ mod tests {
         let (mut shard, now) = (Admission::new(Caps::default(), Nanos(0)), Nanos(0));
         let capacity = Capacity::Provisioned { read_units: 5, write_units: 5 };
         (1..=1_300).for_each(|id| shard.set_capacity(TableId(id), capacity, [(1, 1); 2], now));
+        // These have nothing to report, and add no page.
+        (2_000..4_000)
+            .for_each(|id| shard.set_capacity(TableId(id), Capacity::OnDemand, [(1, 1); 2], now));
         let all = shard.reports(now);
         let grant =
             |it: &Report| Grant { table: it.table, operation: it.operation, part: 1, moved: 0 };

@@ -188,3 +188,21 @@ fn throughput_settings_reach_the_index_and_survive_a_released_clients_update() {
         Throughput::default()
     );
 }
+
+#[test]
+fn a_follower_of_the_catalog_rereads_only_the_table_that_changed() {
+    let (mut world, shop) = World::with_index();
+    let mut cursor = Default::default();
+    let mut read = |world: &World| {
+        Vec::from_iter(std::iter::from_fn(|| world.state.journal().next(&mut cursor)))
+    };
+    assert_eq!(read(&world).len(), 3, "the table, its index and its stream");
+    assert!(read(&world).is_empty());
+    world.declare(
+        shop,
+        Features { ttl_attribute: Some("expires".to_owned()), ..features("price") },
+        None,
+    );
+    world.settle_derived();
+    assert_eq!(read(&world), [shop]);
+}

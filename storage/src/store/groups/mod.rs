@@ -14,6 +14,7 @@ mod positions;
 mod split;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 use forebay_core::changes::Search;
 use forebay_core::digest::Digest;
@@ -100,6 +101,8 @@ pub(super) struct GroupState {
 #[derive(Debug, Default)]
 pub struct Groups {
     states: Vec<Option<GroupState>>,
+    /// The indexes of `states` that are None.
+    free: BTreeSet<usize>,
     by_id: IdMap<GroupId, GroupOrdinal>,
     /// By ordinal; see [`Groups::in_overlay`].
     in_overlay: Vec<u32>,
@@ -155,7 +158,7 @@ impl Groups {
         state: GroupState,
         beside: Option<GroupOrdinal>,
     ) -> GroupOrdinal {
-        let free = self.states.iter().position(Option::is_none);
+        let free = self.free.pop_first();
         let index = free.unwrap_or_else(|| {
             self.states.push(None);
             self.states.len() - 1
@@ -193,6 +196,7 @@ impl Groups {
 
     pub(super) fn remove(&mut self, group: GroupOrdinal) {
         let state = self.states[group.0 as usize].take().expect("removed once");
+        self.free.insert(group.0 as usize);
         let id = state.id;
         if self.find(id) == Some(group) {
             self.by_id.remove(&id);
