@@ -7,7 +7,7 @@
 //! | 7 | no-op | none |
 //! | 8 | configuration | [`Configuration::encode`](crate::paxos::Configuration::encode) |
 //! | 12 | split | [`Split::to_bytes`](crate::split::Split::to_bytes) |
-//! | 14 | compound | a [`Record`] of the group's change feed, from which [all its rows](crate::feed::rows) follow |
+//! | 14 | compound | a [`Record`] of the group's change feed, from which [all its rows](crate::changes::rows) follow |
 //! | 15 | queued | a [record](changes::Record) of the group's change queue, likewise |
 //!
 //! A WAL record has the kind byte in its header; other kind bytes denote records that are not
@@ -17,7 +17,7 @@
 //! The checksum of the record or frame covers the payload.
 
 use crate::changes;
-use crate::feed::Record;
+use crate::changes::feed::Record;
 use crate::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};
 use crate::paxos::EntryKind;
 

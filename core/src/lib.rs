@@ -39,5 +39,3 @@ pub mod time;
 pub mod transaction;
 pub mod trim;
 pub mod version;
-
-pub use changes::feed;

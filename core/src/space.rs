@@ -5,10 +5,10 @@
 //! replication, its index's tombstone, the trim of its record) never waits behind what only takes space.
 
 use crate::changes::Body;
+use crate::changes::feed::{Control, Event, Stop};
+use crate::changes::rows::{Compound, TransactionRow, transaction_row};
 use crate::derived::{self, Row, stream};
 use crate::entry::Write;
-use crate::feed::rows::{Compound, TransactionRow, transaction_row};
-use crate::feed::{Control, Event, Stop};
 use crate::planted::{self, Flaw};
 
 /// How much of a disk's reserve an entry may use. The numbers are the wire's.

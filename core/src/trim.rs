@@ -1,6 +1,6 @@
 //! Trims: one write that deletes a prefix of a *sequence*, however many rows that has. Since cluster version 14.
 //!
-//! A sequence is one tree of a group's [reserved rows](crate::feed::rows), or the items of one partition key. A trim is
+//! A sequence is one tree of a group's [reserved rows](crate::changes::rows), or the items of one partition key. A trim is
 //! encoded as the delete of a key that no row can have, so it is an entry by itself, or a row of a compound entry.
 //!
 //! | offset | bytes | field |
@@ -13,8 +13,8 @@
 //! A trim has the effect of a delete of each such key that its group owns at its slot. A later write of one is stored as
 //! usual. Conditions see a trim only once it is applied.
 
+use crate::changes::rows;
 use crate::entry::Write;
-use crate::feed::rows;
 use crate::key::{KEY_HASH_BYTES, KEY_HEADER_BYTES};
 use crate::limits::ENCODED_KEY_BYTES_MAX;
 

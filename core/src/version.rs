@@ -44,7 +44,7 @@ impl ClusterVersion {
     pub const TABLE_SETTINGS: ClusterVersion = ClusterVersion(7);
     /// From it on the system group may hold the access keys of the DynamoDB API.
     pub const ACCESS_KEYS: ClusterVersion = ClusterVersion(8);
-    /// From it on partitions may have [change feeds](crate::feed).
+    /// From it on partitions may have [change feeds](crate::changes::feed).
     pub const FEEDS: ClusterVersion = ClusterVersion(9);
     /// From it on tables may have [features](crate::table::Features), and partitions [change queues](crate::changes).
     pub const INDEXES: ClusterVersion = ClusterVersion(10);

@@ -1,7 +1,7 @@
 //! The verification of one partition against an index or another region. Since cluster version 14.
 //!
 //! The coordinator repeats an [`Order`] until the partition has complete [`Findings`]. The leader keeps the order in
-//! memory, for its pump. The findings are JSON in a [reserved row](crate::feed::rows::check_key), so the next leader's
+//! memory, for its pump. The findings are JSON in a [reserved row](crate::changes::rows::check_key), so the next leader's
 //! pump resumes them.
 
 use serde::{Deserialize, Serialize};
@@ -73,7 +73,7 @@ mod tests {
     fn stored_findings_are_read() {
         let golden = r#"{"pass":{"target":1,"revision":2,"follows":3},"end":[9],"next":[4],"up_to_micros":5,"differences":6,"first_difference":"key a","pending_keys":7}"#;
         assert_eq!(to_json(&from_json::<Findings>(golden.as_bytes()).unwrap()), golden);
-        let key = crate::feed::rows::check_key(crate::ids::GroupId(2), 1);
+        let key = crate::changes::rows::check_key(crate::ids::GroupId(2), 1);
         assert_eq!(key[17..], [2, 3, 128, 0, 0, 0, 0, 0, 0, 1]);
     }
 }

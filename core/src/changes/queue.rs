@@ -74,7 +74,7 @@ impl Inheritance {
     pub(crate) fn encode(&self, to: &mut Vec<u8>) {
         let Inheritance { position, time_micros, revision, backfilled, stream, shard_micros } =
             *self;
-        crate::feed::push_numbers(
+        super::feed::push_numbers(
             &[position, time_micros, revision, backfilled, stream, shard_micros],
             to,
         );
@@ -82,7 +82,7 @@ impl Inheritance {
 
     pub(crate) fn take(bytes: &mut &[u8]) -> Option<Inheritance> {
         let [position, time_micros, revision, backfilled, stream, shard_micros] =
-            crate::feed::take_numbers(bytes)?;
+            super::feed::take_numbers(bytes)?;
         Some(Inheritance { position, time_micros, revision, backfilled, stream, shard_micros })
     }
 

@@ -31,9 +31,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{push_part, take_part};
+use crate::changes::feed;
 use crate::derived::stream::Shard;
 use crate::entry::Write;
-use crate::feed;
 use crate::global::item_of;
 use crate::key::KeyRef;
 use crate::limits::ENCODED_ITEM_BYTES_MAX;

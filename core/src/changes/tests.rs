@@ -3,9 +3,9 @@
 mod cursors;
 
 use super::*;
+use crate::changes::rows::Compound;
 use crate::derived::Row;
 use crate::entry::{Entry, Write};
-use crate::feed::rows::Compound;
 use crate::ids::GroupId;
 use crate::item::Item;
 use crate::sweep::{Due, Horizon};

@@ -1,9 +1,9 @@
-//! Requests about [change feeds](crate::feed), from a pump to a shard. They need a node's or an operator's certificate.
+//! Requests about [change feeds](crate::changes::feed), from a pump to a shard. They need a node's or an operator's certificate.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::SurveyScope;
-use crate::feed::FeedStatus;
+use crate::changes::feed::FeedStatus;
 
 /// The reply is a [`FeedReply`]. Every request may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ pub struct FeedReply {
     pub now_micros: u64,
     /// Of a list, all partitions; of a command, its partition after the command.
     pub partitions: Vec<PartitionFeed>,
-    /// Of a read: [`Records`](crate::feed::Records). Of a list: where the next page starts, if one follows, as a
+    /// Of a read: [`Records`](crate::changes::feed::Records). Of a list: where the next page starts, if one follows, as a
     /// little-endian u64. Of a survey: its [`Survey`](super::Survey), in JSON.
     pub records: Vec<u8>,
 }

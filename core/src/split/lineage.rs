@@ -21,8 +21,8 @@
 //! | | | splits | of each: slot (8 bytes), bytes (4), the [entry](Split) |
 
 use super::{Split, derived_member};
+use crate::changes::feed::Inheritance;
 use crate::changes::{self, push_part, take_part};
-use crate::feed::Inheritance;
 use crate::ids::{GroupId, Slot};
 use crate::paxos::MemberId;
 use crate::routing::KeyRange;

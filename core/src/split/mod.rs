@@ -48,7 +48,7 @@ mod lineage;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::changes;
-use crate::feed::Inheritance;
+use crate::changes::feed::Inheritance;
 use crate::ids::GroupId;
 use crate::paxos::{CONFIGURATION_AT_BYTES_MAX, Configuration, ConfigurationAt, MemberId};
 use crate::routing::{KeyRange, SEPARATOR_BYTES_MAX, Separator};

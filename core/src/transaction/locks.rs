@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::OVERDUE_MICROS;
 use super::rows::{self, AttemptRow, Body, Inheritance};
-use crate::feed::rows::{TransactionRow, transaction_row};
+use crate::changes::rows::{TransactionRow, transaction_row};
 use crate::message::transact::{Attempt, Identity};
 use crate::planted::{self, Flaw};
 
@@ -56,7 +56,7 @@ impl Locks {
         Locks { inherited, clock_micros, ..Locks::default() }
     }
 
-    /// Takes in an applied row within [these bounds](crate::feed::rows::lock_bounds). False if it is malformed.
+    /// Takes in an applied row within [these bounds](crate::changes::rows::lock_bounds). False if it is malformed.
     #[must_use]
     pub fn load(&mut self, key: &[u8], value: &[u8], now_micros: u64) -> bool {
         match transaction_row(key) {

@@ -16,7 +16,7 @@
 //! Two requests with one token can have different homes. So an attempt first *claims* its token for its home, in
 //! [`HOME_TABLE`] (**Rule (token claims)**).
 //!
-//! Locks, receipts, claims and the floor are [reserved rows](crate::feed::rows), so they share slots, checkpoints and snapshots
+//! Locks, receipts, claims and the floor are [reserved rows](crate::changes::rows), so they share slots, checkpoints and snapshots
 //! with the items (**Rule (lock rows)**). Each row and each item is an ordinary entry of its own. A step proposes its
 //! entries in one turn, in an order in which every prefix is safe, and may run again from its start.
 //!

@@ -14,8 +14,8 @@ use super::parts::{too_large, total_bytes};
 use super::rows::{self, AttemptRow, Body, ClaimRow, Effect, Receipt, UNFINISHED};
 use super::slices::Slices;
 use super::{ACTIONS_MAX, BYTES_MAX, RECEIPT_MICROS};
+use crate::changes::rows::TransactionRow;
 use crate::clock::FUTURE_MICROS_MAX;
-use crate::feed::rows::TransactionRow;
 use crate::key::KeyBuf;
 use crate::message::ErrorCode;
 use crate::message::transact::{

@@ -1,4 +1,4 @@
-//! The formats of a group's [reserved rows](crate::feed::rows) for transactions.
+//! The formats of a group's [reserved rows](crate::changes::rows) for transactions.
 //!
 //! | tree | position | value |
 //! |---|---|---|
@@ -12,9 +12,9 @@
 //! its id (8). An address is a table (8) and a key. A key is its length (4) and its bytes. The effect is 0 for a check, 1
 //! for a delete and 2 for a put. Integers are little-endian.
 
+use crate::changes::feed::{push_numbers, take_numbers};
+use crate::changes::rows::TransactionRow;
 use crate::changes::{push_part, take_part};
-use crate::feed::rows::TransactionRow;
-use crate::feed::{push_numbers, take_numbers};
 use crate::message::transact::{Address, Attempt, Claim, Identity};
 
 /// Stands for an action's position in the row of an unfinished commit.

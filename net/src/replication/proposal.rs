@@ -1,9 +1,9 @@
 //! The entries that change a group's rows, as the leader proposes them and followers receive them.
 
 use forebay_core::changes;
+use forebay_core::changes::feed::Record;
+use forebay_core::changes::rows::Compound;
 use forebay_core::entry::Write;
-use forebay_core::feed::Record;
-use forebay_core::feed::rows::Compound;
 use forebay_core::paxos::Handle;
 use forebay_core::space::Claim;
 use forebay_storage::space::Runs;

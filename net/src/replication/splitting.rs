@@ -13,7 +13,7 @@
 //! leader asks those without one to write it now.
 
 use forebay_core::changes;
-use forebay_core::feed::Inheritance;
+use forebay_core::changes::feed::Inheritance;
 use forebay_core::ids::Slot;
 use forebay_core::message::peer::{SLOT_MAX, SnapshotAsk};
 use forebay_core::paxos::{At, NotSplit, Replica, Settings, SplitEntry, SplitTerms};

@@ -5,8 +5,8 @@ mod surveys;
 
 use std::collections::BTreeMap;
 
+use forebay_core::changes::feed::{Base, Event, FeedStatus, Head, Records, Stop, StopReason};
 use forebay_core::digest::Digest;
-use forebay_core::feed::{Base, Event, FeedStatus, Head, Records, Stop, StopReason};
 use forebay_core::ids::GroupId;
 use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;

@@ -2,9 +2,9 @@
 //!
 //! The protocol itself is model-checked in `core`, and simulated with whole clusters.
 
+use forebay_core::changes::feed::{Base, Records};
 use forebay_core::changes::{BaseConfig, Config, LAG_THROTTLE, Limits, Record};
 use forebay_core::expression::Condition;
-use forebay_core::feed::{Base, Records};
 use forebay_core::ids::GroupId;
 use forebay_core::item::Item;
 use forebay_core::key::KeyBuf;

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use forebay_core::feed::Event;
+use forebay_core::changes::feed::Event;
 use forebay_core::planted::{self, Flaw};
 
 use crate::archive::Archive;

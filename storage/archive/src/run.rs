@@ -1,6 +1,6 @@
 //! What the archive holds of one run, in a size that does not grow with its records.
 
-use forebay_core::feed::{Base, Control, Event, Record, Stop, StopReason};
+use forebay_core::changes::feed::{Base, Control, Event, Record, Stop, StopReason};
 use forebay_core::routing::KeyRange;
 use serde::{Deserialize, Serialize};
 

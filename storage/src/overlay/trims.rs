@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use forebay_core::feed::rows;
+use forebay_core::changes::rows;
 use forebay_core::ids::{IdMap, Slot};
 
 use super::Overlay;

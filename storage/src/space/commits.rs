@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::feed::rows::{self, RowKey};
+use forebay_core::changes::rows::{self, RowKey};
 use forebay_core::ids::GroupId;
 use forebay_core::planted::{self, Flaw};
 use xxhash_rust::xxh3::xxh3_64;

@@ -77,7 +77,7 @@ pub struct CatalogMember {
     pub configurations: Vec<ConfigurationAt>,
     /// Its promises are lost: it takes no part any more under this identity.
     pub lost: bool,
-    /// The group has [reserved rows](forebay_core::feed::rows), in this tree or in entries that follow it.
+    /// The group has [reserved rows](forebay_core::changes::rows), in this tree or in entries that follow it.
     pub has_reserved: bool,
 }
 

@@ -1,9 +1,9 @@
 //! Change feeds in the store: staging compound entries, and reading a group's reserved rows.
 //!
-//! [`forebay_core::feed`] defines the records, and the rows that each writes.
+//! [`forebay_core::changes::feed`] defines the records, and the rows that each writes.
 
+use forebay_core::changes::rows::{self, Compound};
 use forebay_core::digest::Digest;
-use forebay_core::feed::rows::{self, Compound};
 use forebay_core::ids::Slot;
 use forebay_core::paxos::Handle;
 

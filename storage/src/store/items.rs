@@ -5,9 +5,9 @@
 
 use std::ops::Bound;
 
+use forebay_core::changes::rows::{Compound, ITEMS_FIRST};
 use forebay_core::digest::Digest;
 use forebay_core::entry::{Entry, Write};
-use forebay_core::feed::rows::{Compound, ITEMS_FIRST};
 use forebay_core::ids::Slot;
 use forebay_core::paxos::Handle;
 use forebay_core::space::Claim;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use forebay_core::feed::rows::{self, RowKey, TransactionRow};
+use forebay_core::changes::rows::{self, RowKey, TransactionRow};
 use forebay_core::ids::GroupId;
 use forebay_core::time::Nanos;
 

@@ -5,7 +5,7 @@
 
 use std::ops::Bound;
 
-use forebay_core::feed::rows::is_reserved;
+use forebay_core::changes::rows::is_reserved;
 use forebay_core::global::item_of;
 use forebay_core::ids::Slot;
 use forebay_core::planted::{self, Flaw};

@@ -7,10 +7,9 @@
 //! Simulations can also watch every chosen entry, to check that two members never differ in a slot. In
 //! production that costs one branch per entry.
 
-use forebay_core::changes::Body;
+use forebay_core::changes::{Body, rows};
 use forebay_core::digest::Digest;
 use forebay_core::entry::Entry;
-use forebay_core::feed::rows;
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::paxos::{EntryKind, PersistId};
 use forebay_core::trim::Trim;

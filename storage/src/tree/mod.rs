@@ -49,7 +49,7 @@ pub mod walk;
 #[cfg(test)]
 mod tests;
 
-use forebay_core::feed::rows;
+use forebay_core::changes::rows;
 
 /// Levels that a tree may have. Long keys give a fan-out of at least 3, ordinary ones about 50, so
 /// no file is large enough to need more.

@@ -42,8 +42,8 @@
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
 
+use forebay_core::changes::rows;
 use forebay_core::digest::Digest;
-use forebay_core::feed::rows;
 use forebay_core::ids::ShardId;
 use forebay_core::key::KEY_HEADER_BYTES;
 use forebay_core::limits::{ENCODED_ITEM_BYTES_MAX, ENCODED_KEY_BYTES_MAX};

@@ -22,7 +22,6 @@ mod state;
 mod tests;
 mod writer;
 
-pub use super::rows;
 pub use record::{Control, Event, Head, Inheritance, Record, Records, Times, Writes, push_record};
 pub(crate) use record::{push_numbers, take_numbers};
 pub use state::{Base, FeedStatus, State, Stop, StopReason};

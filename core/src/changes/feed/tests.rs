@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use super::*;
+use crate::changes::rows;
 use crate::digest::Digest;
 use crate::entry::{Entry, Write};
 use crate::ids::{GroupId, Slot};

@@ -1,7 +1,8 @@
 //! A cursor for each consumer, shared rows, and what may be trimmed.
 
 use super::*;
-use crate::feed::{Feed, Stamp, rows};
+use crate::changes::feed::{Feed, Stamp};
+use crate::changes::rows;
 use crate::ids::Slot;
 use crate::table::{Index, Projected};
 use crate::trim::Trim;

@@ -2,7 +2,7 @@
 
 use super::cluster::Op::{Add, Create};
 use super::cluster::*;
-use crate::feed::rows::TransactionRow;
+use crate::changes::rows::TransactionRow;
 use crate::message::ErrorCode;
 use crate::message::transact::{Address, Attempt, Claim, Failure, Identity};
 use crate::transaction::rows::ClaimRow;

@@ -9,8 +9,8 @@ use std::sync::{Arc, LazyLock};
 use rkyv::rancor::Panic;
 use rkyv::util::AlignedVec;
 
+use crate::changes::rows::{self, TransactionRow};
 use crate::expression::{ConditionExpression, UpdateExpression};
-use crate::feed::rows::{self, TransactionRow};
 use crate::ids::GroupId;
 use crate::item::{Item, ItemRef, Value};
 use crate::key::KeyBuf;

@@ -1,8 +1,8 @@
 //! The bytes that transactions store, which every later version must read.
 
+use crate::changes::feed::{Feed, Record, Stamp, Times};
+use crate::changes::rows::TransactionRow;
 use crate::entry::Write;
-use crate::feed::rows::TransactionRow;
-use crate::feed::{Feed, Record, Stamp, Times};
 use crate::ids::{GroupId, Slot};
 use crate::liveness::Peer;
 use crate::message::transact::{Address, Attempt, Identity};
@@ -76,7 +76,7 @@ fn golden_keys_of_the_rows() {
     for (row, hex) in cases {
         let golden = bytes(&format!("00000000000000000000 0000000000000007 {hex}"));
         assert_eq!(row.key(GroupId(7))[..], golden);
-        assert_eq!(crate::feed::rows::transaction_row(&golden), Some(row));
+        assert_eq!(crate::changes::rows::transaction_row(&golden), Some(row));
     }
 }
 

@@ -14,7 +14,7 @@ use stateright::{Model, Property};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster::*;
-use crate::feed::rows::{TransactionRow, transaction_row};
+use crate::changes::rows::{TransactionRow, transaction_row};
 use crate::message::transact::{Address, Attempt, Step, TransactRequest};
 use crate::planted::{self, Flaw};
 use crate::transaction::rows::{AttemptRow, ClaimRow, Receipt};

@@ -14,8 +14,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use forebay_archive::{Error, Runtime, timeout};
+use forebay_core::changes::feed::Records;
 use forebay_core::clock::SKEW_MICROS_MAX;
-use forebay_core::feed::Records;
 use forebay_core::message::{
     FeedCommand, FeedReply, FeedRequest, PartitionFeed, SurveyScope, survey_feeds,
 };

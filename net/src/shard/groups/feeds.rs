@@ -6,8 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use forebay_core::changes::feed::{Control, Feed, Head, Record, Stamp, State, StopReason, Times};
+use forebay_core::changes::rows;
 use forebay_core::entry::Write;
-use forebay_core::feed::{Control, Feed, Head, Record, Stamp, State, StopReason, Times, rows};
 use forebay_core::ids::{GroupId, IdMap, Slot};
 use forebay_core::message::ErrorCode;
 use forebay_core::routing::{KeyRange, Separator};
@@ -274,7 +275,7 @@ impl Groups {
             let stamp = Stamp { now_micros: stamp.now_micros.max(least_micros), ..stamp };
             feed.control(stamp, &control, items, to)
         })?;
-        if let (Some(Mark::Slot(_, slot, _)), forebay_core::feed::Event::Begin(_)) =
+        if let (Some(Mark::Slot(_, slot, _)), forebay_core::changes::feed::Event::Begin(_)) =
             (mark, control.event)
         {
             let led = self.feeds.led.get_mut(&group).expect("it is loaded");

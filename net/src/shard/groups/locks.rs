@@ -2,8 +2,8 @@
 //!
 //! The [handler](crate::shard::items::transact) serves the steps of transactions.
 
+use forebay_core::changes::rows;
 use forebay_core::clock::SKEW_MICROS_MAX;
-use forebay_core::feed::rows;
 use forebay_core::message::ErrorCode;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::Separator;

@@ -6,10 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_core::changes::check::Order;
-use forebay_core::changes::{Change, Config, Place, Queue, Record, State, Tail};
+use forebay_core::changes::{Change, Config, Place, Queue, Record, State, Tail, rows};
 use forebay_core::derived::index::check_item;
 use forebay_core::entry::Write;
-use forebay_core::feed::rows;
 use forebay_core::global::{Content, Version, Versioned, item_of};
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ErrorCode, IndexUnits};

@@ -3,7 +3,7 @@
 //! A new table may have the name by then, so a client with the old id must get `UnknownTable`. Each partition logs a
 //! row, which a new leader reads before its first write.
 
-use forebay_core::feed::rows::retired_key;
+use forebay_core::changes::rows::retired_key;
 use forebay_core::ids::TableId;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::space::Claim;

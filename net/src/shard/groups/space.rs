@@ -1,6 +1,6 @@
 //! What a leader does on a full disk: raises the [`Claim`] of some entries, and lets backlogs give way.
 
-use forebay_core::feed::StopReason;
+use forebay_core::changes::feed::StopReason;
 use forebay_core::message::ErrorCode;
 use forebay_core::space::Claim;
 use forebay_core::table::StreamView;

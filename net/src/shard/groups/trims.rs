@@ -3,8 +3,8 @@
 //! An acknowledgement trims at once if that frees many rows. A timer does the rest, and only after an entry was applied
 //! or a cursor has moved, so an idle partition costs nothing.
 
+use forebay_core::changes::feed::Head;
 use forebay_core::changes::{Consumer, Place, Queue, Span, TRIM_ROWS_MAX};
-use forebay_core::feed::Head;
 use forebay_core::time::Nanos;
 use forebay_core::trim::TRIM_BYTES_MAX;
 use forebay_core::version::ClusterVersion;
@@ -28,7 +28,7 @@ const DATING_ROWS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
     is_scheduled: bool,
-    /// The archive's [position](forebay_core::feed::Feed::released) for which [`Queue::held`] was looked up.
+    /// The archive's [position](forebay_core::changes::feed::Feed::released) for which [`Queue::held`] was looked up.
     released: Option<u64>,
 }
 

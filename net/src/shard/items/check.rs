@@ -1,7 +1,7 @@
 //! Passes the [orders of verifications](forebay_core::changes::check) to the pump, and stores its findings.
 
 use forebay_core::changes::check::{CheckRequest, Findings, Order};
-use forebay_core::feed::rows::check_key;
+use forebay_core::changes::rows::check_key;
 use forebay_core::message::ChangeReply;
 use forebay_core::space::Claim;
 use forebay_core::table::{from_json, to_json};

@@ -1,7 +1,7 @@
 //! Handlers that let services follow the shard's queues, and read their records.
 
 use forebay_core::changes::Consumer;
-use forebay_core::feed::rows::queue_key;
+use forebay_core::changes::rows::queue_key;
 use forebay_core::ids::GroupId;
 use forebay_core::message::{ChangeReply, JournalCursor, JournalPage, LogRead, ReadOutcome};
 use forebay_core::planted::{self, Flaw};

@@ -2,9 +2,10 @@
 
 use std::ops::Bound;
 
+use forebay_core::changes::feed::{Base, Feed, FeedStatus, StopReason, push_record};
+use forebay_core::changes::rows;
 use forebay_core::clock::FUTURE_MICROS_MAX;
 use forebay_core::entry::Write;
-use forebay_core::feed::{Base, Feed, FeedStatus, StopReason, push_record, rows};
 use forebay_core::ids::GroupId;
 use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest, PartitionFeed};
 use forebay_core::paxos::MemberRole;

@@ -7,9 +7,9 @@
 use std::ops::Bound;
 
 use forebay_core::changes::Config;
+use forebay_core::changes::rows::sweep_key;
 use forebay_core::derived::Row;
 use forebay_core::derived::stream::{self, Entry};
-use forebay_core::feed::rows::sweep_key;
 use forebay_core::key::KeyRef;
 use forebay_core::message::{ChangeReply, ErrorCode};
 use forebay_core::planted::{self, Flaw};

@@ -4,9 +4,9 @@
 use std::collections::HashMap;
 
 use forebay_core::admission::{Operation, Units};
+use forebay_core::changes::rows::{self, TransactionRow};
 use forebay_core::entry::Write;
 use forebay_core::expression::work::pass_steps;
-use forebay_core::feed::rows::{self, TransactionRow};
 use forebay_core::global::item_of;
 use forebay_core::ids::TableId;
 use forebay_core::message::transact::{

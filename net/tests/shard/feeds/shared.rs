@@ -1,7 +1,7 @@
 //! The archive and a stream read the same rows, each at its own pace.
 
+use forebay_core::changes::rows::{RowKey, feed_key, queue_key};
 use forebay_core::changes::{BaseConfig, Config, Limits, QueueStatus, Record};
-use forebay_core::feed::rows::{RowKey, feed_key, queue_key};
 use forebay_core::message::{ChangeReply, ChangeRequest, PartitionRequest};
 use forebay_core::table::{Stream, StreamView, from_json, to_json};
 use forebay_storage::store::Read;

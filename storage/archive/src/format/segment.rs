@@ -7,7 +7,7 @@
 //! | 16 | 4 | n | |
 //! | 20 | n | records | one or more consecutive [`Records`] |
 
-use forebay_core::feed::{Head, Record, Records};
+use forebay_core::changes::feed::{Head, Record, Records};
 use serde::{Deserialize, Serialize};
 
 use super::take;

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use forebay_core::feed::{Base, Event, Record};
+use forebay_core::changes::feed::{Base, Event, Record};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::KeyRange;
 use futures_util::TryStreamExt;

@@ -5,8 +5,8 @@
 
 use std::ops::Bound;
 
+use forebay_core::changes::rows::{self, RowKey};
 use forebay_core::digest::Digest;
-use forebay_core::feed::rows::{self, RowKey};
 use forebay_core::planted::{self, Flaw};
 
 use super::replaced::Replaced;

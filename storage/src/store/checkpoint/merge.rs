@@ -4,8 +4,8 @@
 //! [`super::pacing`] sets the work per turn. The merge skips a group whose corrupt state is about to be
 //! replaced. That group's catalog entry keeps the previous checkpoint's tree.
 
+use forebay_core::changes::rows;
 use forebay_core::digest::Digest;
-use forebay_core::feed::rows;
 use forebay_core::ids::Slot;
 use forebay_core::paxos::MemberRole;
 use forebay_core::planted::{self, Flaw};

@@ -34,8 +34,8 @@
 //! Not reserved: space for a fallback to the older superblock, whose larger replay may have to wait on a full
 //! disk; and pages that a snapshot or a read pins after an entry was admitted.
 
+use forebay_core::changes::rows::Compound;
 use forebay_core::entry::Write;
-use forebay_core::feed::rows::Compound;
 use forebay_core::ids::GroupId;
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
@@ -58,7 +58,7 @@ const CLAIM_PART: u64 = 256;
 const CLAIM_BLOCKS_MAX: u64 = 65_536;
 
 /// What the largest entry of [`Claim::Release`] needs.
-const TRIM_BLOCKS: u64 = 3 * (forebay_core::feed::TRIM_ROWS_MAX as u64 + 4);
+const TRIM_BLOCKS: u64 = 3 * (forebay_core::changes::feed::TRIM_ROWS_MAX as u64 + 4);
 /// In a file that lacks its reserves, each claim keeps this part of what is free beyond a trim.
 const SCARCE_PART: u64 = 8;
 

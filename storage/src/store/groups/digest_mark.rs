@@ -21,9 +21,9 @@
 //! Invariant: a slot is requested before any later entry is applied. A member that has passed the slot reports
 //! that, and the caller requests a later one.
 
+use forebay_core::changes::rows;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
-use forebay_core::feed::rows;
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::split::Lineage;

@@ -16,9 +16,8 @@ mod split;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use forebay_core::changes::Search;
+use forebay_core::changes::{Search, rows};
 use forebay_core::digest::Digest;
-use forebay_core::feed::rows;
 use forebay_core::ids::{Ballot, GroupId, IdMap, Slot};
 use forebay_core::paxos::{ConfigurationAt, Held, MemberId, MemberRole, Recovered};
 use forebay_core::split::Lineage;
@@ -86,7 +85,7 @@ pub(super) struct GroupState {
     pub(super) sharing: TreeSharing,
     /// The tree that it shares is another group's, which keeps everything before this group's first key.
     pub(super) is_upper_half: bool,
-    /// It has applied or received [reserved rows](forebay_core::feed::rows).
+    /// It has applied or received [reserved rows](forebay_core::changes::rows).
     pub(super) has_reserved: bool,
     /// The last search in its change log.
     pub(super) search: Option<Box<Search>>,

@@ -32,7 +32,7 @@
 //! **Rule (slot continuity).** A checkpoint of the parent lets the slots up to a split be trimmed only where the
 //! child has a durable root too ([`Groups::vouched_slot`]).
 
-use forebay_core::feed::rows::ITEMS_FIRST;
+use forebay_core::changes::rows::ITEMS_FIRST;
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::paxos::{ConfigurationAt, MemberId, MemberRole};
 use forebay_core::planted::{self, Flaw};

@@ -20,9 +20,9 @@ mod staged;
 use std::cmp::Ordering;
 use std::ops::Bound;
 
+use forebay_core::changes::rows;
 use forebay_core::digest::Digest;
 use forebay_core::entry::{Entry, Write};
-use forebay_core::feed::rows;
 use forebay_core::ids::Slot;
 use forebay_core::paxos::{EntryKind, Handle};
 use forebay_core::planted::{self, Flaw};

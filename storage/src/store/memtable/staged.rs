@@ -5,7 +5,7 @@
 //!
 //! A compound entry is a chain with one place for each of its rows. Its handle names the first, which holds the record.
 
-use forebay_core::feed::rows;
+use forebay_core::changes::rows;
 use forebay_core::paxos::Handle;
 
 use crate::overlay::{EntryRef, KeyHash, Overlay, Staged};

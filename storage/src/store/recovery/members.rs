@@ -20,8 +20,8 @@
 //! Recovery applies an entry when a record says that it is chosen. The compactor copies only current entries,
 //! so such a record never refers to an entry that is overwritten later.
 
+use forebay_core::changes::rows;
 use forebay_core::entry::{self, Entry, Write};
-use forebay_core::feed::rows;
 use forebay_core::ids::{GroupId, Lsn, Slot};
 use forebay_core::paxos::{Configuration, ConfigurationAt, EntryKind, Handle, MemberId};
 use forebay_core::planted::{self, Flaw};

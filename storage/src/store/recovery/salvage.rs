@@ -35,7 +35,7 @@ mod pages;
 
 use std::collections::BTreeMap;
 
-use forebay_core::feed::rows;
+use forebay_core::changes::rows;
 use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId, MemberNumber};

@@ -16,8 +16,8 @@
 //! a merge replaces that tree meanwhile, the listing restarts. The two page lists cost 16 bytes of memory per
 //! page.
 
+use forebay_core::changes::rows;
 use forebay_core::digest::Digest;
-use forebay_core::feed::rows;
 use forebay_core::ids::{Ballot, Slot};
 use forebay_core::message::peer::SnapshotHead;
 use forebay_core::message::peer::snapshot::{PART_BYTES, entries, split_entry};

@@ -31,9 +31,9 @@
 //! **Pace.** A pass writes only while clients' writes would not wait for it. When they wait anyway, it takes a share
 //! of the room, so that it ends under any load, and writes slow evenly meanwhile.
 
+use forebay_core::changes::rows::ITEMS_FIRST;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
-use forebay_core::feed::rows::ITEMS_FIRST;
 use forebay_core::ids::{Ballot, Lsn, Slot};
 use forebay_core::message::peer::{Differences, Ranges};
 use forebay_core::paxos::MemberRole;

@@ -376,7 +376,7 @@ fn at_a_follower_only_the_locked_key_gets_the_space_of_its_lock() {
         let (id, short_key) = (GroupId(group), |number| key(11 * number + 2));
         // It has no row, so it lasts only while it is repeated.
         let lock = |rig: &mut Rig| {
-            let (row, _) = forebay_core::feed::rows::lock_bounds(id);
+            let (row, _) = forebay_core::changes::rows::lock_bounds(id);
             rig.store
                 .pages
                 .space_mut()

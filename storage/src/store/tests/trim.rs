@@ -2,7 +2,7 @@
 //!
 //! [`super::model`], [`super::crash`], [`super::salvage`] and [`super::rebuild`] have trims in their own tests.
 
-use forebay_core::feed::rows;
+use forebay_core::changes::rows;
 use forebay_core::paxos::MemberRole;
 use forebay_core::testing::or_soak;
 

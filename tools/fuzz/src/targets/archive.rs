@@ -4,11 +4,11 @@
 use forebay_archive::Batch;
 use forebay_archive::format::{RunId, Section, seal, unseal};
 use forebay_core::changes;
+use forebay_core::changes::feed::{Base, Feed, Record, Stamp, State, StopReason, push_record};
+use forebay_core::changes::rows::Compound;
 use forebay_core::derived::stream;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
-use forebay_core::feed::rows::Compound;
-use forebay_core::feed::{Base, Feed, Record, Stamp, State, StopReason, push_record};
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::key::KeyRef;
 use forebay_core::routing::KeyRange;

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_core::changes::feed::Record;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
-use forebay_core::feed::Record;
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::split::Origin;
 use forebay_storage::store::ChosenEntry;

@@ -29,7 +29,7 @@ use forebay_archive::{
     Archive, Batch, ClusterId, Definition, Limits, LocalBoxFuture, MemoryObjects, Replay, TableKey,
     Timeline,
 };
-use forebay_core::feed::{Event, Records};
+use forebay_core::changes::feed::{Event, Records};
 use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest};
 use forebay_core::table::{TableDescription, TableSettings};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use forebay_core::feed::rows::{self, TransactionRow};
+use forebay_core::changes::rows::{self, TransactionRow};
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::key::KeyRef;
 use forebay_storage::store::ChosenEntry;

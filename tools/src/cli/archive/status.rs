@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use forebay_archive::{Archive, GapCause, TableKey};
 use forebay_core::calendar::utc;
+use forebay_core::changes::feed::{Base, FeedStatus};
 use forebay_core::clock::SKEW_MICROS_MAX;
-use forebay_core::feed::{Base, FeedStatus};
 use forebay_core::ids::TableId;
 use forebay_core::message::PartitionFeed;
 use forebay_core::size::{ByteSize, duration};

@@ -8,9 +8,9 @@
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
+use forebay_core::changes::feed::Record;
 use forebay_core::changes::{Body, Control};
 use forebay_core::entry::{self, Entry};
-use forebay_core::feed::Record;
 use forebay_core::paxos::Configuration;
 use forebay_core::split::Split;
 use forebay_core::trim::Trim;

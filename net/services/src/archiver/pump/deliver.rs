@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use forebay_archive::format::{Mark, RunId, Section};
 use forebay_archive::{ArchivedTable, TableKey};
-use forebay_core::feed::{Event, Record, Records, push_record};
+use forebay_core::changes::feed::{Event, Record, Records, push_record};
 use forebay_core::key::KeyRef;
 use forebay_core::message::{FeedCommand, FeedRequest};
 use forebay_core::planted::{self, Flaw};

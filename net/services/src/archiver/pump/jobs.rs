@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use forebay_archive::timeout;
 use forebay_core::archive::ArchiveCommand;
-use forebay_core::feed::{Base, FeedStatus, Records};
+use forebay_core::changes::feed::{Base, FeedStatus, Records};
 use forebay_core::ids::TableId;
 use forebay_core::message::{FeedCommand, FeedRequest, SurveyScope, survey_feeds};
 use forebay_core::table::TableStatus;

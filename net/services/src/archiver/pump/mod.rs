@@ -23,7 +23,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{Archive, Error, GapCause, timeout};
-use forebay_core::feed::FeedStatus;
+use forebay_core::changes::feed::FeedStatus;
 use forebay_core::ids::TableId;
 use forebay_core::message::{FeedCommand, FeedReply, FeedRequest, IDLE_MARGIN_MICROS};
 use futures_util::StreamExt;

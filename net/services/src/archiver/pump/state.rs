@@ -7,7 +7,7 @@ use std::time::Duration;
 use forebay_archive::format::{Mark, RunId};
 use forebay_archive::{Definition, GapCause, Idle, Request};
 use forebay_core::archive::Generation;
-use forebay_core::feed::{Base, FeedStatus, Stop};
+use forebay_core::changes::feed::{Base, FeedStatus, Stop};
 use forebay_core::message::PartitionFeed;
 use forebay_core::routing::KeyRange;
 

@@ -1,7 +1,7 @@
 //! Missing, corrupt and conflicting objects, and live replicas that differ from the archive.
 
 use forebay_archive::format::{Section, seal, unseal};
-use forebay_core::feed::push_record;
+use forebay_core::changes::feed::push_record;
 
 use super::*;
 

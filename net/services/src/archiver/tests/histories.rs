@@ -1,7 +1,7 @@
 //! Random histories: every restore equals the model, and what was restorable stays so for the retention period.
 
 use forebay_archive::{micros, timeout};
-use forebay_core::feed::StopReason;
+use forebay_core::changes::feed::StopReason;
 use futures_util::future::{join, join3};
 
 use super::world::START_MICROS;

@@ -1,6 +1,6 @@
 //! Idle tables: what they cost, and that no heartbeat hides a change.
 
-use forebay_core::feed::StopReason;
+use forebay_core::changes::feed::StopReason;
 
 use super::*;
 

@@ -7,11 +7,11 @@ use std::rc::Rc;
 
 use forebay_archive::{ClusterId, Definition, LocalBoxFuture, Runtime, TableKey};
 use forebay_core::archive::{ArchiveCommand, ArchiveState, ArchiverReport};
-use forebay_core::digest::Digest;
-use forebay_core::entry::Write;
-use forebay_core::feed::{
+use forebay_core::changes::feed::{
     Base, Control, Feed, Head, Record, Stamp, StopReason, Times, push_record,
 };
+use forebay_core::digest::Digest;
+use forebay_core::entry::Write;
 use forebay_core::ids::{GroupId, Slot, TableId};
 use forebay_core::key::KeyBuf;
 use forebay_core::message::{

@@ -1,6 +1,6 @@
 //! **Rule (closed time).** A transaction is whole or absent at every restorable time.
 
-use forebay_core::feed::StopReason;
+use forebay_core::changes::feed::StopReason;
 use futures_util::future::join;
 
 use super::*;

@@ -278,7 +278,7 @@ impl Salvage {
         match entry::Entry::decode(header.kind.0, record.payload) {
             Some(entry::Entry::Write(write)) => {
                 self.opening.groups.get_mut(found.ordinal).has_reserved |=
-                    forebay_core::feed::rows::is_reserved(write.key);
+                    forebay_core::changes::rows::is_reserved(write.key);
                 writes.push(write);
             }
             Some(entry::Entry::Compound(compound)) => {
