@@ -9,7 +9,7 @@ use forebay_net::client::Client;
 
 use super::security::key_options;
 use super::{addresses, all_items};
-use crate::support::nodes::{PATIENCE, wait_for};
+use crate::support::nodes::PATIENCE;
 use crate::support::process::{Node, command, stderr, stdout};
 
 /// Beside `data`. A cluster stores its archive's absolute path, and this one holds wherever the two are unpacked.
@@ -18,10 +18,11 @@ pub(super) const URL: &str = "/proc/self/cwd/archive";
 pub(super) const BACKUP: [&str; 2] = ["visits", "stored"];
 
 /// Runs `forebay ARGUMENTS` in `dir`, and expects success.
-fn run(dir: &Path, arguments: &[&str]) {
+fn run(dir: &Path, arguments: &[&str]) -> String {
     let output =
         command().current_dir(dir).args(arguments).args(key_options(dir)).output().unwrap();
     assert!(output.status.success(), "{arguments:?}: {}{}", stdout(&output), stderr(&output));
+    stdout(&output)
 }
 
 async fn scan(client: &Client, name: &str) -> Vec<Item> {
@@ -29,13 +30,19 @@ async fn scan(client: &Client, name: &str) -> Vec<Item> {
     all_items(table.scan()).await
 }
 
-/// Waits until a node has uploaded a heartbeat for its idle tables.
-pub(super) fn wait_for_heartbeat(dir: &Path) {
-    wait_for("a heartbeat", || {
-        let mut find = Command::new("find");
-        find.arg(dir.join("archive")).args(["-type", "f", "-path", "*/heartbeats/*"]);
-        !find.output().expect("find is there").stdout.is_empty()
-    });
+/// Whether the idle table `blobs` is restorable beyond its newest segment, which takes a heartbeat.
+pub(super) fn relies_on_heartbeat(dir: &Path) -> bool {
+    let status = run(dir, &["archive", "status", "blobs", "--json", "--archive", URL]);
+    let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+    let table = &status["tables"][0];
+    let window = table["windows"].as_array().and_then(|it| it.last());
+    let until_micros = window.and_then(|it| it["until_unix_micros"].as_u64());
+    let segments = format!("*/tables/{}/log/*", table["id"].as_str().unwrap());
+    let mut find = Command::new("find");
+    find.arg(dir.join("archive")).args(["-type", "f", "-path", &segments, "-printf", "%f\n"]);
+    let names = stdout(&find.output().expect("find is there"));
+    let newest = names.lines().filter_map(|it| it.split_once('-')?.0.parse::<u64>().ok()).max();
+    newest.is_some() && until_micros > newest
 }
 
 /// Reads every object, without a cluster.

@@ -158,9 +158,11 @@ async fn opens_whole(case: Case) {
 
         let format = tarball.parent().and_then(|it| text(it).rsplit_once('-')?.1.parse().ok());
         let has_features = format.map(ClusterVersion) >= Some(ClusterVersion::INDEXES);
+        let has_change_log = format.map(ClusterVersion) >= Some(ClusterVersion::CHANGE_LOG);
         let has_archive = dir.path().join("archive").exists();
         if has_archive {
             archive::verify(dir.path());
+            assert_eq!(archive::relies_on_heartbeat(dir.path()), has_change_log);
         }
 
         let node = case.start(support::process::command(), dir.path());
@@ -173,7 +175,7 @@ async fn opens_whole(case: Case) {
         if has_features {
             features::check(&node, &client).await;
         }
-        if format.map(ClusterVersion) >= Some(ClusterVersion::CHANGE_LOG) {
+        if has_change_log {
             backlog::check(&node, &client).await;
         }
         if is_first {

@@ -265,7 +265,7 @@ async fn write(case: Case) {
     let output =
         backup.args(["--node", &addresses(&node, "native")[0].to_string()]).output().unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
-    archive::wait_for_heartbeat(dir.path());
+    support::nodes::wait_for("idle", || archive::relies_on_heartbeat(dir.path()));
     let names: Vec<String> = books.iter().map(|book| book.table.name().to_owned()).collect();
     let observe = |node: &Node| {
         let mut found = None;
