@@ -32,6 +32,7 @@ use forebay_core::message::transact::Step;
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
+use forebay_core::version::ClusterVersion;
 use forebay_net::machine::Machine;
 use forebay_services::{Recovery, RecoveryOptions, Request};
 use forebay_storage::sim_disk::SimRandom;
@@ -103,6 +104,8 @@ struct Shared {
     has_faults: bool,
     has_retries: bool,
     has_claims: bool,
+    /// Different transactions use one token, which only a cluster with claims detects.
+    shares_tokens: bool,
     is_stopping: bool,
     /// One attempt in five loses all its Commits.
     loses_commits: bool,
@@ -193,7 +196,10 @@ impl Transacting {
             false => (SHORT_RECEIPT_MICROS, from..from + LOSS_NANOS),
         };
         let has_claims = !options.seed.is_multiple_of(4);
-        let shared = Rc::new(RefCell::new(Shared { has_retries, has_claims, ..Shared::default() }));
+        let first_version = crate::upgrade::Upgrade::draw(options).map(|it| it.version);
+        let shares_tokens = has_claims && first_version != Some(ClusterVersion::GLOBAL_TABLES);
+        let shared = Shared { has_retries, has_claims, shares_tokens, ..Shared::default() };
+        let shared = Rc::new(RefCell::new(shared));
         let has_routers = options.routers;
         Transacting { shared, random, has_routers, receipt_micros, loss, is_settled: false }
     }
