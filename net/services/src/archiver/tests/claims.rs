@@ -9,7 +9,7 @@ use forebay_core::archive::{ArchiveCommand, ArchiveState, Claim, Claims, Cluster
 
 use super::model::TABLE;
 use super::world::World;
-use super::{PATIENCE, Setup};
+use super::{PATIENCE, Setup, expire_folder};
 use crate::archiver::{Admin, Shards, claiming};
 use crate::{CallError, Reply, Request, Transport};
 
