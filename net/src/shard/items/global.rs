@@ -19,8 +19,8 @@ use crate::shard::groups::Groups;
 use crate::shard::groups::feeds::{Cause, Unread, read};
 use crate::shard::request::refusal::Refusal;
 
-/// How long a batch waits for pages before it reports its first rows. Sending the rest again takes a round trip.
-const PAGE_WAIT_NANOS: u64 = 200 * Nanos::PER_MILLI;
+/// How long a batch waits for pages or space before it reports its first rows. Sending the rest again takes a round trip.
+const BATCH_WAIT_NANOS: u64 = 200 * Nanos::PER_MILLI;
 
 impl Items {
     /// The group's queue runs.
@@ -50,8 +50,8 @@ impl Items {
                     .region_of(peer)
                     .ok_or_else(|| unfit("the sender is no replica of the table"))?;
                 let floor = (regions.floor_micros, regions.resync);
-                let awaits_pages = groups.now.since(caller.arrived_at) < PAGE_WAIT_NANOS;
-                store_rows(groups, group, &rows, awaits_pages, &mut reply.count, |groups, row| {
+                let may_wait = groups.now.since(caller.arrived_at) < BATCH_WAIT_NANOS;
+                store_rows(groups, group, &rows, may_wait, &mut reply.count, |groups, row| {
                     self.replicate(groups, caller, group, row, floor)
                 })
             }

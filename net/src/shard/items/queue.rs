@@ -239,13 +239,13 @@ impl Items {
     }
 }
 
-/// Counts the first rows that `store` has stored or found outdated. Fails only if there is none, or if `awaits_pages`
-/// and a page is missing. The request then runs again from its first row, because a change of leaders may drop rows.
+/// Counts the first rows that `store` has stored or found outdated. Fails only if there is none, or if it `may_wait`
+/// for a page or for space. The request then runs again from its first row, because a change of leaders may drop rows.
 pub(super) fn store_rows(
     groups: &mut Groups,
     group: GroupOrdinal,
     rows: &Rows,
-    awaits_pages: bool,
+    may_wait: bool,
     count: &mut u64,
     mut store: impl FnMut(&mut Groups, (&[u8], &[u8])) -> Result<(), NotLogged>,
 ) -> Result<(), NotLogged> {
@@ -256,11 +256,11 @@ pub(super) fn store_rows(
             *count += 1;
             continue;
         };
-        let lacks_page = matches!(reason, NotLogged::Later(Outcome::Fetch(..)));
-        if lacks_page {
+        if matches!(reason, NotLogged::Later(Outcome::Fetch(..))) {
             prefetch(groups, group, rows[at + 1..].iter().map(|(key, _)| &key[..]));
         }
-        return if at == 0 || lacks_page && awaits_pages { Err(reason) } else { Ok(()) };
+        let waits = may_wait && matches!(reason, NotLogged::Later(_));
+        return if at == 0 || waits { Err(reason) } else { Ok(()) };
     }
     Ok(())
 }
