@@ -23,7 +23,7 @@ pub struct Verification {
     pub finished_micros: u64,
     /// When a verification last read everything.
     pub everything_read_micros: Option<u64>,
-    /// The time that it rebuilt, which for an idle table is that of its last records; None if no time is restorable.
+    /// The time that it [rebuilt](Reference::rebuild); None if no time is restorable.
     pub time_micros: Option<u64>,
     /// The stored size of the segments from the hour of that time on. Earlier releases do not store it.
     #[serde(default)]
@@ -112,8 +112,12 @@ impl Archive {
 }
 
 impl Reference<'_> {
-    /// Rebuilds the latest restorable time, and writes it as a snapshot if one `is_due`.
-    pub async fn rebuild(&mut self, is_due: &dyn Fn(Unsnapshotted) -> bool) -> Result<(), Error> {
+    /// Rebuilds the latest restorable time. With `is_due`, it may write a snapshot, and so takes the latest time that
+    /// records alone prove (**Rule (idle)**).
+    pub async fn rebuild(
+        &mut self,
+        is_due: Option<&dyn Fn(Unsnapshotted) -> bool>,
+    ) -> Result<(), Error> {
         // Each finding moves the latest restorable time back, or rules out a snapshot.
         while let Some(finding) = self.try_rebuild(is_due).await? {
             if !self.record(finding).await? {
@@ -138,14 +142,19 @@ impl Reference<'_> {
     /// Returns what prevented the rebuild.
     async fn try_rebuild(
         &mut self,
-        is_due: &dyn Fn(Unsnapshotted) -> bool,
+        is_due: Option<&dyn Fn(Unsnapshotted) -> bool>,
     ) -> Result<Option<Finding>, Error> {
-        let Some(time_micros) = self.timeline.latest_micros() else { return Ok(None) };
-        let source = match Source::scan(self.archive, &self.timeline, time_micros).await {
+        let mut timeline = self.timeline.clone();
+        if is_due.is_none() {
+            timeline = timeline.with_heartbeats([&*self.shared, &self.kept]);
+        }
+        let Some(time_micros) = timeline.latest_micros() else { return Ok(None) };
+        let source = match Source::scan(self.archive, &timeline, time_micros).await {
             Ok(source) => source,
             Err(error) => return break_of(error).map(Some),
         };
-        let writes_snapshot = self.unsnapshotted(&source, time_micros).is_some_and(is_due);
+        let writes_snapshot = is_due
+            .is_some_and(|is_due| self.unsnapshotted(&source, time_micros).is_some_and(is_due));
         let error = match self.compare(&source, time_micros, writes_snapshot).await {
             Ok(()) => return Ok(None),
             Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) => error,
@@ -155,7 +164,7 @@ impl Reference<'_> {
         let (Error::Missing { path } | Error::Corrupt { path, .. }) = &error else {
             return Err(error);
         };
-        match self.timeline.plan(time_micros)?.snapshot.map(|snapshot| snapshot.name) {
+        match timeline.plan(time_micros)?.snapshot.map(|snapshot| snapshot.name) {
             Some(name) if path.contains(&name.to_string()) => {
                 Ok(Some(Finding::Snapshot { name, error: error.to_string() }))
             }

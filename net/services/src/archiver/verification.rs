@@ -50,7 +50,10 @@ pub async fn verify(
     if options.reads_everything {
         reference.read_everything().await?;
     }
-    reference.rebuild(&|since| options.snapshots.is_some_and(|it| it.is_due(since))).await?;
+    match options.snapshots {
+        Some(policy) => reference.rebuild(Some(&|since| policy.is_due(since))).await?,
+        None => reference.rebuild(None).await?,
+    }
     let (mut result, timeline) = reference.finish();
     result.everything_read_micros = match options.reads_everything {
         true => Some(result.finished_micros),

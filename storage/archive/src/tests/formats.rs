@@ -66,7 +66,7 @@ fn an_archive_of_version_1_opens() {
         let stored = archive.status(table).await.unwrap().verification.unwrap();
         let mut reference = archive.reference(TABLE, true).await.unwrap();
         reference.read_everything().await.unwrap();
-        reference.rebuild(&|_| false).await.unwrap();
+        reference.rebuild(None).await.unwrap();
         let (verification, _) = reference.finish();
         assert!(verification.is_ok() && verification.compared_partitions == 3, "{verification:?}");
         assert_eq!(verification.totals, stored.totals);

@@ -106,6 +106,20 @@ fn a_write_wakes_an_idle_table_and_every_second_stays_restorable() {
 }
 
 #[test]
+fn a_verification_reaches_the_idle_times_but_a_snapshot_does_not() {
+    let setup = Setup::vouching(13);
+    setup.run(async |_| {
+        setup.settle().await;
+        let idle = setup.rest().await;
+        for options in [EVERYTHING, SNAPSHOT, EVERYTHING] {
+            let verified = verify(&setup.archive, TABLE, options).await.unwrap();
+            assert!(verified.is_ok() && verified.compared_partitions == 2, "{verified:?}");
+            assert_eq!(verified.time_micros >= Some(idle), options.snapshots.is_none());
+        }
+    });
+}
+
+#[test]
 fn no_heartbeat_passes_a_lock() {
     let setup = Setup::vouching(3);
     setup.run(async |_| {
