@@ -110,7 +110,14 @@ fn a_lost_cluster_returns_across_a_rotation_but_not_with_a_wrong_key_or_a_change
     let before = lists();
     let node = start(dir.path(), "lost", &encrypted);
     let expected = write(&node, MARKERS[2]);
-    (0..2).for_each(|_| drop(well(run(&node, "backup create orders monday"))));
+    well(run(&node, "backup create orders monday"));
+    // Only the API allows a second backup of the same name.
+    let again = json!({ "TableName": "orders", "BackupName": "monday" });
+    wait_for("a valid key", || is_accepted(&node, &app, "CreateBackup", &again));
+    wait_for("the second backup", || {
+        let manifests = files_with(&archive, "/backups/");
+        manifests.iter().filter(|it| text(it).ends_with(".complete")).count() == 2
+    });
     wait_for("the keys' upload", || lists() > before);
     let active = state(&node)["active_key"].as_str().unwrap().to_owned();
     wait_for("audited", || well(run(&node, "audit")).contains(&active));
