@@ -24,6 +24,8 @@ pub(crate) struct Connection {
     stream: Box<dyn Stream>,
     inbox: Inbox,
     bytes: Vec<u8>,
+    /// The server has closed it instead of responding.
+    pub(super) is_closed: bool,
 }
 
 fn unreachable(address: SocketAddr, error: &std::io::Error) -> Failure {
@@ -51,7 +53,13 @@ impl Connection {
             }
         };
         let stream = open().map_err(|error| unreachable(address, &error))?;
-        Ok(Connection { address, stream, inbox: Inbox::default(), bytes: vec![0; 64 * 1024] })
+        Ok(Connection {
+            address,
+            stream,
+            inbox: Inbox::default(),
+            bytes: vec![0; 64 * 1024],
+            is_closed: false,
+        })
     }
 
     /// Sends a frame. `decode` reads a response of the `expected` kind. The outer error means that no response arrived.
@@ -74,15 +82,22 @@ impl Connection {
         request: &[u8],
         decode: impl Fn(u16, &[u8]) -> T,
     ) -> Result<T, Failure> {
-        let Connection { address, stream, inbox, bytes } = self;
+        let Connection { address, stream, inbox, bytes, is_closed } = self;
         stream.write_all(request).map_err(|error| unreachable(*address, &error))?;
         loop {
             let read = match stream.read(bytes) {
                 // The command was suspended and resumed.
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                read => read.map_err(|error| unreachable(*address, &error))?,
+                read => read.map_err(|error| {
+                    *is_closed = matches!(
+                        error.kind(),
+                        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
+                    );
+                    unreachable(*address, &error)
+                })?,
             };
             if read == 0 {
+                *is_closed = true;
                 let closed =
                     format!("{address} closed the connection; check that it is a Forebay node");
                 return Err(Failure::new(Exit::Unreachable, closed));

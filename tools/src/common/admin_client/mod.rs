@@ -184,8 +184,25 @@ pub(crate) fn try_ask(
     }
 }
 
+/// A shard that stalls past its lease closes the connections with unsent responses. Like the client, this sends a
+/// read a second time.
 fn exchange(address: SocketAddr, command: &AdminCommand) -> Result<AdminAnswer, Rejection> {
+    use AdminCommand::{Describe, Groups, Heat, Jobs, Load, Moves, Routes};
+    let is_read =
+        matches!(command, Describe | Groups | Heat { .. } | Jobs | Load | Moves | Routes { .. });
     let mut connection = Connection::open(address)?;
+    let answer = exchange_on(&mut connection, address, command);
+    if is_read && connection.is_closed {
+        return exchange_on(&mut Connection::open(address)?, address, command);
+    }
+    answer
+}
+
+fn exchange_on(
+    connection: &mut Connection,
+    address: SocketAddr,
+    command: &AdminCommand,
+) -> Result<AdminAnswer, Rejection> {
     let mut call = |command: &AdminCommand| {
         let mut request = SendBuf::new();
         command.append_to(&mut request, 1);
@@ -260,9 +277,28 @@ pub(crate) fn node_of(address: SocketAddr, node: &NodeDescription) -> TopologyNo
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+    use std::net::{TcpListener, TcpStream};
+
     use forebay_core::message::ErrorReply;
 
     use super::*;
+
+    #[test]
+    fn only_a_read_is_sent_again_after_a_closed_connection() {
+        for (command, expected) in [(AdminCommand::Describe, 2), (AdminCommand::FinishUpgrade, 1)] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap();
+            let server = std::thread::spawn(move || {
+                let read = listener.incoming().map(|it| it.unwrap().read(&mut [0; 4096]).unwrap());
+                read.take_while(|bytes| *bytes > 0).count()
+            });
+            assert_eq!(ask(address, &command).unwrap_err().exit, Exit::Unreachable);
+            // A connection without a request ends the server.
+            drop(TcpStream::connect(address).unwrap());
+            assert_eq!(server.join().unwrap(), expected);
+        }
+    }
 
     #[test]
     fn an_error_is_retried_by_its_code_whatever_its_words() {
