@@ -23,6 +23,8 @@ use super::{
 use crate::tree::{ChildRef, LEVELS_MAX, PageRef, Totals};
 
 const SHORT_CHILD_BYTES: usize = 32;
+/// See [`offset_of`].
+const CANDIDATES_MAX: usize = 16;
 const SHORT_ID_END: u64 = 1 << 40;
 pub(super) const SPAN_BYTES: usize = 4;
 /// The form's place in the slot's last field. The bits below count the key's stored bytes.
@@ -78,13 +80,21 @@ pub(crate) fn find_spans(key: &[u8], item: &[u8]) -> (Form, [u8; 2 * SPAN_BYTES]
         }
         let mut spans = [0; 2 * SPAN_BYTES];
         for (at, value) in [(0, partition), (SPAN_BYTES, sort)] {
-            let offset = if value.is_empty() { 0 } else { memchr::memmem::find(item, value)? };
+            let offset = offset_of(value, item)?;
             put(&mut spans, at, &u16::try_from(offset).ok()?.to_le_bytes());
             put(&mut spans, at + 2, &(value.len() as u16).to_le_bytes());
         }
         Some((form, spans))
     };
     find().unwrap_or((Form::Short, [0; _]))
+}
+
+/// Where `value` first occurs. Trying a few candidates costs less than preparing a search with a linear worst case.
+fn offset_of(value: &[u8], item: &[u8]) -> Option<usize> {
+    let Some(last) = value.last() else { return Some(0) };
+    let mut starts = memchr::memchr_iter(*last, item.get(value.len() - 1..)?);
+    let found = starts.by_ref().take(CANDIDATES_MAX).find(|at| item[*at..].starts_with(value));
+    found.or_else(|| starts.next().and_then(|_| memchr::memmem::find(item, value)))
 }
 
 /// The key's bytes that `spans` name, without those in the page's prefix. None if they do not exist.
@@ -166,4 +176,19 @@ pub(super) fn child_page(form: Form, bytes: &[u8]) -> PageRef {
         _ => (SHORT_ID_END, u32_at(bytes, 8), bytes[5].into(), 0),
     };
     PageRef { id: u64_at(bytes, 0) & (id_end - 1), crc, blocks, level }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::sim_disk::SimRandom;
+
+    #[test]
+    fn a_value_is_found_where_it_first_occurs() {
+        let mut random = SimRandom::new(1);
+        for round in 0..2_000 {
+            let [value, item] = [round % 9, round % 200]
+                .map(|bytes| Vec::from_iter((0..bytes).map(|_| random.below(2) as u8)));
+            assert_eq!(super::offset_of(&value, &item), memchr::memmem::find(&item, &value));
+        }
+    }
 }
