@@ -20,7 +20,7 @@ use crate::archive::{run_well, wait_until_archived};
 use crate::region_faults::{items, pair, start, well};
 use crate::support::nodes::{Layout, Nodes, PATIENCE, wait_for};
 use crate::support::process::{Node, code, forebay, stdout};
-use crate::support::writers::{put_patiently, repeat};
+use crate::support::writers::{put_patiently, read_patiently, repeat};
 use crate::support::{http, released, scratch};
 use crate::upgrade::replace;
 
@@ -124,7 +124,7 @@ impl Things {
     pub(crate) async fn is_indexed(&self, name: &str, is_consistent: bool) -> bool {
         let (index, mut found) = (self.table.index(name).await.unwrap(), Vec::new());
         let mut rows = index.scan().consistent(is_consistent).items();
-        while let Some(row) = rows.next().await.unwrap() {
+        while let Some(row) = read_patiently(async || rows.next().await).await {
             found.push(row);
         }
         let newest = &self.written[self.written.len() - KEYS as usize..];
@@ -136,8 +136,8 @@ impl Things {
         let (mut follower, mut streamed) =
             (self.table.follow(StreamStart::Oldest).await.unwrap(), Vec::new());
         while streamed.len() < self.written.len() {
-            let record = tokio::time::timeout(PATIENCE, follower.next()).await;
-            streamed.push(record.expect("the stream lacks a write").unwrap().unwrap().new.unwrap());
+            let record = read_patiently(async || follower.next().await).await;
+            streamed.push(record.expect("the stream lacks a write").new.unwrap());
         }
         assert!(by_key(&streamed) == by_key(&self.written), "each write once, and in order");
         assert!(!self.is_indexed("global", false).await);

@@ -16,6 +16,7 @@ use forebay_net::client::Client;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::support::nodes::PATIENCE;
+use crate::support::writers::read_patiently;
 
 /// What a key may hold: the digest of an item, or nothing.
 pub(crate) type State = Option<u128>;
@@ -157,14 +158,14 @@ impl Expected {
             assert_eq!(table.description().schema, *schema, "{name}");
             let mut scanned = BTreeMap::new();
             let mut pages = table.scan().consistent(true).items();
-            while let Some(item) = pages.next().await.expect("it is scanned") {
+            while let Some(item) = read_patiently(async || pages.next().await).await {
                 let key = key_of(schema, &item);
                 assert!(items.contains_key(&key), "{name} {key:?} was never written");
                 scanned.insert(key, digest(&item));
             }
             for (key, states) in items {
-                let get = table.get(&item_of(schema, key));
-                let found = get.consistent(true).send().await.expect("it is read");
+                let get = async || table.get(&item_of(schema, key)).consistent(true).send().await;
+                let found = read_patiently(get).await;
                 let found = found.as_ref().map(digest);
                 assert!(
                     states.contains(&found),

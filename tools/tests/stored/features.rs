@@ -19,7 +19,7 @@ use crate::support::client::Answer;
 use crate::support::http;
 use crate::support::nodes::PATIENCE;
 use crate::support::process::Node;
-use crate::support::writers::{put_patiently, repeat};
+use crate::support::writers::{put_patiently, read_patiently, repeat};
 
 /// The table with a local index. Only the DynamoDB API creates one, so only clusters have it.
 pub(super) const ORDERS: &str = "orders";
@@ -68,8 +68,8 @@ async fn expire_an_item(table: &Table) {
     let item = Item::new().with("id", "expired").with("number", 0).with(TTL, now - 1);
     put_patiently(table, &item).await;
     for expected in [(Event::Insert, None), (Event::Expire, Some(item))] {
-        let record = tokio::time::timeout(PATIENCE, follower.next()).await.expect("it arrives");
-        let record = record.expect("it is read").expect("the stream is enabled");
+        let record = read_patiently(async || follower.next().await).await;
+        let record = record.expect("the stream is enabled");
         assert_eq!((record.event, record.old), expected);
     }
     // A repeated Put may have inserted it again.

@@ -33,7 +33,7 @@ use forebay_net::client::{Client, ClientConfig, Scan};
 use placement::Placement;
 
 use crate::support::process::{Node, piped, smallest_config};
-use crate::support::writers::{create_with, put_patiently, repeat};
+use crate::support::writers::{create_with, put_patiently, read_patiently, repeat};
 use crate::support::{self, scratch, text};
 
 /// How a directory was written.
@@ -110,7 +110,7 @@ async fn connect(node: &Node) -> Client {
 
 async fn all_items(scan: Scan<'_>) -> Vec<Item> {
     let (mut pages, mut items) = (scan.consistent(true).items(), Vec::new());
-    while let Some(item) = pages.next().await.expect("it is scanned") {
+    while let Some(item) = read_patiently(async || pages.next().await).await {
         items.push(item);
     }
     items

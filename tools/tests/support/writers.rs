@@ -33,6 +33,20 @@ where
     }
 }
 
+/// Continues a scan or a follower. A shard that stalls past its lease closes connections, and the client sends a read
+/// only twice.
+pub async fn read_patiently<T>(mut next: impl AsyncFnMut() -> Result<T, ClientError>) -> T {
+    let read = async {
+        loop {
+            match next().await {
+                Err(error @ ClientError::Lost(_)) => eprintln!("{error}"),
+                read => return read.expect("it is read"),
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, read).await.expect("it arrives")
+}
+
 /// Creates a table of items with a string `id`.
 pub async fn create(client: &Client, name: &str, partitions: u32) -> Table {
     create_with(client, name, KeySchema::partition_only("id", KeyType::S), partitions).await
