@@ -23,6 +23,7 @@ use crate::block::BLOCK_BYTES;
 use crate::space::GROW_BLOCKS_MIN;
 use crate::store::{Groups, Memtable, PageStore, Refused, Wal, Work};
 use crate::tree::TreeRef;
+use crate::tree::page::ENTRY_BYTES_MAX;
 
 /// A unit of merge work is about 100 ns.
 const UNITS_PER_MICRO: usize = 10;
@@ -112,8 +113,9 @@ impl Checkpointer {
         self.trimmed_bytes = self.trimmed_bytes.saturating_add(bytes);
     }
 
-    /// Counts a write of `item_bytes` against the headroom if it is a delete or a tombstone among wide leaves. These
-    /// hardly fill the overlay, so one generation of them would reserve several times the table's size.
+    /// Counts a write of `item_bytes` against the headroom if it is a delete or a tombstone. These hardly fill the
+    /// overlay, so one generation of them would reserve more than the table's size. Each counts like the Put of an
+    /// average leaf entry, or by its reservation for a wide leaf.
     #[inline]
     pub(in crate::store) fn count_delete(
         &mut self,
@@ -122,14 +124,17 @@ impl Checkpointer {
         pages: &PageStore,
     ) {
         let totals = tree.totals();
-        let wide_items = (WIDE_LEAF_ITEMS * tree.wide_leaves_max()).min(totals.items);
-        if wide_items > 0 && TOMBSTONE_PART * item_bytes as u64 <= totals.bytes / totals.items {
-            let generation = (self.config.overlay_generation_bytes / BLOCK_BYTES) as u64;
-            let budget =
-                (pages.space().live_blocks() / DELETES_PART).max(generation).max(GROW_BLOCKS_MIN);
-            let blocks = WIDE_RESERVE_BLOCKS * wide_items as f64 / totals.items as f64;
-            self.deletes_used += blocks / budget as f64;
+        if (TOMBSTONE_PART * item_bytes as u64).saturating_mul(totals.items) >= totals.bytes {
+            return;
         }
+        let generation =
+            ((self.config.overlay_generation_bytes / BLOCK_BYTES) as u64).max(GROW_BLOCKS_MIN);
+        let items = totals.items.max(1) as f64;
+        let as_put = (totals.bytes as f64 / items).min(ENTRY_BYTES_MAX as f64) / BLOCK_BYTES as f64;
+        let wide_share = ((WIDE_LEAF_ITEMS * tree.wide_leaves_max()) as f64 / items).min(1.0);
+        let wide_budget = (pages.space().live_blocks() / DELETES_PART).max(generation) as f64;
+        self.deletes_used +=
+            (as_put / generation as f64).max(WIDE_RESERVE_BLOCKS * wide_share / wide_budget);
     }
 
     /// To be called as a checkpoint begins.

@@ -143,3 +143,17 @@ fn items_that_fill_a_third_of_their_extents_are_merged_on_a_full_disk() {
     assert!(rig.model.chosen[&group].len() > 2_000);
     rig.reopen();
 }
+
+#[test]
+fn deletes_begin_a_checkpoint_as_soon_as_the_puts_of_their_items_would() {
+    let mut rig = Rig::new(config(8 << 20, 64), 2);
+    let group = rig.create();
+    (0..500).for_each(|number| rig.put_patiently(group, &short_key(number), 1_000));
+    all_merged(&mut rig);
+    let before = rig.store.checkpointer.number();
+    for is_due in [false, true] {
+        (0..3_000).for_each(|number| rig.delete_patiently(group, &short_key(number)));
+        rig.settle();
+        assert_eq!(rig.store.checkpointer.number() > before, is_due);
+    }
+}
