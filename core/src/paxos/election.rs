@@ -106,6 +106,17 @@ impl Replica {
         self.defers_elections = defers;
     }
 
+    /// Multiplies the waits before it retries or gives up, for a shard whose messages queue. Leases
+    /// keep their length.
+    #[inline]
+    pub fn stretch_timeouts(&mut self, factor: u8) {
+        self.stretch = factor;
+    }
+
+    pub(super) fn stretched(&self, nanos: u64) -> u64 {
+        nanos.saturating_mul(self.stretch.into())
+    }
+
     /// Its part in an election now.
     #[inline]
     #[must_use]
@@ -229,7 +240,8 @@ impl Replica {
     /// Counts an attempt, and returns how long to wait for its responses; see [`backoff`].
     fn next_attempt(&mut self, at: At<'_>) -> u64 {
         self.attempts = backoff::count(self.attempts);
-        let nanos = backoff::wait_nanos(self.settings.election_retry_nanos, self.attempts);
+        let nanos =
+            backoff::wait_nanos(self.stretched(self.settings.election_retry_nanos), self.attempts);
         nanos + self.spread(at, nanos)
     }
 
@@ -387,13 +399,15 @@ impl Replica {
         self.highest_seen = ballot;
         self.own(self.id, at.liveness.me(), at);
         self.promise_due = Some((ballot, self.id));
-        let retry_nanos = self.settings.election_retry_nanos;
+        let retry_nanos = self.stretched(self.settings.election_retry_nanos);
         self.role = Role::Preparing(Candidacy {
             ballot,
             promises: Vec::new(),
             asked: Vec::new(),
             retry_at: at.now + retry_nanos,
-            give_up_at: at.now + self.settings.give_up_nanos + self.spread(at, retry_nanos),
+            give_up_at: at.now
+                + self.stretched(self.settings.give_up_nanos)
+                + self.spread(at, retry_nanos),
         });
         if self.planted.has(Bug::PrepareUndurableBallot) {
             self.ask_promises(effects);
@@ -474,7 +488,8 @@ impl Replica {
         // The candidate needs a round trip and a disk write. Starting an election meanwhile would
         // preempt it.
         let spread = self.spread(at, self.settings.election_spread_nanos);
-        self.election_at = Some(at.now + self.settings.election_retry_nanos + spread);
+        self.election_at =
+            Some(at.now + self.stretched(self.settings.election_retry_nanos) + spread);
     }
 
     /// Sends the promise that has become durable, or counts it if this member is the candidate.

@@ -515,13 +515,15 @@ impl Replica {
     /// Relinquishes leadership after too long without a lease.
     fn settle_lease(&mut self, at: At<'_>, effects: &mut Vec<Effect>) {
         let held = self.holds_lease(at);
+        let give_up_nanos = self.stretched(self.settings.give_up_nanos);
         let Role::Leading(leadership) = &mut self.role else { return };
         if held {
             leadership.lease_lost_at = None;
             return;
         }
         let lost_at = *leadership.lease_lost_at.get_or_insert(at.now);
-        if at.now.since(lost_at) >= self.settings.give_up_nanos {
+        leadership.give_up_nanos = give_up_nanos;
+        if at.now.since(lost_at) >= give_up_nanos {
             self.relinquish(None, effects);
         }
     }

@@ -57,7 +57,7 @@ impl Replica {
             last,
             fetching: false,
             retry_at: at.now,
-            give_up_at: at.now + self.settings.give_up_nanos,
+            give_up_at: at.now + self.stretched(self.settings.give_up_nanos),
         });
     }
 

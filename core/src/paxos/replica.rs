@@ -111,6 +111,8 @@ pub struct Replica {
     /// See [`Replica::defer_elections`].
     pub(super) defers_elections: bool,
     pub(super) has_deferred: bool,
+    /// See [`Replica::stretch_timeouts`].
+    pub(super) stretch: u8,
     /// A Promise to send once it is durable.
     pub(super) promise_due: Option<(Ballot, MemberId)>,
     pub(super) answer_due: bool,
@@ -248,6 +250,7 @@ impl Replica {
             attempts: 0,
             defers_elections: false,
             has_deferred: false,
+            stretch: 1,
             promise_due: None,
             answer_due: false,
             gap: false,

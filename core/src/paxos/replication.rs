@@ -447,7 +447,7 @@ impl Replica {
             let only_told = progress.was_only_told(gone);
             let attempts = if only_told { backoff::SLOWEST } else { progress.resends };
             let wait_nanos = backoff::wait_nanos(self.settings.resend_nanos, attempts);
-            progress.resend_at = Some(at.now + wait_nanos);
+            progress.resend_at = Some(at.now + self.stretched(wait_nanos));
         }
     }
 

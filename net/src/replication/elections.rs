@@ -3,6 +3,9 @@
 //! After a restart or a long stall, thousands of groups lack a leader. If all of them campaigned, a message could wait
 //! at its receiver for longer than its candidate waits for the response. No election would end, and the retries would
 //! keep the queues full. With a limit, the next election starts when one ends, at the pace of the shards that vote.
+//!
+//! After a lapsed lease, every group needs a round too. On a *crowded* shard that can take longer than a leader waits
+//! before it steps down, which would cause thousands of elections. So such a shard stretches its members' timeouts.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,7 +16,14 @@ use forebay_storage::store::GroupOrdinal;
 /// Enough to share WAL batches, and few enough for a tenth of a core to complete them before they time out.
 pub(super) const RUNNING_MAX: usize = 128;
 /// A longer election stops counting. A new leader may wait for a full disk indefinitely, for example.
-const COUNTED_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
+const COUNTED_NANOS_MAX: u64 = 5 * Nanos::PER_SECOND;
+/// How often that is checked.
+const EXPIRE_NANOS: u64 = Nanos::PER_SECOND / 4;
+/// A shard with fewer members is never crowded.
+const CROWD_MEMBERS_MIN: usize = 1_024;
+/// The factor on a crowded shard's timeouts, and how long it outlasts the shard's queues.
+const STRETCH: u8 = 5;
+const CROWDED_NANOS: u64 = 5 * Nanos::PER_SECOND;
 
 /// See the module's docs.
 #[derive(Debug, Default)]
@@ -25,6 +35,8 @@ pub(super) struct Elections {
     /// First attempts, and retries. Those go last, so that groups without a quorum do not delay the others. A member
     /// that has found a leader is skipped.
     deferred: [VecDeque<GroupOrdinal>; 2],
+    expire_at: Nanos,
+    crowded_until: Nanos,
 }
 
 impl Elections {
@@ -79,8 +91,25 @@ impl Elections {
         None
     }
 
+    /// Call it in every turn, with whether more members wait for a tick than the turn gives one.
+    pub(super) fn note_load(&mut self, members: usize, is_behind: bool, now: Nanos) {
+        if members >= CROWD_MEMBERS_MIN && (is_behind || self.defers()) {
+            self.crowded_until = now + CROWDED_NANOS;
+        }
+    }
+
+    /// The factor on the members' timeouts.
+    #[inline]
+    pub(super) fn stretch(&self, now: Nanos) -> u8 {
+        if now < self.crowded_until { STRETCH } else { 1 }
+    }
+
     /// Call it in every turn. It needs no timer, because a shard with peers turns ten times a second.
     pub(super) fn expire(&mut self, now: Nanos) {
+        if now < self.expire_at {
+            return;
+        }
+        self.expire_at = now + EXPIRE_NANOS;
         self.running.retain(|_, since| now.since(*since.get_or_insert(now)) < COUNTED_NANOS_MAX);
     }
 }

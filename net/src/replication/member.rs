@@ -386,6 +386,7 @@ impl Members {
     /// Starts the deferred elections that may run now, and ticks a bounded number of woken members.
     pub(super) fn tick_woken(&mut self, store: &mut Store, has_backlog: bool, now: Nanos) {
         self.elections.expire(now);
+        self.elections.note_load(self.by_group.len(), self.woken.len() > TICKS_MAX, now);
         for _ in 0..RUNNING_MAX {
             let Some(ordinal) = self.elections.take_next() else { break };
             self.step_deferring(store, ordinal, Input::Tick, false, now);
@@ -599,13 +600,14 @@ impl Members {
         defers_election: bool,
         now: Nanos,
     ) {
-        let random = self.draw();
+        let (random, stretch) = (self.draw(), self.elections.stretch(now));
         let Members { liveness, list, effects, .. } = self;
         let Some(member) = list.get_mut(ordinal.0 as usize).and_then(Option::as_deref_mut) else {
             return;
         };
         let at = At { now, liveness, random };
         member.replica.defer_elections(defers_election && member.group != GroupId::SYSTEM);
+        member.replica.stretch_timeouts(stretch);
         member.replica.step(input, at, effects);
         self.carry_out(store, ordinal);
     }

@@ -63,3 +63,17 @@ fn slow_shards_elect_thousands_of_leaders_after_a_start_and_after_stalls() {
         elect_all(world, busy_until);
     }
 }
+
+#[test]
+fn a_crowded_shard_keeps_its_leaders_through_a_short_outage_but_not_a_long_one() {
+    let world = &mut crowded_world();
+    let start = [world.now; NODES];
+    elect_all(world, start);
+    world.nodes[1..].iter_mut().for_each(|node| node.away = true);
+    let led = |world: &World| world.nodes[0].replication.statuses().filter(|it| it.serves).count();
+    let before = led(world);
+    world.run(3_000, false);
+    assert!(before > 0 && led(world) == before);
+    world.run(3_000, false);
+    assert_eq!(led(world), 0);
+}

@@ -137,7 +137,7 @@ impl Shard {
         let walks = self.groups.now >= self.observer.walk_at
             || has_joined
             || self.groups.stopping
-            || metrics.phase() != ShardPhase::Serving;
+            || is_ready;
         self.observer.owes_walk = !walks;
         if walks {
             self.observer.walk_at = self.groups.now + self.groups.walk_pause_nanos();
