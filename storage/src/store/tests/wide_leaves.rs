@@ -81,7 +81,11 @@ fn deleting_the_items_of_wide_leaves_hardly_grows_the_file() {
     let count = 9_000;
     let (mut rig, group) = loaded(count);
     let before = rig.disk.file_bytes(ShardFile::Pages);
-    (0..count).for_each(|number| rig.delete_patiently(group, &short_key(number * 3_499 % count)));
+    for number in 0..count {
+        rig.delete_patiently(group, &short_key(number * 3_499 % count));
+        // A checkpoint begins only in a turn.
+        rig.pump();
+    }
     let after = rig.disk.file_bytes(ShardFile::Pages);
     assert!(after <= before + before / 4, "from {before} to {after} bytes");
     rig.settle();
