@@ -22,6 +22,8 @@ use crate::runtime::{CallError, Reply, Request};
 const BATCH_BYTES: usize = 128 * 1024;
 /// With items of the largest size they are half of what a shard may hold for waiting requests.
 const BATCHES_IN_FLIGHT: usize = 32;
+/// The ranges of a restore share that limit, because they may load the same shard. Each keeps at least so many.
+const RANGE_BATCHES_MIN: usize = 4;
 /// Hash ranges whose digests are read at the same time.
 const DIGEST_SEGMENTS: u64 = 16;
 
@@ -75,8 +77,8 @@ impl<'a> Loader<'a> {
         batches: impl Stream<Item = Result<Batch>>,
         show: impl Fn(u64),
     ) -> Result<()> {
-        let stored =
-            batches.map(async |batch| self.store(batch?).await).buffered(BATCHES_IN_FLIGHT);
+        let in_flight = (BATCHES_IN_FLIGHT / self.lease.range_count()).max(RANGE_BATCHES_MIN);
+        let stored = batches.map(async |batch| self.store(batch?).await).buffered(in_flight);
         let mut stored = std::pin::pin!(stored);
         while let Some(prefix) = stored.try_next().await? {
             show(prefix.items);

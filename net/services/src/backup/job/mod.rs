@@ -261,6 +261,10 @@ impl<'a> Lease<'a> {
         even_range(*at as u64, whole.borrow().ranges.len() as u64)
     }
 
+    pub(super) fn range_count(&self) -> usize {
+        self.range.as_ref().map_or(1, |(_, whole)| whole.borrow().range_count())
+    }
+
     fn now_unix_millis(&self) -> u64 {
         let (unix_millis, at) = self.clock.get();
         unix_millis + (self.cluster.runtime().elapsed() - at).as_millis() as u64
