@@ -173,11 +173,17 @@ fn an_opening_without_reach_leaves_none_of_before() {
 fn members_whose_log_has_lost_its_end_are_lost_with_it() {
     let mut three = Three::new(21, [MemberRole::Storage; NODES]);
     three.run(2_300, false);
-    let config = three.config;
+    // The loss takes complete batches below a new mark, which no checkpoint has passed yet.
+    let mark = |three: &Three| three.nodes[1].store.marks.marks().durable_lsn;
+    let (config, earlier) = (three.config, mark(&three));
+    let is_marked = (0..5_000).any(|_| {
+        three.run(1, false);
+        mark(&three) > earlier
+    });
+    assert!(is_marked);
     let node = &three.nodes[1];
-    let end = node.store.marks.marks().durable_lsn;
     let mut disk = node.disk.after_process_crash(&mut SimRandom::new(0));
-    lose_end(&mut disk, node.store.wal.log(), Lsn(end.0 - BLOCK_BYTES as u64));
+    lose_end(&mut disk, node.store.wal.log(), earlier);
     let Opened { store, warning } = open_on(&config, &mut disk, three.now).expect("others have it");
     let warning = warning.expect("the operator is told");
     assert!(warning.contains("has lost its end"), "{warning}");
