@@ -97,7 +97,7 @@ impl Table {
 
     /// Finds the group that serves `position`, and its key range, if the group is on this shard.
     ///
-    /// **Rule K1 (the key decides).** A client that sends an old epoch has an outdated table
+    /// **Rule (the key decides).** A client that sends an old epoch has an outdated table
     /// description. Once a newer one is published, the client is told to fetch it, even by the
     /// shard that serves the key.
     #[inline(always)]
