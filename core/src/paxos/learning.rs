@@ -162,7 +162,7 @@ impl Replica {
                     let last = last.min(Slot(slot.0 + self.settings.catch_up_slots - 1));
                     let message = Message::Fetch { ballot, first: slot, last };
                     effects.push(Effect::Send { to: id, message, last: Slot(0) });
-                    let retry_at = at.now + self.settings.resend_nanos;
+                    let retry_at = at.now + self.stretched(self.settings.resend_nanos);
                     if let Role::Learning(learning) = &mut self.role {
                         (learning.fetching, learning.retry_at) = (true, retry_at);
                     }

@@ -445,7 +445,10 @@ impl Replica {
             progress.resend_at = None;
         } else if sent || progress.resend_at.is_none() {
             let only_told = progress.was_only_told(gone);
-            let attempts = if only_told { backoff::SLOWEST } else { progress.resends };
+            // An answered inquiry never backs off. Thousands of them would delay the WAL reads that
+            // their members wait for.
+            let is_patient = only_told || (inquires && self.stretch > 1);
+            let attempts = if is_patient { backoff::SLOWEST } else { progress.resends };
             let wait_nanos = backoff::wait_nanos(self.settings.resend_nanos, attempts);
             progress.resend_at = Some(at.now + self.stretched(wait_nanos));
         }
