@@ -78,7 +78,7 @@ fn a_signal_ends_a_game_day_with_its_verdict_and_a_kill_leaves_no_node() {
         assert!(processes_in(dir.path()) > 3);
         signal(&day.0, name);
         let rest: Vec<_> = lines.collect();
-        assert_eq!(day.0.wait().unwrap().code(), code, "{rest:?}");
+        assert_eq!(day.0.wait().unwrap().code(), code, "{rest:?}: {}", report(dir.path()).0);
         if code.is_some() {
             assert_eq!(report(dir.path()).0["passed"], true);
             assert_eq!(file_count(dir.path()), 1, "only the report remains");

@@ -175,8 +175,20 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
         if !has_lost {
             checks.extend(load.map(|load| transfers::check(&runtime, load)));
             checks.push(verify::replicas(&site));
-            checks
-                .extend(site.has_archive().then(|| verify::archive(&site, items, Duration::ZERO)));
+            if site.has_archive() {
+                let mut archive = verify::archive(&site, items, Duration::ZERO);
+                if !archive.passed {
+                    // A write with an unknown outcome may have crossed a healed link after the scan.
+                    let (table, recounted) = verify::table(&runtime, &tables[0], &record.ledger);
+                    if table.passed && recounted != items {
+                        eprintln!(
+                            "a late write has changed the table; verifying the archive again"
+                        );
+                        archive = verify::archive(&site, recounted, Duration::ZERO);
+                    }
+                }
+                checks.push(archive);
+            }
         }
         checks.push(verify::findings(&site));
     }
