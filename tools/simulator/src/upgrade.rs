@@ -67,6 +67,11 @@ impl Upgrade {
     }
 }
 
+/// Whether the run begins with transactions and global tables, but without claims of tokens and shared settings.
+pub(super) fn starts_at_version_12(options: &Options) -> bool {
+    Upgrade::draw(options).is_some_and(|it| it.version == ClusterVersion::GLOBAL_TABLES)
+}
+
 /// A node that does not know yet that the newest version is in force.
 pub(super) fn who_is_old(nodes: &[Node]) -> Option<String> {
     nodes.iter().find_map(|node| {

@@ -32,7 +32,6 @@ use forebay_core::message::transact::Step;
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::HOME_TABLE;
-use forebay_core::version::ClusterVersion;
 use forebay_net::machine::Machine;
 use forebay_services::{Recovery, RecoveryOptions, Request};
 use forebay_storage::sim_disk::SimRandom;
@@ -196,8 +195,7 @@ impl Transacting {
             false => (SHORT_RECEIPT_MICROS, from..from + LOSS_NANOS),
         };
         let has_claims = !options.seed.is_multiple_of(4);
-        let first_version = crate::upgrade::Upgrade::draw(options).map(|it| it.version);
-        let shares_tokens = has_claims && first_version != Some(ClusterVersion::GLOBAL_TABLES);
+        let shares_tokens = has_claims && !crate::upgrade::starts_at_version_12(options);
         let shared = Shared { has_retries, has_claims, shares_tokens, ..Shared::default() };
         let shared = Rc::new(RefCell::new(shared));
         let has_routers = options.routers;

@@ -182,7 +182,8 @@ pub(crate) fn worlds(options: &Options) -> Vec<World> {
     });
     let loss = (random.below(3), start + between(&mut random, length / 3, length * 3 / 4));
     let loss = random.chance(1, 3).then_some(loss);
-    let departs = loss.is_none() && options.seed % 2 == 1;
+    let departs =
+        loss.is_none() && options.seed % 2 == 1 && !crate::upgrade::starts_at_version_12(options);
     let globe = Rc::new(RefCell::new(Globe {
         loss,
         departure: departs
