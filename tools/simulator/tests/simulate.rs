@@ -271,6 +271,7 @@ fn restores_equal_the_chosen_history_whatever_happens_meanwhile() {
     let runs = [
         archived(0, 1),
         archived(0, 3),
+        archived(2, 4),
         // A backlog that exceeds its budget, and disks that fill.
         archived(4, 3),
         archived(13, 3),
@@ -280,7 +281,7 @@ fn restores_equal_the_chosen_history_whatever_happens_meanwhile() {
         Options { damage: true, ..archived(6, 3) },
         Options { moves: true, ..archived(7, 4) },
     ];
-    let more = or_soak(vec![], vec![archived(1, 3), archived(2, 4)]);
+    let more = or_soak(vec![], vec![archived(1, 3)]);
     for options in runs.into_iter().chain(more) {
         let stats = clean(&options);
         restores += stats.restores;

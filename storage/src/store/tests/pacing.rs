@@ -342,6 +342,10 @@ fn roomy(checkpoint_rest_nanos: u64) -> Client {
     config.overlay_generation_bytes = 128 << 20;
     let mut client = Client::new(config, device, 10_000, 300);
     client.run(20, 64);
+    while client.rig.store.checkpointer.is_idle() {
+        client.run(1, 1);
+        client.run(20, 0);
+    }
     client
 }
 
