@@ -1,5 +1,7 @@
 //! What a stored directory has from format 14 on: a change log in which one index lags behind the other consumers.
 
+use forebay_core::item::{Item, ItemRef};
+use forebay_launcher::ledger::number_of;
 use forebay_net::client::Client;
 
 use super::{addresses, all_items, features};
@@ -22,5 +24,11 @@ pub(super) async fn check(node: &Node, client: &Client) {
     assert!(things.is_indexed("local", true).await);
     things.limit_global_index(1_000).await;
     assert!(things.is_indexed("global", true).await);
-    features::check_stream(node, &things.table).await;
+    let last =
+        things.written.iter().filter_map(|it| number_of(Some(it))).max().expect("it has items");
+    features::wait_for_stream(node, &things.table, |records| {
+        let items = records.iter().map(|it| it.new.map(|new| Item::from(ItemRef::trusted(new))));
+        items.map(|it| number_of(it.as_ref()).unwrap_or(0)).eq(0..=last)
+    })
+    .await;
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use forebay_core::derived::stream::{Entry, Event};
+use forebay_core::derived::stream::{Entry, Event, Record};
 use forebay_core::derived::{Row, stream_table_name};
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::key::KeyRef;
@@ -114,8 +114,8 @@ fn rows(node: &Node, table: u64) -> BTreeMap<Vec<u8>, Vec<u8>> {
     rows
 }
 
-/// The digests of the items that a stream's records lead to; None if a record lacks its predecessor.
-fn replay(rows: &BTreeMap<Vec<u8>, Vec<u8>>) -> Option<BTreeSet<u128>> {
+/// The records in a stream's rows, by time.
+fn records(rows: &BTreeMap<Vec<u8>, Vec<u8>>) -> Vec<Record<'_>> {
     let entries = rows.iter().filter(|(key, _)| KeyRef::trusted(key).partition_key()[0] == b'r');
     let entries = entries.map(|(_, row)| Entry::parse(Row::parse(row)?.payload));
     let mut records: Vec<_> = entries
@@ -125,6 +125,11 @@ fn replay(rows: &BTreeMap<Vec<u8>, Vec<u8>>) -> Option<BTreeSet<u128>> {
         })
         .collect();
     records.sort_by_key(|record| record.time_micros);
+    records
+}
+
+/// The digests of the items that a stream's records lead to; None if a record lacks its predecessor.
+fn replay(records: &[Record<'_>]) -> Option<BTreeSet<u128>> {
     let mut items = BTreeMap::new();
     for record in records {
         if items.insert(record.key, record.new).flatten() != record.old {
@@ -143,18 +148,22 @@ pub(super) async fn check(node: &Node, client: &Client) {
         assert!(orders.indexes().await.expect("they are listed")[0].is_local);
         check_index(&orders, "by-price", &["user", "number", "note", "price"]).await;
     }
-    check_stream(node, &mixed).await;
+    let items = Some(all_items(mixed.scan()).await.iter().map(digest).collect());
+    wait_for_stream(node, &mixed, |records| replay(records) == items).await;
     expire_an_item(&mixed).await;
 }
 
-/// The stream's records lead to the table's items.
-pub(super) async fn check_stream(node: &Node, table: &Table) {
+/// Waits until the records of the table's stream are complete.
+pub(super) async fn wait_for_stream(
+    node: &Node,
+    table: &Table,
+    is_complete: impl Fn(&[Record<'_>]) -> bool,
+) {
     let name = stream_table_name(table.name());
     let stream = table.client().describe_table(&name).await.expect("it is there");
-    let items = Some(all_items(table.scan()).await.iter().map(digest).collect());
     let begun = Instant::now();
-    while replay(&rows(node, stream.id.0)) != items {
-        assert!(begun.elapsed() < PATIENCE, "the stream does not lead to the table's items");
+    while !is_complete(&records(&rows(node, stream.id.0))) {
+        assert!(begun.elapsed() < PATIENCE, "{name} does not have each change once");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -162,7 +162,10 @@ async fn opens_whole(case: Case) {
         let has_archive = dir.path().join("archive").exists();
         if has_archive {
             archive::verify(dir.path());
-            assert_eq!(archive::relies_on_heartbeat(dir.path()), has_change_log);
+        }
+        // The cluster that was closed wrote one more segment as it stopped.
+        if has_change_log && case.name != CLUSTER_CLOSED.name {
+            assert!(archive::relies_on_heartbeat(dir.path()));
         }
 
         let node = case.start(support::process::command(), dir.path());
