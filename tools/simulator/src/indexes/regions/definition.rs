@@ -47,6 +47,9 @@ fn changed(settings: &TableSettings, step: usize) -> TableSettings {
 
 impl Operator {
     pub(super) async fn change_definition(&self) {
+        if !self.globe().changes_definition {
+            return;
+        }
         let Some(leaver) = self.globe().departure.as_ref().map(|it| it.region) else { return };
         for (step, (turn, after, _)) in STEPS.into_iter().enumerate() {
             if (leaver + 1 + turn) % 3 != self.site.region {
@@ -80,7 +83,7 @@ impl Operator {
     }
 
     pub(super) async fn await_definition(&self) {
-        let is_changed = self.globe().departure.is_some();
+        let is_changed = self.globe().changes_definition;
         let is_last = |step: &usize| is_changed && STEPS.iter().all(|it| it.1 != Some(*step));
         for step in (0..STEPS.len()).filter(is_last) {
             self.await_step(step).await;

@@ -85,6 +85,8 @@ struct Globe {
     departure: Option<departure::Departure>,
     /// The changes of the definition that were acknowledged, by their numbers.
     defined: BTreeSet<usize>,
+    /// A table that becomes global at version 12 keeps separate settings.
+    changes_definition: bool,
     /// The writers stop then.
     end_micros: u64,
     /// The regions that have taken a write.
@@ -182,13 +184,13 @@ pub(crate) fn worlds(options: &Options) -> Vec<World> {
     });
     let loss = (random.below(3), start + between(&mut random, length / 3, length * 3 / 4));
     let loss = random.chance(1, 3).then_some(loss);
-    let departs =
-        loss.is_none() && options.seed % 2 == 1 && !crate::upgrade::starts_at_version_12(options);
+    let departs = loss.is_none() && options.seed % 2 == 1;
     let globe = Rc::new(RefCell::new(Globe {
         loss,
         departure: departs
             .then(|| departure::Departure::draw(options.seed, home, start..end_micros)),
         defined: BTreeSet::new(),
+        changes_definition: departs && !crate::upgrade::starts_at_version_12(options),
         wan: Wan::draw(&mut random, start..end_micros),
         model: Model::default(),
         home,
