@@ -1,4 +1,4 @@
-//! Runs a [canary](forebay_services::canary) on a thread of its own, in a node's process or as `forebay canary`.
+//! Runs a [canary] on a thread of its own, in a node's process or as `forebay canary`.
 //!
 //! | module | job |
 //! |---|---|
