@@ -28,6 +28,8 @@ use crate::machine::SendBuf;
 const SPARES_MAX: usize = 2;
 /// A buffer that grew beyond this is freed.
 const SPARE_BYTES_MAX: usize = 1024 * 1024;
+/// Queued buffers share a send up to this size. Larger ones are not worth the copy.
+const MERGED_BYTES_MAX: usize = 64 * 1024;
 
 /// A buffer to send.
 #[derive(Debug)]
@@ -218,7 +220,7 @@ impl Outbox {
             self.closed_bytes += buffer.len();
             Outgoing { buffer, messages: std::mem::take(&mut self.urgent_messages) }
         } else if let Some(outgoing) = self.queue.pop_front() {
-            outgoing
+            self.merge_queued(outgoing)
         } else if !self.batch.is_empty() {
             self.finish_batch()
         } else {
@@ -229,10 +231,28 @@ impl Outbox {
         Some(outgoing)
     }
 
+    /// Appends the following small buffers. A connection sends once a turn, so a frame from each of thousands of
+    /// groups would otherwise delay the batches behind them by thousands of turns.
+    fn merge_queued(&mut self, mut first: Outgoing) -> Outgoing {
+        while let Some(next) = self
+            .queue
+            .pop_front_if(|next| first.buffer.len() + next.buffer.len() <= MERGED_BYTES_MAX)
+        {
+            first.buffer.extend_from_slice(&next.buffer);
+            first.messages += next.messages;
+            self.recycle(next.buffer);
+        }
+        first
+    }
+
     /// Takes back a buffer whose send has finished.
-    pub(super) fn sent(&mut self, mut buffer: SendBuf) {
+    pub(super) fn sent(&mut self, buffer: SendBuf) {
         self.sending = false;
         self.closed_bytes -= std::mem::take(&mut self.flying_bytes);
+        self.recycle(buffer);
+    }
+
+    fn recycle(&mut self, mut buffer: SendBuf) {
         if self.spares.len() < SPARES_MAX && buffer.capacity() <= SPARE_BYTES_MAX {
             buffer.clear();
             self.spares.push(buffer);

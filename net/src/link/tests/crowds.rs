@@ -97,6 +97,33 @@ fn a_turn_takes_a_part_of_what_thousands_of_groups_say_and_all_of_what_liveness_
 }
 
 #[test]
+fn thousands_of_small_frames_leave_in_a_few_turns() {
+    let mut world = World::new(3, vec![Listener::default(), Listener::default()]);
+    world.run_for(1000 * MILLI);
+    let now = Nanos(world.now);
+    let talker = &mut world.nodes[0].links;
+    let (room_bytes, sends_before) = (talker.room_bytes(Peer(1)), talker.counters.buffers_sent);
+    for number in 0..CROWD {
+        let route = Route { group: GroupId(number), from: MemberId(1), to: MemberId(2) };
+        talker.send(Peer(1), route, &Message::CanvassAnswer { ballot: Ballot(1 << 20 | 1) });
+        talker.send_large(Peer(1), &forebay_core::message::peer::Ask { about: 77 });
+    }
+    let (conn, bytes) = drain(talker, now);
+    let sends = talker.counters.buffers_sent - sends_before;
+    assert!(sends <= 30, "{sends} sends");
+    assert_eq!(talker.room_bytes(Peer(1)), room_bytes);
+
+    let there = far_end(&world, conn);
+    let (links, mut heard) = (&mut world.nodes[1].links, Listener::default());
+    links.received(there, &bytes, now, &mut heard);
+    while links.take_waiting(now, &mut heard) {
+        links.flush(now, &mut Effects::default());
+    }
+    assert_eq!(heard.pairs, CROWD as usize);
+    assert!(heard.groups.into_iter().eq(0..CROWD), "all, once, and in order");
+}
+
+#[test]
 fn what_waits_ends_with_its_connection() {
     let mut world = World::new(2, vec![Listener::default(), Listener::default()]);
     world.run_for(1000 * MILLI);
