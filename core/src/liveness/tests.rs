@@ -121,7 +121,7 @@ fn messages_of_an_earlier_start_count_for_nothing() {
 }
 
 #[test]
-fn a_shard_that_may_judge_nobody_goes_on_saying_that_it_lives() {
+fn a_shard_sends_heartbeats_while_its_timeouts_are_suspended() {
     let mut late = shard(0, 1, 0);
     let (mut effects, mut beats) = (Vec::new(), 0);
     for nanos in (0..10 * LEASE).step_by(BEAT as usize / 4) {
