@@ -1,6 +1,6 @@
 //! What the audit log records, through power cuts and floods of denials.
 
-use forebay_core::message::{DeleteTableRequest, DescribeTableRequest, ErrorCode};
+use forebay_core::message::{ChangeRequest, DeleteTableRequest, DescribeTableRequest, ErrorCode};
 use forebay_core::table::TableStatus;
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::{AccessKey, Rights};
@@ -9,6 +9,7 @@ use forebay_net::replication::{
     AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, KeyCommand, RegionCommand,
 };
 
+use crate::lists::follow;
 use crate::requests::{key, put};
 use crate::rights::{admin, restricted, row, set};
 use crate::shell::{Reply, Sim, SimConfig, create_table};
@@ -108,6 +109,20 @@ fn after_a_power_cut_a_deletion_is_recorded_exactly_if_it_has_happened() {
         sim.step();
     }
     assert_eq!(seen, [true; 2]);
+}
+
+#[test]
+fn a_request_that_outlives_its_connection_is_not_recorded_as_denied() {
+    let sim = &mut Sim::new(CONFIG, 4);
+    let node = sim.connect_as(0, "node.a");
+    let cursor = follow(sim, node, Default::default()).0.cursor;
+    let correlation = sim.ask(node, &ChangeRequest::Follow(cursor));
+    sim.steps(10);
+    assert!(sim.reply(node, correlation).is_none(), "it waits for a change");
+    sim.hang_up(node);
+    assert!(row("", &ChangeRequest::Follow(cursor)).is_denied(sim, "client.app", None));
+    pass_seconds(sim, 20);
+    assert_eq!(lines(sim, Log::Refusals), ["client.app Denied Change "]);
 }
 
 #[test]

@@ -75,7 +75,11 @@ fn queues_that_exceed_a_frame_are_listed_in_pages() {
 }
 
 /// The next page of the shard's journal, and the groups whose status it has.
-fn follow(sim: &mut Sim, client: Client, cursor: JournalCursor) -> (JournalPage, Vec<u64>) {
+pub(crate) fn follow(
+    sim: &mut Sim,
+    client: Client,
+    cursor: JournalCursor,
+) -> (JournalPage, Vec<u64>) {
     let reply = change(sim, client, &ChangeRequest::Follow(cursor)).unwrap();
     (from_json(&reply.records[0]).unwrap(), reply.partitions.iter().map(|it| it.group).collect())
 }

@@ -85,9 +85,17 @@ impl Requests {
         if refusal.code == ErrorCode::AccessDenied {
             let sender = self.connections.sender(caller.conn, None);
             let record = Record { sender, ..Record::new(&format!("{:?}", caller.kind), "", "") };
-            self.record(record.refused(Verdict::Denied, &refusal.message));
+            self.record_denial(caller, record, refusal);
         }
         self.send_refusal(caller, refusal);
+    }
+
+    /// A request that outlives its connection has no certificate any more. It is rejected when it runs again, but
+    /// its sender did nothing wrong.
+    pub(super) fn record_denial(&mut self, caller: Caller, record: Record, refusal: &Refusal) {
+        if self.connections.kept(caller.conn).is_some() {
+            self.record(record.refused(Verdict::Denied, &refusal.message));
+        }
     }
 
     /// Like [`Requests::refuse`], without an audit record.

@@ -149,7 +149,7 @@ impl Shard {
         let record = requests.recorder.running.take().expect("handlers only read it");
         match (&outcome, requests.recorder.failure.take()) {
             (Err(refusal), _) if refusal.code == ErrorCode::AccessDenied => {
-                requests.record(record.refused(Verdict::Denied, &refusal.message));
+                requests.record_denial(caller, record, refusal);
                 requests.send_refusal(caller, refusal);
                 return Ok(Outcome::Done);
             }
