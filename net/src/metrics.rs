@@ -280,6 +280,8 @@ shard_metrics! {
     Counter connections_accepted;
     /// Connections refused because the limit was reached.
     Counter connections_refused;
+    /// Turns in which a lease expired after a read, so that the connections with unsent responses were closed.
+    Counter turns_beyond_lease;
     /// Connections open now.
     Gauge connections_open;
     /// Connections that are paused because their clients do not read their responses.

@@ -257,6 +257,7 @@ impl Shard {
                 // The process was suspended during the turn, so the unsent responses may be stale.
                 // Their clients reconnect and retry.
                 self.requests.connections.cut_unsent();
+                self.groups.context.metrics.turns_beyond_lease.add(1);
             }
         }
         fx.run_again |= self.groups.store.reports.any();
