@@ -233,7 +233,7 @@ impl System {
 }
 
 pub(super) fn no_space_for_records() -> Refusal {
-    Refusal::constant(ErrorCode::Overloaded, "the system group is busy, or its disks are full")
+    Refusal::constant(ErrorCode::Overloaded, "there is no room to store table records right now: the system group is busy, or its disks are full")
         .retry_after(50 * Nanos::PER_MILLI)
 }
 
