@@ -385,9 +385,13 @@ fn a_nodes_death_and_return_depose_no_living_leader() {
     for (nodes, shards, partitions) in
         or_soak([(3, 8, 16), (6, 3, 12)], [(3, 62, 248), (30, 8, 240)])
     {
-        let size = Options { shards, partitions, ..Options::new(1, nodes) };
-        let stats = clean(&Options { outage: true, nanos: 20_000_000_000, ..size });
-        assert!(stats.crashes == 1 && stats.elections > u64::from(partitions) + 1, "{stats:?}");
+        // The node that dies may lead nothing.
+        let kills_leader = |seed| {
+            let size = Options { shards, partitions, ..Options::new(seed, nodes) };
+            let stats = clean(&Options { outage: true, nanos: 20_000_000_000, ..size });
+            stats.crashes == 1 && stats.elections > u64::from(partitions) + 1
+        };
+        assert!((1..=5).any(kills_leader), "{nodes} nodes");
     }
 }
 
