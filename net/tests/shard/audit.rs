@@ -1,6 +1,8 @@
 //! What the audit log records, through power cuts and floods of denials.
 
-use forebay_core::message::{ChangeRequest, DeleteTableRequest, DescribeTableRequest, ErrorCode};
+use forebay_core::message::{
+    ChangeRequest, DeleteTableRequest, DescribeTableRequest, ErrorCode, RestoreRequest,
+};
 use forebay_core::table::TableStatus;
 use forebay_core::time::Nanos;
 use forebay_dynamodb::auth::{AccessKey, Rights};
@@ -10,7 +12,7 @@ use forebay_net::replication::{
 };
 
 use crate::lists::follow;
-use crate::requests::{key, put};
+use crate::requests::{bytes, item, key, put, scan};
 use crate::rights::{admin, restricted, row, set};
 use crate::shell::{Reply, Sim, SimConfig, create_table};
 
@@ -123,6 +125,24 @@ fn a_request_that_outlives_its_connection_is_not_recorded_as_denied() {
     assert!(row("", &ChangeRequest::Follow(cursor)).is_denied(sim, "client.app", None));
     pass_seconds(sim, 20);
     assert_eq!(lines(sim, Log::Refusals), ["client.app Denied Change "]);
+}
+
+#[test]
+fn a_restore_is_denied_and_recorded_while_writes_wait_for_space() {
+    let sim = &mut Sim::new(SimConfig { shards: 1, ..CONFIG }, 5);
+    let table = sim.create_table("users", None, 1).id.0;
+    let (writer, client) = (sim.connect(0), sim.connect_as(0, "client.app"));
+    sim.hosts[0].hold_log = true;
+    for number in 0..3_000 {
+        sim.ask(writer, &put(table, &bytes(&item(&format!("u{number}"), "x".repeat(1_000)))));
+    }
+    sim.steps(5_000);
+    sim.ask(client, &RestoreRequest::Digest(scan(table)));
+    sim.steps(100);
+    sim.hang_up(client);
+    sim.hosts[0].hold_log = false;
+    pass_seconds(sim, 200);
+    assert_eq!(lines(sim, Log::Refusals), ["client.app Denied Restore "]);
 }
 
 #[test]

@@ -389,7 +389,8 @@ fn a_nodes_death_and_return_depose_no_living_leader() {
         let kills_leader = |seed| {
             let size = Options { shards, partitions, ..Options::new(seed, nodes) };
             let stats = clean(&Options { outage: true, nanos: 20_000_000_000, ..size });
-            stats.crashes == 1 && stats.elections > u64::from(partitions) + 1
+            assert_eq!(stats.crashes, 1, "{stats:?}");
+            stats.elections > u64::from(partitions) + 1
         };
         assert!((1..=5).any(kills_leader), "{nodes} nodes");
     }

@@ -13,6 +13,10 @@ use crate::shard::request::Requests;
 use crate::shard::request::dispatch::{Outcome, Progress};
 use crate::shard::request::refusal::Refusal;
 
+pub(in crate::shard) fn not_an_operator() -> Refusal {
+    Refusal::constant(ErrorCode::AccessDenied, "a restore requires an operator's certificate")
+}
+
 impl Items {
     pub(in crate::shard) fn restore(
         &mut self,
@@ -23,8 +27,7 @@ impl Items {
         progress: Option<Box<Progress>>,
     ) -> Result<Outcome, Refusal> {
         if !requests.connections.takes_commands(caller.conn) {
-            let words = "a restore requires an operator's certificate";
-            return Err(Refusal::constant(ErrorCode::AccessDenied, words));
+            return Err(not_an_operator());
         }
         match request {
             ArchivedRestoreRequest::Digest(scan) => {

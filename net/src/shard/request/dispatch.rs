@@ -45,6 +45,7 @@ use crate::shard::groups::holds::Hold;
 use crate::shard::items::feed;
 use crate::shard::items::query::PageBuilder;
 use crate::shard::items::read::{Consistency, Gets};
+use crate::shard::items::restore::not_an_operator;
 use crate::shard::items::transact::Extents;
 use crate::shard::items::write::BatchProgress;
 use crate::shard::{Caller, Shard};
@@ -232,6 +233,8 @@ impl Shard {
             Kind::Put if !is_saturated && requests.waiting.counts().space == 0 => {
                 items.throttle_and_put(groups, requests, caller, frame.payload)
             }
+            // Before it can wait for space, so that the audit log gets its sender.
+            Kind::Restore if !requests.connections.takes_commands(conn) => Err(not_an_operator()),
             _ if requests.recorder.watches(kind, frame.payload) => {
                 let progress = Progress::Audited(requests.connections.sender(conn, tag));
                 return self.run(caller, Payload::Arrived(frame.payload), Some(Box::new(progress)));
