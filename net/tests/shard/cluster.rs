@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use forebay_core::ids::ShardId;
 use forebay_core::item::ItemRef;
@@ -79,6 +80,9 @@ pub(crate) struct Node {
     pub(crate) stopped: bool,
     /// Nothing on its log completes.
     pub(crate) log_hangs: bool,
+    /// The time that the lease check at the end of a turn reads. At 0, no lease expires during a turn.
+    pub(crate) turn_end_nanos: Arc<AtomicU64>,
+    pub(crate) metrics: Option<Arc<ShardMetrics>>,
 }
 
 /// See the module's docs.
@@ -128,6 +132,8 @@ impl Cluster {
             incarnations: 0,
             stopped: false,
             log_hangs: false,
+            turn_end_nanos: Arc::default(),
+            metrics: None,
         };
         let mut cluster = Cluster {
             nodes: (0..azs.len()).map(node).collect(),
@@ -189,6 +195,7 @@ impl Cluster {
             1,
             &mut |_| {},
         );
+        let turn_end_nanos = Arc::clone(&node.turn_end_nanos);
         let context = ShardContext {
             shard: ShardId(0),
             node_id: node.node_id.to_be_bytes(),
@@ -199,12 +206,12 @@ impl Cluster {
             cluster: Some(ClusterContext {
                 az,
                 peer: vec![address(PEER_PORT, place)],
-                // Nothing stops a process in the middle of a turn here.
-                clock: Clock(Arc::new(|| Nanos(0))),
+                clock: Clock(Arc::new(move || Nanos(turn_end_nanos.load(Ordering::Relaxed)))),
                 grows: true,
                 belongs_to: None,
             }),
         };
+        node.metrics = Some(Arc::clone(&context.metrics));
         let mut shard = Shard::new(context, opened.expect("the store opens").store, now);
         if let Some(topology) = node.known.clone() {
             let (topology, bootstrap) = (Arc::new(topology), node.incarnations == 0);
