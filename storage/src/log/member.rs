@@ -19,7 +19,8 @@
 //! log's head by a checkpoint. The one with the highest ballot counts; of one ballot all are equal.
 //!
 //! **CHOSEN** costs 32 bytes in a batch that is written anyway. It precedes a range of entries when the chosen
-//! slot has advanced. A member learns any later chosen slots from the next leader.
+//! slot has advanced. A member learns any later chosen slots from the next leader. Only a chosen configuration gets
+//! its record at once.
 //!
 //! **BIRTH** stands before all other records of its group, and says that the parent's slots up to the split
 //! are chosen. A recovery applies those first, and finds the member made.

@@ -332,6 +332,11 @@ impl Store {
         assert!(slot <= member.last().max(member.chosen), "slot {slot} is chosen but not held");
         member.chosen = member.chosen.max(slot);
         self.apply_chosen(group);
+        // A member that restarts without this record needs a majority of the previous configuration too, which may
+        // have had only two voters.
+        if let Some(slot) = self.groups.member(group).released_configuration_slot() {
+            self.log_chosen(group, slot);
+        }
     }
 
     /// Applies the entries that are chosen and appended. A log replica releases them instead.

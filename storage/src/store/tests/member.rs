@@ -15,7 +15,7 @@
 use forebay_core::ids::Ballot;
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{
-    Az, Configuration, ConfigurationAt, EntryKind, Handle, MemberId, MemberRole, PersistId,
+    Az, Change, Configuration, ConfigurationAt, EntryKind, Handle, MemberId, MemberRole, PersistId,
 };
 
 use super::*;
@@ -514,4 +514,31 @@ forebay_core::catches! {
     SkipPromiseRecord => a_storage_replica_forgets_nothing_it_reported_in_any_crash_state,
     ReportUndurable => a_storage_replica_forgets_nothing_it_reported_in_any_crash_state,
     SuperblockBeforeLog => a_checkpoint_that_overtakes_the_wal_loses_no_entry_in_any_crash_state,
+}
+
+#[test]
+fn a_chosen_configuration_survives_a_power_cut_without_a_later_entry() {
+    for role in [MemberRole::Storage, MemberRole::Log] {
+        let mut watch = Watch::new(smallest(), role, 3, 0);
+        let (group, ballot) = (watch.group, Ballot(17));
+        watch.accept(ballot.0, 1, &[100]);
+        let changed = founders().changed(Change::Remove { id: MemberId(3) }, 3).unwrap();
+        let id = watch.id();
+        watch.rig.store.persist_entries(group, id, ballot, (Slot(2), Slot(2)), |_| AcceptedEntry {
+            kind: EntryKind::Configuration,
+            handle: Handle::NONE,
+            configuration: Some(&changed),
+            origin: ballot,
+        });
+        watch.settle();
+        // A chosen write costs no WAL write of its own.
+        for (chosen, recovered) in [(1, 0), (2, 2)] {
+            watch.rig.store.choose(group, Slot(chosen));
+            watch.settle();
+            let mut disk = watch.rig.disk.after_power_cut(&mut watch.rig.random);
+            let store = open_on(&watch.rig.config, &mut disk, watch.rig.now).unwrap().store;
+            let group = store.groups.ordinal(GROUP).unwrap();
+            assert_eq!(store.recovered(group).chosen, Slot(recovered), "{role:?}");
+        }
+    }
 }
