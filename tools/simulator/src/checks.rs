@@ -61,6 +61,16 @@ impl World {
                     shard.store().failure()
                 )
             });
+            self.trace.say(self.now, || {
+                format!(
+                    "  pages: {} blocks live, {} free; {} bytes returned, {} to merge; rejects {:?}",
+                    stats.pages_live_blocks,
+                    stats.pages_free_blocks,
+                    stats.pages_returned_bytes,
+                    stats.overlay_active_bytes + stats.overlay_frozen_bytes,
+                    shard.store().rejected_claim()
+                )
+            });
             for status in shard.replication().into_iter().flat_map(|r| r.statuses()) {
                 let figures = status.figures;
                 self.trace.say(self.now, || {

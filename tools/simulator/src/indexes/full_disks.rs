@@ -35,7 +35,8 @@ const OLD: &str = "old-data";
 /// It fills the disks.
 const NEW: &str = "new-data";
 pub(super) const TABLES: [&str; 2] = [OLD, NEW];
-const OLD_ITEMS: usize = 160;
+/// Freed space first refills the reserves that a follower has used, some 200 blocks. The undeleted items have more.
+const OLD_ITEMS: usize = 240;
 const DELETED_ITEMS: usize = 80;
 /// Each item needs two contiguous blocks.
 const VALUE_BYTES: usize = 6_000;
