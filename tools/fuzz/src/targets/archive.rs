@@ -4,7 +4,9 @@
 use forebay_archive::Batch;
 use forebay_archive::format::{RunId, Section, seal, unseal};
 use forebay_core::changes;
-use forebay_core::changes::feed::{Base, Feed, Record, Stamp, State, StopReason, push_record};
+use forebay_core::changes::feed::{
+    Base, Feed, Record, Stamp, State, StopReason, Times, push_record,
+};
 use forebay_core::changes::rows::Compound;
 use forebay_core::derived::stream;
 use forebay_core::digest::Digest;
@@ -72,11 +74,13 @@ fn check_record(record: Record<'_>) {
         writes.extend([key, item.unwrap_or_default()].concat());
     }
     let before = record.bytes().strip_suffix(&writes[..]).expect("the writes end the record");
+    // Transaction times lengthen the header.
+    let header_bytes = if before[0] < 128 { 41 } else { 57 };
     match record.control() {
-        None => assert!(record.changes_items() && before.len() == 41),
+        None => assert!(record.changes_items() && before.len() == header_bytes),
         Some(control) => {
             let state = control.state.to_bytes();
-            assert!(before[43..].starts_with(&state));
+            assert!(before[header_bytes + 2..].starts_with(&state));
             assert_eq!(State::from_bytes(&state), Some(control.state));
         }
     }
@@ -92,10 +96,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let (range, write) =
         (|| KeyRange::of_hashes(5, 1 << 63), Write { key: KEY, item: Some(b"item") });
     for step in 0..6 {
-        let (stamp, mut bytes) = (
-            Stamp { slot: Slot(step + 3), now_micros: 1000, times: Default::default() },
-            Vec::new(),
-        );
+        let times =
+            Times { open_since_micros: (step % 2 == 0).then_some(900), commit_micros: None };
+        let (stamp, mut bytes) =
+            (Stamp { slot: Slot(step + 3), now_micros: 1000, times }, Vec::new());
         let control = match step {
             0 => feed.begin(range(), 9, 1 << 20),
             1 => Some(feed.copy(range(), Base::Copying(KEY.to_vec()))),
