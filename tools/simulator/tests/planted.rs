@@ -54,7 +54,7 @@ forebay_core::catches! {
     Flaw::IgnoreFloor => by_seed(indexes, 2, "two effects"),
     Flaw::SweepMissesWrites => by_seed(indexes, 5, "expired"),
     Flaw::TrimWithoutStub => by_seed(indexes, 3, "without a stub"),
-    Flaw::ExpireStale => by_seed(indexes, 2, "lacks session"),
+    Flaw::ExpireStale => by_seed(indexes, 4, "lacks session"),
     Flaw::TrimByFastest => by_seed(backlogs, 0, "a strong read"),
     Flaw::SwitchSkipsBacklog => by_seed(backlogs, 0, "a strong read"),
     Flaw::SkipBarrier => by_seed(indexes, 0, "a strong read"),
