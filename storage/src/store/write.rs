@@ -334,8 +334,9 @@ impl Store {
         self.apply_chosen(group);
         // A member that restarts without this record needs a majority of the previous configuration too, which may
         // have had only two voters.
-        if let Some(slot) = self.groups.member(group).released_configuration_slot() {
-            self.log_chosen(group, slot);
+        let member = self.groups.member(group);
+        if let Some(active) = member.configuration_after(member.released()) {
+            self.log_chosen(group, active.slot);
         }
     }
 

@@ -396,11 +396,6 @@ impl MemberState {
         self.configurations.iter().rev().find(|at| at.slot <= slot).copied()
     }
 
-    /// The slot of the newest configuration that is released.
-    pub(in crate::store) fn released_configuration_slot(&self) -> Option<Slot> {
-        self.configurations.iter().map(|at| at.slot).rfind(|slot| *slot <= self.released)
-    }
-
     /// The newest that is known.
     pub(in crate::store) fn newest_configuration(&self) -> Option<ConfigurationAt> {
         self.configurations.last().copied()
