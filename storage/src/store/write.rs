@@ -332,12 +332,6 @@ impl Store {
         assert!(slot <= member.last().max(member.chosen), "slot {slot} is chosen but not held");
         member.chosen = member.chosen.max(slot);
         self.apply_chosen(group);
-        // A member that restarts without this record needs a majority of the previous configuration too, which may
-        // have had only two voters.
-        let member = self.groups.member(group);
-        if let Some(active) = member.configuration_after(member.released()) {
-            self.log_chosen(group, active.slot);
-        }
     }
 
     /// Applies the entries that are chosen and appended. A log replica releases them instead.
@@ -350,6 +344,12 @@ impl Store {
             &mut self.reports,
         ) {
             self.apply_split(group, slot, &split, follows);
+        }
+        // A member that restarts without this record needs a majority of the previous configuration too, which may
+        // have had only two voters.
+        let member = self.groups.member(group);
+        if let Some(active) = member.configuration_after(member.released()) {
+            self.log_chosen(group, active.slot);
         }
     }
 

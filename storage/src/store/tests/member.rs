@@ -152,6 +152,24 @@ impl Watch {
         true
     }
 
+    /// Accepts the removal of another member. The checks of crash images do not know this entry.
+    pub(super) fn accept_removal(&mut self, ballot: u64, slot: u64) {
+        let changed = founders().changed(Change::Remove { id: MemberId(3) }, 3).unwrap();
+        let (id, origin, slot) = (self.id(), Ballot(ballot), Slot(slot));
+        self.rig.store.persist_entries(self.group, id, origin, (slot, slot), |_| AcceptedEntry {
+            kind: EntryKind::Configuration,
+            handle: Handle::NONE,
+            configuration: Some(&changed),
+            origin,
+        });
+    }
+
+    pub(super) fn chosen_after_power_cut(&mut self) -> Slot {
+        let mut disk = self.rig.disk.after_power_cut(&mut self.rig.random);
+        let store = open_on(&self.rig.config, &mut disk, self.rig.now).unwrap().store;
+        store.recovered(store.groups.ordinal(GROUP).unwrap()).chosen
+    }
+
     /// The replica forgets what it has accepted after `last`, which is never chosen. The log has it still.
     pub(super) fn cut(&mut self, last: u64) {
         for (_, handle) in self.held.drain(last as usize..) {
@@ -510,35 +528,42 @@ fn memory_comes_free_when_entries_are_let_go_of_though_nobody_stages_another() {
     }
 }
 
-forebay_core::catches! {
-    SkipPromiseRecord => a_storage_replica_forgets_nothing_it_reported_in_any_crash_state,
-    ReportUndurable => a_storage_replica_forgets_nothing_it_reported_in_any_crash_state,
-    SuperblockBeforeLog => a_checkpoint_that_overtakes_the_wal_loses_no_entry_in_any_crash_state,
-}
-
 #[test]
 fn a_chosen_configuration_survives_a_power_cut_without_a_later_entry() {
     for role in [MemberRole::Storage, MemberRole::Log] {
         let mut watch = Watch::new(smallest(), role, 3, 0);
-        let (group, ballot) = (watch.group, Ballot(17));
-        watch.accept(ballot.0, 1, &[100]);
-        let changed = founders().changed(Change::Remove { id: MemberId(3) }, 3).unwrap();
-        let id = watch.id();
-        watch.rig.store.persist_entries(group, id, ballot, (Slot(2), Slot(2)), |_| AcceptedEntry {
-            kind: EntryKind::Configuration,
-            handle: Handle::NONE,
-            configuration: Some(&changed),
-            origin: ballot,
-        });
+        watch.accept(17, 1, &[100]);
+        watch.accept_removal(17, 2);
         watch.settle();
         // A chosen write costs no WAL write of its own.
         for (chosen, recovered) in [(1, 0), (2, 2)] {
-            watch.rig.store.choose(group, Slot(chosen));
+            watch.rig.store.choose(watch.group, Slot(chosen));
             watch.settle();
-            let mut disk = watch.rig.disk.after_power_cut(&mut watch.rig.random);
-            let store = open_on(&watch.rig.config, &mut disk, watch.rig.now).unwrap().store;
-            let group = store.groups.ordinal(GROUP).unwrap();
-            assert_eq!(store.recovered(group).chosen, Slot(recovered), "{role:?}");
+            assert_eq!(watch.chosen_after_power_cut(), Slot(recovered), "{role:?}");
         }
     }
+}
+
+#[test]
+fn a_configuration_that_is_chosen_while_queued_survives_a_power_cut() {
+    let mut watch = Watch::new(tiny(), MemberRole::Storage, 3, 0);
+    watch.settle();
+    // Each turn seals a batch and no write completes, so the WAL runs out of buffers.
+    let mut ballot = 17;
+    while !watch.rig.store.wal.has_queued() {
+        ballot += 1;
+        watch.promise(ballot);
+        watch.turn();
+    }
+    watch.accept_removal(ballot, 1);
+    watch.rig.store.choose(watch.group, Slot(1));
+    assert_eq!(watch.rig.store.groups.applied_slot(watch.group), Slot(0));
+    watch.settle();
+    assert_eq!(watch.chosen_after_power_cut(), Slot(1));
+}
+
+forebay_core::catches! {
+    SkipPromiseRecord => a_storage_replica_forgets_nothing_it_reported_in_any_crash_state,
+    ReportUndurable => a_storage_replica_forgets_nothing_it_reported_in_any_crash_state,
+    SuperblockBeforeLog => a_checkpoint_that_overtakes_the_wal_loses_no_entry_in_any_crash_state,
 }

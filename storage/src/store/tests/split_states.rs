@@ -304,6 +304,27 @@ fn neither_half_is_dropped_before_the_shell_has_heard_of_a_child_that_a_snapshot
 }
 
 #[test]
+fn a_configuration_that_waited_for_a_snapshot_is_logged_as_chosen() {
+    let mut watch = with_a_checkpoint(1);
+    watch.accept(17, 9, &[100]);
+    accept_split(&mut watch, 9);
+    watch.accept_removal(17, 11);
+    let (head, parts) = super::snapshot::snapshot_of(&watch.items_at(Slot(8)), Slot(9));
+    watch.rig.store.begin_install(watch.group, head).expect("it is newer");
+    watch.rig.store.install_part(&parts.concat(), true).expect("in order");
+    while !watch.rig.store.receiver.is_durable() {
+        watch.rig.pump();
+    }
+    watch.rig.store.choose(watch.group, Slot(11));
+    assert_eq!(watch.rig.store.groups.applied_slot(watch.group), Slot(9), "the split waits");
+    watch.rig.store.take_installed().expect("it is durable");
+    // The split's checkpoint records the slot too, but later.
+    assert_eq!(watch.rig.store.groups.member(watch.group).noted, Slot(11));
+    watch.settle();
+    assert_eq!(watch.chosen_after_power_cut(), Slot(11));
+}
+
+#[test]
 fn a_checkpoint_from_before_a_split_keeps_an_upper_half_that_is_nobodys() {
     let mut watch = with_a_checkpoint(8);
     // The merge will wait for its pages.
