@@ -60,7 +60,9 @@ fn commands(line: &str) -> Vec<Vec<String>> {
 /// The program of this repository that the words begin, with its arguments.
 fn ours(words: &[String]) -> Option<(Command, &[String])> {
     let words = match words {
-        [first, rest @ ..] if first == "do" => rest,
+        [first, rest @ ..] if first == "do" || first == "sudo" || first.contains('=') => {
+            return ours(rest);
+        }
         [first, rest @ ..] if first == "runuser" => {
             &rest[rest.iter().position(|word| word == "--")? + 1..]
         }
@@ -75,7 +77,7 @@ fn ours(words: &[String]) -> Option<(Command, &[String])> {
         [program, rest @ ..] => (program.as_str(), rest),
         [] => return None,
     };
-    match program {
+    match program.trim_start_matches("target/release/") {
         "forebay" => Some((command(), arguments)),
         "forebay-bench" => Some((bench()?, arguments)),
         _ => None,
