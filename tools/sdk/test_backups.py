@@ -72,14 +72,10 @@ class WithArchive(Case):
         self.client.create_table(**definition("indexed", **WITH_INDEX))
         self.client.put_item(TableName="indexed", Item=TYPED_ITEM)
         wait_for(lambda: is_indexed(self.client, "indexed"))
-
-        def names():
-            status = json.loads(forebay("archive", "status", "--json", "--node", self.dev.node).stdout)
-            return {table["name"] for table in status["tables"] if table["state"] != "deleted"}
-
-        # The status names a new table only once its definition is archived.
-        wait_for(lambda: "indexed" in names())
-        self.assertLessEqual(names(), set(self.client.list_tables()["TableNames"]))
+        status = json.loads(forebay("archive", "status", "--json", "--node", self.dev.node).stdout)
+        names = {table["name"] for table in status["tables"] if table["state"] != "deleted"}
+        self.assertIn("indexed", names)
+        self.assertLessEqual(names, set(self.client.list_tables()["TableNames"]))
 
     def test_a_provisioned_table_is_not_restored_with_an_on_demand_maximum(self):
         billing = {"BillingMode": "PROVISIONED", "ProvisionedThroughput": {"ReadCapacityUnits": 5, "WriteCapacityUnits": 5}}

@@ -128,6 +128,22 @@ impl Archive {
         self.newest(&key.folder(Folder::Definitions)).await?.ok_or(Error::UnknownTable(key.id))
     }
 
+    /// Like [`Archive::table`], but None for a folder without a definition and without data. A directory lists a table
+    /// while its first definition is being written, and retention can leave markers behind.
+    pub async fn table_unless_empty(&self, key: TableKey) -> Result<Option<ArchivedTable>, Error> {
+        match self.table(key).await {
+            Err(Error::UnknownTable(_)) => {}
+            table => return table.map(Some),
+        }
+        for folder in [Folder::Log, Folder::Snapshots, Folder::Indexes] {
+            if !self.list(&key.folder(folder)).await?.is_empty() {
+                // The definition is stored before any data, so it has arrived by now, or is lost.
+                return self.table(key).await.map(Some);
+            }
+        }
+        Ok(None)
+    }
+
     /// Records that the table was deleted. Maintenance does so too, within its interval.
     pub async fn mark_deleted(&self, key: TableKey) -> Result<(), Error> {
         let table = self.table(key).await?;

@@ -105,6 +105,25 @@ fn a_directory_behaves_like_the_store_in_memory() {
     }
 }
 
+#[test]
+fn a_definition_counts_as_lost_only_if_its_table_has_data() {
+    use crate::layout::Folder;
+    let directory = tempfile::tempdir().unwrap();
+    let bucket = Bucket::create(&Location::new(directory.path().display().to_string())).unwrap();
+    let archive = Archive::new(Rc::new(bucket), Rc::new(Frozen::default()));
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+        for (id, data) in (1..).zip([Folder::Log, Folder::Snapshots, Folder::Indexes]) {
+            let key = TableKey { cluster: ClusterId([1; 16]), id };
+            std::fs::create_dir_all(directory.path().join(key.folder(Folder::Definitions)))
+                .unwrap();
+            assert!(archive.table_keys(key.cluster).await.unwrap().contains(&key));
+            assert_eq!(archive.table_unless_empty(key).await.unwrap(), None);
+            archive.put(&key.path(data, archive.name_at(1)), &[]).await.unwrap();
+            assert!(matches!(archive.table_unless_empty(key).await, Err(Error::UnknownTable(_))));
+        }
+    });
+}
+
 /// Opening sends no request.
 #[test]
 fn a_bucket_needs_a_name_credentials_and_a_valid_endpoint() {

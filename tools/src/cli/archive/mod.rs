@@ -312,7 +312,10 @@ impl Source {
         let mut tables = Vec::new();
         for cluster in clusters {
             for key in archive.table_keys(cluster).await? {
-                match archive.table(key).await {
+                let Some(table) = archive.table_unless_empty(key).await.transpose() else {
+                    continue;
+                };
+                match table {
                     Err(
                         error @ (Error::Store { .. } | Error::Newer { .. } | Error::Key { .. }),
                     ) => {
