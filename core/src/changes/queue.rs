@@ -298,6 +298,13 @@ impl Queue {
         self.waiting().map(|it| it.consumer)
     }
 
+    /// An index with its own cursor, and a backlog of more than `bytes`.
+    #[must_use]
+    pub fn index_behind(&self, bytes: u64) -> Option<Consumer> {
+        let mut indexes = self.waiting().filter(|it| !it.consumer.has_stream());
+        indexes.find(|it| self.lag(it, 0).bytes > bytes).map(|it| it.consumer)
+    }
+
     /// A consumer whose backlog is of unknown age until the next [`Queue::note_delivered`], and its cursor.
     #[must_use]
     pub fn undated(&self) -> Option<(Consumer, Place)> {

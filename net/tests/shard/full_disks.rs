@@ -1,12 +1,14 @@
 //! What frees space has space: deletes with records, expiry and DeleteTable, alone and behind full followers.
 
-use forebay_core::changes::{BaseConfig, Config, Limits, Record};
+use forebay_core::changes::{BaseConfig, Config, IndexTarget, Limits, Record};
 use forebay_core::global::ReplicaChange;
 use forebay_core::message::{
     AdminRequest, ChangeReply, ChangeRequest, DeleteTableRequest, ErrorCode, FeedCommand,
     FeedRequest, Kind, PartitionRequest,
 };
-use forebay_core::table::{FeatureState, Stream, StreamView, TableDescription, to_json};
+use forebay_core::table::{
+    FeatureState, Index, Projected, Stream, StreamView, TableDescription, to_json,
+};
 use forebay_core::version::ClusterVersion;
 use forebay_net::frame::{self, SendBuf};
 use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings};
@@ -41,12 +43,12 @@ pub(crate) fn fill(sim: &mut Sim, client: Client, table: u64, value_bytes: usize
     }
 }
 
-/// Adds a stream and a TTL.
-fn configure(table: &TableDescription, is_global: bool, view: StreamView) -> PartitionRequest {
+/// Has a stream and a TTL.
+fn base_config(table: &TableDescription, is_global: bool, view: StreamView) -> BaseConfig {
     let add = ReplicaChange::Add { own: "here".into(), region: "there".into() };
     let mut state = FeatureState::default();
     state.change_replicas(table.id.0, &add, ClusterVersion::NEWEST, 1).unwrap();
-    let config = Config::Base(Box::new(BaseConfig {
+    BaseConfig {
         revision: 1,
         schema: table.schema.clone(),
         hash_seed: table.hash_seed,
@@ -56,8 +58,11 @@ fn configure(table: &TableDescription, is_global: bool, view: StreamView) -> Par
         stream_table: Some(9),
         regions: is_global.then_some(state.replicas.unwrap().regions),
         limits: Limits::default(),
-    }));
-    PartitionRequest::Configure(to_json(&config))
+    }
+}
+
+fn configure(config: BaseConfig) -> PartitionRequest {
+    PartitionRequest::Configure(to_json(&Config::Base(Box::new(config))))
 }
 
 /// A standalone node whose disk one table has filled.
@@ -87,7 +92,7 @@ impl Full {
     }
 
     fn configure(&mut self, is_global: bool) {
-        let request = configure(&self.table, is_global, StreamView::KeysOnly);
+        let request = configure(base_config(&self.table, is_global, StreamView::KeysOnly));
         self.ask_queue(request);
     }
 
@@ -141,6 +146,26 @@ fn on_a_full_disk_large_records_are_delivered_one_at_a_time() {
 }
 
 #[test]
+fn on_a_full_disk_deletes_wait_for_an_index_if_the_stream_copies_their_items() {
+    let throttled = Some(ErrorCode::Overloaded);
+    for (view, second) in [(StreamView::OldImage, throttled), (StreamView::KeysOnly, None)] {
+        let mut full = Full::new(40_000);
+        let index = Index {
+            name: "copy".to_owned(),
+            schema: full.table.schema.clone().into(),
+            projected: Projected::All,
+            is_local: false,
+            declared_capacity: None,
+        };
+        let indexes = vec![IndexTarget { index, table: 10, backfill: 0 }];
+        full.ask_queue(configure(BaseConfig { indexes, ..base_config(&full.table, false, view) }));
+        assert_eq!([full.delete(0), full.delete(1)], [None, second], "{view:?}");
+        full.deliver();
+        assert_eq!(full.delete(2), None, "the index has caught up");
+    }
+}
+
+#[test]
 fn expiry_frees_a_full_disk() {
     let mut full = Full::new(40_000);
     full.configure(false);
@@ -188,7 +213,7 @@ fn a_delete_whose_reserve_is_used_up_says_what_else_frees_space() {
         [(StreamView::KeysOnly, "earlier changes still wait"), (StreamView::OldImage, "old images")]
     {
         let mut full = Full::new(40_000);
-        let (request, table) = (configure(&full.table, true, view), full.table.id.0);
+        let (request, table) = (configure(base_config(&full.table, true, view)), full.table.id.0);
         full.ask_queue(request);
         let rejected = (full.count..10_000)
             .map(|number| full.sim.call(full.client, &delete(table, &key(&number.to_string()))))
@@ -245,7 +270,7 @@ fn a_partition_asks_disabled_streams_to_give_way_only_when_its_majority_is_full(
         let leader = cluster.leader_of_last();
         let request = ChangeRequest::Partition(
             table.partitions[0].group.0,
-            configure(&table, false, StreamView::KeysOnly),
+            configure(base_config(&table, false, StreamView::KeysOnly)),
         );
         cluster.ask_all(&request, Kind::ChangeReply);
         if first == 0 {
@@ -272,7 +297,7 @@ fn a_leader_without_its_reserve_yields_to_a_full_follower_that_has_it() {
     let mut cluster = Cluster::new(75, &[0, 1, 2], 3);
     let table = cluster.create_table("full", 1);
     let (id, leader) = (table.id.0, cluster.leader_of_last());
-    let request = configure(&table, false, StreamView::KeysOnly);
+    let request = configure(base_config(&table, false, StreamView::KeysOnly));
     cluster.ask_all(
         &ChangeRequest::Partition(table.partitions[0].group.0, request),
         Kind::ChangeReply,

@@ -342,9 +342,12 @@ impl Groups {
             {
                 return Some(Err(refusal));
             }
-            // Another region may have other indexes.
-            let item = write.item.filter(|_| cause != Cause::Remote);
-            let checked = item.map_or(Ok(()), |item| self.check_index_keys(group, item));
+            let checked = match write.item {
+                // Another region may have other indexes.
+                Some(_) if cause == Cause::Remote => Ok(()),
+                Some(item) => self.check_index_keys(group, item),
+                None => self.admit_delete(group),
+            };
             if let Err(refusal) = checked.and_then(|()| self.admit_change(group)) {
                 return Some(Err(refusal));
             }

@@ -1,9 +1,11 @@
 //! What a leader does on a full disk: raises the [`Claim`] of some entries, and lets backlogs give way.
 
+use forebay_core::changes::BaseConfig;
 use forebay_core::changes::feed::StopReason;
 use forebay_core::message::ErrorCode;
 use forebay_core::space::Claim;
 use forebay_core::table::StreamView;
+use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, HOW_TO_FREE_SPACE};
 
@@ -12,6 +14,13 @@ use crate::shard::request::refusal::Refusal;
 
 /// After a rejected delete, another region's cursor may hold this part of the queue's limit: 1 MiB by default.
 const CURSOR_LIMIT_PART: u64 = 1_024;
+/// On full disks, an index's backlog beyond which deletes wait: a small part of the deliveries' reserve.
+const INDEX_BACKLOG_BYTES_MAX: u64 = 32 << 10;
+
+fn streams_old_images(base: &BaseConfig) -> bool {
+    let view = base.stream.as_ref().filter(|it| it.disabled.is_none()).map(|it| it.view);
+    matches!(view, Some(StreamView::OldImage | StreamView::NewAndOldImages))
+}
 
 #[cold]
 pub(super) fn followers_full() -> Refusal {
@@ -49,6 +58,25 @@ impl Groups {
             && cluster.is_none_or(|it| it.lacks_space(&self.store, group, patience_nanos, self.now))
     }
 
+    /// **Rule (free space).** Throttles deletes while an index lags on full disks. The stream would copy their old images
+    /// while the index holds their records, and so use up the reserve that the index needs to catch up.
+    pub(super) fn admit_delete(&self, group: GroupOrdinal) -> Result<(), Refusal> {
+        if let Some(queue) = self.queue(group)
+            && queue.config().base().is_some_and(streams_old_images)
+            && let Some(index) = queue.index_behind(INDEX_BACKLOG_BYTES_MAX)
+            && self.lacks_space(group, 0)
+        {
+            let words = format!(
+                "{}; the disk is full, so if this lasts, add disk space, disable the stream, or delete an index or a table",
+                index.throttle_message(queue.config())
+            );
+            return Err(
+                Refusal::new(ErrorCode::Overloaded, words).retry_after(50 * Nanos::PER_MILLI)
+            );
+        }
+        Ok(())
+    }
+
     /// Replaces the advice to delete items, where that frees nothing or has just failed.
     #[cold]
     pub(super) fn explain_full_disk(
@@ -61,18 +89,15 @@ impl Groups {
         let Some(base) = base.filter(|_| refusal.code == ErrorCode::DiskFull) else {
             return refusal;
         };
-        let view = base.stream.as_ref().filter(|it| it.disabled.is_none()).map(|it| it.view);
-        let words = match view {
-            Some(StreamView::OldImage | StreamView::NewAndOldImages) => {
-                "the disk is full, and deleting this table's items frees no space, because its stream keeps their old \
-                 images for 24 hours; add disk space, disable the stream, or delete an index, a table or another \
-                 table's items"
-            }
-            _ if is_delete && base.queues_changes() => {
-                "the disk is full, and earlier changes still wait for this table's indexes, stream or other regions; \
-                 retry, and if this lasts, add disk space, disable the stream, or delete an index or a table"
-            }
-            _ => return refusal,
+        let words = if streams_old_images(base) {
+            "the disk is full, and deleting this table's items frees no space, because its stream keeps their old \
+             images for 24 hours; add disk space, disable the stream, or delete an index, a table or another \
+             table's items"
+        } else if is_delete && base.queues_changes() {
+            "the disk is full, and earlier changes still wait for this table's indexes, stream or other regions; \
+             retry, and if this lasts, add disk space, disable the stream, or delete an index or a table"
+        } else {
+            return refusal;
         };
         Refusal::constant(ErrorCode::DiskFull, words)
     }
