@@ -135,7 +135,9 @@ impl Archive {
             Err(Error::UnknownTable(_)) => {}
             table => return table.map(Some),
         }
-        for folder in [Folder::Log, Folder::Snapshots, Folder::Indexes] {
+        for folder in
+            [Folder::Log, Folder::Snapshots, Folder::Chunks, Folder::Indexes, Folder::Verifications]
+        {
             if !self.list(&key.folder(folder)).await?.is_empty() {
                 // The definition is stored before any data, so it has arrived by now, or is lost.
                 return self.table(key).await.map(Some);

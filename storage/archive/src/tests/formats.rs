@@ -112,7 +112,13 @@ fn a_definition_counts_as_lost_only_if_its_table_has_data() {
     let bucket = Bucket::create(&Location::new(directory.path().display().to_string())).unwrap();
     let archive = Archive::new(Rc::new(bucket), Rc::new(Frozen::default()));
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
-        for (id, data) in (1..).zip([Folder::Log, Folder::Snapshots, Folder::Indexes]) {
+        for (id, data) in (1..).zip([
+            Folder::Log,
+            Folder::Snapshots,
+            Folder::Chunks,
+            Folder::Indexes,
+            Folder::Verifications,
+        ]) {
             let key = TableKey { cluster: ClusterId([1; 16]), id };
             std::fs::create_dir_all(directory.path().join(key.folder(Folder::Definitions)))
                 .unwrap();
