@@ -408,10 +408,11 @@ impl Replication {
         self.members.terms
     }
 
-    /// The shard that leads the group or is taking over its leadership, as far as this member knows.
+    /// The shard that leads the group or is taking over its leadership, as far as this member knows. Without a quorum, a
+    /// member keeps following a leader whose node is lost for good, which counts as none.
     #[must_use]
     pub fn leader(&self, group: GroupOrdinal, now: Nanos) -> Option<Peer> {
-        self.members.leader(group, now)
+        self.members.leader(group, now).filter(|peer| !self.is_gone(*peer, now))
     }
 
     /// Whether this member is the target of a leader transfer, and is about to serve.

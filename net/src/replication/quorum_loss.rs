@@ -37,18 +37,24 @@ impl Replication {
         self.quorum_loss.gone = gone;
     }
 
+    /// Whether another shard has lost its data, or its place in the cluster.
+    pub(super) fn is_gone(&self, peer: Peer, now: Nanos) -> bool {
+        let is_unlisted = self.topology.as_ref().is_some_and(|it| it.native(peer).is_none());
+        // The original may have returned to its address since the last report.
+        let is_replaced =
+            self.quorum_loss.gone.contains(&peer) && !self.members.liveness.reaches(peer, now);
+        peer != self.me.peer && (is_unlisted || is_replaced)
+    }
+
     /// Whether the group has no leader and, as far as this shard knows, can never elect one.
     #[must_use]
     pub fn has_lost_quorum(&self, group: GroupOrdinal, now: Nanos) -> bool {
         let member = self.members.get(group);
-        let known = member.replica.configuration().filter(|_| member.replica.leader().is_none());
+        let known = member.replica.configuration().filter(|_| self.leader(group, now).is_none());
         let Some(known) = known else { return false };
-        let voters = known.configuration.voters();
-        let has_place =
-            |peer| self.topology.as_ref().is_none_or(|list| list.native(peer).is_some());
-        let left = voters.filter(|other| {
-            let is_gone = self.quorum_loss.gone.contains(&other.peer) || !has_place(other.peer);
-            other.peer == self.me.peer || !(is_gone || member.watched.is_lost(other.id, now))
+        let left = known.configuration.voters().filter(|other| {
+            other.peer == self.me.peer
+                || !(self.is_gone(other.peer, now) || member.watched.is_lost(other.id, now))
         });
         left.count() * 2 <= known.configuration.votes()
     }
@@ -61,15 +67,14 @@ impl Replication {
         // The check reads every member.
         self.quorum_loss.look_at =
             now + LOOK_NANOS.max(u64::from(self.places()) * Nanos::PER_MILLI);
-        let here =
-            self.members.statuses().filter(|status| !status.serves && status.leader.is_none());
+        let here = self.members.statuses().filter(|status| !status.serves);
         let groups = here.filter(|status| self.has_lost_quorum(status.ordinal, now)).count();
         if groups > self.quorum_loss.groups {
             tracing::warn!(
                 "shard {}: {groups} group(s) have lost their quorum, because most of their members lost \
                  their data; they stop, since acknowledged writes may be missing. Start any node that \
                  still has its data; if only this node is left, `forebay recover` makes a new cluster \
-                 from its directory",
+                 from its directory; otherwise see docs/recovery.md",
                 self.me.shard
             );
         }

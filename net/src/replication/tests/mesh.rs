@@ -265,3 +265,33 @@ fn a_former_partner_reveals_a_stale_restore_even_if_it_responds_late() {
 forebay_core::catches! {
     AskOnlyKnownPeers => a_restarted_shard_waits_for_partners_that_its_directory_does_not_know,
 }
+
+#[test]
+fn a_follower_whose_leader_and_majority_are_gone_reports_the_lost_quorum() {
+    let mut world = World::of_shards(1, store_config());
+    world.found(0, [0, 1, 2]);
+    world.idle(2_000);
+    let group = GroupOrdinal(0);
+    let survivor = world.nodes.iter().position(|it| !it.replication.leads(group)).unwrap();
+    let replication = &mut world.nodes[survivor].replication;
+    replication.set_gone((0..NODES).map(peer).collect());
+    assert!(replication.leader(group, world.now).is_some(), "heartbeats refute an old report");
+    replication.set_gone([].into());
+    let mut topology = topology();
+    for lost in (0..NODES).filter(|it| *it != survivor) {
+        world.stop(lost);
+        topology.nodes[lost].native.clear();
+        topology.nodes[lost].peer.clear();
+    }
+    let view = |world: &mut World| {
+        world.idle(2_000);
+        let replication = &world.nodes[survivor].replication;
+        (
+            replication.leader(group, world.now).is_some(),
+            replication.has_lost_quorum(group, world.now),
+        )
+    };
+    assert_eq!(view(&mut world), (true, false), "the nodes may return");
+    world.nodes[survivor].replication.set_topology(Arc::new(topology), world.now);
+    assert_eq!(view(&mut world), (false, true));
+}
