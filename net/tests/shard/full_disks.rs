@@ -1,10 +1,11 @@
 //! What frees space has space: deletes with records, expiry and DeleteTable, alone and behind full followers.
 
 use forebay_core::changes::{BaseConfig, Config, IndexTarget, Limits, Record};
-use forebay_core::global::ReplicaChange;
+use forebay_core::global::{Content, ReplicaChange, Version, Versioned};
+use forebay_core::key::KeyBuf;
 use forebay_core::message::{
     AdminRequest, ChangeReply, ChangeRequest, DeleteTableRequest, ErrorCode, FeedCommand,
-    FeedRequest, Kind, PartitionRequest,
+    FeedRequest, GlobalRequest, Kind, PartitionRequest,
 };
 use forebay_core::table::{
     FeatureState, Index, Projected, Stream, StreamView, TableDescription, to_json,
@@ -18,6 +19,9 @@ use super::cluster::Cluster;
 use super::requests::{bytes, delete, get, item, key, put};
 use super::shell::{Client, Reply, Sim, SimConfig, create_table};
 use super::unable::code_of;
+
+/// The table's id in another region.
+const PEER: u64 = 11;
 
 /// An item whose TTL has passed.
 fn filler(number: usize, value_bytes: usize) -> Vec<u8> {
@@ -114,6 +118,18 @@ impl Full {
         self.sim.call(self.client, &delete(self.table.id.0, &key(&number.to_string()))).code()
     }
 
+    fn replicate_delete(&mut self, number: usize) -> Option<ErrorCode> {
+        let (mut key, mut value) = (KeyBuf::new(), Vec::new());
+        key.set(&self.table.hash_seed, number.to_string().as_bytes(), b"").unwrap();
+        let version = Version { time_micros: 1, origin: PEER };
+        Versioned { version, content: Content::Tombstone { deleted_micros: 1 } }.encode(&mut value);
+        let rows = vec![(key.as_bytes().to_vec(), value)];
+        let request =
+            PartitionRequest::Global(Box::new(GlobalRequest::Replicate { peer: PEER, rows }));
+        let request = ChangeRequest::Partition(self.table.partitions[0].group.0, request);
+        self.sim.call(self.client, &request).code()
+    }
+
     fn assert_has_space(&mut self) {
         self.sim.steps(3_000);
         let table = self.sim.create_table("next", None, 1).id.0;
@@ -148,7 +164,7 @@ fn on_a_full_disk_large_records_are_delivered_one_at_a_time() {
 #[test]
 fn on_a_full_disk_deletes_wait_for_an_index_if_the_stream_copies_their_items() {
     let throttled = Some(ErrorCode::Overloaded);
-    for (view, second) in [(StreamView::OldImage, throttled), (StreamView::KeysOnly, None)] {
+    for (view, later) in [(StreamView::OldImage, throttled), (StreamView::KeysOnly, None)] {
         let mut full = Full::new(40_000);
         let index = Index {
             name: "copy".to_owned(),
@@ -158,8 +174,11 @@ fn on_a_full_disk_deletes_wait_for_an_index_if_the_stream_copies_their_items() {
             declared_capacity: None,
         };
         let indexes = vec![IndexTarget { index, table: 10, backfill: 0 }];
-        full.ask_queue(configure(BaseConfig { indexes, ..base_config(&full.table, false, view) }));
-        assert_eq!([full.delete(0), full.delete(1)], [None, second], "{view:?}");
+        let mut config = BaseConfig { indexes, ..base_config(&full.table, true, view) };
+        config.regions.as_mut().unwrap().members.get_mut("there").unwrap().table = Some(PEER);
+        full.ask_queue(configure(config));
+        let codes = [full.delete(0), full.delete(1), full.replicate_delete(3)];
+        assert_eq!(codes, [None, later, later], "{view:?}");
         full.deliver();
         assert_eq!(full.delete(2), None, "the index has caught up");
     }

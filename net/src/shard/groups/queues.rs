@@ -342,7 +342,8 @@ impl Groups {
             {
                 return Some(Err(refusal));
             }
-            let checked = match write.item {
+            let is_remote_delete = |value| cause == Cause::Remote && item_of(value).is_none();
+            let checked = match write.item.filter(|value| !is_remote_delete(*value)) {
                 // Another region may have other indexes.
                 Some(_) if cause == Cause::Remote => Ok(()),
                 Some(item) => self.check_index_keys(group, item),
