@@ -131,11 +131,13 @@ impl Replication {
         !self.members.full_disks.peers.is_empty()
     }
 
-    /// Whether another member of the group has a full disk.
+    /// Whether another member of the group has a full disk. The shard may ask about a group that this turn has dropped.
     #[must_use]
     pub fn has_full_peer(&self, group: GroupOrdinal) -> bool {
         let full = &self.members.full_disks.peers;
-        !full.is_empty() && self.members_of(group).any(|member| full.contains_key(&member.peer))
+        !full.is_empty()
+            && self.has_member(group)
+            && self.members_of(group).any(|member| full.contains_key(&member.peer))
     }
 
     /// Whether the group is led here, and its majority needs a follower that has no space for the entry.

@@ -295,3 +295,15 @@ fn a_follower_whose_leader_and_majority_are_gone_reports_the_lost_quorum() {
     world.nodes[survivor].replication.set_topology(Arc::new(topology), world.now);
     assert_eq!(view(&mut world), (false, true));
 }
+
+#[test]
+fn a_dropped_group_has_no_full_peer() {
+    let mut world = World::of_shards(1, store_config());
+    world.found(0, [0, 1, 2]);
+    world.idle(2_000);
+    let (group, replication) = (GroupOrdinal(0), &mut world.nodes[0].replication);
+    replication.note_full_disk(peer(1), None, None, world.now);
+    assert!(replication.has_full_peer(group));
+    replication.members.remove(group);
+    assert!(!replication.has_full_peer(group));
+}
