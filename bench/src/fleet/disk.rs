@@ -125,7 +125,11 @@ pub(crate) enum DiskFault {
 impl Drop for DiskFault {
     fn drop(&mut self) {
         match self {
-            DiskFault::Full { filler } => drop(fs::remove_file(filler)),
+            DiskFault::Full { filler } => {
+                // Unlinking frees nothing while a forked child has the file open, or before the journal commits.
+                let _ = File::create(&*filler).and_then(|emptied| emptied.sync_all());
+                let _ = fs::remove_file(filler);
+            }
             DiskFault::Frozen { at } => thaw(at),
         }
     }
@@ -182,8 +186,10 @@ mod tests {
         let file = disk.path().join("file");
         let ill = disk.fill().unwrap();
         assert!(fs::write(&file, [1; 8192]).is_err());
+        let inherited = File::open(disk.path().join("filler")).unwrap();
         drop(ill);
         fs::write(&file, [1; 8192]).unwrap();
+        drop(inherited);
         let ill = disk.freeze().unwrap();
         let writing = std::thread::spawn(move || fs::write(file, [2; 8192]));
         std::thread::sleep(Duration::from_millis(50));
