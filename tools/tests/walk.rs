@@ -86,13 +86,18 @@ fn ours(words: &[String]) -> Option<(Command, &[String])> {
 
 #[test]
 fn every_command_on_a_page_is_one() {
+    let Some(dir) = scratch() else { return };
+    // The parser of `--rocksdb` wants the file that the manual installs.
+    fs::create_dir_all(dir.path().join("peers/lib")).unwrap();
+    fs::write(dir.path().join("peers/lib/librocksdb.so"), "").unwrap();
     let (mut tried, mut wrong) = (0, Vec::new());
     for (path, page) in pages() {
         for line in shell_lines(&page) {
             for words in commands(&line) {
                 let Some((mut program, arguments)) = ours(&words) else { continue };
                 // Whatever stands before this is read, and nothing is done.
-                let output = program.args(arguments).arg("--help").output().unwrap();
+                let output =
+                    program.current_dir(dir.path()).args(arguments).arg("--help").output().unwrap();
                 tried += 1;
                 if !output.status.success() {
                     wrong.push(format!("{}: {line}\n{}", path.display(), stderr(&output)));
