@@ -28,7 +28,7 @@ use super::Remotes;
 use super::contacts::Contacts;
 use super::drain::{Drains, End};
 use super::prune::{prune, ranges};
-use super::round::{Peer, Round, backlog_bytes, changed_micros, watermark};
+use super::round::{Peer, Round, backlog_bytes, changed_micros, needs_tick, watermark};
 use super::turns::{Finding, Turns};
 use super::verify::Side;
 use crate::CoordinatorOptions;
@@ -372,11 +372,7 @@ impl<'a> Overseer<'a> {
         let all = || peers.iter().map(|it| &it.partitions).chain([own]);
         let sum = all().flat_map(|it| changed_micros(it)).fold(0, u64::wrapping_add);
         let changed_micros = all().flat_map(|it| changed_micros(it)).max().unwrap_or(0);
-        let idle = own.iter().filter(|it| {
-            it.status
-                .as_ref()
-                .is_some_and(|it| it.peers.is_empty() && it.delivered.time_micros <= changed_micros)
-        });
+        let idle = own.iter().filter(|it| needs_tick(it, changed_micros));
         join_all(idle.map(|it| self.client.ask(it, PartitionRequest::Tick))).await;
 
         let are_created = regions.peers().all(|(_, it)| it.table.is_some());
