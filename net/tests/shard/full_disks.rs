@@ -185,6 +185,16 @@ fn on_a_full_disk_deletes_wait_for_an_index_if_the_stream_copies_their_items() {
 }
 
 #[test]
+fn on_a_full_disk_ticks_do_not_pile_up_behind_a_consumer() {
+    let mut full = Full::new(40_000);
+    full.configure(false);
+    full.deliver();
+    (0..3).for_each(|_| _ = full.ask_queue(PartitionRequest::Tick));
+    full.sim.steps(100);
+    assert_eq!(full.ask_queue(PartitionRequest::Read { delivered: None }).records.len(), 1);
+}
+
+#[test]
 fn expiry_frees_a_full_disk() {
     let mut full = Full::new(40_000);
     full.configure(false);

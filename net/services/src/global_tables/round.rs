@@ -45,14 +45,11 @@ pub(super) fn changed_micros(partitions: &[Partition]) -> impl Iterator<Item = u
     partitions.iter().filter_map(|it| Some(it.status.as_ref()?.changed_micros))
 }
 
-/// Whether only a new record can move the partition's watermark past `changed_micros`. A lagging index keeps each tick
-/// from being trimmed, so on full disks they would use up the last reserve.
+/// Whether only a new record can move the partition's watermark past `changed_micros`.
 pub(super) fn needs_tick(partition: &Partition, changed_micros: u64) -> bool {
     let Some(status) = &partition.status else { return false };
     let mut delivered = status.state.cursors.values().filter_map(|it| it.delivered);
-    status.peers.is_empty()
-        && delivered.any(|it| it.time_micros <= changed_micros)
-        && !(status.is_disk_full && status.backlog_bytes > 0)
+    status.peers.is_empty() && delivered.any(|it| it.time_micros <= changed_micros)
 }
 
 /// What two replicas with these partitions have yet to send to each other.
@@ -192,16 +189,15 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_lagging_index_causes_no_ticks_and_stops_them_on_full_disks() {
-        let ticks = |peer_micros, backlog_bytes, is_disk_full| {
+    fn a_lagging_index_causes_no_ticks() {
+        let ticks = |peer_micros| {
             let mut partition = partitions(replica(1, 2)).remove(0);
             let status = partition.status.as_mut().unwrap();
-            (status.backlog_bytes, status.is_disk_full) = (backlog_bytes, is_disk_full);
+            status.backlog_bytes = 100;
             let delivered = Place { time_micros: peer_micros, ..Place::default() };
             status.state.cursors.get_mut(&2).unwrap().delivered = Some(delivered);
             needs_tick(&partition, 5)
         };
-        assert!(ticks(5, 100, false) && !ticks(6, 100, false));
-        assert!(ticks(5, 0, true) && !ticks(5, 100, true));
+        assert!(ticks(5) && !ticks(6));
     }
 }

@@ -58,6 +58,12 @@ impl Groups {
             && cluster.is_none_or(|it| it.lacks_space(&self.store, group, patience_nanos, self.now))
     }
 
+    /// Whether the group [lacks space](Groups::lacks_space), and has records that a consumer has yet to take.
+    pub(in crate::shard) fn has_backlog_on_full_disks(&self, group: GroupOrdinal) -> bool {
+        self.lacks_space(group, 0)
+            && self.queue(group).is_some_and(|it| it.status(self.unix_micros()).backlog_bytes > 0)
+    }
+
     /// **Rule (free space).** Throttles deletes while an index lags on full disks. The stream would copy their old images
     /// while the index holds their records, and so use up the reserve that the index needs to catch up.
     pub(super) fn admit_delete(&self, group: GroupOrdinal) -> Result<(), Refusal> {

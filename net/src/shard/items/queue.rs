@@ -151,6 +151,8 @@ impl Items {
             PartitionRequest::Check(json) => {
                 return super::check::serve(groups, group, &json, reply);
             }
+            // **Rule (free space).** A lagging consumer keeps each tick from being trimmed.
+            PartitionRequest::Tick if groups.has_backlog_on_full_disks(group) => return Ok(()),
             PartitionRequest::Tick => {
                 groups.log_queued(group, |queue, now, to| queue.tick(now, to))?
             }
