@@ -201,6 +201,8 @@ bugs! {
         DropUnarchived,
         /// A leader that has restarted takes writes for a retired table.
         ForgetRetirement,
+        /// The table of homes is dropped while it has unfinished commits.
+        DropUndrainedHome,
         /// The merge loses some items, on all replicas alike.
         MergeLosesItem,
         /// Rule (old images): a change's old image is the applied item, whatever is in flight.

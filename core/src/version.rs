@@ -72,6 +72,8 @@ impl ClusterVersion {
     pub const CHANGE_LOG: ClusterVersion = ClusterVersion(14);
     /// From it on trees have pages of version 2.
     pub const PAGES_V2: ClusterVersion = ClusterVersion(14);
+    /// From it on the table of transactions' homes can be drained and replaced.
+    pub const HOME_DRAINS: ClusterVersion = ClusterVersion(14);
     /// The newest that this program knows.
     pub const NEWEST: ClusterVersion = ClusterVersion::CHANGE_LOG;
 

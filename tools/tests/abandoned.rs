@@ -105,7 +105,7 @@ fn a_node_finishes_abandoned_transactions_after_a_restart_and_a_deletion() {
 }
 
 #[test]
-fn clients_can_only_create_the_table_of_homes() {
+fn clients_cannot_configure_or_fill_the_table_of_homes() {
     let Some(dir) = scratch() else { return };
     let file = dir.path().join("forebay.toml");
     smallest_config(&file, &dir.path().join("data"), 1);
@@ -127,7 +127,6 @@ fn clients_can_only_create_the_table_of_homes() {
     assert_eq!((&homes.schema.partition.name[..], &homes.schema.sort), ("token", &None));
     assert_eq!(client.call(&create()).refused(), ErrorCode::TableExists);
     check(client.call(&configure(ConfigureTarget::Existing(homes.id.0))), "is reserved");
-    check(client.call(&DeleteTableRequest { name: HOME_TABLE }), "is reserved");
     check(client.put(homes.id.0, &Item::new().with("token", vec![1_u8])), "has no items");
     let read = put_of(&homes, "k").address.request(Step::Read { gets: Vec::new(), watches: false });
     let answer = client.call(&read);

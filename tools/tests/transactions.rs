@@ -5,6 +5,8 @@ use std::process::{ChildStderr, Stdio};
 use std::time::Duration;
 
 use forebay_core::calendar::utc;
+use forebay_core::table::TableStatus;
+use forebay_core::transaction::HOME_TABLE;
 use forebay_launcher::{OwnedChild, signal};
 use forebay_net::client::{
     CancellationReason, Client, ConditionExpression, ErrorCode, Item, TransactionError,
@@ -87,9 +89,34 @@ async fn the_client_commits_cancels_replays_and_reads_with_and_without_a_router(
     let nodes = Nodes::start(dir.path(), 3);
     nodes.init(3);
     let front = Front::start(dir.path(), &nodes);
-    write_and_read_two_tables(&front.connect().await.with_request_timeout(PATIENCE), "routed")
-        .await;
-    write_and_read_two_tables(&nodes.connect_patiently().await, "direct").await;
+    let routed = front.connect().await.with_request_timeout(PATIENCE);
+    write_and_read_two_tables(&routed, "routed").await;
+    let direct = nodes.connect_patiently().await;
+    write_and_read_two_tables(&direct, "direct").await;
+    // Both clients still know the old table.
+    replace_homes(&nodes.connect_patiently().await).await;
+    write_and_read_two_tables(&routed, "routed-later").await;
+    write_and_read_two_tables(&direct, "direct-later").await;
+}
+
+/// Follows the advice to skip the wait for tokens.
+async fn replace_homes(client: &Client) {
+    client.delete_table(HOME_TABLE).await.unwrap();
+    let replaced = async {
+        loop {
+            match client.describe_table(HOME_TABLE).await.map_err(|error| error.to_string()) {
+                Ok(table) if table.status == TableStatus::Active => return,
+                Err(advice) => {
+                    if let Some((start, _)) = advice.split_once(" to skip the wait") {
+                        client.delete_table(start.rsplit(' ').next().unwrap()).await.unwrap();
+                    }
+                }
+                Ok(_) => {}
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, replaced).await.unwrap();
 }
 
 /// A running `forebay-bench transfers`, which checks every read and finally every account.

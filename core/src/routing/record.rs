@@ -181,6 +181,21 @@ impl KeyRange {
         (!is_empty).then_some(KeyRange { first, end })
     }
 
+    /// Whether every key is in at least one of the ranges.
+    pub fn cover_all<'a>(ranges: impl IntoIterator<Item = &'a KeyRange>) -> bool {
+        let mut ranges = Vec::from_iter(ranges);
+        ranges.sort_unstable_by_key(|range| range.first());
+        let mut reached = &Separator::START;
+        for range in ranges {
+            match range.end() {
+                _ if range.first() > reached => return false,
+                Some(end) => reached = reached.max(end),
+                None => return true,
+            }
+        }
+        false
+    }
+
     /// The keys of these hashes, the last one included.
     ///
     /// # Panics

@@ -401,11 +401,21 @@ impl FeatureState {
                 index.progress = new.clone();
             }
         }
-        // **Rule (free space).** Disabled streams give way as a whole, so that no reader misses records unknowingly.
-        if progress.is_stream_full && self.has_stream_table && self.stream().is_none() {
+        // **Rule (free space).**
+        if progress.is_stream_full {
+            self.discard_streams();
+        }
+    }
+
+    /// Gives up the streams' table as a whole, so that no reader misses records unknowingly. False if there is none, or a
+    /// stream is enabled.
+    pub fn discard_streams(&mut self) -> bool {
+        let is_unused = self.has_stream_table && self.stream().is_none();
+        if is_unused {
             (self.streams, self.has_stream_table) = (Vec::new(), false);
             self.next_revision(0);
         }
+        is_unused
     }
 
     /// The stream that is enabled.

@@ -140,6 +140,12 @@ impl Locks {
         self.by_key.len()
     }
 
+    /// Whether the partition has a lock or an unfinished commit.
+    #[must_use]
+    pub fn has_attempts(&self) -> bool {
+        !self.attempts.is_empty()
+    }
+
     /// Whether the partition has rows of transactions, or ever had.
     #[must_use]
     pub fn is_used(&self) -> bool {

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A coordinator runs in a router or a client, and keeps nothing. The decision is stored at the *home*: the partition of
-//! the first action, or for several tables a partition of [`HOME_TABLE`], which is never deleted
+//! the first action, or for several tables a partition of [`HOME_TABLE`], which outlasts its unfinished commits
 //! (**Rule (lasting home)**). A transaction within its home is one Decide.
 //!
 //! Two requests with one token can have different homes. So an attempt first *claims* its token for its home, in
@@ -72,6 +72,9 @@ pub const OVERDUE_MICROS: u64 = 1_000_000;
 ///
 /// Earlier versions did not reserve the name, so its random end keeps it apart from users' tables.
 pub const HOME_TABLE: &str = "forebay.transactions.6d1c9a4be07f3258";
+/// The message of a transaction that needs [`HOME_TABLE`] while that is being replaced.
+pub const HOME_IS_DRAINING: &str =
+    "the internal table for transactions is being replaced, which takes over ten minutes";
 /// The message of a write whose key stayed locked. Its code is `Overloaded`, which released clients retry.
 pub const CONFLICT: &str = "TransactionConflict: a transaction is in progress for the item";
 

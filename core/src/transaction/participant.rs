@@ -89,6 +89,11 @@ pub trait Leader {
         None
     }
 
+    /// Checks that the partition still takes new decisions and claims.
+    fn check_decides(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Checks that nothing will reject the write when it is committed.
     fn check_write(&self, old: Option<&[u8]>, new: Option<&[u8]>) -> Result<(), Failure>;
 
@@ -490,6 +495,7 @@ impl<L: Leader> Participant<'_, L> {
         {
             return Ok(TransactReply::Inherited { group, parent });
         }
+        self.0.check_decides()?;
         let floor_micros = self.0.locks().floor();
         self.check_start(
             attempt,

@@ -151,7 +151,8 @@ fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str) -> (String, Str
             let (up, peers) = (sum(|s| s.links_up.get()), sum(|s| s.link_peers.get()));
             let advice = format!(
                 "no leader is known: too few members respond, or this node cannot reach them ({up} of {peers} \
-                 links to other shards are up); run `forebay admin nodes`, and start the nodes that are down"
+                 links to other shards are up); run `forebay admin nodes`, and start the nodes that are down; if they \
+                 are permanently lost, see docs/recovery.md"
             );
             (strong, advice)
         }

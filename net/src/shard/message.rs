@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::liveness::Peer;
+use forebay_core::routing::PartitionRecord;
 use forebay_core::table::TableDescription;
 
 use crate::audit::Record;
@@ -93,6 +94,8 @@ pub enum ShardMessage {
         /// The sender.
         from: Peer,
     },
+    /// This partition of the table of homes decides nothing more, and has no unfinished commit.
+    HomeDrained(Box<PartitionRecord>),
     /// Sets a table's capacity.
     Capacity {
         /// The table.

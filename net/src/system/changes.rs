@@ -403,10 +403,15 @@ impl SystemState {
             Chosen::Deleting(id) => self.drop_after_flush(id, now),
             Chosen::Retired(id) => self.answer(id),
             Chosen::Deleted(id) => {
+                let is_replaced = self.is_replaced_home(id);
                 self.answer(id);
                 self.changes.by_table.remove(&id);
                 self.whole.remove(id);
                 self.remove_table(id);
+                // Released Rust clients keep the old id until they find a new one.
+                if is_replaced {
+                    let _ = self.create_home(self.context.unix_millis(now));
+                }
             }
             Chosen::Opened(id) => {
                 self.open_members(id);
@@ -422,7 +427,7 @@ impl SystemState {
         }
     }
 
-    fn answer(&mut self, id: TableId) {
+    pub(super) fn answer(&mut self, id: TableId) {
         let Some(change) = self.changes.by_table.get_mut(&id).filter(|change| change.asked) else {
             return;
         };

@@ -112,6 +112,11 @@ impl Context {
         self.topology.as_ref().is_some_and(|topology| topology.is_gone(peer))
     }
 
+    /// Whether so many nodes were removed that the partition can never log anything again.
+    pub(super) fn is_lost(&self, partition: &PartitionRecord) -> bool {
+        !partition.members.configuration.quorum_value(|it| !self.is_gone(it.peer))
+    }
+
     pub(super) fn shard_count(&self) -> usize {
         self.topology.as_ref().map_or(self.shards, |topology| topology.shards().max(1))
     }

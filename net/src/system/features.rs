@@ -20,6 +20,7 @@ use forebay_core::table::{
     Throughput,
 };
 use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
 
 use super::{Chosen, NewTable, NotStored, SystemState};
 use crate::journal::Journal;
@@ -140,6 +141,23 @@ impl SystemState {
             tracing::warn!("a disk is full: deleting the disabled streams of table {name} early");
         }
         self.store_feature_state(id, state)
+    }
+
+    /// Begins to delete a derived table, if it holds only disabled streams. The next stream gets a new one.
+    pub(crate) fn delete_derived(&mut self, id: TableId) -> Result<(), NotStored> {
+        let table = self.changeable(id)?;
+        let streams = table.settings.derived.as_ref().filter(|it| it.index.is_none());
+        let base = TableId(streams.ok_or_else(|| NotStored::derived(&table.record.name))?.table);
+        self.context.check_version(ClusterVersion::COMPLETENESS)?;
+        let table = self.changeable(base)?;
+        let mut state = table.settings.feature_state.clone();
+        if !state.discard_streams() {
+            let name = &table.record.name;
+            return Err(NotStored::Invalid(format!(
+                "the name is reserved for the stream of table {name}; disable that stream first"
+            )));
+        }
+        self.store_feature_state(base, state)
     }
 
     /// Asks for a new backfill of one index or of all, unless one that was asked for since `asked_micros` is under way.

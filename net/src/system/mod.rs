@@ -33,6 +33,7 @@
 //! | `rights`, `audit` | the rights of certificates; the audit log |
 //! | `archive` | the archive's location, settings and claims |
 //! | `retired` | deleted tables that wait for the archive |
+//! | `homes` | creates and replaces the table of transactions' decisions |
 //! | `protocol` | the admin commands about the archive and restores |
 //! | `nodes` | valid changes to the list of nodes |
 //! | `topology` | the list of nodes and their addresses |
@@ -58,6 +59,7 @@ mod context;
 mod drains;
 pub(crate) mod encryption;
 mod features;
+mod homes;
 mod items;
 mod keys;
 mod loading;
@@ -245,6 +247,7 @@ pub(crate) struct SystemState {
     pub(crate) audit: audit::Auditing,
     policy: Arc<crate::rights::Policy>,
     unflushed: BTreeMap<TableId, retired::Unflushed>,
+    home_drain: Option<homes::HomeDrain>,
     deriving: Deriving,
     loading: Option<Loading>,
     catalog: Catalog,
@@ -275,6 +278,7 @@ impl SystemState {
             audit: audit::Auditing::default(),
             policy: Arc::default(),
             unflushed: BTreeMap::new(),
+            home_drain: None,
             deriving: Deriving::new(begin.random_seed),
             loading: Some(Loading::default()),
             catalog: Catalog::default(),
@@ -317,6 +321,7 @@ impl SystemState {
         self.write_members(now);
         self.remove_some();
         self.retire_one(now);
+        self.drain_home(now);
         self.ask_some(now);
         self.tell_capacities(now);
     }
@@ -335,7 +340,8 @@ impl SystemState {
     pub(crate) fn wake_at(&self) -> Option<Nanos> {
         let asks = self.changes.wake_at();
         let retires = self.unflushed.values().map(|it| it.due_at).min();
-        let timers = [asks, self.whole.write_at(), self.telling.wake_at(), retires];
+        let drains = self.home_drain.as_ref().map(|it| it.due_at);
+        let timers = [asks, self.whole.write_at(), self.telling.wake_at(), retires, drains];
         timers.into_iter().flatten().chain(self.deriving.wake_at()).min()
     }
 

@@ -18,6 +18,7 @@ use forebay_core::table::TableRecord;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
+use super::homes::HomeDrain;
 use super::protocol::retired_name;
 use super::{Chosen, Order, SystemState, Write, node_of, system_key};
 
@@ -53,19 +54,21 @@ impl SystemState {
     /// Whether the table's partitions may stay for long, and so need their lost members replaced.
     pub(super) fn is_lingering(&self, id: TableId) -> bool {
         self.is_retired(id) && self.unflushed.contains_key(&id)
+            || self.home_drain.as_ref().is_some_and(|it| it.table == id)
     }
 
-    /// Whether so many nodes were removed that a partition can never log anything again.
     fn has_lost_quorum(&self, id: TableId) -> bool {
         let Some(partitions) = self.catalog.get(id).map(|it| &it.partitions) else { return false };
         partitions.holders().any(|peer| self.context.is_gone(peer))
-            && partitions.some(0, partitions.len()).any(|partition| {
-                !partition.members.configuration.quorum_value(|it| !self.context.is_gone(it.peer))
-            })
+            && partitions.some(0, partitions.len()).any(|it| self.context.is_lost(it))
     }
 
-    /// Drops a DELETING table's partitions, once the archive has their last writes.
+    /// Drops a DELETING table's partitions, once neither the archive nor transactions need them.
     pub(super) fn drop_after_flush(&mut self, id: TableId, now: Nanos) {
+        if self.is_replaced_home(id) {
+            self.home_drain = Some(HomeDrain::new(id, now));
+            return self.answer(id);
+        }
         if !(self.archiving.is_on() && self.settings(id).is_some_and(|it| it.is_archived())) {
             return self.begin_dropping(id, now);
         }

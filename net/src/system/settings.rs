@@ -2,15 +2,12 @@
 
 use forebay_core::admission::Capacity;
 use forebay_core::ids::TableId;
-use forebay_core::table::{FeatureState, Features, KeySchema, KeyType, TableSettings, TableStatus};
+use forebay_core::table::{FeatureState, Features, TableSettings, TableStatus};
 use forebay_core::transaction::HOME_TABLE;
 use forebay_core::version::ClusterVersion;
 
 use super::catalog::Table;
 use super::{Chosen, NewTable, SystemState};
-
-/// The table of homes begins with a partition for each shard, up to this. Each one's lease and sweep cost a little.
-const HOME_PARTITIONS_MAX: usize = 64;
 
 /// Why settings were not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +34,7 @@ impl NotStored {
         ))
     }
 
-    /// **Rule (lasting home).** Nobody deletes or configures the table of homes.
+    /// Nobody configures the table of homes.
     pub(crate) fn check_not_home(name: &str) -> Result<(), NotStored> {
         match name == HOME_TABLE {
             true => Err(NotStored::Invalid(format!(
@@ -101,19 +98,6 @@ impl SystemState {
     /// The partitions with which a new table has its warm throughput.
     pub(super) fn warm_partitions(&self, settings: &TableSettings) -> u32 {
         settings.throughput(None).warm_partitions.min(self.partitions_max().into()) as u32
-    }
-
-    /// Begins to create [`HOME_TABLE`].
-    pub(crate) fn create_home(&mut self, created_unix_millis: u64) -> Result<TableId, NotStored> {
-        self.context.check_version(ClusterVersion::TRANSACTIONS)?;
-        let new = NewTable {
-            name: HOME_TABLE.to_owned(),
-            schema: KeySchema::partition_only("token", KeyType::B),
-            partitions: self.context.shard_count().min(HOME_PARTITIONS_MAX) as u32,
-            created_unix_millis,
-        };
-        let settings = TableSettings { archive_disabled: true, ..TableSettings::default() };
-        self.create_with_settings(new, settings, None, 0)
     }
 
     /// The table, if its item may be rewritten now.

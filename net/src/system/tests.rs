@@ -7,6 +7,7 @@ mod drains;
 mod encryption;
 mod features;
 mod founders;
+mod homes;
 mod keys;
 mod maintenance;
 mod restores;

@@ -12,15 +12,15 @@ use forebay_core::message::transact::{
     Action, Address, Failure, Get, Reason, Step, TransactReply, TransactRequest, Verb,
 };
 use forebay_core::message::{
-    BatchOperation, ChangeReply, ChangeRequest, ErrorCode, FeedCommand, FeedRequest,
-    PartitionRequest, PutRequest, Survey, SurveyScope,
+    BatchOperation, ChangeReply, ChangeRequest, DeleteTableRequest, DescribeTableRequest,
+    ErrorCode, FeedCommand, FeedRequest, PartitionRequest, PutRequest, Survey, SurveyScope,
 };
 use forebay_core::routing::Separator;
 use forebay_core::table::{Stream, StreamView, TableDescription, to_json};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::{
-    CONFLICT, Coordinator, Located, Next, Outcome, RECEIPT_MICROS, ReadOutcome, Reader, Request,
-    Response,
+    CONFLICT, Coordinator, HOME_TABLE, Located, Next, Outcome, RECEIPT_MICROS, ReadOutcome, Reader,
+    Request, Response,
 };
 
 use super::full_disks::fill;
@@ -597,9 +597,51 @@ fn a_prepare_is_answered_only_when_its_locks_are_chosen() {
 }
 
 // These bugs are in the shard's code, which the model in `core` only imitates.
+#[test]
+fn a_deleted_table_of_homes_decides_nothing_more_and_outlasts_its_unfinished_commits() {
+    let mut bank = Bank::new(1);
+    let home_table = Some(bank.sim.create_table(HOME_TABLE, None, 1).id.0);
+    let other = bank.sim.create_table("other", None, 1).id.0;
+    let credit = |bank: &mut Bank, name: &str| {
+        let mut check = bank.action(name, Verb::Delete, None);
+        check.address.table = other;
+        let request = Request {
+            actions: vec![bank.action(name, Verb::Update(add(10)), None), check],
+            token: Some(name),
+            home_table,
+            now_micros: 1_700_000_000_000_000 + bank.sim.now.0 / Nanos::PER_MICRO,
+            random: bank.sim.random.bits(),
+            timeout_micros: TIMEOUT_MICROS,
+        };
+        Coordinator::new(request).unwrap()
+    };
+    let describe_after = |bank: &mut Bank, minutes| {
+        for _ in 0..minutes {
+            bank.sim.now = bank.sim.now + 60 * Nanos::PER_SECOND;
+            bank.sim.steps(200);
+        }
+        bank.client = bank.sim.connect(0);
+        bank.sim.call(bank.client, &DescribeTableRequest { name: HOME_TABLE }).code()
+    };
+    let (low, high) = (bank.low.clone(), bank.high.clone());
+    let mut decided = credit(&mut bank, &low);
+    (0..2).for_each(|_| bank.round(&mut decided, 0));
+    assert_eq!(bank.sim.call(bank.client, &DeleteTableRequest { name: HOME_TABLE }).code(), None);
+    assert_eq!(describe_after(&mut bank, 20), Some(ErrorCode::TableNotActive));
+
+    bank.restart();
+    let late = credit(&mut bank, &high);
+    assert!(matches!(bank.finish(late), Outcome::Failed(it) if it.message.contains("replaced")));
+    let retry = credit(&mut bank, &low);
+    bank.commit(retry, true);
+    bank.assert_balances(110, 100);
+    assert_eq!(describe_after(&mut bank, 15), None);
+}
+
 forebay_core::catches! {
     PrepareWithoutSpace => a_prepare_reserves_the_records_of_its_commit_also_across_a_restart,
     PrepareUnchosen => a_prepare_is_answered_only_when_its_locks_are_chosen,
     WriteThroughLock => plain_writes_wait_for_a_lock_and_plain_reads_do_not,
     SplitWithLocks => a_split_waits_for_locks_and_its_child_finds_the_receipts,
+    DropUndrainedHome => a_deleted_table_of_homes_decides_nothing_more_and_outlasts_its_unfinished_commits,
 }

@@ -34,6 +34,8 @@ pub enum StepKind {
     Retire = 16,
     /// Its groups have logged that; or, with a body, most replicas of one that it leads have full disks.
     Retired = 17,
+    /// The partition of the table of homes whose record is the body is drained. Since cluster version 14.
+    HomeDrained = 18,
     /// A batch of audit records in JSON, with its id in place of a table. Since cluster version 13, like the next three.
     Audit = 24,
     /// The batch with this id is chosen.
@@ -57,6 +59,7 @@ impl StepKind {
             StepKind::Opened,
             StepKind::Retire,
             StepKind::Retired,
+            StepKind::HomeDrained,
             StepKind::Audit,
             StepKind::Audited,
             StepKind::AskPolicy,

@@ -14,6 +14,7 @@ impl<L: Leader> Participant<'_, L> {
         consulted: Option<u64>,
     ) -> Stepped<TransactReply, L> {
         check_address(&claim.identity.home)?;
+        self.0.check_decides()?;
         let (token, group) = (claim.identity.token, self.0.partition().0);
         match self.stored_claim(token)? {
             // A floor at the latest start stops all attempts that have claimed this home.

@@ -110,8 +110,13 @@ impl Driver {
     }
 
     async fn round(&self, requests: &[TransactRequest]) -> Vec<Response> {
-        join_all(requests.iter().map(async |request| self.send(request).await.map_err(failure)))
-            .await
+        let send = async |request| self.send(request).await.map_err(failure);
+        let responses = join_all(requests.iter().map(send)).await;
+        // If the missing table is that of the homes, the next transaction has to create it.
+        if responses.iter().any(|it| it.as_ref().is_err_and(|it| it.is(ErrorCode::UnknownTable))) {
+            self.client.tables().remove(HOME_TABLE);
+        }
+        responses
     }
 
     async fn send(&self, request: &TransactRequest) -> Result<TransactReply, ClientError> {

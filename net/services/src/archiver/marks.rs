@@ -20,7 +20,7 @@ use forebay_core::message::{
     FeedCommand, FeedReply, FeedRequest, PartitionFeed, SurveyScope, survey_feeds,
 };
 use forebay_core::planted::{self, Flaw};
-use forebay_core::routing::{KeyRange, Separator};
+use forebay_core::routing::KeyRange;
 use forebay_core::size::ByteSize;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -68,18 +68,8 @@ fn greatest_micros(marks: &Marks) -> u64 {
 }
 
 fn cover_all_keys(marks: &Marks) -> bool {
-    let mut ranges: Vec<_> = marks.values().map(|mark| &mark.range).collect();
-    ranges.sort_unstable_by_key(|range| range.first());
-    let mut reached = &Separator::START;
-    for range in ranges {
-        match range.end() {
-            _ if planted::has(Flaw::MarkSomeKeys) => return true,
-            _ if range.first() > reached => return false,
-            Some(end) => reached = reached.max(end),
-            None => return true,
-        }
-    }
-    false
+    KeyRange::cover_all(marks.values().map(|mark| &mark.range))
+        || planted::has(Flaw::MarkSomeKeys) && !marks.is_empty()
 }
 
 struct Marker<'a> {

@@ -20,6 +20,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use forebay_archive::Runtime;
+use forebay_core::calendar::utc;
 use forebay_core::message::transact::{
     Address, Attempt, Failure, Identity, Step, TransactReply, TransactRequest,
 };
@@ -223,7 +224,7 @@ impl Recovery {
 
     async fn recover(&self, identity: Identity, holder: Address) {
         let (runtime, attempt) = (&*self.client.runtime, identity.attempt);
-        let began = runtime.elapsed();
+        let (began, table, home_table) = (runtime.elapsed(), holder.table, identity.home.table);
         let (mut coordinator, mut next) =
             Coordinator::recover(identity, holder, TURN.as_micros() as u64);
         let send_all = |requests: Vec<_>| join_all(requests.into_iter().map(|it| self.send(it)));
@@ -242,6 +243,14 @@ impl Recovery {
         };
         let is_released = send_all(afterwards).await.iter().all(Result::is_ok);
         tracing::debug!(?attempt, ?outcome, "recovery has taken over a transaction");
+        let has_no_home = matches!(&outcome, Outcome::Failed(it) if it.is(ErrorCode::UnknownTable));
+        if has_no_home && is_answered && table != home_table {
+            tracing::warn!(
+                table_id = table,
+                began = utc(attempt.start_micros / 1_000_000),
+                "released the locks of an unacknowledged transaction whose decision is lost; it may be partly applied"
+            );
+        }
         // After a Release that has failed, the attempt is listed again.
         let stats = &mut self.state.borrow_mut().stats;
         match outcome {

@@ -43,6 +43,7 @@ use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::StepKind;
+use forebay_core::routing::PartitionRecord;
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
@@ -228,6 +229,9 @@ impl Control {
                 let body: &[u8] = if is_disk_full { &[1] } else { &[] };
                 replication.send_table(to, StepKind::Retired, table, body);
             }
+            ShardMessage::HomeDrained(it) => {
+                replication.send_table(to, StepKind::HomeDrained, it.table, &it.to_bare_bytes());
+            }
             ShardMessage::Capacity { table, notice } => {
                 replication.send_table(to, StepKind::Capacity, table, &notice.to_bytes());
             }
@@ -289,6 +293,10 @@ impl Control {
                 is_disk_full: !description.is_empty(),
                 from,
             },
+            StepKind::HomeDrained => {
+                let Some(record) = PartitionRecord::from_bare_bytes(description) else { return };
+                ShardMessage::HomeDrained(Box::new(record))
+            }
             StepKind::Audit => {
                 let Ok(records) = serde_json::from_slice(description) else { return };
                 ShardMessage::Audit { id: table.0, records, from }

@@ -206,7 +206,7 @@ impl Control {
 
 impl Groups {
     /// The report on a partition, from this shard's member.
-    fn partition_record(&self, group: GroupOrdinal) -> Option<PartitionRecord> {
+    pub(super) fn partition_record(&self, group: GroupOrdinal) -> Option<PartitionRecord> {
         let (table, range, epoch) = self.tables.partition_of(group)?;
         let (id, ballot, members) = self.replication.as_deref()?.known(group)?;
         let addresses = Vec::new();

@@ -80,7 +80,7 @@ impl Groups {
         {
             return Err(Refused::Overloaded.into());
         }
-        if self.is_heir(group) || self.awaits_config(group) {
+        if self.is_heir(group) || self.awaits_config(group) || self.is_draining_home(group) {
             return Err(Refused::Overloaded.into());
         }
         let queue = self.queue(group).map(Queue::inheritance);

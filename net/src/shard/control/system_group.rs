@@ -554,6 +554,9 @@ impl Control {
             return Ok(Outcome::Wait(Wait::Chosen(behind), None));
         }
         let (table, _) = named(lead, request.name.get())?;
+        if let Some(words) = lead.describe_home_drain(table, groups.now) {
+            return Err(Refusal::new(ErrorCode::TableNotActive, words));
+        }
         let restore = lead.settings(table).and_then(|settings| settings.restore.as_ref());
         if let Some(restore) = restore.filter(|_| lead.is_closed(table)) {
             let (name, source) = (request.name.get(), &restore.source_table);
@@ -619,6 +622,7 @@ impl Control {
         if let Some(table) = deleted.filter(|it| it.status == TableStatus::Deleting).map(|it| it.id)
         {
             lead.abandon_flush(table, "it was deleted a second time", groups.now);
+            lead.drop_home(table, groups.now);
             requests.reply_description(
                 groups,
                 caller,
@@ -627,10 +631,6 @@ impl Control {
             return Ok(Outcome::Done);
         }
         let (table, status) = named(lead, request.name.get())?;
-        NotStored::check_not_home(request.name.get())?;
-        if lead.settings(table).is_some_and(|settings| settings.derived.is_some()) {
-            return Err(NotStored::derived(request.name.get()).into());
-        }
         if status != TableStatus::Active {
             return Err(Refusal::constant(
                 ErrorCode::TableNotActive,
@@ -656,8 +656,15 @@ impl Control {
             let words = "the table has replicas in other regions; remove this replica first";
             return Err(Refusal::constant(ErrorCode::InvalidRequest, words));
         }
-        lead.date_deletion(table, groups.unix_micros() / 1000);
-        lead.delete(table);
+        let unix_millis = groups.unix_micros() / 1000;
+        if request.name.get() == HOME_TABLE {
+            lead.replace_home(table, unix_millis)?;
+        } else if lead.settings(table).is_some_and(|settings| settings.derived.is_some()) {
+            lead.delete_derived(table)?;
+        } else {
+            lead.date_deletion(table, unix_millis);
+            lead.delete(table);
+        }
         Ok(self.await_description(groups, requests, caller, table))
     }
 }

@@ -109,6 +109,16 @@ impl Control {
                     let message = ShardMessage::PartitionsRetired { table, is_disk_full, from };
                     self.post(groups, requests, asker, message, now);
                 }
+                for group in groups.drained_homes(table) {
+                    let Some(record) = groups.partition_record(group) else { continue };
+                    let message = ShardMessage::HomeDrained(Box::new(record));
+                    self.post(groups, requests, asker, message, now);
+                }
+            }
+            ShardMessage::HomeDrained(record) => {
+                if let Some(lead) = self.system.leader_mut() {
+                    lead.home_drained(*record);
+                }
             }
             ShardMessage::PartitionsRetired { table, is_disk_full, from } => {
                 if let Some(lead) = self.system.leader_mut() {

@@ -1,4 +1,4 @@
-//! Closes the partitions of a deleted table to clients, while their feeds wait for the archive.
+//! Closes the partitions of a deleted table to clients, while the archive or unfinished commits still need them.
 //!
 //! A new table may have the name by then, so a client with the old id must get `UnknownTable`. Each partition logs a
 //! row, which a new leader reads before its first write.
@@ -7,6 +7,7 @@ use forebay_core::changes::rows::retired_key;
 use forebay_core::ids::TableId;
 use forebay_core::planted::{self, Flaw};
 use forebay_core::space::Claim;
+use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::store::{GroupOrdinal, Read};
 
 use super::Groups;
@@ -39,6 +40,26 @@ impl Groups {
     pub(in crate::shard) fn table_lacks_space(&self, table: TableId) -> bool {
         let mut held = self.tables.get(table.0).into_iter().flat_map(|table| table.partitions());
         held.any(|(group, _)| self.lacks_space(group, u64::MAX))
+    }
+
+    /// Whether the group is of the table of homes, and takes no new decisions.
+    pub(in crate::shard) fn is_draining_home(&self, group: GroupOrdinal) -> bool {
+        self.tables.is_retired(group) && self.tables.name_of(group) == Some(HOME_TABLE)
+    }
+
+    /// The table's partitions that are led here, and that no transaction can need as its home any more.
+    pub(in crate::shard) fn drained_homes(&mut self, table: TableId) -> Vec<GroupOrdinal> {
+        let held = self.tables.get(table.0).into_iter().flat_map(|table| table.partitions());
+        let mut homes = Vec::from_iter(
+            held.map(|(group, _)| group).take_while(|it| self.is_draining_home(*it)),
+        );
+        homes.retain(|&group| {
+            self.readable(group).is_ok()
+                && matches!(self.retired_row(group), Read::Item(_))
+                && self.load_feed(group).unwrap_or(false)
+                && self.locks(group).is_some_and(|it| !it.has_attempts())
+        });
+        homes
     }
 
     fn retired_row(&self, group: GroupOrdinal) -> Read<'_> {

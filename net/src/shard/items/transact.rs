@@ -413,6 +413,13 @@ impl Leader for Leading<'_> {
         if may_wait && has_time { Err(WAITS_FOR_LOCKS) } else { Ok(()) }
     }
 
+    fn check_decides(&self) -> Result<(), Failure> {
+        match self.groups.is_draining_home(self.target.group) {
+            true => Err(Failure::new(ErrorCode::Overloaded, transaction::HOME_IS_DRAINING)),
+            false => Ok(()),
+        }
+    }
+
     fn check_write(&self, old: Option<&[u8]>, new: Option<&[u8]>) -> Result<(), Failure> {
         // The table may have a queue by the time of the commit, which nothing may reject.
         let bytes = [old, new].into_iter().flatten().map(<[u8]>::len).sum::<usize>();

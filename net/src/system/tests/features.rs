@@ -206,3 +206,20 @@ fn a_follower_of_the_catalog_rereads_only_the_table_that_changed() {
     world.settle_derived();
     assert_eq!(read(&world), [shop]);
 }
+
+#[test]
+fn only_the_derived_table_of_a_disabled_stream_can_be_deleted() {
+    let (mut world, shop) = World::with_index();
+    let streams = |world: &World| world.state.named(&stream_table_name("shop")).map(|it| it.id);
+    let (old, index) = (streams(&world).unwrap(), world.index().0.id);
+    assert!(matches!(world.state.delete_derived(old), Err(NotStored::Invalid(_))));
+    world.declare(shop, Features { stream_view: None, ..features("price") }, None);
+    world.settle_derived();
+    assert!(matches!(world.state.delete_derived(index), Err(NotStored::Invalid(_))));
+    world.state.delete_derived(old).unwrap();
+    world.settle_derived();
+    assert_eq!((streams(&world), world.feature_state(shop).streams.len()), (None, 0));
+    world.declare(shop, features("price"), None);
+    world.settle_derived();
+    assert_ne!(streams(&world).unwrap(), old);
+}

@@ -2,6 +2,7 @@
 
 use forebay_core::calendar::utc;
 use forebay_core::table::{KeyAttribute, KeySchema, KeyType};
+use forebay_core::transaction::HOME_TABLE;
 
 use super::{Connection, failed, finish};
 use crate::cli::admin::standalone_partitions;
@@ -110,7 +111,13 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
                 ));
             }
             Some(Command::Delete { name, .. }) => {
-                client.delete_table(name).await.map_err(failed)?
+                client.delete_table(name).await.map_err(failed)?;
+                if name == HOME_TABLE {
+                    console::print(
+                        "The cluster is replacing the table, and rejects the transactions that need it for at least \
+                         ten minutes.\n`forebay tables describe` with its name shows what it waits for.\n",
+                    );
+                }
             }
         }
         Ok(())

@@ -3,7 +3,7 @@
 use forebay_core::message::{CreateTableRequest, ErrorCode, Kind};
 use forebay_core::table::{TableRecord, TableStatus};
 use forebay_core::time::Nanos;
-use forebay_core::transaction::HOME_TABLE;
+use forebay_core::transaction::{HOME_IS_DRAINING, HOME_TABLE};
 
 use crate::error::{Error, Exception, Result};
 use crate::native::{NativeReply, NativeRequest};
@@ -34,6 +34,10 @@ impl Home {
                 partitions: 0,
             })),
             _ if std::mem::take(&mut self.has_slept) => Next::Resolve,
+            // The first lookup may have come from the cache.
+            Some(record) if record.status == TableStatus::Deleting && self.polls > 0 => {
+                return Err(Error::new(Exception::ServiceUnavailable, HOME_IS_DRAINING));
+            }
             _ if self.polls == POLLS_MAX => {
                 let message = "The internal table for transactions is still being created";
                 return Err(Error::new(Exception::ServiceUnavailable, message));

@@ -13,6 +13,7 @@ use forebay_core::message::{
     ArchivedDeleteTableRequest, ArchivedReplicaAction, Kind,
 };
 use forebay_core::table::{TableRecord, TableSettings, TableStatus};
+use forebay_core::transaction::HOME_TABLE;
 use forebay_dynamodb::backup::{BackupAction, BackupCall};
 use forebay_dynamodb::transfer::TransferAction;
 
@@ -79,6 +80,9 @@ pub(super) fn describe(
             let name = message::<ArchivedDeleteTableRequest<'_>>(payload).ok()?.name.get();
             let retired = names.lead.and_then(|lead| lead.with_retired_name(name));
             match retired.filter(|it| it.status == TableStatus::Deleting) {
+                Some(table) if table.name == HOME_TABLE => {
+                    always("DeleteTable", HOME_TABLE, "without waiting")
+                }
                 Some(table) => always("DiscardUnarchived", &table.name, ""),
                 None => change("DeleteTable", name, ""),
             }

@@ -1,0 +1,129 @@
+//! The table of transactions' homes: its creation, and its replacement after a partition has lost its quorum.
+//!
+//! ```text
+//!   DELETING ─► each partition stops deciding and completes its commits, or has lost its nodes
+//!            ─► ten minutes, until all tokens have expired ─► dropped ─► created again
+//! ```
+//!
+//! **Rule (lasting home).** Recovery releases a lock whose home's table does not exist. So the table stays while any
+//! partition that can still serve has an unfinished commit. The progress is not stored: a new leader asks again.
+
+use std::collections::BTreeMap;
+
+use forebay_core::ids::{GroupId, TableId};
+use forebay_core::planted::{self, Flaw};
+use forebay_core::routing::{KeyRange, PartitionRecord};
+use forebay_core::table::{KeySchema, KeyType, TableSettings};
+use forebay_core::time::Nanos;
+use forebay_core::transaction::{HOME_TABLE, RECEIPT_MICROS};
+use forebay_core::version::ClusterVersion;
+
+use super::protocol::retired_name;
+use super::{NewTable, NotStored, Order, SystemState};
+
+/// The table begins with a partition for each shard, up to this. Each one's lease and sweep cost a little.
+const PARTITIONS_MAX: usize = 64;
+/// A claim's transaction may commit up to 30 s after it.
+const TOKEN_NANOS: u64 = RECEIPT_MICROS * Nanos::PER_MICRO + 30 * Nanos::PER_SECOND;
+
+/// The DELETING table, while its partitions exist.
+#[derive(Debug)]
+pub(super) struct HomeDrain {
+    pub(super) table: TableId,
+    pub(super) due_at: Nanos,
+    /// As their leaders have reported them, because the catalog may lack the latest splits.
+    drained: BTreeMap<GroupId, KeyRange>,
+    /// Since when every key's partition is drained or lost.
+    complete_at: Option<Nanos>,
+}
+
+impl HomeDrain {
+    pub(super) fn new(table: TableId, now: Nanos) -> HomeDrain {
+        HomeDrain { table, due_at: now, drained: BTreeMap::new(), complete_at: None }
+    }
+
+    fn tokens_expire_at(&self) -> Option<Nanos> {
+        self.complete_at.map(|at| at + TOKEN_NANOS)
+    }
+}
+
+impl SystemState {
+    /// Begins to create [`HOME_TABLE`].
+    pub(crate) fn create_home(&mut self, created_unix_millis: u64) -> Result<TableId, NotStored> {
+        self.context.check_version(ClusterVersion::TRANSACTIONS)?;
+        let new = NewTable {
+            name: HOME_TABLE.to_owned(),
+            schema: KeySchema::partition_only("token", KeyType::B),
+            partitions: self.context.shard_count().min(PARTITIONS_MAX) as u32,
+            created_unix_millis,
+        };
+        let settings = TableSettings { archive_disabled: true, ..TableSettings::default() };
+        self.create_with_settings(new, settings, None, 0)
+    }
+
+    /// Begins to replace [`HOME_TABLE`], which has this id.
+    pub(crate) fn replace_home(&mut self, id: TableId, unix_millis: u64) -> Result<(), NotStored> {
+        self.context.check_version(ClusterVersion::HOME_DRAINS)?;
+        self.changeable(id)?.settings.history.deleted_unix_millis = Some(unix_millis);
+        self.delete(id);
+        Ok(())
+    }
+
+    /// Whether [`SystemState::replace_home`] has deleted the table. A cancelled creation has nothing to drain.
+    pub(super) fn is_replaced_home(&self, id: TableId) -> bool {
+        self.catalog.get(id).is_some_and(|it| {
+            it.record.name == HOME_TABLE && it.settings.history.deleted_unix_millis.is_some()
+        })
+    }
+
+    /// A partition has logged that it decides nothing more, and has no unfinished commit.
+    pub(crate) fn home_drained(&mut self, partition: PartitionRecord) {
+        if let Some(drain) = self.home_drain.as_mut().filter(|it| it.table == partition.table) {
+            drain.drained.insert(partition.group, partition.range);
+        }
+    }
+
+    /// Once a second: asks the shards again, or drops the table.
+    pub(super) fn drain_home(&mut self, now: Nanos) {
+        let Some(drain) = self.home_drain.as_mut().filter(|it| it.due_at <= now) else { return };
+        drain.due_at = now + Nanos::PER_SECOND;
+        let table = drain.table;
+        let partitions = &self.catalog.get(table).expect("it is not dropped yet").partitions;
+        let lost = partitions.some(0, partitions.len()).filter(|it| self.context.is_lost(it));
+        let is_complete =
+            KeyRange::cover_all(lost.map(|it| &it.range).chain(drain.drained.values()))
+                || planted::has(Flaw::DropUndrainedHome);
+        drain.complete_at = is_complete.then(|| drain.complete_at.unwrap_or(now));
+        if drain.tokens_expire_at().is_some_and(|at| at <= now) {
+            return self.drop_home(table, now);
+        }
+        self.context.orders.extend(partitions.holders().map(|to| Order::Retire { to, table }));
+    }
+
+    /// Ends the wait, if the table is the one that drains.
+    pub(crate) fn drop_home(&mut self, id: TableId, now: Nanos) {
+        let Some(drain) = self.home_drain.take_if(|it| it.table == id) else { return };
+        if drain.complete_at.is_none() {
+            tracing::warn!("dropping table {HOME_TABLE} although it may have unfinished commits");
+        }
+        self.begin_dropping(id, now);
+    }
+
+    /// What the table's replacement waits for, for the operator.
+    pub(crate) fn describe_home_drain(&self, id: TableId, now: Nanos) -> Option<String> {
+        let drain = self.home_drain.as_ref().filter(|it| it.table == id)?;
+        let name = retired_name(id.0);
+        Some(match drain.tokens_expire_at() {
+            Some(at) => format!(
+                "the table for transactions will be replaced in {} s, when all request tokens have expired; if no client \
+                 will retry an earlier transaction, delete the table {name} to skip the wait",
+                at.since(now).div_ceil(Nanos::PER_SECOND)
+            ),
+            None => format!(
+                "the table for transactions is being replaced, and waits for partitions with no leader or with unfinished \
+                 commits; delete the other tables without a quorum, and remove the lost nodes (see docs/recovery.md). \
+                 Deleting the table {name} ends the wait, but can leave transactions partly applied"
+            ),
+        })
+    }
+}
