@@ -35,7 +35,7 @@ async fn write_and_read_two_tables(client: &Client, prefix: &str) {
     let orders = create(client, &format!("{prefix}-orders"), 2).await;
     let ada = key("ada").with("orders", 0);
     let setup = client.transact_write().action(users.put(&ada)).action(users.put(&key("bob")));
-    setup.action(orders.put(&key("old"))).send().await.unwrap();
+    setup.action(orders.put(&key("old"))).token(users.name()).send().await.unwrap();
 
     let order = |id: &str| {
         let is_new = ConditionExpression::not_exists("id");

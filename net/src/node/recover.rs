@@ -28,6 +28,7 @@ use forebay_core::table::{
     TableStatus, recover_tables,
 };
 use forebay_core::time::Nanos;
+use forebay_core::transaction::HOME_TABLE;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf};
 use forebay_storage::directory::{DataDirectory, Plan, Reassignment, ShardFiles};
@@ -362,7 +363,9 @@ struct Prepared {
 fn prepare(tables: &mut [RecoveredTable], found: &Found, plan: &Plan) -> Vec<Prepared> {
     let mut prepared = Vec::new();
     for RecoveredTable { description: table, absent, ranges, .. } in tables {
-        if table.status != TableStatus::Active {
+        // The system group waits for all partitions of a deleted table of homes, but would not create them.
+        let is_draining = table.status == TableStatus::Deleting && table.name == HOME_TABLE;
+        if table.status != TableStatus::Active && !is_draining {
             continue;
         }
         let is_held = found.definitions.get(&table.id).is_some_and(|(_, settings)| {
@@ -375,8 +378,11 @@ fn prepare(tables: &mut [RecoveredTable], found: &Found, plan: &Plan) -> Vec<Pre
             let (partition, is_lost) = (&mut table.partitions[index], absent.contains(&index));
             let is_narrow =
                 range.first().divides_hash() || range.end().is_some_and(Separator::divides_hash);
-            let is_needed =
-                if is_lost { found.lacks_partitions() && (is_held || is_narrow) } else { is_held };
+            let is_needed = if is_lost {
+                found.lacks_partitions() && (is_held || is_narrow || is_draining)
+            } else {
+                is_held
+            };
             if !is_needed {
                 continue;
             }

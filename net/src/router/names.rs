@@ -7,6 +7,7 @@ use std::sync::Arc;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ArchivedSettingsReply, ErrorCode, Question};
 use forebay_core::table::{Derived, IndexKey, TableRecord, TableStatus};
+use forebay_core::transaction::HOME_TABLE;
 use forebay_dynamodb::Completion;
 
 use super::Router;
@@ -127,7 +128,8 @@ impl Router {
         let Some(entry) = self.names.learn(record) else { return false };
         let table = &entry.record;
         let Some(request) = self.requests.get(asked.slot, asked.ticket) else { return true };
-        if table.status == TableStatus::Deleting {
+        // The table of homes still answers retries while it drains.
+        if table.status == TableStatus::Deleting && table.name != HOME_TABLE {
             self.refuse(
                 asked.slot,
                 &Refusal::constant(ErrorCode::UnknownTable, "the table is being deleted"),

@@ -27,6 +27,7 @@ use forebay_core::table::{
     founded_by, partitions_a_range,
 };
 use forebay_core::time::Nanos;
+use forebay_core::transaction::HOME_TABLE;
 use forebay_core::version::ClusterVersion;
 
 use super::catalog::{Catalog, Partitions, Table};
@@ -409,7 +410,8 @@ impl SystemState {
                 self.whole.remove(id);
                 self.remove_table(id);
                 // Released Rust clients keep the old id until they find a new one.
-                if is_replaced {
+                if is_replaced && self.named(HOME_TABLE).is_none() && !self.is_creating(HOME_TABLE)
+                {
                     let _ = self.create_home(self.context.unix_millis(now));
                 }
             }

@@ -23,6 +23,7 @@ use super::{NewTable, NotStored, Order, SystemState};
 
 /// The table begins with a partition for each shard, up to this. Each one's lease and sweep cost a little.
 const PARTITIONS_MAX: usize = 64;
+const GROUPS_NAMED_MAX: usize = 16;
 /// A claim's transaction may commit up to 30 s after it.
 const TOKEN_NANOS: u64 = RECEIPT_MICROS * Nanos::PER_MICRO + 30 * Nanos::PER_SECOND;
 
@@ -64,6 +65,10 @@ impl SystemState {
     /// Begins to replace [`HOME_TABLE`], which has this id.
     pub(crate) fn replace_home(&mut self, id: TableId, unix_millis: u64) -> Result<(), NotStored> {
         self.context.check_version(ClusterVersion::HOME_DRAINS)?;
+        // `forebay recover` frees the name of one that still drains.
+        if self.home_drain.is_some() {
+            return Err(NotStored::Busy);
+        }
         self.changeable(id)?.settings.history.deleted_unix_millis = Some(unix_millis);
         self.delete(id);
         Ok(())
@@ -111,19 +116,30 @@ impl SystemState {
 
     /// What the table's replacement waits for, for the operator.
     pub(crate) fn describe_home_drain(&self, id: TableId, now: Nanos) -> Option<String> {
-        let drain = self.home_drain.as_ref().filter(|it| it.table == id)?;
-        let name = retired_name(id.0);
-        Some(match drain.tokens_expire_at() {
-            Some(at) => format!(
-                "the table for transactions will be replaced in {} s, when all request tokens have expired; if no client \
-                 will retry an earlier transaction, delete the table {name} to skip the wait",
+        let table = self.catalog.get(id).filter(|_| self.is_replaced_home(id))?;
+        let (name, drain) =
+            (retired_name(id.0), self.home_drain.as_ref().filter(|it| it.table == id));
+        let awaited = match drain.map(|it| (it, it.tokens_expire_at())) {
+            None => "all its nodes to drop it; start or remove those that are down".to_owned(),
+            Some((_, Some(at))) => format!(
+                "request tokens to expire in {} s; if no client will retry an earlier transaction, delete the table \
+                 {name} to skip the wait",
                 at.since(now).div_ceil(Nanos::PER_SECOND)
             ),
-            None => format!(
-                "the table for transactions is being replaced, and waits for partitions with no leader or with unfinished \
-                 commits; delete the other tables without a quorum, and remove the lost nodes (see docs/recovery.md). \
-                 Deleting the table {name} ends the wait, but can leave transactions partly applied"
-            ),
-        })
+            Some((drain, None)) => {
+                let all = table.partitions.some(0, table.partitions.len());
+                let open = all.filter(|it| {
+                    drain.drained.get(&it.group) != Some(&it.range) && !self.context.is_lost(it)
+                });
+                let groups = Vec::from_iter(open.map(|it| it.group.to_string()));
+                format!(
+                    "{} group(s) with no leader or with unfinished commits: {}; delete the other tables without a \
+                     quorum, and remove the lost nodes (see docs/recovery.md, also for the last resort of deleting {name})",
+                    groups.len(),
+                    groups[..groups.len().min(GROUPS_NAMED_MAX)].join(", ")
+                )
+            }
+        };
+        Some(format!("the table for transactions is being replaced, and waits for {awaited}"))
     }
 }

@@ -189,9 +189,12 @@ fn on_a_full_disk_ticks_do_not_pile_up_behind_a_consumer() {
     let mut full = Full::new(40_000);
     full.configure(false);
     full.deliver();
-    (0..3).for_each(|_| _ = full.ask_queue(PartitionRequest::Tick));
-    full.sim.steps(100);
-    assert_eq!(full.ask_queue(PartitionRequest::Read { delivered: None }).records.len(), 1);
+    let [none, one, more] = [0, 1, 5].map(|ticks| {
+        (0..ticks).for_each(|_| _ = full.ask_queue(PartitionRequest::Tick));
+        full.sim.steps(100);
+        full.ask_queue(PartitionRequest::Read { delivered: None }).records.len()
+    });
+    assert!(none < one && one == more, "{none}, {one}, {more}");
 }
 
 #[test]

@@ -362,3 +362,19 @@ fn a_step_is_sent_again_without_index_units_if_its_leader_lacks_them() {
     assert_eq!((first.version, second.version, &first.payload[..]), (7, 1, &second.payload[..]));
     assert_eq!(script.commit(false, vec![cost(0, 4)]).response().0, 200);
 }
+
+#[test]
+fn a_transaction_reaches_a_home_table_that_is_being_replaced() {
+    let body = items(&[put(1), check("others", 1)]).to_string();
+    let mut call =
+        Call::new(Request::unsigned(WRITE, body.as_bytes()), Options::default()).unwrap();
+    let mut step = call.begin();
+    let home = TableRecord { status: TableStatus::Deleting, ..table(9) };
+    for (index, record) in [table(1), table(2), home].into_iter().enumerate() {
+        step = call.complete(index, Completion::Table(Arc::new(record)));
+    }
+    let mut script = Script { call: Some(call), step, tables: [None, None], derived: None };
+    let prepared = || reply(&TransactReply::Prepared { time_micros: 80, costs: Vec::new() });
+    script.locate(&[3, 3]).reply(1, prepared()).reply(0, prepared());
+    assert_eq!(script.sent_step().table, 9);
+}

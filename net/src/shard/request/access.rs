@@ -181,6 +181,7 @@ impl Shard {
         // The first transaction that needs the home table creates it, and has no say in its definition.
         match (name, caller.kind) {
             (HOME_TABLE, Kind::DescribeTable | Kind::CreateTable) => Ok(()),
+            (HOME_TABLE, Kind::DeleteTable) => denied("only an operator may replace this table"),
             _ => require(rights, right, name),
         }
     }

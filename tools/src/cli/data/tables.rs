@@ -79,8 +79,11 @@ pub(crate) fn show(attribute: &KeyAttribute) -> String {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if let Some(Command::Delete { name, yes: false }) = &args.command {
-        let message =
-            format!("this would delete table {name} and all its items: add --yes to confirm");
+        let effect = match name.as_str() {
+            HOME_TABLE => "reject transactions for over ten minutes (see docs/recovery.md)",
+            _ => "all its items",
+        };
+        let message = format!("this would delete table {name} and {effect}: add --yes to confirm");
         return Err(Failure::new(Exit::NotAgreed, message));
     }
     finish(async {

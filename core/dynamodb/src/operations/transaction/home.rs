@@ -3,7 +3,7 @@
 use forebay_core::message::{CreateTableRequest, ErrorCode, Kind};
 use forebay_core::table::{TableRecord, TableStatus};
 use forebay_core::time::Nanos;
-use forebay_core::transaction::{HOME_IS_DRAINING, HOME_TABLE};
+use forebay_core::transaction::HOME_TABLE;
 
 use crate::error::{Error, Exception, Result};
 use crate::native::{NativeReply, NativeRequest};
@@ -24,7 +24,8 @@ impl Home {
     /// Takes the result of the table's lookup. None if the table is ready.
     pub(super) fn prepare(&mut self, record: Option<&TableRecord>) -> Result<Option<Next>> {
         Ok(Some(match record {
-            Some(record) if record.status == TableStatus::Active => return Ok(None),
+            // While it is being replaced, it still has the receipts for retries.
+            Some(record) if record.status != TableStatus::Creating => return Ok(None),
             None if !self.exists => Next::send(NativeRequest::new(&CreateTableRequest {
                 name: HOME_TABLE,
                 partition_key: "token",
@@ -34,10 +35,6 @@ impl Home {
                 partitions: 0,
             })),
             _ if std::mem::take(&mut self.has_slept) => Next::Resolve,
-            // The first lookup may have come from the cache.
-            Some(record) if record.status == TableStatus::Deleting && self.polls > 0 => {
-                return Err(Error::new(Exception::ServiceUnavailable, HOME_IS_DRAINING));
-            }
             _ if self.polls == POLLS_MAX => {
                 let message = "The internal table for transactions is still being created";
                 return Err(Error::new(Exception::ServiceUnavailable, message));

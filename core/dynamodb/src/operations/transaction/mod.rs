@@ -322,6 +322,9 @@ impl Transaction {
     }
 
     fn failed(&self, context: &Context, failure: &Failure) -> Error {
+        if failure.message == transaction::HOME_IS_DRAINING {
+            return Error::new(Exception::ServiceUnavailable, transaction::HOME_IS_DRAINING);
+        }
         let table =
             context.tables.iter().position(|it| Some(it.id.0) == self.round.throttled_table);
         let table_arn = || context.table_arn(&self.table_names[table.unwrap_or(0)]);
