@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use forebay_core::item::Item;
+use forebay_core::transaction::HOME_TABLE;
 
 use crate::support::front::{Front, MEMDS};
 use crate::support::http;
@@ -47,6 +48,14 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
     };
     let before = settings(&nodes);
     assert!(before[0].contains("app") && before[1].contains("demand"), "{before:?}");
+    create(&client, HOME_TABLE, 1).await;
+    nodes.wait_until_whole(3);
+    client.delete_table(HOME_TABLE).await.unwrap();
+    let keeps_tokens = || {
+        let output = forebay(&["tables", "--node", &native, "describe", HOME_TABLE]);
+        stderr(&output).contains("waits for request tokens")
+    };
+    wait_for("the table of homes is drained", keeps_tokens);
     nodes.wait_until_equal();
     let left = nodes.data_dir(2);
     let left = text(&left);
@@ -81,6 +90,7 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
     let table = client.table("ledger").await.expect("the table is there");
     check(&table, &written).await;
     assert_eq!(settings(&nodes), before);
+    wait_for("the replacement of the table of homes continues", keeps_tokens);
 
     // Routers that ran all along serve the new cluster: its old tables, and new ones.
     create(&client, "newer", 1).await;

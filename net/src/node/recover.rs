@@ -455,7 +455,10 @@ fn write_tables(
     let mut written = HashSet::new();
     for table in tables {
         let former = found.definitions.get(&table.description.id);
-        for (key, item) in items_of(&table.description.record(), table.records(), former) {
+        let record = table.description.record();
+        let has_namesake =
+            || tables.iter().filter(|it| it.description.name == record.name).count() > 1;
+        for (key, item) in items_of(&record, table.records(), former, has_namesake) {
             remains.write(GroupId::SYSTEM, key.as_bytes(), Some(&item))?;
             written.insert(key.as_bytes().to_vec());
         }

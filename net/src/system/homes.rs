@@ -65,11 +65,14 @@ impl SystemState {
     /// Begins to replace [`HOME_TABLE`], which has this id.
     pub(crate) fn replace_home(&mut self, id: TableId, unix_millis: u64) -> Result<(), NotStored> {
         self.context.check_version(ClusterVersion::HOME_DRAINS)?;
-        // `forebay recover` frees the name of one that still drains.
+        // `forebay recover` may have found an earlier one too.
         if self.home_drain.is_some() {
             return Err(NotStored::Busy);
         }
         self.changeable(id)?.settings.history.deleted_unix_millis = Some(unix_millis);
+        tracing::warn!(
+            "replacing table {HOME_TABLE}: transactions that need it are rejected meanwhile"
+        );
         self.delete(id);
         Ok(())
     }
@@ -110,6 +113,8 @@ impl SystemState {
         let Some(drain) = self.home_drain.take_if(|it| it.table == id) else { return };
         if drain.complete_at.is_none() {
             tracing::warn!("dropping table {HOME_TABLE} although it may have unfinished commits");
+        } else {
+            tracing::info!("table {HOME_TABLE} is drained: dropping it, and creating it again");
         }
         self.begin_dropping(id, now);
     }

@@ -36,6 +36,7 @@ use forebay_core::routing::PartitionRecord;
 use forebay_core::table::{
     PartitionDescription, TableDescription, TableRecord, TableSettings, TableStatus,
 };
+use forebay_core::transaction::HOME_TABLE;
 use serde::de::DeserializeOwned;
 
 use super::Topology;
@@ -279,6 +280,7 @@ pub(crate) fn items_of(
     table: &TableRecord,
     partitions: impl Iterator<Item = PartitionRecord>,
     former: Option<&(TableRecord, TableSettings)>,
+    has_namesake: impl Fn() -> bool,
 ) -> Vec<(KeyBuf, Vec<u8>)> {
     let item = |record: PartitionRecord| {
         let mut key = KeyBuf::new();
@@ -288,8 +290,10 @@ pub(crate) fn items_of(
     let mut items: Vec<(KeyBuf, Vec<u8>)> = partitions.map(item).collect();
     let mut key = KeyBuf::new();
     match table.status {
-        // Another table may have its name by now.
-        TableStatus::Deleting => system_key(&retired_name(table.id.0), &mut key),
+        // Another table may have its name by now. The table of homes keeps its own until its tokens have expired.
+        TableStatus::Deleting if table.name != HOME_TABLE || has_namesake() => {
+            system_key(&retired_name(table.id.0), &mut key)
+        }
         _ => system_key(&table.name, &mut key),
     }
     let kept = former.map(|(record, settings)| (record.capacity, settings.clone()));

@@ -224,9 +224,9 @@ impl Recovery {
 
     async fn recover(&self, identity: Identity, holder: Address) {
         let (runtime, attempt) = (&*self.client.runtime, identity.attempt);
-        let (began, table, home_table) = (runtime.elapsed(), holder.table, identity.home.table);
+        let (began, home_table) = (runtime.elapsed(), identity.home.table);
         let (mut coordinator, mut next) =
-            Coordinator::recover(identity, holder, TURN.as_micros() as u64);
+            Coordinator::recover(identity, holder.clone(), TURN.as_micros() as u64);
         let send_all = |requests: Vec<_>| join_all(requests.into_iter().map(|it| self.send(it)));
         let mut is_answered = true;
         let (outcome, afterwards) = loop {
@@ -244,9 +244,10 @@ impl Recovery {
         let is_released = send_all(afterwards).await.iter().all(Result::is_ok);
         tracing::debug!(?attempt, ?outcome, "recovery has taken over a transaction");
         let has_no_home = matches!(&outcome, Outcome::Failed(it) if it.is(ErrorCode::UnknownTable));
-        if has_no_home && is_answered && table != home_table {
+        if has_no_home && is_answered && holder.table != home_table {
+            let partition = self.client.known(holder.table, &holder.key);
             tracing::warn!(
-                table_id = table,
+                table = partition.map_or(holder.table.to_string(), |it| it.table_name.clone()),
                 began = utc(attempt.start_micros / 1_000_000),
                 "released the locks of an unacknowledged transaction whose decision is lost; it may be partly applied"
             );

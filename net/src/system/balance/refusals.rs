@@ -124,6 +124,10 @@ impl Balance {
             let here = shard_of(place, number as u16);
             for id in shard.members.keys() {
                 let group = &self.groups[id];
+                // Without a leader's report, a group lists both a member and its replacement.
+                if group.places().len() > MEMBERS_WANTED {
+                    continue;
+                }
                 let bytes = group.load.bytes;
                 let fits = |(_, (at, _)): &&(u64, (usize, u16))| self.fits_node(group, here, *at);
                 let Some((room, at)) = rooms.iter().rev().find(fits).copied() else {

@@ -55,3 +55,11 @@ fn the_order_to_empty_a_node_outlives_whoever_leads_and_can_be_taken_back() {
     assert_eq!(world.state.drains.places(&world.state.context,).count(), 0);
     world.check();
 }
+
+#[test]
+fn an_unreported_group_that_has_its_replacement_does_not_prevent_a_drain() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    world.state.set_nodes(four(world.version));
+    world.state.placement.know(GroupId(5), ShardId(0), (0..4).map(|it| peer_of(it, ShardId(0))));
+    assert_eq!(world.state.drain(&[2; 16], false, HEARD), Ok(true));
+}
