@@ -8,7 +8,7 @@
 //!
 //! A write is known by the number that it stores, and 0 stands for no item. Each key has one writer.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use forebay_client::{ClientError, Table};
 use forebay_core::item::{Item, Value};
@@ -99,7 +99,13 @@ pub fn number_of(found: Option<&Item>) -> Option<u64> {
 pub async fn verify(table: &Table, keys: Vec<Key>) -> Verdict {
     let read = |key: Key| async move {
         let item = Item::new().with("id", key.id.as_str());
-        (key, table.get(&item).consistent(true).timeout(READ_TIMEOUT).send().await)
+        let get = || table.get(&item).consistent(true).timeout(READ_TIMEOUT).send();
+        let (mut found, began) = (get().await, Instant::now());
+        // The client sends a read only twice, and followers can redirect both to a leader that was just killed.
+        while matches!(found, Err(ClientError::Lost(_))) && began.elapsed() < READ_TIMEOUT {
+            found = get().await;
+        }
+        (key, found)
     };
     let mut reads = stream::iter(keys).map(read).buffer_unordered(READS_AT_ONCE);
     let mut verdict = Verdict::default();
