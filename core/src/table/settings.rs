@@ -81,9 +81,12 @@ pub struct SettingsHistory {
     pub decrease_seconds: u64,
     /// The decreases on that day, in UTC.
     pub decreases: u64,
-    /// When the deletion of an archived table began, in milliseconds.
+    /// When the deletion of an archived table, or of the table of homes, began, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deleted_unix_millis: Option<u64>,
+    /// The deleted table waits for nothing more, and its partitions may be gone.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_drained: bool,
 }
 
 /// The origin of a restored table.

@@ -325,6 +325,8 @@ impl SystemState {
     pub(crate) fn delete(&mut self, id: TableId) {
         let Some(table) = self.catalog.get_mut(id) else { return };
         table.record.status = TableStatus::Deleting;
+        // Its settings may stem from a deleted table's.
+        table.settings.history.is_drained = false;
         let record = table.record.clone();
         self.changes.by_table.insert(id, Change { asked: true, ..Change::dropping() });
         self.write_table(&record, Some(Chosen::Deleting(id)));

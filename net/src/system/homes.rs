@@ -6,7 +6,7 @@
 //! ```
 //!
 //! **Rule (lasting home).** Recovery releases a lock whose home's table does not exist. So the table stays while any
-//! partition that can still serve has an unfinished commit. The progress is not stored: a new leader asks again.
+//! partition that can still serve has an unfinished commit. Until the drop, a new leader asks again.
 
 use std::collections::BTreeMap;
 
@@ -111,12 +111,13 @@ impl SystemState {
     /// Ends the wait, if the table is the one that drains.
     pub(crate) fn drop_home(&mut self, id: TableId, now: Nanos) {
         let Some(drain) = self.home_drain.take_if(|it| it.table == id) else { return };
-        if drain.complete_at.is_none() {
-            tracing::warn!("dropping table {HOME_TABLE} although it may have unfinished commits");
-        } else {
-            tracing::info!("table {HOME_TABLE} is drained: dropping it, and creating it again");
-        }
-        self.begin_dropping(id, now);
+        let state = match drain.tokens_expire_at() {
+            None => "although it may have unfinished commits",
+            Some(at) if now < at => "before its tokens have expired",
+            Some(_) => "now that it is drained",
+        };
+        tracing::warn!("dropping table {HOME_TABLE} {state}, and creating it again");
+        self.drop_drained(id, now);
     }
 
     /// What the table's replacement waits for, for the operator.

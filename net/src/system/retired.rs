@@ -65,6 +65,9 @@ impl SystemState {
 
     /// Drops a DELETING table's partitions, once neither the archive nor transactions need them.
     pub(super) fn drop_after_flush(&mut self, id: TableId, now: Nanos) {
+        if self.settings(id).is_some_and(|it| it.history.is_drained) {
+            return self.begin_dropping(id, now);
+        }
         if self.is_replaced_home(id) {
             self.home_drain = Some(HomeDrain::new(id, now));
             return self.answer(id);
@@ -78,8 +81,19 @@ impl SystemState {
 
     pub(crate) fn table_flushed(&mut self, id: TableId, now: Nanos) {
         if self.unflushed.remove(&id).is_some() {
-            self.begin_dropping(id, now);
+            self.drop_drained(id, now);
         }
+    }
+
+    /// Stores that the wait is over, and then drops the table. Otherwise the next leader would wait for dropped partitions.
+    pub(super) fn drop_drained(&mut self, id: TableId, now: Nanos) {
+        let may_wait = self.context.check_version(ClusterVersion::COMPLETENESS).is_ok();
+        let Some(table) = self.catalog.get_mut(id).filter(|_| may_wait) else {
+            return self.begin_dropping(id, now);
+        };
+        table.settings.history.is_drained = true;
+        let record = table.record.clone();
+        self.write_table(&record, Some(Chosen::Deleting(id)));
     }
 
     /// Drops the table without its flush, and logs the loss.

@@ -97,7 +97,9 @@ impl Coordinator {
 
     /// **Rule (receipts).** An earlier request may have committed, so a Decide that cannot commit asks for its receipt.
     fn fail_claim(&mut self, failure: Failure) -> Next<Outcome> {
-        if !self.has_time() || is_transient(&failure) && self.may_repeat() {
+        // A partition without a quorum uses up all the time, but the receipt may be in a healthy one.
+        let is_home = self.claimant.is_some_and(|it| it.home_table == self.identity.home.table);
+        if is_home && !self.has_time() || is_transient(&failure) && self.may_repeat() {
             return self.fail(failure);
         }
         (self.own, self.votes.failure) = (0, Some(failure));

@@ -88,6 +88,15 @@ fn a_rejected_claim_commits_nothing_and_hides_no_receipt() {
 }
 
 #[test]
+fn a_claim_that_times_out_hides_no_receipt_in_another_table() {
+    let (mut cluster, late_micros) = (Cluster::new(), 60_000_000);
+    assert!(!is_replay(&run(&mut cluster, &[(Add, X)], 1)));
+    let (mut coordinator, _) = Coordinator::claiming(with_token(&[(Add, X)], 2), "first").unwrap();
+    let next = coordinator.advance(vec![Err(Failure::new(ErrorCode::NotLeader, ""))], late_micros);
+    assert!(is_replay(&cluster.drive(next, |all| coordinator.advance(all, late_micros))));
+}
+
+#[test]
 fn a_cancelled_transaction_leaves_its_token_free() {
     let mut cluster = Cluster::new();
     cluster.transact(request(vec![action(&(Add, X))], "b", 0));

@@ -161,7 +161,15 @@ impl Shard {
                 (Right::Admin, message::<ArchivedCreateTableRequest<'_>>(payload)?.name.get())
             }
             Kind::DeleteTable => {
-                (Right::Admin, message::<ArchivedDeleteTableRequest<'_>>(payload)?.name.get())
+                let name = message::<ArchivedDeleteTableRequest<'_>>(payload)?.name.get();
+                require(rights, Right::Admin, name)?;
+                let (lead, _) = self.control.leads_system(&mut self.groups, &mut self.requests)?;
+                return match lead.with_retired_name(name).map_or(name, |it| &it.name) {
+                    HOME_TABLE => {
+                        denied("a certificate with limited rights may not replace this table")
+                    }
+                    _ => Ok(()),
+                };
             }
             Kind::ConfigureTable => {
                 match &message::<ArchivedConfigureTableRequest<'_>>(payload)?.table {
@@ -181,7 +189,6 @@ impl Shard {
         // The first transaction that needs the home table creates it, and has no say in its definition.
         match (name, caller.kind) {
             (HOME_TABLE, Kind::DescribeTable | Kind::CreateTable) => Ok(()),
-            (HOME_TABLE, Kind::DeleteTable) => denied("only an operator may replace this table"),
             _ => require(rights, right, name),
         }
     }

@@ -212,3 +212,17 @@ fn definitions_come_in_pages_and_again_only_if_they_have_changed() {
     world.lead_anew();
     assert!(sent(&world).len() > 1 && sent(&world).iter().sum::<usize>() == 201);
 }
+
+#[test]
+fn a_new_leader_does_not_wait_for_the_flush_of_dropped_partitions() {
+    let (mut world, table) = deleting();
+    world.turn();
+    world.away.insert(peer_of(1, ShardId(0)));
+    world.state.table_flushed(table, world.now);
+    (0..10).for_each(|_| world.turn());
+    world.lead_anew();
+    assert!(world.state.archive_state(world.now).deleting.is_empty());
+    world.away.clear();
+    world.settle();
+    assert!(world.groups.is_empty());
+}

@@ -61,3 +61,17 @@ fn the_table_is_not_replaced_while_a_node_may_run_an_earlier_release() {
     let (mut world, id) = with_home(ClusterVersion::GLOBAL_TABLES);
     assert!(matches!(world.state.replace_home(id, 1), Err(NotStored::TooEarly { .. })));
 }
+
+#[test]
+fn a_new_leader_continues_the_drop_without_asking_dropped_partitions() {
+    let (mut world, old) = with_home(ClusterVersion::NEWEST);
+    world.state.replace_home(old, 1).unwrap();
+    world.turn();
+    world.away.insert(peer_of(1, ShardId(0)));
+    world.state.drop_home(old, world.now);
+    assert!(world.keeps_for(old, 10));
+    world.lead_anew();
+    world.away.clear();
+    assert!(!world.keeps_for(old, 20));
+    assert!(world.state.named(HOME_TABLE).is_some());
+}
