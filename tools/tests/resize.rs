@@ -34,6 +34,23 @@ fn restart_with(nodes: &mut Nodes, place: usize, shards: u16) {
     nodes.wait_until_whole(3);
 }
 
+/// Makes sure that two nodes lead the table's partitions. The client of 3cbff81 may not know the nodes that it has never
+/// used, and takes `ShuttingDown` from its only node as final.
+fn use_second_node(nodes: &Nodes, table: &str) {
+    nodes.wait_for("led by two nodes", |groups| {
+        let all = groups.values().flatten();
+        let leaders = Vec::from_iter(all.filter(|(_, it)| it["table"] == table && leads(it)));
+        let [(place, leader), (other, _)] = leaders[..] else { return None };
+        if place == other {
+            let mut peers = leader["members"].as_array()?.iter().filter_map(|it| it[0].as_u64());
+            let to = peers.find(|peer| peer / 256 != *place as u64)?.to_string();
+            let (node, group) = (nodes.natives[0].to_string(), leader["group"].to_string());
+            nodes.admin(&["move-leader", &node, "--group", &group, "--to", &to]);
+        }
+        (place != other).then_some(())
+    });
+}
+
 /// How many groups have each shard number; None while one has several numbers.
 fn by_number(groups: &Members) -> Option<[usize; 4]> {
     let mut counts = [0; 4];
@@ -77,6 +94,9 @@ async fn resize(with_released_client: bool) {
             member["table"] == name && member["applied_slot"].as_u64() > Some(50)
         };
         nodes.wait_for("in use", |all| all.values().flatten().find(|it| is_used(&it.1)).map(drop));
+        if with_released_client {
+            use_second_node(nodes, name);
+        }
     };
 
     // A description shows the partitions of one partition key as one range, with one shard number.
