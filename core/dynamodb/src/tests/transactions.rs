@@ -2,8 +2,7 @@
 
 use forebay_core::item::Item;
 use forebay_core::message::transact::{
-    self, Address, Commitment, Cost, Failure, Reason, Step as Native, TransactReply,
-    TransactRequest,
+    self, Address, Commitment, Cost, Reason, Step as Native, TransactReply, TransactRequest,
 };
 use forebay_core::message::{Kind, WriteReply};
 use forebay_core::time::Nanos;
@@ -378,7 +377,7 @@ fn a_transaction_reaches_a_home_table_that_is_being_replaced() {
     let prepared = || reply(&TransactReply::Prepared { time_micros: 80, costs: Vec::new() });
     script.locate(&[3, 3]).reply(1, prepared()).reply(0, prepared());
     assert_eq!(script.sent_step().table, 9);
-    let dropped = TransactReply::Rejected(Failure::new(ErrorCode::UnknownTable, ""));
+    let dropped = TransactReply::Rejected(transact::Failure::new(ErrorCode::UnknownTable, ""));
     let done = || reply(&TransactReply::Done);
     assert_eq!(
         script.reply(0, reply(&dropped)).reply(1, done()).reply(0, done()).response().0,
