@@ -85,7 +85,12 @@ pub(super) fn who_is_old(nodes: &[Node]) -> Option<String> {
 impl World {
     /// Once a second.
     pub(super) fn finish_upgrade(&mut self) {
-        if self.upgrade.as_ref().is_none_or(|upgrade| self.now < upgrade.from) {
+        let Some(upgrade) = &self.upgrade else { return };
+        // Version 1 cannot list a node's new address, so that fault lasts until the operator does what its error says.
+        let is_needed = upgrade.version.is_released()
+            && self.now >= self.healed_at
+            && self.who_is_unlisted().is_some();
+        if self.now < upgrade.from && !is_needed {
             return;
         }
         if who_is_old(&self.nodes).is_none() {

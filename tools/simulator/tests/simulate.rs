@@ -87,6 +87,13 @@ fn a_shard_that_has_lost_its_wal_founds_the_groups_of_later_tables() {
 }
 
 #[test]
+fn routers_find_a_node_that_changed_its_address_before_the_upgrade_was_finished() {
+    let keep = Some((29..=34).collect());
+    let options = Options { routers: true, keep, ..Options::new(444_879_146_000_033, 3) };
+    assert_eq!(run(&options).failure, None);
+}
+
+#[test]
 fn a_rebuild_waits_for_a_checkpoint_that_has_skipped_its_state() {
     assert_eq!(run(&Options { damage: true, ..Options::new(8087, 3) }).failure, None);
 }
