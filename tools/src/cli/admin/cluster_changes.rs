@@ -13,12 +13,11 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use forebay_core::liveness::Peer;
 use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription, Topology};
 
 use crate::common::admin_client::{
-    accept_plain_text, describe, has_certificate, resolve, try_ask, unexpected,
+    accept_plain_text, describe, has_certificate, join, resolve, try_ask, unexpected,
 };
 use crate::common::console;
 use crate::common::exit::{Exit, Failure};
@@ -51,9 +50,8 @@ fn request_change(
     let (mut said, mut begun) = (format!("{cluster} knows no leader of the system group"), false);
     loop {
         let known = describe(cluster)?;
-        let list = list_of(cluster, &known)?;
-        let leader = known.system_leader.and_then(|leader| list.native(Peer(leader)));
-        match leader.map(|leader| (leader, describe(leader))) {
+        list_of(cluster, &known)?;
+        match join::leader_address(cluster, &known).map(|leader| (leader, describe(leader))) {
             Some((leader, Ok(found))) => {
                 let list = list_of(leader, &found)?;
                 if is_done(list) {
@@ -78,7 +76,9 @@ fn request_change(
                     Err(rejection) => return Err(rejection.failure),
                 }
             }
-            Some((_, Err(failure))) => said = failure.message,
+            Some((_, Err(failure))) => {
+                said = format!("{}; if that node has moved, name its new address", failure.message);
+            }
             None => {}
         }
         if Instant::now() > until {

@@ -129,6 +129,18 @@ pub(crate) fn responds_at_listed_address(listed: &TopologyNode) -> bool {
     matches!(found, Some(Ok(found)) if found.node_id == listed.node_id)
 }
 
+/// The address of the system group's leader, which may be the described node at an address that is not listed yet.
+pub(crate) fn leader_address(address: SocketAddr, known: &NodeDescription) -> Option<SocketAddr> {
+    let (topology, leader) = (known.topology.as_ref()?, Peer(known.system_leader?));
+    let listed = topology.native(leader);
+    let current = native_of(topology, leader, &node_of(address, known));
+    let has_moved = |place: usize| !responds_at_listed_address(&topology.nodes[place]);
+    match current != listed && topology.place_of(&known.node_id).is_some_and(has_moved) {
+        true => current,
+        false => listed,
+    }
+}
+
 /// Where a shard listens for clients. It may be one of the node itself, which is listed where it was before.
 fn native_of(topology: &Topology, peer: Peer, node: &TopologyNode) -> Option<SocketAddr> {
     let [place, shard] = [peer.0 / SHARDS_PER_NODE, peer.0 % SHARDS_PER_NODE].map(|n| n as usize);
