@@ -117,11 +117,6 @@ async fn split_under_load(with_released_client: bool) {
         }
     }
     assert!(inside > names().count());
-    // The halves are found by those who knew the whole, also without MemDS servers.
-    MEMDS.into_iter().for_each(|place| front.kill(place));
-    split_somewhere(&nodes, "ledger", (0..20).map(|n| format!("w0-{n}")));
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    MEMDS.into_iter().for_each(|place| front.restart(place));
 
     stop.store(true, Relaxed);
     for (name, task) in steady {
@@ -135,6 +130,14 @@ async fn split_under_load(with_released_client: bool) {
         assert!(output.status.success(), "{name}: {}", stderr(&output));
         eprint!("{name}: {}", stdout(&output));
     }
+
+    // A parent's cached route finds both halves without MemDS. The other clients have stopped, because their tables
+    // were split last, and a router that has cached only one half needs MemDS for the other.
+    MEMDS.into_iter().for_each(|place| front.kill(place));
+    split_somewhere(&nodes, "ledger", (0..20).map(|n| format!("w0-{n}")));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    MEMDS.into_iter().for_each(|place| front.restart(place));
+
     let mut ledgers = Vec::new();
     for load in loads {
         ledgers.extend(load.end().await);
