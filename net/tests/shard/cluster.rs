@@ -388,10 +388,21 @@ impl Cluster {
 
     /// Sends frames to a running node at once, and waits for one response.
     pub(crate) fn send(&mut self, place: usize, frames: &[u8]) -> Option<(Kind, Vec<u8>)> {
+        self.send_and(place, frames, |_| {})
+    }
+
+    /// The same, but calls `meanwhile` before it waits.
+    pub(crate) fn send_and(
+        &mut self,
+        place: usize,
+        frames: &[u8],
+        meanwhile: impl FnOnce(&mut Cluster),
+    ) -> Option<(Kind, Vec<u8>)> {
         let conn = self.opens(place, 0, None);
         let id = self.wire([End::Node(place, conn), End::Test]);
         self.wires.get_mut(&id).expect("just made").to[0].extend_from_slice(frames);
         (self.answer, self.inbox) = (None, Inbox::default());
+        meanwhile(self);
         for _ in 0..1000 {
             self.step();
             if self.answer.is_some() || !self.wires.contains_key(&id) {

@@ -5,9 +5,16 @@ use forebay_core::expression::{
     Comparison, Condition, ConditionExpression, Operand, Path, UpdateExpression,
 };
 use forebay_core::item::{Item, Value};
-use forebay_core::message::{BatchGetRequest, BatchOperation, ErrorCode, PutRequest, ScanRequest};
+use forebay_core::message::{
+    ArchivedBatchWriteReply, BatchGetRequest, BatchOperation, ErrorCode, Kind, PutRequest,
+    ScanRequest,
+};
 use forebay_core::time::Nanos;
+use forebay_net::frame;
+use forebay_net::machine::SendBuf;
 
+use crate::cluster::Cluster;
+use crate::healing::put_all;
 use crate::requests::{add, batch, bytes, get, item, key, put, query, scan, update};
 use crate::shell::{Client, Got, Reply, Sim, SimConfig};
 
@@ -55,6 +62,31 @@ fn a_stop_ends_a_scan_with_a_short_page() {
     sim.stop();
     let Some(Reply::Page(page)) = sim.reply(client, last) else { panic!("no page") };
     assert!(page.scanned < ITEMS && page.resume.is_some(), "{page:?}");
+}
+
+#[test]
+fn a_stop_sends_the_rest_of_a_batch_to_the_next_leader() {
+    let mut cluster = Cluster::new(1, &[0, 1, 2], 3);
+    let table = cluster.create_table("items", 1).id.0;
+    put_all(&mut cluster, table, 1);
+    let members = cluster.members();
+    let leader = members.iter().find(|(_, it)| it.group != 0 && it.lease).unwrap().0;
+    let encode = |n: i64| bytes(&item(&n.to_string(), n).with("text", "x".repeat(60_000)));
+    let items = Vec::from_iter((0..25).map(encode));
+    let puts = items.iter().map(|bytes| BatchOperation { delete: false, bytes });
+    let mut request = SendBuf::new();
+    frame::append(&mut request, 1, &batch(table, puts.collect()));
+    let reply = cluster.send_and(leader, &request, |cluster| {
+        cluster.step();
+        cluster.nodes[leader].shard.as_mut().unwrap().stop();
+    });
+    let Some((Kind::BatchWriteReply, payload)) = reply else { panic!("{reply:?}") };
+    let mut aligned = SendBuf::new();
+    aligned.extend_from_slice(&payload);
+    let reply = rkyv::access::<ArchivedBatchWriteReply, rkyv::rancor::Failure>(&aligned).unwrap();
+    let mut outcomes = Vec::from_iter(reply.outcomes.iter().map(|it| it.to_native()));
+    outcomes.dedup();
+    assert_eq!(outcomes, [0, ErrorCode::NotLeader as u16]);
 }
 
 /// Waits for the replies. Returns them, and the most steps that one turn has taken.

@@ -150,7 +150,13 @@ impl BatchProgress {
     }
 
     /// Returns the first mark to wait for, and the response.
-    pub(in crate::shard) fn answer(self, caller: Caller) -> (Mark, Request) {
+    pub(in crate::shard) fn answer(mut self, groups: &Groups, caller: Caller) -> (Mark, Request) {
+        if groups.is_clustered() {
+            // Clients take `ShuttingDown` for one write of a batch as final, although the next leader can serve it.
+            let stopped =
+                self.outcomes.iter_mut().filter(|it| **it == ErrorCode::ShuttingDown as u16);
+            stopped.for_each(|it| *it = ErrorCode::NotLeader as u16);
+        }
         // A batch reads nothing, so if it proposed nothing, its response need not wait.
         let BatchProgress { outcomes, mut marks, consumed, .. } = self;
         let first = marks.pop().unwrap_or(Mark::Ticket(Ticket::default()));
@@ -394,7 +400,7 @@ impl Items {
             // Otherwise two shards could redirect the batch to each other forever.
             Some(refusal) => Err(*refusal),
             None => {
-                let (mark, request) = batch.answer(caller);
+                let (mark, request) = batch.answer(groups, caller);
                 Ok(Outcome::Answer(mark, request))
             }
         }

@@ -136,7 +136,7 @@ impl Shard {
             }
             // **Rule (waiting writes).** Each write of the batch gets its own outcome.
             Some(Progress::Writes(batch)) if batch.has_begun() || refusal.fence.is_none() => {
-                let (mark, request) = batch.cut_short(refusal.code).answer(caller);
+                let (mark, request) = batch.cut_short(refusal.code).answer(&self.groups, caller);
                 self.wait(Wait::Chosen(mark), request);
             }
             _ => self.requests.refuse(caller, refusal),
