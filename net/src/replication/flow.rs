@@ -247,10 +247,11 @@ impl Flow {
         self.trouble(self.me).map(|(trouble, _)| trouble)
     }
 
-    /// Whether the log of `peer` lacks more than writes may be ahead.
+    /// Whether the log of `peer` lacks more than writes may be ahead. The lag of an unreachable peer does not count,
+    /// because it is not measured again until the next write.
     pub(super) fn is_far_behind(&self, peer: Peer) -> bool {
         let window = self.window_bytes;
-        self.logs.iter().any(|log| log.peer == peer && log.behind_bytes >= 2 * window)
+        self.logs.iter().any(|log| log.peer == peer && log.is_far_behind(2 * window))
     }
 
     /// Whether the log of `peer` is heard, and moves.
@@ -437,6 +438,17 @@ mod tests {
         logs.run(20_000, 100_000);
         assert_eq!(logs.flow.trouble(Peer(2)), None);
         assert!(logs.behind[2] <= 2 * WINDOW + 1000, "{} bytes behind", logs.behind[2]);
+    }
+
+    #[test]
+    fn the_lag_of_an_unreachable_follower_does_not_outlast_its_absence() {
+        for is_reached in [true, false] {
+            let Logs { mut flow, now, .. } = Logs::new([0; 3]);
+            flow.begin_look();
+            flow.see(Peer(1), is_reached, 3 * WINDOW, 0);
+            flow.end_look(now);
+            assert_eq!(flow.is_far_behind(Peer(1)), is_reached);
+        }
     }
 
     #[test]
