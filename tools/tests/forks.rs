@@ -152,7 +152,7 @@ async fn a_recovered_copy_keeps_its_tables_definitions_and_leaves_the_originals_
         run_well(&["recover", "--yes", text(&nodes.data_dir(3))], &[])
             .contains("list was on other nodes")
     );
-    nodes.restart(3);
+    nodes.restart_elsewhere(3);
 
     let (original, copy) = (nodes.node(0), nodes.node(3));
     // The first writes reach the stream, also those to the lost partitions.

@@ -14,7 +14,8 @@
 //!
 //! Either way the node archives to a new folder, because the original may still be running (**Rule (fork)**).
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::net::SocketAddr;
 use std::time::{Instant, SystemTime};
 
 use forebay_core::digest::Digest;
@@ -477,8 +478,12 @@ fn write_tables(
 /// The contents of the node's cluster file. The node fills in its addresses when it starts.
 fn list_of_nodes(plan: &Plan, found: &Found, old_id: [u8; 16], before: Option<&[u8]>) -> Vec<u8> {
     let known = before.and_then(|bytes| serde_json::from_slice::<serde_json::Value>(bytes).ok());
-    let known: Option<Topology> =
-        known.and_then(|known| serde_json::from_value(known["topology"].clone()).ok());
+    let known = known.unwrap_or_default();
+    // An interrupted run, or an earlier recovery, has already replaced the old list.
+    let mut former: BTreeSet<SocketAddr> =
+        serde_json::from_value(known["former"].clone()).unwrap_or_default();
+    let known: Option<Topology> = serde_json::from_value(known["topology"].clone()).ok();
+    former.extend(known.iter().flat_map(|list| &list.nodes).filter_map(|node| node.native.first()));
     let old = known.and_then(|list| list.nodes.into_iter().find(|node| node.node_id == old_id));
     let node_id = plan.node_id.to_be_bytes();
     let node = match old {
@@ -497,8 +502,9 @@ fn list_of_nodes(plan: &Plan, found: &Found, old_id: [u8; 16], before: Option<&[
     };
     let (cluster_id, version) = (plan.cluster_id.to_be_bytes(), ClusterVersion::NEWEST);
     let topology = Topology { cluster_id, version, secured: false, nodes: vec![node] };
-    let known =
-        serde_json::json!({ "topology": topology, "bootstrapped": true, "recovered": true });
+    let known = serde_json::json!({
+        "topology": topology, "bootstrapped": true, "recovered": true, "former": former,
+    });
     serde_json::to_vec_pretty(&known).expect("plain data serializes")
 }
 

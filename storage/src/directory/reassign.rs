@@ -38,6 +38,15 @@ const BEFORE_NEW: &str = "before-recover.new";
 const PLAN: &str = "plan.toml";
 pub(super) const CLUSTER: &str = "cluster.json";
 
+/// The part of a node's id that a reassignment keeps. It avoids the lower half, which identifies the WAL.
+const ORIGIN_BITS: u128 = 0xffff_ffff_ffff << 64;
+
+/// Whether two node ids come from one directory, through any number of reassignments.
+#[must_use]
+pub fn have_same_origin(a: u128, b: u128) -> bool {
+    (a ^ b) & ORIGIN_BITS == 0
+}
+
 /// Who the directory is to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
@@ -200,7 +209,8 @@ impl Reassignment {
         }
         fs::create_dir(&new).map_err(at(&new))?;
         let draw = || random_id().map_err(at(Path::new("/dev/urandom")));
-        let plan = Plan { node_id: draw()?, cluster_id: draw()? };
+        let node_id = self.directory.node_id & ORIGIN_BITS | draw()? & !ORIGIN_BITS;
+        let plan = Plan { node_id, cluster_id: draw()? };
         let file = PlanFile {
             node_id: format!("{:032x}", plan.node_id),
             cluster_id: format!("{:032x}", plan.cluster_id),

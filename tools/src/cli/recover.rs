@@ -140,10 +140,10 @@ fn finished(found: &Found, cluster_id: u128, shown: &str, directories: &[PathBuf
         several => format!("{several:?}"),
     };
     format!(
-        "{shown} is the only node of the new cluster {cluster_id:032x}.\nStart it with `forebay \
-         node`; its configuration needs data = {data}, and az = {az} in [cluster].\nThen \
-         add two or more empty nodes with `forebay admin join`, to restore three replicas of \
-         every item.\n"
+        "{shown} is the only node of the new cluster {cluster_id:032x}.\nStop all nodes of the old cluster and keep \
+         them stopped, or give this node other addresses.\nStart it with `forebay node`; its configuration needs \
+         data = {data}, and az = {az} in [cluster].\nThen add two or more empty nodes with `forebay admin join`, to \
+         restore three replicas of every item.\n"
     )
 }
 

@@ -24,6 +24,7 @@ use crate::common::admin_client::{accept_plain_text, use_node_certificate};
 use crate::common::exit::{Exit, Failure};
 use crate::server::lifecycle::Running;
 use crate::server::rejoin::Rejoin;
+use crate::server::split_brain;
 
 const FILE: &str = "cluster.json";
 
@@ -37,6 +38,9 @@ struct StoredTopology {
     /// so its addresses may have changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     recovered: bool,
+    /// The client addresses of the cluster that this node was recovered from.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former: Vec<SocketAddr>,
 }
 
 impl StoredTopology {
@@ -68,6 +72,20 @@ struct ClusterNode {
     rejoin: Option<Rejoin>,
     /// The longest that the node keeps serving after a stop signal.
     stop_wait: Duration,
+}
+
+/// See [`split_brain`]. It precedes [`open_directory`], after which a recovery cannot be undone. [`start`] reports
+/// unreadable files.
+pub(crate) fn check_split_brain(config: &NodeConfig) -> Result<(), Failure> {
+    if config.cluster.is_some()
+        && let Some((path, node_id, _)) = DataDirectory::peek(&config.data_dirs())
+        && let Ok(Some(StoredTopology { topology, former, .. })) = read(&path)
+        && config.tls.iter().try_for_each(use_node_certificate).is_ok()
+    {
+        accept_plain_text(config.accept_plain_text && !topology.secured);
+        split_brain::check(node_id.to_be_bytes(), config.native, &topology, &former)?;
+    }
+    Ok(())
 }
 
 /// Opens or creates a node's directory. If the node is in a cluster, and its node list allows that,
@@ -371,8 +389,9 @@ impl Running for ClusterNode {
             let changes = changes(self.stored.as_ref().map(|stored| &stored.topology), &topology);
             // A node that joins founds nothing.
             let bootstrapped = self.stored.as_ref().map_or(!founded, |stored| stored.bootstrapped);
-            let stored =
-                self.stored.insert(StoredTopology { topology, bootstrapped, recovered: false });
+            let former = self.stored.take().map_or(Vec::new(), |stored| stored.former);
+            let stored = StoredTopology { topology, bootstrapped, recovered: false, former };
+            let stored = self.stored.insert(stored);
             let checked = stored.check(&self.data, self.node_id, None);
             self.write()?;
             checked?;

@@ -118,6 +118,7 @@ pub(crate) fn run_node(
     start: impl FnOnce(NodeConfig, DataDirectory) -> Result<Box<dyn Running>, Failure>,
 ) -> Result<(), Failure> {
     preflight::check(std::slice::from_ref(&config))?;
+    super::cluster_node::check_split_brain(&config)?;
     let (config, directory) = open_all(vec![config])?.remove(0);
     let (archivers, indexers) = (Archivers::new(archive, &config), Indexers::new(&config));
     let tls = config.tls.clone();

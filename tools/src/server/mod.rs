@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`config`] | the configuration file and its samples |
-//! | [`preflight`], [`clock_source`], `directory_check`, [`dm_crypt`], [`huge_pages`] | checks and preparations at startup |
+//! | [`preflight`], [`clock_source`], `directory_check`, [`dm_crypt`], [`huge_pages`], `split_brain` | checks and preparations at startup |
 //! | [`lifecycle`] | opens the data directories, prints the ready line, handles signals, stops |
 //! | [`standalone`], `cluster_node`, `stateless`, `colocated` | the kinds of server, each a [`lifecycle::Running`] |
 //! | `archive`, `indexer`, `background` | each node's threads for the archive, and for indexes, streams and TTL |
@@ -27,6 +27,7 @@ mod overview;
 pub(crate) mod preflight;
 mod rejoin;
 mod shutdown;
+mod split_brain;
 pub(crate) mod standalone;
 mod stateless;
 mod systemd;

@@ -115,7 +115,7 @@ macro_rules! refusals {
 
 refusals! {
     /// The greeter belongs to another cluster.
-    WrongCluster = 1 "wrong_cluster" "look for two nodes that are configured with one address",
+    WrongCluster = 1 "wrong_cluster" "look for two nodes that are configured with one address; after `forebay recover`, stop the old cluster's nodes, or clients may write to both clusters",
     /// The system group knows no such node, or it does not hold that shard.
     UnknownNode = 2 "unknown_node" "it is not in the cluster: see `forebay admin nodes`",
     /// The greeter meant another node or shard.
