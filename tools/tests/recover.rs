@@ -11,7 +11,7 @@ use forebay_core::transaction::HOME_TABLE;
 
 use crate::support::front::{Front, MEMDS};
 use crate::support::http;
-use crate::support::nodes::{Nodes, certificate_name, members_of, wait_for};
+use crate::support::nodes::{Nodes, members_of, wait_for};
 use crate::support::process::{
     Node, code, command, forebay, log_path, piped, refused, stderr, stdout,
 };
@@ -153,15 +153,15 @@ async fn a_recovery_that_is_killed_again_and_again_ends_well_and_the_old_cluster
     assert!(recover(&["--yes", text(&left)]).contains("already recovered"));
     // While the old cluster lists the node's address, the side that starts later refuses to.
     nodes.restart(0);
-    assert_start_refused(&mut nodes, 1, "its old cluster still runs");
+    assert_start_refused(&mut nodes, 1);
     recover(&["--undo", text(&left)]);
     recover(&["--yes", text(&left)]);
     nodes.kill(0);
     nodes.restart(1);
-    assert_start_refused(&mut nodes, 2, "has made a new cluster");
+    assert_start_refused(&mut nodes, 2);
     nodes.kill(1);
     [0, 2].into_iter().for_each(|place| nodes.restart(place));
-    assert_start_refused(&mut nodes, 1, "its old cluster still runs");
+    assert_start_refused(&mut nodes, 1);
     nodes.restart_elsewhere(1);
     let client = nodes.connect_to(1..2).await;
     check(&client.table("ledger").await.expect("it is there"), &written).await;
@@ -199,9 +199,9 @@ async fn a_group_whose_other_members_lost_their_data_stops_and_says_what_to_do()
     assert!(said[2].1.contains("group(s) have lost their quorum"), "{}", said[2].1);
 }
 
-fn assert_start_refused(nodes: &mut Nodes, place: usize, words: &str) {
-    let (status, said) = nodes.try_start_as(place, &certificate_name(place)).unwrap_err();
-    assert!(status.code() == Some(2) && said.contains(words), "{status}: {said}");
+fn assert_start_refused(nodes: &mut Nodes, place: usize) {
+    let (status, said) = nodes.start_to_end(place);
+    assert!(status == 2 && said.contains("clients would write to both"), "{status}: {said}");
 }
 
 /// Changes bytes in the middle of what the log holds since its last checkpoint.

@@ -10,6 +10,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use forebay_core::version::ClusterVersion;
@@ -70,6 +71,9 @@ struct ClusterNode {
     stored: Option<StoredTopology>,
     /// Looks for nodes that lost their data.
     rejoin: Option<Rejoin>,
+    /// Begins when the shards have recovered, and then runs as `checking`.
+    second_check: Option<split_brain::Check>,
+    checking: Option<JoinHandle<Result<(), Failure>>>,
     /// The longest that the node keeps serving after a stop signal.
     stop_wait: Duration,
 }
@@ -78,12 +82,13 @@ struct ClusterNode {
 /// unreadable files.
 pub(crate) fn check_split_brain(config: &NodeConfig) -> Result<(), Failure> {
     if config.cluster.is_some()
-        && let Some((path, node_id, _)) = DataDirectory::peek(&config.data_dirs())
-        && let Ok(Some(StoredTopology { topology, former, .. })) = read(&path)
+        && let Some((path, node_id, shards)) = DataDirectory::peek(&config.data_dirs())
+        && let Ok(Some(StoredTopology { topology, former, recovered, .. })) = read(&path)
         && config.tls.iter().try_for_each(use_node_certificate).is_ok()
     {
         accept_plain_text(config.accept_plain_text && !topology.secured);
-        split_brain::check(node_id.to_be_bytes(), config.native, &topology, &former)?;
+        let wait = if recovered { split_brain::LONG_WAIT } else { split_brain::SHORT_WAIT };
+        split_brain::Check::new(config, (node_id, shards), topology, &former).run(wait)?;
     }
     Ok(())
 }
@@ -185,8 +190,13 @@ pub(crate) fn start(
         stored.update_own_entry(&now);
     }
     let stop_wait = Duration::from_secs(config.stop_wait_seconds.into());
-    let (data, rejoin) = (config.data_dir, None);
-    let mut member = ClusterNode { node, data, node_id, stored, rejoin, stop_wait };
+    let own = (node_id, node.directory().geometry().shards);
+    let second_check = stored
+        .as_ref()
+        .map(|it| split_brain::Check::new(&config, own, it.topology.clone(), &it.former));
+    let (data, rejoin, checking) = (config.data_dir, None, None);
+    let mut member =
+        ClusterNode { node, data, node_id, stored, rejoin, second_check, checking, stop_wait };
     if is_recovered {
         member.write()?;
     }
@@ -384,6 +394,15 @@ impl Running for ClusterNode {
     }
 
     fn step(&mut self) -> Result<(), Failure> {
+        if self.second_check.is_some()
+            && self.is_ready()
+            && let Some(check) = self.second_check.take()
+        {
+            self.checking = Some(std::thread::spawn(|| check.run(split_brain::LONG_WAIT)));
+        }
+        if let Some(thread) = self.checking.take_if(|it| it.is_finished()) {
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        }
         if let Some(Joined { topology, founded }) = self.node.take_joined() {
             let topology = self.merge(topology)?;
             let changes = changes(self.stored.as_ref().map(|stored| &stored.topology), &topology);
