@@ -398,7 +398,7 @@ impl Running for ClusterNode {
             && self.is_ready()
             && let Some(check) = self.second_check.take()
         {
-            self.checking = Some(std::thread::spawn(|| check.run(split_brain::LONG_WAIT)));
+            self.checking = split_brain::spawn(move || check.run(split_brain::LONG_WAIT));
         }
         if let Some(thread) = self.checking.take_if(|it| it.is_finished()) {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::mpsc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use forebay_net::node::config::NodeConfig;
@@ -23,7 +24,9 @@ pub(super) const LONG_WAIT: Duration = Duration::from_secs(10);
 
 /// See the module's docs.
 pub(super) struct Check {
-    /// The node's cluster, with the node at its configured addresses.
+    node_id: [u8; 16],
+    /// The node's configured addresses, which replace its listed ones.
+    own: Vec<SocketAddr>,
     topology: Topology,
     others: BTreeSet<SocketAddr>,
 }
@@ -33,58 +36,73 @@ impl Check {
     pub(super) fn new(
         config: &NodeConfig,
         (node_id, shards): (u128, u16),
-        mut topology: Topology,
+        topology: Topology,
         former: &[SocketAddr],
     ) -> Check {
-        let mut others = BTreeSet::new();
-        for node in &mut topology.nodes {
+        let (node_id, mut own, mut others) = (node_id.to_be_bytes(), Vec::new(), BTreeSet::new());
+        for node in &topology.nodes {
             let Some(&listed) = node.native.first() else { continue };
-            if node.node_id != node_id.to_be_bytes() {
+            if node.node_id != node_id {
                 others.insert(listed);
                 continue;
             }
             // A wildcard keeps the listed IP address, also in a copy on another machine.
             let ip = if config.native.ip().is_unspecified() { listed } else { config.native }.ip();
             let ports = config.advertise_port.unwrap_or(config.native.port())..=u16::MAX;
-            node.native = ports.take(shards.into()).map(|port| SocketAddr::new(ip, port)).collect();
+            own.extend(ports.take(shards.into()).map(|port| SocketAddr::new(ip, port)));
         }
         // A copy on other machines has no reason to contact its original.
-        let hosts = BTreeSet::from_iter(addresses(&topology).map(|it| it.ip()));
+        let hosts = BTreeSet::from_iter(own.iter().chain(&others).map(SocketAddr::ip));
         if former.iter().any(|it| hosts.contains(&it.ip())) {
             others.extend(former);
         }
-        Check { topology, others }
+        Check { node_id, own, topology, others }
     }
 
-    pub(super) fn run(self, wait: Duration) -> Result<(), Failure> {
-        for (address, found) in describe_all(self.others.into_iter(), wait) {
-            if let Some(shared) = found.topology.and_then(|it| conflict(&self.topology, &it)) {
-                let message = format!(
-                    "`forebay recover` has split this node's cluster from the one that runs at {address}, but both \
-                     list {shared}, so clients would write to both. Keep all nodes of one cluster stopped, or give the \
-                     recovered cluster's nodes other addresses, with explicit IP addresses; see \"Keep the two \
-                     clusters apart\" in docs/recovery.md"
-                );
-                return Err(Failure::new(Exit::Usage, message));
+    pub(super) fn run(&self, wait: Duration) -> Result<(), Failure> {
+        let found = describe_all(self.others.iter().copied(), wait);
+        let lists = found.filter_map(|(address, it)| Some((address, it.topology?)));
+        let Some((address, shared)) = self.conflict(lists) else { return Ok(()) };
+        let message = format!(
+            "`forebay recover` has split this node's cluster from the one that runs at {address}, but both list \
+             {shared}, so clients would write to both. Stop all nodes of one cluster, or give the recovered cluster's \
+             nodes other addresses, with explicit IP addresses; see \"Keep the two clusters apart\" in docs/recovery.md"
+        );
+        Err(Failure::new(Exit::Usage, message))
+    }
+
+    /// A node of a related cluster, and an address that both clusters list. An unrelated cluster may take over a dead
+    /// node's address.
+    fn conflict(
+        &self,
+        lists: impl Iterator<Item = (SocketAddr, Topology)>,
+    ) -> Option<(SocketAddr, SocketAddr)> {
+        let (mut ours, mut foreign) = (self.topology.clone(), Vec::new());
+        for (address, list) in lists {
+            if list.cluster_id != ours.cluster_id {
+                foreign.push((address, list));
+            } else if let Ok(merged) = ours.merged(&list) {
+                // Nodes may have moved or left while this one was down.
+                ours = merged;
             }
         }
-        Ok(())
+        let peers = ours.nodes.iter().filter(|it| it.node_id != self.node_id);
+        let listed = BTreeSet::from_iter(peers.flat_map(|it| &it.native).chain(&self.own));
+        let id = |node: &TopologyNode| u128::from_be_bytes(node.node_id);
+        let is_related = |a| ours.nodes.iter().any(|b| have_same_origin(id(a), id(b)));
+        foreign.iter().find_map(|(address, Topology { nodes, .. })| {
+            let shared = nodes.iter().flat_map(|it| &it.native).find(|it| listed.contains(it))?;
+            nodes.iter().any(is_related).then_some((*address, *shared))
+        })
     }
 }
 
-fn addresses(topology: &Topology) -> impl Iterator<Item = SocketAddr> {
-    topology.nodes.iter().flat_map(|node| &node.native).copied()
-}
-
-/// An address that two related clusters share. An unrelated one may take over a dead node's address.
-fn conflict(ours: &Topology, theirs: &Topology) -> Option<SocketAddr> {
-    let id = |node: &TopologyNode| u128::from_be_bytes(node.node_id);
-    let is_related = |a| theirs.nodes.iter().any(|b| have_same_origin(id(a), id(b)));
-    if ours.cluster_id == theirs.cluster_id || !ours.nodes.iter().any(is_related) {
-        return None;
-    }
-    let listed = BTreeSet::from_iter(addresses(theirs));
-    addresses(ours).find(|it| listed.contains(it))
+/// A limit on threads does not fail the start.
+pub(super) fn spawn<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<JoinHandle<T>> {
+    let spawned = std::thread::Builder::new().name("split-brain".to_owned()).spawn(work);
+    spawned.inspect_err(|error| tracing::warn!("cannot check for a split brain: {error}")).ok()
 }
 
 /// The nodes that respond within `wait`.
@@ -95,7 +113,7 @@ fn describe_all(
     let (sender, responses) = mpsc::channel();
     for address in addresses {
         let sender = sender.clone();
-        std::thread::spawn(move || {
+        spawn(move || {
             if let Ok(found) = describe(address) {
                 let _ = sender.send((address, found));
             }
@@ -120,7 +138,7 @@ mod tests {
             az: 0,
             certified: None,
             native: vec![address.parse().unwrap()],
-            peer: Vec::new(),
+            peer: vec![address.replace(":10", ":30").parse().unwrap()],
             struck_out: None,
             first_az: None,
             resize: Default::default(),
@@ -130,14 +148,30 @@ mod tests {
         Topology { cluster_id: [id; 16], version: ClusterVersion::NEWEST, secured: false, nodes }
     }
 
+    /// For the node of origin 1, with two shards.
+    fn conflicts(
+        native: &str,
+        advertise_port: Option<u16>,
+        ours: &Topology,
+        found: &[&Topology],
+    ) -> bool {
+        let native = native.parse().unwrap();
+        let config = NodeConfig { native, advertise_port, ..NodeConfig::new("data".into()) };
+        let check = Check::new(&config, (u128::from_be_bytes([1; 16]), 2), ours.clone(), &[]);
+        check.conflict(found.iter().map(|&it| (native, it.clone()))).is_some()
+    }
+
     #[test]
     fn only_related_clusters_with_a_shared_address_conflict() {
         let (a, b, c) = ("127.0.0.1:10", "127.0.0.2:10", "127.0.0.3:10");
         let old = cluster(1, &[(1, a), (2, b)]);
-        assert_eq!(conflict(&old, &old), None);
-        assert_eq!(conflict(&old, &cluster(2, &[(3, a)])), None);
-        assert_eq!(conflict(&old, &cluster(2, &[(1, c), (3, b)])), b.parse().ok());
-        for (native, advertise_port, conflicts) in [
+        assert!(!conflicts(a, None, &old, &[&old, &cluster(2, &[(3, b)])]));
+        let grown = cluster(2, &[(1, c), (3, b)]);
+        assert!(conflicts(a, None, &old, &[&grown]));
+        let mut moved = cluster(1, &[(1, a), (2, "127.0.0.4:10")]);
+        moved.nodes[1].moves = 1;
+        assert!(!conflicts(a, None, &old, &[&grown, &moved]), "a peer has a newer list");
+        for (native, advertise_port, expected) in [
             (a, None, true),
             (c, None, false),
             ("127.0.0.1:9", None, true),
@@ -145,11 +179,8 @@ mod tests {
             ("0.0.0.0:20", None, false),
             ("0.0.0.0:20", Some(10), true),
         ] {
-            let native = native.parse().unwrap();
-            let config = NodeConfig { native, advertise_port, ..NodeConfig::new("data".into()) };
-            let node = (u128::from_be_bytes([1; 16]), 2);
-            let check = Check::new(&config, node, cluster(2, &[(1, a)]), &[]);
-            assert_eq!(conflict(&check.topology, &old).is_some(), conflicts, "{native}");
+            let found = conflicts(native, advertise_port, &cluster(2, &[(1, a)]), &[&old]);
+            assert_eq!(found, expected, "{native}");
         }
     }
 }
