@@ -2,7 +2,7 @@
 
 use forebay_core::item::ItemRef;
 use forebay_core::key::{KeyBuf, KeyRef, hash_hint};
-use forebay_core::limits::ENCODED_KEY_BYTES_MAX;
+use forebay_core::limits::{ENCODED_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use forebay_core::table::{KeySchema, KeyType};
 
 pub(super) const SEED: [u8; 16] = *b"0123456789abcdef";
@@ -19,8 +19,11 @@ pub fn run(data: &[u8]) {
     assert_eq!(hash_hint(data), key.hash());
 
     let mut made = KeyBuf::new();
+    // Only the keys of index rows have longer sort keys.
+    let sort_key = &sort_key[..sort_key.len().min(SORT_KEY_BYTES_MAX)];
     made.set(&SEED, partition_key, sort_key).expect("the parts of a key are within the limits");
-    assert_eq!(made.as_bytes() == data, key.hash_is_of(&SEED));
+    let of_item = &data[..10 + partition_key.len() + sort_key.len()];
+    assert_eq!(made.as_bytes() == of_item, key.hash_is_of(&SEED));
     assert!(made.as_key().hash_is_of(&SEED));
     assert!(KeyRef::validate(made.as_bytes()).is_ok());
 
@@ -65,7 +68,7 @@ fn check_schema(schema: &KeySchema, key: KeyRef<'_>) {
     }
 }
 
-/// Keys with and without a sort key, of every type.
+/// Keys with and without a sort key, of every type, and an index row's long one.
 pub fn seeds() -> Vec<Vec<u8>> {
     let number: forebay_core::item::Number = "-12.5".parse().expect("a number");
     [
@@ -80,5 +83,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
         key.set(&SEED, partition_key, sort_key).expect("within the limits");
         key.as_bytes().to_vec()
     })
+    .chain([[&[0; 8][..], &[0, 1], b"p", &[b's'; SORT_KEY_BYTES_MAX + 1]].concat()])
     .collect()
 }
