@@ -28,7 +28,7 @@ const WRITE_PAUSE: Duration = Duration::from_millis(60);
 pub(super) struct Departure {
     pub(super) region: usize,
     /// The region whose operator requests it.
-    remover: usize,
+    pub(super) remover: usize,
     /// None: as soon as the home has added its replicas.
     at_micros: Option<u64>,
     /// Encoded items.
