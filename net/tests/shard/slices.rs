@@ -69,8 +69,7 @@ fn a_stop_sends_the_rest_of_a_batch_to_the_next_leader() {
     let mut cluster = Cluster::new(1, &[0, 1, 2], 3);
     let table = cluster.create_table("items", 1).id.0;
     put_all(&mut cluster, table, 1);
-    let members = cluster.members();
-    let leader = members.iter().find(|(_, it)| it.group != 0 && it.lease).unwrap().0;
+    let leader = cluster.leader_of_last();
     let encode = |n: i64| bytes(&item(&n.to_string(), n).with("text", "x".repeat(60_000)));
     let items = Vec::from_iter((0..25).map(encode));
     let puts = items.iter().map(|bytes| BatchOperation { delete: false, bytes });
