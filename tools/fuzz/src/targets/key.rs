@@ -49,6 +49,10 @@ pub fn run(data: &[u8]) {
             schema = schema.with_sort("a sort key", sort);
         }
         check_schema(&schema, made.as_key());
+        let mut item = Vec::new();
+        if schema.write_key(key, &mut item).is_ok() {
+            ItemRef::validate(&item).expect("a long key becomes a valid item too");
+        }
     }
 }
 
