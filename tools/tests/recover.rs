@@ -151,6 +151,9 @@ async fn a_recovery_that_is_killed_again_and_again_ends_well_and_the_old_cluster
     }
     eprintln!("{cut_short} times cut short");
     assert!(recover(&["--yes", text(&left)]).contains("already recovered"));
+    // A kill just before the last step leaves the new node list with the old identity.
+    std::fs::copy(left.join("before-recover/node.toml"), left.join("node.toml")).unwrap();
+    assert!(recover(&["--yes", text(&left)]).contains("the only node of the new cluster"));
     // While the old cluster lists the node's address, the side that starts later refuses to.
     nodes.restart(0);
     assert_start_refused(&mut nodes, 1);

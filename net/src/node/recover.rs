@@ -484,8 +484,9 @@ fn list_of_nodes(plan: &Plan, found: &Found, old_id: [u8; 16], before: Option<&[
         serde_json::from_value(known["former"].clone()).unwrap_or_default();
     let known: Option<Topology> = serde_json::from_value(known["topology"].clone()).ok();
     former.extend(known.iter().flat_map(|list| &list.nodes).filter_map(|node| node.native.first()));
-    let old = known.and_then(|list| list.nodes.into_iter().find(|node| node.node_id == old_id));
     let node_id = plan.node_id.to_be_bytes();
+    let is_own = |node: &TopologyNode| [old_id, node_id].contains(&node.node_id);
+    let old = known.and_then(|list| list.nodes.into_iter().find(is_own));
     let node = match old {
         Some(old) => TopologyNode { node_id, az: found.az, ..old },
         None => TopologyNode {
