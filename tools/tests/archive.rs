@@ -62,7 +62,7 @@ pub(super) fn wait_until_archived(table: &str, options: &[&str]) -> (u64, u64) {
     let (now, mut found) = (now_seconds(), None);
     wait_for("archived", || {
         std::thread::sleep(Duration::from_millis(300));
-        found = window(table, options).filter(|(_, until)| *until > now);
+        found = window(table, options).filter(|(from, until)| *until > now && until >= from);
         found.is_some()
     });
     found.unwrap()
