@@ -19,6 +19,7 @@
 //! | 12 | those that replicate tables to other regions |
 //! | 13 | those that prove backups and regions complete, check clocks and forks, report full disks and failed drives, link shards only where needed, move groups between shard numbers, run exports and imports, and store extended settings |
 //! | 14 | those with one change log for all consumers |
+//! | 15 | those whose servers identify their cluster, and whose nodes announce their addresses |
 
 use serde::{Deserialize, Serialize};
 
@@ -74,8 +75,10 @@ impl ClusterVersion {
     pub const PAGES_V2: ClusterVersion = ClusterVersion(14);
     /// From it on the table of transactions' homes can be drained and replaced.
     pub const HOME_DRAINS: ClusterVersion = ClusterVersion(14);
+    /// From it on every server identifies its cluster, and nodes have host names and announce their addresses.
+    pub const IDENTITY: ClusterVersion = ClusterVersion(15);
     /// The newest that this program knows.
-    pub const NEWEST: ClusterVersion = ClusterVersion::CHANGE_LOG;
+    pub const NEWEST: ClusterVersion = ClusterVersion::IDENTITY;
 
     /// The number by which greetings name it.
     #[must_use]
