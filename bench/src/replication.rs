@@ -94,7 +94,8 @@ impl Bench {
         let mut clients = Vec::new();
         for at in [0, 1] {
             let client = Client::connect(nodes[at], ClientConfig::default()).await?;
-            let pairing = Pairing { nodes: vec![relayed(nodes[1 - at]).to_string()], tls: None };
+            let pairing =
+                Pairing { nodes: vec![relayed(nodes[1 - at]).to_string()], ..Pairing::default() };
             for command in [
                 RegionCommand::Name(NAMES[at].to_owned()),
                 RegionCommand::Add(NAMES[1 - at].to_owned(), pairing),

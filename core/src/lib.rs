@@ -16,6 +16,7 @@ pub mod digest;
 pub mod entry;
 pub mod expression;
 pub mod global;
+pub mod identity;
 pub mod ids;
 pub mod item;
 pub mod key;

@@ -9,7 +9,7 @@
 //! Replies to earlier requests are still sent. An outbox therefore never exceeds its limit by more than one reply.
 //! The server's own per-client state ([`Kept`]) can also pause a client.
 
-use forebay_core::message::{ErrorCode, ErrorReply, Message};
+use forebay_core::message::{ErrorCode, ErrorReply, IdentityReply, Message};
 
 use crate::frame::{self, Frame, FrameError, FrameSerializer, Inbox};
 use crate::machine::{ConnId, Effects, SendBuf};
@@ -101,6 +101,8 @@ struct Client<K> {
     ending: bool,
     /// The shell has been told to close the connection. Further replies are dropped.
     closing: bool,
+    /// It has asked for the server's identity, and gets every change of it.
+    checks_identity: bool,
     unanswered: u32,
     kept: K,
 }
@@ -300,6 +302,25 @@ impl<K: Kept> Clients<K> {
     pub(crate) fn refuse(&mut self, conn: ConnId, error: &ErrorReply<'_>) {
         self.reply(conn, 0, error);
         self.end(conn);
+    }
+
+    /// Responds to a client's [identity check](forebay_core::identity).
+    pub(crate) fn identify(&mut self, conn: ConnId, identity: &IdentityReply) {
+        if let Some(client) = self.get(conn) {
+            client.checks_identity = true;
+            self.reply(conn, frame::SIGN_OF_LIFE, identity);
+        }
+    }
+
+    /// Sends a changed identity to the clients that have checked the former one.
+    pub(crate) fn announce(&mut self, identity: &IdentityReply) {
+        for slot in 0..self.slots.len() {
+            let conn = self.at(slot);
+            if self.get(conn).is_some_and(|client| client.checks_identity) {
+                self.asked(conn);
+                self.identify(conn, identity);
+            }
+        }
     }
 
     /// Closes the connection once its replies are sent.

@@ -2,20 +2,23 @@
 //! shard's error state. MemDS polls for routes, and GAC for demand.
 //!
 //! ```text
-//!   Idle ──► Connecting ──► Open: a question for each list, which waits for its answer up to a second
+//!   Idle ──► Connecting ──► Open: the identity check, then a poll for each list, which waits up to a second
 //!    ▲            └── fails ──┴──► Resting ──┐
 //!    └───────────────── pause over ───────────┘
 //! ```
 
 use std::net::SocketAddr;
 
+use forebay_client::guard::{self, Pass, SharedGuard};
+use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity, Mismatch};
 use forebay_core::liveness::Peer;
 use forebay_core::message::{ArchivedErrorReply, ArchivedShardPlace, ErrorCode};
 use forebay_core::routing::pause_nanos;
 use forebay_core::time::Nanos;
 
-use crate::frame::{FrameError, Inbox};
+use crate::frame::{Frame, FrameError, Inbox};
 use crate::machine::{ConnId, Effects, SendBuf};
+use crate::role::{Change, Watch};
 
 /// The index of a source.
 pub(crate) type At = u32;
@@ -26,8 +29,7 @@ const CONNECT_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
 const SILENCE_NANOS: u64 = 3 * Nanos::PER_SECOND;
 /// Leases expire long before this, so a shard that is silent for this long no longer leads any group.
 const MISSING_NANOS: u64 = 3 * Nanos::PER_SECOND;
-/// After this silence, another cluster at the same addresses replaces the known one. By then routers have seen that
-/// no server is complete, so they clear their routes when one is again.
+/// After this silence, another cluster at all configured addresses replaces the known one.
 const REPLACED_NANOS: u64 = MISSING_NANOS + 2 * Nanos::PER_SECOND;
 /// The first and the longest reconnect delay. It doubles after each failure.
 const REST_NANOS: (u64, u64) = (20 * Nanos::PER_MILLI, Nanos::PER_SECOND);
@@ -37,6 +39,8 @@ const TOO_OLD_NANOS: u64 = 60 * Nanos::PER_SECOND;
 const ALONE: [u8; 16] = [0; 16];
 /// The number of polls that can be in flight to one shard. A poll's index is its correlation id.
 const QUESTIONS: usize = 3;
+/// The index of the identity check, which precedes them.
+const IDENTITY: usize = QUESTIONS;
 
 /// A shard's state, as the operator port shows it.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -67,12 +71,9 @@ pub(crate) enum Trouble {
     /// It is shutting down, or cannot serve.
     #[error("refuses: {0}")]
     Refuses(String),
-    /// Give this server the addresses of one cluster only.
-    #[error("belongs to another cluster")]
-    OtherCluster,
-    /// A new shard has not received the node list yet, or its node has lost its data.
-    #[error("has not joined the cluster yet")]
-    NoCluster,
+    /// It is in another cluster, or in none.
+    #[error(transparent)]
+    Mismatch(#[from] Mismatch),
     /// The address does not belong to a node.
     #[error("does not respond like a node")]
     Nonsense,
@@ -107,11 +108,13 @@ pub(crate) struct Source {
     pub(crate) trouble: Option<Trouble>,
     phase: Phase,
     conn: Option<ConnId>,
+    /// Polls are sent only with it.
+    pass: Option<Pass>,
     /// Numbers the connection attempts, so that a stale result is ignored.
     attempt: u32,
     failures: u32,
     inbox: Inbox,
-    questions: [Question; QUESTIONS],
+    questions: [Question; QUESTIONS + 1],
     sending: bool,
 }
 
@@ -123,7 +126,8 @@ pub(crate) struct Sources {
     closing: Vec<ConnId>,
     /// The configured addresses.
     given: Vec<SocketAddr>,
-    /// The cluster that all belong to, and the number of its list of nodes.
+    pub(crate) watch: Watch,
+    /// The cluster id in the responses to polls, and the number of its list of nodes.
     cluster: Option<[u8; 16]>,
     nodes: u64,
     /// When a shard of that cluster last answered.
@@ -139,6 +143,7 @@ impl Sources {
             by_conn: Vec::new(),
             closing: Vec::new(),
             given: Vec::new(),
+            watch: Watch::default(),
             cluster: None,
             nodes: 0,
             cluster_heard_at: now,
@@ -153,9 +158,45 @@ impl Sources {
         self.nodes
     }
 
-    /// The cluster's id, once it is known.
-    pub(crate) fn cluster(&self) -> Option<[u8; 16]> {
-        self.cluster.filter(|id| *id != ALONE)
+    pub(crate) fn set_guard(&mut self, guard: SharedGuard) {
+        self.watch = Watch::new(guard);
+    }
+
+    /// Handles a shard's response to the identity check.
+    pub(crate) fn identified(
+        &mut self,
+        at: At,
+        frame: &Frame<'_>,
+        now: Nanos,
+    ) -> Result<(), Trouble> {
+        let source = &mut self.all[at as usize];
+        source.questions[IDENTITY] = Question { asked_at: None, ask_at: now + REST_NANOS.1 };
+        let shown = match guard::affiliation_in(frame) {
+            // A keepalive.
+            None if source.pass.is_some() => return Ok(()),
+            Some(Affiliation::Unjoined) => {
+                source.trouble = Some(Mismatch::Unjoined.into());
+                return Ok(());
+            }
+            shown => shown.unwrap_or(Affiliation::Anonymous),
+        };
+        source.pass = Some(self.watch.guard.admit(source.address, shown)?);
+        Ok(())
+    }
+
+    /// Closes the connections that the guard no longer admits. Call it in each turn, before [`Sources::step`].
+    pub(crate) fn follow_guard(&mut self, now: Nanos) -> Option<Change> {
+        let change = self.watch.poll()?;
+        for at in 0..self.all.len() as At {
+            let source = &mut self.all[at as usize];
+            if source.pass.as_mut().is_some_and(|pass| !pass.is_valid(&self.watch.guard)) {
+                self.end(at, Trouble::Unreachable, now, 0);
+            }
+        }
+        if change == Change::Replaced {
+            (self.cluster, self.nodes, self.cluster_heard_at) = (None, 0, now);
+        }
+        Some(change)
     }
 
     fn draw(&mut self) -> u64 {
@@ -172,24 +213,18 @@ impl Sources {
         shards: &[ArchivedShardPlace],
         now: Nanos,
     ) -> Result<Option<Vec<(Peer, SocketAddr)>>, Trouble> {
-        match self.cluster {
-            Some(known) if known == cluster => {}
-            // A standalone node may have joined a cluster.
-            None | Some(ALONE) => (self.cluster, self.nodes) = (Some(cluster), 0),
-            // The cluster was recovered or recreated: none of it responds, and this address was one of its shards.
-            Some(_)
-                if cluster != ALONE
-                    && !self.all[at as usize].is_spare
-                    && now.since(self.cluster_heard_at) >= REPLACED_NANOS =>
-            {
-                let (address, id) = (self.get(at).address, u128::from_be_bytes(cluster));
-                tracing::warn!(
-                    "the cluster was replaced: {address} now belongs to cluster {id:032x}"
-                );
-                (self.cluster, self.nodes) = (Some(cluster), 0);
+        let (source, guard) = (&self.all[at as usize], &self.watch.guard);
+        // An older release names its cluster only here.
+        if *source.pass.as_ref().ok_or(Trouble::Nonsense)?.shown() == Affiliation::Anonymous {
+            if cluster != ALONE {
+                let shown = Affiliation::Cluster(ClusterIdentity::of(ClusterId(cluster)));
+                guard.admit(source.address, shown)?;
+            } else if guard.current().id().is_some() {
+                return Err(Mismatch::Unjoined.into());
             }
-            Some(_) if cluster == ALONE => return Err(Trouble::NoCluster),
-            Some(_) => return Err(Trouble::OtherCluster),
+        }
+        if self.cluster.replace(cluster) != Some(cluster) {
+            self.nodes = 0;
         }
         self.cluster_heard_at = now;
         if nodes <= self.nodes || shards.is_empty() {
@@ -220,8 +255,9 @@ impl Sources {
     /// Falls back to the configured addresses while no listed shard is reachable. A node that is in no cluster may have
     /// answered first, so its list does not count.
     fn search(&mut self, now: Nanos) {
-        let is_open = |source: &&Source| source.phase == Phase::Open;
-        if self.cluster().is_some() && self.wanted().filter(is_open).any(|source| !source.is_spare)
+        let is_open = |source: &&Source| source.pass.is_some();
+        if self.cluster != Some(ALONE)
+            && self.wanted().filter(is_open).any(|source| !source.is_spare)
         {
             let spares = self.all.iter_mut().filter(|source| source.is_spare);
             spares.for_each(|spare| spare.is_wanted = false);
@@ -250,10 +286,11 @@ impl Sources {
             trouble: None,
             phase: Phase::Idle,
             conn: None,
+            pass: None,
             attempt: 0,
             failures: 0,
             inbox: Inbox::default(),
-            questions: [Question::default(); QUESTIONS],
+            questions: [Question::default(); QUESTIONS + 1],
             sending: false,
         });
     }
@@ -280,7 +317,7 @@ impl Sources {
             return self.closing.push(conn);
         }
         (source.conn, source.phase, source.sending) = (Some(conn), Phase::Open, false);
-        source.questions = [Question::default(); QUESTIONS];
+        source.questions = [Question::default(); QUESTIONS + 1];
         let slot = conn.slot as usize;
         if self.by_conn.len() <= slot {
             self.by_conn.resize(slot + 1, None);
@@ -294,6 +331,7 @@ impl Sources {
         let source = &self.all[at as usize];
         let fails = source.attempt == attempt && matches!(source.phase, Phase::Connecting { .. });
         if fails {
+            self.watch.guard.with(|it| it.unreachable(source.address));
             self.end(at, Trouble::Unreachable, now, random);
         }
         fails
@@ -306,7 +344,7 @@ impl Sources {
         source.failures = source.failures.saturating_add(1);
         let nanos = pause_nanos(REST_NANOS.0, REST_NANOS.1, source.failures, random);
         source.phase = Phase::Resting { until: now + nanos };
-        source.inbox = Inbox::default();
+        (source.inbox, source.pass) = (Inbox::default(), None);
         if let Some(conn) = source.conn.take() {
             self.by_conn[conn.slot as usize] = None;
             self.closing.push(conn);
@@ -402,6 +440,9 @@ impl Sources {
         question: impl Fn(&Source, usize, &mut SendBuf) -> bool,
     ) {
         let random = self.draw();
+        if now.since(self.cluster_heard_at) >= REPLACED_NANOS {
+            self.watch.guard.with(|it| it.follow_configured(self.given.chunks(1)));
+        }
         if self.nodes > 0 {
             self.search(now);
         }
@@ -451,9 +492,16 @@ impl Source {
             return;
         };
         let mut out = SendBuf::new();
-        for number in 0..QUESTIONS {
+        let numbers = if self.pass.is_some() { 0..QUESTIONS } else { IDENTITY..IDENTITY + 1 };
+        for number in numbers {
             let Question { asked_at, ask_at } = self.questions[number];
-            if asked_at.is_none() && now >= ask_at && question(self, number, &mut out) {
+            if asked_at.is_some() || now < ask_at {
+                continue;
+            }
+            if number == IDENTITY {
+                guard::append_request(&mut out);
+            }
+            if number == IDENTITY || question(self, number, &mut out) {
                 self.questions[number].asked_at = Some(now);
             }
         }
@@ -487,7 +535,7 @@ mod tests {
         let [spare, member] = [4700, 4701].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let mut sources = Sources::new(vec![spare, member], 1, Nanos(0));
         let mut answer = |at: At, cluster, address| {
-            sources.get(at).phase = Phase::Open;
+            sources.get(at).pass = sources.watch.guard.admit(address, Affiliation::Anonymous).ok();
             let bytes = rkyv::to_bytes::<Failure>(&ShardPlace::new(Peer(0), address)).unwrap();
             let place = rkyv::access::<ArchivedShardPlace, Failure>(&bytes).unwrap();
             sources.learn(at, cluster, 1, std::slice::from_ref(place), Nanos(0)).unwrap();

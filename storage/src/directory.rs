@@ -85,7 +85,7 @@ pub use files::{ShardFiles, execute};
 pub use layout::drive_of_shard;
 pub use presence::Presence;
 use reassign::{CLUSTER, read_if_there, remove_if_there};
-pub use reassign::{Plan, Reassignment, have_same_origin};
+pub use reassign::{Plan, Reassignment, origin_of};
 use sys::preallocate;
 pub use sys::{available_bytes, is_allocated};
 

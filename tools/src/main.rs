@@ -20,13 +20,14 @@ mod server;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use forebay_core::identity::ClusterId;
 
 use cli::{
     admin, archive, audit, availability, backup, certs, check, copy, data, generate, inspect, jobs,
     probe_disk, recover, replace_drive, simulate, status, top, transfer,
 };
-use common::exit::{self, Failure};
-use common::logging;
+use common::exit::{self, Exit, Failure};
+use common::{identity, logging};
 use server::{Configured, canary, huge_pages, lifecycle};
 
 /// A durable, distributed key-value and document store with DynamoDB's data model.
@@ -35,6 +36,9 @@ use server::{Configured, canary, huge_pages, lifecycle};
 struct Cli {
     #[command(subcommand)]
     command: Command,
+    /// Connect only to the cluster with this id, or to its successor [default: $FOREBAY_CLUSTER_ID]
+    #[arg(long, value_name = "ID")]
+    expect_cluster: Option<ClusterId>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -110,7 +114,7 @@ fn main() -> ExitCode {
     if let Some(memory_bytes) = memory_bytes {
         huge_pages::prefer(memory_bytes);
     }
-    match run(cli.command) {
+    match run(cli) {
         Ok(()) => {
             logging::wait_until_written();
             ExitCode::SUCCESS
@@ -119,7 +123,22 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command) -> Result<(), Failure> {
+fn run(Cli { command, expect_cluster }: Cli) -> Result<(), Failure> {
+    match (&command, expect_cluster) {
+        (Command::Dev(_) | Command::Node(_), None) => {}
+        (
+            Command::Dev(_)
+            | Command::Node(_)
+            | Command::Copy(_)
+            | Command::Status(_)
+            | Command::Recover(_),
+            Some(_),
+        ) => {
+            let message = "this command does not take --expect-cluster; see docs/identity.md";
+            return Err(Failure::new(Exit::Usage, message));
+        }
+        _ => identity::expect(expect_cluster)?,
+    }
     match command {
         Command::Dev(args) => dev::run(*args),
         Command::Node(args) => match args.resolve()? {

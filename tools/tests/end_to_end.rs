@@ -25,6 +25,7 @@ mod flow_control;
 mod forks;
 mod gray;
 mod healing;
+mod identity;
 mod idle;
 mod isolation;
 mod jobs;

@@ -33,7 +33,13 @@ struct Found {
 
 fn start(nodes: &[SocketAddr]) -> MemdsServer {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let config = MemdsConfig { listen: any, http: Some(any), nodes: nodes.to_vec(), tls: None };
+    let config = MemdsConfig {
+        guard: Default::default(),
+        listen: any,
+        http: Some(any),
+        nodes: nodes.to_vec(),
+        tls: None,
+    };
     // Each lookup has a connection of its own, so the threads respond in turn.
     MemdsServer::start_threads(config, 3).expect("it starts")
 }

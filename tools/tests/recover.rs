@@ -82,7 +82,7 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
     assert!(recover(&["--undo", left]).contains("is restored to its state before"));
     assert!(!std::path::Path::new(left).join("recovered.txt").exists());
     refused(&["recover", "--undo", left], 2, &["nothing to undo"]);
-    recover(&["--yes", left]);
+    recover(&["--yes", "--replace", left]);
 
     nodes.restart(2);
     refused(&["recover", "--undo", left], 14, &["in use"]);

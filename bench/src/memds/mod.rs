@@ -74,6 +74,7 @@ pub(crate) fn memds(args: &MemdsArgs) -> Result<(), BenchError> {
     let (before, begun) = (resident_bytes(), Instant::now());
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let server = MemdsServer::start(MemdsConfig {
+        guard: Default::default(),
         listen: any,
         http: None,
         nodes: shards[..1].to_vec(),

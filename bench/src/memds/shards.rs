@@ -8,7 +8,7 @@ use std::time::Duration;
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
-    ArchivedRoutesRequest, RouteChange, RoutesReply, ShardPlace, entry_digest,
+    ArchivedRoutesRequest, DescribeNodeReply, RouteChange, RoutesReply, ShardPlace, entry_digest,
 };
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
@@ -151,6 +151,11 @@ fn answer(
         }
         let mut out = SendBuf::new();
         let received = inbox.receive(&bytes[..read], |frame| {
+            if frame.correlation == frame::SIGN_OF_LIFE {
+                let reply =
+                    DescribeNodeReply { node_id: [1; 16], shards: Vec::new(), protocol_version: 1 };
+                return frame::append(&mut out, frame.correlation, &reply);
+            }
             let Some(request) = frame.message::<ArchivedRoutesRequest>() else { return };
             let list = if request.tables { tables } else { partitions };
             let after = request.after.to_native();

@@ -67,9 +67,10 @@ pub use lookup::{
 };
 pub use reply::{
     AdminReply, ArchivedAdminReply, ArchivedBatchGetReply, ArchivedBatchWriteReply,
-    ArchivedDescribeNodeReply, ArchivedGetReply, ArchivedListTablesReply, ArchivedPageReply,
-    ArchivedShardAddress, ArchivedTableReply, ArchivedWriteReply, BatchGetReply, BatchWriteReply,
-    DescribeNodeReply, GetReply, ListTablesReply, PageReply, ShardAddress, TableReply, WriteReply,
+    ArchivedDescribeNodeReply, ArchivedGetReply, ArchivedIdentityReply, ArchivedListTablesReply,
+    ArchivedPageReply, ArchivedShardAddress, ArchivedTableReply, ArchivedWriteReply, BatchGetReply,
+    BatchWriteReply, DescribeNodeReply, GetReply, IdentityReply, ListTablesReply, PageReply,
+    ShardAddress, TableReply, WriteReply,
 };
 pub use request::{
     AdminRequest, ArchivedAdminRequest, ArchivedBatchGetRequest, ArchivedBatchOperation,
@@ -313,6 +314,7 @@ messages! {
     TableReply<'a> => TableReply v 1;
     ListTablesReply => ListTablesReply v 1;
     DescribeNodeReply => DescribeNodeReply v 1;
+    IdentityReply => DescribeNodeReply v 2;
     AdminReply<'a> => AdminReply v 1;
     LookupReply<'a> => LookupReply v 1;
     RoutesReply<'a> => RoutesReply v 1;

@@ -90,6 +90,15 @@ pub struct DescribeNodeReply {
     pub protocol_version: u16,
 }
 
+/// The response to a `DescribeNodeRequest` that names protocol version 2; see [`crate::identity`].
+#[derive(Debug, Archive, Serialize)]
+pub struct IdentityReply {
+    /// A MemDS server lists no shards.
+    pub node: DescribeNodeReply,
+    /// The server's cluster.
+    pub affiliation: crate::identity::Affiliation,
+}
+
 /// The answer to an operator's command.
 #[derive(Debug, Archive, Serialize)]
 pub struct AdminReply<'a> {

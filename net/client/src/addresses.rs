@@ -1,9 +1,9 @@
 //! Parses the node addresses that an application passes to the client.
 
-use std::collections::HashSet;
 use std::io;
 use std::net::SocketAddr;
 
+use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::time::timeout_at;
 
@@ -61,31 +61,25 @@ impl<A: IntoAddresses + Clone> IntoAddresses for &[A] {
     }
 }
 
-/// The addresses behind the names, each once, in the order given. A name that cannot be resolved is
-/// an error only if no other can.
+/// The addresses of each name. A name that cannot be resolved has none, and is an error only if no other has any.
 pub(super) async fn resolve(
-    addrs: impl IntoAddresses,
+    names: &[String],
     deadline: Deadline,
-) -> Result<Vec<SocketAddr>, ClientError> {
-    let mut found: Vec<SocketAddr> = Vec::new();
+) -> Result<Vec<Vec<SocketAddr>>, ClientError> {
+    let lookups = Vec::from_iter(names.iter().map(|name| look_up(name, deadline)));
     let nothing = io::Error::new(io::ErrorKind::InvalidInput, "expected host:port");
-    let mut failed = (String::from("the empty list of addresses"), nothing);
-    for name in addrs.into_addresses() {
-        let looked_up = match timeout_at(deadline.at, lookup_host(name.as_str())).await {
-            Ok(looked_up) => looked_up.map(Vec::from_iter),
-            Err(_) => Err(io::ErrorKind::TimedOut.into()),
-        };
-        match looked_up {
-            Ok(addrs) => found.extend(addrs),
-            Err(error) => failed = (name, error),
-        }
+    let (mut found, mut failed) = (Vec::new(), ("the empty list of addresses", nothing));
+    for (name, result) in names.iter().zip(join_all(lookups).await) {
+        found.push(result.map_err(|error| failed = (name, error)).unwrap_or_default());
     }
-    let mut seen = HashSet::new();
-    found.retain(|addr| seen.insert(*addr));
-    match found.is_empty() {
+    match found.iter().all(Vec::is_empty) {
         false => Ok(found),
-        true => Err(ClientError::Connect { addr: failed.0, source: failed.1 }),
+        true => Err(ClientError::Connect { addr: failed.0.to_owned(), source: failed.1 }),
     }
+}
+
+async fn look_up(name: &str, deadline: Deadline) -> io::Result<Vec<SocketAddr>> {
+    Ok(timeout_at(deadline.at, lookup_host(name)).await??.collect())
 }
 
 #[cfg(test)]
@@ -108,11 +102,13 @@ mod tests {
     #[tokio::test]
     async fn a_name_that_means_nothing_does_not_hide_the_others() {
         let deadline = Deadline::after(Duration::from_secs(5));
-        let found =
-            resolve("nonsense,127.0.0.1:7,127.0.0.1:8,127.0.0.1:7", deadline).await.unwrap();
+        let found = resolve(&"nonsense,127.0.0.1:7,127.0.0.1:8".into_addresses(), deadline)
+            .await
+            .unwrap()
+            .concat();
         assert_eq!(found.iter().map(SocketAddr::port).collect::<Vec<_>>(), [7, 8]);
         for bad in ["", "nonsense"] {
-            let error = resolve(bad, deadline).await.unwrap_err();
+            let error = resolve(&bad.into_addresses(), deadline).await.unwrap_err();
             assert!(matches!(error, ClientError::Connect { .. }), "{error}");
         }
     }

@@ -32,6 +32,8 @@ pub(super) struct Attempts<'a> {
     deadline: Deadline,
     /// The number of the node to begin with.
     turn: usize,
+    /// The guard's generation that a write belongs to: that of its transaction, or of its first send.
+    generation: Option<u64>,
 }
 
 /// Why there was no answer, in words for the application.
@@ -71,7 +73,7 @@ impl<'a> Attempts<'a> {
     ) -> Attempts<'a> {
         // Groups are led by different nodes, and their first guesses are as different.
         let turn = place.group.0 as usize;
-        Attempts { cluster, config, call, place, deadline, turn }
+        Attempts { cluster, config, call, place, deadline, turn, generation: None }
     }
 
     /// Begins with node number `turn`, leader or not.
@@ -79,8 +81,13 @@ impl<'a> Attempts<'a> {
         Attempts { turn, ..self }
     }
 
+    /// Fails rather than send the request to the cluster of another generation.
+    pub(super) fn within(self, generation: Option<u64>) -> Attempts<'a> {
+        Attempts { generation, ..self }
+    }
+
     /// Sends the request until it is answered or nothing more can be done.
-    pub(super) async fn run(self) -> Result<Received, ClientError> {
+    pub(super) async fn run(mut self) -> Result<Received, ClientError> {
         let ClientConfig { retries_max, redirects_max, .. } = *self.config;
         let policy = Policy { retries_max, redirects_max, ..Policy::default() };
         let (deadline, cluster) = (self.deadline, self.cluster);
@@ -102,7 +109,7 @@ impl<'a> Attempts<'a> {
                         attempt.answered(&to, &mut known);
                         return Ok(received);
                     }
-                    Err(NoAnswer::NotUnderstood(error)) => return Err(error),
+                    Err(NoAnswer::Final(error)) => return Err(error),
                     Err(NoAnswer::Failed(event, why)) => {
                         why.trace(to.addr());
                         if !self.is_cut_short(&failure, &why, sent) {
@@ -115,7 +122,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    async fn send(&self, to: &Arc<Endpoint>, until: Nanos) -> Result<Received, NoAnswer> {
+    async fn send(&mut self, to: &Arc<Endpoint>, until: Nanos) -> Result<Received, NoAnswer> {
         let connection = match to.connection(self.deadline).await {
             Ok(connection) => connection,
             Err(error) => {
@@ -124,6 +131,15 @@ impl<'a> Attempts<'a> {
             }
         };
         self.cluster.hear(to);
+        let generation = self.cluster.guard.generation();
+        if self.generation.is_some_and(|it| it != generation) {
+            let words = "the cluster was replaced during this operation";
+            let source = std::io::Error::new(std::io::ErrorKind::ConnectionAborted, words);
+            return Err(NoAnswer::Final(connect_error(to, source)));
+        }
+        if self.call.request.writes {
+            self.generation = Some(generation);
+        }
         let received = match connection.call(&self.call, self.deadline.instant(until)).await {
             Ok(received) => received,
             Err(CallError::NoReply(NoReply { sent, lost })) => {
@@ -147,7 +163,7 @@ impl<'a> Attempts<'a> {
                 });
                 Err(NoAnswer::Failed(event, Failure::Refused(refusal)))
             }
-            Err(error) => Err(NoAnswer::NotUnderstood(error)),
+            Err(error) => Err(NoAnswer::Final(error)),
         }
     }
 
@@ -185,7 +201,7 @@ impl<'a> Attempts<'a> {
 /// How an attempt ended without an answer that can be used.
 enum NoAnswer {
     Failed(Event<Arc<Endpoint>>, Failure),
-    NotUnderstood(ClientError),
+    Final(ClientError),
 }
 
 /// The nodes' shards that may have a member of one group.
@@ -231,7 +247,12 @@ impl Candidates for Known<'_> {
     }
 
     fn search(&mut self) {
-        self.cluster.search();
+        let Known { cluster, place } = *self;
+        cluster.search();
+        let mut shards = (0..cluster.node_count()).filter_map(|nth| cluster.shard(nth, place));
+        if !shards.any(|it| matches!(it.state(), State::Open | State::New)) {
+            cluster.search_by_name();
+        }
     }
 }
 

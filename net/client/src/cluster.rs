@@ -16,17 +16,23 @@
 //! history. Nodes are identified by their id, so two addresses of one node count as one node. All
 //! maps are bounded.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::time::Duration;
 
 use forebay_core::ids::{GroupId, ShardId};
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
+use super::addresses;
 use super::config::ClientConfig;
 use super::connection::Hello;
 use super::deadline::Deadline;
 use super::endpoint::{Endpoint, State};
+use super::error::ClientError;
+use super::guard::SharedGuard;
+use super::transport::lock;
 
 /// A discovery waits this part of its time for an address that has failed before.
 const RETRY_PART: u32 = 25;
@@ -34,6 +40,8 @@ const RETRY_PART: u32 = 25;
 const ENDPOINTS_MAX: usize = 16 * 1024;
 /// Leaders that are remembered.
 const LEADERS_MAX: usize = 64 * 1024;
+/// The shortest interval between two resolutions of the application's names.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whom a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,12 +65,26 @@ struct Node {
     moved: HashMap<GroupId, usize>,
 }
 
-/// See the module's docs.
+/// The addresses that the application named.
+#[derive(Debug, Default)]
+struct Given {
+    by_name: Vec<Vec<SocketAddr>>,
+    /// One for each distinct address.
+    endpoints: Arc<[Arc<Endpoint>]>,
+    /// When the names may be resolved again. None while they are being resolved.
+    resolve_at: Option<Instant>,
+}
+
+/// A client's nodes, endpoints and leaders.
 #[derive(Debug)]
 pub(super) struct Cluster {
+    me: Weak<Cluster>,
     config: Arc<ClientConfig>,
-    /// As the application named them.
-    given: Vec<Arc<Endpoint>>,
+    pub(super) guard: SharedGuard,
+    /// The names are all that were configured for the guard. A process that shares one follows its own.
+    owns_guard: bool,
+    names: Vec<String>,
+    given: Mutex<Given>,
     /// Shards 0 of nodes, as a table's description named them: nodes that joined meanwhile.
     met: RwLock<Vec<Arc<Endpoint>>>,
     nodes: RwLock<Vec<Node>>,
@@ -71,22 +93,40 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(addrs: &[SocketAddr], config: Arc<ClientConfig>) -> Cluster {
-        let mut cluster = Cluster {
+    pub(super) fn new(
+        names: Vec<String>,
+        config: Arc<ClientConfig>,
+        (guard, owns_guard): (SharedGuard, bool),
+    ) -> Arc<Cluster> {
+        Arc::new_cyclic(|me| Cluster {
+            me: me.clone(),
             config,
-            given: Vec::new(),
+            guard,
+            owns_guard,
+            names,
+            given: Mutex::default(),
             met: RwLock::default(),
             nodes: RwLock::default(),
             endpoints: Mutex::default(),
             leaders: RwLock::default(),
-        };
-        cluster.given = addrs.iter().map(|addr| cluster.endpoint_at(*addr)).collect();
-        cluster
+        })
+    }
+
+    /// Resolves the application's names. If none resolves, the former addresses stay.
+    pub(super) async fn resolve(&self, deadline: Deadline) -> Result<(), ClientError> {
+        let resolved = addresses::resolve(&self.names, deadline).await;
+        let mut given = lock(&self.given);
+        given.resolve_at = Some(Instant::now() + RESOLVE_INTERVAL);
+        given.by_name = resolved?;
+        let mut seen = HashSet::new();
+        let distinct = given.by_name.iter().flatten().filter(|addr| seen.insert(**addr));
+        given.endpoints = distinct.map(|addr| self.endpoint_at(*addr)).collect();
+        Ok(())
     }
 
     /// The endpoints of the addresses that the application named.
-    pub(super) fn given(&self) -> &[Arc<Endpoint>] {
-        &self.given
+    pub(super) fn given(&self) -> Arc<[Arc<Endpoint>]> {
+        Arc::clone(&lock(&self.given).endpoints)
     }
 
     /// There are nodes at these addresses.
@@ -94,7 +134,7 @@ impl Cluster {
         let all: Vec<Arc<Endpoint>> = addrs.map(|addr| self.endpoint_at(addr)).collect();
         let mut met = self.met.write().unwrap_or_else(PoisonError::into_inner);
         let known = |endpoint: &&Arc<Endpoint>| {
-            self.given.iter().chain(&*met).any(|known| Arc::ptr_eq(known, endpoint))
+            self.given().iter().chain(&*met).any(|known| Arc::ptr_eq(known, endpoint))
         };
         let new: Vec<Arc<Endpoint>> =
             all.iter().filter(|endpoint| !known(endpoint)).cloned().collect();
@@ -112,7 +152,7 @@ impl Cluster {
         if endpoints.len() >= ENDPOINTS_MAX {
             endpoints.retain(|_, endpoint| Arc::strong_count(endpoint) > 1);
         }
-        let endpoint = Endpoint::new(addr, self.config.clone());
+        let endpoint = Endpoint::new(addr, self.config.clone(), self.guard.clone());
         if endpoints.len() < ENDPOINTS_MAX {
             endpoints.insert(addr, endpoint.clone());
         }
@@ -159,7 +199,7 @@ impl Cluster {
     /// Takes in what any node has said of itself.
     pub(super) fn refresh_nodes(&self) {
         let met = self.met.read().unwrap_or_else(PoisonError::into_inner);
-        for known in self.given.iter().chain(&*met) {
+        for known in self.given().iter().chain(&*met) {
             self.hear(known);
         }
     }
@@ -194,17 +234,31 @@ impl Cluster {
     /// Tries nodes that did not answer yet, and addresses of nodes that may serve elsewhere by now.
     pub(super) fn search(&self) {
         let met = self.met.read().unwrap_or_else(PoisonError::into_inner);
-        for known in self.given.iter().chain(&*met) {
+        for known in self.given().iter().chain(&*met) {
             if matches!(known.state(), State::Due | State::New) {
                 known.wake();
             }
         }
     }
 
+    /// For an operation that reaches no node: the cluster may have moved, or another one may have its place.
+    pub(super) fn search_by_name(&self) {
+        let mut given = lock(&self.given);
+        if self.owns_guard {
+            self.guard.with(|it| it.follow_configured(given.by_name.iter().map(Vec::as_slice)));
+        }
+        if given.resolve_at.take_if(|at| Instant::now() >= *at).is_some()
+            && let Some(cluster) = self.me.upgrade()
+        {
+            let deadline = Deadline::after(self.config.request_timeout);
+            tokio::spawn(async move { cluster.resolve(deadline).await });
+        }
+    }
+
     /// Connects to the addresses that no known node has, and waits for one attempt each.
     pub(super) async fn discover_nodes(&self, deadline: Deadline) {
         let mut unknown = self.met.read().unwrap_or_else(PoisonError::into_inner).clone();
-        unknown.extend_from_slice(&self.given);
+        unknown.extend_from_slice(&self.given());
         for node in self.nodes.read().unwrap_or_else(PoisonError::into_inner).iter() {
             unknown.retain(|endpoint| !node.shards.iter().flatten().any(|it| it == endpoint));
         }

@@ -9,8 +9,9 @@
 //! before they queue, so the queue and the pending replies are bounded. If a caller times out or
 //! drops its future, its queued request is withdrawn, and the reply to a sent one is discarded.
 //!
-//! A new connection first asks which node it has reached, and carries requests only after the
-//! response. The kernel accepts connections even for a paused process, and a write sent there would
+//! A new connection first asks which node and cluster it has reached, and carries requests only if the
+//! client's guard admits the response.
+//! The kernel accepts connections even for a paused process, and a write sent there would
 //! get a needlessly unknown outcome. Later, if requests are pending and nothing arrives for half of
 //! `silence_max`, the client sends a probe. It closes the connection after the full period. A node
 //! that is merely slow answers the probe, and keeps its connection.
@@ -21,7 +22,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_core::message::{ArchivedDescribeNodeReply, Kind};
+use forebay_core::identity::{Affiliation, Mismatch};
+use forebay_core::message::{ArchivedDescribeNodeReply, ErrorCode, Kind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -30,11 +32,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::config::ClientConfig;
 use super::error::Lost;
-use super::exchange::{self, Exchange, GivenUp, NoReply};
-use super::transport::Transport;
+use super::exchange::{Exchange, GivenUp, NoReply};
+use super::guard::{self, Pass, SharedGuard};
+use super::transport::{Transport, lock};
 use super::wire::{Call, Received};
-use crate::frame::Inbox;
-use crate::frame::SendBuf;
+use crate::frame::{Frame, Inbox, SIGN_OF_LIFE, SendBuf};
 
 /// Bytes asked of the socket at a time.
 const READ_BYTES: usize = 64 * 1024;
@@ -63,6 +65,10 @@ struct Shared {
     busy: Notify,
     closing: Notify,
     silence_max: Duration,
+    addr: SocketAddr,
+    guard: SharedGuard,
+    /// None if the server has refused the connection.
+    pass: Mutex<Option<Pass>>,
 }
 
 /// How a node answered on a new connection.
@@ -85,13 +91,25 @@ pub(super) enum Hello {
 }
 
 impl Hello {
-    fn read(received: &Received) -> io::Result<Hello> {
+    fn read(frame: &Frame<'_>) -> io::Result<Hello> {
+        let received = Received::new(frame);
         if let Some((code, message)) = received.closing_error() {
             return Ok(Hello::Refused { code, message });
         }
-        let reply = received
-            .message::<ArchivedDescribeNodeReply>(Kind::DescribeNodeReply)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        let reply = match guard::reply_in(frame) {
+            Some(reply) if reply.node.shards.is_empty() => {
+                let message =
+                    "this is a MemDS server; send requests to a router, or to a storage node";
+                return Ok(Hello::Refused {
+                    code: ErrorCode::UnknownKind as u16,
+                    message: message.to_owned(),
+                });
+            }
+            Some(reply) => &reply.node,
+            None => received
+                .message::<ArchivedDescribeNodeReply>(Kind::DescribeNodeReply)
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?,
+        };
         let shards = reply.shards.iter();
         Ok(Hello::Node {
             id: reply.node_id,
@@ -100,10 +118,27 @@ impl Hello {
     }
 }
 
+/// `NotConnected` means that the server is still starting.
+fn rejected(mismatch: Mismatch) -> io::Error {
+    let kind = match mismatch {
+        Mismatch::Unjoined => io::ErrorKind::NotConnected,
+        _ => io::ErrorKind::ConnectionRefused,
+    };
+    io::Error::new(kind, format!("the server {mismatch}"))
+}
+
 impl Shared {
     fn exchange(&self) -> MutexGuard<'_, Exchange> {
         // No code between lock and unlock panics half way through a change.
         self.exchange.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Checks the server again if the frame announces a change of its affiliation.
+    fn readmit(&self, frame: &Frame<'_>) -> Result<(), Lost> {
+        let Some(shown) = guard::affiliation_in(frame) else { return Ok(()) };
+        let pass = self.guard.admit(self.addr, shown);
+        *lock(&self.pass) = Some(pass.map_err(|it| Lost::Io(Arc::new(rejected(it))))?);
+        Ok(())
     }
 
     fn close(&self, lost: Lost) {
@@ -139,6 +174,7 @@ impl Connection {
     pub(super) async fn open(
         addr: SocketAddr,
         config: &ClientConfig,
+        guard: &SharedGuard,
     ) -> io::Result<(Connection, Hello)> {
         let opened = timeout(config.connect_timeout, async {
             let mut stream = TcpStream::connect(addr).await?;
@@ -149,7 +185,11 @@ impl Connection {
             let hello = handshake(&mut stream, &transport, &mut inbox).await?;
             io::Result::Ok((stream, transport, inbox, hello))
         });
-        let (stream, transport, inbox, hello) = opened.await??;
+        let opened = opened.await.unwrap_or_else(|late| Err(late.into()));
+        let (stream, transport, inbox, (hello, shown)) =
+            opened.inspect_err(|_| guard.with(|it| it.unreachable(addr)))?;
+        let pass = shown.map(|shown| guard.admit(addr, shown)).transpose().map_err(rejected)?;
+        let is_refused = pass.is_none();
         let shared = Arc::new(Shared {
             exchange: Mutex::new(Exchange::new()),
             room: Semaphore::new(config.in_flight_max),
@@ -157,7 +197,13 @@ impl Connection {
             busy: Notify::new(),
             closing: Notify::new(),
             silence_max: config.silence_max,
+            addr,
+            guard: guard.clone(),
+            pass: Mutex::new(pass),
         });
+        if is_refused {
+            shared.close(Lost::Closed);
+        }
         tokio::spawn(run(stream, transport, inbox, TaskGuard(shared.clone())));
         Ok((Connection { shared }, hello))
     }
@@ -171,7 +217,14 @@ impl Connection {
     pub(super) fn is_usable(&self) -> bool {
         let exchange = self.shared.exchange();
         let suspect = self.shared.silence_max / 4 * 3;
-        exchange.lost().is_none() && exchange.silence(Instant::now()) < suspect
+        exchange.lost().is_none()
+            && exchange.silence(Instant::now()) < suspect
+            && self.is_admitted()
+    }
+
+    /// Whether its server belongs to the cluster that the client uses now.
+    fn is_admitted(&self) -> bool {
+        lock(&self.shared.pass).as_mut().is_some_and(|pass| pass.is_valid(&self.shared.guard))
     }
 
     /// Whether it ended because nothing arrived.
@@ -252,14 +305,14 @@ impl Drop for InFlight<'_> {
     }
 }
 
-/// Asks what node this is, and reads the answer.
+/// Asks what node this is, and reads the answer. It has no affiliation if the server is closing the connection.
 async fn handshake(
     stream: &mut TcpStream,
     transport: &Transport,
     inbox: &mut Inbox,
-) -> io::Result<Hello> {
+) -> io::Result<(Hello, Option<Affiliation>)> {
     let (mut out, mut sealed) = (SendBuf::new(), SendBuf::new());
-    exchange::append_probe(&mut out);
+    guard::append_request(&mut out);
     stream.write_all(transport.seal(&out, &mut sealed)?).await?;
     let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
     let mut piece = vec![0; 4096];
@@ -270,14 +323,18 @@ async fn handshake(
         }
         let (mut hello, mut broken) = (None, None);
         transport.unseal(&piece[..bytes], |plain| {
-            let received = inbox.receive(plain, |frame| hello = Some(Received::new(&frame)));
+            let received = inbox.receive(plain, |frame| {
+                let shown = (frame.correlation == SIGN_OF_LIFE)
+                    .then(|| guard::affiliation_in(&frame).unwrap_or(Affiliation::Anonymous));
+                hello = Some(Hello::read(&frame).map(|hello| (hello, shown)));
+            });
             broken = broken.take().or(received.err());
         })?;
         if let Some(error) = broken {
             return Err(invalid(error));
         }
-        if let Some(received) = hello {
-            return Hello::read(&received);
+        if let Some(hello) = hello {
+            return hello;
         }
     }
 }
@@ -339,7 +396,7 @@ async fn read_loop(
             let mut lost = None;
             let received = inbox.receive(plain, |frame| {
                 if refused.is_none() && lost.is_none() {
-                    lost = exchange.answer(&frame).err();
+                    lost = shared.readmit(&frame).and_then(|()| exchange.answer(&frame)).err();
                 }
             });
             let lost = lost.or(received.err().map(Lost::Frame));

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::config::ClientConfig;
 use super::connection::{Connection, Hello};
 use super::deadline::{Deadline, back_off};
+use super::guard::SharedGuard;
 
 /// What may be expected of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +97,7 @@ pub(super) struct Endpoint {
     me: Weak<Endpoint>,
     addr: SocketAddr,
     config: Arc<ClientConfig>,
+    guard: SharedGuard,
     places: Vec<Place>,
     next: AtomicUsize,
     health: Mutex<Health>,
@@ -112,12 +114,17 @@ impl PartialEq for Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn new(addr: SocketAddr, config: Arc<ClientConfig>) -> Arc<Endpoint> {
+    pub(super) fn new(
+        addr: SocketAddr,
+        config: Arc<ClientConfig>,
+        guard: SharedGuard,
+    ) -> Arc<Endpoint> {
         let places = (0..config.connections_per_shard).map(|_| Place::default()).collect();
         Arc::new_cyclic(|me| Endpoint {
             me: me.clone(),
             addr,
             config,
+            guard,
             places,
             next: AtomicUsize::new(0),
             health: Mutex::default(),
@@ -286,7 +293,7 @@ impl Endpoint {
         drop(health);
         let endpoint = self.clone();
         tokio::spawn(async move {
-            let opened = Connection::open(endpoint.addr, &endpoint.config).await;
+            let opened = Connection::open(endpoint.addr, &endpoint.config, &endpoint.guard).await;
             endpoint.made(index, opened);
         });
     }

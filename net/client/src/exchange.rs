@@ -35,7 +35,7 @@ use crate::frame::{self, Frame, PROTOCOL_VERSION};
 pub(super) const PROBE: u64 = frame::SIGN_OF_LIFE;
 
 /// Appends the question that a live shard always answers at once: what its node is.
-pub(super) fn append_probe(out: &mut SendBuf) {
+fn append_probe(out: &mut SendBuf) {
     let request = DescribeNodeRequest { protocol_version: PROTOCOL_VERSION };
     frame::append(out, PROBE, &request);
 }

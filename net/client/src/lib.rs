@@ -67,6 +67,8 @@ mod exchange;
 mod expression;
 mod features;
 pub mod frame;
+#[doc(hidden)]
+pub mod guard;
 mod index;
 mod operator;
 mod page;
@@ -90,6 +92,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use forebay_core::changes::Consumer;
+use forebay_core::identity::Guard;
 use forebay_core::item::{ItemRef, ValueRef};
 use forebay_core::message::{
     ArchivedListTablesReply, ArchivedTableReply, CreateTableRequest, DeleteTableRequest,
@@ -104,6 +107,7 @@ pub use forebay_core::expression::{
     Comparison, Condition, ConditionExpression, ExpressionError, Operand, Path, Projection,
     SetValue, UpdateExpression, UpdateOperand, ValueType,
 };
+pub use forebay_core::identity::{ClusterId, InvalidClusterId};
 pub use forebay_core::item::{Item, Number, Value};
 pub use forebay_core::message::ErrorCode;
 pub use forebay_core::table::{
@@ -144,6 +148,7 @@ use attempts::Attempts;
 use cluster::{Cluster, Place};
 use consumed::Tally;
 use deadline::{Deadline, back_off};
+use guard::SharedGuard;
 use table::Known;
 use wire::{Call, Request, append, append_barrier, check_size, not_understood};
 
@@ -159,12 +164,14 @@ pub struct Client {
     request_timeout: Duration,
     /// Of the table that it belongs to, if somebody asks what that consumes.
     tally: Option<Arc<Tally>>,
+    /// In a transaction: the generation of the guard at its start.
+    generation: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Inner {
     config: Arc<ClientConfig>,
-    cluster: Cluster,
+    cluster: Arc<Cluster>,
     tables: Mutex<HashMap<String, Arc<Known>>>,
     /// Reads that any replica may answer go to the nodes in turn.
     turn: AtomicUsize,
@@ -177,17 +184,58 @@ impl Client {
     /// [`IntoAddresses`]. One that answers is enough: it is used at once, and the others as soon as
     /// they answer.
     ///
+    /// The client keeps to the first cluster that it meets. It changes to a successor by `forebay recover --replace`,
+    /// and to another cluster only if its own is unreachable and all addresses lead to that one.
+    ///
     /// # Errors
     /// If no address answers as a node within the configured times.
     pub async fn connect(
         addrs: impl IntoAddresses,
         config: ClientConfig,
     ) -> Result<Client, ClientError> {
+        Client::open(addrs, config, (SharedGuard::default(), true)).await
+    }
+
+    /// Like [`Client::connect`], but uses only the cluster with this id and its successors. `forebay admin id` prints
+    /// the id.
+    ///
+    /// # Errors
+    /// If no address answers as a node of that cluster within the configured times.
+    pub async fn connect_to_cluster(
+        id: ClusterId,
+        addrs: impl IntoAddresses,
+        config: ClientConfig,
+    ) -> Result<Client, ClientError> {
+        Client::open(addrs, config, (SharedGuard::new(Guard::new(Some(id))), true)).await
+    }
+
+    /// The id of the cluster in use. None if its servers have not shown one.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.inner.cluster.guard.current().id()
+    }
+
+    /// For a process whose clients share a guard.
+    #[doc(hidden)]
+    pub async fn connect_guarded(
+        addrs: impl IntoAddresses,
+        config: ClientConfig,
+        guard: SharedGuard,
+    ) -> Result<Client, ClientError> {
+        Client::open(addrs, config, (guard, false)).await
+    }
+
+    async fn open(
+        addrs: impl IntoAddresses,
+        config: ClientConfig,
+        guard: (SharedGuard, bool),
+    ) -> Result<Client, ClientError> {
         let config = Arc::new(config.bounded());
         let deadline = Deadline::after(config.request_timeout);
-        let addrs = addresses::resolve(addrs, deadline).await?;
+        let cluster = Cluster::new(addrs.into_addresses(), config.clone(), guard);
+        cluster.resolve(deadline).await?;
         let inner = Inner {
-            cluster: Cluster::new(&addrs, config.clone()),
+            cluster,
             config,
             tables: Mutex::default(),
             turn: AtomicUsize::new(0),
@@ -200,8 +248,10 @@ impl Client {
                     match endpoint.connection(deadline).await {
                         // A node that is starting accepts connections before it answers on them.
                         Err(error)
-                            if error.kind() == io::ErrorKind::TimedOut
-                                && deadline.pause(back_off(1)).await => {}
+                            if matches!(
+                                error.kind(),
+                                io::ErrorKind::TimedOut | io::ErrorKind::NotConnected
+                            ) && deadline.pause(back_off(1)).await => {}
                         connected => return (endpoint, connected.map(drop)),
                     }
                 }
@@ -218,7 +268,12 @@ impl Client {
                 Ok(()) => match inner.cluster.hear(&endpoint) {
                     None if inner.cluster.node_count() > 0 => {
                         let request_timeout = inner.config.request_timeout;
-                        return Ok(Client { inner: Arc::new(inner), request_timeout, tally: None });
+                        return Ok(Client {
+                            inner: Arc::new(inner),
+                            request_timeout,
+                            tally: None,
+                            generation: None,
+                        });
                     }
                     None => attempts::no_shard(0),
                     Some((code, words)) => refused_hello(code, words),
@@ -396,7 +451,8 @@ impl Client {
                 false => append(out, correlation, request),
             };
             let call = Call::new(&encode, M::KIND, leads);
-            let attempts = Attempts::new(cluster, config, call, place, deadline);
+            let attempts =
+                Attempts::new(cluster, config, call, place, deadline).within(self.generation);
             let attempts = match leads {
                 true => attempts,
                 false => attempts.begin_at(turn.fetch_add(1, Ordering::Relaxed)),

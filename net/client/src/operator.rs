@@ -9,6 +9,7 @@ use forebay_core::message::{AdminRequest, ChangeRequest, Kind};
 use super::connection::CallError;
 use super::deadline::Deadline;
 use super::endpoint::Endpoint;
+use super::guard::SharedGuard;
 use super::wire::{Call, Request, append};
 use super::{Client, ClientConfig, ClientError, Received};
 use crate::frame::SendBuf;
@@ -18,10 +19,21 @@ use crate::frame::SendBuf;
 pub struct ShardLink(Arc<Endpoint>, Arc<ClientConfig>);
 
 impl ShardLink {
-    /// It connects when it is first used.
+    /// It connects when it is first used, and keeps to the first cluster that it meets.
     #[must_use]
     pub fn new(shard: SocketAddr, config: Arc<ClientConfig>) -> ShardLink {
-        ShardLink(Endpoint::new(shard, Arc::clone(&config)), config)
+        ShardLink::guarded(shard, config, SharedGuard::default())
+    }
+
+    /// The same for the cluster that `guard` admits.
+    #[must_use]
+    pub fn guarded(shard: SocketAddr, config: Arc<ClientConfig>, guard: SharedGuard) -> ShardLink {
+        ShardLink(Endpoint::new(shard, Arc::clone(&config), guard), config)
+    }
+
+    /// Connects without a request, and returns whether the guard has admitted a server.
+    pub async fn connect(&self) -> bool {
+        self.0.connection(Deadline::after(self.1.request_timeout)).await.is_ok()
     }
 
     /// Sends an admin command.

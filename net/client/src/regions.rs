@@ -4,10 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
+use forebay_core::identity::{ClusterId, Guard};
 use forebay_core::message::ErrorCode;
 use tokio::sync::OnceCell;
 
 use crate::availability::{Operation, Outcome, RequestCounts, TableCounts, lock};
+use crate::guard::SharedGuard;
 use crate::{Client, ClientConfig, ClientError, IntoAddresses, Table};
 
 /// The time that an operation gets in a region, unless that is its last choice.
@@ -21,6 +23,7 @@ pub struct Region {
     name: String,
     addresses: Vec<String>,
     config: ClientConfig,
+    guard: SharedGuard,
     /// An application must be able to start while a region is down.
     client: OnceCell<Client>,
     is_down: AtomicBool,
@@ -29,13 +32,32 @@ pub struct Region {
 impl Region {
     /// The arguments after the name are those of [`Client::connect`]. It connects when it is first needed.
     pub fn new(name: impl Into<String>, addrs: impl IntoAddresses, config: ClientConfig) -> Region {
-        let (client, is_down) = Default::default();
-        Region { name: name.into(), addresses: addrs.into_addresses(), config, client, is_down }
+        let (guard, client, is_down) = Default::default();
+        Region {
+            name: name.into(),
+            addresses: addrs.into_addresses(),
+            config,
+            guard,
+            client,
+            is_down,
+        }
+    }
+
+    /// Uses only the cluster with this id and its successors, as [`Client::connect_to_cluster`] does.
+    #[must_use]
+    pub fn with_cluster_id(self, id: ClusterId) -> Region {
+        Region { guard: SharedGuard::new(Guard::new(Some(id))), ..self }
     }
 
     pub(crate) async fn client(&self) -> Result<&Client, ClientError> {
         self.client
-            .get_or_try_init(|| Client::connect(self.addresses.clone(), self.config.clone()))
+            .get_or_try_init(|| {
+                Client::open(
+                    self.addresses.clone(),
+                    self.config.clone(),
+                    (self.guard.clone(), true),
+                )
+            })
             .await
     }
 

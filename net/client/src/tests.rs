@@ -3,6 +3,7 @@
 mod cluster;
 mod consumed;
 mod fake;
+mod identity;
 mod outcomes;
 mod paging;
 mod stream;

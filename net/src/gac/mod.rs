@@ -24,6 +24,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
+use forebay_client::guard::SharedGuard;
 use forebay_core::admission::GrantServer;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
@@ -32,10 +33,12 @@ use forebay_core::message::{
 use forebay_core::time::Nanos;
 
 use crate::clients::Clients;
-use crate::frame::{self, Frame};
+use crate::frame::{self, Frame, SIGN_OF_LIFE};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::ring;
-use crate::role::{Poller, RoleConfig, RoleError, RoleMachine, RoleMetrics as _, RoleServer};
+use crate::role::{
+    Change, Poller, RoleConfig, RoleError, RoleMachine, RoleMetrics as _, RoleServer,
+};
 use crate::sources::{At, ShardReport, Source, Sources, Trouble};
 pub use metrics::GacMetrics;
 
@@ -64,7 +67,8 @@ impl GacServer {
     pub fn start(config: GacConfig) -> Result<GacServer, RoleError> {
         let metrics = Arc::new(GacMetrics::default());
         let seed = RandomState::new().hash_one(config.listen);
-        let gac = Gac::new(config.nodes.clone(), Arc::clone(&metrics), seed, ring::now());
+        let gac = Gac::new(config.nodes.clone(), Arc::clone(&metrics), seed, ring::now())
+            .guarded(config.guard.clone());
         let report = Arc::clone(&gac.report);
         RoleServer::run(config, vec![gac], metrics, report)
     }
@@ -118,6 +122,18 @@ impl Gac {
         }
     }
 
+    /// Uses only the cluster that `guard` admits. Call it before the first turn.
+    #[must_use]
+    pub fn guarded(mut self, guard: SharedGuard) -> Gac {
+        self.sources.set_guard(guard);
+        self
+    }
+
+    fn forget_demand(&mut self) {
+        self.grants = GrantServer::default();
+        self.exchanges.clear();
+    }
+
     fn receive_from_shard(&mut self, at: At, bytes: &[u8]) {
         let mut inbox = self.sources.take_inbox(at);
         let mut heard = Ok(());
@@ -132,6 +148,10 @@ impl Gac {
 
     /// Handles a shard's response.
     fn hear(&mut self, at: At, frame: &Frame<'_>) -> Result<(), Trouble> {
+        if frame.correlation == SIGN_OF_LIFE {
+            self.poll_at = self.poll_at.min(self.now + LOOK_NANOS_FIRST);
+            return self.sources.identified(at, frame, self.now);
+        }
         let kind = Kind::from_wire(frame.kind).filter(|_| frame.correlation == GRANTS as u64);
         match kind {
             Some(Kind::GrantsReply) if frame.message_version == version_of(Kind::GrantsReply) => {
@@ -174,8 +194,7 @@ impl Gac {
         if self.is_standby != self.metrics.is_standby() {
             self.is_standby = !self.is_standby;
             self.sources.reset(self.is_standby, self.now);
-            self.grants = GrantServer::default();
-            self.exchanges.clear();
+            self.forget_demand();
         }
         self.is_whole = self.is_standby || self.grants.distribute(self.now);
         self.tables = self.grants.tables();
@@ -284,6 +303,9 @@ impl Machine for Gac {
 
     fn turn(&mut self, now: Nanos, fx: &mut Effects) {
         self.now = now;
+        if self.sources.follow_guard(now) == Some(Change::Replaced) {
+            self.forget_demand();
+        }
         if now >= self.poll_at {
             self.poll(fx);
             let pause = match (self.is_whole, self.tables) {

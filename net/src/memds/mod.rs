@@ -47,24 +47,25 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use forebay_client::guard::{self, SharedGuard};
 use forebay_client::tls::Role;
 use forebay_core::liveness::Peer;
 use forebay_core::message::{
     AdminReply, ArchivedAdminRequest, ArchivedErrorReply, ArchivedLookupRequest,
-    ArchivedRoutesReply, ErrorCode, ErrorReply, Kind, version_of,
+    ArchivedRoutesReply, DescribeNodeReply, ErrorCode, ErrorReply, IdentityReply, Kind, version_of,
 };
 use forebay_core::time::Nanos;
 
 use crate::access_keys::KeyCache;
 use crate::audit::Sender;
 use crate::clients::{self, Clients, Kept};
-use crate::frame::{self, Frame};
+use crate::frame::{self, Frame, PROTOCOL_VERSION, SIGN_OF_LIFE};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::replication::{
     AdminAnswer, AdminCommand, KeyCommand, KeyList, RoutesPage, SECRETS_DENIED,
 };
 use crate::ring;
-use crate::role::{Poller, RoleConfig, RoleError, RoleMachine, RoleServer};
+use crate::role::{Change, Poller, RoleConfig, RoleError, RoleMachine, RoleServer};
 pub use crate::sources::ShardReport;
 use crate::sources::{At, Source, Sources, Trouble};
 use directory::Directory;
@@ -112,12 +113,14 @@ impl MemdsServer {
     pub fn start_threads(config: MemdsConfig, threads: u16) -> Result<MemdsServer, RoleError> {
         let metrics = Arc::new(MemdsMetrics::default());
         let seed = RandomState::new().hash_one(config.listen);
-        let memds = Memds::new(config.nodes.clone(), Arc::clone(&metrics), seed, ring::now());
+        let memds = Memds::new(config.nodes.clone(), Arc::clone(&metrics), seed, ring::now())
+            .guarded(config.guard.clone());
         let report = memds.report();
         let further = |_| Memds {
             shared: memds.shared.clone(),
             polls: false,
             ..Memds::new(Vec::new(), Arc::clone(&metrics), seed, memds.now)
+                .guarded(config.guard.clone())
         };
         let mut machines: Vec<Memds> = (1..threads).map(further).collect();
         machines.insert(0, memds);
@@ -147,6 +150,8 @@ struct Known {
     /// None until a router asks for them.
     keys: Option<KeyCache>,
     is_complete: bool,
+    /// The guard's generation that all this belongs to.
+    generation: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -204,6 +209,13 @@ impl Memds {
         }
     }
 
+    /// Uses only the cluster that `guard` admits. Call it before the first turn.
+    #[must_use]
+    pub fn guarded(mut self, guard: SharedGuard) -> Memds {
+        self.sources.set_guard(guard);
+        self
+    }
+
     /// Begins a graceful shutdown: stops reading requests, and ends once the responses are sent.
     pub fn stop(&mut self) {
         let by = self.now + STOP_NANOS_MAX;
@@ -216,6 +228,32 @@ impl Memds {
         Arc::clone(&self.report)
     }
 
+    fn identity(&self) -> IdentityReply {
+        let node = DescribeNodeReply {
+            node_id: [0; 16],
+            shards: Vec::new(),
+            protocol_version: PROTOCOL_VERSION,
+        };
+        IdentityReply { node, affiliation: self.sources.watch.affiliation.clone() }
+    }
+
+    /// Tells the clients of a change of the guard. For another cluster, the first thread to notice starts afresh.
+    fn follow_guard(&mut self) {
+        match self.sources.follow_guard(self.now) {
+            None => {}
+            Some(Change::Updated) => self.clients.announce(&self.identity()),
+            Some(Change::Replaced) => {
+                // Their responses of this turn may already come from the new cluster.
+                self.clients.cut_unsent();
+                self.clients.end_all();
+                let (mut known, generation) = (self.shared.write(), self.sources.watch.generation);
+                if known.generation < generation {
+                    *known = Known { generation, ..Known::default() };
+                }
+            }
+        }
+    }
+
     fn receive_from_client(&mut self, conn: ConnId, bytes: &[u8]) {
         let handle = |memds: &mut Memds, frame: &Frame<'_>| memds.answer(conn, frame);
         if clients::receive(self, |memds| &mut memds.clients, conn, bytes, handle).is_some() {
@@ -226,6 +264,9 @@ impl Memds {
     /// Responds to a complete frame from a client.
     fn answer(&mut self, conn: ConnId, frame: &Frame<'_>) {
         self.clients.asked(conn);
+        if guard::is_request(frame) {
+            return self.clients.identify(conn, &self.identity());
+        }
         let kind = Kind::from_wire(frame.kind);
         let answered = match kind {
             Some(kind)
@@ -316,6 +357,9 @@ impl Memds {
 
     /// Handles a shard's response.
     fn hear(&mut self, at: At, frame: &Frame<'_>) -> Result<(), Trouble> {
+        if frame.correlation == SIGN_OF_LIFE {
+            return self.sources.identified(at, frame, self.now);
+        }
         let list = frame.correlation as usize;
         if list == KEYS {
             return self.take_keys(at, frame);
@@ -364,12 +408,7 @@ impl Memds {
     ) -> Result<(), Trouble> {
         let (now, by) = (self.now, Peer(reply.peer.to_native()));
         let nodes = reply.nodes.to_native();
-        let Known { directory, is_complete, .. } = &mut *self.shared.write();
-        if self.sources.cluster().is_some_and(|known| known != reply.cluster) {
-            // This fails unless the other cluster has replaced the known one, whose directory is then void.
-            self.sources.learn(at, reply.cluster, 0, &[], now)?;
-            (*directory, *is_complete) = (Directory::default(), false);
-        }
+        let directory = &mut self.shared.write().directory;
         if let Some(shards) = self.sources.learn(at, reply.cluster, nodes, &reply.shards, now)? {
             directory.set_addresses(shards.into_iter());
         }
@@ -522,6 +561,7 @@ impl Machine for Memds {
         while let Some(conn) = self.clients.next_resumed() {
             self.receive_from_client(conn, &[]);
         }
+        self.follow_guard();
         self.look_at = self.look_at.max(self.paused_until);
         if !self.polls {
             self.look_at = now + STOP_NANOS_MAX;

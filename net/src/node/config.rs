@@ -13,6 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use forebay_core::admission::Caps;
+use forebay_core::identity::ClusterId;
 use forebay_core::ids::ShardId;
 use forebay_core::size::ByteSize;
 use forebay_core::time::Nanos;
@@ -232,6 +233,8 @@ pub struct NodeConfig {
     pub stop_wait_seconds: u32,
     /// The node's place in a cluster. None: it stands alone.
     pub cluster: Option<ClusterPlace>,
+    /// A second id for the cluster that the node founds. The node rejoins no other cluster automatically.
+    pub cluster_id: Option<ClusterId>,
     /// Its certificates. None: clients and peers speak plain text, and nobody shows who he is.
     pub tls: Option<TlsFiles>,
     /// With certificates: clients and peers that have none are let in as well, until plain text has ended in the
@@ -303,6 +306,7 @@ impl NodeConfig {
             balance: true,
             stop_wait_seconds: STOP_WAIT_SECONDS,
             cluster: None,
+            cluster_id: None,
             tls: None,
             accept_plain_text: false,
             connections_max: 4096,

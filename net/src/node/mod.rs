@@ -35,6 +35,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
+use forebay_client::guard::SharedGuard;
+use forebay_core::identity::Guard;
 use forebay_core::ids::ShardId;
 use forebay_storage::directory::{DataDirectory, DirectoryError};
 use forebay_storage::maintenance::VerifierError;
@@ -50,6 +52,7 @@ use crate::replication::snapshot::CopyBudget;
 use crate::replication::{Joined, Topology, TopologyNode};
 use crate::ring::{RingConfig, RingError, listen};
 use crate::shard::{METRIC_NAMES, ShardMessage, Unreadable};
+use crate::system::standalone_identity;
 use crate::tls::{
     ARRIVALS_QUEUE, Arrival, DIALS_QUEUE, Dial, Handshaker, HandshakerPlan, Mailbox, NodeTls, Port,
     PortKind, TlsError,
@@ -161,6 +164,7 @@ pub struct Node {
     /// Delivers an error if the data directory disappears.
     gone: mpsc::Receiver<DirectoryError>,
     cluster: Option<ClusterPlace>,
+    guard: SharedGuard,
     advertise_port: Option<u16>,
     /// Changes to the cluster's list of nodes, as the shards learn of them.
     joins: mpsc::Receiver<Joined>,
@@ -196,6 +200,10 @@ impl Node {
         let (joined, joins) = channel();
         let (misses, gone) = channel();
         let directory = Arc::new(directory);
+        let mut guard = Guard::of_node();
+        if config.cluster.is_none() {
+            guard.set_own(standalone_identity(directory.node_id().to_be_bytes()));
+        }
         let mut node = Node {
             shards: Vec::new(),
             stop,
@@ -206,6 +214,7 @@ impl Node {
             directory,
             gone,
             cluster: config.cluster,
+            guard: SharedGuard::new(guard),
             advertise_port: config.advertise_port,
             joins,
         };
@@ -238,6 +247,7 @@ impl Node {
                 geometry: node.directory.geometry(),
                 directory: Arc::clone(&node.directory),
                 unopened: Arc::clone(&unopened),
+                guard: node.guard.clone(),
                 policy: Arc::clone(&policy),
                 siblings: siblings.clone(),
                 core: cores.as_ref().map(|cores| cores[index]),
@@ -406,6 +416,7 @@ impl Node {
     ) -> Result<(), NodeError> {
         let cluster = u128::from_be_bytes(topology.cluster_id);
         self.directory.set_mark(topology.version, Some(cluster))?;
+        self.guard.with(|it| it.set_own(topology.identity()));
         if let Some(tls) = self.tls.as_ref().filter(|_| topology.secured) {
             tls.accept_plain_text(false);
         }
@@ -459,6 +470,12 @@ impl Node {
             .shards()
             .map(|shard| self.directory.drive_path(shard).display().to_string())
             .collect()
+    }
+
+    /// The guard for the roles and services in the node's process, which admits only the node's cluster.
+    #[must_use]
+    pub fn guard(&self) -> &SharedGuard {
+        &self.guard
     }
 
     /// Its data directory.

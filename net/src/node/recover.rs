@@ -19,6 +19,7 @@ use std::net::SocketAddr;
 use std::time::{Instant, SystemTime};
 
 use forebay_core::digest::Digest;
+use forebay_core::identity::ClusterId;
 use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::item::ItemRef;
 use forebay_core::key::KeyBuf;
@@ -40,7 +41,7 @@ use super::config::NodeConfig;
 use super::definitions::Definitions;
 use super::shard_thread::store_config;
 use crate::control::boottime_nanos;
-use crate::replication::{ClusterArchive, Topology, TopologyNode, peer_of};
+use crate::replication::{ClusterArchive, Lineage, Topology, TopologyNode, peer_of};
 use crate::system::{
     self, ARCHIVE_KEY, Known, NODES_KEY, archive_item, exact_range, is_partition, items_of,
     read_definition, read_tables, system_key, with_boundaries,
@@ -278,13 +279,14 @@ fn tables_of(
 }
 
 /// Converts the directory into the only node of a new cluster, with all data that was found. It can be repeated
-/// after an interruption.
+/// after an interruption. With `replaces`, the new cluster supersedes the old one.
 ///
 /// # Errors
 /// The conversion is incomplete: repeat it, or undo it.
 pub fn make(
     mut remaking: Reassignment,
     found: &Found,
+    replaces: bool,
     progress: &mut Progress<'_>,
 ) -> Result<Plan, NodeError> {
     let plan = remaking.begin()?;
@@ -342,9 +344,10 @@ pub fn make(
         let now = Nanos(boottime_nanos() + started.elapsed().as_nanos() as u64);
         remains.refound(&identity, &mut disk, now).map_err(failed)?;
     }
-    let old_id = remaking.directory().node_id().to_be_bytes();
     let before = remaking.cluster_file()?;
-    let cluster = found.clustered.then(|| list_of_nodes(&plan, found, old_id, before.as_deref()));
+    let cluster = found
+        .clustered
+        .then(|| list_of_nodes(&plan, found, remaking.directory(), before.as_deref(), replaces));
     remaking.finish(cluster.as_deref())?;
     Ok(plan)
 }
@@ -476,7 +479,14 @@ fn write_tables(
 }
 
 /// The contents of the node's cluster file. The node fills in its addresses when it starts.
-fn list_of_nodes(plan: &Plan, found: &Found, old_id: [u8; 16], before: Option<&[u8]>) -> Vec<u8> {
+fn list_of_nodes(
+    plan: &Plan,
+    found: &Found,
+    old: &DataDirectory,
+    before: Option<&[u8]>,
+    replaces: bool,
+) -> Vec<u8> {
+    let old_id = old.node_id().to_be_bytes();
     let known = before.and_then(|bytes| serde_json::from_slice::<serde_json::Value>(bytes).ok());
     let known = known.unwrap_or_default();
     // An interrupted run, or an earlier recovery, has already replaced the old list.
@@ -484,6 +494,17 @@ fn list_of_nodes(plan: &Plan, found: &Found, old_id: [u8; 16], before: Option<&[
         serde_json::from_value(known["former"].clone()).unwrap_or_default();
     let known: Option<Topology> = serde_json::from_value(known["topology"].clone()).ok();
     former.extend(known.iter().flat_map(|list| &list.nodes).filter_map(|node| node.native.first()));
+    let lineage = match &known {
+        _ if !replaces => Lineage::default(),
+        Some(list) if list.cluster_id != plan.cluster_id.to_be_bytes() => Lineage::replacing(list),
+        Some(list) if !list.lineage.predecessors.is_empty() => list.lineage.clone(),
+        // The old list is lost, but the directory still names its cluster.
+        _ => Lineage {
+            alias: None,
+            predecessors: Vec::from_iter(old.cluster().map(|id| ClusterId(id.to_be_bytes()))),
+            former: former.iter().map(SocketAddr::to_string).collect(),
+        },
+    };
     let node_id = plan.node_id.to_be_bytes();
     let is_own = |node: &TopologyNode| [old_id, node_id].contains(&node.node_id);
     let old = known.and_then(|list| list.nodes.into_iter().find(is_own));
@@ -502,7 +523,7 @@ fn list_of_nodes(plan: &Plan, found: &Found, old_id: [u8; 16], before: Option<&[
         },
     };
     let (cluster_id, version) = (plan.cluster_id.to_be_bytes(), ClusterVersion::NEWEST);
-    let topology = Topology { cluster_id, version, secured: false, nodes: vec![node] };
+    let topology = Topology { cluster_id, version, secured: false, lineage, nodes: vec![node] };
     let known = serde_json::json!({
         "topology": topology, "bootstrapped": true, "recovered": true, "former": former,
     });

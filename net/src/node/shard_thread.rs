@@ -10,6 +10,7 @@ use std::sync::mpsc;
 use std::sync::{Arc, LazyLock, Once};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use forebay_client::guard::SharedGuard;
 use forebay_core::ids::ShardId;
 use forebay_core::time::Nanos;
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone};
@@ -56,6 +57,7 @@ pub(super) struct ShardPlan {
     pub(super) geometry: Geometry,
     pub(super) directory: Arc<DataDirectory>,
     pub(super) unopened: Arc<Unopened>,
+    pub(super) guard: SharedGuard,
     pub(super) policy: Arc<crate::rights::Policy>,
     pub(super) siblings: crate::shard::Siblings,
     pub(super) core: Option<usize>,
@@ -381,6 +383,7 @@ fn open_shard(
         shard.set_wall_clock(unix_millis_at_zero());
     }
     shard.enable_audit();
+    shard.set_guard(plan.guard.clone(), config.cluster_id);
     shard.deliver(ShardMessage::Policy(Arc::clone(&plan.policy)), Nanos(boottime_nanos()));
     shard.set_siblings(plan.siblings.clone());
     let drive = plan.directory.drive_path(plan.shard);

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use forebay_core::admission::Capacity;
+use forebay_core::identity::{ClusterId, ClusterIdentity};
 use forebay_core::keyring::KeyId;
 use forebay_core::message::{AdminRequest, ArchivedAdminReply, Kind};
 use forebay_core::routing::{PartitionRecord, Separator};
@@ -43,6 +44,8 @@ pub enum AdminCommand {
     },
     /// You are one of this cluster now. Only for a node that is in none, and that this list names.
     Joined(Topology),
+    /// This cluster has replaced the node's own, so the node must stop. Only from a node.
+    Supersede(ClusterIdentity),
     /// The groups that have a member on your shard. It fails if they do not fit in a frame.
     Groups,
     /// One page of them, from this position on. The first page is at 0.
@@ -270,6 +273,9 @@ pub struct NodeDescription {
     /// node's.
     #[serde(default)]
     pub began_alone: bool,
+    /// The cluster id in its configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expects: Option<ClusterId>,
     /// The ids of the keys in its key file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cluster_keys: Vec<KeyId>,

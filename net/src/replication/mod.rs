@@ -137,8 +137,8 @@ pub use status::MemberStatus;
 
 // Who is in the cluster: what operators and nodes say to each other is made of it.
 pub use crate::system::{
-    DEAD_AFTER_NANOS, Joined, MEMBERS_WANTED, Resize, Topology, TopologyError, TopologyNode,
-    peer_of,
+    DEAD_AFTER_NANOS, Joined, Lineage, MEMBERS_WANTED, Resize, Topology, TopologyError,
+    TopologyNode, peer_of,
 };
 
 /// The limit per turn of store reports. At a few microseconds each, a turn stays

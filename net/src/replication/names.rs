@@ -137,7 +137,13 @@ mod tests {
             moves: 0,
         };
         let (version, nodes) = (ClusterVersion::NEWEST, vec![node(1), node(2)]);
-        Topology { cluster_id: [9; 16], version, secured: false, nodes }
+        Topology {
+            cluster_id: [9; 16],
+            version,
+            secured: false,
+            lineage: Default::default(),
+            nodes,
+        }
     }
 
     #[test]

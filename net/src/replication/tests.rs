@@ -95,7 +95,13 @@ fn topology() -> Topology {
         moves: 0,
     };
     let version = ClusterVersion::NEWEST;
-    Topology { cluster_id: [9; 16], version, secured: false, nodes: (0..NODES).map(node).collect() }
+    Topology {
+        cluster_id: [9; 16],
+        version,
+        secured: false,
+        lineage: Default::default(),
+        nodes: (0..NODES).map(node).collect(),
+    }
 }
 
 fn open(number: usize, config: StoreConfig, disk: &mut SimDisk, now: Nanos) -> Store {

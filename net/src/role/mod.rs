@@ -8,9 +8,11 @@
 //! |---|---|
 //! | `thread` | one thread: its ring, and the state machine that the ring drives |
 //! | `poller` | what MemDS and GAC servers share: one of their threads polls every shard |
+//! | `watch` | the cluster that a thread's state belongs to |
 
 mod poller;
 mod thread;
+mod watch;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -29,6 +31,7 @@ pub(crate) use poller::role_metrics;
 pub use poller::{Poller, RoleConfig, RoleMetrics};
 use thread::Startup;
 pub(crate) use thread::{RoleMachine, ThreadPlan};
+pub(crate) use watch::{Change, Watch};
 
 /// Why a router, MemDS or GAC server failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]

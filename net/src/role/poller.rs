@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex};
 
+use forebay_client::guard::SharedGuard;
 use serde_json::json;
 
 use super::{Role, RoleError, RoleMachine, RoleServer, ServerInfo, ServerPlan, ThreadPlan};
@@ -28,6 +29,8 @@ pub struct RoleConfig {
     pub nodes: Vec<SocketAddr>,
     /// A node certificate, for TLS with nodes and routers. None: plaintext.
     pub tls: Option<TlsFiles>,
+    /// Decides which cluster the server uses.
+    pub guard: SharedGuard,
 }
 
 /// The metrics of a MemDS or GAC server, and the readiness that they imply.
@@ -75,7 +78,7 @@ impl<M: RoleMetrics> RoleServer<Poller<M>> {
         metrics: Arc<M>,
         report: Arc<Mutex<Vec<ShardReport>>>,
     ) -> Result<Self, RoleError> {
-        let RoleConfig { listen, http, nodes, tls } = config;
+        let RoleConfig { listen, http, nodes, tls, .. } = config;
         if nodes.is_empty() {
             return Err(RoleError::NoNodes);
         }

@@ -18,7 +18,7 @@ use super::refusal::Refusal;
 use super::requests::{Caller, Origin, Stage};
 use super::routes::Route;
 use super::upstreams::{At, Ended, Upstreams};
-use crate::frame::{self, Frame, SIGN_OF_LIFE};
+use crate::frame::{self, Frame};
 use crate::machine::SendBuf;
 use crate::rights::TAGGED;
 
@@ -273,9 +273,6 @@ impl Router {
 
     /// Handles a complete frame from a shard.
     pub(super) fn shard_frame(&mut self, at: At, frame: &Frame<'_>) {
-        if frame.correlation == SIGN_OF_LIFE {
-            return self.upstreams.lives(at);
-        }
         // Correlation id 0 marks the error that precedes a close. It belongs to no request.
         if frame.correlation == 0 {
             return;

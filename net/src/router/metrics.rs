@@ -61,6 +61,7 @@ values! {
     Counter redirects: "Requests that a shard redirected",
     Counter interrupted: "Requests whose connection to a shard closed",
     Counter batches_divided: "Batches that were split across partitions",
+    Counter foreign_connections: "Connections that were closed because the server belongs to another cluster",
     Counter connections_lost: "Connections to shards and MemDS servers that closed or failed to open",
     Counter connections_refused: "Client connections that were rejected at the limit",
     Counter answer_nanoseconds: "Total time from the arrival of requests to their responses",

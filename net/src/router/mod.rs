@@ -20,6 +20,7 @@
 //! | `discovery` | the current list of MemDS servers |
 //! | `batch` | batches that span several partitions |
 //! | `upstreams` | connections to shards and MemDS servers |
+//! | `identity` | the check that they belong to the router's cluster |
 //! | `senders` | clients' identities, for rights and the audit log |
 //! | `limit` | the limit on client connections |
 //! | `requests` | the table of requests in flight |
@@ -36,6 +37,7 @@ mod describe;
 mod discovery;
 mod forward;
 mod http;
+mod identity;
 mod keys;
 mod limit;
 mod lookups;
@@ -65,12 +67,12 @@ use forebay_core::time::Nanos;
 
 use crate::audit::Sender;
 use crate::clients::{self, Clients};
-use crate::frame::{Frame, PROTOCOL_VERSION};
+use crate::frame::{Frame, PROTOCOL_VERSION, SIGN_OF_LIFE};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::metrics::TableCounter;
 use crate::ring::RingCounters;
-use crate::role::RoleMachine;
 pub use crate::role::{DynamoDbEndpoint, THREADS_MAX};
+use crate::role::{RoleMachine, Watch};
 pub use api::DynamoDbConfig;
 use http::Http;
 use http::access::Access;
@@ -130,6 +132,7 @@ pub struct Router {
     names: Names,
     senders: senders::Senders,
     upstreams: Upstreams,
+    watch: Watch,
     routes: Routes,
     lookups: Lookups,
     /// Replaces `context.memds` whenever it changes.
@@ -174,6 +177,7 @@ impl Router {
             memds_list: Arc::default(),
             memds_list_version: 0,
             upstreams,
+            watch: Watch::default(),
             requests: Requests::default(),
             pauses: BinaryHeap::new(),
             now: Nanos(0),
@@ -242,17 +246,20 @@ impl Router {
     fn receive_from_upstream(&mut self, at: At, conn: ConnId, bytes: &[u8]) {
         let mut inbox = self.upstreams.take_inbox(at, self.now);
         let is_server = self.upstreams.is_server(at);
-        let mut is_sound = true;
+        let (mut is_sound, mut is_admitted) = (true, true);
         let received = inbox.receive_while(bytes, true, |frame| {
             match is_server {
+                _ if frame.correlation == SIGN_OF_LIFE => {
+                    is_admitted = self.upstream_identified(at, &frame)
+                }
                 true => is_sound = self.server_frame(at, &frame),
                 false => self.shard_frame(at, &frame),
             }
-            is_sound
+            is_sound && is_admitted
         });
         self.upstreams.restore_inbox(conn, inbox);
-        if received.is_err() || !is_sound {
-            self.context.metrics.records_refused.add(u64::from(is_server));
+        if received.is_err() || !is_sound || !is_admitted {
+            self.context.metrics.records_refused.add(u64::from(is_server && is_admitted));
             let random = self.random();
             let ended = self.upstreams.drop_connection(at, self.now, random);
             self.ended(ended);
@@ -380,6 +387,7 @@ impl Machine for Router {
         (self.now, self.is_calm) = (now, false);
         let random = self.random();
         if let Some(ended) = self.upstreams.connect_failed(token, now, random) {
+            self.watch.guard.with(|it| it.unreachable(self.upstreams.address(ended.at)));
             self.ended(ended);
         }
     }
@@ -421,6 +429,7 @@ impl Machine for Router {
 
     fn turn(&mut self, now: Nanos, fx: &mut Effects) {
         self.now = now;
+        self.follow_guard();
         self.routes.forget_all(now);
         while let Some(conn) = self.clients.next_resumed() {
             self.receive_from_client(conn, &[]);

@@ -254,6 +254,12 @@ impl Requests {
         self.free.push(slot);
     }
 
+    /// The slot and ticket of every request.
+    pub(super) fn all(&self) -> Vec<(u32, u32)> {
+        let used = self.slots.iter().zip(0..).filter(|(request, _)| request.stage != Stage::Free);
+        used.map(|(request, slot)| (slot, request.ticket)).collect()
+    }
+
     /// The requests that were queued on an upstream: slot, ticket and frame number.
     pub(super) fn sent_to(&self, at: At) -> Vec<(u32, u32, u64)> {
         let all = self.slots.iter().zip(0..);

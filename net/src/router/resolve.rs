@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use forebay_client::guard;
 use forebay_core::item::ItemRef;
 use forebay_core::message::{
     AnswerState, ArchivedLookupReply, ArchivedRouteAnswer, ErrorCode, Kind, version_of, versions_of,
@@ -49,6 +50,10 @@ impl Router {
             asked_at: self.now,
         };
         self.context.metrics.asked(caller.kind);
+        if guard::is_request(frame) {
+            self.context.metrics.answered();
+            return self.clients.identify(conn, &self.identity());
+        }
         if let Err(refusal) = self.take_in(caller, frame) {
             self.deliver_refusal(&caller, &refusal);
         }
@@ -259,7 +264,7 @@ impl Router {
     fn completeness(&mut self, at: u32, is_complete: bool) {
         let has_been_ready = &self.context.metrics.has_been_ready;
         if is_complete && !self.complete.contains(&true) && has_been_ready.get() > 0 {
-            // The cluster may have been replaced meanwhile, and its ballots and epochs would look older.
+            // The cluster may have been restored from copies meanwhile, and its ballots and epochs would look older.
             self.routes.forget_ranges();
             self.names = Names::default();
         }

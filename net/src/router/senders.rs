@@ -57,6 +57,10 @@ impl Senders {
         self.clients.get_mut(conn.slot as usize)?.as_mut().filter(|it| it.conn == conn)
     }
 
+    pub(super) fn forget_policy(&mut self) {
+        *self = Senders { clients: std::mem::take(&mut self.clients), ..Senders::default() };
+    }
+
     pub(super) fn closed(&mut self, conn: ConnId) {
         self.clients.get_mut(conn.slot as usize).map(Option::take);
     }

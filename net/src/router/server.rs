@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use forebay_client::guard::SharedGuard;
+
 use super::api::{ApiPort, ApiShare};
 use super::discovery::MemdsList;
 use super::http::worker::Worker;
@@ -41,6 +43,8 @@ pub struct RouterConfig {
     pub asks_on_miss_only: bool,
     /// A node certificate, for TLS with clients, nodes and MemDS servers. None: plaintext.
     pub tls: Option<TlsFiles>,
+    /// Decides which cluster the server uses.
+    pub guard: SharedGuard,
     /// The DynamoDB API, if it is served.
     pub dynamodb: Option<DynamoDbConfig>,
 }
@@ -60,6 +64,7 @@ impl RouterConfig {
             forget_routes: None,
             asks_on_miss_only: false,
             tls: None,
+            guard: SharedGuard::default(),
             dynamodb: None,
         }
     }
@@ -116,6 +121,7 @@ impl RouterServer {
             memds,
             dynamodb,
             https,
+            guard: config.guard,
             zone,
             threads: metrics,
         })
@@ -146,6 +152,7 @@ impl RouterConfig {
         let ApiShare { listener, role_tls } = share;
         let port = if self.listen.port() == 0 { 0 } else { self.listen.port() + number };
         let (dynamodb, connections_max) = (self.dynamodb.clone(), self.connections_max);
+        let guard = self.guard.clone();
         let spawn = |_| Worker::spawn(format!("bodies-{number}"), wakeup.waker());
         let worker = dynamodb.as_ref().map(spawn).transpose().map_err(RoleError::Thread)?;
         Ok(ThreadPlan {
@@ -161,7 +168,7 @@ impl RouterConfig {
             wakeup,
             machine: Box::new(move |addrs| {
                 let ports = addrs.iter().map(SocketAddr::port).collect();
-                let mut machine = Router::new(RouterContext { ports, ..context });
+                let mut machine = Router::new(RouterContext { ports, ..context }).guarded(guard);
                 machine.memds_list = memds;
                 machine.http.worker = worker;
                 machine.limit.connections_max = Some(connections_max as usize);

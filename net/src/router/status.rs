@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use forebay_client::availability::TableCounts;
+use forebay_client::guard::SharedGuard;
 use serde_json::json;
 
 use super::discovery::MemdsList;
@@ -26,6 +27,7 @@ pub struct RouterRole {
     pub(super) dynamodb: Option<DynamoDbEndpoint>,
     pub(super) https: Option<Arc<Https>>,
     pub(super) zone: Option<u16>,
+    pub(super) guard: SharedGuard,
     pub(super) threads: Vec<Arc<RouterMetrics>>,
 }
 
@@ -93,7 +95,10 @@ impl RoleSource for RouterRole {
             }
             (true, _) => (true, "serving", None),
         };
-        Health { ready, state: state.to_owned(), reason: reason.map(str::to_owned), at_risk: None }
+        let foreign = |at| Some(format!("; {at} {}", self.guard.with(|it| it.mismatch_at(at))?));
+        let foreign = String::from_iter(self.memds.get().into_iter().filter_map(foreign));
+        let reason = reason.map(|reason| format!("{reason}{foreign}"));
+        Health { ready, state: state.to_owned(), reason, at_risk: None }
     }
 
     fn status(&self) -> serde_json::Value {
@@ -110,6 +115,7 @@ impl RoleSource for RouterRole {
             "uptime_seconds": self.info.started.elapsed().as_secs_f64(),
             "health": self.health(),
             "zone": self.zone,
+            "cluster_id": self.guard.current().id(),
             "dynamodb": self.dynamodb.map(|endpoint| endpoint.to_string()),
             "memds": self.memds.get().iter().map(SocketAddr::to_string).collect::<Vec<_>>(),
             "threads": self.threads.iter().zip(&self.info.addrs).map(thread).collect::<Vec<_>>(),

@@ -7,8 +7,8 @@
 //!    └──────────────── an open one ends ──────────────────────────────────────────────┘
 //! ```
 //!
-//! A connection to a shard carries requests only after the shard has responded to a probe, because the kernel also
-//! accepts connections for a stopped process. Later, if requests are in flight and nothing arrives, the router
+//! A connection carries requests only after the server has shown its cluster. That also excludes a stopped process,
+//! for which the kernel accepts connections. Later, if requests are in flight and nothing arrives, the router
 //! probes again after half of [`SILENCE_NANOS`], and closes the connection after all of it.
 //!
 //! **Which requests were sent.** Frames are numbered as they are appended. Those up to `flushed` may have reached
@@ -17,6 +17,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
+use forebay_client::guard::{self, Pass, SharedGuard};
 use forebay_core::message::DescribeNodeRequest;
 use forebay_core::routing::{State, pause_nanos};
 use forebay_core::time::Nanos;
@@ -59,6 +60,8 @@ struct Upstream {
     is_retired: bool,
     phase: Phase,
     conn: Option<ConnId>,
+    /// While the connection is open.
+    pass: Option<Pass>,
     /// Numbers the connection attempts, so that a stale result is ignored.
     attempt: u32,
     inbox: Inbox,
@@ -136,6 +139,7 @@ impl Upstreams {
             is_retired: false,
             phase: Phase::Idle,
             conn: None,
+            pass: None,
             attempt: 0,
             inbox: Inbox::default(),
             out: SendBuf::new(),
@@ -251,10 +255,7 @@ impl Upstreams {
         }
         dial.conn = Some(conn);
         (dial.sending, dial.silent_since, dial.probed) = (false, now, false);
-        dial.phase = if dial.is_shard { Phase::Greeting { since: now } } else { Phase::Open };
-        if !dial.is_shard {
-            dial.failures = 0;
-        }
+        dial.phase = Phase::Greeting { since: now };
         let slot = conn.slot as usize;
         if self.by_conn.len() <= slot {
             self.by_conn.resize(slot + 1, None);
@@ -303,6 +304,7 @@ impl Upstreams {
             self.closing.push(conn);
         }
         (dial.inbox, dial.sending, dial.under_way) = (Inbox::default(), false, 0);
+        dial.pass = None;
         dial.out.clear();
         let flushed = std::mem::replace(&mut dial.flushed, dial.appended);
         if !dial.is_shard {
@@ -324,9 +326,34 @@ impl Upstreams {
         }
     }
 
-    /// Handles the response to a probe.
-    pub(super) fn lives(&mut self, at: At) {
+    /// Closes the connections that the guard no longer admits, or with `all` every connection and attempt.
+    pub(super) fn close_rejected(
+        &mut self,
+        guard: &SharedGuard,
+        all: bool,
+        now: Nanos,
+    ) -> Vec<Ended> {
+        let mut ended = Vec::new();
+        for at in 0..self.all.len() as At {
+            let dial = &mut self.all[at as usize];
+            if all || dial.pass.as_mut().is_some_and(|pass| !pass.is_valid(guard)) {
+                dial.failures = 0;
+                ended.push(self.end(at, now, 0));
+            }
+        }
+        ended
+    }
+
+    /// Keeps the handshake open, and the backoff short: the MemDS server sends its cluster once it has reached one.
+    pub(super) fn await_cluster(&mut self, at: At) {
         let dial = &mut self.all[at as usize];
+        (dial.probed, dial.failures) = (true, 0);
+    }
+
+    /// Lets a connection carry requests, because its server was admitted.
+    pub(super) fn open(&mut self, at: At, pass: Pass) {
+        let dial = &mut self.all[at as usize];
+        dial.pass = Some(pass);
         if let Phase::Greeting { .. } = dial.phase {
             (dial.phase, dial.failures) = (Phase::Open, 0);
             self.queue(at);
@@ -402,7 +429,7 @@ impl Upstreams {
                 }
                 Phase::Greeting { .. } if !std::mem::replace(&mut dial.probed, true) => {
                     let mut question = SendBuf::new();
-                    ask_for_life(&mut question);
+                    guard::append_request(&mut question);
                     fx.send.push((dial.conn.expect("it is connected"), question));
                     dial.sending = true;
                 }

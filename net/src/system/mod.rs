@@ -62,6 +62,7 @@ mod features;
 mod homes;
 mod items;
 mod keys;
+mod lineage;
 mod loading;
 mod maintenance;
 mod members;
@@ -108,6 +109,8 @@ pub(crate) use items::{
     ARCHIVE_KEY, Known, NODES_KEY, archive_item, audit_end, audit_key, is_partition, items_of,
     nodes_item, part_bytes, read, read_definition, read_part, read_tables, system_key,
 };
+pub use lineage::Lineage;
+pub(crate) use lineage::standalone_identity;
 pub(crate) use loading::Malformed;
 use loading::{Loading, Remains};
 use maintenance::Maintenance;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use forebay_core::identity::ClusterId;
 use serde::{Deserialize, Serialize};
 
 /// Each can be repeated. The response has the [`Pairings`] afterwards.
@@ -37,6 +38,9 @@ pub struct Pairing {
     pub nodes: Vec<String>,
     /// None for plain text.
     pub tls: Option<RegionTls>,
+    /// The cluster that was at those addresses when the regions were paired.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<ClusterId>,
 }
 
 /// What another region has issued for this one, in PEM.

@@ -152,7 +152,13 @@ mod tests {
 
     fn three(version: ClusterVersion) -> Topology {
         let nodes = (1..=3).map(|id| node(id, 4)).collect();
-        Topology { cluster_id: [7; 16], version, secured: false, nodes }
+        Topology {
+            cluster_id: [7; 16],
+            version,
+            secured: false,
+            lineage: Default::default(),
+            nodes,
+        }
     }
 
     #[test]

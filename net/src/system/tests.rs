@@ -42,6 +42,7 @@ fn topology(version: ClusterVersion) -> Arc<Topology> {
         cluster_id: [7; 16],
         version,
         secured: false,
+        lineage: Default::default(),
         nodes: (0..NODES).map(node).collect(),
     })
 }

@@ -34,6 +34,7 @@ use forebay_core::paxos::{Az, MemberId};
 use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
+use super::Lineage;
 use super::resize::Resize;
 use crate::link::PeerInfo;
 
@@ -120,6 +121,9 @@ pub struct Topology {
     /// Plain text has ended for good: who shows no certificate is refused, whatever a node's configuration says.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub secured: bool,
+    /// Where the cluster comes from.
+    #[serde(default, skip_serializing_if = "Lineage::is_empty")]
+    pub lineage: Lineage,
     /// Its nodes; places are never reused.
     pub nodes: Vec<TopologyNode>,
 }
@@ -434,6 +438,8 @@ impl Topology {
             cluster_id: self.cluster_id,
             version: self.version.max(other.version),
             secured: self.secured || other.secured,
+            // An older binary's `admin join` drops it from the list that it gives a new node.
+            lineage: if self.lineage.is_empty() { other } else { self }.lineage.clone(),
             nodes: later.chain(rest).cloned().collect(),
         })
     }
@@ -515,6 +521,7 @@ mod tests {
             cluster_id: [7; 16],
             version: ClusterVersion::NEWEST,
             secured: false,
+            lineage: Default::default(),
             nodes: azs.iter().enumerate().map(node).collect(),
         }
     }

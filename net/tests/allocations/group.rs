@@ -186,7 +186,13 @@ impl Bench {
             moves: 0,
         };
         let (version, nodes) = (ClusterVersion::NEWEST, (0..NODES).map(node).collect());
-        let topology = Topology { cluster_id: [0x5e; 16], version, secured: false, nodes };
+        let topology = Topology {
+            cluster_id: [0x5e; 16],
+            version,
+            secured: false,
+            lineage: Default::default(),
+            nodes,
+        };
         let (topology, now) = (Arc::new(topology), Nanos(Nanos::PER_SECOND));
         let mut replies = SendBuf::new();
         replies.reserve(1 << 20);

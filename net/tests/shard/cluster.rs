@@ -146,7 +146,13 @@ impl Cluster {
             inbox: Inbox::default(),
         };
         let nodes = (0..founders).map(|place| cluster.described(place)).collect();
-        let topology = Topology { cluster_id: [0x5e; 16], version, secured: false, nodes };
+        let topology = Topology {
+            cluster_id: [0x5e; 16],
+            version,
+            secured: false,
+            lineage: Default::default(),
+            nodes,
+        };
         for place in 0..azs.len() {
             let founds = place < founders;
             cluster.nodes[place].known = founds.then(|| topology.clone());

@@ -28,45 +28,11 @@
 //! unique and sort by time. `HOUR` counts hours since 1970, so a reader lists only the hours that it needs.
 
 use std::fmt;
-use std::str::FromStr;
 
+pub use forebay_core::identity::ClusterId;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const HOUR_MICROS: u64 = 3_600_000_000;
-
-/// A cluster's id, shown as 32 hexadecimal digits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
-pub struct ClusterId(pub [u8; 16]);
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", u128::from_be_bytes(self.0))
-    }
-}
-
-impl FromStr for ClusterId {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<ClusterId, &'static str> {
-        let id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
-        id.map(|id| ClusterId(id.to_be_bytes())).ok_or("a cluster id has 32 hexadecimal digits")
-    }
-}
-
-impl From<ClusterId> for String {
-    fn from(id: ClusterId) -> String {
-        id.to_string()
-    }
-}
-
-impl TryFrom<String> for ClusterId {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<ClusterId, &'static str> {
-        text.parse()
-    }
-}
 
 /// Identifies a table in an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

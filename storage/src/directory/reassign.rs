@@ -41,10 +41,10 @@ pub(super) const CLUSTER: &str = "cluster.json";
 /// The part of a node's id that a reassignment keeps. It avoids the lower half, which identifies the WAL.
 const ORIGIN_BITS: u128 = 0xffff_ffff_ffff << 64;
 
-/// Whether two node ids come from one directory, through any number of reassignments.
+/// What all ids of one directory share, through any number of reassignments.
 #[must_use]
-pub fn have_same_origin(a: u128, b: u128) -> bool {
-    (a ^ b) & ORIGIN_BITS == 0
+pub fn origin_of(node_id: u128) -> u128 {
+    node_id & ORIGIN_BITS
 }
 
 /// Who the directory is to be.

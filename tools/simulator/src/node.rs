@@ -212,6 +212,7 @@ pub(super) fn topology(
         cluster_id: [0x5e; 16],
         version,
         secured: false,
+        lineage: Default::default(),
         nodes: (0..nodes).map(node).collect(),
     };
     (nodes > 1).then(|| Arc::new(all()))

@@ -4,6 +4,7 @@
 //!   recover DIR         ─► scan ─► report                        changes nothing
 //!   recover --yes DIR   ─► scan ─► report ─► DIR/recovered.txt ─► rewrite the directory
 //!   recover --undo DIR  ─► restore the directory                 only until the node has run
+//!   recover --reinstate DIR ─► remove DIR/superseded             the old cluster may run again
 //! ```
 //!
 //! A cluster's node becomes the only node of a new cluster. A standalone node stays standalone.
@@ -21,8 +22,9 @@ use forebay_storage::directory::{Reassignment, replace_file};
 use forebay_storage::store::SalvagedGroup;
 use indicatif::ProgressBar;
 
-use crate::common::console;
 use crate::common::exit::{Exit, Failure};
+use crate::common::{console, superseded};
+use crate::server::cluster_node;
 
 const EXAMPLES: &str = "Use this command when most nodes of a cluster are permanently lost, or when a standalone node's data is corrupt.
 If other nodes may still return with their data, wait for them instead. Stop the node first.
@@ -30,11 +32,13 @@ It keeps only this node's partitions. If a larger cluster has lost only some par
 
 Without --yes, the command only reports what is readable and what may be missing. With --yes, it keeps everything
 that is readable. A standalone node stays standalone. A cluster's node becomes the only node of a new cluster,
-which rejects the old cluster's nodes.
+which rejects the old cluster's nodes. With --replace, those nodes stop if they return, and clients change to the
+new cluster. Without it, the result is an independent copy.
 
 Examples:
   forebay recover /var/lib/forebay            report only; changes nothing
-  forebay recover --yes /var/lib/forebay      recover; repeat the command if it is interrupted
+  forebay recover --yes --replace /var/lib/forebay
+                                              recover; repeat the command if it is interrupted
   forebay node --config forebay.toml          start the node as before
   forebay admin join 10.0.0.2:4700 --cluster 10.0.0.1:4700
                                               in a cluster, add two empty nodes to restore three replicas
@@ -60,6 +64,12 @@ pub(crate) struct Args {
     /// Restore the directory to its state before --yes
     #[arg(long, conflicts_with = "yes")]
     undo: bool,
+    /// Supersede the old cluster: its nodes stop if they return, and its clients follow. Never use it for a copy
+    #[arg(long, conflicts_with = "undo")]
+    replace: bool,
+    /// Let a node that --replace has stopped run in its old cluster again; stop the new cluster first
+    #[arg(long, conflicts_with_all = ["yes", "undo", "replace", "drives_lost"])]
+    reinstate: bool,
 }
 
 /// Runs the command.
@@ -71,6 +81,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         forebay_storage::portable::use_page_cache();
     }
     let remaking = Reassignment::open_on(&args.directories)?;
+    if args.reinstate {
+        return reinstate(&args.directories, &shown);
+    }
     let reported = args.directories.iter().find(|it| it.join(REPORT).exists());
     let directory = reported.cloned().unwrap_or_else(|| remaking.directory().path().to_owned());
     if args.undo {
@@ -86,6 +99,14 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         return Ok(());
     }
     if remaking.is_finished() {
+        let lineage = cluster_node::lineage_of(remaking.directory().path())?;
+        if args.yes && lineage.is_some_and(|it| it.predecessors.is_empty() == args.replace) {
+            let with = if args.replace { "without" } else { "with" };
+            let message = format!(
+                "{shown} is already recovered, {with} --replace; to change that, run `forebay recover --undo {shown}` first"
+            );
+            return Err(Failure::new(Exit::Usage, message));
+        }
         console::print(&format!(
             "{shown} is already recovered: start the node; {REPORT} in that directory lists what \
              may be missing\n"
@@ -114,7 +135,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             }
             false => "keeps everything that is readable, and drops the rest",
         };
-        let flag = if args.drives_lost { " --drives-lost" } else { "" };
+        let flags = [(args.drives_lost, " --drives-lost"), (args.replace, " --replace")];
+        let flag = String::from_iter(flags.iter().filter(|it| it.0).map(|it| it.1));
         let message =
             format!("nothing was changed; `forebay recover --yes{flag} {shown}` {effect}");
         return Err(Failure::new(Exit::NotAgreed, message));
@@ -122,26 +144,53 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if !directory.join(REPORT).exists() {
         replace_file(&directory, REPORT_NEW, REPORT, report.as_bytes())?;
     }
-    let plan =
-        recover::make(remaking, &found, &mut |stage, done, total| bars.show(stage, done, total))?;
+    let plan = recover::make(remaking, &found, args.replace, &mut |stage, done, total| {
+        bars.show(stage, done, total)
+    })?;
     bars.end();
-    console::print(&finished(&found, plan.cluster_id, &shown, &args.directories));
+    console::print(&finished(&found, plan.cluster_id, &shown, args));
+    Ok(())
+}
+
+fn reinstate(directories: &[PathBuf], shown: &str) -> Result<(), Failure> {
+    let mut was_stopped = false;
+    for directory in directories {
+        was_stopped |= superseded::lift(directory).map_err(|error| {
+            Failure::new(Exit::Other, format!("{}: {error}", directory.display()))
+        })?;
+    }
+    console::print(&match was_stopped {
+        true => format!(
+            "{shown} may run in its old cluster again. It stops again if a node of the new cluster runs. Restart the \
+             clients and separate roles that have changed to the new cluster.\n"
+        ),
+        false => format!("no recovery has stopped {shown}; nothing was changed\n"),
+    });
     Ok(())
 }
 
 /// The next steps after a recovery.
-fn finished(found: &Found, cluster_id: u128, shown: &str, directories: &[PathBuf]) -> String {
+fn finished(found: &Found, cluster_id: u128, shown: &str, args: &Args) -> String {
     if !found.clustered {
         return format!("{shown} is recovered; start the node as before\n");
     }
     let az = found.az;
-    let data = match directories {
+    let data = match &args.directories[..] {
         [only] => format!("{only:?}"),
         several => format!("{several:?}"),
     };
+    let old = match args.replace {
+        true => {
+            "It supersedes the old cluster, whose nodes stop when they reach it. Keep them off all the same."
+        }
+        false => {
+            "Stop all nodes of the old cluster and keep them stopped, or give this node other addresses.\n\
+             Without --replace, it stops no old node, and clients that expect the old cluster reject it."
+        }
+    };
     format!(
-        "{shown} is the only node of the new cluster {cluster_id:032x}.\nStop all nodes of the old cluster and keep \
-         them stopped, or give this node other addresses.\nStart it with `forebay node`; its configuration needs \
+        "{shown} is the only node of the new cluster {cluster_id:032x}.\n{old}\nStart this node with `forebay node`; \
+         its configuration needs \
          data = {data}, and az = {az} in [cluster].\nThen add two or more empty nodes with `forebay admin join`, to \
          restore three replicas of every item.\n"
     )

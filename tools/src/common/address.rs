@@ -7,6 +7,8 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::exit::{Exit, Failure};
 
+use crate::common::{admin_client, identity};
+
 /// Resolves HOST:PORT. Prefers IPv4, as clients do.
 pub(crate) fn parse(text: &str) -> Result<SocketAddr, String> {
     if let Ok(address) = text.parse() {
@@ -35,12 +37,15 @@ pub(crate) fn list(nodes: &str) -> impl Iterator<Item = &str> + Clone {
     nodes.split(',').map(str::trim).filter(|node| !node.is_empty())
 }
 
-/// The first address of a list that accepts connections, or else the last.
+/// The first address of a list that accepts connections, and has the cluster whose id was given; or else the last.
 pub(crate) fn first_reachable(nodes: &str) -> &str {
     let all: Vec<&str> = list(nodes).collect();
     let Some((last, others)) = all.split_last() else { return nodes };
     let is_reachable = |node: &&&str| {
-        parse(node).is_ok_and(|at| TcpStream::connect_timeout(&at, Duration::from_secs(1)).is_ok())
+        parse(node).is_ok_and(|at| {
+            TcpStream::connect_timeout(&at, Duration::from_secs(1)).is_ok()
+                && (!identity::is_given() || admin_client::identify(at).is_ok())
+        })
     };
     others.iter().find(is_reachable).unwrap_or(last)
 }

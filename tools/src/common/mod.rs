@@ -12,21 +12,27 @@ pub(crate) mod dev_cluster_file;
 pub(crate) mod disk_profile;
 pub(crate) mod exit;
 pub(crate) mod formats;
+pub(crate) mod identity;
 pub(crate) mod jobs;
 pub(crate) mod key_file;
 pub(crate) mod logging;
 pub(crate) mod region;
 pub(crate) mod signals;
+pub(crate) mod superseded;
 pub(crate) mod transient;
 pub(crate) mod transport;
 
 pub(crate) use forebay_net::client::availability::unix_seconds;
 use rand::TryRngCore;
 
+use exit::{Exit, Failure};
+
 /// A random id for a new cluster.
-pub(crate) fn new_cluster_id() -> Result<[u8; 16], impl std::fmt::Display> {
+pub(crate) fn new_cluster_id() -> Result<[u8; 16], Failure> {
     let mut id = [0; 16];
-    rand::rngs::OsRng.try_fill_bytes(&mut id).map(|()| id)
+    rand::rngs::OsRng.try_fill_bytes(&mut id).map(|()| id).map_err(|error| {
+        Failure::new(Exit::Other, format!("cannot generate a cluster id: {error}"))
+    })
 }
 
 /// Parses a length of time up to `max`, which is whole days. The unit is required.

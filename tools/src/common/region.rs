@@ -19,7 +19,10 @@ impl Region {
     pub(crate) fn new(pairing: Pairing) -> Result<Region, String> {
         let read = |it: &RegionTls| ClientTls::of_region(&it.authority, &it.certificate, &it.key);
         let tls = pairing.tls.as_ref().map(read).transpose()?;
-        let nodes = Rc::new(Nodes::named(pairing.nodes.clone(), Identity::Region(tls.clone())));
+        let nodes = Rc::new(Nodes::named(
+            pairing.nodes.clone(),
+            Identity::Region(tls.clone(), pairing.cluster_id),
+        ));
         Ok(Region { pairing, nodes, tls })
     }
 

@@ -224,8 +224,13 @@ impl Cluster {
         }
         // All nodes run this binary.
         let version = ClusterVersion::NEWEST;
-        let topology =
-            Arc::new(Topology { cluster_id: self.cluster_id, version, secured: false, nodes });
+        let topology = Arc::new(Topology {
+            cluster_id: self.cluster_id,
+            version,
+            secured: false,
+            lineage: Default::default(),
+            nodes,
+        });
         for node in self.nodes.iter_mut().filter_map(DevNode::node_mut) {
             node.set_topology(&topology, bootstrap)?;
         }
@@ -303,8 +308,7 @@ fn read_or_create(
         same(data, file.nodes, nodes)?;
         return Ok(file);
     }
-    let id = new_cluster_id()
-        .map_err(|error| bad_file(data, &format!("cannot generate a cluster id: {error}")))?;
+    let id = new_cluster_id()?;
     let cluster_id = format!("{:032x}", u128::from_be_bytes(id));
     let (shards, places) = (Some(shards), Vec::new());
     // A formerly standalone node already has a system group.

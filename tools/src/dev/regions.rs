@@ -136,7 +136,7 @@ fn pair(ready: &[(u16, String)]) -> Result<(), Failure> {
         for (other, line) in ready.iter().filter(|(other, _)| other != at) {
             cluster.change_pairings(RegionCommand::Add(
                 name(*other),
-                Pairing { nodes: nodes(line), tls: None },
+                Pairing { nodes: nodes(line), ..Pairing::default() },
             ))?;
         }
     }

@@ -75,7 +75,7 @@ impl WithRouters {
         }
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let (nodes, tls) = (self.nodes.native_addrs(), plan.tls.clone());
-        let config = RoleConfig { listen, http: None, nodes, tls };
+        let config = RoleConfig { listen, http: None, nodes, tls, guard: Default::default() };
         let (memds, gac) = if plan.is_standalone { (1, 0) } else { (MEMDS, GAC) };
         for _ in 0..memds {
             self.memds.push(MemdsServer::start(config.clone())?);

@@ -13,19 +13,22 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use forebay_core::identity::ClusterId;
 use forebay_core::version::ClusterVersion;
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
 use forebay_net::node::config::NodeConfig;
-use forebay_net::replication::{Joined, Topology, TopologyNode};
+use forebay_net::replication::{Joined, Lineage, Topology, TopologyNode};
 use forebay_storage::directory::{DataDirectory, DirectoryError, Progress, Request};
 use serde::{Deserialize, Serialize};
 
 use crate::common::admin_client::{accept_plain_text, use_node_certificate};
 use crate::common::exit::{Exit, Failure};
+use crate::common::superseded::{self, Superseded};
 use crate::server::lifecycle::Running;
 use crate::server::rejoin::Rejoin;
 use crate::server::split_brain;
+use crate::server::succession::{self, Notifier};
 
 const FILE: &str = "cluster.json";
 
@@ -71,6 +74,9 @@ struct ClusterNode {
     stored: Option<StoredTopology>,
     /// Looks for nodes that lost their data.
     rejoin: Option<Rejoin>,
+    notifier: Option<Notifier>,
+    /// All its data directories.
+    directories: Vec<PathBuf>,
     /// Begins when the shards have recovered, and then runs as `checking`.
     second_check: Option<split_brain::Check>,
     checking: Option<JoinHandle<Result<(), Failure>>>,
@@ -86,6 +92,7 @@ pub(crate) fn check_split_brain(config: &NodeConfig) -> Result<(), Failure> {
         && let Ok(Some(StoredTopology { topology, former, recovered, .. })) = read(&path)
         && config.tls.iter().try_for_each(use_node_certificate).is_ok()
     {
+        superseded::check(&config.data_dirs(), ClusterId(topology.cluster_id))?;
         accept_plain_text(config.accept_plain_text && !topology.secured);
         let wait = if recovered { split_brain::LONG_WAIT } else { split_brain::SHORT_WAIT };
         split_brain::Check::new(config, (node_id, shards), topology, &former).run(wait)?;
@@ -194,9 +201,20 @@ pub(crate) fn start(
     let second_check = stored
         .as_ref()
         .map(|it| split_brain::Check::new(&config, own, it.topology.clone(), &it.former));
+    let directories = config.data_dirs();
     let (data, rejoin, checking) = (config.data_dir, None, None);
-    let mut member =
-        ClusterNode { node, data, node_id, stored, rejoin, second_check, checking, stop_wait };
+    let mut member = ClusterNode {
+        node,
+        data,
+        node_id,
+        stored,
+        rejoin,
+        second_check,
+        checking,
+        stop_wait,
+        directories,
+        notifier: None,
+    };
     if is_recovered {
         member.write()?;
     }
@@ -224,6 +242,11 @@ pub(crate) fn start(
 /// The id of the cluster in this directory's cluster.json, if there is one.
 pub(crate) fn cluster_of(data: &Path) -> Result<Option<u128>, Failure> {
     Ok(read(data)?.map(|stored| u128::from_be_bytes(stored.topology.cluster_id)))
+}
+
+/// The lineage in this directory's cluster.json, if there is one.
+pub(crate) fn lineage_of(data: &Path) -> Result<Option<Lineage>, Failure> {
+    Ok(read(data)?.map(|stored| stored.topology.lineage))
 }
 
 fn read(data: &Path) -> Result<Option<StoredTopology>, Failure> {
@@ -299,6 +322,9 @@ impl ClusterNode {
                 accept_plain_text(false);
             }
             self.node.set_topology(&Arc::new(topology.clone()), !bootstrapped)?;
+            if self.notifier.is_none() {
+                self.notifier = Notifier::start(topology, self.node_id.to_be_bytes());
+            }
             let (directory, place) =
                 (self.node.directory(), topology.place_of(&self.node_id.to_be_bytes()));
             let listed = place.map(|place| topology.nodes[place].peer.len());
@@ -447,10 +473,20 @@ impl Running for ClusterNode {
     }
 
     fn failure(&mut self) -> Option<Failure> {
-        self.node.failure().map(Failure::from)
+        let replaced =
+            self.node.guard().with(|it| Some((it.current().id()?, it.superseded_by()?.id)));
+        let replaced =
+            replaced.map(|(cluster, by)| Superseded { cluster, by }.record(&self.directories));
+        self.node.failure().map(Failure::from).or(replaced)
     }
 
     fn stop(self: Box<Self>) -> Result<(), Failure> {
-        Ok(self.node.stop()?)
+        let successor = self.node.guard().with(|it| it.superseded_by().cloned());
+        let stopped = self.node.stop();
+        if let Some((successor, stored)) = successor.zip(self.stored) {
+            // The new cluster does not know the nodes that have joined or moved since the recovered directory's time.
+            succession::notify(&successor, &Lineage::replacing(&stored.topology).former)?;
+        }
+        Ok(stopped?)
     }
 }

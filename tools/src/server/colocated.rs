@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Discovery needs no message of its own. The router expects each node's MemDS port at the same distance from that
-//! node's client port as it is here, and uses two of the servers that accept its connection. So a node that is down or
-//! runs no MemDS server is skipped.
+//! node's client port as it is here, and uses two of the servers that show the node's own cluster. So a node that is
+//! down or runs no MemDS server is skipped.
 
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -27,6 +27,7 @@ use forebay_net::tls::NodeTls;
 
 use crate::common::address::{local, shifted};
 use crate::common::exit::Failure;
+use crate::common::identity;
 use crate::server::canary::{Canary, CanaryConfig, Host, Port, Targets};
 use crate::server::config::colocated::ColocatedConfig;
 use crate::server::lifecycle::Running;
@@ -119,6 +120,7 @@ impl Roles {
             http: None,
             nodes: vec![local(native)],
             tls: node.tls.clone(),
+            guard: identity::guard(),
         };
         self.memds = config
             .memds
@@ -127,8 +129,11 @@ impl Roles {
         self.gac_servers = config.gac_servers;
         self.gac = config.gac.map(|at| GacServer::start(server(at))).transpose()?;
         self.memds_addrs = self.memds.iter().map(|memds| local(memds.addr())).collect();
-        let router =
-            config.router.map(|router| RouterConfig { memds: self.memds_addrs.clone(), ..router });
+        let router = config.router.map(|router| RouterConfig {
+            memds: self.memds_addrs.clone(),
+            guard: identity::guard(),
+            ..router
+        });
         self.router = router.map(RouterServer::start).transpose()?;
         Ok(())
     }

@@ -9,6 +9,7 @@
 //! | `archive`, `indexer`, `background` | each node's threads for the archive, and for indexes, streams and TTL |
 //! | [`canary`], `overview` | availability as clients see it; the operator port's HTML page |
 //! | `rejoin` | automatic rejoin after a lost directory or a changed address |
+//! | `succession` | stops the nodes of a cluster that a recovery has replaced |
 //! | [`warnings`], `systemd`, `shutdown` | periodic warnings, the watchdog, the wait before a stop |
 
 mod archive;
@@ -30,14 +31,15 @@ mod shutdown;
 mod split_brain;
 pub(crate) mod standalone;
 mod stateless;
+mod succession;
 mod systemd;
 pub(crate) mod warnings;
 
 use std::path::PathBuf;
 
-use crate::common::console;
 use crate::common::exit::{Exit, Failure};
 use crate::common::logging::{self, Format};
+use crate::common::{console, identity};
 use config::roles::{self, Role};
 use config::samples::{self, RoleName};
 use config::{NodeFile, ports};
@@ -124,6 +126,8 @@ pub(crate) fn run(file: NodeFile) -> Result<(), Failure> {
     let start_node =
         if file.node.cluster.is_some() { cluster_node::start } else { standalone::start };
     run_node(file.node, file.archive, Supervisor::of_process()?, |config, directory| {
-        Ok(colocated::add_roles(start_node(config.clone(), directory)?, config, file.colocated))
+        let node = start_node(config.clone(), directory)?;
+        identity::use_guard(node.nodes()[0].guard().clone());
+        Ok(colocated::add_roles(node, config, file.colocated))
     })
 }

@@ -3,19 +3,25 @@
 //! Both have the same tables and groups, so clients would spread their writes over both. A node checks before it
 //! starts, and once more when it serves, so that of two simultaneous starts at least one sees the other. It never
 //! checks later, because one mistaken recovery could then take a healthy cluster down.
+//!
+//! After `recover --replace`, the old cluster's nodes stop instead ([`super::succession`]), unless their release is too old.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use forebay_core::identity::ClusterId;
+use forebay_core::version::ClusterVersion;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::replication::{NodeDescription, Topology, TopologyNode};
-use forebay_storage::directory::have_same_origin;
+use forebay_storage::directory::origin_of;
 
-use crate::common::admin_client::describe;
+use crate::common::admin_client::describe_any;
 use crate::common::exit::{Exit, Failure};
+use crate::common::superseded::Superseded;
 
 /// How long nodes that do not respond delay an ordinary start.
 pub(super) const SHORT_WAIT: Duration = Duration::from_secs(1);
@@ -29,6 +35,7 @@ pub(super) struct Check {
     own: Vec<SocketAddr>,
     topology: Topology,
     others: BTreeSet<SocketAddr>,
+    directories: Vec<PathBuf>,
 }
 
 impl Check {
@@ -56,13 +63,22 @@ impl Check {
         if former.iter().any(|it| hosts.contains(&it.ip())) {
             others.extend(former);
         }
-        Check { node_id, own, topology, others }
+        Check { node_id, own, topology, others, directories: config.data_dirs() }
     }
 
     pub(super) fn run(&self, wait: Duration) -> Result<(), Failure> {
-        let found = describe_all(self.others.iter().copied(), wait);
-        let lists = found.filter_map(|(address, it)| Some((address, it.topology?)));
-        let Some((address, shared)) = self.conflict(lists) else { return Ok(()) };
+        let (own, mut lists) = (self.topology.identity(), Vec::new());
+        for (address, node) in describe_all(self.others.iter().copied(), wait) {
+            let Some(list) = node.topology else { continue };
+            let id = ClusterId(list.cluster_id);
+            if list.identity().supersedes(own.id) {
+                return Err(Superseded { cluster: own.id, by: id }.record(&self.directories));
+            }
+            if !own.supersedes(id) || node.knows < ClusterVersion::IDENTITY {
+                lists.push((address, list));
+            }
+        }
+        let Some((address, shared)) = self.conflict(lists.into_iter()) else { return Ok(()) };
         let message = format!(
             "`forebay recover` has split this node's cluster from the one that runs at {address}, but both list \
              {shared}, so clients would write to both. Stop all nodes of one cluster, or give the recovered cluster's \
@@ -89,7 +105,7 @@ impl Check {
         let peers = ours.nodes.iter().filter(|it| it.node_id != self.node_id);
         let listed = BTreeSet::from_iter(peers.flat_map(|it| &it.native).chain(&self.own));
         let id = |node: &TopologyNode| u128::from_be_bytes(node.node_id);
-        let is_related = |a| ours.nodes.iter().any(|b| have_same_origin(id(a), id(b)));
+        let is_related = |a| ours.nodes.iter().any(|b| origin_of(id(a)) == origin_of(id(b)));
         foreign.iter().find_map(|(address, Topology { nodes, .. })| {
             let shared = nodes.iter().flat_map(|it| &it.native).find(|it| listed.contains(it))?;
             nodes.iter().any(is_related).then_some((*address, *shared))
@@ -114,7 +130,7 @@ fn describe_all(
     for address in addresses {
         let sender = sender.clone();
         spawn(move || {
-            if let Ok(found) = describe(address) {
+            if let Ok(found) = describe_any(address) {
                 let _ = sender.send((address, found));
             }
         });
@@ -127,8 +143,6 @@ fn describe_all(
 
 #[cfg(test)]
 mod tests {
-    use forebay_core::version::ClusterVersion;
-
     use super::*;
 
     /// With nodes by origin and address.
@@ -145,7 +159,13 @@ mod tests {
             moves: 0,
         };
         let nodes = nodes.iter().map(node).collect();
-        Topology { cluster_id: [id; 16], version: ClusterVersion::NEWEST, secured: false, nodes }
+        Topology {
+            cluster_id: [id; 16],
+            version: ClusterVersion::NEWEST,
+            secured: false,
+            lineage: Default::default(),
+            nodes,
+        }
     }
 
     /// For the node of origin 1, with two shards.

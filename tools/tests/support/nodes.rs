@@ -389,7 +389,13 @@ impl Nodes {
         };
         let nodes = self.natives.iter().take(count).enumerate().map(node).collect();
         let version = ClusterVersion::RELEASED;
-        let list = Topology { cluster_id: [0xc1; 16], version, secured: false, nodes };
+        let list = Topology {
+            cluster_id: [0xc1; 16],
+            version,
+            secured: false,
+            lineage: Default::default(),
+            nodes,
+        };
         for at in &self.natives[..count] {
             assert_eq!(ask(*at, &AdminCommand::Init(list.clone())), AdminAnswer::Accepted);
         }

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use forebay_core::admission::Units;
 use forebay_core::derived::stream_table_name;
+use forebay_core::identity::{Affiliation, ClusterIdentity};
 use forebay_core::ids::{GroupId, ShardId, TableId};
 use forebay_core::item::Value;
 use forebay_core::message::{
-    ArchivedDescribeTableRequest, DescribeNodeReply, ErrorCode, ErrorReply, Kind, Message,
-    NotLeaderReply, ShardAddress, TableReply, WriteReply, layout_of,
+    ArchivedDescribeTableRequest, DescribeNodeReply, ErrorCode, ErrorReply, IdentityReply, Kind,
+    Message, NotLeaderReply, ShardAddress, TableReply, WriteReply, layout_of,
 };
 use forebay_core::table::{
     KeySchema, KeyType, NODES_ATTRIBUTE, PartitionDescription, TableDescription, TableStatus,
@@ -111,6 +112,8 @@ type Script = Box<dyn FnMut(Asked) -> Act + Send>;
 
 struct Shared {
     node_id: [u8; 16],
+    /// None: it responds like an older release.
+    identity: Mutex<Option<ClusterIdentity>>,
     mode: watch::Sender<Mode>,
     script: Mutex<Script>,
     addrs: Vec<SocketAddr>,
@@ -142,6 +145,7 @@ impl FakeNode {
         node_id[..2].copy_from_slice(&addrs[0].port().to_be_bytes());
         let shared = Arc::new(Shared {
             node_id,
+            identity: Mutex::default(),
             mode: watch::Sender::new(Mode::Running),
             script: Mutex::new(Box::new(script)),
             addrs,
@@ -213,6 +217,10 @@ impl FakeNode {
         self.shared.connections.load(Ordering::Relaxed)
     }
 
+    pub(super) fn belong_to(&self, identity: ClusterIdentity) {
+        *self.shared.identity.lock().unwrap() = Some(identity);
+    }
+
     pub(super) fn name_node(&self, addr: SocketAddr) {
         self.shared.nodes.lock().unwrap().push(Value::S(addr.to_string()));
     }
@@ -266,7 +274,11 @@ impl Shared {
                     .map(|(shard, addr)| ShardAddress { shard: shard as u16, port: addr.port() });
                 let shards = shards.collect();
                 let node_id = self.node_id;
-                asked.reply(&DescribeNodeReply { node_id, shards, protocol_version: 1 })
+                let node = DescribeNodeReply { node_id, shards, protocol_version: 1 };
+                match self.identity.lock().unwrap().clone().map(Affiliation::Cluster) {
+                    Some(affiliation) => asked.reply(&IdentityReply { node, affiliation }),
+                    None => asked.reply(&node),
+                }
             }
             Kind::DescribeTable => {
                 let name = asked.message::<ArchivedDescribeTableRequest<'_>>().name.get();

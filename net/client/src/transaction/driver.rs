@@ -28,7 +28,8 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn new(client: &Client, deadline: Deadline) -> Driver {
-        Driver { client: client.clone(), tables: Vec::new(), deadline }
+        let generation = Some(client.inner.cluster.guard.generation());
+        Driver { client: Client { generation, ..client.clone() }, tables: Vec::new(), deadline }
     }
 
     /// Adds an operation's table. `item` is a complete item if `is_item`, otherwise a key.

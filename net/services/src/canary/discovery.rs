@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use forebay_client::availability::{CANARY_TABLE, History, Outcome, lock};
+use forebay_client::guard::SharedGuard;
 use forebay_client::{Client, ClientConfig, ClientError, ErrorCode, KeySchema, KeyType, Table};
 use forebay_core::table::{RANGES_MAX, TableStatus};
 use forebay_dynamodb::auth::Secret;
@@ -19,6 +20,7 @@ const SPREAD_INTERVAL: Duration = Duration::from_secs(15);
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) survey: Survey,
+    pub(super) guard: SharedGuard,
     /// The canary's table, through a client of the nodes, and its keys. None if the canary does not probe.
     pub(super) table: Option<(Table, Arc<[Key]>)>,
     /// Routers and DynamoDB endpoints, each with whether its node is down.
@@ -97,7 +99,12 @@ impl Discovery {
         {
             return Ok(client.clone());
         }
-        let client = Client::connect(&survey.addresses()[..], config.clone()).await?;
+        let client = Client::connect_guarded(
+            &survey.addresses()[..],
+            config.clone(),
+            shared.environment.guard(),
+        )
+        .await?;
         lock(&shared.state).history = Some(Arc::new(History::new(&client)));
         (self.client, self.layout) = (Some((client.clone(), config)), (0, 0));
         self.endpoints.clear();
@@ -169,6 +176,7 @@ impl Discovery {
         let own_router = environment.own_router(own);
         let plan = Plan {
             survey: survey.clone(),
+            guard: environment.guard(),
             table: self.table.clone(),
             endpoints,
             access_key: environment.access_key(),

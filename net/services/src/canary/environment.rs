@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use forebay_client::availability::{Outcome, TableCounts};
+use forebay_client::guard::SharedGuard;
 use forebay_client::{ClientTls, Item};
 use forebay_core::liveness::Peer;
 use forebay_dynamodb::auth::Secret;
@@ -31,6 +32,9 @@ pub trait Environment: Debug + Send + Sync {
 
     /// The id and the secret for the DynamoDB API.
     fn access_key(&self) -> Option<(String, Secret)>;
+
+    /// Decides which cluster all connections may use.
+    fn guard(&self) -> SharedGuard;
 
     /// The current certificate for native connections.
     fn client_tls(&self) -> Option<ClientTls>;

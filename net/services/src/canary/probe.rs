@@ -192,8 +192,10 @@ impl Endpoint {
         let table = match known {
             Some(table) => table,
             None => {
-                let opened =
-                    Client::connect(*at, config.clone()).await?.table(CANARY_TABLE).await?;
+                let opened = Client::connect_guarded(*at, config.clone(), plan.guard.clone())
+                    .await?
+                    .table(CANARY_TABLE)
+                    .await?;
                 lock(table).insert(opened).clone()
             }
         };

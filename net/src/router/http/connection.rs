@@ -74,6 +74,11 @@ impl Connection {
         matches!(self.state, State::Calling { .. } | State::Waiting | State::Sending { .. })
     }
 
+    /// Whether a request has been read, and has no response yet.
+    pub(super) fn is_calling(&self) -> bool {
+        matches!(self.state, State::Calling { .. } | State::Waiting)
+    }
+
     pub(super) fn is_overdue(&self, now: Nanos) -> bool {
         now >= self.deadline
     }

@@ -15,7 +15,7 @@ pub(super) mod connection;
 pub(super) mod health;
 pub(super) mod worker;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use forebay_core::message::Kind;
 use forebay_core::message::transact::Address;
@@ -64,6 +64,8 @@ pub(super) struct Http {
     connections: Vec<Option<Box<Connection>>>,
     /// Transactions whose connections have closed, each with the bytes that are counted for it.
     orphans: Vec<(ConnId, Box<Call>, usize)>,
+    /// Calls that began in a former cluster. All their further requests fail.
+    stale_calls: HashSet<ConnId>,
     /// Connections to poll in this turn.
     ready: VecDeque<ConnId>,
     /// Each with its task's index.
@@ -150,6 +152,14 @@ impl Http {
             Some(at) => Some((&mut *self.orphans[at].1, Framing::default())),
             None => self.get(conn)?.call(),
         }
+    }
+
+    /// Drops the access keys, and keeps the running calls from reaching the next cluster.
+    pub(super) fn forget_cluster(&mut self) {
+        self.access = self.access.as_ref().map(|it| Access::new(it.unix_seconds));
+        let calling = self.connections.iter().flatten().filter(|it| it.is_calling());
+        let detached = self.orphans.iter().map(|it| it.0).chain(self.offloaded.keys().copied());
+        self.stale_calls = calling.map(|it| it.id).chain(detached).collect();
     }
 
     fn end_orphan(&mut self, conn: ConnId) {
@@ -387,7 +397,11 @@ impl Router {
         self.http.turn_bytes += payload.len();
         self.context.metrics.asked(kind);
         let table = table_of(kind, version, payload);
-        self.submit(Caller { kind, version, table, ..self.caller(origin, conn, index) }, payload);
+        let caller = Caller { kind, version, table, ..self.caller(origin, conn, index) };
+        match self.http.stale_calls.contains(&conn) {
+            true => self.deliver_refusal(&caller, &super::identity::replaced()),
+            false => self.submit(caller, payload),
+        }
     }
 
     fn placement(&mut self, addresses: &[Address]) -> Placement {
@@ -398,6 +412,9 @@ impl Router {
 
     fn respond(&mut self, conn: ConnId, response: Response, framing: Framing, fx: &mut Effects) {
         self.http.end_orphan(conn);
+        if !self.http.stale_calls.is_empty() {
+            self.http.stale_calls.remove(&conn);
+        }
         if let Some(denial) = &response.denial {
             self.senders.deny(conn, denial);
         }

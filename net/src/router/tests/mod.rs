@@ -2,6 +2,7 @@
 
 mod discovery;
 mod http;
+mod identity;
 mod senders;
 mod unrouted;
 mod world;

@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 
 use forebay_core::admission::Units;
+use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity};
 use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::item::{Item, ItemRef, Value, ValueRef};
 use forebay_core::key::KeyBuf;
@@ -18,9 +19,9 @@ use forebay_core::message::transact::{Address, Commitment, Step, TransactReply, 
 use forebay_core::message::{
     AdminReply, AnswerState, ArchivedBatchGetRequest, ArchivedBatchWriteRequest,
     ArchivedErrorReply, ArchivedGetRequest, ArchivedLookupRequest, ArchivedPutRequest,
-    BatchGetReply, BatchWriteReply, DescribeNodeReply, ErrorCode, ErrorReply, GetReply, Kind,
-    ListTablesReply, LookupReply, Message, NotLeaderReply, PutRequest, Question, ReturnValues,
-    RouteAnswer, TableReply, WriteReply, layout_of,
+    BatchGetReply, BatchWriteReply, DescribeNodeReply, ErrorCode, ErrorReply, GetReply,
+    IdentityReply, Kind, ListTablesReply, LookupReply, Message, NotLeaderReply, PutRequest,
+    Question, ReturnValues, RouteAnswer, TableReply, WriteReply, layout_of,
 };
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::routing::{KeyRange, PartitionRecord};
@@ -124,6 +125,8 @@ pub(super) struct World {
     /// Nodes that take everything and say nothing.
     pub(super) mute: HashSet<usize>,
     pub(super) memds: Vec<Memds>,
+    /// The servers that are not in cluster 1. None: an anonymous one.
+    pub(super) strangers: HashMap<SocketAddr, Option<ClusterIdentity>>,
     pub(super) items: BTreeMap<Vec<u8>, Vec<u8>>,
     /// How often each write was carried out, by its number.
     pub(super) written: HashMap<u64, u32>,
@@ -144,7 +147,11 @@ pub(super) struct World {
     wake_at: Nanos,
 }
 
-fn address(node: usize) -> SocketAddr {
+pub(super) fn cluster(number: u8) -> ClusterIdentity {
+    ClusterIdentity { is_upgraded: true, ..ClusterIdentity::of(ClusterId([number; 16])) }
+}
+
+pub(super) fn address(node: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1 + node as u8], PORT))
 }
 
@@ -198,6 +205,7 @@ impl World {
             turn_requests_max: 0,
             mute: HashSet::new(),
             memds: Vec::new(),
+            strangers: HashMap::new(),
             items: BTreeMap::new(),
             written: HashMap::new(),
             steps: Vec::new(),
@@ -430,6 +438,9 @@ impl World {
                 End::Http => unreachable!("its bytes are no frames"),
                 End::Node(node) if self.mute.contains(&node) => {}
                 End::Node(node) => self.serve(node, &frame, &mut out),
+                End::Memds(server) if correlation == SIGN_OF_LIFE => {
+                    self.identify(memds_address(server), &mut out)
+                }
                 End::Memds(server) if kind == Kind::Admin as u16 => {
                     self.memds[server].polls += 1;
                     let keys = self.memds[server].keys.clone();
@@ -543,12 +554,21 @@ impl World {
         self.items.insert(key.as_bytes().to_vec(), item.to_vec());
     }
 
+    fn identify(&self, at: SocketAddr, out: &mut SendBuf) {
+        let node = DescribeNodeReply { node_id: [1; 16], shards: Vec::new(), protocol_version: 1 };
+        let identity = self.strangers.get(&at).cloned().unwrap_or(Some(cluster(1)));
+        match identity.map(Affiliation::Cluster) {
+            Some(affiliation) => {
+                frame::append(out, SIGN_OF_LIFE, &IdentityReply { node, affiliation })
+            }
+            None => frame::append(out, SIGN_OF_LIFE, &node),
+        }
+    }
+
     fn serve(&mut self, node: usize, frame: &Frame<'_>, out: &mut SendBuf) {
         let correlation = frame.correlation;
         if correlation == SIGN_OF_LIFE {
-            let reply =
-                DescribeNodeReply { node_id: [1; 16], shards: Vec::new(), protocol_version: 1 };
-            return frame::append(out, correlation, &reply);
+            return self.identify(address(node), out);
         }
         let Some(frame) = &self.guard.pass(frame, out) else { return };
         match Kind::from_wire(frame.kind).unwrap() {

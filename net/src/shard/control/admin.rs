@@ -184,6 +184,9 @@ impl Control {
             AdminCommand::Joined(topology) => {
                 self.join(groups, Joined { topology, founded: false })
             }
+            AdminCommand::Supersede(by) => {
+                accepted(self.identity.supersede(&by, requests.connections.is_node(caller.conn)))
+            }
             AdminCommand::Join { node, replaces } => {
                 accepted(self.grow(groups, requests, node, replaces))
             }
@@ -294,6 +297,7 @@ impl Control {
             knows: ClusterVersion::NEWEST,
             seen: groups.describe_seen(),
             began_alone: groups.began_alone(),
+            expects: self.identity.configured,
             cluster_keys: self.system.encryption.keys.ids(),
         }
     }

@@ -13,6 +13,7 @@
 //! | [`restores`] | tables that are being restored; relays the DynamoDB API's backup calls |
 //! | [`closed_tables`] | keeps such tables closed on this shard |
 //! | [`rights`], [`audit`] | distributes the rights of certificates; records changes and denials |
+//! | [`identity`] | shows the cluster to clients; learns of its successor |
 //! | [`routes`] | publishes routes to MemDS servers |
 //! | [`admin`], [`access_keys`], [`archive`], [`regions`] | admin commands |
 
@@ -23,6 +24,7 @@ pub(super) mod audit;
 mod catalog;
 mod certificates;
 mod closed_tables;
+pub(super) mod identity;
 mod moves;
 pub(super) mod nodes;
 mod regions;
@@ -79,6 +81,7 @@ pub(super) struct Control {
     /// The routes published to MemDS servers, while any server polls.
     pub(super) routes: Option<Box<Routes>>,
     pub(super) relay: Relay,
+    identity: identity::NodeIdentity,
     ask_closed_at: Nanos,
     ask_policy_at: Nanos,
     /// A new or changed topology that the node has yet to persist.
@@ -102,6 +105,7 @@ impl Control {
             size_splits: SizeSplits::default(),
             routes: None,
             relay: Relay::default(),
+            identity: Default::default(),
             ask_closed_at: Nanos(0),
             ask_policy_at: Nanos(0),
             joins: None,

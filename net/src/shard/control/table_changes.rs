@@ -12,6 +12,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::Refused;
 
 use super::Control;
+use super::identity;
 use crate::metrics::LeaveNote;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -143,7 +144,12 @@ impl Control {
             }
             ShardMessage::Policy(policy) => self.adopt_policy(groups, requests, &policy),
             ShardMessage::Topology { topology, bootstrap } => {
+                let before = identity::reply(groups).affiliation;
                 self.learn_topology(groups, topology, bootstrap, now);
+                let after = identity::reply(groups);
+                if after.affiliation != before {
+                    requests.connections.announce(&after);
+                }
             }
             ShardMessage::Leave => match groups.cluster_mut() {
                 Some(replication) => replication.leave(now),

@@ -9,6 +9,7 @@
 //! were sent, unless one of them has to wait or meets one that does. A client that needs an order
 //! must wait for the first response.
 
+use forebay_client::guard;
 use forebay_core::expression::work::Evaluation;
 use forebay_core::ids::TableId;
 use forebay_core::message::transact::ArchivedTransactRequest;
@@ -40,6 +41,7 @@ use crate::frame::Frame;
 use crate::machine::{ConnId, SendBuf};
 use crate::metrics::table_of;
 use crate::rights::{TAGGED, untag};
+use crate::shard::control::identity;
 use crate::shard::groups::Mark;
 use crate::shard::groups::holds::Hold;
 use crate::shard::items::feed;
@@ -198,6 +200,11 @@ impl Shard {
             arrived_at: now,
         };
         self.requests.count_request(caller.kind);
+        // Before admission, because a refusal would make the shard look like an older release's.
+        if guard::is_request(&frame) {
+            self.requests.connections.identify(conn, &identity::reply(&self.groups));
+            return self.requests.answered(caller);
+        }
         let Some(kind) = kind else {
             let words = format!("unknown request kind {}", frame.kind);
             return self.requests.refuse(caller, &Refusal::new(ErrorCode::UnknownKind, words));

@@ -221,6 +221,7 @@ fn reply(kind: Kind, frame: &Frame<'_>) {
             reply.names.iter().for_each(|name| assert!(name.as_str().len() <= max));
         }
         Kind::DescribeNodeReply => {
+            drop(forebay_net::client::guard::affiliation_in(frame));
             let Some(reply) = frame.message::<ArchivedDescribeNodeReply>() else { return };
             assert!(reply.shards.len() <= max);
         }

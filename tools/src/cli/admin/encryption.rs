@@ -7,7 +7,7 @@ use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, Archiv
 use serde_json::json;
 
 use crate::cli::status::block;
-use crate::common::admin_client::{Cluster, describe, resolve, unexpected};
+use crate::common::admin_client::{Cluster, describe, describe_any, resolve, unexpected};
 use crate::common::console;
 use crate::common::exit::{Exit, Failure};
 
@@ -20,7 +20,7 @@ pub(super) fn state(cluster: &Cluster) -> Result<ArchiveState, Failure> {
 
 /// Fails if a new node lacks the cluster's active key. A listed node may always correct its address.
 pub(super) fn check_joining(cluster: SocketAddr, address: SocketAddr) -> Result<(), Failure> {
-    let node = describe(address)?;
+    let node = describe_any(address)?;
     let version = describe(cluster)?.topology.map(|it| it.version);
     if node.topology.is_some() || version < Some(ClusterVersion::ENCRYPTION) {
         return Ok(());

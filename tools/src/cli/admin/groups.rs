@@ -321,6 +321,7 @@ mod tests {
             cluster_id: [9; 16],
             version: ClusterVersion::NEWEST,
             secured: false,
+            lineage: Default::default(),
             nodes,
         };
         let missed = |missed_millis| NodeSeen { shown: None, missed_millis };
@@ -337,6 +338,7 @@ mod tests {
             knows: ClusterVersion::NEWEST,
             seen: vec![missed(0), missed(0), missed(75_000)],
             began_alone: false,
+            expects: None,
             cluster_keys: Vec::new(),
         };
         Cluster { known, topology }

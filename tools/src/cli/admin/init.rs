@@ -17,10 +17,12 @@ use std::time::{Duration, Instant};
 
 use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{
-    AdminAnswer, AdminCommand, NodeDescription, Topology, TopologyNode,
+    AdminAnswer, AdminCommand, Lineage, NodeDescription, Topology, TopologyNode,
 };
 
-use crate::common::admin_client::{ask, describe, join, node_of, resolve, unexpected};
+use crate::common::admin_client::{
+    ask, describe, describe_any, join, node_of, resolve, unexpected,
+};
 use crate::common::exit::{Exit, Failure};
 use crate::common::{console, new_cluster_id};
 
@@ -33,7 +35,7 @@ pub(super) fn init(names: &[String]) -> Result<(), Failure> {
     let addresses: Vec<SocketAddr> =
         names.iter().map(|name| resolve(name)).collect::<Result<_, _>>()?;
     let nodes: Vec<NodeDescription> =
-        addresses.iter().map(|address| describe(*address)).collect::<Result<_, _>>()?;
+        addresses.iter().map(|address| describe_any(*address)).collect::<Result<_, _>>()?;
     let refuse = |at: &SocketAddr, words: &str| {
         Failure::new(Exit::Usage, format!("{at} {words}; nothing was changed"))
     };
@@ -58,6 +60,12 @@ pub(super) fn init(names: &[String]) -> Result<(), Failure> {
             );
             return Err(refuse(address, &words));
         }
+    }
+    let mut ids = addresses.iter().zip(&nodes).filter_map(|(at, node)| Some((at, node.expects?)));
+    if let Some((first, id)) = ids.next()
+        && let Some((address, _)) = ids.find(|other| other.1 != id)
+    {
+        return Err(refuse(address, &format!("has another `id` in [cluster] than {first}")));
     }
     if let Some(first) = first_of(&addresses, &nodes)? {
         return grow(&addresses, &nodes, first);
@@ -170,14 +178,20 @@ fn begun(
 }
 
 fn fresh(addresses: &[SocketAddr], nodes: &[NodeDescription]) -> Result<Topology, Failure> {
-    let cluster_id = new_cluster_id().map_err(|error| {
-        Failure::new(Exit::Other, format!("cannot generate a cluster id: {error}"))
-    })?;
+    let cluster_id = new_cluster_id()?;
     // A new cluster begins with the newest that all its nodes know.
     let version = nodes.iter().map(|node| node.knows).fold(ClusterVersion::NEWEST, Ord::min);
+    let alias =
+        nodes.iter().find_map(|node| node.expects).filter(|_| version >= ClusterVersion::IDENTITY);
     let nodes = addresses.iter().zip(nodes).map(|(address, node)| node_of(*address, node));
     let nodes: Vec<TopologyNode> = nodes.collect();
-    Ok(Topology { cluster_id, version, secured: false, nodes })
+    Ok(Topology {
+        cluster_id,
+        version,
+        secured: false,
+        lineage: Lineage { alias, ..Lineage::default() },
+        nodes,
+    })
 }
 
 /// Waits until every node has joined and the system group has a leader, and returns that shard.
@@ -224,6 +238,7 @@ mod tests {
             knows: ClusterVersion::NEWEST,
             seen: Vec::new(),
             began_alone: false,
+            expects: None,
             cluster_keys: Vec::new(),
         }
     }

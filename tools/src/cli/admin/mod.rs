@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `init` | `init` (`join` is in [`crate::common::admin_client`], because nodes use it too) |
 //! | `nodes`, `groups` | `nodes`; `groups`, `move-leader` |
+//! | `id` | the cluster's id |
 //! | `routes`, `split` | `routes`; `split` |
 //! | `table`, `heat` | a table's capacity; its load |
 //! | `rebuild_index` | `rebuild-index` |
@@ -19,6 +20,7 @@ mod drain;
 mod encryption;
 mod groups;
 mod heat;
+mod id;
 mod init;
 mod keys;
 mod maintenance;
@@ -154,6 +156,14 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    /// Print the id of the cluster that a node, a router or a MemDS server belongs to
+    Id {
+        #[command(flatten)]
+        node: AnyNode,
+        /// Print JSON, with all ids that admit the cluster
+        #[arg(long)]
+        json: bool,
+    },
     /// Create a cluster from running nodes; the first three hold the system group
     Init {
         /// Each node's client address, separated by spaces or commas
@@ -346,6 +356,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             console::print(&format!("{node} is in cluster {id:032x}, at index {place}, AZ {az}\n"));
             Ok(())
         }
+        Command::Id { node, json } => id::show(&node.choose(), *json),
         Command::Nodes { node, json } => nodes::show(&node.choose(), *json),
         Command::Encryption { node, json } => encryption::show(&node.choose(), *json),
         Command::FinishUpgrade { node } => cluster_changes::finish_upgrade(first_reachable(node)),

@@ -241,8 +241,15 @@ mod tests {
         (nodes[0].resize.keeps, nodes[2].resize.keeps) = (Some(1), Some(2));
         nodes[2].resize.is_drained = true;
         let version = ClusterVersion::RELEASED;
-        let list =
-            Topology { cluster_id: [9; 16], version, secured: false, nodes }.struck_out(1).unwrap();
+        let list = Topology {
+            cluster_id: [9; 16],
+            version,
+            secured: false,
+            lineage: Default::default(),
+            nodes,
+        }
+        .struck_out(1)
+        .unwrap();
         let shown = Some(ClusterVersion::NEWEST);
         let seen = [0, 0, 2_340].map(|missed_millis| NodeSeen { shown, missed_millis });
         let pairs = list.nodes.iter().zip(&seen).enumerate();

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use forebay_core::calendar;
 use forebay_core::global::check_region_name;
+use forebay_core::identity::ClusterId;
 use forebay_core::version::ClusterVersion;
 use forebay_net::client::IntoAddresses;
 use forebay_net::replication::{NodeDescription, Pairing, Pairings, RegionCommand, RegionTls};
@@ -99,8 +100,8 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
             }
             let tls =
                 issued.as_deref().map(|directory| read_issued(directory, &own)).transpose()?;
-            let pairing = Pairing { nodes: nodes.into_addresses(), tls };
-            check(&pairing, &own, &describe(node)?)?;
+            let mut pairing = Pairing { nodes: nodes.into_addresses(), tls, cluster_id: None };
+            pairing.cluster_id = check(&pairing, &own, &describe(node)?)?;
             RegionCommand::Add(region.clone(), pairing)
         }
         Command::Remove { region } if !before.peers.contains_key(region) => {
@@ -127,8 +128,12 @@ fn read_issued(directory: &Path, own: &str) -> Result<RegionTls, Failure> {
     })
 }
 
-/// Connects as the nodes will.
-fn check(pairing: &Pairing, own: &str, local: &NodeDescription) -> Result<(), Failure> {
+/// Connects as the nodes will, and returns the other cluster's id.
+fn check(
+    pairing: &Pairing,
+    own: &str,
+    local: &NodeDescription,
+) -> Result<Option<ClusterId>, Failure> {
     let region = Region::new(pairing.clone()).map_err(usage)?;
     if let Some(other) = region.certified().filter(|certified| *certified != own) {
         return Err(usage(format!(
@@ -143,11 +148,11 @@ fn check(pairing: &Pairing, own: &str, local: &NodeDescription) -> Result<(), Fa
     if remote.knows < ClusterVersion::GLOBAL_TABLES {
         return Err(usage("the other region runs a release without global tables; upgrade it"));
     }
-    Ok(())
+    Ok(region.nodes.cluster_id())
 }
 
 fn as_json(pairings: &Pairings) -> String {
-    let peers = pairings.peers.iter().map(|(region, Pairing { nodes, tls })| {
+    let peers = pairings.peers.iter().map(|(region, Pairing { nodes, tls, .. })| {
         let ends = tls.as_ref().and_then(|it| it.ends_unix_seconds);
         serde_json::json!({ "region": region, "nodes": nodes, "tls": tls.is_some(), "certificate_ends_unix_seconds": ends })
     });
@@ -162,7 +167,7 @@ fn as_table(pairings: &Pairings) -> String {
         return "this cluster has no region name; `forebay admin regions name` gives it one\n"
             .to_owned();
     };
-    let row = |(region, Pairing { nodes, tls }): (&String, &Pairing)| {
+    let row = |(region, Pairing { nodes, tls, .. }): (&String, &Pairing)| {
         let ends =
             tls.as_ref().map(|it| it.ends_unix_seconds.map_or("?".to_owned(), calendar::utc));
         vec![region.clone(), nodes.join(","), ends.unwrap_or("(plain text)".to_owned())]

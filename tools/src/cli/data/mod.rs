@@ -27,6 +27,7 @@ use serde_json::value::RawValue;
 use tokio::runtime::Runtime;
 
 use crate::common::exit::{Exit, Failure};
+use crate::common::identity;
 use crate::common::transport::{Identity, Nodes};
 use crate::common::{address, console};
 use json::Form;
@@ -245,7 +246,7 @@ impl Connection {
     async fn connect_with(&self, tls: Option<ClientTls>) -> Result<Client, Failure> {
         let config = ClientConfig { tls, ..ClientConfig::default() };
         let nodes: Vec<&str> = self.nodes().collect();
-        Client::connect(nodes, config).await.map_err(failed)
+        identity::connect(nodes, config).await.map_err(failed)
     }
 
     /// The addresses that were named.
@@ -551,7 +552,7 @@ pub(crate) fn description_of(
     let mut found = None;
     finish(async {
         let config = ClientConfig { tls, ..ClientConfig::default() };
-        let client = Client::connect([address.to_string()], config).await.map_err(failed)?;
+        let client = identity::connect([address.to_string()], config).await.map_err(failed)?;
         found = Some(client.describe_table(table).await.map_err(failed)?);
         Ok(())
     })?;

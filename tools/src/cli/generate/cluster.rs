@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   DIR/HOST/           forebay.toml, authority.pem, NAME.pem, NAME.key, cluster-key: the server's /etc/forebay
-//!   DIR/client/         authority.pem, client.pem, client.key: the certificate client.app
+//!   DIR/client/         authority.pem, client.pem, client.key: the certificate client.app; cluster-id
 //!   DIR/certificates/   the operator's: everything that `forebay certs` makes, with the CA's key, and cluster-key
 //! ```
 
@@ -12,13 +12,14 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use forebay_core::identity::ClusterId;
 use forebay_core::size::ByteSize;
 use forebay_net::node::config::{NodeConfig, SHARDS_MAX};
 use forebay_net::node::plan::Auto;
 
 use crate::common::archive::ArchiveArgs;
 use crate::common::exit::{Exit, Failure};
-use crate::common::{certs, key_file};
+use crate::common::{certs, key_file, new_cluster_id};
 
 pub(super) const OPERATOR: &str = "certificates";
 pub(super) const FILE: &str = "forebay.toml";
@@ -94,6 +95,7 @@ pub(super) struct Server<'a> {
 pub(super) fn write(args: &Args) -> Result<String, Failure> {
     let servers = servers(&args.hosts)?;
     args.size.validate()?;
+    let id = ClusterId(new_cluster_id()?);
     let failed = |error: std::io::Error| {
         Failure::new(Exit::Other, format!("{}: {error}", args.out.display()))
     };
@@ -118,8 +120,9 @@ pub(super) fn write(args: &Args) -> Result<String, Failure> {
         let app = certs::client_name(APP).expect("the name is valid");
         certs::make_for(&args.out.join(OPERATOR), &[app], certs::DAYS, false)?;
         write_folders(&args.out, &servers, |server| {
-            server.configuration(&args.size) + &archive_section(args)
+            server.configuration(&args.size, id) + &archive_section(args)
         })
+        .and_then(|()| fs::write(args.out.join(CLIENT).join("cluster-id"), format!("{id}\n")))
         .map_err(failed)
     });
     if let Err(failure) = written {
@@ -207,7 +210,7 @@ impl Server<'_> {
         )
     }
 
-    fn configuration(&self, size: &Size) -> String {
+    fn configuration(&self, size: &Size, id: ClusterId) -> String {
         let [native, http, peer, dynamodb] =
             [4700, 4690, size.peer_port(), 8000].map(|port| SocketAddr::new(self.ip(), port));
         let (Server { name, az, probes, .. }, [shards, memory]) = (self, size.values());
@@ -224,6 +227,8 @@ native = "{native}"
 http = "{http}"
 
 [cluster]
+# Clients and separate roles can expect this id. Generate new files for another cluster.
+id = "{id}"
 peer = "{peer}"
 # Replicas of a partition are placed in different availability zones.
 az = {az}
@@ -302,7 +307,7 @@ fn remaining_commands(args: &Args, servers: &[Server<'_>]) -> String {
          > {out}/{CLIENT}/aws.env\n\
          # DynamoDB clients use the key in aws.env, AWS_ENDPOINT_URL=https://{first}:8000 and \
          AWS_CA_BUNDLE={out}/{CLIENT}/authority.pem\n\
-         # Native clients use the certificates in {out}/{CLIENT}, and port 4700 (nodes) or 4500 (routers).\n",
+         # Native clients use the certificates and the cluster-id in {out}/{CLIENT}, and port 4700 (nodes) or 4500 (routers).\n",
         nodes.join(" ")
     )
 }
@@ -365,6 +370,8 @@ mod tests {
             let folder = out.join(host);
             let file = crate::server::config::read(&folder.join("forebay.toml")).unwrap();
             assert_eq!(file.node.native.to_string(), native);
+            let id = fs::read_to_string(out.join("client/cluster-id")).unwrap();
+            assert_eq!(file.node.cluster_id, Some(id.parse().unwrap()));
             assert!(file.node.split_by_load && file.colocated.gac_servers.is_some());
             assert_eq!(file.archive.settings.unwrap().url, "s3://b/\"p");
             assert!(

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use forebay_net::client::availability::{History, unix_seconds};
-use forebay_net::client::{Client, ClientConfig, ClientError};
+use forebay_net::client::{ClientConfig, ClientError};
 use tokio::runtime::Runtime;
 
 use super::COLUMNS;
@@ -12,6 +12,7 @@ use crate::cli::data::runtime;
 use crate::common::admin_client::certificates;
 use crate::common::availability::{add_firing, first_fresh_bucket, printable};
 use crate::common::exit::Failure;
+use crate::common::identity;
 
 /// The most alarms to show.
 const ALARMS_MAX: usize = 4;
@@ -39,7 +40,7 @@ impl AlarmReader {
                     request_timeout: TIMEOUT,
                     ..ClientConfig::default()
                 };
-                self.history = Some(History::new(&Client::connect(self.node, config).await?));
+                self.history = Some(History::new(&identity::connect(self.node, config).await?));
             }
             let history = self.history.as_ref().expect("it was just set");
             history

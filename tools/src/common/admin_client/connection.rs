@@ -5,11 +5,14 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use forebay_core::identity::{Affiliation, Mismatch};
 use forebay_core::message::Kind;
-use forebay_net::frame::Inbox;
+use forebay_net::client::guard::{self, SharedGuard};
+use forebay_net::frame::{Frame, Inbox, SIGN_OF_LIFE, SendBuf};
 
 use super::{PLAIN_TEXT, Rejection, certificates};
 use crate::common::exit::{Exit, Failure};
+use crate::common::identity;
 
 /// The timeout for connecting, and for each read and write.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,6 +27,11 @@ pub(crate) struct Connection {
     stream: Box<dyn Stream>,
     inbox: Inbox,
     bytes: Vec<u8>,
+    pub(super) guard: SharedGuard,
+    /// The request may also go to a node that is in no cluster.
+    pub(super) admits_unjoined: bool,
+    /// What the server has shown, once the guard has admitted it.
+    pub(super) shown: Option<Affiliation>,
     /// The server has closed it instead of responding.
     pub(super) is_closed: bool,
 }
@@ -58,6 +66,9 @@ impl Connection {
             stream,
             inbox: Inbox::default(),
             bytes: vec![0; 64 * 1024],
+            guard: identity::guard(),
+            admits_unjoined: false,
+            shown: None,
             is_closed: false,
         })
     }
@@ -82,7 +93,52 @@ impl Connection {
         request: &[u8],
         decode: impl Fn(u16, &[u8]) -> T,
     ) -> Result<T, Failure> {
-        let Connection { address, stream, inbox, bytes, is_closed } = self;
+        if let Some(refusal) = self.identify(&decode)? {
+            return Ok(refusal);
+        }
+        self.exchange(request, |frame| {
+            guard::affiliation_in(frame).is_none().then(|| decode(frame.kind, frame.payload))
+        })
+    }
+
+    /// Checks the server's cluster, once. If the server refuses the connection, returns what `decode` makes of that.
+    pub(super) fn identify<T>(
+        &mut self,
+        decode: impl Fn(u16, &[u8]) -> T,
+    ) -> Result<Option<T>, Failure> {
+        if self.shown.is_some() {
+            return Ok(None);
+        }
+        let (address, mut request) = (self.address, SendBuf::new());
+        guard::append_request(&mut request);
+        let response = self.exchange(&request, |frame| {
+            Some(match frame.correlation {
+                SIGN_OF_LIFE => Ok(guard::affiliation_in(frame).unwrap_or(Affiliation::Anonymous)),
+                _ => Err(decode(frame.kind, frame.payload)),
+            })
+        })?;
+        let shown = match response {
+            Ok(shown) => shown,
+            Err(refusal) => return Ok(Some(refusal)),
+        };
+        match self.guard.with(|it| it.check(address, &shown)) {
+            Ok(()) => {}
+            Err(Mismatch::Unjoined) if self.admits_unjoined => {}
+            Err(mismatch) => {
+                return Err(Failure::new(Exit::Unreachable, format!("{address} {mismatch}")));
+            }
+        }
+        self.shown = Some(shown);
+        Ok(None)
+    }
+
+    /// Sends a frame, and reads frames until `decode` returns something.
+    fn exchange<T>(
+        &mut self,
+        request: &[u8],
+        decode: impl Fn(&Frame<'_>) -> Option<T>,
+    ) -> Result<T, Failure> {
+        let Connection { address, stream, inbox, bytes, is_closed, .. } = self;
         stream.write_all(request).map_err(|error| unreachable(*address, &error))?;
         loop {
             let read = match stream.read(bytes) {
@@ -104,7 +160,7 @@ impl Connection {
             }
             let mut response = None;
             let received = inbox.receive(&bytes[..read], |frame| {
-                response.get_or_insert_with(|| decode(frame.kind, frame.payload));
+                response = response.take().or_else(|| decode(&frame));
             });
             received
                 .map_err(|error| Failure::new(Exit::Unreachable, format!("{address}: {error}")))?;

@@ -18,7 +18,7 @@ use forebay_net::replication::{
     AdminAnswer, AdminCommand, NodeDescription, Topology, TopologyNode,
 };
 
-use super::{ask, describe, node_of, try_ask, unexpected};
+use super::{ask, describe, describe_any, node_of, try_ask, unexpected};
 use crate::common::exit::{Exit, Failure};
 
 /// How long the cluster may take to record the new node.
@@ -73,7 +73,7 @@ pub(crate) fn join(
     address: SocketAddr,
     replaces: Option<[u8; 16]>,
 ) -> Result<(Topology, usize), Failure> {
-    let new = describe(address)?;
+    let new = describe_any(address)?;
     let until = Instant::now() + JOIN_MAX;
     let mut said = format!("{cluster} knows no leader of the system group");
     loop {

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use forebay_core::identity::Affiliation;
 use forebay_core::message::{ArchivedAdminReply, ArchivedErrorReply, ErrorCode, Kind};
 use forebay_net::machine::SendBuf;
 use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription, TopologyNode};
@@ -203,6 +204,8 @@ fn exchange_on(
     address: SocketAddr,
     command: &AdminCommand,
 ) -> Result<AdminAnswer, Rejection> {
+    connection.admits_unjoined =
+        matches!(command, AdminCommand::Describe | AdminCommand::Init(_) | AdminCommand::Joined(_));
     let mut call = |command: &AdminCommand| {
         let mut request = SendBuf::new();
         command.append_to(&mut request, 1);
@@ -247,7 +250,28 @@ pub(crate) fn unexpected(address: SocketAddr) -> Failure {
 
 /// Fetches a node's description of itself.
 pub(crate) fn describe(address: SocketAddr) -> Result<NodeDescription, Failure> {
-    match ask(address, &AdminCommand::Describe)? {
+    description_in(address, ask(address, &AdminCommand::Describe)?)
+}
+
+/// The same for a node of any cluster. The caller must judge the description's cluster itself.
+pub(crate) fn describe_any(address: SocketAddr) -> Result<NodeDescription, Failure> {
+    let mut connection = Connection::open(address)?;
+    connection.guard = Default::default();
+    let answer = exchange_on(&mut connection, address, &AdminCommand::Describe);
+    description_in(address, answer.map_err(|it| it.failure)?)
+}
+
+/// The cluster of a node, a router or a MemDS server, if this process may use it.
+pub(crate) fn identify(address: SocketAddr) -> Result<Affiliation, Failure> {
+    let mut connection = Connection::open(address)?;
+    match connection.identify(|kind, payload| Rejection::of_reply(address, kind, payload))? {
+        Some(rejection) => Err(rejection.failure),
+        None => Ok(connection.shown.unwrap_or_default()),
+    }
+}
+
+fn description_in(address: SocketAddr, answer: AdminAnswer) -> Result<NodeDescription, Failure> {
+    match answer {
         AdminAnswer::Node(node) => Ok(*node),
         _ => Err(unexpected(address)),
     }

@@ -7,7 +7,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_core::identity::{ClusterId, Guard};
 use forebay_core::message::ErrorCode;
+use forebay_net::client::guard::SharedGuard;
 use forebay_net::client::{ClientConfig, ClientError, ShardLink};
 use forebay_net::tls::ClientTls;
 use forebay_services::{CallError, Reply, Request};
@@ -27,19 +29,26 @@ pub(crate) enum Identity {
     Process,
     /// An operator; None in plain text.
     Operator(Option<ClientTls>),
-    /// Another region, whose long round trips need many requests in flight.
-    Region(Option<ClientTls>),
+    /// Another region, whose long round trips need many requests in flight. The id is that of its pairing.
+    Region(Option<ClientTls>, Option<ClusterId>),
 }
 
 /// See the module's docs.
 pub(super) struct Links {
     identity: Identity,
+    pub(super) guard: SharedGuard,
     open: RefCell<HashMap<SocketAddr, Rc<ShardLink>>>,
 }
 
 impl Links {
     pub(super) fn new(identity: Identity) -> Links {
-        Links { identity, open: RefCell::default() }
+        let guard = match identity {
+            Identity::Region(_, id) => {
+                SharedGuard::new(id.map(Guard::having_met).unwrap_or_default())
+            }
+            Identity::Process | Identity::Operator(_) => crate::common::identity::guard(),
+        };
+        Links { identity, guard, open: RefCell::default() }
     }
 
     pub(super) async fn call(
@@ -49,7 +58,7 @@ impl Links {
     ) -> Result<Reply, CallError> {
         let tls = || match &self.identity {
             Identity::Process => certificates(),
-            Identity::Operator(tls) | Identity::Region(tls) => tls.clone(),
+            Identity::Operator(tls) | Identity::Region(tls, _) => tls.clone(),
         };
         let result = match self.send(shard, request, tls).await {
             // Nothing was sent, and the node may not use TLS yet.
@@ -74,7 +83,8 @@ impl Links {
         request: Request<'_>,
         tls: impl FnOnce() -> Option<ClientTls>,
     ) -> Result<Result<Reply, CallError>, ClientError> {
-        let new = || Rc::new(ShardLink::new(shard, Arc::new(self.config(tls()))));
+        let new =
+            || Rc::new(ShardLink::guarded(shard, Arc::new(self.config(tls())), self.guard.clone()));
         let link = Rc::clone(self.open.borrow_mut().entry(shard).or_insert_with(new));
         let received =
             link.send(request.kind(), &|out, number| request.append_to(out, number)).await;
@@ -97,7 +107,7 @@ impl Links {
 
     fn config(&self, tls: Option<ClientTls>) -> ClientConfig {
         let defaults = ClientConfig::default();
-        let is_remote = matches!(self.identity, Identity::Region(_));
+        let is_remote = matches!(self.identity, Identity::Region(..));
         ClientConfig {
             tls,
             request_timeout: REQUEST_TIMEOUT,

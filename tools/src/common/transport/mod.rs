@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::LocalBoxFuture;
+use forebay_core::identity::ClusterId;
 use forebay_core::ids::ShardId;
 use forebay_core::liveness::Peer;
 use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription};
@@ -71,15 +72,19 @@ impl Nodes {
             Some(own) => BTreeSet::from([*own]),
             None => BTreeSet::from_iter(self.shards_numbered(ShardId(0))),
         };
+        let mut configured: Vec<Vec<SocketAddr>> = Vec::new();
         for name in &self.names {
-            known.extend(tokio::net::lookup_host(name).await.into_iter().flatten());
+            configured.push(tokio::net::lookup_host(name).await.into_iter().flatten().collect());
         }
+        known.extend(configured.iter().flatten());
         if known.is_empty() {
             let message = format!("cannot resolve {}", self.names.join(","));
             return Err(Failure::new(Exit::Unreachable, message));
         }
-        let ((shard, node), _) =
-            select_ok(known.iter().map(|it| Box::pin(self.describe(*it)))).await?;
+        let described = select_ok(known.iter().map(|it| Box::pin(self.describe(*it)))).await;
+        let ((shard, node), _) = described.inspect_err(|_| {
+            self.links.guard.with(|it| it.follow_configured(configured.iter().map(Vec::as_slice)));
+        })?;
         self.reached.replace(numbered_shards(shard, &node));
         known.extend(self.all_shards().iter().chain(&self.own));
         self.links.retain(|shard| known.contains(shard));
@@ -103,6 +108,11 @@ impl Nodes {
             return Err(Failure::new(Exit::Unreachable, format!("{shard} knows no leader")));
         }
         Ok((shard, *node))
+    }
+
+    /// The id of the cluster in use, if its nodes have shown one.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.links.guard.current().id()
     }
 
     /// Refreshes the list in the background, until it is dropped.

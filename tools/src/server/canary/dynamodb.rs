@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};
@@ -109,6 +109,8 @@ impl<T: Read + Write + Send + fmt::Debug> Stream for T {}
 pub(super) struct Api {
     url: ApiUrl,
     trust: Trust,
+    /// The node from whose address the URL was derived. HTTP does not identify the cluster, so that node must.
+    node: Option<SocketAddr>,
     idle: Mutex<Option<Box<dyn Stream>>>,
 }
 
@@ -128,8 +130,8 @@ impl canary::Api for Api {
 }
 
 impl Api {
-    pub(super) fn new(url: ApiUrl, trust: Trust) -> Api {
-        Api { url, trust, idle: Mutex::default() }
+    pub(super) fn new(url: ApiUrl, trust: Trust, node: Option<SocketAddr>) -> Api {
+        Api { url, trust, node, idle: Mutex::default() }
     }
 
     async fn send(
@@ -182,6 +184,9 @@ impl Api {
     fn connect(&self) -> io::Result<Box<dyn Stream>> {
         let at = address::parse(&self.url.authority).map_err(io::Error::other)?;
         let stream = TcpStream::connect_timeout(&at, TIMEOUT)?;
+        if let Some(Err(failure)) = self.node.map(admin_client::identify) {
+            return Err(io::Error::new(ErrorKind::ConnectionRefused, failure.message));
+        }
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;

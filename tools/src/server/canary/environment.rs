@@ -7,16 +7,17 @@ use forebay_core::liveness::Peer;
 use forebay_dynamodb::auth::{AccessKey, Rights, Secret};
 use forebay_net::client::ClientTls;
 use forebay_net::client::availability::{CANARY_TABLE, Outcome, TableCounts, lock, unix_seconds};
+use forebay_net::client::guard::SharedGuard;
 use forebay_net::replication::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_services::canary::{Environment, Problem, Survey, SurveyedNode, Target, Via};
 use rand::Rng as _;
 
 use super::dynamodb::{Api, ApiUrl, Trust};
 use super::{CanaryConfig, KEY_NAME, Port};
-use crate::common::address;
 use crate::common::admin_client::survey::take_survey;
 use crate::common::admin_client::{ask, ask_all, client_certificates, try_ask, unexpected};
 use crate::common::exit::{Exit, Failure};
+use crate::common::{address, identity};
 
 #[derive(Debug)]
 pub(super) struct Configured {
@@ -62,6 +63,7 @@ impl Configured {
 impl Environment for Configured {
     fn survey(&self, nodes: &[SocketAddr]) -> Result<Survey, Problem> {
         take_survey(nodes).map_err(|it| {
+            identity::follow(&self.config.nodes);
             (it.message, (it.exit == Exit::Unreachable).then_some(Outcome::Unreachable))
         })
     }
@@ -90,26 +92,38 @@ impl Environment for Configured {
         self.config.access_key.clone().or(fetched)
     }
 
+    fn guard(&self) -> SharedGuard {
+        identity::guard()
+    }
+
     fn client_tls(&self) -> Option<ClientTls> {
         client_certificates()
     }
 
     fn targets(&self, survey: &Survey) -> Vec<Target> {
-        let via_api = |url, trust| Via::DynamoDb(Arc::new(Api::new(url, trust)));
+        let via_api = |url, trust, node| Via::DynamoDb(Arc::new(Api::new(url, trust, node)));
         let mut targets = Vec::new();
         for (index, node) in survey.nodes.iter().enumerate() {
             let is_own = index == survey.first;
             let router = self.router().and_then(|port| port.of(node, is_own)).map(Via::Router);
             let api = self.api().and_then(|(port, is_https)| {
                 let authority = port.of(node, is_own)?.to_string();
-                Some(via_api(ApiUrl { authority, is_https }, Trust::AnyNode))
+                Some(via_api(
+                    ApiUrl { authority, is_https },
+                    Trust::AnyNode,
+                    (!is_own).then(|| node.shards[0]),
+                ))
             });
             let target = |via| Target { via, is_guess: !is_own, is_down: node.is_down };
             targets.extend(router.into_iter().chain(api).map(target));
         }
         let routers = self.config.targets.routers.iter().copied().map(Via::Router);
-        let apis =
-            self.config.targets.dynamodb.iter().map(|url| via_api(url.clone(), self.trust.clone()));
+        let apis = self
+            .config
+            .targets
+            .dynamodb
+            .iter()
+            .map(|url| via_api(url.clone(), self.trust.clone(), None));
         targets.extend(routers.chain(apis).map(|via| Target {
             via,
             is_guess: false,

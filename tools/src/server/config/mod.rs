@@ -15,6 +15,7 @@ pub(crate) mod samples;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use forebay_core::identity::ClusterId;
 use forebay_core::text;
 use forebay_net::node::config::{ClusterPlace, ConfigError, DurableMode, NodeConfig};
 use forebay_net::node::plan::Auto;
@@ -146,6 +147,7 @@ pub(crate) struct FileTls {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct FileCluster {
+    id: Option<ClusterId>,
     #[serde(deserialize_with = "address::read")]
     peer: SocketAddr,
     #[serde(default, deserialize_with = "address::read_some")]
@@ -308,6 +310,7 @@ impl FileConfig {
         if let Some(file) = self.cluster {
             let FileCluster { peer, advertise, az, .. } = file;
             config.cluster = Some(ClusterPlace { az, peer, advertise });
+            config.cluster_id = file.id;
             set(&mut config.replace_after_seconds, file.replace_after_seconds);
             // By itself, `replace_after_seconds` is also when the copies begin.
             let delay =
@@ -419,6 +422,7 @@ mod tests {
             snapshot_bytes_per_second: Some(64 << 20),
             log_segment_bytes: Some(NodeConfig::NEW_DIRECTORY.log_segment_bytes),
             log_segments: Some(NodeConfig::NEW_DIRECTORY.log_segments),
+            cluster_id: "0123456789abcdef0123456789abcdef".parse().ok(),
             cluster: Some(ClusterPlace {
                 az: 0,
                 peer: "0.0.0.0:4800".parse().unwrap(),

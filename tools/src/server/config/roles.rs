@@ -5,6 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
+use forebay_core::identity::{ClusterId, Guard};
+use forebay_net::client::guard::SharedGuard;
 use forebay_net::node::hardware::Hardware;
 use forebay_net::node::plan::{Auto, threads_alone};
 use forebay_net::role::RoleConfig;
@@ -56,6 +58,7 @@ impl TryFrom<String> for Address {
 struct RouterFile {
     #[serde(rename = "role")]
     _role: String,
+    cluster_id: Option<ClusterId>,
     memds: Vec<Address>,
     native: Option<Address>,
     http: Option<HttpAt>,
@@ -79,6 +82,7 @@ struct RouterFile {
 struct ServerFile {
     #[serde(rename = "role")]
     _role: String,
+    cluster_id: Option<ClusterId>,
     nodes: Vec<Address>,
     #[serde(default, deserialize_with = "auto::read")]
     threads: Option<Auto<u16>>,
@@ -142,6 +146,7 @@ fn router(text: &str) -> Result<(Role, Format), String> {
     let ports = ports::available(&ports::of_router(&config), &ports::OF_ROUTER);
     config.threads = threads("router", file.threads, ports)?;
     config.zone = file.az;
+    config.guard = SharedGuard::new(Guard::new(file.cluster_id));
     config.connections_max = file.connections_max.unwrap_or(config.connections_max);
     config.busy_poll = Duration::from_micros(file.busy_poll_microseconds.unwrap_or(0).into());
     let forget = file.forget_routes_milliseconds;
@@ -163,7 +168,8 @@ fn server(
     }
     let nodes = file.nodes.iter().map(|Address(at)| *at).collect();
     let http = file.http.map_or(Some(local(port - 10)), |HttpAt(at)| at);
-    Ok((RoleConfig { listen, http, nodes, tls }, file.threads, file.log_format))
+    let guard = SharedGuard::new(Guard::new(file.cluster_id));
+    Ok((RoleConfig { listen, http, nodes, tls, guard }, file.threads, file.log_format))
 }
 
 fn local(port: u16) -> SocketAddr {

@@ -141,6 +141,9 @@ split_by_load = true
 
 # With this section the node can be part of a cluster (`forebay admin init`). Without it, the node is standalone.
 # [cluster]
+# An id that clients can expect, if it is set before `forebay admin init`; `openssl rand -hex 16` makes one. An empty
+# node rejoins no other cluster automatically. Default: none.
+# id = "0123456789abcdef0123456789abcdef"
 # The peer address of shard 0, for the other nodes; shard n listens on this port plus n.
 # peer = "0.0.0.0:4800"
 # The address at which other nodes reach that port, behind NAT or a port mapping. Default: peer, with 0.0.0.0
@@ -232,6 +235,9 @@ role = "router"
 # All MemDS servers; the router uses two at a time. Required.
 memds = ["127.0.0.1:4600"]
 
+# Use only this cluster and its successors (`forebay admin id`). Default: the first cluster that responds.
+# cluster_id = "0123456789abcdef0123456789abcdef"
+
 # Where the first thread listens for clients; thread n takes this port plus n.
 # native = "127.0.0.1:4500"
 
@@ -292,6 +298,9 @@ role = "{role}"
 # Some nodes of the cluster; the server learns the others from them. Required.
 nodes = ["127.0.0.1:4700"]
 
+# Use only this cluster and its successors (`forebay admin id`). Default: the first cluster that responds.
+# cluster_id = "0123456789abcdef0123456789abcdef"
+
 # Where it listens.
 # native = "127.0.0.1:{port}"
 {threads}
@@ -336,7 +345,9 @@ mod tests {
             let all: Vec<&str> = settings.collect();
             assert!(parsed(&all.join("\n")).contains("authority.pem"));
             let defaults = all.into_iter().take_while(|line| *line != "[tls]");
-            let defaults: Vec<&str> = defaults.filter(|line| !line.starts_with("az ")).collect();
+            let is_example =
+                |line: &str| line.starts_with("az ") || line.starts_with("cluster_id ");
+            let defaults: Vec<&str> = defaults.filter(|line| !is_example(line)).collect();
             assert_eq!(parsed(&defaults.join("\n")), parsed(&sample));
         }
     }

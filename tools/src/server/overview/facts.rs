@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use forebay_net::client::ClientConfig;
 use forebay_net::client::availability::{History, is_internal_table, unix_seconds};
-use forebay_net::client::{Client, ClientConfig};
 use forebay_net::replication::{AdminAnswer, AdminCommand, GroupDescription};
 
 use crate::common::admin_client::heat::{Heat, merge_reports};
 use crate::common::admin_client::survey::{Survey, SurveyedNode, take_survey};
 use crate::common::admin_client::{ask_all, client_certificates};
 use crate::common::availability::summary::{Availability, GOAL_PERCENT, Summary};
+use crate::common::identity;
 use crate::common::jobs::Jobs;
 
 const PERIOD_SECONDS: u64 = 86_400;
@@ -135,7 +136,7 @@ fn availability(native: SocketAddr, now: u64) -> Result<Availability, Box<dyn st
     let config = ClientConfig { tls, request_timeout, ..ClientConfig::default() };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let mut summary = Summary::new(now, PERIOD_SECONDS, None);
-        let history = History::new(&Client::connect(native, config).await?);
+        let history = History::new(&identity::connect(native, config).await?);
         history.read(summary.since(), |report| summary.add(&report)).await?;
         Ok(summary.finish(GOAL_PERCENT))
     })

@@ -294,6 +294,7 @@ impl Names<'_> {
             | AdminCommand::Audit(_)
             | AdminCommand::Describe
             | AdminCommand::Joined(_)
+            | AdminCommand::Supersede(_)
             | AdminCommand::Gone(_)
             | AdminCommand::Groups
             | AdminCommand::GroupsFrom(_)

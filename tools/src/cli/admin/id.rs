@@ -1,0 +1,23 @@
+//! `admin id`: the id for the configuration of clients and separate roles.
+
+use forebay_core::identity::Affiliation;
+
+use crate::common::admin_client::{identify, resolve};
+use crate::common::console;
+use crate::common::exit::{Exit, Failure};
+
+pub(super) fn show(server: &str, json: bool) -> Result<(), Failure> {
+    let problem = match identify(resolve(server)?)? {
+        Affiliation::Cluster(identity) => {
+            let text = match json {
+                true => serde_json::to_string_pretty(&identity).expect("plain data serializes"),
+                false => identity.id.to_string(),
+            };
+            console::print(&format!("{text}\n"));
+            return Ok(());
+        }
+        Affiliation::Unjoined => "is not in a cluster yet; run `forebay admin init` or `join`",
+        Affiliation::Anonymous => "does not identify its cluster; upgrade it first",
+    };
+    Err(Failure::new(Exit::Usage, format!("{server} {problem}")))
+}
