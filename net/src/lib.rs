@@ -16,6 +16,7 @@ pub mod gac;
 mod journal;
 pub mod lane;
 pub mod link;
+pub mod locator;
 pub mod machine;
 pub mod memds;
 pub mod metrics;

@@ -8,6 +8,7 @@
 //! ```
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use forebay_client::guard::{self, Pass, SharedGuard};
 use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity, Mismatch};
@@ -18,7 +19,7 @@ use forebay_core::time::Nanos;
 
 use crate::frame::{Frame, FrameError, Inbox};
 use crate::machine::{ConnId, Effects, SendBuf};
-use crate::role::{Change, Watch};
+use crate::role::{AddressList, Change, Watch};
 
 /// The index of a source.
 pub(crate) type At = u32;
@@ -126,6 +127,9 @@ pub(crate) struct Sources {
     closing: Vec<ConnId>,
     /// The configured addresses.
     given: Vec<SocketAddr>,
+    /// Replaces them, and its last seen version.
+    pub(crate) updates: Arc<AddressList>,
+    updates_seen: u64,
     pub(crate) watch: Watch,
     /// The cluster id in the responses to polls, and the number of its list of nodes.
     cluster: Option<[u8; 16]>,
@@ -143,6 +147,8 @@ impl Sources {
             by_conn: Vec::new(),
             closing: Vec::new(),
             given: Vec::new(),
+            updates: Arc::default(),
+            updates_seen: 0,
             watch: Watch::default(),
             cluster: None,
             nodes: 0,
@@ -440,6 +446,14 @@ impl Sources {
         question: impl Fn(&Source, usize, &mut SendBuf) -> bool,
     ) {
         let random = self.draw();
+        if let Some(given) = self.updates.changed(&mut self.updates_seen) {
+            self.given = given;
+            // A standalone node's list has only the address at which it was reached.
+            if self.nodes == 0 || self.cluster == Some(ALONE) {
+                let is_suspended = self.wanted().next().is_none();
+                self.reset(is_suspended, now);
+            }
+        }
         if now.since(self.cluster_heard_at) >= REPLACED_NANOS {
             self.watch.guard.with(|it| it.follow_configured(self.given.chunks(1)));
         }

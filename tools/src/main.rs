@@ -28,7 +28,7 @@ use cli::{
 };
 use common::exit::{self, Exit, Failure};
 use common::{identity, logging};
-use server::{Configured, canary, huge_pages, lifecycle};
+use server::{Configured, canary, huge_pages};
 
 /// A durable, distributed key-value and document store with DynamoDB's data model.
 #[derive(Debug, Parser)]
@@ -108,7 +108,10 @@ fn main() -> ExitCode {
     let memory_bytes = match &cli.command {
         // Without --memory, `dev` wants a small heap rather than a fast one.
         Command::Dev(args) => Some(args.memory.map_or(0, |memory| memory.0)),
-        Command::Node(args) => args.memory_bytes(),
+        Command::Node(args) => match args.memory_bytes() {
+            Ok(bytes) => bytes,
+            Err(failure) => return failure.report(),
+        },
         _ => None,
     };
     if let Some(memory_bytes) = memory_bytes {
@@ -143,7 +146,7 @@ fn run(Cli { command, expect_cluster }: Cli) -> Result<(), Failure> {
         Command::Dev(args) => dev::run(*args),
         Command::Node(args) => match args.resolve()? {
             Some(Configured::Node(file)) => server::run(*file),
-            Some(Configured::Role(role)) => lifecycle::run_role(|| role.start()),
+            Some(Configured::Role(role, names)) => role.run(names),
             None => Ok(()),
         },
         Command::Check(args) => check::run(&args),

@@ -2,6 +2,7 @@
 //! client again: `cargo test -p forebay-tools --test end_to_end bad_input::` runs those of one file.
 
 mod abandoned;
+mod addresses;
 mod admission;
 mod archive;
 mod audit;

@@ -16,7 +16,6 @@ mod traffic;
 mod transfers;
 mod verify;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -24,7 +23,7 @@ use std::time::Duration;
 
 use clap::ValueEnum as _;
 use forebay_core::table::{KeySchema, KeyType};
-use forebay_net::client::{Client, ClientConfig, ClientError, Table};
+use forebay_net::client::{Client, ClientError, Table};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::runtime::Runtime;
@@ -59,7 +58,7 @@ pub(crate) struct GamedayArgs {
     /// Seed of the faults and the traffic [default: random, and printed]
     #[arg(long)]
     seed: Option<u64>,
-    /// Kinds of faults [default: all; upgrade only with --previous]
+    /// Kinds of faults [default: all but new-addresses and new-volumes; upgrade only with --previous]
     #[arg(long, value_enum, value_delimiter = ',', num_args = 1..)]
     faults: Vec<Kind>,
     /// Path of an older `forebay` binary: the cluster starts with it, and is upgraded and rolled back
@@ -100,7 +99,12 @@ impl GamedayArgs {
             let words = "--faults upgrade needs --previous, the binary to upgrade from, and no --finish-upgrade";
             return Err(BenchError::Usage(words.to_owned()));
         }
+        if self.previous.is_some() && self.faults.iter().any(|it| it.needs_generated_files()) {
+            let words = "--faults new-addresses and new-volumes need the current release: leave out --previous";
+            return Err(BenchError::Usage(words.to_owned()));
+        }
         let is_chosen = |kind: &Kind| match self.faults.is_empty() {
+            true if kind.needs_generated_files() => false,
             true => *kind != Kind::Upgrade || can_roll_back,
             false => self.faults.contains(kind),
         };
@@ -126,11 +130,12 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
         return regions::run(&runtime, &args.data_dir, seed);
     }
     eprintln!("seed {seed}: starting {} nodes in {ZONES} zones", args.nodes());
+    let is_generated = kinds.iter().any(|it| it.needs_generated_files());
     let mut site = Site::start(
         &args.data_dir,
         args.nodes(),
         args.previous.as_deref(),
-        site::Region::default(),
+        site::Region { is_generated, ..site::Region::default() },
     )?;
     let tables = open_tables(&runtime, &site)?;
     let is_supported = args.previous.is_none() || transfers::are_supported(&runtime, &tables[0])?;
@@ -212,8 +217,9 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
 /// Creates the table. Returns a handle that talks to the nodes, and one that talks to the routers if there are any.
 fn open_tables(runtime: &Runtime, site: &Site) -> Result<Vec<Table>, BenchError> {
     let partitions = site.natives().len() as u32;
-    let open = async |addresses: &[SocketAddr], creates| -> Result<Table, ClientError> {
-        let client = Client::connect(addresses, ClientConfig::default()).await?;
+    let config = site.client_config()?;
+    let open = async |addresses: &[String], creates| -> Result<Table, ClientError> {
+        let client = Client::connect(addresses, config.clone()).await?;
         match client.table(TABLE).await {
             Err(_) if creates => {
                 let schema = KeySchema::partition_only("id", KeyType::S);
@@ -223,7 +229,7 @@ fn open_tables(runtime: &Runtime, site: &Site) -> Result<Vec<Table>, BenchError>
         }
     };
     let mut tables = Vec::new();
-    for addresses in [Some(site.natives()), site.routers()].into_iter().flatten() {
+    for addresses in [Some(site.names()), site.routers()].into_iter().flatten() {
         let attempt = || runtime.block_on(open(&addresses, tables.is_empty()));
         tables.push(until("opening the table", || attempt().map_err(|it| it.to_string()))?);
     }
@@ -278,6 +284,29 @@ impl Day<'_> {
                 self.site.set_cut([&fault.nodes, &fault.peers], true)?;
                 self.pause(fault.hold)?;
                 self.site.set_cut([&fault.nodes, &fault.peers], false)?;
+            }
+            Kind::NewAddresses => {
+                let mut lost_bytes = 0;
+                for swaps in [false, true] {
+                    lost_bytes += self.site.power_off(&fault.nodes, &mut self.rng)?;
+                    self.site.change_addresses(swaps)?;
+                    self.site.boot(&fault.nodes)?;
+                    self.wait_until_recovered()?;
+                }
+                return Ok(lost_bytes);
+            }
+            Kind::NewVolumes => {
+                for &node in &fault.nodes {
+                    let words =
+                        format!("admin can-stop {} --wait --timeout 10s", self.site.names()[node]);
+                    until("waiting until a node can stop", || {
+                        self.site.forebay(&words).map_err(|it| it.to_string())
+                    })?;
+                    self.site.replace_volume(node)?;
+                    until("waiting for /ready", || {
+                        self.site.check_ready(node).map_err(|it| it.to_string())
+                    })?;
+                }
             }
             Kind::FinishUpgrade => {
                 self.inject(&Fault { kind: Kind::Upgrade, ..fault.clone() })?;

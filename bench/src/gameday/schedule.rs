@@ -29,6 +29,10 @@ pub(crate) enum Kind {
     Restart,
     /// Upgrade at least half of the nodes from --previous, and roll them back later in the round
     Upgrade,
+    /// Cut the power of all nodes twice: they return at new IP addresses, and then at each other's
+    NewAddresses,
+    /// Give every node in turn an empty volume, with the manual's rolling procedure
+    NewVolumes,
     #[value(skip)]
     Rollback,
     #[value(skip)]
@@ -37,7 +41,12 @@ pub(crate) enum Kind {
 
 impl Kind {
     pub(super) fn is_power_off(self) -> bool {
-        matches!(self, Kind::PowerNode | Kind::PowerZone | Kind::PowerAll)
+        matches!(self, Kind::PowerNode | Kind::PowerZone | Kind::PowerAll | Kind::NewAddresses)
+    }
+
+    /// Whether the cluster must run on the files of `forebay generate cluster`.
+    pub(super) fn needs_generated_files(self) -> bool {
+        matches!(self, Kind::NewAddresses | Kind::NewVolumes)
     }
 }
 
@@ -71,6 +80,8 @@ impl Fault {
             Kind::CutZone => format!("zone {zone} cut"),
             Kind::Restart => format!("restart zone {zone}"),
             Kind::Upgrade => format!("upgrade {count} nodes"),
+            Kind::NewAddresses => "new addresses".to_owned(),
+            Kind::NewVolumes => "new volumes".to_owned(),
             Kind::Rollback => format!("roll back {count} nodes"),
             Kind::FinishUpgrade => "finish the upgrade".to_owned(),
         }
@@ -101,7 +112,9 @@ fn draw(kind: Kind, count: usize, rng: &mut SmallRng) -> Fault {
     let (nodes, peers) = match kind {
         Kind::PowerNode => (vec![all[0]], Vec::new()),
         Kind::PowerZone | Kind::Restart => (zone, Vec::new()),
-        Kind::PowerAll | Kind::FinishUpgrade => (all, Vec::new()),
+        Kind::PowerAll | Kind::FinishUpgrade | Kind::NewAddresses | Kind::NewVolumes => {
+            (all, Vec::new())
+        }
         Kind::CutLink => (vec![all[0]], vec![others[0]]),
         Kind::CutZone => (zone, others),
         Kind::Upgrade | Kind::Rollback => {

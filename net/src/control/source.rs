@@ -17,6 +17,8 @@ use crate::tls::NodeTls;
 pub struct NodeSource {
     /// 32 hexadecimal digits.
     pub node_id: String,
+    /// Its name in the node list, once it has one.
+    pub name: Arc<Mutex<Option<String>>>,
     /// Where the data is.
     pub data_dir: String,
     /// The data directory of each shard.
@@ -76,6 +78,7 @@ impl ControlSource for NodeSource {
         let shards = self.shards.iter();
         NodeStatus {
             node_id: self.node_id.clone(),
+            name: self.name.lock().ok().and_then(|name| name.clone()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_seconds: self.started.elapsed().as_secs_f64(),
             data_dir: self.data_dir.clone(),

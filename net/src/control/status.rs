@@ -70,6 +70,9 @@ impl Health {
 pub struct NodeStatus {
     /// The data directory's random identity, 32 hexadecimal digits.
     pub node_id: String,
+    /// `HOST:PORT` under which its cluster lists it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// The program's version.
     pub version: String,
     /// Seconds since the process started serving its control port.

@@ -56,6 +56,7 @@ fn start(change: impl FnOnce(&mut ControlConfig)) -> (ControlServer, Arc<Fake>) 
         tls: None,
         roles: Arc::default(),
         node_id: "0123456789abcdef0123456789abcdef".into(),
+        name: Arc::default(),
         data_dir: "/data".into(),
         shard_dirs: vec!["/data".into(); 2],
         durable_mode: "dsync".into(),

@@ -69,8 +69,8 @@ impl GacServer {
         let seed = RandomState::new().hash_one(config.listen);
         let gac = Gac::new(config.nodes.clone(), Arc::clone(&metrics), seed, ring::now())
             .guarded(config.guard.clone());
-        let report = Arc::clone(&gac.report);
-        RoleServer::run(config, vec![gac], metrics, report)
+        let (report, list) = (Arc::clone(&gac.report), Arc::clone(&gac.sources.updates));
+        RoleServer::run(config, vec![gac], metrics, report, list)
     }
 
     /// Stops or resumes polling, within a second.

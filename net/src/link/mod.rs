@@ -249,6 +249,8 @@ pub struct Links {
     former: Vec<[u8; 16]>,
     /// A peer reports that this node was removed.
     is_former: bool,
+    /// This shard accepts links, but dials nobody.
+    is_held: bool,
     names: CertificatePolicy,
 }
 
@@ -276,6 +278,7 @@ impl Links {
             words: RefusalDetails::default(),
             former: Vec::new(),
             is_former: false,
+            is_held: false,
             names: CertificatePolicy::default(),
         }
     }
@@ -339,6 +342,19 @@ impl Links {
         }
     }
 
+    /// Suspends or resumes all dialing.
+    pub fn hold(&mut self, is_held: bool, now: Nanos) {
+        if std::mem::replace(&mut self.is_held, is_held) {
+            self.due = self.due.min(now);
+        }
+    }
+
+    /// Whether dialing is suspended.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.is_held
+    }
+
     /// Closes the link to a peer, and stops dialing it.
     pub fn disconnect(&mut self, peer: Peer, now: Nanos) {
         let Ok(place) = self.place(peer) else { return };
@@ -368,6 +384,13 @@ impl Links {
                     self.cut(place, now);
                     // A different node has its own incarnation numbers.
                     self.links[place].seen = (0, 0);
+                }
+                let link = &mut self.links[place];
+                if known.address != info.address
+                    && !matches!(link.dialing, Dialing::Greeting { .. })
+                {
+                    (link.dialing, link.failures) = (Dialing::Waiting { until: None }, 0);
+                    self.due = self.due.min(now);
                 }
             }
             Err(place) => {

@@ -48,6 +48,9 @@ impl Links {
         let conns = self.conns.iter().flatten();
         let conns = conns.filter_map(|conn| conn_due(conn, &self.settings));
         self.due = conns.min().unwrap_or(Nanos(u64::MAX));
+        if self.is_held {
+            return;
+        }
         let wanted = std::mem::take(&mut self.wanted);
         for peer in &wanted {
             let place = self.place(*peer).expect("wanted peers are listed");

@@ -115,7 +115,7 @@ impl MemdsServer {
         let seed = RandomState::new().hash_one(config.listen);
         let memds = Memds::new(config.nodes.clone(), Arc::clone(&metrics), seed, ring::now())
             .guarded(config.guard.clone());
-        let report = memds.report();
+        let (report, list) = (memds.report(), Arc::clone(&memds.sources.updates));
         let further = |_| Memds {
             shared: memds.shared.clone(),
             polls: false,
@@ -124,7 +124,7 @@ impl MemdsServer {
         };
         let mut machines: Vec<Memds> = (1..threads).map(further).collect();
         machines.insert(0, memds);
-        RoleServer::run(config, machines, metrics, report)
+        RoleServer::run(config, machines, metrics, report, list)
     }
 }
 

@@ -166,6 +166,9 @@ pub struct Node {
     cluster: Option<ClusterPlace>,
     guard: SharedGuard,
     advertise_port: Option<u16>,
+    is_held: bool,
+    /// Its name in the node list.
+    name: Arc<Mutex<Option<String>>>,
     /// Changes to the cluster's list of nodes, as the shards learn of them.
     joins: mpsc::Receiver<Joined>,
 }
@@ -216,6 +219,8 @@ impl Node {
             cluster: config.cluster,
             guard: SharedGuard::new(guard),
             advertise_port: config.advertise_port,
+            is_held: false,
+            name: Arc::default(),
             joins,
         };
         let unopened = Arc::new(standalone::Unopened::new(count));
@@ -349,6 +354,7 @@ impl Node {
         Arc::new(NodeSource {
             node_id: format!("{:032x}", self.directory.node_id()),
             data_dir: self.directory.path().display().to_string(),
+            name: Arc::clone(&self.name),
             shard_dirs: self.shard_dirs(),
             durable_mode: match forebay_storage::portable::is_used() {
                 true => "portable".to_owned(),
@@ -391,6 +397,7 @@ impl Node {
             peer: self.shards.iter().map(|shard| shard.peer).collect::<Option<_>>()?,
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         })
@@ -417,6 +424,8 @@ impl Node {
         let cluster = u128::from_be_bytes(topology.cluster_id);
         self.directory.set_mark(topology.version, Some(cluster))?;
         self.guard.with(|it| it.set_own(topology.identity()));
+        let own = topology.member(&self.directory.node_id().to_be_bytes());
+        *self.name.lock().unwrap_or_else(PoisonError::into_inner) = own.map(TopologyNode::name);
         if let Some(tls) = self.tls.as_ref().filter(|_| topology.secured) {
             tls.accept_plain_text(false);
         }
@@ -427,6 +436,16 @@ impl Node {
             shard.waker.wake();
         }
         Ok(())
+    }
+
+    /// Suspends or resumes the dialing of peers, as the node's [locator](crate::locator) decides.
+    pub fn hold(&mut self, is_held: bool) {
+        if std::mem::replace(&mut self.is_held, is_held) != is_held {
+            for shard in &mut self.shards {
+                let _ = shard.told.try_send(ShardMessage::Hold(is_held));
+                shard.waker.wake();
+            }
+        }
     }
 
     /// Shows the roles that run in the same process on the node's operator port.
@@ -571,15 +590,20 @@ impl Node {
 /// by the host name.
 #[must_use]
 pub fn log_span(native: SocketAddr) -> tracing::Span {
+    tracing::error_span!("node", node = label(native))
+}
+
+/// The address, with this machine's host name in place of a wildcard.
+#[must_use]
+pub fn label(native: SocketAddr) -> String {
     let name = match native.ip().is_unspecified() {
         true => std::fs::read_to_string("/proc/sys/kernel/hostname").ok(),
         false => None,
     };
-    let node = match name {
+    match name {
         Some(name) => format!("{}:{}", name.trim(), native.port()),
         None => native.to_string(),
-    };
-    tracing::error_span!("node", node)
+    }
 }
 
 /// Threads that have not ended after `patience`.

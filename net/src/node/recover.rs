@@ -518,6 +518,7 @@ fn list_of_nodes(
             peer: Vec::new(),
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         },

@@ -216,6 +216,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
             return Ok(());
         }
         let topology = machine.shard.replication().and_then(|known| known.topology().cloned());
+        let hold = ShardMessage::Hold(machine.shard.is_held());
         plan.policy = Arc::clone(machine.shard.policy());
         // Drop the old shard and ring first: that closes the connections, frees the memory, and ends the last
         // writes.
@@ -227,6 +228,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         (plan, ring, shard) = open_or_do_without(plan, ring, &ports, &machine.wakeup)?;
         let Some(shard) = shard else { return Ok(()) };
         machine.shard = shard;
+        machine.shard.deliver(hold, Nanos(boottime_nanos()));
         if let Some(topology) = topology {
             let told = ShardMessage::Topology { topology, bootstrap: false };
             machine.shard.deliver(told, Nanos(boottime_nanos()));
@@ -389,6 +391,9 @@ fn open_shard(
     let drive = plan.directory.drive_path(plan.shard);
     let first = plan.directory.shards().find(|it| plan.directory.drive_path(*it) == drive);
     shard.set_drive(first.unwrap_or(plan.shard).0);
+    static PROCESS: std::sync::LazyLock<u64> = std::sync::LazyLock::new(random_seed);
+    let hosts = config.tls.as_ref().and_then(|tls| crate::tls::hosts(&tls.certificate).ok());
+    shard.set_instance(*PROCESS, hosts.unwrap_or_default());
     if let Some(name) = &plan.certified {
         shard.certify(name.clone());
         if config.accept_plain_text {

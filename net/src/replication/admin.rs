@@ -269,6 +269,9 @@ pub struct NodeDescription {
     /// What it knows of the cluster's nodes, by place.
     #[serde(default)]
     pub seen: Vec<NodeSeen>,
+    /// What distinguishes it from another process with the same id or address.
+    #[serde(default)]
+    pub instance: Instance,
     /// It holds data that it began to keep while it stood alone: a cluster may begin with them, and only with one
     /// node's.
     #[serde(default)]
@@ -279,6 +282,20 @@ pub struct NodeDescription {
     /// The ids of the keys in its key file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cluster_keys: Vec<KeyId>,
+}
+
+/// A node's process and files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Instance {
+    /// Random, drawn when the process started.
+    pub process: u64,
+    /// The host names and IP addresses in its certificate.
+    pub hosts: Vec<String>,
+    /// The responding shard has detected that its files are copies.
+    pub is_copy: bool,
+    /// Its directory belonged to a cluster at its start, even if it has lost the node list.
+    pub has_joined: bool,
 }
 
 /// What one node knows of another, or of itself.

@@ -106,6 +106,11 @@ impl Replication {
         (self.mesh.check_at, self.mesh.repeat_at) = (now, now);
     }
 
+    /// Suspends or resumes dialing, as the node's [locator](crate::locator) decides.
+    pub fn hold(&mut self, is_held: bool, now: Nanos) {
+        self.links.hold(is_held, now);
+    }
+
     fn keep(&mut self, peer: Peer, now: Nanos) {
         self.mesh.kept_until.insert(peer, now + LINGER_NANOS);
         self.members.liveness.add_peer(peer, now);

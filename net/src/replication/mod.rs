@@ -137,7 +137,7 @@ pub use status::MemberStatus;
 
 // Who is in the cluster: what operators and nodes say to each other is made of it.
 pub use crate::system::{
-    DEAD_AFTER_NANOS, Joined, Lineage, MEMBERS_WANTED, Resize, Topology, TopologyError,
+    DEAD_AFTER_NANOS, Joined, Lineage, Location, MEMBERS_WANTED, Resize, Topology, TopologyError,
     TopologyNode, peer_of,
 };
 

@@ -133,6 +133,7 @@ mod tests {
             peer: vec![([10, 0, 0, number], 4800).into()],
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         };

@@ -91,6 +91,7 @@ fn topology() -> Topology {
         peer: vec![SocketAddr::from(([127, 0, 0, 1], 2000 + n as u16))],
         struck_out: None,
         first_az: None,
+        location: Default::default(),
         resize: Default::default(),
         moves: 0,
     };

@@ -172,8 +172,8 @@ impl Replication {
     /// A shard as operators know it: where it listens for clients.
     #[must_use]
     pub fn name_of(&self, peer: Peer) -> String {
-        let address = self.topology.as_ref().and_then(|known| known.native(peer));
-        address.map_or_else(|| format!("shard {}", peer.0), |address| address.to_string())
+        let name = self.topology.as_ref().and_then(|known| known.name(peer));
+        name.unwrap_or_else(|| format!("shard {}", peer.0))
     }
 
     /// Whether the cluster knows the messages that this needs.
@@ -207,8 +207,11 @@ impl Replication {
         else {
             return;
         };
+        // The peers of a held shard have had no chance to report.
+        let since = if self.links.is_held() { now } else { since };
         let is_late = now.since(since) >= PATIENCE_NANOS;
         let witnesses = &mut self.members.witnesses;
+        witnesses.asks_since = Some(since);
         let is_complete = witnesses.missing.is_empty() && witnesses.missing_nodes.is_empty();
         if is_complete || (is_late && !store.marks.is_copy()) {
             if witnesses.said {

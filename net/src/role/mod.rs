@@ -7,9 +7,11 @@
 //! | file | contents |
 //! |---|---|
 //! | `thread` | one thread: its ring, and the state machine that the ring drives |
+//! | `addresses` | the servers that a role starts from |
 //! | `poller` | what MemDS and GAC servers share: one of their threads polls every shard |
 //! | `watch` | the cluster that a thread's state belongs to |
 
+mod addresses;
 mod poller;
 mod thread;
 mod watch;
@@ -27,6 +29,7 @@ use crate::lane::Waker;
 pub use crate::node::plan::THREADS_MAX;
 use crate::ring::{RingConfig, RingError, listen};
 use crate::tls::{Handshaker, NodeTls, RoleTls, TlsError, TlsFiles, TlsPortError};
+pub use addresses::AddressList;
 pub(crate) use poller::role_metrics;
 pub use poller::{Poller, RoleConfig, RoleMetrics};
 use thread::Startup;

@@ -7,7 +7,9 @@ use std::sync::{Arc, LazyLock, Mutex};
 use forebay_client::guard::SharedGuard;
 use serde_json::json;
 
-use super::{Role, RoleError, RoleMachine, RoleServer, ServerInfo, ServerPlan, ThreadPlan};
+use super::{
+    AddressList, Role, RoleError, RoleMachine, RoleServer, ServerInfo, ServerPlan, ThreadPlan,
+};
 use crate::control::status::Health;
 use crate::control::{Family, Labelled, RoleSource};
 use crate::frame;
@@ -57,6 +59,7 @@ pub trait RoleMetrics: std::fmt::Debug + Send + Sync + 'static {
 #[derive(Debug)]
 pub struct Poller<M> {
     info: ServerInfo,
+    nodes: Arc<AddressList>,
     metrics: Arc<M>,
     report: Arc<Mutex<Vec<ShardReport>>>,
 }
@@ -77,6 +80,7 @@ impl<M: RoleMetrics> RoleServer<Poller<M>> {
         machines: Vec<impl RoleMachine + Send + 'static>,
         metrics: Arc<M>,
         report: Arc<Mutex<Vec<ShardReport>>>,
+        list: Arc<AddressList>,
     ) -> Result<Self, RoleError> {
         let RoleConfig { listen, http, nodes, tls, .. } = config;
         if nodes.is_empty() {
@@ -102,7 +106,13 @@ impl<M: RoleMetrics> RoleServer<Poller<M>> {
         }
         let plan =
             ServerPlan { shares_port: threads.len() > 1, threads, tls, http, handshaker: None };
-        RoleServer::launch(plan, |info| Poller { info, metrics, report })
+        RoleServer::launch(plan, |info| Poller { info, nodes: list, metrics, report })
+    }
+
+    /// The configured nodes, for a thread that resolves their names.
+    #[must_use]
+    pub fn configured(&self) -> Arc<AddressList> {
+        Arc::clone(&self.role().nodes)
     }
 
     /// The server's metrics.

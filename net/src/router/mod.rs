@@ -136,7 +136,7 @@ pub struct Router {
     routes: Routes,
     lookups: Lookups,
     /// Replaces `context.memds` whenever it changes.
-    memds_list: Arc<discovery::MemdsList>,
+    memds_list: Arc<crate::role::AddressList>,
     memds_list_version: u64,
     requests: Requests,
     by_table: TableCounter,

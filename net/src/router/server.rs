@@ -8,7 +8,6 @@ use std::time::Duration;
 use forebay_client::guard::SharedGuard;
 
 use super::api::{ApiPort, ApiShare};
-use super::discovery::MemdsList;
 use super::http::worker::Worker;
 use super::limit::{FULL, SPARE_CONNECTIONS};
 use super::{DynamoDbConfig, Router, RouterContext, RouterMetrics, RouterRole};
@@ -16,6 +15,7 @@ use crate::frame;
 use crate::lane::Wakeup;
 use crate::machine::SendBuf;
 use crate::ring::RingConfig;
+use crate::role::AddressList;
 use crate::role::{RoleError, RoleServer, ServerPlan, THREADS_MAX, ThreadPlan};
 use crate::tls::{TlsFiles, WithTls};
 
@@ -97,7 +97,7 @@ impl RouterServer {
         let mut shares = shares.into_iter();
 
         let node_id = (u128::from(random()) << 64 | u128::from(random())).to_be_bytes();
-        let memds = Arc::new(MemdsList::default());
+        let memds = Arc::new(AddressList::default());
         memds.set(config.memds.clone());
         let metrics: Vec<Arc<RouterMetrics>> = (0..count).map(|_| Arc::default()).collect();
         let thread = |(wakeup, number): (Wakeup, u16)| {
@@ -127,6 +127,12 @@ impl RouterServer {
         })
     }
 
+    /// The list of MemDS servers, for a thread that resolves their names.
+    #[must_use]
+    pub fn configured(&self) -> Arc<AddressList> {
+        Arc::clone(&self.role().memds)
+    }
+
     /// Replaces the list of MemDS servers.
     pub fn set_memds(&self, addrs: Vec<SocketAddr>) {
         self.role().memds.set(addrs);
@@ -147,7 +153,7 @@ impl RouterConfig {
         wakeup: Wakeup,
         share: ApiShare,
         context: RouterContext,
-        memds: Arc<MemdsList>,
+        memds: Arc<AddressList>,
     ) -> Result<ThreadPlan<WithTls<Router>>, RoleError> {
         let ApiShare { listener, role_tls } = share;
         let port = if self.listen.port() == 0 { 0 } else { self.listen.port() + number };

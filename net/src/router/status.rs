@@ -7,11 +7,11 @@ use forebay_client::availability::TableCounts;
 use forebay_client::guard::SharedGuard;
 use serde_json::json;
 
-use super::discovery::MemdsList;
 use super::{DynamoDbEndpoint, RouterMetrics};
 use crate::control::status::Health;
 use crate::control::{Family, Labelled, RoleSource};
 use crate::metrics::Counter;
+use crate::role::AddressList;
 use crate::role::{Role, ServerInfo};
 use crate::shard::METRIC_NAMES;
 use crate::tls::{Https, NodeTls, TlsError};
@@ -23,7 +23,7 @@ const KEYS_STALE_SECONDS: u64 = 10;
 #[derive(Debug)]
 pub struct RouterRole {
     pub(super) info: ServerInfo,
-    pub(super) memds: Arc<MemdsList>,
+    pub(super) memds: Arc<AddressList>,
     pub(super) dynamodb: Option<DynamoDbEndpoint>,
     pub(super) https: Option<Arc<Https>>,
     pub(super) zone: Option<u16>,

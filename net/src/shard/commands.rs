@@ -14,7 +14,7 @@ use forebay_storage::store::{ChosenEntry, GroupOrdinal, Store};
 use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
 use crate::machine::ConnId;
 use crate::replication::snapshot::CopyBudget;
-use crate::replication::{Joined, NotDivided, Replication, TopologyNode};
+use crate::replication::{Joined, NodeDescription, NotDivided, Replication, TopologyNode};
 use crate::rights::Policy;
 
 impl Shard {
@@ -78,6 +78,24 @@ impl Shard {
     /// Why nothing was changed.
     pub fn strike_out(&mut self, node_id: &[u8; 16]) -> Result<(), String> {
         self.control.strike_out(&mut self.groups, &mut self.requests, node_id)
+    }
+
+    /// Sets the random number of this process, and the hosts in the node's certificate.
+    pub fn set_instance(&mut self, process: u64, hosts: Vec<String>) {
+        let instance = &mut self.control.settings.instance;
+        (instance.process, instance.hosts) = (process, hosts);
+    }
+
+    /// The response to [`AdminCommand::Describe`](crate::replication::AdminCommand::Describe).
+    #[must_use]
+    pub fn describe(&self) -> NodeDescription {
+        self.control.describe(&self.groups)
+    }
+
+    /// The value of the last [`ShardMessage::Hold`].
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.control.settings.is_held
     }
 
     /// Takes a new or changed topology, which the node must persist.

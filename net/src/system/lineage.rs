@@ -29,6 +29,7 @@ impl Lineage {
         predecessors.push(id);
         let mut former = old.lineage.former.clone();
         former.extend(old.nodes.iter().filter_map(|it| Some(it.native.first()?.to_string())));
+        former.extend(old.nodes.iter().filter(|it| !it.is_gone()).map(|it| it.name()));
         Lineage { alias, predecessors, former }
     }
 

@@ -8,9 +8,9 @@ use forebay_core::version::ClusterVersion;
 
 use super::{DEAD_AFTER_NANOS, Seen, SystemState, Topology, TopologyNode};
 
-/// A node for people, who know it by its address.
+/// A node for people, who know it by its host name or address.
 pub(crate) fn name_of(place: usize, node: &TopologyNode) -> String {
-    let at = node.native.first().map_or_else(|| "a node".to_owned(), ToString::to_string);
+    let at = if node.is_gone() { "a node".to_owned() } else { node.name() };
     format!("{at} (index {place}, node {:032x})", u128::from_be_bytes(node.node_id))
 }
 

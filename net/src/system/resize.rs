@@ -145,6 +145,7 @@ mod tests {
             peer: at(4800),
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Resize::default(),
             moves: 0,
         }

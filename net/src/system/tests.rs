@@ -35,6 +35,7 @@ fn topology(version: ClusterVersion) -> Arc<Topology> {
         peer: address(2000 + place),
         struck_out: None,
         first_az: None,
+        location: Default::default(),
         resize: Default::default(),
         moves: 0,
     };

@@ -19,7 +19,7 @@
 //! fields when it extends the list. Cluster version 1 tolerates that.
 //!
 //! A node that returns with other addresses or in another zone gets an updated entry ([`Topology::moved`]). The
-//! entry with more moves is the later one.
+//! entry with more moves is the later one. Its addresses come from the entry with the later [`Location`].
 //!
 //! While version 1 is active, a removed node's empty place is also appended to the list, so that release 3cbff81
 //! notices the change ([`Topology::struck_out`]).
@@ -35,6 +35,7 @@ use forebay_core::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use super::Lineage;
+use super::location::Location;
 use super::resize::Resize;
 use crate::link::PeerInfo;
 
@@ -61,6 +62,9 @@ pub struct TopologyNode {
     /// Where it stood when it joined, if it has changed its zone since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_az: Option<u16>,
+    /// Its host name, and its changes of address.
+    #[serde(default, skip_serializing_if = "Location::is_none")]
+    pub location: Location,
     /// Changes of its shard count. Since cluster version 13.
     #[serde(default, skip_serializing_if = "Resize::is_none")]
     pub resize: Resize,
@@ -82,12 +86,17 @@ impl TopologyNode {
 
     /// The later of two descriptions of one place. The rest of the order only makes every copy choose the
     /// same one.
-    fn later<'a>(&'a self, other: &'a TopologyNode) -> &'a TopologyNode {
+    fn later<'a>(&'a self, other: &'a TopologyNode) -> TopologyNode {
         let order = |node: &'a TopologyNode| {
             let TopologyNode { az, certified, native, peer, struck_out, moves, .. } = node;
             (node.is_gone(), struck_out, moves, az, certified, native, peer, node.resize)
         };
-        if order(other) > order(self) { other } else { self }
+        let (earlier, later) =
+            if order(other) > order(self) { (self, other) } else { (other, self) };
+        match earlier.location > later.location {
+            true => later.located_as(earlier),
+            false => later.clone(),
+        }
     }
 
     /// Whether it listens where the other description says.
@@ -154,7 +163,10 @@ pub enum TopologyError {
         place: usize,
     },
     /// Configure other addresses, or end the node that has them.
-    #[error("{address} is the address of node {node_id:032x}, at index {place}")]
+    #[error(
+        "{address} is the address of node {node_id:032x}, at index {place}; start that node at its new address, or, \
+         if it is lost, add `--replace {node_id:032x}`"
+    )]
     AddressTaken {
         /// Which.
         address: SocketAddr,
@@ -167,7 +179,7 @@ pub enum TopologyError {
     #[error(
         "the certificate of node.{name} belongs to the node at {holder}, and each node needs its own: make one \
          with `forebay certs DIR NEW-NAME` and restart the new node with it. If the node at {holder} is gone for \
-         good, `forebay admin forget` frees its name"
+         good, `forebay admin join --replace {holder}` replaces it, and `forebay admin forget` frees its name"
     )]
     CertificateTaken {
         /// The name in the certificate.
@@ -307,6 +319,9 @@ impl Topology {
             return Err(TopologyError::Shards { shards, expected });
         }
         node.resize = self.resized_to(shards);
+        if !self.has_locations() {
+            node.location = Location::default();
+        }
         let mut new = self.clone();
         if let Some(replaced) = replaces.and_then(|place| new.nodes.get_mut(place)) {
             replaced.go();
@@ -341,6 +356,9 @@ impl Topology {
         self.check_addresses(node)?;
         let mut new = self.clone();
         let listed = &mut new.nodes[place];
+        if self.has_locations() {
+            listed.location = listed.next_location(node);
+        }
         (listed.native, listed.peer) = (node.native.clone(), node.peer.clone());
         if shards != expected {
             listed.resize = self.resized_to(shards);
@@ -366,16 +384,23 @@ impl Topology {
         }
     }
 
+    /// Checks that other nodes could connect to such addresses.
+    pub(super) fn check_reachable(&self, node: &TopologyNode) -> Result<(), TopologyError> {
+        let mut others = self.current().filter(|other| other.node_id != node.node_id);
+        let loopback = others.any(|other| other.peer.iter().all(|at| at.ip().is_loopback()));
+        let is_bad = |at: &&SocketAddr| {
+            at.port() == 0 || at.ip().is_unspecified() || (at.ip().is_loopback() && !loopback)
+        };
+        let bad = node.native.iter().chain(&node.peer).find(is_bad);
+        bad.map_or(Ok(()), |&address| Err(TopologyError::Unreachable { address }))
+    }
+
     /// Whether the others can find the node at its addresses, and nobody else.
     fn check_addresses(&self, node: &TopologyNode) -> Result<(), TopologyError> {
         let others =
             || self.nodes.iter().filter(|other| !other.is_gone() && other.node_id != node.node_id);
-        let loopback = others().any(|other| other.peer.iter().all(|at| at.ip().is_loopback()));
+        self.check_reachable(node)?;
         for address in node.native.iter().chain(&node.peer).copied() {
-            let ip = address.ip();
-            if address.port() == 0 || ip.is_unspecified() || (ip.is_loopback() && !loopback) {
-                return Err(TopologyError::Unreachable { address });
-            }
             let has = |other: &&TopologyNode| {
                 other.native.contains(&address) || other.peer.contains(&address)
             };
@@ -440,7 +465,7 @@ impl Topology {
             secured: self.secured || other.secured,
             // An older binary's `admin join` drops it from the list that it gives a new node.
             lineage: if self.lineage.is_empty() { other } else { self }.lineage.clone(),
-            nodes: later.chain(rest).cloned().collect(),
+            nodes: later.chain(rest.iter().cloned()).collect(),
         })
     }
 
@@ -455,7 +480,8 @@ impl Topology {
     /// How often nodes have come, moved and gone: of two lists, the one that knows more has the higher number.
     #[must_use]
     pub fn age(&self) -> u64 {
-        let moves: u64 = self.current().map(|node| u64::from(node.moves)).sum();
+        let changes = |node: &TopologyNode| u64::from(node.moves) + u64::from(node.location.serial);
+        let moves: u64 = self.current().map(changes).sum();
         // One that has gone counts for more than all the moves it may have made.
         self.nodes.len() as u64 + moves + ((self.former().count() as u64) << 32)
     }
@@ -514,6 +540,7 @@ mod tests {
             peer: address(2000 + place as u16),
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         };
@@ -557,6 +584,7 @@ mod tests {
             peer: vec![SocketAddr::from(([127, 0, 0, 1], port + 1000))],
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         };
@@ -653,6 +681,9 @@ mod tests {
             let next = match step % 8 {
                 0..2 => last.joined(node, None),
                 2 => last.joined(node, Some(place)),
+                3 if last.has_locations() => {
+                    last.relocated(&TopologyNode { node_id: last.nodes[place].node_id, ..node })
+                }
                 3..6 => last.struck_out(place),
                 6 => Ok(Topology { version: ClusterVersion::NEWEST, ..last.clone() }),
                 _ => {

@@ -182,6 +182,7 @@ impl Bench {
             peer: vec![address(PEER_PORT, place)],
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         };

@@ -171,6 +171,7 @@ impl Cluster {
             peer: vec![address(PEER_PORT, place)],
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         }

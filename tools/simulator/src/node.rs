@@ -189,6 +189,7 @@ fn listed(node: usize, shards: usize, life: u32, home: u8, variant: Variant) -> 
         peer: at(PEER_PORT),
         struck_out: None,
         first_az: None,
+        location: Default::default(),
         resize: Default::default(),
         moves: 0,
     }

@@ -43,7 +43,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-fn render(Jobs { jobs, omitted_jobs, problems }: &Jobs) -> String {
+fn render(Jobs { jobs, omitted_jobs, problems, .. }: &Jobs) -> String {
     let mut text = String::from(if jobs.is_empty() { "no job is running\n" } else { "" });
     block(&mut text, "jobs", &Jobs::COLUMNS, jobs.iter().map(cells).collect());
     text.extend((*omitted_jobs > 0).then(|| format!("  and {omitted_jobs} more\n")));

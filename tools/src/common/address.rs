@@ -1,13 +1,38 @@
 //! Parses addresses such as `127.0.0.1:4700` and `db-1:4700`, and lists of them.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Deserializer, de};
 
 use super::exit::{Exit, Failure};
 
 use crate::common::{admin_client, identity};
+
+/// In the error for a well-formed host name. Parsers pass errors on as text.
+pub(crate) const UNRESOLVED: &str = "the host name does not resolve";
+/// How long a starting server waits for DNS.
+const NAMES_WAIT: Duration = Duration::from_secs(60);
+
+/// Repeats `attempt` while it fails because a name does not resolve. After [`NAMES_WAIT`], the exit code lets a service
+/// manager restart the server.
+pub(crate) fn await_names<T>(attempt: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
+    let mut since = None;
+    loop {
+        let message = match attempt() {
+            Err(failure) if failure.message.contains(UNRESOLVED) => failure.message,
+            result => return result,
+        };
+        if since.is_none() {
+            let cause = message.lines().find(|line| line.contains(UNRESOLVED)).unwrap_or_default();
+            super::console::note(&format!("waiting up to {NAMES_WAIT:?} for DNS: {cause}"));
+        }
+        if since.get_or_insert_with(Instant::now).elapsed() > NAMES_WAIT {
+            return Err(Failure::new(Exit::Other, message));
+        }
+        std::thread::sleep(Duration::from_millis(500));
+    }
+}
 
 /// Resolves HOST:PORT. Prefers IPv4, as clients do.
 pub(crate) fn parse(text: &str) -> Result<SocketAddr, String> {
@@ -20,10 +45,29 @@ pub(crate) fn parse(text: &str) -> Result<SocketAddr, String> {
              localhost:4700"
         )
     };
-    let found = text.to_socket_addrs().map_err(|error| expected(error.to_string()))?;
+    let found = text.to_socket_addrs().map_err(|error| match host_name(text) {
+        Some(_) => expected(format!("{UNRESOLVED} ({error})")),
+        None => expected(error.to_string()),
+    })?;
     let found: Vec<SocketAddr> = found.collect();
     let first = found.iter().find(|address| address.is_ipv4()).or(found.first());
     first.copied().ok_or_else(|| expected("the host name has no IP address".to_owned()))
+}
+
+/// The host of HOST:PORT in lower case, unless it is an IP address.
+pub(crate) fn host_name(text: &str) -> Option<String> {
+    let (host, port) = text.rsplit_once(':')?;
+    let is_name = host.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it))
+        && host.bytes().any(|it| it.is_ascii_alphabetic());
+    (is_name && port.parse::<u16>().is_ok()).then(|| host.to_ascii_lowercase())
+}
+
+/// Resolves the names in parallel, because each may take the resolver's whole timeout.
+pub(crate) fn resolve_all(names: &[String]) -> Vec<Option<SocketAddr>> {
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(names.iter().map(|name| scope.spawn(|| parse(name).ok())));
+        threads.into_iter().map(|thread| thread.join().ok().flatten()).collect()
+    })
 }
 
 /// The nodes that a command connects to when it is given none.

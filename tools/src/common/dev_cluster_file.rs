@@ -56,6 +56,7 @@ impl ClusterFile {
                     peer,
                     struck_out: None,
                     first_az: None,
+                    location: Default::default(),
                     resize: Default::default(),
                     moves: 0,
                 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::admin_client::survey::{Survey, SurveyedNode};
 use super::admin_client::{try_ask, unexpected};
+use super::exit::{Exit, Failure};
 
 /// A job is shown as stalled after this time. The alert `ForebayJobStalled` waits longer.
 pub(crate) const STALLED_SECONDS: u64 = 60;
@@ -34,6 +35,20 @@ pub(crate) struct Jobs {
     pub(crate) omitted_jobs: usize,
     /// Services that are failing or were restarted, and nodes whose jobs are unknown.
     pub(crate) problems: Vec<String>,
+    /// In one node's report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) usage: Option<Usage>,
+}
+
+/// A node's disk use and archive lag.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Usage {
+    /// Of its pages and WALs.
+    pub(crate) used_bytes: u64,
+    /// On its fullest drive.
+    pub(crate) free_bytes: Option<u64>,
+    pub(crate) archive_lag_seconds: Option<u64>,
 }
 
 impl Jobs {
@@ -42,16 +57,30 @@ impl Jobs {
 
     /// Asks all nodes at once.
     pub(crate) fn gather(survey: &Survey) -> Jobs {
-        let mut all = Jobs::default();
+        Jobs::gather_by_node(survey).0
+    }
+
+    /// Also returns each node's usage, which an older release lacks, or why the node has sent no report.
+    pub(crate) fn gather_by_node(survey: &Survey) -> (Jobs, Vec<Result<Option<Usage>, Failure>>) {
+        let (mut all, mut nodes) = (Jobs::default(), Vec::new());
         std::thread::scope(|scope| {
             let asked =
                 Vec::from_iter(survey.nodes.iter().map(|it| (it, scope.spawn(move || ask(it)))));
             for (node, thread) in asked {
                 let reported = thread.join().unwrap_or_else(|it| std::panic::resume_unwind(it));
-                let Jobs { jobs, omitted_jobs, problems } = reported.unwrap_or_else(|why| Jobs {
-                    problems: vec![format!("its jobs are unknown: {why}")],
-                    ..Jobs::default()
-                });
+                let Jobs { jobs, omitted_jobs, problems, usage } = match reported {
+                    Ok(report) => report,
+                    Err(why) => {
+                        all.problems.push(format!(
+                            "{}: its jobs are unknown: {}",
+                            node.name(),
+                            why.message
+                        ));
+                        nodes.push(Err(why));
+                        continue;
+                    }
+                };
+                nodes.push(Ok(usage));
                 all.jobs.extend(jobs);
                 all.omitted_jobs += omitted_jobs;
                 all.problems.extend(problems.iter().map(|it| format!("{}: {it}", node.name())));
@@ -59,25 +88,27 @@ impl Jobs {
         });
         all.jobs = JobStatus::combine(all.jobs);
         all.jobs.sort_by_key(|job| job.stalled_seconds < STALLED_SECONDS);
-        all
+        (all, nodes)
     }
 }
 
-fn ask(node: &SurveyedNode) -> Result<Jobs, String> {
+fn ask(node: &SurveyedNode) -> Result<Jobs, Failure> {
     if node.is_down {
-        return Err("it does not respond".to_owned());
+        return Err(Failure::new(Exit::Unreachable, "it does not respond"));
     }
     let send = || try_ask(node.shards[0], &AdminCommand::Jobs);
     match send().or_else(|it| if it.code == Some(ErrorCode::Overloaded) { send() } else { Err(it) })
     {
         // A node publishes nothing during its recovery.
         Ok(AdminAnswer::Jobs(json)) if json.is_empty() => Ok(Jobs::default()),
-        Ok(AdminAnswer::Jobs(json)) => serde_json::from_str(&json).map_err(|it| it.to_string()),
-        Ok(_) => Err(unexpected(node.shards[0]).message),
-        Err(it) if it.code == Some(ErrorCode::InvalidRequest) => {
-            Err("it runs an older release".to_owned())
+        Ok(AdminAnswer::Jobs(json)) => {
+            serde_json::from_str(&json).map_err(|it| Failure::new(Exit::Other, it.to_string()))
         }
-        Err(it) => Err(it.failure.message),
+        Ok(_) => Err(unexpected(node.shards[0])),
+        Err(it) if it.code == Some(ErrorCode::InvalidRequest) => {
+            Err(Failure::new(Exit::Other, "it runs an older release"))
+        }
+        Err(it) => Err(it.failure),
     }
 }
 

@@ -421,6 +421,7 @@ mod tests {
             peer: at(2000 + u16::from(n)),
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         };

@@ -11,7 +11,7 @@ use forebay_services::supervisor::Supervisor;
 use crate::common::address::local;
 use crate::common::archive::runtime;
 use crate::common::exit::Failure;
-use crate::common::jobs::{Jobs, scheduler_of};
+use crate::common::jobs::{Jobs, Usage, scheduler_of};
 
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 /// A node reports so many jobs, so that they fit in one response.
@@ -84,8 +84,27 @@ fn publish(node: &Node) {
     for error in jobs.iter_mut().filter_map(|job| job.error.as_mut()).chain(&mut problems) {
         error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
     }
-    let json = serde_json::to_string(&Jobs { jobs, omitted_jobs, problems });
+    let json =
+        serde_json::to_string(&Jobs { jobs, omitted_jobs, problems, usage: Some(usage(node)) });
     metrics.publish_jobs(json.expect("plain data serializes"));
+}
+
+fn usage(node: &Node) -> Usage {
+    let (shards, archive) =
+        (node.metrics(), node.roles().into_iter().find(|it| it.role() == "archive"));
+    let used = shards.iter().map(|it| {
+        it.pages_file_bytes.get().saturating_sub(it.pages_returned_bytes.get())
+            + it.log_capacity_bytes.get()
+    });
+    Usage {
+        used_bytes: used.sum(),
+        free_bytes: shards
+            .iter()
+            .map(|it| it.disk_available_bytes.get())
+            .filter(|it| *it > 0)
+            .min(),
+        archive_lag_seconds: archive.and_then(|it| it.status()["lag_seconds"].as_u64()),
+    }
 }
 
 #[cfg(test)]

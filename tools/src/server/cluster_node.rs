@@ -10,11 +10,13 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::Receiver;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use forebay_core::identity::ClusterId;
 use forebay_core::version::ClusterVersion;
+use forebay_net::locator::Setup;
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
 use forebay_net::node::config::NodeConfig;
@@ -26,6 +28,7 @@ use crate::common::admin_client::{accept_plain_text, use_node_certificate};
 use crate::common::exit::{Exit, Failure};
 use crate::common::superseded::{self, Superseded};
 use crate::server::lifecycle::Running;
+use crate::server::locate::{self, Update};
 use crate::server::rejoin::Rejoin;
 use crate::server::split_brain;
 use crate::server::succession::{self, Notifier};
@@ -42,6 +45,9 @@ struct StoredTopology {
     /// so its addresses may have changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     recovered: bool,
+    /// See [`Setup::is_direct`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_direct: bool,
     /// The client addresses of the cluster that this node was recovered from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     former: Vec<SocketAddr>,
@@ -77,6 +83,8 @@ struct ClusterNode {
     notifier: Option<Notifier>,
     /// All its data directories.
     directories: Vec<PathBuf>,
+    locator: Option<Receiver<Result<Update, Failure>>>,
+    accepts_copy: bool,
     /// Begins when the shards have recovered, and then runs as `checking`.
     second_check: Option<split_brain::Check>,
     checking: Option<JoinHandle<Result<(), Failure>>>,
@@ -214,6 +222,8 @@ pub(crate) fn start(
         stop_wait,
         directories,
         notifier: None,
+        locator: None,
+        accepts_copy: config.accept_copy,
     };
     if is_recovered {
         member.write()?;
@@ -233,7 +243,8 @@ pub(crate) fn start(
         (None, None) => tracing::info!(
             "this node is not in a cluster yet: create one with `forebay admin init HOST:PORT …` \
              when all nodes are running, or add this node to one with `forebay admin join`. A \
-             node that has lost its data rejoins automatically at its old addresses"
+             node that has lost its data rejoins automatically if its addresses, zone and certificate \
+             are unchanged, and otherwise with `forebay admin join`"
         ),
     }
     Ok(Box::new(member))
@@ -317,9 +328,13 @@ impl StoredTopology {
 
 impl ClusterNode {
     fn apply_topology(&mut self) -> Result<(), Failure> {
-        if let Some(StoredTopology { topology, bootstrapped, .. }) = &self.stored {
+        if let Some(StoredTopology { topology, bootstrapped, is_direct, .. }) = &self.stored {
             if topology.secured {
                 accept_plain_text(false);
+            }
+            if self.locator.is_none() {
+                let setup = Setup { accepts_copy: self.accepts_copy, is_direct: *is_direct };
+                self.locator = Some(locate::start(&mut self.node, topology, setup));
             }
             self.node.set_topology(&Arc::new(topology.clone()), !bootstrapped)?;
             if self.notifier.is_none() {
@@ -361,17 +376,20 @@ fn changes(before: Option<&Topology>, after: &Topology) -> Vec<String> {
     let mut lines = Vec::new();
     for (place, node) in after.nodes.iter().enumerate() {
         let was_there = before.nodes.get(place).is_some_and(|node| !node.is_gone());
-        if was_there && let Some(address) = node.struck_out {
+        let address = node.name();
+        if was_there && node.struck_out.is_some() {
             lines.push(format!("the node at {address}, at index {place}, was removed"));
         }
-        if let Some(address) = node.native.first().filter(|_| was_there)
-            && node.peer.len() != before.nodes[place].peer.len()
-        {
+        let stays = was_there && !node.is_gone();
+        if stays && !node.begins_where(&before.nodes[place]) {
+            let (name, now) = (before.nodes[place].name(), node.native[0]);
+            lines.push(format!("the node at {name}, at index {place}, has moved to {now}"));
+        }
+        if stays && node.peer.len() != before.nodes[place].peer.len() {
             lines.push(format!("the node at {address} has {} shard(s) now", node.peer.len()));
         }
         if place >= before.nodes.len() && !node.is_gone() {
-            let address = node.native.first().map_or_else(String::new, |at| format!(" at {at}"));
-            lines.push(format!("the node{address} joined cluster {id:032x}, at index {place}"));
+            lines.push(format!("the node at {address} joined cluster {id:032x}, at index {place}"));
         }
     }
     for (place, node) in after.nodes.iter().enumerate() {
@@ -429,13 +447,18 @@ impl Running for ClusterNode {
         if let Some(thread) = self.checking.take_if(|it| it.is_finished()) {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         }
-        if let Some(Joined { topology, founded }) = self.node.take_joined() {
+        let mut update = self.locator.as_ref().and_then(|it| it.try_recv().ok()).transpose()?;
+        let located = update.as_mut().and_then(|it| it.list.take());
+        let located = located.map(|topology| Joined { topology, founded: false });
+        if let Some(Joined { topology, founded }) = located.or_else(|| self.node.take_joined()) {
             let topology = self.merge(topology)?;
             let changes = changes(self.stored.as_ref().map(|stored| &stored.topology), &topology);
             // A node that joins founds nothing.
             let bootstrapped = self.stored.as_ref().map_or(!founded, |stored| stored.bootstrapped);
+            let is_direct = self.stored.as_ref().is_some_and(|stored| stored.is_direct);
             let former = self.stored.take().map_or(Vec::new(), |stored| stored.former);
-            let stored = StoredTopology { topology, bootstrapped, recovered: false, former };
+            let stored =
+                StoredTopology { topology, bootstrapped, recovered: false, is_direct, former };
             let stored = self.stored.insert(stored);
             let checked = stored.check(&self.data, self.node_id, None);
             self.write()?;
@@ -444,6 +467,13 @@ impl Running for ClusterNode {
                 tracing::info!("{line}");
             }
             self.apply_topology()?;
+        }
+        if let (Some(Update { is_direct, is_held, .. }), Some(stored)) = (update, &mut self.stored)
+        {
+            if std::mem::replace(&mut stored.is_direct, is_direct) != is_direct {
+                self.write()?;
+            }
+            self.node.hold(is_held);
         }
         if self.stored.is_some() && self.rejoin.is_none() {
             let own = self.node.native_addrs().first().copied();

@@ -224,7 +224,7 @@ fn canary_config(
 ) -> CanaryConfig {
     CanaryConfig {
         targets,
-        nodes: vec![local(native)],
+        nodes: vec![local(native).to_string()],
         zone: node.cluster.map(|place| place.az),
         spool: node.data_dir.join(SPOOL),
         authority: node.tls.as_ref().map(|tls| tls.authority.clone()),

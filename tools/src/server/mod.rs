@@ -8,7 +8,7 @@
 //! | [`standalone`], `cluster_node`, `stateless`, `colocated` | the kinds of server, each a [`lifecycle::Running`] |
 //! | `archive`, `indexer`, `background` | each node's threads for the archive, and for indexes, streams and TTL |
 //! | [`canary`], `overview` | availability as clients see it; the operator port's HTML page |
-//! | `rejoin` | automatic rejoin after a lost directory or a changed address |
+//! | `locate`, `rejoin` | new addresses; automatic rejoin after a lost directory |
 //! | `succession` | stops the nodes of a cluster that a recovery has replaced |
 //! | [`warnings`], `systemd`, `shutdown` | periodic warnings, the watchdog, the wait before a stop |
 
@@ -24,6 +24,7 @@ pub(crate) mod dm_crypt;
 pub(crate) mod huge_pages;
 mod indexer;
 pub(crate) mod lifecycle;
+mod locate;
 mod overview;
 pub(crate) mod preflight;
 mod rejoin;
@@ -37,6 +38,7 @@ pub(crate) mod warnings;
 
 use std::path::PathBuf;
 
+use crate::common::address::{UNRESOLVED, await_names};
 use crate::common::exit::{Exit, Failure};
 use crate::common::logging::{self, Format};
 use crate::common::{console, identity};
@@ -59,8 +61,8 @@ A configuration with role = \"router\", \"memds\" or \"gac\" runs only that serv
 pub(crate) enum Configured {
     /// A node.
     Node(Box<NodeFile>),
-    /// A router, MemDS or GAC server.
-    Role(Box<Role>),
+    /// A router, MemDS or GAC server, with the names of the servers that it starts from.
+    Role(Box<Role>, Vec<String>),
 }
 
 /// Run a node, or a router, MemDS or GAC server, configured by a file
@@ -71,7 +73,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", required_unless_present = "print_sample_config")]
     config: Option<PathBuf>,
     /// Let a data directory that was restored from a backup take part in the cluster, although not
-    /// all other nodes have confirmed that it is this node's newest state, and keep its folder in the archive
+    /// all other nodes have confirmed that it is this node's newest state, announce a new address, and keep its folder in the archive
     #[arg(long)]
     accept_copy: bool,
     /// Print a configuration with every key, and exit
@@ -83,10 +85,16 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// The memory that the configuration names, if it can be read; [`Args::resolve`] says why not.
-    pub(crate) fn memory_bytes(&self) -> Option<u64> {
-        let path = self.config.as_ref().filter(|_| self.print_sample_config.is_none())?;
-        config::read(path).ok().map(|file| file.node.memory_bytes)
+    /// The memory that the configuration names, if it can be read; [`Args::resolve`] says why not. The only error is a
+    /// name that does not resolve in time.
+    pub(crate) fn memory_bytes(&self) -> Result<Option<u64>, Failure> {
+        let Some(path) = self.config.as_ref().filter(|_| self.print_sample_config.is_none()) else {
+            return Ok(None);
+        };
+        match await_names(|| config::read(path)) {
+            Err(failure) if failure.message.contains(UNRESOLVED) => Err(failure),
+            read => Ok(read.ok().map(|file| file.node.memory_bytes)),
+        }
     }
 
     /// Reads the configuration and starts logging. Returns None after printing a sample instead.
@@ -96,11 +104,11 @@ impl Args {
                 if let Some(format) = self.log_format {
                     logging::begin(format)?;
                 }
-                if let Some((role, format)) = roles::read(path)? {
+                if let Some((role, format)) = await_names(|| roles::read(path))? {
                     logging::begin(self.log_format.unwrap_or(format))?;
-                    return Ok(Some(Configured::Role(Box::new(role))));
+                    return Ok(Some(Configured::Role(Box::new(role), roles::read_names(path)?)));
                 }
-                let mut file = config::read(path)?;
+                let mut file = await_names(|| config::read(path))?;
                 logging::begin(self.log_format.unwrap_or(file.log_format))?;
                 file.node.accept_copy = self.accept_copy;
                 file.node.recalls_clock = true;

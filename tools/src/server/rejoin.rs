@@ -1,21 +1,19 @@
-//! Automatic rejoin of a node that has lost its data directory, or changed its addresses, zone or
-//! certificate.
+//! Automatic rejoin of a node that has lost its data directory, or changed its zone, certificate or shard count.
 //!
 //! ```text
 //!   Every second, the node that leads the system group probes each unreachable node's address:
-//!     responds with another id, in no cluster ─► it lost its data: join it in place of the old node
-//!     responds with its id, in no cluster     ─► its join was interrupted: send it the node list
-//!     no response, or is in the cluster       ─► it is down or isolated: do nothing
+//!     the same server responds without data ─► join it in place of the old node
+//!     responds with its id, in no cluster   ─► its join was interrupted: send it the node list
+//!     no response, or another server's      ─► it is down, isolated or elsewhere: do nothing
 //!
 //!   Every node checks its own entry in the node list:
-//!     it does not respond at the listed address ─► join again, which corrects the address
-//!     its certificate or zone has changed       ─► join again, which corrects the name or zone
-//!     it has another number of shards           ─► join again, which corrects the count
+//!     its certificate or zone has changed   ─► join again, which corrects the name or zone
+//!     it has another number of shards       ─► join again, which corrects the count
 //! ```
 //!
-//! With port mapping or NAT, peers reach a node at another address than it listens on. So a node
-//! corrects its address only if its configuration names a specific IP address; otherwise it logs
-//! what to do.
+//! Before cluster version 15 there is no [locator](forebay_net::locator), so a node also joins again to correct its
+//! address. With NAT, peers reach a node at another address than it listens on, so it does that only if its
+//! configuration names an IP address; otherwise it logs what to do.
 //!
 //! A node that lost its data never participates under its old identity. It gets a new id, index and
 //! shard numbers, and starts without replicas. The system group's leader replaces the old node's
@@ -27,11 +25,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
+use forebay_net::locator::may_replace;
 use forebay_net::replication::{AdminCommand, NodeDescription, Topology, TopologyNode};
 
+use crate::common::address;
 use crate::common::admin_client::{ask, describe, join, node_of, try_ask};
 use crate::common::exit::Failure;
-use crate::server::background;
+use crate::server::{background, locate};
 
 /// The interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,11 +48,7 @@ impl Rejoin {
         let ends = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&ends);
         let is_named = !own.ip().is_unspecified();
-        let own = match own.ip().is_unspecified() {
-            true if own.is_ipv4() => SocketAddr::from(([127, 0, 0, 1], own.port())),
-            true => SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, own.port())),
-            false => own,
-        };
+        let own = address::local(own);
         background::spawn("rejoin", drop, move || {
             let mut own_entry =
                 OwnEntry { own, is_named, has_warned: false, refused: None, az: None };
@@ -117,16 +113,24 @@ impl OwnEntry {
         let is_outdated = lacks_name || topology.changes_zone(&now) || is_resized;
         if let Some(leader) = leader.filter(|_| is_outdated) {
             let (certified, az) = (now.certified.clone(), now.az);
-            let [native, peer] =
-                [&listed.native, &listed.peer].map(|it| resized(it, now.peer.len()));
-            self.update(leader, TopologyNode { certified, az, native, peer, ..listed.clone() });
+
+            self.update(
+                leader,
+                TopologyNode { certified, az, ..listed.with_shards(now.peer.len()) },
+            );
+        }
+        if topology.has_locations() {
+            return Ok(());
         }
         let ports = |node: &TopologyNode| -> Vec<u16> {
             node.native.iter().chain(&node.peer).map(SocketAddr::port).collect()
         };
         let differs = match self.is_named {
             true => !listed.is_where(&now),
-            false => ports(listed) != ports(&now),
+            false => {
+                ports(listed) != ports(&now)
+                    || listed.native.first().is_some_and(|at| !locate::is_local(at.ip()))
+            }
         };
         let Some(address) = listed.native.first().copied().filter(|_| differs) else {
             return Ok(());
@@ -145,7 +149,7 @@ impl OwnEntry {
         if !self.is_named {
             return Ok(());
         }
-        match join::join(self.own, self.own, None) {
+        match join::join(self.own, self.own, None, None) {
             Ok(_) => {
                 tracing::info!("this node's listed address changed from {address} to {}", self.own)
             }
@@ -162,11 +166,11 @@ impl OwnEntry {
     }
 }
 
-/// The listed addresses for another shard count. Further shards have the following ports.
-fn resized(listed: &[SocketAddr], shards: usize) -> Vec<SocketAddr> {
-    let next = |at: &SocketAddr| Some(SocketAddr::new(at.ip(), at.port().checked_add(1)?));
-    let further = std::iter::successors(listed.last().and_then(next), next);
-    listed.iter().copied().chain(further).take(shards).collect()
+/// Whether the node that responds at the address of `old` is the same server without its data.
+fn has_lost_data(list: &Topology, old: &TopologyNode, found: &NodeDescription) -> bool {
+    may_replace(old, found)
+        && found.expects.is_none_or(|id| list.identity().matches(id))
+        && address::parse(&old.name()).ok().as_ref() == old.native.first()
 }
 
 /// Tells this node's shards which peers have lost their data. Used while the system group has no
@@ -175,7 +179,7 @@ fn report_lost_nodes(topology: &Topology, here: usize, missed: &[u32]) -> Result
     let is_gone = |peer: &Peer| {
         let old = &topology.nodes[(peer.0 / SHARDS_PER_NODE) as usize];
         let found = topology.native(*peer).map(describe);
-        matches!(found, Some(Ok(found)) if found.clustered && found.node_id != old.node_id)
+        matches!(found, Some(Ok(found)) if has_lost_data(topology, old, &found))
     };
     let first = missed.iter().copied().map(Peer).filter(|peer| peer.is_first_shard());
     let nodes: Vec<u32> = first.filter(is_gone).map(|peer| peer.0 / SHARDS_PER_NODE).collect();
@@ -190,7 +194,7 @@ fn report_lost_nodes(topology: &Topology, here: usize, missed: &[u32]) -> Result
 fn check(own: SocketAddr, known: &NodeDescription, ends: &AtomicBool) -> Result<(), Failure> {
     let Some(topology) = &known.topology else { return Ok(()) };
     let here = topology.place_of(&known.node_id);
-    let leader = known.system_leader.filter(|leader| !known.missed.contains(leader));
+    let leader = known.live_system_leader();
     if let (Some(here), None) = (here, leader) {
         return report_lost_nodes(topology, here, &known.missed);
     }
@@ -211,14 +215,18 @@ fn check(own: SocketAddr, known: &NodeDescription, ends: &AtomicBool) -> Result<
         }
         // With the same id, the node's join was interrupted before it received the node list.
         let lost_its_data = found.node_id != old.node_id;
-        match join::join(own, address, lost_its_data.then_some(old.node_id)) {
+        if lost_its_data && !has_lost_data(topology, old, &found) {
+            continue;
+        }
+        let (name, host) = (old.name(), old.location.host.as_deref());
+        match join::join(own, address, host, lost_its_data.then_some(old.node_id)) {
             Ok((_, place)) if !lost_its_data => {
                 tracing::info!(
-                    "completed the interrupted join of the node at {address}, at index {place}"
+                    "completed the interrupted join of the node at {name}, at index {place}"
                 );
             }
             Ok((_, place)) => tracing::warn!(
-                "the node at {address} has lost its data; it rejoined as node {:032x}, at index \
+                "the node at {name} has lost its data; it rejoined as node {:032x}, at index \
                  {place}",
                 u128::from_be_bytes(found.node_id)
             ),

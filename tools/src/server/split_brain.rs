@@ -155,6 +155,7 @@ mod tests {
             peer: vec![address.replace(":10", ":30").parse().unwrap()],
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         };

@@ -11,16 +11,27 @@ use forebay_net::role::{RoleError, RoleServer};
 use forebay_net::router::{DynamoDbEndpoint, RouterServer};
 
 use crate::common::exit::{Exit, Failure};
+use crate::common::names::Resolver;
 use crate::server::config::roles::Role;
-use crate::server::lifecycle::Running;
+use crate::server::lifecycle::{Running, run_role};
 
 impl Role {
-    /// Starts it.
-    pub(crate) fn start(self) -> Result<Box<dyn Running>, Failure> {
-        Ok(match self {
-            Role::Router(config) => Box::new(RouterServer::start(config)?),
-            Role::Memds(config, threads) => Box::new(MemdsServer::start_threads(config, threads)?),
-            Role::Gac(config) => Box::new(GacServer::start(config)?),
+    /// Runs it until a signal or a failure, and keeps resolving the `names` in its configuration.
+    pub(crate) fn run(self, names: Vec<String>) -> Result<(), Failure> {
+        let mut resolver = None;
+        run_role(|| {
+            let (list, server): (_, Box<dyn Running>) = match self {
+                Role::Router(config) => {
+                    RouterServer::start(config).map(|it| (it.configured(), Box::new(it) as _))?
+                }
+                Role::Memds(config, threads) => MemdsServer::start_threads(config, threads)
+                    .map(|it| (it.configured(), Box::new(it) as _))?,
+                Role::Gac(config) => {
+                    GacServer::start(config).map(|it| (it.configured(), Box::new(it) as _))?
+                }
+            };
+            resolver = Some(Resolver::notifying(names, move |addresses| list.set(addresses)));
+            Ok(server)
         })
     }
 }

@@ -13,6 +13,7 @@ pub mod minio;
 pub mod nodes;
 pub mod process;
 pub mod regions;
+pub mod servers;
 pub mod steady;
 pub mod writers;
 

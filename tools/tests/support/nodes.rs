@@ -384,6 +384,7 @@ impl Nodes {
             peer: port_run(self.peers[place], self.shape.shards[place]).collect(),
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         };

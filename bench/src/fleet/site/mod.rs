@@ -7,6 +7,7 @@
 
 mod cache;
 mod drive;
+mod generated;
 mod network;
 
 use std::fs;
@@ -15,8 +16,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use forebay_launcher::cluster::{Plan, Shape, shards_per_node};
-use forebay_launcher::port_run;
 use forebay_launcher::relay::Relay;
+use forebay_launcher::{http, port_run};
+use forebay_net::client::ClientConfig;
 use forebay_net::replication::GroupDescription;
 use rand::Rng;
 
@@ -28,6 +30,7 @@ use super::process::{OwnedDir, OwnedProcess};
 use crate::error::BenchError;
 use crate::sys;
 use drive::Drive;
+use generated::Generated;
 use network::Port;
 
 pub(crate) const ZONES: usize = 3;
@@ -85,6 +88,8 @@ pub(crate) struct Region {
     pub(crate) nodes_before: usize,
     /// By how much its nodes' wall clocks are wrong.
     pub(crate) clock_offset_millis: i64,
+    /// Its files come from `forebay generate cluster`. Only one site can have them.
+    pub(crate) is_generated: bool,
 }
 
 /// See the module's docs. Nodes are numbered from 0, and node `n` is in zone `n % ZONES`.
@@ -94,6 +99,7 @@ pub(crate) struct Site {
     program: String,
     plan: Plan,
     region: Region,
+    generated: Option<Generated>,
     has_routers: bool,
     /// An older release with several shards waits for itself at SIGTERM, for all of `stop_wait_seconds`.
     limits_stop_wait: bool,
@@ -123,11 +129,14 @@ impl Site {
             .and_then(|path| fs::create_dir(&path).map(|()| path.display().to_string()))
             .map_err(|source| BenchError::File { path: dir.path().to_owned(), source })?;
         let shards = vec![shards_per_node().map_err(BenchError::Usage)?; nodes];
+        let generate = || Generated::create(&program, dir.path(), &shards, &archive);
+        let generated = region.is_generated.then(generate).transpose()?;
         let shape = Shape { shards, lines: SETTINGS.to_owned(), ..Shape::default() };
         let mut site = Site {
             plan: plan(dir.path(), shape, ZONES)?,
             program,
             region,
+            generated,
             limits_stop_wait: is_older && sample.contains("# stop_wait_seconds = "),
             has_routers: sample.contains("\n[router]"),
             archive: sample.contains("\n# [archive]").then_some(archive),
@@ -139,8 +148,9 @@ impl Site {
             let server = site.build_server(node, &first)?;
             site.servers.push(server);
         }
+        site.publish_addresses()?;
         site.boot(&Vec::from_iter(0..nodes))?;
-        output_of("forebay", &first, &site.plan.init_words(nodes))?;
+        site.run(&first, &format!("admin init {}", site.names().join(" ")))?;
         Ok(site)
     }
 
@@ -161,8 +171,15 @@ impl Site {
         let roles = if self.has_routers { "[router]\n[memds]\n[gac]\n" } else { "" };
         let section = |url| format!("[archive]\nurl = {url:?}\ninterval_seconds = 1\n");
         let archive = self.archive.as_ref().map(section).unwrap_or_default();
-        let text =
-            plan.config(node, &dir.join("disk/data"), "", &format!("{stop_wait}{roles}{archive}"));
+        let text = match &self.generated {
+            Some(files) => files.config(node, &dir.join("disk/data"))?,
+            None => plan.config(
+                node,
+                &dir.join("disk/data"),
+                "",
+                &format!("{stop_wait}{roles}{archive}"),
+            ),
+        };
         let node = Node::configured(program, dir.clone(), [native, http], &text)?;
         Ok(Server { node, drive, port, dir, program: program.to_owned(), boots: 0 })
     }
@@ -228,6 +245,48 @@ impl Site {
         self.boot(&[node])
     }
 
+    /// Stops a node with SIGTERM, and starts it with a new, empty drive.
+    pub(crate) fn replace_volume(&mut self, node: usize) -> Result<(), BenchError> {
+        self.findings = self.findings_with(&[node])?;
+        self.servers[node].node.end(&format!("node {}", node + 1))?;
+        let mut server = self.servers.remove(node);
+        drop(server.drive);
+        for path in ["disk.image", "drive"].map(|name| server.dir.join(name)) {
+            fs::remove_file(&path).map_err(|source| BenchError::File { path, source })?;
+        }
+        server.drive = Drive::create(&server.dir)?;
+        self.servers.insert(node, server);
+        self.boot(&[node])
+    }
+
+    /// Succeeds if the node's `/ready` does.
+    pub(crate) fn check_ready(&self, node: usize) -> std::io::Result<()> {
+        http::get(self.servers[node].node.http, "/ready").map(drop)
+    }
+
+    /// Gives every node an unused IP address, or with `swaps` the next node's. All must be off. Their names follow.
+    pub(crate) fn change_addresses(&mut self, swaps: bool) -> Result<(), BenchError> {
+        let mut hosts = Vec::from_iter(self.servers.iter().map(|it| it.port.address().octets()[3]));
+        match swaps {
+            true => hosts.rotate_left(1),
+            false => hosts.iter_mut().for_each(|host| *host = (*host + 32) % 224),
+        }
+        for ((server, native), host) in
+            self.servers.iter_mut().zip(&mut self.plan.natives).zip(hosts)
+        {
+            server.port.set_address(host)?;
+            for at in [native, &mut server.node.native, &mut server.node.http] {
+                at.set_ip(server.port.address().into());
+            }
+        }
+        self.publish_addresses()
+    }
+
+    fn publish_addresses(&self) -> Result<(), BenchError> {
+        let addresses = self.servers.iter().map(|server| server.port.address());
+        self.generated.as_ref().map_or(Ok(()), |files| files.set_hosts(addresses))
+    }
+
     /// Cuts or repairs all links between two sets of nodes. Clients still reach all nodes.
     pub(crate) fn set_cut(&self, sides: [&[usize]; 2], is_cut: bool) -> Result<(), BenchError> {
         for one in sides[0].iter().map(|&node| &self.servers[node].port) {
@@ -257,8 +316,34 @@ impl Site {
 
     /// What `forebay` prints for these words, with the site's first node in place of `NODE`.
     pub(crate) fn forebay(&self, words: &str) -> Result<String, BenchError> {
-        let words = words.replace("NODE", &self.servers[0].node.native.to_string());
-        output_of("forebay", &self.program, &Vec::from_iter(words.split(' ')))
+        self.run(&self.program, &words.replace("NODE", &self.names()[0]))
+    }
+
+    fn run(&self, program: &str, words: &str) -> Result<String, BenchError> {
+        let mut words = Vec::from_iter(words.split(' ').map(str::to_owned));
+        words.extend(
+            self.generated.iter().map(|it| format!("--certificates={}", it.certificates())),
+        );
+        output_of("forebay", program, &words)
+    }
+
+    /// With certificates, if the nodes require them.
+    pub(crate) fn client_config(&self) -> Result<ClientConfig, BenchError> {
+        let tls = self.generated.as_ref().map(Generated::client_tls).transpose()?;
+        Ok(ClientConfig { tls, ..ClientConfig::default() })
+    }
+
+    /// The nodes' `HOST:PORT`, with host names if they have any.
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.names_at(NATIVE_PORT)
+    }
+
+    fn names_at(&self, port: u16) -> Vec<String> {
+        let name = |(node, server): (usize, &Server)| match self.generated {
+            Some(_) => format!("{}:{port}", generated::host(node)),
+            None => format!("{}:{port}", server.port.address()),
+        };
+        self.servers.iter().enumerate().map(name).collect()
     }
 
     /// From here on, all drives acknowledge flushes without performing them.
@@ -281,9 +366,8 @@ impl Site {
     }
 
     /// Where the nodes' routers serve clients. None if the first binary has no routers in its nodes.
-    pub(crate) fn routers(&self) -> Option<Vec<SocketAddr>> {
-        let router = |server: &Server| (server.port.address(), ROUTER_PORT).into();
-        self.has_routers.then(|| self.servers.iter().map(router).collect())
+    pub(crate) fn routers(&self) -> Option<Vec<String>> {
+        self.has_routers.then(|| self.names_at(ROUTER_PORT))
     }
 
     /// The replicas of all groups, as `forebay admin groups` lists them.
@@ -302,11 +386,13 @@ impl Site {
     /// The JSON of `forebay archive COMMAND TABLE`, which reads the archive without the cluster.
     pub(crate) fn read_archive(&self, command: &str, table: &str) -> Result<String, BenchError> {
         let url = self.archive.as_deref().expect("the cluster has an archive");
-        output_of(
-            "forebay",
-            &self.program,
-            &["archive", command, table, "--archive", url, "--json"],
-        )
+        let key = self
+            .generated
+            .as_ref()
+            .map(|it| format!("--cluster-key={}/cluster-key", it.certificates()));
+        let mut words = vec!["archive", command, table, "--archive", url, "--json"];
+        words.extend(key.as_deref());
+        output_of("forebay", &self.program, &words)
     }
 
     /// What all nodes have detected. They must be running.

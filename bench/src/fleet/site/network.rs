@@ -34,6 +34,8 @@ fn ip(command: &str) -> Result<(), BenchError> {
 #[derive(Debug)]
 pub(super) struct Port {
     number: u8,
+    /// The last byte of its IP address.
+    host: u8,
     namespace: Mount,
 }
 
@@ -43,7 +45,7 @@ impl Port {
         let namespace = Mount::on_file(dir.join("net"), |at| {
             system("unshare", [&*format!("--net={}", at.display()), "true"])
         })?;
-        let port = Port { number, namespace };
+        let port = Port { number, host: number, namespace };
         let own = std::process::id();
         port.ip(&format!("link add name eth0 type veth peer name n{number} netns {own}"))?;
         port.ip(&format!("address add {}/24 dev eth0", port.address()))?;
@@ -54,7 +56,16 @@ impl Port {
     }
 
     pub(super) fn address(&self) -> Ipv4Addr {
-        Ipv4Addr::new(10, 0, 0, self.number)
+        Ipv4Addr::new(10, 0, 0, self.host)
+    }
+
+    /// Replaces the last byte of its IP address. The node and the clients forget their neighbours' hardware addresses.
+    pub(super) fn set_address(&mut self, host: u8) -> Result<(), BenchError> {
+        self.host = host;
+        self.ip("-4 address flush dev eth0")?;
+        self.ip(&format!("address add {}/24 dev eth0", self.address()))?;
+        self.ip("neighbour flush all")?;
+        ip("neighbour flush all")
     }
 
     /// The option of `nsenter` for this namespace.

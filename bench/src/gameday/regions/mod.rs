@@ -43,7 +43,12 @@ struct World {
 pub(super) fn run(runtime: &Runtime, data_dir: &Path, seed: u64) -> Result<(), BenchError> {
     eprintln!("seed {seed}: starting {} regions of {ZONES} nodes", NAMES.len());
     let start = |(at, clock_offset_millis)| {
-        Site::start(data_dir, ZONES, None, Region { nodes_before: at * ZONES, clock_offset_millis })
+        Site::start(
+            data_dir,
+            ZONES,
+            None,
+            Region { nodes_before: at * ZONES, clock_offset_millis, is_generated: false },
+        )
     };
     let sites =
         CLOCK_OFFSETS_MILLIS.into_iter().enumerate().map(start).collect::<Result<_, _>>()?;

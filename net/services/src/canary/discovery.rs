@@ -35,6 +35,8 @@ pub(super) struct Plan {
 pub(super) struct Discovery {
     survey: Option<Survey>,
     client: Option<(Client, ClientConfig)>,
+    /// The addresses that the client was given.
+    seeds: Vec<std::net::SocketAddr>,
     table: Option<(Table, Arc<[Key]>)>,
     /// The table's id and number of partitions when its keys were chosen.
     layout: (u64, usize),
@@ -48,8 +50,8 @@ fn of_client(error: ClientError) -> Problem {
 
 impl Discovery {
     pub(super) fn new() -> Discovery {
-        let (survey, client, table, layout, endpoints) = Default::default();
-        Discovery { survey, client, table, layout, spread_at: Instant::now(), endpoints }
+        let (survey, client, seeds, table, layout, endpoints) = Default::default();
+        Discovery { survey, client, seeds, table, layout, spread_at: Instant::now(), endpoints }
     }
 
     /// Updates the plan, and returns whether there is one. What cannot be found out stays as it was.
@@ -70,10 +72,8 @@ impl Discovery {
     }
 
     async fn survey(&mut self, shared: &Shared) -> Result<(), Problem> {
-        let config = &shared.config;
-        let mut addresses = config.nodes.clone();
-        let known = self.survey.iter().filter(|_| config.probes).flat_map(Survey::addresses);
-        addresses.extend(known.filter(|at| !config.nodes.contains(at)));
+        let known = self.survey.iter().filter(|_| shared.config.probes);
+        let addresses = Vec::from_iter(known.flat_map(Survey::addresses));
         self.survey = Some(shared.blocking(move |it| it.survey(&addresses)).await?);
         Ok(())
     }
@@ -89,13 +89,14 @@ impl Discovery {
         shared.blocking(move |it| it.refresh_access_key(leader)).await
     }
 
-    /// Connects anew when the certificates were reloaded, or plain text has ended.
+    /// Connects anew when the certificates were reloaded, plain text has ended, or nodes have moved.
     async fn connect(&mut self, shared: &Shared, survey: &Survey) -> Result<Client, ClientError> {
         let config = probe::client_config(shared.environment.client_tls());
         let identity =
             |config: &ClientConfig| config.tls.as_ref().map(|tls| Arc::as_ptr(&tls.config()));
         if let Some((client, _)) =
             self.client.as_ref().filter(|(_, old)| identity(old) == identity(&config))
+            && self.seeds.iter().all(|at| survey.nodes.iter().any(|node| node.shards[0] == *at))
         {
             return Ok(client.clone());
         }
@@ -107,6 +108,7 @@ impl Discovery {
         .await?;
         lock(&shared.state).history = Some(Arc::new(History::new(&client)));
         (self.client, self.layout) = (Some((client.clone(), config)), (0, 0));
+        self.seeds = survey.addresses();
         self.endpoints.clear();
         Ok(client)
     }

@@ -18,8 +18,8 @@ pub type Problem = (String, Option<Outcome>);
 
 /// The methods that send commands block.
 pub trait Environment: Debug + Send + Sync {
-    /// Asks these nodes for their cluster's nodes.
-    fn survey(&self, nodes: &[SocketAddr]) -> Result<Survey, Problem>;
+    /// Asks the configured nodes, and the `known` ones, for their cluster's nodes.
+    fn survey(&self, known: &[SocketAddr]) -> Result<Survey, Problem>;
 
     /// Asks each shard whether it serves, and leads any group.
     fn are_leading(&self, shards: &[SocketAddr]) -> Vec<bool>;

@@ -26,7 +26,6 @@ mod reports;
 mod state;
 mod survey;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -54,8 +53,7 @@ const LAST_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct CanaryOptions {
     /// False: it only reports its node's counts, and shows the alarms of the others.
     pub probes: bool,
-    /// Any nodes of the cluster.
-    pub nodes: Vec<SocketAddr>,
+
     /// Its availability zone.
     pub zone: Option<u16>,
     /// The file for the reports that the cluster cannot store yet.

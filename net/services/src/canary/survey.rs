@@ -7,6 +7,8 @@ use forebay_core::liveness::Peer;
 /// A member of the cluster, or a standalone node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SurveyedNode {
+    /// `HOST:PORT` of its first shard, with its host name if that is known.
+    pub label: String,
     /// The client addresses of its shards; at least one.
     pub shards: Vec<SocketAddr>,
     /// The same shards as members of groups; none if it is standalone.
@@ -20,7 +22,7 @@ pub struct SurveyedNode {
 impl SurveyedNode {
     /// Its name as an endpoint.
     pub fn name(&self) -> String {
-        format!("node {}", self.shards[0])
+        format!("node {}", self.label)
     }
 }
 

@@ -20,8 +20,8 @@ use super::Control;
 use super::nodes::NOT_SYSTEM_LEADER;
 use super::splits::NoMidpoint;
 use crate::replication::{
-    ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, CopyStatus, GroupDescription, Joined, MemberState,
-    MemberStatus, NodeDescription, NodeSeen, NotDivided, TableCapacity, Topology,
+    ADMIN_BYTES_MAX, AdminAnswer, AdminCommand, CopyStatus, GroupDescription, Instance, Joined,
+    MemberState, MemberStatus, NodeDescription, NodeSeen, NotDivided, TableCapacity, Topology,
 };
 use crate::shard::Caller;
 use crate::shard::admission::metering::Metering;
@@ -273,7 +273,7 @@ impl Control {
         Ok(requests.answer_admin(caller, &answer))
     }
 
-    fn describe(&self, groups: &Groups) -> NodeDescription {
+    pub(in crate::shard) fn describe(&self, groups: &Groups) -> NodeDescription {
         let cluster = groups.context.cluster.as_ref();
         let replication = groups.replication.as_deref();
         NodeDescription {
@@ -296,6 +296,11 @@ impl Control {
             }),
             knows: ClusterVersion::NEWEST,
             seen: groups.describe_seen(),
+            instance: Instance {
+                is_copy: groups.store.marks.is_copy(),
+                has_joined: cluster.is_some_and(|cluster| cluster.belongs_to.is_some()),
+                ..self.settings.instance.clone()
+            },
             began_alone: groups.began_alone(),
             expects: self.identity.configured,
             cluster_keys: self.system.encryption.keys.ids(),
@@ -323,6 +328,9 @@ impl Control {
         if let Some(known) = known {
             let [here, there] = [&**known, &joined.topology];
             if here.cluster_id == there.cluster_id && !joined.founded {
+                if known.has_locations() && groups.grows() {
+                    self.adopt_nodes(groups, &joined.topology);
+                }
                 return AdminAnswer::Accepted;
             }
             let [here, there] = [here, there].map(|list| u128::from_be_bytes(list.cluster_id));

@@ -145,6 +145,7 @@ impl Control {
             let seed = groups.context.random_seed;
             let mut replication = Replication::new(identity, &groups.store, seed, now);
             self.settings.apply(&mut replication);
+            replication.hold(self.settings.is_held, now);
             groups.replication = Some(Box::new(replication));
         }
         let Some(replication) = groups.replication.as_deref_mut() else { return };
@@ -252,7 +253,7 @@ impl Control {
             ShardMessage::Policy(policy) => {
                 replication.send_table(to, StepKind::Policy, TableId(0), &policy.to_json());
             }
-            ShardMessage::Topology { .. } | ShardMessage::Leave => {
+            ShardMessage::Topology { .. } | ShardMessage::Hold(_) | ShardMessage::Leave => {
                 unreachable!("the node tells its shards itself")
             }
         }

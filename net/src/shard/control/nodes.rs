@@ -56,7 +56,7 @@ impl Groups {
         }
     }
 
-    fn grows(&self) -> bool {
+    pub(super) fn grows(&self) -> bool {
         self.context.cluster.as_ref().is_some_and(|cluster| cluster.grows)
     }
 }

@@ -1,7 +1,7 @@
 //! The node's settings for replication, which starts only when the shard knows the topology.
 
 use crate::replication::snapshot::CopyBudget;
-use crate::replication::{CompareSettings, Replication, SnapshotSettings};
+use crate::replication::{CompareSettings, Instance, Replication, SnapshotSettings};
 
 /// See the module's docs.
 #[derive(Debug)]
@@ -13,6 +13,9 @@ pub(in crate::shard) struct ReplicationSettings {
     pub(in crate::shard) certified: Option<String>,
     /// Peers without a certificate are accepted too.
     pub(in crate::shard) accepts_plain_text: bool,
+    /// The shard must not dial its peers.
+    pub(in crate::shard) is_held: bool,
+    pub(in crate::shard) instance: Instance,
 }
 
 impl Default for ReplicationSettings {
@@ -23,6 +26,8 @@ impl Default for ReplicationSettings {
             comparisons: CompareSettings::DEFAULT,
             certified: None,
             accepts_plain_text: false,
+            is_held: false,
+            instance: Instance::default(),
         }
     }
 }

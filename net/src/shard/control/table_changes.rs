@@ -151,6 +151,10 @@ impl Control {
                     requests.connections.announce(&after);
                 }
             }
+            ShardMessage::Hold(is_held) => {
+                self.settings.is_held = is_held;
+                groups.cluster_mut().into_iter().for_each(|it| it.hold(is_held, now));
+            }
             ShardMessage::Leave => match groups.cluster_mut() {
                 Some(replication) => replication.leave(now),
                 None => groups.context.metrics.publish_leave(LeaveNote::Free),

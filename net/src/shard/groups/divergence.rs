@@ -25,9 +25,9 @@ impl Groups {
     /// The node and shard of a peer, as clients reach it.
     fn describe_peer(&self, peer: Peer) -> String {
         let topology = self.replication.as_deref().and_then(|replication| replication.topology());
-        match topology.and_then(|topology| topology.native(peer)) {
+        match topology.and_then(|topology| topology.name(peer)) {
             Some(address) if peer == self.me() => format!("{address} (here)"),
-            Some(address) => address.to_string(),
+            Some(address) => address,
             None => format!("shard {}", peer.0),
         }
     }

@@ -396,10 +396,9 @@ fn observe_members(
     leaderless
 }
 
-/// A shard's name in messages: its client address.
+/// A shard's name in messages.
 fn name_of(topology: Option<&Topology>, peer: Option<Peer>) -> String {
-    let at = peer.and_then(|peer| topology?.native(peer));
-    at.map_or_else(|| "a member".to_owned(), |at| at.to_string())
+    peer.and_then(|peer| topology?.name(peer)).unwrap_or_else(|| "a member".to_owned())
 }
 
 /// Publishes whether the node can stop without costing any group its quorum.

@@ -31,6 +31,7 @@ fn topology(azs: &[u16]) -> Topology {
         peer: vec![SocketAddr::from(([127, 0, 0, 1], 2000 + place as u16))],
         struck_out: None,
         first_az: None,
+        location: Default::default(),
         resize: Default::default(),
         moves: 0,
     };

@@ -1,4 +1,4 @@
-//! `admin finish-upgrade`, `admin end-plain-text` and `admin forget`: changes that the system
+//! `admin join`, `admin finish-upgrade`, `admin end-plain-text` and `admin forget`: changes that the system
 //! group's leader records in the node list.
 //!
 //! ```text
@@ -19,8 +19,8 @@ use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription, Topol
 use crate::common::admin_client::{
     accept_plain_text, describe, has_certificate, join, resolve, try_ask, unexpected,
 };
-use crate::common::console;
 use crate::common::exit::{Exit, Failure};
+use crate::common::{address, console};
 
 /// How long the cluster may take to record a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -172,12 +172,19 @@ fn follow(
     Ok((follow, nodes.len()))
 }
 
-/// Finds a node by its id, or by its current or last address.
+/// Finds a node by its id, its host name, or its current or last address.
 pub(super) fn find(list: &Topology, name: &str) -> Result<[u8; 16], Failure> {
     if name.len() == 32
         && let Ok(id) = u128::from_str_radix(name, 16)
     {
         return Ok(id.to_be_bytes());
+    }
+    let named = list
+        .nodes
+        .iter()
+        .filter(|node| node.location.host.is_some() && node.name().eq_ignore_ascii_case(name));
+    if let Some(node) = named.min_by_key(|node| node.is_gone()) {
+        return Ok(node.node_id);
     }
     let by_id = "use the node's id, which `forebay admin nodes` shows";
     let address = resolve(name).map_err(|failure| {
@@ -195,6 +202,38 @@ pub(super) fn find(list: &Topology, name: &str) -> Result<[u8; 16], Failure> {
         let message = format!("no node of the cluster listens at {address}; {by_id}");
         Failure::new(Exit::Usage, message)
     })
+}
+
+/// Adds a node to the cluster, or corrects its address.
+pub(super) fn join(name: &str, cluster: &str, replace: Option<&str>) -> Result<(), Failure> {
+    let (node, cluster) = (resolve(name)?, resolve(cluster)?);
+    super::encryption::check_joining(cluster, node)?;
+    let before = describe(cluster)?.topology;
+    let mut replaces = None;
+    // The address of a replaced node is no longer listed when the command is repeated.
+    if let (Some(old), Some(list)) = (replace, &before)
+        && list.place_of(&describe(node)?.node_id).is_none()
+    {
+        let unknown = || {
+            Failure::new(
+                Exit::Usage,
+                format!("the cluster has no node {old}; see `forebay admin nodes`"),
+            )
+        };
+        replaces = Some(list.member(&find(list, old)?).ok_or_else(unknown)?.node_id);
+    }
+    let (list, place) = join::join(cluster, node, address::host_name(name).as_deref(), replaces)?;
+    let (id, az) = (u128::from_be_bytes(list.cluster_id), list.nodes[place].az);
+    for old in before.iter().flat_map(|it| &it.nodes) {
+        if !old.is_gone() && list.member(&old.node_id).is_none() {
+            console::note(&format!(
+                "the lost node {} is replaced; its replicas are being rebuilt",
+                old.name()
+            ));
+        }
+    }
+    console::print(&format!("{name} is in cluster {id:032x}, at index {place}, AZ {az}\n"));
+    Ok(())
 }
 
 /// Removes a node from the cluster.

@@ -121,7 +121,7 @@ fn table(found: &Found, cluster: &Cluster) -> String {
             let pending_changes = pending_changes(member, topology);
             text.push_str(&format!(
                 "{id:<20} {name:<16} {:<22} {:<4} {:<8} {:<11} {:<6} {:>12} {lag:>8} {:>12}  {}\n",
-                shard.to_string(),
+                topology.name_at(*shard),
                 az_of(shard),
                 member.keeps,
                 member.role,
@@ -133,8 +133,7 @@ fn table(found: &Found, cluster: &Cluster) -> String {
             text.push_str(&pending_changes);
         }
         for (shard, az, keeps) in unreachable_members(members, topology) {
-            let at = topology.native(Peer(shard));
-            let at = at.map_or_else(|| format!("shard {shard}"), |at| at.to_string());
+            let at = topology.name(Peer(shard)).unwrap_or_else(|| format!("shard {shard}"));
             let since = match cluster.missed_millis(shard) {
                 0 => "no response".to_owned(),
                 millis => {
@@ -183,8 +182,7 @@ fn pending_changes(member: &GroupDescription, topology: &Topology) -> String {
         words.push_str("  a membership change is in progress\n");
     }
     if let Some(spare) = member.spare {
-        let at = topology.native(Peer(spare));
-        let at = at.map_or_else(|| format!("shard {spare}"), |at| at.to_string());
+        let at = topology.name(Peer(spare)).unwrap_or_else(|| format!("shard {spare}"));
         words.push_str(&format!("  {at} is about to receive a replica\n"));
     }
     words
@@ -313,6 +311,7 @@ mod tests {
             peer: vec![at(n, 4800), at(n, 4801)],
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         };
@@ -337,6 +336,7 @@ mod tests {
             missed: vec![512, 513],
             knows: ClusterVersion::NEWEST,
             seen: vec![missed(0), missed(0), missed(75_000)],
+            instance: Default::default(),
             began_alone: false,
             expects: None,
             cluster_keys: Vec::new(),

@@ -20,6 +20,7 @@ use forebay_net::replication::{
     AdminAnswer, AdminCommand, Lineage, NodeDescription, Topology, TopologyNode,
 };
 
+use crate::common::address::host_name;
 use crate::common::admin_client::{
     ask, describe, describe_any, join, node_of, resolve, unexpected,
 };
@@ -68,11 +69,11 @@ pub(super) fn init(names: &[String]) -> Result<(), Failure> {
         return Err(refuse(address, &format!("has another `id` in [cluster] than {first}")));
     }
     if let Some(first) = first_of(&addresses, &nodes)? {
-        return grow(&addresses, &nodes, first);
+        return grow(names, &addresses, &nodes, first);
     }
     let begun = begun(&addresses, &nodes).map_err(|(address, words)| refuse(&address, &words))?;
     let is_new = begun.is_none();
-    let topology = begun.map_or_else(|| fresh(&addresses, &nodes), Ok)?;
+    let topology = begun.map_or_else(|| fresh(names, &addresses, &nodes), Ok)?;
     let id = u128::from_be_bytes(topology.cluster_id);
     for (address, _) in addresses.iter().zip(&nodes).filter(|(_, node)| node.topology.is_none()) {
         found(*address, &topology)?;
@@ -128,7 +129,12 @@ fn first_of(addresses: &[SocketAddr], nodes: &[NodeDescription]) -> Result<Optio
 }
 
 /// Makes a cluster of the node that holds data, and has the others join it.
-fn grow(addresses: &[SocketAddr], nodes: &[NodeDescription], first: usize) -> Result<(), Failure> {
+fn grow(
+    names: &[String],
+    addresses: &[SocketAddr],
+    nodes: &[NodeDescription],
+    first: usize,
+) -> Result<(), Failure> {
     let own = addresses[first];
     if nodes[first].topology.is_none() {
         if let Some((place, _)) = nodes.iter().enumerate().find(|(_, node)| node.topology.is_some())
@@ -139,11 +145,11 @@ fn grow(addresses: &[SocketAddr], nodes: &[NodeDescription], first: usize) -> Re
             );
             return Err(Failure::new(Exit::Usage, message));
         }
-        found(own, &fresh(&[own], &nodes[first..=first])?)?;
+        found(own, &fresh(&names[first..=first], &[own], &nodes[first..=first])?)?;
     }
     let leader = wait_for_leader(&[own])?;
-    for address in addresses.iter().copied().filter(|address| *address != own) {
-        join::join(own, address, None)?;
+    for (name, address) in names.iter().zip(addresses).filter(|(_, address)| **address != own) {
+        join::join(own, *address, host_name(name).as_deref(), None)?;
     }
     let known = describe(own)?.topology.ok_or_else(|| unexpected(own))?;
     let (id, count) = (u128::from_be_bytes(known.cluster_id), addresses.len());
@@ -177,13 +183,20 @@ fn begun(
     Ok(Some(first.clone()))
 }
 
-fn fresh(addresses: &[SocketAddr], nodes: &[NodeDescription]) -> Result<Topology, Failure> {
+fn fresh(
+    names: &[String],
+    addresses: &[SocketAddr],
+    nodes: &[NodeDescription],
+) -> Result<Topology, Failure> {
     let cluster_id = new_cluster_id()?;
     // A new cluster begins with the newest that all its nodes know.
     let version = nodes.iter().map(|node| node.knows).fold(ClusterVersion::NEWEST, Ord::min);
     let alias =
         nodes.iter().find_map(|node| node.expects).filter(|_| version >= ClusterVersion::IDENTITY);
-    let nodes = addresses.iter().zip(nodes).map(|(address, node)| node_of(*address, node));
+    let nodes = addresses.iter().zip(nodes).zip(names).map(|((address, node), name)| {
+        let host = host_name(name).filter(|_| version >= ClusterVersion::IDENTITY);
+        join::named(node_of(*address, node), host.as_deref(), node)
+    });
     let nodes: Vec<TopologyNode> = nodes.collect();
     Ok(Topology {
         cluster_id,
@@ -237,6 +250,7 @@ mod tests {
             missed: Vec::new(),
             knows: ClusterVersion::NEWEST,
             seen: Vec::new(),
+            instance: Default::default(),
             began_alone: false,
             expects: None,
             cluster_keys: Vec::new(),
@@ -249,7 +263,8 @@ mod tests {
             (1..=3).map(|n| SocketAddr::from(([10, 0, 0, n], 4700))).collect();
         let new: Vec<_> = (1..=3).map(|n| node(n, None)).collect();
         assert_eq!(begun(&addresses, &new), Ok(None));
-        let list = fresh(&addresses, &new).unwrap();
+        let names = Vec::from_iter(addresses.iter().map(ToString::to_string));
+        let list = fresh(&names, &addresses, &new).unwrap();
         let some = [node(1, Some(&list)), node(2, None), node(3, Some(&list))];
         assert_eq!(begun(&addresses, &some), Ok(Some(list.clone())));
         let all = [1, 2, 3].map(|n| node(n, Some(&list)));
@@ -259,7 +274,7 @@ mod tests {
         let (at, words) = begun(&addresses[..2], &some[..2]).unwrap_err();
         assert_eq!(at, addresses[0]);
         assert!(words.contains("admin join"), "{words}");
-        let other = fresh(&addresses, &new).unwrap();
+        let other = fresh(&names, &addresses, &new).unwrap();
         let mixed = [node(1, Some(&list)), node(2, Some(&other)), node(3, None)];
         assert_eq!(begun(&addresses, &mixed).unwrap_err().0, addresses[1]);
     }

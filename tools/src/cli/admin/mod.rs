@@ -38,8 +38,7 @@ pub(crate) use table::capacity;
 use std::path::PathBuf;
 
 use crate::common::address::{self, AnyNode, NodeAndTable, first_reachable};
-use crate::common::admin_client::{join, resolve, use_operator_certificate};
-use crate::common::console;
+use crate::common::admin_client::use_operator_certificate;
 use crate::common::exit::Failure;
 
 const EXAMPLES: &str = "Examples:
@@ -59,7 +58,7 @@ const JOIN_EXAMPLES: &str = "Examples:
 
 The node's AZ, ports and number of shards come from its configuration. You can safely repeat the command.
 A node whose data directory was deleted needs no command: if it starts at its old addresses, it rejoins
-automatically as a new node.";
+automatically as a new node. At another address, this command replaces the lost node of the same host name.";
 
 const FINISH_EXAMPLES: &str = "Examples:
   forebay admin nodes 10.0.0.1:4700              show the newest version that each node supports
@@ -173,8 +172,11 @@ enum Command {
     /// Add a running, empty node to a cluster, which then rebalances data onto it
     #[command(after_help = JOIN_EXAMPLES)]
     Join {
-        /// The new node's client address
+        /// The new node's client address; the cluster keeps a host name
         node: String,
+        /// The lost node that it replaces, by name, address or id [default: one with the same name]
+        #[arg(long, value_name = "NODE")]
+        replace: Option<String>,
         /// Any node of the cluster
         #[arg(long, value_name = "HOST:PORT")]
         cluster: String,
@@ -347,14 +349,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     match &args.command {
         Command::Init { nodes } => init::init(nodes),
-        Command::Join { node, cluster } => {
-            let (node, cluster) = (resolve(node)?, resolve(first_reachable(cluster))?);
-            encryption::check_joining(cluster, node)?;
-            let (topology, place) = join::join(cluster, node, None)?;
-            let id = u128::from_be_bytes(topology.cluster_id);
-            let az = topology.nodes[place].az;
-            console::print(&format!("{node} is in cluster {id:032x}, at index {place}, AZ {az}\n"));
-            Ok(())
+        Command::Join { node, cluster, replace } => {
+            cluster_changes::join(node, first_reachable(cluster), replace.as_deref())
         }
         Command::Id { node, json } => id::show(&node.choose(), *json),
         Command::Nodes { node, json } => nodes::show(&node.choose(), *json),

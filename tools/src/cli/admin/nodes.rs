@@ -23,6 +23,8 @@ struct Line {
     /// The node's permanent index. A shard's number is 256 times this, plus its number on the node.
     place: usize,
     node_id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<String>,
     native: Vec<SocketAddr>,
     peer: Vec<SocketAddr>,
     az: u16,
@@ -128,6 +130,7 @@ fn line(place: usize, node: &TopologyNode, seen: Option<&NodeSeen>) -> Line {
     Line {
         place,
         node_id: format!("{:032x}", u128::from_be_bytes(node.node_id)),
+        host: node.location.host.clone(),
         native: node.native.clone(),
         peer: node.peer.clone(),
         az: node.az,
@@ -155,9 +158,18 @@ fn unreachable(millis: u64) -> String {
 }
 
 fn table(lines: &[Line], active: ClusterVersion) -> String {
+    // The column exists only if a node has a name.
+    let width = lines.iter().flat_map(|line| &line.host).map(|host| host.len().max(4) + 1).max();
+    let host = |text: &str| width.map_or_else(String::new, |width| format!("{text:<width$}"));
     let mut text = format!(
-        "{:<5} {:<22} {:<4} {:<7} {:<32} {}\n",
-        "index", "address", "az", "version", "node", "state"
+        "{:<5} {:<22} {:<4} {:<7} {:<32} {}{}\n",
+        "index",
+        "address",
+        "az",
+        "version",
+        "node",
+        host("host"),
+        "state"
     );
     for line in lines {
         let at = line.native.first().or(line.struck_out.as_ref());
@@ -182,7 +194,10 @@ fn table(lines: &[Line], active: ClusterVersion) -> String {
             (None, _) => state,
         };
         let Line { place, az, node_id, .. } = line;
-        text.push_str(&format!("{place:<5} {at:<22} {az:<4} {version:<7} {node_id} {state}\n"));
+        let host = host(line.host.as_deref().unwrap_or("-"));
+        text.push_str(&format!(
+            "{place:<5} {at:<22} {az:<4} {version:<7} {node_id} {host}{state}\n"
+        ));
     }
     let newest = lines.iter().filter(|line| line.state == "member").map(|line| line.version).min();
     text.push_str(&format!("cluster version {active} is active"));
@@ -234,6 +249,7 @@ mod tests {
             peer: vec![SocketAddr::from(([10, 0, 0, n], 4600))],
             struck_out: None,
             first_az: None,
+            location: Default::default(),
             resize: Default::default(),
             moves: 0,
         };

@@ -12,6 +12,9 @@ pub(super) fn render(status: &NodeStatus) -> String {
     let mut text = String::new();
     let uptime = duration(status.uptime_seconds);
     let _ = writeln!(text, "node      {}", status.node_id);
+    if let Some(name) = &status.name {
+        let _ = writeln!(text, "name      {name}");
+    }
     let _ = writeln!(text, "version   {}, up {uptime}", status.version);
     let pinned = if status.pinned { "pinned" } else { "not pinned" };
     let _ = writeln!(text, "data      {} ({}, {pinned})", status.data_dir, status.durable_mode);

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Every step is idempotent. If the node is already listed at an address where it does not respond,
-//! the list is corrected.
+//! the list is corrected, which needs no leader.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -67,10 +67,11 @@ fn joinable(
 }
 
 /// Adds the node at `address` to the cluster of the node at `cluster`. Returns the node list and
-/// the new node's index in it.
+/// the new node's index in it. `host` is the name that has resolved to `address`.
 pub(crate) fn join(
     cluster: SocketAddr,
     address: SocketAddr,
+    host: Option<&str>,
     replaces: Option<[u8; 16]>,
 ) -> Result<(Topology, usize), Failure> {
     let new = describe_any(address)?;
@@ -78,31 +79,45 @@ pub(crate) fn join(
     let mut said = format!("{cluster} knows no leader of the system group");
     loop {
         let known = describe(cluster)?;
-        let Some(topology) = known.topology else {
+        let Some(topology) = &known.topology else {
             let message =
                 format!("{cluster} is not in a cluster: --cluster must name a node that is");
             return Err(Failure::new(Exit::Usage, message));
         };
-        let node = joinable(address, &new, &topology)?;
-        let replaces = replaces.or_else(|| replaced_by(&node, &topology));
-        let place = topology.place_of(&new.node_id);
-        let is_listed = |place: &usize| {
-            let listed = &topology.nodes[*place];
-            listed.is_where(&node) || responds_at_listed_address(listed)
-        };
-        if let Some(place) = place.filter(is_listed) {
-            return match ask(address, &AdminCommand::Joined(topology.clone()))? {
-                AdminAnswer::Accepted => Ok((topology, place)),
-                AdminAnswer::Refused(words) => Err(Failure::new(
-                    Exit::Other,
-                    format!("{address} rejected the command: {words}"),
-                )),
-                _ => Err(unexpected(address)),
+        let node = named(joinable(address, &new, topology)?, host, &new);
+        let listed = topology.member(&new.node_id);
+        if let Some(listed) =
+            listed.filter(|it| it.is_where(&node) || responds_at_listed_address(it))
+        {
+            // A name for another of its addresses may mean nothing to the other nodes.
+            let list = match topology.has_locations() && listed.is_where(&node) {
+                true => relocated(topology, &node)?,
+                false => topology.clone(),
             };
+            send_list(address, &list)?;
+            return Ok((list, topology.place_of(&new.node_id).expect("it is listed")));
         }
-        let leader = known.system_leader.map(Peer);
-        let leader = leader.and_then(|leader| native_of(&topology, leader, &node));
-        if let Some(leader) = leader {
+        let old = match replaces {
+            _ if listed.is_some() => None,
+            Some(node_id) => topology.member(&node_id),
+            None => replaced_by(&node, topology),
+        };
+        let is_linked = |it: &TopologyNode| {
+            topology.place_of(&it.node_id).is_some_and(|place| known.reaches(place))
+        };
+        // A node that has moved may have that link itself.
+        let has_link = topology.place_of(&known.node_id).is_some_and(|place| new.reaches(place));
+        let displaced = old.or(listed.filter(|_| topology.has_locations() && !has_link));
+        let leader = known.live_system_leader().map(Peer);
+        if let Some(running) = displaced.filter(|it| is_linked(it)) {
+            said = format!(
+                "it would displace the node at {}, which still runs; stop that first",
+                running.native[0]
+            );
+        } else if let Some(leader) = leader.and_then(|leader| native_of(topology, leader, &node)) {
+            let same_server = old.filter(|old| old.begins_where(&node));
+            let host = host.or(same_server.and_then(|old| old.location.host.as_deref()));
+            let (node, replaces) = (named(node, host, &new), old.map(|old| old.node_id));
             match try_ask(leader, &AdminCommand::Join { node, replaces }) {
                 Ok(AdminAnswer::Accepted) => {
                     said = format!("{leader} has not recorded the new node yet")
@@ -111,6 +126,8 @@ pub(crate) fn join(
                 Err(rejection) if rejection.is_temporary => said = rejection.failure.message,
                 Err(rejection) => return Err(rejection.failure),
             }
+        } else if listed.is_some() && topology.has_locations() {
+            send_list(cluster, &relocated(topology, &node)?)?;
         }
         if Instant::now() > until {
             let message = format!(
@@ -120,6 +137,20 @@ pub(crate) fn join(
             return Err(Failure::new(Exit::Other, message));
         }
         std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn relocated(list: &Topology, node: &TopologyNode) -> Result<Topology, Failure> {
+    list.relocated(node).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
+}
+
+fn send_list(address: SocketAddr, list: &Topology) -> Result<(), Failure> {
+    match ask(address, &AdminCommand::Joined(list.clone()))? {
+        AdminAnswer::Accepted => Ok(()),
+        AdminAnswer::Refused(words) => {
+            Err(Failure::new(Exit::Other, format!("{address} rejected the command: {words}")))
+        }
+        _ => Err(unexpected(address)),
     }
 }
 
@@ -150,10 +181,24 @@ fn native_of(topology: &Topology, peer: Peer, node: &TopologyNode) -> Option<Soc
     }
 }
 
-/// The node that had the new node's client address. A different id at the same address means that
-/// the old node's data is gone.
-fn replaced_by(node: &TopologyNode, topology: &Topology) -> Option<[u8; 16]> {
-    let first = node.native.first()?;
-    let old = topology.nodes.iter().find(|old| old.native.first() == Some(first))?;
-    (old.node_id != node.node_id).then_some(old.node_id)
+/// The node whose server the new one runs on, and whose data is therefore gone: the one with its host name and port,
+/// or else with its address. An address does not count against a name, because it may have changed hands.
+fn replaced_by<'a>(node: &TopologyNode, topology: &'a Topology) -> Option<&'a TopologyNode> {
+    let others = || topology.nodes.iter().filter(|old| !old.is_gone());
+    let has_address = |old: &&TopologyNode| {
+        let is_unnamed = node.location.host.is_none() && node.certified == old.certified;
+        old.native.first() == node.native.first() && (old.location.host.is_none() || is_unnamed)
+    };
+    others().find(|old| old.name() == node.name()).or_else(|| others().find(has_address))
+}
+
+/// The entry with this host name.
+pub(crate) fn named(
+    mut node: TopologyNode,
+    host: Option<&str>,
+    described: &NodeDescription,
+) -> TopologyNode {
+    node.location.is_certified = described.instance.hosts.iter().any(|it| Some(&**it) == host);
+    node.location.host = host.map(str::to_owned);
+    node
 }

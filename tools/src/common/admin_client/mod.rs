@@ -294,6 +294,7 @@ pub(crate) fn node_of(address: SocketAddr, node: &NodeDescription) -> TopologyNo
         peer: node.peer.iter().copied().map(reached).collect(),
         struck_out: None,
         first_az: None,
+        location: Default::default(),
         resize: Default::default(),
         moves: 0,
     }

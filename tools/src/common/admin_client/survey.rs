@@ -38,6 +38,7 @@ fn survey_of(
     let Some(list) = &first.topology else {
         let shards = first.native_ports.iter().map(|port| SocketAddr::new(at.ip(), *port));
         let node = SurveyedNode {
+            label: SocketAddr::new(at.ip(), *first.native_ports.first()?).to_string(),
             shards: shards.collect(),
             peers: Vec::new(),
             zone: None,
@@ -61,6 +62,7 @@ fn survey_of(
         let is_down = views.peek().is_some() && views.all(|seen| seen.missed_millis > 0);
         let (shards, zone) = (node.native.clone(), Some(node.az));
         survey.nodes.push(SurveyedNode {
+            label: node.name(),
             shards,
             peers: list.peers_of(place).collect(),
             zone,

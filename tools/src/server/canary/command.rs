@@ -13,6 +13,7 @@ use super::dynamodb::ApiUrl;
 use super::{Canary, CanaryConfig, Targets};
 use crate::common::exit::{Exit, Failure};
 use crate::common::logging::{self, Format};
+use crate::common::names;
 use crate::common::{address, admin_client};
 use crate::server::config::HttpAt;
 use crate::server::lifecycle::{self, Running};
@@ -38,8 +39,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N")]
     zone: Option<u16>,
     /// Routers to probe
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = address::parse)]
-    router: Vec<SocketAddr>,
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = names::checked)]
+    router: Vec<String>,
     /// Endpoints of the DynamoDB API to probe
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     dynamodb: Vec<ApiUrl>,
@@ -65,8 +66,10 @@ struct Process {
 
 /// Runs the command until a signal.
 pub(crate) fn run(args: Args) -> Result<(), Failure> {
-    let nodes: Vec<_> =
-        address::list(&args.node).map(admin_client::resolve).collect::<Result<_, _>>()?;
+    let nodes: Vec<_> = address::list(&args.node)
+        .map(names::checked)
+        .collect::<Result<_, _>>()
+        .map_err(|words| Failure::new(Exit::Usage, words))?;
     if nodes.is_empty() {
         return Err(Failure::new(Exit::Usage, "--node names no node"));
     }

@@ -17,11 +17,14 @@ use super::{CanaryConfig, KEY_NAME, Port};
 use crate::common::admin_client::survey::take_survey;
 use crate::common::admin_client::{ask, ask_all, client_certificates, try_ask, unexpected};
 use crate::common::exit::{Exit, Failure};
+use crate::common::names::Resolver;
 use crate::common::{address, identity};
 
 #[derive(Debug)]
 pub(super) struct Configured {
     config: CanaryConfig,
+    nodes: Resolver,
+    routers: Resolver,
     /// For the HTTPS endpoints that the configuration names.
     trust: Trust,
     /// The canaries' own key, and the revision of the cluster's keys that had it.
@@ -31,7 +34,9 @@ pub(super) struct Configured {
 impl Configured {
     pub(super) fn new(config: CanaryConfig) -> Result<Configured, Failure> {
         let trust = Trust::for_urls(&config.targets.dynamodb, config.authority.as_deref())?;
-        Ok(Configured { config, trust, fetched: Mutex::default() })
+        let [nodes, routers] =
+            [&config.nodes, &config.targets.routers].map(|it| Resolver::start(it.clone()));
+        Ok(Configured { config, nodes, routers, trust, fetched: Mutex::default() })
     }
 
     fn router(&self) -> Option<Port> {
@@ -61,9 +66,14 @@ impl Configured {
 }
 
 impl Environment for Configured {
-    fn survey(&self, nodes: &[SocketAddr]) -> Result<Survey, Problem> {
-        take_survey(nodes).map_err(|it| {
-            identity::follow(&self.config.nodes);
+    fn survey(&self, known: &[SocketAddr]) -> Result<Survey, Problem> {
+        let mut nodes = self.nodes.addresses();
+        nodes.extend(Vec::from_iter(known.iter().filter(|at| !nodes.contains(at))));
+        if nodes.is_empty() {
+            return Err(("no node's name resolves".to_owned(), Some(Outcome::Unreachable)));
+        }
+        take_survey(&nodes).map_err(|it| {
+            identity::follow(&self.nodes.addresses());
             (it.message, (it.exit == Exit::Unreachable).then_some(Outcome::Unreachable))
         })
     }
@@ -117,7 +127,7 @@ impl Environment for Configured {
             let target = |via| Target { via, is_guess: !is_own, is_down: node.is_down };
             targets.extend(router.into_iter().chain(api).map(target));
         }
-        let routers = self.config.targets.routers.iter().copied().map(Via::Router);
+        let routers = self.routers.addresses().into_iter().map(Via::Router);
         let apis = self
             .config
             .targets

@@ -42,7 +42,7 @@ pub(crate) struct Targets {
     /// False: the canary only reports its node's counts, and shows the alarms of the others.
     pub(crate) probe: bool,
     /// Routers besides those in the nodes' processes.
-    pub(crate) routers: Vec<SocketAddr>,
+    pub(crate) routers: Vec<String>,
     /// DynamoDB endpoints besides those of these routers.
     pub(crate) dynamodb: Vec<ApiUrl>,
 }
@@ -52,7 +52,7 @@ pub(crate) struct Targets {
 pub(crate) struct CanaryConfig {
     pub(crate) targets: Targets,
     /// Any nodes of the cluster. In a node's process, that node.
-    pub(crate) nodes: Vec<SocketAddr>,
+    pub(crate) nodes: Vec<String>,
     pub(crate) zone: Option<u16>,
     /// The file for the reports that the cluster cannot store yet.
     pub(crate) spool: PathBuf,
@@ -93,12 +93,7 @@ impl Canary {
     /// Starts its thread, which logs in `span`.
     pub(crate) fn start(config: CanaryConfig, span: tracing::Span) -> Result<Canary, Failure> {
         let (probes, zone, _span) = (config.targets.probe, config.zone, span.entered());
-        let options = CanaryOptions {
-            probes,
-            nodes: config.nodes.clone(),
-            zone,
-            spool: config.spool.clone(),
-        };
+        let options = CanaryOptions { probes, zone, spool: config.spool.clone() };
         let canary = canary::Canary::new(options, Arc::new(Configured::new(config)?));
         let report = Arc::new(Report { canary, started: Instant::now(), probes, zone });
         let ((stop, mut stopped), own) = (watch::channel(()), Arc::clone(&report));

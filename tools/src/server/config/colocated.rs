@@ -14,11 +14,12 @@ use forebay_net::router::{RouterConfig, THREADS_MAX};
 use serde::Deserialize;
 
 use crate::common::address;
+use crate::common::names::Name;
 use crate::server::canary::Targets;
 use crate::server::canary::dynamodb::ApiUrl;
 use crate::server::config::auto;
 use crate::server::config::dynamodb::FileDynamoDb;
-use crate::server::config::roles::{Address, GAC_PORT, MEMDS_PORT, ROUTER_PORT};
+use crate::server::config::roles::{GAC_PORT, MEMDS_PORT, ROUTER_PORT};
 
 /// The default port of a node, from which the defaults of the roles keep their distance.
 const NODE_PORT: u16 = 4700;
@@ -60,7 +61,7 @@ pub(crate) struct FileGac {
 pub(crate) struct FileCanary {
     probe: Option<bool>,
     #[serde(default)]
-    routers: Vec<Address>,
+    routers: Vec<Name>,
     #[serde(default)]
     dynamodb: Vec<ApiUrl>,
 }
@@ -118,7 +119,7 @@ impl Sections {
         let gac = self.gac.map(|file| listen("gac", file.native, GAC_PORT)).transpose()?;
         let canary = self.canary.map(|FileCanary { probe, routers, dynamodb }| Targets {
             probe: probe.unwrap_or(true),
-            routers: routers.into_iter().map(|Address(at)| at).collect(),
+            routers: routers.into_iter().map(|Name(name)| name).collect(),
             dynamodb,
         });
         let Some(file) = self.router else {

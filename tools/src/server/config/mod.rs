@@ -171,9 +171,12 @@ impl std::str::FromStr for HttpAt {
         if text == "off" {
             return Ok(HttpAt(None));
         }
-        address::parse(text)
-            .map(|at| HttpAt(Some(at)))
-            .map_err(|_| format!("'{text}' is neither an address such as 127.0.0.1:4690 nor off"))
+        address::parse(text).map(|at| HttpAt(Some(at))).map_err(|error| {
+            match error.contains(address::UNRESOLVED) {
+                true => error,
+                false => format!("'{text}' is neither an address such as 127.0.0.1:4690 nor off"),
+            }
+        })
     }
 }
 

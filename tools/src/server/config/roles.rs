@@ -17,6 +17,7 @@ use serde::Deserialize;
 use crate::common::address;
 use crate::common::exit::Failure;
 use crate::common::logging::Format;
+use crate::common::names::{Name, resolve_any};
 use crate::server::config::dynamodb::FileDynamoDb;
 use crate::server::config::{FileTls, HttpAt, about, auto, colocated, ports, text_of};
 
@@ -44,7 +45,7 @@ struct Head {
 
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct Address(pub(super) SocketAddr);
+struct Address(SocketAddr);
 
 impl TryFrom<String> for Address {
     type Error = String;
@@ -59,7 +60,7 @@ struct RouterFile {
     #[serde(rename = "role")]
     _role: String,
     cluster_id: Option<ClusterId>,
-    memds: Vec<Address>,
+    memds: Vec<Name>,
     native: Option<Address>,
     http: Option<HttpAt>,
     #[serde(default, deserialize_with = "auto::read")]
@@ -83,7 +84,7 @@ struct ServerFile {
     #[serde(rename = "role")]
     _role: String,
     cluster_id: Option<ClusterId>,
-    nodes: Vec<Address>,
+    nodes: Vec<Name>,
     #[serde(default, deserialize_with = "auto::read")]
     threads: Option<Auto<u16>>,
     native: Option<Address>,
@@ -98,6 +99,17 @@ struct ServerFile {
 /// Reads a file; None if it is a node's.
 pub(crate) fn read(path: &Path) -> Result<Option<(Role, Format)>, Failure> {
     parse(&text_of(path)?).map_err(|problem| about(path, &problem))
+}
+
+/// The servers that a role's file names, as they are written.
+pub(crate) fn read_names(path: &Path) -> Result<Vec<String>, Failure> {
+    #[derive(Deserialize)]
+    struct Names {
+        #[serde(alias = "memds")]
+        nodes: Vec<String>,
+    }
+    let names: Names = file_of("role", &text_of(path)?).map_err(|problem| about(path, &problem))?;
+    Ok(names.nodes)
 }
 
 pub(crate) fn parse(text: &str) -> Result<Option<(Role, Format)>, String> {
@@ -135,7 +147,7 @@ fn router(text: &str) -> Result<(Role, Format), String> {
     let file: RouterFile = file_of("router", text)?;
     let listen = file.native.map_or(local(ROUTER_PORT), |Address(at)| at);
     let tls = certificates("router", listen, file.insecure, file.tls)?;
-    let memds: Vec<SocketAddr> = file.memds.iter().map(|Address(at)| *at).collect();
+    let memds = resolve_any(file.memds)?;
     if memds.is_empty() {
         return Err("memds = []: list the MemDS servers, at least two for redundancy".to_owned());
     }
@@ -166,7 +178,7 @@ fn server(
         return Err("nodes = []: list some nodes of the cluster; the server discovers the others"
             .to_owned());
     }
-    let nodes = file.nodes.iter().map(|Address(at)| *at).collect();
+    let nodes = resolve_any(file.nodes)?;
     let http = file.http.map_or(Some(local(port - 10)), |HttpAt(at)| at);
     let guard = SharedGuard::new(Guard::new(file.cluster_id));
     Ok((RoleConfig { listen, http, nodes, tls, guard }, file.threads, file.log_format))

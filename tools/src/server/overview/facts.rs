@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use forebay_net::client::ClientConfig;
 use forebay_net::client::availability::{History, is_internal_table, unix_seconds};
+use forebay_net::node::label;
 use forebay_net::replication::{AdminAnswer, AdminCommand, GroupDescription};
 
+use crate::common::address;
 use crate::common::admin_client::heat::{Heat, merge_reports};
 use crate::common::admin_client::survey::{Survey, SurveyedNode, take_survey};
 use crate::common::admin_client::{ask_all, client_certificates};
 use crate::common::availability::summary::{Availability, GOAL_PERCENT, Summary};
+use crate::common::exit::{Exit, Failure};
 use crate::common::identity;
-use crate::common::jobs::Jobs;
+use crate::common::jobs::{Jobs, Usage};
 
 const PERIOD_SECONDS: u64 = 86_400;
 /// Each table takes a request to every shard.
@@ -26,7 +29,7 @@ const HISTORY_TIMEOUT: Duration = Duration::from_millis(1500);
 pub(super) struct Facts {
     pub(super) now: u64,
     /// The node that serves the page.
-    pub(super) native: SocketAddr,
+    pub(super) name: String,
     /// The error is why the node cannot describe its cluster.
     pub(super) cluster: Result<Cluster, String>,
 }
@@ -46,6 +49,7 @@ pub(super) struct NodeFacts {
     /// Of the first shard that is not serving; None if a shard does not respond.
     pub(super) phase: Option<String>,
     pub(super) leads: u64,
+    pub(super) usage: Option<Usage>,
 }
 
 /// A group that could not survive the loss of another replica, or has not survived the last one.
@@ -56,10 +60,18 @@ pub(super) struct Risk {
     pub(super) current_replicas: usize,
 }
 
-pub(super) fn gather(native: SocketAddr) -> Facts {
-    let (now, survey) = (unix_seconds(), take_survey(&[native]));
-    let cluster = survey.map(|survey| cluster(native, survey, now));
-    Facts { now, native, cluster: cluster.map_err(|failure| failure.message) }
+/// For the node that listens at `bound`.
+pub(super) fn gather(bound: SocketAddr) -> Facts {
+    let (now, native, mut name) = (unix_seconds(), address::local(bound), label(bound));
+    let cluster = take_survey(&[native]).map(|mut survey| {
+        let own = &mut survey.nodes[survey.first];
+        match own.zone {
+            Some(_) => name.clone_from(&own.label),
+            None => own.label.clone_from(&name),
+        }
+        cluster(native, survey, now)
+    });
+    Facts { now, name, cluster: cluster.map_err(|failure| failure.message) }
 }
 
 fn cluster(native: SocketAddr, mut survey: Survey, now: u64) -> Cluster {
@@ -91,19 +103,29 @@ fn cluster(native: SocketAddr, mut survey: Survey, now: u64) -> Cluster {
     let is_standalone = survey.nodes[0].zone.is_none();
     let replicas = survey.nodes.len().min(3);
     let risks = groups.values().filter(|_| !is_standalone).filter_map(|it| risk(it, replicas));
-    let node = |node: SurveyedNode| {
+    let node = |(node, usage): (SurveyedNode, Result<Option<Usage>, Failure>)| {
         let loads = || node.shards.iter().map(|shard| loads.get(shard));
         let phases: Option<Vec<_>> = loads().map(|load| Some(load?.phase.clone())).collect();
         let phase = phases.and_then(|all| all.into_iter().min_by_key(|phase| phase == "serving"));
-        NodeFacts { phase, leads: loads().flatten().map(|load| load.leads).sum(), node }
+        let phase = phase.filter(|_| !usage.as_ref().is_err_and(|it| it.exit == Exit::Unreachable));
+        NodeFacts {
+            phase,
+            usage: usage.ok().flatten(),
+            leads: loads().flatten().map(|load| load.leads).sum(),
+            node,
+        }
     };
+    let busiest = tables.iter().take(TABLES_MAX).map(|(name, _)| heat(&shards, name)).collect();
+    let availability = availability(native, now).map_err(|error| error.to_string());
+    // Last, so that a node that has died meanwhile is not shown as serving.
+    let (jobs, usages) = Jobs::gather_by_node(&survey);
     Cluster {
-        jobs: Jobs::gather(&survey),
+        jobs,
         groups_at_risk: risks.collect(),
-        tables: tables.iter().take(TABLES_MAX).map(|(name, _)| heat(&shards, name)).collect(),
+        tables: busiest,
         table_count: tables.len(),
-        availability: availability(native, now).map_err(|error| error.to_string()),
-        nodes: survey.nodes.into_iter().map(node).collect(),
+        availability,
+        nodes: survey.nodes.into_iter().zip(usages).map(node).collect(),
     }
 }
 

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::net::SocketAddr;
 
 use forebay_core::calendar::utc;
-use forebay_core::size::duration;
+use forebay_core::size::{ByteSize, duration};
 use forebay_net::client::availability::Counts;
 
 use super::facts::{Cluster, Facts, NodeFacts, Risk};
 use crate::common::admin_client::heat::Heat;
 use crate::common::availability::percent;
 use crate::common::availability::summary::{Availability, Bucket, Line};
-use crate::common::jobs::{Jobs, STALLED_SECONDS, cells, error_line};
+use crate::common::jobs::{Jobs, STALLED_SECONDS, Usage, cells, error_line};
 
 const STYLE: &str = include_str!("style.css");
 const REFRESH_SECONDS: u32 = 15;
@@ -87,7 +88,7 @@ pub(super) fn loading() -> String {
 pub(super) fn page(facts: &Facts) -> String {
     let mut html = Html::begin(REFRESH_SECONDS);
     html.element("h1", "", "Forebay");
-    html.element("p", "note", format!("As node {} saw it at {}", facts.native, utc(facts.now)));
+    html.element("p", "note", format!("As node {} saw it at {}", facts.name, utc(facts.now)));
     match &facts.cluster {
         Err(why) => _ = html.element("p", "alarm", why),
         Ok(cluster) => {
@@ -178,18 +179,34 @@ fn nodes(html: &mut Html, nodes: &[NodeFacts]) {
     for (zone, nodes) in zones {
         let title = zone.map_or_else(|| "standalone".to_owned(), |zone| format!("zone {zone}"));
         html.markup("<section>").element("h3", "", title);
-        for NodeFacts { node, phase, leads } in nodes {
+        for NodeFacts { node, phase, leads, usage } in nodes {
             let class = if phase.as_deref() == Some("serving") { "good" } else { "bad" };
             let state = phase.as_ref().map_or_else(
                 || "unreachable".to_owned(),
                 |phase| format!("{phase}, {} shard(s), leads {leads} group(s)", node.shards.len()),
             );
-            html.markup("<p>").element("i", class, "").element("b", "", node.shards[0]);
-            html.element("span", "note", state).markup("</p>");
+            html.markup("<p>").element("i", class, "").element("b", "", &node.label);
+            html.element("span", "note", state);
+            usage.iter().for_each(|it| _ = html.element("span", "note", usage_line(it)));
+            html.markup("</p>");
         }
         html.markup("</section>");
     }
     html.markup("</div>");
+}
+
+fn usage_line(usage: &Usage) -> String {
+    let mut line = format!("disk: {} used", ByteSize(usage.used_bytes));
+    line.extend(usage.free_bytes.map(|it| format!(", {} free", ByteSize(it))));
+    line.extend(usage.archive_lag_seconds.map(|it| format!("; archive lag {it} s")));
+    line
+}
+
+/// The shard's address, with its node's host name.
+fn shard_name(nodes: &[NodeFacts], at: SocketAddr) -> String {
+    let node = nodes.iter().find(|it| it.node.shards.contains(&at));
+    let host = node.and_then(|it| it.node.label.rsplit_once(':'));
+    host.map_or_else(|| at.to_string(), |(host, _)| format!("{host}:{}", at.port()))
 }
 
 fn risks(html: &mut Html, risks: &[Risk]) {
@@ -250,7 +267,8 @@ fn tables(html: &mut Html, cluster: &Cluster) {
         let loads = partitions.iter().map(|it| it.heat.read_half_units + 6 * it.heat.write_units);
         let most = loads.clone().max().unwrap_or(0).max(1);
         for (partition, load) in partitions.iter().zip(loads).take(ROWS_MAX) {
-            let (heat, leader) = (&partition.heat, partition.leader.map(|at| at.to_string()));
+            let (heat, leader) =
+                (&partition.heat, partition.leader.map(|at| shard_name(&cluster.nodes, at)));
             let first = if heat.first.is_empty() { "the first key" } else { &heat.first };
             let throttled = heat.reads_throttled + heat.writes_throttled;
             let keys = heat.top_keys.iter().map(|(key, percent)| format!("{key} ({percent} %)"));

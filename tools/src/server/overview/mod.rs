@@ -15,8 +15,6 @@ use std::time::{Duration, Instant};
 use forebay_net::client::availability::lock;
 use forebay_net::node::Node;
 
-use crate::common::address;
-
 /// A page of this age is served without asking the cluster.
 const FRESH: Duration = Duration::from_secs(2);
 /// An older page is not served at all.
@@ -34,7 +32,7 @@ struct Cache {
 pub(super) fn show(node: &Node) {
     let Some(control) = node.control() else { return };
     control.show_overview(|| {
-        let (native, cache) = (address::local(node.native_addrs()[0]), Arc::default());
+        let (native, cache) = (node.native_addrs()[0], Arc::default());
         Box::new(move || page(native, &cache))
     });
 }
