@@ -484,6 +484,8 @@ shard_metrics! {
     Gauge pages_file_bytes;
     /// Bytes of the current trees' pages, without those that await reuse.
     Gauge pages_live_bytes;
+    /// Bytes of the items of deleted tables and moved replicas whose pages have yet to be freed.
+    Gauge pages_dropped_bytes;
     /// Unused blocks in the pages file.
     Gauge pages_free_blocks;
     /// Bytes of the pages file that were released to the file system.

@@ -35,14 +35,17 @@
 //!
 //! Of a group that was ever divided, or began by a split, the version is 4, and between configurations and
 //! payload stands its [`Lineage`].
+//!
+//! From format 15 on, the groups are followed by the subtrees of dropped trees that are still allocated. The key is
+//! eight bytes 0xff and the root's block number, big-endian. The value is the 48 bytes of a `tree`.
 
 use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
 use forebay_core::paxos::{ConfigurationAt, MemberId, MemberRole};
 use forebay_core::split::Lineage;
 
 use crate::log::member::{role_code, role_of};
-use crate::tree::TreeRef;
 use crate::tree::page::CHILD_BYTES;
+use crate::tree::{ChildRef, TreeRef};
 
 /// Version of a group of one.
 const VERSION: u8 = 1;
@@ -112,6 +115,18 @@ pub fn catalog_key(group: GroupId) -> [u8; 8] {
 #[must_use]
 pub fn catalog_group(key: &[u8]) -> Option<GroupId> {
     Some(GroupId(u64::from_be_bytes(key.try_into().ok()?)))
+}
+
+/// The catalog's key of the dropped subtree whose root is at this block.
+#[must_use]
+pub fn dropped_key(block: u64) -> Vec<u8> {
+    [[0xff; 8], block.to_be_bytes()].concat()
+}
+
+/// The root of the dropped subtree that a row of the catalog lists, if it is such a row.
+#[must_use]
+pub fn dropped_subtree(key: &[u8], value: &[u8]) -> Option<ChildRef> {
+    TreeRef::decode(value.try_into().ok()?)?.root.filter(|root| key == dropped_key(root.page.id))
 }
 
 impl CatalogEntry {
@@ -314,6 +329,12 @@ mod tests {
         expected.extend_from_slice(&[0; 48]);
         expected.extend_from_slice(b"table");
         assert_eq!(sample().encode(), expected);
+    }
+
+    #[test]
+    fn golden_bytes_of_a_dropped_subtrees_key() {
+        assert_eq!(dropped_key(0x0102), [[0xff; 8], [0, 0, 0, 0, 0, 0, 1, 2]].concat());
+        assert_eq!(catalog_group(&dropped_key(0x0102)), None);
     }
 
     #[test]

@@ -96,6 +96,8 @@ impl HolePuncher {
         // Less is not worth two checkpoints.
         pages.space_mut().make_holes(if *least >= kept / 2 { *least } else { 0 });
         let trapped = *least - (pages.space().hole_blocks() - before);
+        // Pages of dropped trees cannot be moved, and freeing them may make a pass needless.
+        let trapped = if checkpointer.is_freeing() { 0 } else { trapped };
         self.mover.period_ended(trapped, kept, period_nanos, pages.space_mut());
         self.period = None;
         work.run_again = true;

@@ -88,8 +88,8 @@ impl Store {
         Ok((group, self.wal.enqueue(position, group, PendingEntry::GroupCreate)))
     }
 
-    /// Drops this shard's member of a group. It serves nothing from now on, and its pages are free after two
-    /// checkpoints.
+    /// Drops this shard's member of a group. It serves nothing from now on, and its pages are freed in the
+    /// background.
     ///
     /// # Errors
     /// Nothing was begun; see [`Refused`].
@@ -148,7 +148,7 @@ impl Store {
         made_by.released() >= origin.slot && self.log_chosen(parent, origin.slot)
     }
 
-    /// The drop's record is durable: the entries leave memory now, and the next checkpoint frees the pages.
+    /// The drop's record is durable: the entries leave memory now, and the next checkpoint drops the tree.
     pub(super) fn group_dropped(&mut self, group: GroupOrdinal) {
         self.memtable.drop_entries(group, &self.groups);
         let state = self.groups.get_mut(group);

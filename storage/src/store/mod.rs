@@ -453,6 +453,7 @@ impl Store {
         if checkpointer.is_idle() {
             pages.count_wide_leaves(checkpointer.number(), now, groups, memtable);
         }
+        checkpointer.step_reclaimer(now, work, pages, disk);
         checkpointer.schedule_split(now);
         let install_blocks = receiver.blocks_wanted();
         let needed = checkpointer.grow_ahead(install_blocks, now, work, memtable, pages, disk);

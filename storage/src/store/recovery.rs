@@ -27,7 +27,7 @@ use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::{Lsn, Slot};
 use forebay_core::time::Nanos;
 
-use super::catalog::{CatalogEntry, catalog_group};
+use super::catalog::{CatalogEntry, catalog_group, dropped_subtree};
 use super::checkpoint::{RESERVE_BLOCKS, compound_blocks};
 use super::disk_queue::{DiskQueue, ops};
 use super::groups::GroupState;
@@ -47,8 +47,8 @@ use crate::marks::{FileIds, Marks, Seen};
 use crate::overlay::{KeyHash, Overlay, OverlayConfig};
 use crate::space::{Runs, SpaceMap, SpaceRoot};
 use crate::superblock::{self, Chosen, LogGeometry, Superblock, SuperblockError};
-use crate::tree::TreeRef;
 use crate::tree::walk::{self, Cursor, Direction, Step};
+use crate::tree::{ChildRef, TreeRef};
 
 pub use error::OpenError;
 pub use salvage::{NewIdentity, PagesProgress, Salvage, SalvagedGroup};
@@ -253,6 +253,8 @@ struct Opening {
     superblock: Superblock,
     trim_lsn: Lsn,
     groups: Groups,
+    /// What the catalog lists of dropped trees.
+    dropped: Vec<ChildRef>,
     members: usize,
     members_without_entries: u64,
     staged: StagedEntries,
@@ -289,6 +291,7 @@ impl Opening {
                 superblock,
                 trim_lsn,
                 groups,
+                dropped: Vec::new(),
                 members: 0,
                 members_without_entries: 0,
                 staged: StagedEntries::default(),
@@ -322,6 +325,7 @@ impl Opening {
             superblock: *superblock,
             trim_lsn,
             groups,
+            dropped: Vec::new(),
             members: 0,
             members_without_entries: 0,
             staged: StagedEntries::default(),
@@ -358,6 +362,10 @@ impl Opening {
                             }
                         }
                     };
+                    if let Some(root) = entry.and_then(|value| dropped_subtree(key, value)) {
+                        self.dropped.push(root);
+                        continue;
+                    }
                     let group = catalog_group(key);
                     let entry = entry.and_then(CatalogEntry::decode);
                     let (Some(group), Some(entry)) = (group, entry) else {
@@ -540,7 +548,13 @@ impl Opening {
             wal: Wal::new(log, config.marker_nanos, now),
             memtable: Memtable::new(self.overlay, self.staged, generation_bytes, entry_bytes_max),
             pages: PageStore::new(shard, self.cache, self.space),
-            checkpointer: Checkpointer::new(config, self.node_id, self.superblock, now),
+            checkpointer: Checkpointer::new(
+                config,
+                self.node_id,
+                self.superblock,
+                self.dropped,
+                now,
+            ),
             sender: SnapshotSender::default(),
             receiver: SnapshotReceiver::default(),
             catch_up: CatchUp::default(),

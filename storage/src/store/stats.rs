@@ -34,6 +34,7 @@ pub struct StoreStats {
     /// Bytes of the pages file that the file system has back.
     pub pages_returned_bytes: u64,
     pub pages_moved_bytes: u64,
+    pub pages_dropped_bytes: u64,
     pub pages_live_blocks: u64,
     pub page_read_errors: u64,
     pub log_read_errors: u64,

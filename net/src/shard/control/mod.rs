@@ -154,6 +154,9 @@ impl Control {
         if topology.version >= ClusterVersion::PAGES_V2 {
             groups.store.pages.allow_version_2();
         }
+        if topology.version >= ClusterVersion::IDENTITY {
+            groups.store.checkpointer.allow_background_freeing();
+        }
         if let Some(address) = topology.native(replication.me().peer) {
             groups.tables.publish_at(address);
         }

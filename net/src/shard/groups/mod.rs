@@ -122,6 +122,7 @@ impl Groups {
             store.groups.set_standalone();
             store.holes.allow(true);
             store.pages.allow_version_2();
+            store.checkpointer.allow_background_freeing();
             let me = ReplicationIdentity::alone(context.node_id, context.shard);
             Box::new(Replication::new(me, &store, context.random_seed, now))
         });

@@ -313,6 +313,7 @@ impl Groups {
             .set_total(stats.checkpoint_written_bytes / stats.page_bytes);
         metrics.pages_file_bytes.set(stats.pages_file_bytes);
         metrics.pages_live_bytes.set(stats.pages_live_blocks * BLOCK_BYTES as u64);
+        metrics.pages_dropped_bytes.set(stats.pages_dropped_bytes);
         metrics.pages_returned_bytes.set(stats.pages_returned_bytes);
         metrics.pages_moved_bytes.set_total(stats.pages_moved_bytes);
         metrics.pages_free_blocks.set(stats.pages_free_blocks);

@@ -1,5 +1,5 @@
-//! The merge phase of a checkpoint: merges the frozen generation into the groups' trees, frees the pages of
-//! dropped groups, and updates the catalog.
+//! The merge phase of a checkpoint: merges the frozen generation into the groups' trees, passes dropped trees
+//! to the [reclaimer](super::reclaimer), and updates the catalog.
 //!
 //! [`super::pacing`] sets the work per turn. The merge skips a group whose corrupt state is about to be
 //! replaced. That group's catalog entry keeps the previous checkpoint's tree.
@@ -19,15 +19,14 @@ use crate::store::disk_queue::DiskQueue;
 use crate::store::groups::{GroupState, TreeSharing, borders};
 use crate::store::{GroupOrdinal, Groups, Memtable, PageStore, SnapshotReceiver, Work};
 use crate::tree::merge::{Change, MergeInput, MergeStep};
-use crate::tree::page::PageView;
-use crate::tree::{PageRef, TreeRef, Value};
+use crate::tree::{PageRef, TreeRef};
 
-/// Pages of a dropped tree freed in one turn.
-const DROP_PAGES: usize = 256;
+/// A key of the catalog, and its new value unless it is deleted.
+pub(super) type CatalogChange = (Vec<u8>, Option<Vec<u8>>);
 
 /// The catalog's changes, sorted by key.
 struct CatalogInput<'a> {
-    changes: &'a [([u8; 8], Option<Vec<u8>>)],
+    changes: &'a [CatalogChange],
     next: &'a mut usize,
 }
 
@@ -110,10 +109,8 @@ impl Checkpointer {
         while let Some(part) = self.parts.get(self.next_part).copied() {
             let shares = groups.get(part.group).sharing == TreeSharing::Shared;
             if part.drop && !(part.cuts && shares) {
-                if !self.free_dropped(part.group, groups, pages, disk) {
-                    work.run_again |= !self.waits_for_pages;
-                    return;
-                }
+                self.reclaimer.add(std::mem::take(&mut groups.get_mut(part.group).tree));
+                work.run_again = true;
                 self.next_part += 1;
                 continue;
             }
@@ -161,6 +158,9 @@ impl Checkpointer {
                 work.run_again = true;
                 return;
             }
+        }
+        if !self.reclaimer.commit(&mut self.catalog_changes, work, pages) {
+            return;
         }
         if memtable.overlay().is_frozen() {
             // Until a snapshot's superblock is durable, its group is what it was.
@@ -319,63 +319,10 @@ impl Checkpointer {
         }
     }
 
-    /// Frees a few pages of a dropped group's tree; true when all are freed. The frees take effect
-    /// with this checkpoint, which also removes the group from the catalog.
-    fn free_dropped(
-        &mut self,
-        group: GroupOrdinal,
-        groups: &mut Groups,
-        pages: &mut PageStore,
-        disk: &mut DiskQueue,
-    ) -> bool {
-        if !self.drop_begun {
-            self.drop_begun = true;
-            let tree = groups.get(group).tree;
-            self.drop_stack.extend(tree.root.map(|root| root.page));
-        }
-        self.waits_for_pages = false;
-        for _ in 0..DROP_PAGES {
-            let Some(page) = self.drop_stack.last().copied() else {
-                self.drop_begun = false;
-                groups.get_mut(group).tree = TreeRef::EMPTY;
-                return true;
-            };
-            let Some(bytes) = pages.cache().get(&page) else {
-                if pages.is_unreadable(page) {
-                    // What is below it cannot be found: those blocks stay taken, and are reported
-                    // by `inspect` as leaked.
-                    self.drop_stack.pop();
-                    pages.space_mut().free(page.id, page.blocks);
-                    continue;
-                }
-                self.waits_for_pages = true;
-                pages.fetch(page, disk);
-                return false;
-            };
-            self.drop_stack.pop();
-            let view = PageView::new(bytes);
-            let mut extents = Vec::new();
-            for index in 0..view.count() {
-                if page.level > 0 {
-                    self.drop_stack.push(view.child_page(index));
-                } else if let Value::Overflow(extent) = view.value(index) {
-                    extents.push(extent.page);
-                }
-            }
-            pages.space_mut().free(page.id, page.blocks);
-            pages.cache_mut().forget(page.id);
-            for extent in extents {
-                pages.space_mut().free(extent.id, extent.blocks);
-                pages.cache_mut().forget(extent.id);
-            }
-        }
-        false
-    }
-
     fn list_catalog_changes(&mut self, groups: &Groups, receiver: &SnapshotReceiver) {
         for part in &self.parts {
             let state = groups.get(part.group);
-            let key = catalog_key(state.id);
+            let key = catalog_key(state.id).to_vec();
             let rebuilt = receiver.rebuilt_slot(part.group);
             let entry = (!part.drop).then(|| match receiver.commits_install(part.group) {
                 true => receiver.installed_entry(state).encode(),
@@ -386,7 +333,7 @@ impl Checkpointer {
             }
         }
 
-        self.catalog_changes.sort_unstable_by_key(|(key, _)| *key);
+        self.catalog_changes.sort_unstable();
     }
 
     pub(in crate::store) fn merge_catalog(

@@ -4,7 +4,7 @@
 //!   Idle ─ due ─► freeze: the WAL's durable point, a slot for each changed group
 //!     ▲              │
 //!     │              ▼ slices, paced by the write rate, or throttled
-//!     │           Merging: each group into its tree; dropped groups' pages freed
+//!     │           Merging: each group into its tree; a batch of dropped pages freed
 //!     │              ▼ frozen generation released: the cache's dirty pages hold it all
 //!     │           Catalog: the changed groups' entries
 //!     │              ▼
@@ -18,7 +18,7 @@
 //!
 //! This module decides when a checkpoint begins, and freezes its input. [`merge`] and [`commit`] carry it out.
 //! [`pacing`], [`pacer`] and [`throttle`] set its speed and that of writes, and [`reservation`] keeps disk
-//! space for it.
+//! space for it. The [`reclaimer`] finds the pages of dropped trees.
 //!
 //! One checkpoint runs at a time, and the checkpointer owns the superblock and the catalog's root.
 //!
@@ -40,6 +40,7 @@ mod input;
 mod merge;
 mod pacer;
 mod pacing;
+mod reclaimer;
 mod replaced;
 mod reservation;
 mod throttle;
@@ -58,9 +59,10 @@ use crate::log::{AppendError, LogPoint};
 use crate::space::SpaceRoot;
 use crate::superblock::Superblock;
 use crate::tree::merge::Merge;
-use crate::tree::{PageRef, TreeRef};
+use crate::tree::{ChildRef, PageRef, TreeRef};
 use pacer::Pacer;
 use pacing::Begun;
+use reclaimer::Reclaimer;
 use replaced::Replaced;
 use reservation::Merging;
 
@@ -131,10 +133,8 @@ pub struct Checkpointer {
     /// When the next one begins for that, at the latest.
     cuts_at: Option<Nanos>,
     next_part: usize,
-    /// Pages of a dropped tree still to be freed.
-    drop_stack: Vec<PageRef>,
-    drop_begun: bool,
-    catalog_changes: Vec<([u8; 8], Option<Vec<u8>>)>,
+    reclaimer: Reclaimer,
+    catalog_changes: Vec<merge::CatalogChange>,
     next_change: usize,
     point: LogPoint,
     /// The oldest entry that a member needs, at most the point.
@@ -152,7 +152,6 @@ pub struct Checkpointer {
     cleared: bool,
     /// Writes begun when the last slice ran.
     paid_writes: u64,
-    waits_for_pages: bool,
     /// It waits for a corrupt page or for space on a full disk, possibly forever.
     blocked: bool,
     /// A write was rejected that a checkpoint makes space for.
@@ -187,6 +186,7 @@ impl Checkpointer {
         config: StoreConfig,
         node_id: u128,
         superblock: Superblock,
+        dropped: Vec<ChildRef>,
         now: Nanos,
     ) -> Checkpointer {
         let number = superblock.checkpoint;
@@ -204,8 +204,7 @@ impl Checkpointer {
             divided: false,
             cuts_at: None,
             next_part: 0,
-            drop_stack: Vec::new(),
-            drop_begun: false,
+            reclaimer: Reclaimer::resume(dropped),
             catalog_changes: Vec::new(),
             next_change: 0,
             point: LogPoint::default(),
@@ -219,7 +218,6 @@ impl Checkpointer {
             merging: Merging::default(),
             cleared: false,
             paid_writes: 0,
-            waits_for_pages: false,
             blocked: false,
             hastened: false,
             wanted: false,
@@ -485,6 +483,7 @@ impl Checkpointer {
         stats.checkpoint_finished_at = self.finished_at();
         stats.checkpoint_nanos = self.last_nanos();
         stats.checkpoint_written_bytes = self.written_bytes;
+        stats.pages_dropped_bytes = self.reclaimer.remaining_bytes();
     }
 
     pub(super) fn superblock(&self) -> &Superblock {

@@ -563,7 +563,7 @@ impl SnapshotReceiver {
         work.run_again = true;
     }
 
-    /// Gives `tree` to a dropped group without a name, whose pages the next checkpoint frees. With `beyond`, that
+    /// Gives `tree` to a dropped group without a name, which the next checkpoint removes. With `beyond`, that
     /// group gets only this range of the tree, like the upper half of a split.
     fn free_with_next_checkpoint(
         &mut self,

@@ -6,7 +6,7 @@ use super::*;
 use crate::space::SpaceError;
 
 /// Puts until the disk is full.
-fn fill(rig: &mut Rig, group: u64, bytes: usize) -> (usize, Refused) {
+pub(super) fn fill(rig: &mut Rig, group: u64, bytes: usize) -> (usize, Refused) {
     for number in 0..200_000 {
         loop {
             match rig.put(group, &key(number), bytes) {

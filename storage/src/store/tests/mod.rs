@@ -14,6 +14,7 @@ mod compactor;
 mod crash;
 mod damage;
 mod digest_mark;
+mod dropped;
 mod failures;
 mod fallback;
 mod full;
@@ -322,7 +323,7 @@ struct Rig {
     next_item: u64,
     /// Free blocks are taken from the file's start, so that what may be reused is.
     eager: bool,
-    /// Pages have version 1 up to this checkpoint.
+    /// The store writes format 13, with pages of version 1, up to this checkpoint.
     version_2_from: u64,
 }
 
@@ -404,6 +405,7 @@ impl Rig {
     fn turn(&mut self) -> Work {
         if self.store.checkpointer.number() >= self.version_2_from {
             self.store.pages.allow_version_2();
+            self.store.checkpointer.allow_background_freeing();
         }
         if self.eager && self.store.pages.space().file_blocks() > 0 {
             self.store.pages.space_mut().rewind();

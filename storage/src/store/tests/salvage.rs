@@ -43,6 +43,17 @@ fn open_new(config: &StoreConfig, disk: &mut SimDisk) -> Store {
 }
 
 #[test]
+fn a_salvaged_shard_keeps_its_list_of_dropped_trees() {
+    let (mut rig, _) = dropped::dropping(0, 300);
+    dropped::checkpoint_now(&mut rig);
+    let mut disk = copy(&rig.disk);
+    read(&rig.config, &mut disk).refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
+    let store = open_new(&rig.config, &mut disk);
+    assert!(store.checkpointer.is_freeing());
+    space::assert_no_leak(&store, &mut disk);
+}
+
+#[test]
 fn the_last_of_three_keeps_all_that_it_accepted_and_becomes_the_only_member() {
     let (mut in_doubt, mut behind) = (0, 0);
     for seed in 0..6 {

@@ -6,7 +6,7 @@ use super::*;
 use crate::block::DiskError;
 use crate::space::{REGION_BLOCKS, SLOTS, SUPERBLOCKS, regions_of};
 use crate::store::groups::TreeSharing;
-use crate::tree::{PageRef, TreeRef, verify};
+use crate::tree::{PageRef, verify};
 
 /// The bytes of an extent as a later read would find them.
 pub(super) fn read(disk: &mut SimDisk, page: &PageRef) -> Result<BlockBuf, DiskError> {
@@ -31,7 +31,7 @@ pub(super) fn assert_no_leak(store: &Store, disk: &mut SimDisk) {
     if !store.checkpointer.is_idle() || !store.pages.cache().is_written() {
         return;
     }
-    let mut trees: Vec<TreeRef> = Vec::new();
+    let (mut trees, batch) = store.checkpointer.unfreed();
     for (_, state) in store.groups.iter() {
         // Groups that have just parted have one tree.
         if !(state.sharing == TreeSharing::Shared && trees.contains(&state.tree)) {
@@ -41,6 +41,9 @@ pub(super) fn assert_no_leak(store: &Store, disk: &mut SimDisk) {
     trees.push(store.checkpointer.catalog());
     let mut blocks = HashSet::new();
     let space = store.pages.space();
+    for block in batch.iter().flat_map(|(id, blocks)| *id..id + u64::from(*blocks)) {
+        assert!(space.is_live(block, 1) && blocks.insert(block), "block {block} is freed twice");
+    }
     for tree in trees {
         let report = verify::verify(ShardId(3), &tree, &mut |page| read(disk, page), &mut |page| {
             assert!(space.is_live(page.id, page.blocks), "{page:?} is marked free");
@@ -106,6 +109,7 @@ fn dropping_every_group_gives_all_their_blocks_back() {
         rig.drop_group(group);
         rig.checkpoint();
     }
+    rig.checkpoint_if_changed();
     assert_no_leak_when_idle(&mut rig);
     assert_eq!(rig.store.groups.iter().count(), 0);
     assert!(

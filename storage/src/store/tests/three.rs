@@ -461,6 +461,7 @@ impl Three {
         // Snapshots, rebuilds and comparisons cross page versions.
         if node.store.checkpointer.number() >= [0, 4, u64::MAX][index] {
             node.store.pages.allow_version_2();
+            node.store.checkpointer.allow_background_freeing();
         }
         node.store.turn(now, &mut ops);
         ops.drain(..).for_each(|op| node.disk.submit(op));

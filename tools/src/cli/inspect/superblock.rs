@@ -65,7 +65,10 @@ fn one(s: &Superblock, out: &mut dyn Write) -> io::Result<()> {
     match s.catalog.root {
         Some(root) => {
             let (id, level, items) = (root.page.id, root.page.level, totals.items);
-            writeln!(out, "  catalog               page {id}, level {level}, {items} groups")?;
+            writeln!(
+                out,
+                "  catalog               page {id}, level {level}, {items} groups and dropped subtrees"
+            )?;
         }
         None => writeln!(out, "  catalog               empty")?,
     }

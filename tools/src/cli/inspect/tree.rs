@@ -6,7 +6,7 @@ use forebay_core::ids::GroupId;
 use forebay_core::paxos::MemberRole;
 use forebay_core::routing::Separator;
 use forebay_core::split::Lineage;
-use forebay_storage::store::catalog::{CatalogEntry, catalog_group};
+use forebay_storage::store::catalog::{CatalogEntry, catalog_group, dropped_subtree};
 use forebay_storage::tree::page::{self, PageView};
 use forebay_storage::tree::verify::{Report, verify};
 use forebay_storage::tree::{PageRef, TreeRef, Value};
@@ -35,11 +35,18 @@ pub(super) fn show(
     };
     writeln!(out, "checkpoint {}, lsn {}", superblock.checkpoint, superblock.log_start.lsn)?;
     let mut verdict = report("catalog", shard, &superblock.catalog, out)?;
-    let mut entries = Vec::new();
+    let (mut entries, mut dropped) = (Vec::new(), Vec::new());
     for_each_item(shard, &superblock.catalog, &mut |key, item| {
-        entries.push((key.to_vec(), item.to_vec()));
+        match dropped_subtree(key, item) {
+            Some(root) => dropped.push(root.totals.bytes),
+            None => entries.push((key.to_vec(), item.to_vec())),
+        }
         Ok(())
     })?;
+    if !dropped.is_empty() {
+        let (count, bytes) = (dropped.len(), ByteSize(dropped.iter().sum()));
+        writeln!(out, "  {count} dropped subtree(s) with {bytes} of items have yet to be freed")?;
+    }
     let mut shown = false;
     for (key_bytes, value) in &entries {
         let decoded = catalog_group(key_bytes).zip(CatalogEntry::decode(value));
