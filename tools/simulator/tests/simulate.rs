@@ -74,6 +74,7 @@ fn seeds_that_have_found_a_fault_are_clean() {
         (183_757_246_154, "who is left has the slot before a tail from snapshots only"),
         (183_757_248_131, "a split makes a member that its group has removed"),
         (194_328_913_624, "a member follows a ballot, and loses power before its log has it"),
+        (208_055_465_044, "a WAL that was put back has a split whose child had a member already"),
     ] {
         assert_eq!(run(&Options::new(seed, 3)).failure, None, "{what}");
     }

@@ -389,9 +389,10 @@ impl Opening {
     /// Whether every group here has other members to recover from. If no group is known, the lost WAL may have
     /// had any, so this holds only for a shard that has seen peers.
     pub(super) fn has_peers(&self) -> bool {
-        let mut groups = self.groups.iter().peekable();
-        (groups.peek().is_some() || self.has_heard_others)
-            && groups.all(|(_, state)| state.has_others())
+        // A replayed split may leave an orphan, and a replayed drop a group of one. Neither has data to keep. But the
+        // checkpoint's groups return without the WAL, and need a member that can be marked as lost.
+        let is_gone = |it: &GroupState| it.dropped && (it.member.is_some() || !it.in_catalog);
+        self.has_members() && self.groups.iter().all(|(_, it)| it.has_others() || is_gone(it))
     }
 
     /// Whether any group here has other members.

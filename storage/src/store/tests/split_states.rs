@@ -265,6 +265,33 @@ fn an_upper_half_that_is_nobodys_and_cannot_be_read_keeps_no_checkpoint_waiting(
 }
 
 #[test]
+fn an_orphan_or_a_dropped_group_of_one_keeps_no_rolled_back_shard_from_starting() {
+    for has_orphan in [true, false] {
+        let mut watch = with_a_checkpoint(6);
+        if has_orphan {
+            let split = accept_split(&mut watch, 8);
+            occupy_child(&mut watch.rig.store, &split);
+            watch.rig.store.choose(watch.group, Slot(9));
+            assert!(watch.rig.store.log_chosen(watch.group, Slot(9)));
+        } else {
+            let store = &mut watch.rig.store;
+            let descriptor = GroupDescriptor { id: GroupId(4_711), payload: &[] };
+            let (group, _) = sole::create(store, descriptor).expect("there is room");
+            store.drop_group(group).expect("there is room");
+        }
+        let rig = &mut watch.rig;
+        rig.settle();
+        rig.cold_start();
+        assert!(rig.store.groups.iter().any(|(_, state)| !state.has_others()), "it is replayed");
+        let seen = Seen { durable_lsn: Lsn(1 << 30), ..rig.store.wal.position() };
+        rig.store.compare_with(Peer(2), seen);
+        rig.settle();
+        rig.cold_start();
+        assert_eq!(Vec::from_iter(rig.store.groups.lost_members().map(|it| it.group)), [GROUP]);
+    }
+}
+
+#[test]
 fn a_group_dropped_before_its_split_was_chosen_keeps_no_shard_from_starting() {
     let mut watch = Watch::new(tiny(), MemberRole::Storage, 7, 0);
     watch.promise(17);
