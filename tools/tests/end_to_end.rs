@@ -41,6 +41,7 @@ mod operator_messages;
 mod output;
 mod package;
 mod portable;
+mod readiness;
 mod reboot;
 mod recover;
 mod region_faults;

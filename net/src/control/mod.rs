@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `/` | the list of paths |
 //! | `/health` | 200 when every shard serves, 503 otherwise; JSON, with the requests that the node rejects ([`outages`]) |
+//! | `/ready` | the same, but 503 until a node's replicas are rebuilt and caught up ([`Readiness`]) |
 //! | `/metrics` | OpenMetrics text |
 //! | `/status` | the node as JSON ([`status::NodeStatus`]) |
 //! | `/heat` | its tables' capacity use in the last second, as JSON ([`TableHeat`](crate::replication::TableHeat)) |
@@ -35,7 +36,9 @@ mod tests;
 
 pub use exposition::set_commit;
 pub use pages::{Family, Labelled, RoleSource};
-pub use server::{ControlConfig, ControlCounters, ControlError, ControlServer, Overview};
+pub use server::{
+    ControlConfig, ControlCounters, ControlError, ControlServer, Overview, Readiness,
+};
 pub use source::{NodeSource, boottime_nanos};
 
 use std::sync::Arc;

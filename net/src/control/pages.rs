@@ -12,7 +12,7 @@ use hyper::{Response, StatusCode};
 use serde::Serialize;
 
 use super::outages::Outage;
-use super::server::{ControlCounters, json};
+use super::server::{ControlCounters, Readiness, json};
 use super::status::{Health, NodeStatus};
 use super::{ControlSource, exposition};
 use crate::replication::TableHeat;
@@ -96,6 +96,9 @@ pub trait RoleSource: std::fmt::Debug + Send + Sync + 'static {
 pub(super) trait Pages: Send + Sync + 'static {
     fn role(&self) -> &'static str;
     fn health(&self) -> Response<Full<Bytes>>;
+    fn ready(&self, _replicas: Option<&Readiness>) -> Response<Full<Bytes>> {
+        self.health()
+    }
     fn status(&self) -> Response<Full<Bytes>>;
     /// None where no tables are.
     fn heat(&self) -> Option<Response<Full<Bytes>>> {
@@ -149,6 +152,17 @@ impl Pages for OfNode {
 
     fn health(&self) -> Response<Full<Bytes>> {
         health(self.0.health(), self.0.outages(), &self.0.roles())
+    }
+
+    fn ready(&self, replicas: Option<&Readiness>) -> Response<Full<Bytes>> {
+        let mut own = self.0.health();
+        let starting = || Err("the node is starting".to_owned());
+        if own.ready
+            && let Err(reason) = replicas.map_or_else(starting, |check| check())
+        {
+            (own.ready, own.state, own.reason) = (false, "catching_up".to_owned(), Some(reason));
+        }
+        health(own, self.0.outages(), &self.0.roles())
     }
 
     fn status(&self) -> Response<Full<Bytes>> {

@@ -135,6 +135,9 @@ impl ControlCounters {
 /// Returns the HTML of `/overview`. It runs on a control thread, and may block for a moment.
 pub type Overview = Box<dyn Fn() -> String + Send + Sync>;
 
+/// Says why a node's replicas are not ready. It runs on a control thread, and may block for a moment.
+pub type Readiness = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+
 /// A running control lane. Dropping it stops it.
 #[derive(Debug)]
 pub struct ControlServer {
@@ -192,6 +195,7 @@ impl ControlServer {
             work: Arc::new(Semaphore::new(config.work_max)),
             counters: Arc::default(),
             overview: OnceLock::new(),
+            readiness: OnceLock::new(),
             config,
             pages,
         });
@@ -220,6 +224,11 @@ impl ControlServer {
     pub fn show_overview(&self, overview: impl FnOnce() -> Overview) {
         self.service.overview.get_or_init(overview);
     }
+
+    /// Lets a node's `/ready` succeed from now on. Only the first call has an effect.
+    pub fn show_readiness(&self, readiness: impl FnOnce() -> Readiness) {
+        self.service.readiness.get_or_init(readiness);
+    }
 }
 
 impl Drop for ControlServer {
@@ -246,6 +255,7 @@ struct Service {
     config: ControlConfig,
     pages: Box<dyn Pages>,
     overview: OnceLock<Overview>,
+    readiness: OnceLock<Readiness>,
     work: Arc<Semaphore>,
     counters: Arc<ControlCounters>,
 }
@@ -295,7 +305,8 @@ async fn accept(listener: tokio::net::TcpListener, service: Arc<Service>) {
     }
 }
 
-const PATHS: &str = "/health   whether the server is ready\n/metrics  metrics for Prometheus\n/status   the full \
+const PATHS: &str = "/health   whether the server is serving\n/ready    whether its replicas have caught up too\n\
+    /metrics  metrics for Prometheus\n/status   the full \
     status, as JSON\n/heat     a node's load by table and partition in the last second, as JSON\n\
     /overview a node's cluster, for a browser\n";
 const NO_PAGE: &str = "no such page; see /\n";
@@ -314,6 +325,7 @@ impl Service {
                 typed(StatusCode::OK, TEXT, index.into())
             }
             "/health" => self.ask(Service::health).await,
+            "/ready" => self.ask(Service::ready).await,
             "/metrics" => self.ask(Service::metrics).await,
             "/status" => self.ask(Service::status).await,
             "/heat" => self.ask(Service::heat).await,
@@ -352,6 +364,10 @@ impl Service {
 
     fn health(&self) -> Response<Full<Bytes>> {
         self.pages.health()
+    }
+
+    fn ready(&self) -> Response<Full<Bytes>> {
+        self.pages.ready(self.readiness.get())
     }
 
     fn status(&self) -> Response<Full<Bytes>> {

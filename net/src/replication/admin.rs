@@ -337,6 +337,12 @@ pub struct GroupDescription {
     pub leader: Option<u32>,
     /// Of its newest configuration that is chosen: shard, AZ, and what the member keeps.
     pub members: Vec<(u32, u16, String)>,
+    /// By the group's leader: the shards of the members without a vote. None from releases up to 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub learners: Option<Vec<u32>>,
+    /// By the group's leader: the shards of the members that it does not reach, or whose WAL accepts nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreached: Vec<u32>,
     /// The highest ballot promised.
     pub ballot: u64,
     /// The last slot that it holds.

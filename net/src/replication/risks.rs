@@ -9,6 +9,7 @@ use forebay_core::ids::{GroupId, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Member as ConfiguredMember, MemberRole};
 use forebay_core::time::Nanos;
+use forebay_storage::store::GroupOrdinal;
 
 use super::flow::Trouble;
 use super::member::{Member, Members};
@@ -212,6 +213,16 @@ impl Members {
 }
 
 impl super::Replication {
+    /// If the group is led here: the shards of the members that cannot acknowledge its entries.
+    pub fn unreached_members(&self, group: GroupOrdinal, now: Nanos) -> impl Iterator<Item = Peer> {
+        let leader = self.members.get(group);
+        let is_unreached = move |other: &&ConfiguredMember| {
+            let cause = self.members.what_ails(leader, other, Slot(0), now);
+            leader.serves && matches!(cause, Some(Cause::Away | Cause::Missing | Cause::Stuck))
+        };
+        self.members_of(group).filter(is_unreached).map(|other| other.peer)
+    }
+
     /// What groups that are led here could not outlive another loss for, and since when.
     pub fn risks(&mut self, now: Nanos) -> impl Iterator<Item = &Risk> {
         self.members.look_for_risks(now);

@@ -67,6 +67,8 @@ exits! {
     NotAgreed = 22,
     /// this server cannot run a node as configured (check)
     NotFit = 23,
+    /// the cluster cannot do without these nodes now (admin can-stop)
+    CannotStop = 24,
 }
 
 /// A fatal error. The message says what happened and what to do.

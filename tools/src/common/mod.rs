@@ -17,6 +17,7 @@ pub(crate) mod jobs;
 pub(crate) mod key_file;
 pub(crate) mod logging;
 pub(crate) mod names;
+pub(crate) mod redundancy;
 pub(crate) mod region;
 pub(crate) mod signals;
 pub(crate) mod superseded;

@@ -33,7 +33,7 @@ use crate::server::indexer::Indexers;
 use crate::server::shutdown::GracefulShutdown;
 use crate::server::systemd::ServiceManager;
 use crate::server::warnings::Warnings;
-use crate::server::{background, directory_check, overview, preflight};
+use crate::server::{background, directory_check, overview, preflight, readiness};
 use forebay_core::size::ByteSize;
 
 /// A started server, as the main loop sees it.
@@ -251,6 +251,7 @@ fn serve(
                 recovering = None;
                 running.nodes().into_iter().filter(|node| !node.is_new()).for_each(log_recovery);
                 archivers.await_archive(&*running);
+                running.nodes().into_iter().for_each(readiness::show);
                 announce(ready_line(&*running));
                 running.on_ready();
                 manager.ready();

@@ -7,7 +7,7 @@
 //! | [`lifecycle`] | opens the data directories, prints the ready line, handles signals, stops |
 //! | [`standalone`], `cluster_node`, `stateless`, `colocated` | the kinds of server, each a [`lifecycle::Running`] |
 //! | `archive`, `indexer`, `background` | each node's threads for the archive, and for indexes, streams and TTL |
-//! | [`canary`], `overview` | availability as clients see it; the operator port's HTML page |
+//! | [`canary`], `overview`, `readiness` | availability as clients see it; the operator port's HTML page; its `/ready` |
 //! | `locate`, `rejoin` | new addresses; automatic rejoin after a lost directory |
 //! | `succession` | stops the nodes of a cluster that a recovery has replaced |
 //! | [`warnings`], `systemd`, `shutdown` | periodic warnings, the watchdog, the wait before a stop |
@@ -27,6 +27,7 @@ pub(crate) mod lifecycle;
 mod locate;
 mod overview;
 pub(crate) mod preflight;
+mod readiness;
 mod rejoin;
 mod shutdown;
 mod split_brain;

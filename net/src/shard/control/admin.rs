@@ -408,6 +408,17 @@ impl Control {
                 .members_of(status.ordinal)
                 .map(|member| (member.peer.0, member.az.0, keeps(member.role)))
                 .collect(),
+            learners: replication.lead(status.ordinal).map(|(.., at)| {
+                let members = at.configuration.members().iter();
+                members
+                    .filter(|it| at.configuration.is_learner(it.id))
+                    .map(|it| it.peer.0)
+                    .collect()
+            }),
+            unreached: replication
+                .unreached_members(status.ordinal, groups.now)
+                .map(|it| it.0)
+                .collect(),
             ballot: status.figures.promised.0,
             last_slot: status.figures.last_slot.0,
             chosen_slot: status.figures.chosen_slot.0,

@@ -358,6 +358,8 @@ mod tests {
             lease: role == "leading",
             leader: Some(1),
             members: vec![listed(1), listed(256), listed(513)],
+            learners: None,
+            unreached: Vec::new(),
             ballot: 3,
             last_slot: 10,
             chosen_slot: 10,

@@ -8,13 +8,14 @@
 //! | `routes`, `split` | `routes`; `split` |
 //! | `table`, `heat` | a table's capacity; its load |
 //! | `rebuild_index` | `rebuild-index` |
-//! | `drain`, `maintenance` | `drain`, `moves`; `maintenance` |
+//! | `drain`, `maintenance`, `can_stop` | `drain`, `moves`; `maintenance`; `can-stop` |
 //! | `keys` | the access keys of the DynamoDB API |
 //! | `rights` | the rights of certificates |
 //! | `regions` | the pairings with other regions |
 //! | `encryption` | the cluster keys and the drives |
 //! | `cluster_changes` | `finish-upgrade`, `end-plain-text`, `forget` |
 
+mod can_stop;
 mod cluster_changes;
 mod drain;
 mod encryption;
@@ -45,6 +46,7 @@ const EXAMPLES: &str = "Examples:
   forebay admin init 10.0.0.1:4700 10.0.0.2:4700 10.0.0.3:4700
   forebay admin join 10.0.0.4:4700 --cluster 10.0.0.1:4700    add a node
   forebay admin drain 10.0.0.1:4700                           move all replicas off a node
+  forebay admin can-stop 10.0.0.1:4700 --wait                 wait until a node can stop
   forebay admin maintenance 10.0.0.1:4700 --for 15min         reboot a node without a rebuild
   forebay admin nodes 10.0.0.1:4700                           list the nodes and their state
   forebay admin groups 10.0.0.1:4700                          list replicas, leaders and lag
@@ -249,6 +251,7 @@ enum Command {
         #[arg(long, value_name = "HOST:PORT")]
         cluster: Option<String>,
     },
+    CanStop(can_stop::Args),
     Keys(keys::Args),
     Rights(rights::Args),
     Regions(regions::Args),
@@ -387,6 +390,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         }
         Command::Split { node, table, at } => split::split(&node.choose(), table, at),
         Command::MoveLeader { node, group, to } => groups::move_leader(&node.choose(), *group, to),
+        Command::CanStop(args) => can_stop::run(args),
         Command::Keys(args) => keys::run(args),
         Command::Rights(rights) => rights::run(rights, args.certificates.as_deref()),
         Command::Regions(args) => regions::run(args),

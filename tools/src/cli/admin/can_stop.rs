@@ -1,0 +1,88 @@
+//! `admin can-stop`: whether every group can do without some nodes and their data.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use super::cluster_changes::find;
+use super::drain::cluster_around;
+use crate::common::address::first_reachable;
+use crate::common::exit::{Exit, Failure};
+use crate::common::{console, parse_seconds, redundancy};
+
+const EXAMPLES: &str = "Examples:
+  forebay admin can-stop 10.0.0.3:4700 --wait && ssh 10.0.0.3 systemctl restart forebay
+  forebay admin can-stop 10.0.0.3:4700 10.0.0.6:4700              a whole zone
+  forebay admin can-stop 10.0.0.3:4700 --cluster 10.0.0.1:4700    before you erase a node that is down
+
+The exit code is 0 if every group with a replica on these nodes has, on other nodes, a quorum that is caught up and
+includes a full copy. Otherwise it is 24. The command reserves nothing, so run one rolling procedure at a time.";
+
+const LINES_MAX: usize = 10;
+
+/// Check that stopping these nodes, or losing their data, costs no group its quorum or its last full copy
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    /// Each node's client address or id, separated by spaces or commas
+    #[arg(required = true, num_args = 1.., value_name = "NODE", value_delimiter = ',')]
+    nodes: Vec<String>,
+    /// Wait until the nodes can stop
+    #[arg(long)]
+    wait: bool,
+    /// Give up waiting after this time, such as 90s, 15min or 2h
+    #[arg(long, value_name = "TIME", requires = "wait", value_parser = |it: &str| parse_seconds(it, 30 * 86_400))]
+    timeout: Option<u32>,
+    /// Another node of the cluster, to contact if the first one is unreachable
+    #[arg(long, value_name = "HOST:PORT")]
+    cluster: Option<String>,
+}
+
+pub(super) fn run(args: &Args) -> Result<(), Failure> {
+    let deadline = args.timeout.map(|it| Instant::now() + Duration::from_secs(it.into()));
+    let mut shown = String::new();
+    loop {
+        let begun = Instant::now();
+        let Err(failure) = check(args) else { break };
+        // A wrong address fails at once, but a node that stalls during a long wait does not end it.
+        let may_pass = failure.exit == Exit::CannotStop
+            || (failure.exit == Exit::Unreachable && !shown.is_empty());
+        if !args.wait || !may_pass || deadline.is_some_and(|it| Instant::now() >= it) {
+            return Err(failure);
+        }
+        if failure.message != shown {
+            console::note(&failure.message);
+            shown = failure.message;
+        }
+        std::thread::sleep(begun.elapsed().max(Duration::from_secs(1)));
+    }
+    console::print(&format!(
+        "{} can stop: every group with a replica there keeps a quorum and a full copy\n",
+        args.nodes.join(", ")
+    ));
+    Ok(())
+}
+
+fn check(args: &Args) -> Result<(), Failure> {
+    let (_, list) = cluster_around(&args.nodes[0], args.cluster.as_deref().map(first_reachable))?;
+    let place = |name: &String| {
+        let unknown = format!("the cluster has no node {name}; see `forebay admin nodes`");
+        list.place_of(&find(&list, name)?).ok_or(Failure::new(Exit::Usage, unknown))
+    };
+    let places = args.nodes.iter().map(place).collect::<Result<BTreeSet<_>, _>>()?;
+    let sources = redundancy::sources(&list);
+    let mut lines = redundancy::check(&list, &sources, |it| it.against_stopping(&places)).lines();
+    if lines.is_empty() {
+        return Ok(());
+    }
+    if lines.len() > LINES_MAX {
+        let more = lines.split_off(LINES_MAX).len();
+        lines.push(format!("and {more} more reason(s)"));
+    }
+    let message = format!(
+        "{} cannot stop now:\n  {}\nStart the nodes that are down, wait for the rebuilds in `forebay admin groups`, \
+         or name fewer nodes.",
+        args.nodes.join(", "),
+        lines.join("\n  ")
+    );
+    Err(Failure::new(Exit::CannotStop, message))
+}
