@@ -77,6 +77,8 @@ impl ClusterVersion {
     pub const HOME_DRAINS: ClusterVersion = ClusterVersion(14);
     /// From it on every server identifies its cluster, and nodes have host names and announce their addresses.
     pub const IDENTITY: ClusterVersion = ClusterVersion(15);
+    /// From it on shards pass on routers' reports of unreachable shards, and canaries have a second internal table.
+    pub const REACHABILITY: ClusterVersion = ClusterVersion(15);
     /// The newest that this program knows.
     pub const NEWEST: ClusterVersion = ClusterVersion::IDENTITY;
 

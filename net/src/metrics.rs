@@ -378,6 +378,8 @@ shard_metrics! {
     Gauge connections_refused_since_boottime_nanoseconds;
     /// Since when all GAC servers are silent, on CLOCK_BOOTTIME; 0 while one runs, none ever ran, or no table is provisioned.
     Gauge gac_lost_since_boottime_nanoseconds;
+    /// Since when several routers cannot connect to the shard, on CLOCK_BOOTTIME; 0 while they can.
+    Gauge unreachable_since_boottime_nanoseconds;
     /// WAL records that were still needed, and were rewritten at the WAL's head.
     Counter log_copied_records;
     /// Peers to which a link is up.

@@ -48,7 +48,10 @@ fn service(availability: &Value, view: &str) -> RequestCounts {
 /// The requests of a canary at one endpoint.
 fn probes(process: &Node, endpoint: &str) -> RequestCounts {
     let status = process.status();
-    let canary = status["roles"].as_array().and_then(|roles| roles.last()).unwrap_or(&status);
+    let canary = status["roles"]
+        .as_array()
+        .and_then(|roles| roles.iter().find(|it| it["role"] == "canary"))
+        .unwrap_or(&status);
     serde_json::from_value(canary["probes"][endpoint].clone()).unwrap_or_default()
 }
 
@@ -139,6 +142,37 @@ async fn a_rolling_restart_raises_no_alarm_and_a_router_that_one_zone_cannot_rea
         "{logs:?}"
     );
     canary.stop();
+}
+
+#[test]
+fn a_canary_probes_transactions_an_index_and_a_stream_and_sees_transactions_fail_alone() {
+    let Some(dir) = scratch() else { return };
+    let nodes = Layout::of(3).sections("[canary]\n").start(dir.path());
+    nodes.init(3);
+    let counts = |endpoint| probes(nodes.node(0), endpoint).both();
+    for endpoint in ["transactions", "indexes", "streams"] {
+        wait_for(endpoint, || counts(endpoint).served() > 0);
+    }
+    let native = nodes.natives[0].to_string();
+    assert_eq!(succeeds(&["tables", "--node", &native]), "");
+    let home = forebay_core::transaction::HOME_TABLE;
+    let refused = forebay(&["tables", "--node", &native, "delete", home, "--yes"]);
+    assert!(stderr(&refused).contains("transactions need this table"), "{refused:?}");
+
+    let (failed, served) = (counts("transactions").failed(), counts("indexes").served());
+    succeeds(&["admin", "replace-transactions", &native, "--yes"]);
+    wait_for("seen", || {
+        counts("transactions").failed() > failed && counts("indexes").served() > served
+    });
+    wait_for("shown", || {
+        let all = availability(nodes.natives[0], &[]);
+        let is_low = |it: &Value| it["write_availability"].as_f64().is_some_and(|it| it < 1.0);
+        all["endpoints"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|it| it["name"] == "transactions" && is_low(it))
+    });
 }
 
 /// A load generator's own count of what it was told.

@@ -178,7 +178,7 @@ fn threads_that_share_a_port_get_its_connections_in_turn() {
     let Some(dir) = scratch() else { return };
     let (file, certificates) = (dir.path().join("forebay.toml"), dir.path().join("certificates"));
     make_certificates(&certificates, &["a"]);
-    let roles = "[router]\nthreads = 3\n[memds]\nthreads = 2\n[dynamodb]\nlisten = \"127.0.0.1:0\"\nplain_text = true\n";
+    let roles = "[router]\nthreads = 3\n[memds]\nthreads = 2\n[dynamodb]\nlisten = \"127.0.0.1:0\"\nplain_text = true\ndrain_seconds = 0\n";
     for tls in [String::new(), tls_section(&certificates, "a")] {
         smallest_config(&file, &dir.path().join("data"), 1);
         fs::write(&file, fs::read_to_string(&file).unwrap() + roles + &tls).unwrap();

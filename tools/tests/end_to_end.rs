@@ -31,6 +31,7 @@ mod idle;
 mod isolation;
 mod jobs;
 mod larger_node;
+mod load_balancer;
 mod many_tables;
 mod marks;
 mod memds;

@@ -148,6 +148,11 @@ const CASES: &[(&str, &str, &str)] = &[
         "0x30 9x30",
     ),
     (
+        "ForebayUnreachableByRouters",
+        "forebay_shard_unreachable_since_boottime_nanoseconds{instance=\"a\"}",
+        "0x30 9x30",
+    ),
+    (
         "ForebayWritesWait",
         "forebay_shard_writes_stalled_nanoseconds_total{instance=\"a\"}",
         "0x30 0+300000000000x30",

@@ -50,7 +50,7 @@ async fn the_last_of_three_nodes_serves_everything_alone_and_grows_to_three_agai
     assert!(before[0].contains("app") && before[1].contains("demand"), "{before:?}");
     create(&client, HOME_TABLE, 1).await;
     nodes.wait_until_whole(3);
-    client.delete_table(HOME_TABLE).await.unwrap();
+    assert_eq!(code(&nodes.admin(&["replace-transactions", &native, "--yes"])), 0);
     let keeps_tokens = || {
         let output = forebay(&["tables", "--node", &native, "describe", HOME_TABLE]);
         stderr(&output).contains("waits for request tokens")

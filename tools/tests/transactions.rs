@@ -94,14 +94,16 @@ async fn the_client_commits_cancels_replays_and_reads_with_and_without_a_router(
     let direct = nodes.connect_patiently().await;
     write_and_read_two_tables(&direct, "direct").await;
     // Both clients still know the old table.
-    replace_homes(&nodes.connect_patiently().await).await;
+    replace_homes(&nodes).await;
     write_and_read_two_tables(&routed, "routed-later").await;
     write_and_read_two_tables(&direct, "direct-later").await;
 }
 
 /// Follows the advice to skip the wait for tokens.
-async fn replace_homes(client: &Client) {
-    client.delete_table(HOME_TABLE).await.unwrap();
+async fn replace_homes(nodes: &Nodes) {
+    let client = nodes.connect_patiently().await;
+    let output = nodes.admin(&["replace-transactions", &nodes.natives[0].to_string(), "--yes"]);
+    assert!(output.status.success(), "{output:?}");
     let replaced = async {
         loop {
             match client.describe_table(HOME_TABLE).await.map_err(|error| error.to_string()) {

@@ -45,6 +45,8 @@ pub enum Cause {
     ConnectionsMax,
     /// All GAC servers are lost, so tables' capacity does not follow their traffic.
     NoGac,
+    /// Several routers cannot connect to the client ports, although the node's peers reach it.
+    Unreachable,
 }
 
 impl Cause {
@@ -59,6 +61,7 @@ impl Cause {
             Cause::NoCluster => "no_cluster",
             Cause::ConnectionsMax => "connections_max",
             Cause::NoGac => "no_gac",
+            Cause::Unreachable => "unreachable",
         }
     }
 }
@@ -94,7 +97,7 @@ pub fn of(
         let nanos = now_boottime_nanos.saturating_sub(since);
         let settles = match cause {
             Cause::NoQuorum | Cause::RefusedByPeers => ELECTION_NANOS,
-            Cause::DriveFailed => 0,
+            Cause::DriveFailed | Cause::Unreachable => 0,
             Cause::DiskFull | Cause::NoCluster | Cause::ConnectionsMax | Cause::NoGac => {
                 SETTLES_NANOS
             }
@@ -132,6 +135,7 @@ pub fn of(
     look(Cause::DriveFailed, &|shard| &shard.drive_failed_since_boottime_nanoseconds);
     look(Cause::DiskFull, &|shard| &shard.puts_refused_since_boottime_nanoseconds);
     look(Cause::ConnectionsMax, &|shard| &shard.connections_refused_since_boottime_nanoseconds);
+    look(Cause::Unreachable, &|shard| &shard.unreachable_since_boottime_nanoseconds);
     look(Cause::NoGac, &|shard| &shard.gac_lost_since_boottime_nanoseconds);
     all
 }
@@ -182,6 +186,12 @@ fn words(cause: Cause, shards: &[&ShardMetrics], data_dir: &str) -> (String, Str
             );
             ("new connections".to_owned(), advice)
         }
+        Cause::Unreachable => (
+            format!("leadership on {} shard(s), wherever another replica can lead", shards.len()),
+            "several routers cannot connect to their client ports; check the firewall, connections_max, and the \
+             node's address in `forebay admin nodes`"
+                .to_owned(),
+        ),
         Cause::NoGac => (
             "requests beyond each shard's fixed part of a provisioned table's capacity".to_owned(),
             "no GAC server responds, so a table with uneven traffic gets less than its capacity; start a GAC server"

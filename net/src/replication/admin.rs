@@ -93,6 +93,15 @@ pub enum AdminCommand {
     Moves,
     /// These shards' data are gone: another node answers at their addresses. Replaces what was said before.
     Gone(Vec<u32>),
+    /// From a router, to any shard: it cannot connect to these shards.
+    Unreachable {
+        /// Its random id.
+        router: u64,
+        /// Their client addresses.
+        shards: Vec<SocketAddr>,
+    },
+    /// Replace the table of transactions, even if it looks healthy. Only for the shard that leads the system group.
+    ReplaceTransactions,
     /// How much of this table may be used? Or: let it be so much. Only for the shard that leads the system group.
     Table {
         /// Its name.
@@ -656,6 +665,8 @@ pub enum AdminAnswer {
     Jobs(String),
     /// To [`AdminCommand::Moves`].
     Moves(MovesStatus),
+    /// To [`AdminCommand::Unreachable`]: those of the shards that their peers reach.
+    Running(BTreeSet<SocketAddr>),
     /// To [`KeyCommand::List`].
     KeyInfos(Vec<KeyInfo>),
     /// To [`KeyCommand::Fetch`].

@@ -87,8 +87,8 @@ impl Members {
         durable.min().unwrap_or(Slot(u64::MAX))
     }
 
-    /// The members that could take over leadership, the most complete log first.
-    fn successors(&self, ordinal: GroupOrdinal, now: Nanos) -> Vec<MemberId> {
+    /// The members that could take over leadership, first those that routers reach, then by the length of their logs.
+    pub(super) fn successors(&self, ordinal: GroupOrdinal, now: Nanos) -> Vec<MemberId> {
         let member = self.get(ordinal);
         let known = member.replica.configuration();
         let members = known.iter().flat_map(|known| known.configuration.members());
@@ -101,11 +101,12 @@ impl Members {
         });
         let progress = able.filter_map(|other| {
             let progress = member.replica.progress_of(other.id)?;
-            progress.answered.then_some((progress.durable, other.id))
+            let failing = self.reachability.failing_routers(other.peer);
+            progress.answered.then_some((failing, std::cmp::Reverse(progress.durable), other.id))
         });
-        let mut able: Vec<(Slot, MemberId)> = progress.collect();
-        able.sort_unstable_by_key(|(durable, id)| (std::cmp::Reverse(*durable), *id));
-        able.into_iter().map(|(_, id)| id).collect()
+        let mut able = Vec::from_iter(progress);
+        able.sort_unstable();
+        able.into_iter().map(|(.., id)| id).collect()
     }
 
     /// Transfers leadership of all groups if this shard's WAL stalls, or is far slower than the others.

@@ -32,6 +32,7 @@ use super::ignored::IgnoredMessages;
 use super::membership::Watched;
 use super::outbox::Outbox;
 use super::partners::Partners;
+use super::reachability::Reachability;
 use super::risks::{ChosenEarlier, Risk};
 use super::snapshot::{Progress, Want};
 use super::staleness::Staleness;
@@ -145,6 +146,7 @@ pub(super) struct Members {
     pub(super) looked_at: Nanos,
     pub(super) yield_at: Nanos,
     pub(super) full_disks: FullDisks,
+    pub(super) reachability: Reachability,
     pub(super) risks: Vec<Risk>,
     /// Store reports that the replicas have yet to receive.
     persisted: VecDeque<(GroupOrdinal, PersistId)>,
@@ -206,6 +208,7 @@ impl Members {
             looked_at: Nanos(0),
             yield_at: Nanos(0),
             full_disks: FullDisks::default(),
+            reachability: Reachability::default(),
             risks: Vec::new(),
             persisted: VecDeque::new(),
             checkpointed: VecDeque::new(),

@@ -18,6 +18,7 @@
 //! | slow followers | `flow`, `followers`, `full_disks` |
 //! | a lost or corrupt replica | `membership`, `repair`, [`snapshot`], `compare`, `quorum_loss` |
 //! | a move between a node's shards | `within_node` |
+//! | a leader that routers cannot reach | `reachability` |
 //! | restarts | `witness`, `shutdown` |
 //! | splits | `splitting`, `halves` |
 //!
@@ -75,6 +76,7 @@ mod outbox;
 mod partners;
 mod proposal;
 mod quorum_loss;
+mod reachability;
 mod repair;
 mod risks;
 mod roster;
@@ -129,6 +131,7 @@ pub use member::NotProposed;
 pub use membership::MemberState;
 pub use names::NameError;
 pub use proposal::Proposal;
+pub(crate) use reachability::REPORTED_SHARDS_MAX;
 pub use risks::{Cause, Risk};
 pub use shutdown::Leave;
 pub use snapshot::{CopyStatus, Promotion, SnapshotSettings};

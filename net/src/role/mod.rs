@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::control::{ControlConfig, ControlError, ControlServer, RoleSource};
 use crate::lane::Waker;
@@ -103,6 +103,11 @@ pub trait Role: RoleSource {
     /// See [`RoleServer::reload_certificates`].
     fn reload_certificates(&self) -> Option<Result<(), TlsError>> {
         self.tls().map(|tls| tls.reload())
+    }
+
+    /// See [`RoleServer::drain`].
+    fn drain(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// See [`RoleServer::dynamodb_endpoint`].
@@ -223,7 +228,13 @@ impl<R: Role> RoleServer<R> {
         Some(join(self.threads.joins.remove(exited)).err().unwrap_or(RoleError::Ended))
     }
 
-    /// Finishes the requests in flight, for at most two seconds, and stops.
+    /// Begins to send clients away, and returns how long to wait before [`RoleServer::stop`].
+    #[must_use]
+    pub fn drain(&self) -> Duration {
+        self.role.drain()
+    }
+
+    /// Finishes the requests in flight, for a few seconds at most, and stops.
     ///
     /// # Errors
     /// A thread had failed, and [`RoleServer::failure`] has not reported that.

@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use forebay_dynamodb::http::Origin;
 
@@ -28,6 +28,8 @@ pub struct DynamoDbConfig {
     pub allowed_origins: Vec<Origin>,
     /// None: plain HTTP.
     pub https: Option<HttpsFiles>,
+    /// How long a stopping router serves after its health check has begun to fail. None: 5 s if it gets such checks.
+    pub drain: Option<Duration>,
 }
 
 /// The open port. The default is a router without the API.

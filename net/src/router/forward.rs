@@ -281,6 +281,9 @@ impl Router {
         if frame.correlation == super::senders::POLL {
             return self.policy_polled(at, frame);
         }
+        if frame.correlation == super::unreachable::REPORT {
+            return self.unreachable_reported(frame);
+        }
         let Some(slot) = self.requests.answered(at, frame.correlation) else { return };
         let refusal = match answer(frame, self.upstreams.address(at).ip()) {
             // An error that this binary cannot decode is passed on, because the client may understand it.

@@ -21,6 +21,8 @@
 //! | `batch` | batches that span several partitions |
 //! | `upstreams` | connections to shards and MemDS servers |
 //! | `identity` | the check that they belong to the router's cluster |
+//! | `unreachable` | reports of the shards that it cannot connect to |
+//! | `drain` | leaving a load balancer before a stop |
 //! | `senders` | clients' identities, for rights and the audit log |
 //! | `limit` | the limit on client connections |
 //! | `requests` | the table of requests in flight |
@@ -35,6 +37,7 @@ mod api;
 mod batch;
 mod describe;
 mod discovery;
+mod drain;
 mod forward;
 mod http;
 mod identity;
@@ -52,6 +55,7 @@ mod server;
 mod status;
 #[cfg(test)]
 mod tests;
+mod unreachable;
 mod unrouted;
 mod upstreams;
 
@@ -93,8 +97,6 @@ const COMPLETE_NANOS: u64 = Nanos::PER_SECOND;
 const COMPLETE_NANOS_FIRST: u64 = 20 * Nanos::PER_MILLI;
 /// No table has this id.
 const NO_TABLE: u64 = u64::MAX;
-/// How long shutdown waits for requests in flight.
-const STOP_NANOS_MAX: u64 = 2 * Nanos::PER_SECOND;
 
 /// In `dev`, router and shards share a process: silence means that the machine stalls, not that a shard is gone.
 /// Giving up after half a second would make the outcomes of writes unknown.
@@ -154,6 +156,7 @@ pub struct Router {
     ended: Vec<Ended>,
     late: Vec<(u32, u32)>,
     unrouted: unrouted::Unrouted,
+    unreachable: unreachable::Reports,
     /// The router was idle at the last timeout check, and nothing has happened since.
     is_calm: bool,
 }
@@ -190,6 +193,7 @@ impl Router {
             ended: Vec::new(),
             late: Vec::new(),
             unrouted: unrouted::Unrouted::default(),
+            unreachable: unreachable::Reports::default(),
             is_calm: false,
             context,
         }
@@ -214,7 +218,7 @@ impl Router {
 
     /// Begins a graceful shutdown: finishes the requests in flight, and then stops.
     pub fn stop(&mut self) {
-        let by = self.now + STOP_NANOS_MAX;
+        let by = self.now + self.http.drain.grace_nanos();
         self.stop_by.get_or_insert(by);
     }
 
@@ -303,6 +307,7 @@ impl Router {
         self.late = late;
         self.poll_policy();
         self.report_denials();
+        self.report_unreachable();
         self.is_calm = self.requests.count() == 0 && !self.upstreams.is_busy();
         self.report_refused();
         self.observe();

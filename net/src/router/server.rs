@@ -8,6 +8,7 @@ use std::time::Duration;
 use forebay_client::guard::SharedGuard;
 
 use super::api::{ApiPort, ApiShare};
+use super::drain::Drain;
 use super::http::worker::Worker;
 use super::limit::{FULL, SPARE_CONNECTIONS};
 use super::{DynamoDbConfig, Router, RouterContext, RouterMetrics, RouterRole};
@@ -99,6 +100,7 @@ impl RouterServer {
         let node_id = (u128::from(random()) << 64 | u128::from(random())).to_be_bytes();
         let memds = Arc::new(AddressList::default());
         memds.set(config.memds.clone());
+        let drain = Arc::new(Drain::new(config.dynamodb.as_ref().and_then(|api| api.drain)));
         let metrics: Vec<Arc<RouterMetrics>> = (0..count).map(|_| Arc::default()).collect();
         let thread = |(wakeup, number): (Wakeup, u16)| {
             let context = RouterContext {
@@ -112,7 +114,7 @@ impl RouterServer {
                 metrics: Arc::clone(&metrics[usize::from(number)]),
             };
             let share = shares.next().unwrap_or_default();
-            config.thread(number, wakeup, share, context, Arc::clone(&memds))
+            config.thread(number, wakeup, share, context, Arc::clone(&memds), Arc::clone(&drain))
         };
         let threads = wakeups.into_iter().zip(0..).map(thread).collect::<Result<_, _>>()?;
         let plan = ServerPlan { threads, shares_port: false, tls: config.tls, http, handshaker };
@@ -122,6 +124,7 @@ impl RouterServer {
             dynamodb,
             https,
             guard: config.guard,
+            drain,
             zone,
             threads: metrics,
         })
@@ -154,6 +157,7 @@ impl RouterConfig {
         share: ApiShare,
         context: RouterContext,
         memds: Arc<AddressList>,
+        drain: Arc<Drain>,
     ) -> Result<ThreadPlan<WithTls<Router>>, RoleError> {
         let ApiShare { listener, role_tls } = share;
         let port = if self.listen.port() == 0 { 0 } else { self.listen.port() + number };
@@ -177,6 +181,7 @@ impl RouterConfig {
                 let mut machine = Router::new(RouterContext { ports, ..context }).guarded(guard);
                 machine.memds_list = memds;
                 machine.http.worker = worker;
+                machine.http.drain = drain;
                 machine.limit.connections_max = Some(connections_max as usize);
                 if let Some(config) = &dynamodb {
                     machine.serve_dynamodb(config);

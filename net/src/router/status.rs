@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use forebay_client::availability::TableCounts;
 use forebay_client::guard::SharedGuard;
 use serde_json::json;
 
+use super::drain::Drain;
 use super::{DynamoDbEndpoint, RouterMetrics};
 use crate::control::status::Health;
 use crate::control::{Family, Labelled, RoleSource};
@@ -26,6 +28,7 @@ pub struct RouterRole {
     pub(super) memds: Arc<AddressList>,
     pub(super) dynamodb: Option<DynamoDbEndpoint>,
     pub(super) https: Option<Arc<Https>>,
+    pub(super) drain: Arc<Drain>,
     pub(super) zone: Option<u16>,
     pub(super) guard: SharedGuard,
     pub(super) threads: Vec<Arc<RouterMetrics>>,
@@ -68,6 +71,11 @@ impl Role for RouterRole {
     fn dynamodb_endpoint(&self) -> Option<DynamoDbEndpoint> {
         self.dynamodb
     }
+
+    fn drain(&self) -> Duration {
+        // Native clients need none: they are told to send their requests elsewhere.
+        self.dynamodb.map_or(Duration::ZERO, |_| self.drain.begin(crate::ring::now()))
+    }
 }
 
 impl RoleSource for RouterRole {
@@ -78,6 +86,7 @@ impl RoleSource for RouterRole {
     fn health(&self) -> Health {
         let complete = self.threads.iter().map(|thread| thread.memds_complete.get()).min();
         let (ready, state, reason) = match (self.is_ready(), complete) {
+            _ if self.drain.has_begun() => (false, "stopping", Some("the router is stopping")),
             (false, _) => (false, "waiting", Some("no MemDS server is complete yet")),
             (true, Some(0)) => {
                 let reason = "no complete MemDS server is connected: only keys with a cached route are served";

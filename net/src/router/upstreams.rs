@@ -165,6 +165,16 @@ impl Upstreams {
         self.all[at as usize].phase == Phase::Open
     }
 
+    pub(super) fn shards(&self) -> impl Iterator<Item = At> {
+        (0..self.all.len() as At).filter(|at| !self.is_server(*at))
+    }
+
+    /// Whether it is being dialed after several failures.
+    pub(super) fn keeps_failing(&self, at: At) -> bool {
+        let dial = &self.all[at as usize];
+        dial.failures > 1 && (dial.phase != Phase::Idle || dial.queued)
+    }
+
     pub(super) fn open_count(&self) -> usize {
         self.all.iter().filter(|dial| dial.phase == Phase::Open).count()
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use forebay_core::ids::{GroupId, TableId};
 use forebay_core::planted::{self, Flaw};
 use forebay_core::routing::{KeyRange, PartitionRecord};
-use forebay_core::table::{KeySchema, KeyType, TableSettings};
+use forebay_core::table::{KeySchema, KeyType, TableSettings, TableStatus};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::{HOME_TABLE, RECEIPT_MICROS};
 use forebay_core::version::ClusterVersion;
@@ -24,6 +24,9 @@ use super::{NewTable, NotStored, Order, SystemState};
 /// The table begins with a partition for each shard, up to this. Each one's lease and sweep cost a little.
 const PARTITIONS_MAX: usize = 64;
 const GROUPS_NAMED_MAX: usize = 16;
+/// Why DeleteTable leaves the table alone.
+pub(crate) const HEALTHY_HOME: &str = "transactions need this table, and each of its partitions has a quorum of \
+    running nodes; if it has lost data nevertheless, see `forebay admin replace-transactions` in docs/recovery.md";
 /// A claim's transaction may commit up to 30 s after it.
 const TOKEN_NANOS: u64 = RECEIPT_MICROS * Nanos::PER_MICRO + 30 * Nanos::PER_SECOND;
 
@@ -75,6 +78,28 @@ impl SystemState {
         );
         self.delete(id);
         Ok(())
+    }
+
+    /// The same by an operator's command, which can be repeated.
+    pub(crate) fn force_home_replacement(&mut self, unix_millis: u64) -> Result<(), NotStored> {
+        let table = self.named(HOME_TABLE).ok_or(NotStored::UnknownTable)?;
+        match table.status {
+            TableStatus::Deleting => Ok(()),
+            _ => self.replace_home(table.id, unix_millis),
+        }
+    }
+
+    /// The same for DeleteTable. Returns false, and changes nothing, unless a partition has lost its quorum.
+    pub(crate) fn replace_broken_home(
+        &mut self,
+        id: TableId,
+        unix_millis: u64,
+    ) -> Result<bool, NotStored> {
+        let partitions = &self.catalog.get(id).ok_or(NotStored::UnknownTable)?.partitions;
+        if !partitions.some(0, partitions.len()).any(|it| self.placement.lacks_quorum(it)) {
+            return Ok(false);
+        }
+        self.replace_home(id, unix_millis).map(|()| true)
     }
 
     /// Whether [`SystemState::replace_home`] has deleted the table. A cancelled creation has nothing to drain.

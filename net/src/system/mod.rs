@@ -106,6 +106,7 @@ use context::Context;
 use drains::Drains;
 use encryption::Credentials;
 use features::Deriving;
+pub(crate) use homes::HEALTHY_HOME;
 pub(crate) use items::{
     ARCHIVE_KEY, Known, NODES_KEY, archive_item, audit_end, audit_key, is_partition, items_of,
     nodes_item, part_bytes, read, read_definition, read_part, read_tables, system_key,

@@ -50,6 +50,7 @@ use forebay_core::ids::{GroupId, ShardId, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
+use forebay_core::routing::PartitionRecord;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
@@ -347,6 +348,12 @@ impl Placement {
             }
         };
         self.groups.iter().filter_map(held)
+    }
+
+    /// Whether most of the partition's voters were on unreachable or driveless shards at the last liveness check.
+    pub(crate) fn lacks_quorum(&self, partition: &PartitionRecord) -> bool {
+        let configuration = &partition.members.configuration;
+        self.looked_at.is_some() && !configuration.has_quorum(|it| self.heard.contains(&it.peer))
     }
 
     /// Members that are being created.

@@ -256,6 +256,7 @@ fn api_allocations(attributes: usize) -> [u64; 2] {
         is_like_local: false,
         allowed_origins: Vec::new(),
         https: None,
+        drain: None,
     });
     let item = (1..attributes).fold(Item::new().with("pk", "a"), |item, n| match n % 3 {
         0 => item.with(format!("a{n}"), "x".repeat(150)),

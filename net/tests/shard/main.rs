@@ -12,7 +12,7 @@
 //! | `cluster` | several nodes in memory |
 //! | `healing` | members of dead nodes are replaced, nodes join |
 //! | `moves` | members that live move: nodes are emptied, and take their share |
-//! | `unable` | leaders that cannot write |
+//! | `unable`, `unreachable` | leaders that cannot write; those that routers cannot reach |
 //! | `full_disks` | what frees space works on full disks |
 //! | `routes` | MemDS servers hear what a shard leads |
 //! | `restores` | closed tables, loads, and the relay of backup calls |
@@ -53,6 +53,7 @@ mod sweeps;
 mod throughput;
 mod transactions;
 mod unable;
+mod unreachable;
 mod unreadable;
 mod waiting;
 mod workload;

@@ -1,7 +1,8 @@
 //! Leaders that cannot write, over production shards in memory.
 
-use forebay_core::message::{ArchivedErrorReply, ErrorCode, Kind};
+use forebay_core::message::{ArchivedErrorReply, DeleteTableRequest, ErrorCode, Kind};
 use forebay_core::time::Nanos;
+use forebay_core::transaction::HOME_TABLE;
 use forebay_net::machine::SendBuf;
 use forebay_net::replication::AdminCommand;
 
@@ -148,4 +149,19 @@ fn balance_gives_no_lead_back_to_a_log_that_stands_still() {
 forebay_core::catches! {
     LostIsRefused => a_proposed_write_has_an_unknown_outcome_when_its_leader_steps_down,
     KeepWaitingAfterLead => a_proposed_write_has_an_unknown_outcome_when_its_leader_steps_down,
+}
+
+#[test]
+fn the_table_of_transactions_can_be_deleted_only_without_a_quorum() {
+    let mut cluster = Cluster::new(75, &[0, 1, 2, 3, 4], 5);
+    // This fills the system group's nodes, so the next table has replicas on the other two.
+    cluster.create_table("ledger", 1);
+    cluster.create_table(HOME_TABLE, 1);
+    let delete = DeleteTableRequest { name: HOME_TABLE };
+    for place in [3, 4] {
+        assert_eq!(code_of(&cluster.ask_all(&delete, Kind::ErrorReply)), ErrorCode::InvalidRequest);
+        cluster.kill(place);
+        cluster.millis(1000);
+    }
+    assert_eq!(cluster.ask_for_table(&delete).status, forebay_core::table::TableStatus::Deleting);
 }

@@ -368,6 +368,7 @@ impl Args {
                 is_like_local: self.like_dynamodb_local,
                 allowed_origins: self.allow_origin.clone(),
                 https: None,
+                drain: None,
             })),
         }
     }

@@ -17,6 +17,8 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 /// A node reports so many jobs, so that they fit in one response.
 const JOBS_MAX: usize = 500;
 const ERROR_BYTES_MAX: usize = 500;
+/// The services nest large futures, and a stack overflow would abort the node. Unused pages cost nothing.
+const STACK_BYTES: usize = 8 << 20;
 
 static SUPERVISOR: LazyLock<Supervisor> = LazyLock::new(Supervisor::default);
 
@@ -29,7 +31,8 @@ pub(super) fn spawn(
 ) -> Receiver<()> {
     let ((running, ended), span, not_started) =
         (channel(), tracing::Span::current(), report.clone());
-    let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+    let builder = std::thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
+    let spawned = builder.spawn(move || {
         let (_running, _span): (Sender<()>, _) = (running, span.entered());
         let wait = |problem, pause| {
             report(Some(problem));

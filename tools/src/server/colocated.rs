@@ -303,6 +303,10 @@ impl Running for Colocated {
         )
     }
 
+    fn drain(&self) -> Duration {
+        self.roles.router.as_ref().map_or(Duration::ZERO, RouterServer::drain)
+    }
+
     fn leave(&mut self) -> Option<Duration> {
         self.node.leave()
     }

@@ -85,6 +85,10 @@ pub(crate) trait Running {
     fn user_signal(&mut self, _first: bool) -> Option<String> {
         None
     }
+    /// Makes a router fail its health check, and returns how long it must go on serving.
+    fn drain(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Begins a graceful shutdown, and returns the longest wait; None if the server can stop at
     /// once.
     fn leave(&mut self) -> Option<Duration> {
@@ -215,13 +219,14 @@ fn serve(
     let mut warnings = Warnings::new(!running.is_dev());
     let mut jobs = background::Publisher::default();
     let mut shutdown: Option<GracefulShutdown> = None;
+    let mut drained_at: Option<Instant> = None;
     let mut manager = ServiceManager::find(Instant::now());
     loop {
         manager.alive(Instant::now());
         warnings.write(&running.nodes(), running.role_certificate_ends_at());
         running.nodes().into_iter().for_each(overview::show);
-        if let Some(shutdown) = &mut shutdown
-            && shutdown.is_over(&running.metrics(), Instant::now())
+        if drained_at.is_some_and(|at| Instant::now() >= at)
+            && shutdown.as_mut().is_none_or(|it| it.is_over(&running.metrics(), Instant::now()))
         {
             return manager.alive_during(|| stop(running, archivers, indexers));
         }
@@ -257,7 +262,7 @@ fn serve(
                 manager.ready();
             }
         }
-        let is_calm = recovering.is_none() && shutdown.is_none();
+        let is_calm = recovering.is_none() && drained_at.is_none();
         let wait = Duration::from_millis(if is_calm { 100 } else { 5 });
         match signals.recv_timeout(wait) {
             Ok(HANGUP) if !terminal.is_gone() => {
@@ -281,12 +286,15 @@ fn serve(
                 tracing::info!("{signal}, stopping; a second signal stops immediately");
                 manager.stopping();
                 // No group relies on a node that is not ready.
-                let timeout = recovering.is_none().then(|| running.leave()).flatten();
-                let Some(timeout) = timeout else {
-                    drop(recovering);
+                if recovering.take().is_some() {
                     return manager.alive_during(|| stop(running, archivers, indexers));
-                };
-                shutdown = Some(GracefulShutdown::new(timeout, Instant::now()));
+                }
+                let drain = running.drain();
+                if !drain.is_zero() {
+                    tracing::info!("failing the health check, and serving for {drain:?} more");
+                }
+                drained_at = Some(Instant::now() + drain);
+                shutdown = running.leave().map(|it| GracefulShutdown::new(it, Instant::now()));
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => {

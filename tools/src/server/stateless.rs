@@ -79,6 +79,10 @@ impl<R: forebay_net::role::Role> Running for RoleServer<R> {
         Some(self.reload_certificates()?.map_err(Failure::from))
     }
 
+    fn drain(&self) -> std::time::Duration {
+        RoleServer::drain(self)
+    }
+
     fn failure(&mut self) -> Option<Failure> {
         RoleServer::failure(self).map(Failure::from)
     }

@@ -312,6 +312,16 @@ pub enum MemberStep {
     /// The sender's drive has failed, so it takes no members. It repeats this while that lasts. Since
     /// [`DRIVES`](crate::version::ClusterVersion::DRIVES).
     NoDrive,
+    /// A router cannot connect to the receiver. Since [`REACHABILITY`](crate::version::ClusterVersion::REACHABILITY).
+    RouterFails {
+        /// Its random id, in the field `member`.
+        router: u64,
+    },
+    /// Routers cannot connect to the sender, which repeats this while that lasts. Since the same version.
+    Unreachable {
+        /// How many, in the field `az`.
+        routers: u16,
+    },
     /// The sender's disk is full. It repeats this while that lasts. Since
     /// [`COMPLETENESS`](crate::version::ClusterVersion::COMPLETENESS).
     DiskFull {
@@ -472,6 +482,8 @@ impl MemberStep {
                 frame.ballot = *epoch;
             }
             MemberStep::NoDrive => frame.step = 30,
+            MemberStep::RouterFails { router } => (frame.step, frame.member) = (40, *router),
+            MemberStep::Unreachable { routers } => (frame.step, frame.az) = (41, *routers),
             MemberStep::DiskFull { rejected, run_blocks_max } => {
                 frame.slot = run_blocks_max.map_or(0, u64::from);
                 (frame.step, frame.ballot) = (24, rejected.map_or(u64::MAX, |it| it as u64));
@@ -571,6 +583,8 @@ impl ArchivedMemberFrame<'_> {
             }
             19 => MemberStep::Recorded { group, epoch: ballot.0 },
             30 => MemberStep::NoDrive,
+            40 => MemberStep::RouterFails { router: member.0 },
+            41 => MemberStep::Unreachable { routers: self.az.to_native() },
             24 => {
                 let rejected = Claim::REJECTABLE.into_iter().find(|it| *it as u64 == ballot.0);
                 let run_blocks_max = u16::try_from(self.slot.to_native()).ok().filter(|it| *it > 0);
@@ -660,6 +674,8 @@ mod tests {
             MemberStep::DiskFull { rejected: Some(Claim::Deletion), run_blocks_max: None },
             MemberStep::DiskFull { rejected: None, run_blocks_max: Some(7) },
             MemberStep::NoDrive,
+            MemberStep::RouterFails { router: u64::MAX },
+            MemberStep::Unreachable { routers: 2 },
             MemberStep::Learn { group, slot, member, peer: Peer(256), az: Az(2) },
             MemberStep::SetAz { group, slot, member, az: Az(2) },
             MemberStep::Demote { group, slot, member },

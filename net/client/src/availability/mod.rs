@@ -27,6 +27,8 @@ pub use crate::transport::lock;
 pub const HISTORY_TABLE: &str = "forebay.availability";
 /// The table that canaries write and read.
 pub const CANARY_TABLE: &str = "forebay.canary";
+/// The canaries' table with an index and a stream.
+pub const CANARY_FEATURES_TABLE: &str = "forebay.canary.features";
 
 /// The [endpoint](Scope::endpoint) of operations that could go to any region of a global table.
 pub const ANY_REGION: &str = "any region";
@@ -34,7 +36,8 @@ pub const ANY_REGION: &str = "any region";
 /// Whether ListTables leaves this table out.
 #[must_use]
 pub fn is_internal_table(name: &str) -> bool {
-    [HISTORY_TABLE, CANARY_TABLE, forebay_core::transaction::HOME_TABLE].contains(&name)
+    [HISTORY_TABLE, CANARY_TABLE, CANARY_FEATURES_TABLE, forebay_core::transaction::HOME_TABLE]
+        .contains(&name)
         || forebay_core::derived::kind_of(name).is_some()
 }
 

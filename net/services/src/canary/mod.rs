@@ -3,23 +3,25 @@
 //! ```text
 //!   every 5 s   discovery ──► nodes, endpoints, the canary's table
 //!   every 1 s   probes, and the node's own counts ──► journal, alarms
+//!   every 10 s  a transaction, an index, a stream ──► journal, alarms
 //!   every 5 s   journal ──► history, or the spool        history ──► tables' alarms, other canaries' alarms
 //! ```
 //!
-//! The three loops do not wait for each other, so probes keep their rate during an outage. Unlike the other services,
+//! The loops do not wait for each other, so probes keep their rate during an outage. Unlike the other services,
 //! the canary uses the applications' client and real time, because it measures what applications see.
 //!
 //! | module | job |
 //! |---|---|
 //! | `environment`, `survey` | what its process provides |
 //! | `discovery`, `leaders` | finds what to probe; keeps a partition of its table led by each shard |
-//! | `probe` | the requests, and the checks of their results |
+//! | `probe`, `features` | the requests, and the checks of their results |
 //! | `alarms` | raises an alarm when failures last |
 //! | `reports`, `state` | what it stores; what it knows at the moment |
 
 mod alarms;
 mod discovery;
 mod environment;
+mod features;
 mod leaders;
 mod probe;
 mod reports;
@@ -141,7 +143,7 @@ async fn run(shared: &Arc<Shared>, stopped: impl Future) {
     };
     tokio::select! {
         _ = stopped => {}
-        _ = async { tokio::join!(discover, probe, report) } => {}
+        _ = async { tokio::join!(discover, probe, features::run(shared), report) } => {}
     }
     shared.collect_host_counts(unix_seconds());
     if !lock(&shared.state).alarms.firing().is_empty() {

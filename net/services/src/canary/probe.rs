@@ -339,7 +339,7 @@ impl Probe<'_> {
 }
 
 /// Counts a request whose first try ended as `first`, and which ended as `last` after any retry.
-fn record(
+pub(super) fn record(
     shared: &Shared,
     endpoint: Option<String>,
     step: Step,

@@ -6,6 +6,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::{A_MEMBER, Members};
+use crate::system::MEMBERS_WANTED;
 
 impl Members {
     pub(in crate::replication) fn hand_over(
@@ -15,6 +16,15 @@ impl Members {
         to: Peer,
         now: Nanos,
     ) -> Result<(), String> {
+        let routers = self.reachability.failing_routers(to);
+        if routers > self.reachability.failing_routers(self.liveness.me()) {
+            let known = self.get(ordinal).replica.configuration();
+            // A move cannot end until its old replica has stopped leading.
+            if known.is_some_and(|it| it.configuration.votes() > MEMBERS_WANTED) {
+                self.hand_over_to(store, ordinal, now, |other| other.peer != to);
+            }
+            return Err(format!("{routers} routers cannot connect to shard {}", to.0));
+        }
         match self.hand_over_to(store, ordinal, now, |other| other.peer == to) {
             Some(begun) => begun.map_err(|error| error.to_string()),
             None => Err(format!("shard {} holds no member of the group", to.0)),
@@ -44,13 +54,15 @@ impl Members {
         now: Nanos,
         may: impl Fn(&ConfiguredMember) -> bool,
     ) -> Option<Result<(), NotBegun>> {
-        let Members { liveness, list, effects, .. } = self;
+        let Members { liveness, list, effects, reachability, .. } = self;
         let replica = &mut list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER).replica;
         let at = At { now, liveness, random: 0 };
         let known = replica.configuration().map(|known| known.configuration);
         let members = known.iter().flat_map(Configuration::members);
+        let mut candidates = Vec::from_iter(members.filter(|other| may(other)));
+        candidates.sort_by_key(|other| reachability.failing_routers(other.peer));
         let mut begun = None;
-        for other in members.filter(|other| may(other)) {
+        for other in candidates {
             begun = Some(replica.hand_over(other.id, at, effects));
             if begun == Some(Ok(())) {
                 break;

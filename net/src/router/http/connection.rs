@@ -79,6 +79,11 @@ impl Connection {
         matches!(self.state, State::Calling { .. } | State::Waiting)
     }
 
+    /// Whether a part of the next request has arrived.
+    pub(super) fn has_input(&self) -> bool {
+        !self.decoder.is_idle()
+    }
+
     pub(super) fn is_overdue(&self, now: Nanos) -> bool {
         now >= self.deadline
     }

@@ -47,6 +47,7 @@ impl Health {
 
 impl Router {
     pub(super) fn check_health(&mut self, conn: ConnId, framing: Framing) {
+        self.http.drain.note_health_check(self.now);
         self.http.update(conn, |connection| connection.await_response());
         if self.now >= self.http.health.round_ends_at {
             self.http.health.round_ends_at = self.now + PROBE_NANOS;

@@ -16,6 +16,7 @@ pub(super) mod health;
 pub(super) mod worker;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 
 use forebay_core::message::Kind;
 use forebay_core::message::transact::Address;
@@ -26,6 +27,7 @@ use forebay_dynamodb::{
 };
 
 use super::Router;
+use super::drain::Drain;
 use super::requests::{Caller, Origin};
 use crate::machine::{ConnId, Effects, SendBuf};
 use crate::metrics::table_of;
@@ -54,6 +56,7 @@ pub(super) struct Http {
     /// The wall clock. None while the API is not served.
     pub(super) unix_micros: Option<fn() -> u64>,
     pub(super) health: health::Health,
+    pub(super) drain: Arc<Drain>,
     pub(super) open_count: usize,
     /// New connections beyond the limit.
     refused: Vec<ConnId>,
@@ -186,11 +189,12 @@ impl Http {
         self.held_bytes.max(self.job_bytes) + bytes <= HELD_BYTES_MAX
     }
 
-    /// Whether a response is being made or sent.
+    /// Whether a response is being made or sent, or after a drain, a request is arriving.
     pub(super) fn is_busy(&self) -> bool {
+        let is_awaited = |it: &Connection| self.drain.has_begun() && it.has_input();
         !self.orphans.is_empty()
             || !self.offloaded.is_empty()
-            || self.connections.iter().flatten().any(|it| it.is_busy())
+            || self.connections.iter().flatten().any(|it| it.is_busy() || is_awaited(it))
     }
 
     pub(super) fn complete(&mut self, caller: &Caller, completion: Completion) {
@@ -297,15 +301,19 @@ impl Router {
 
     fn http_request(&mut self, conn: ConnId, mut request: Request, fx: &mut Effects) {
         request.unix_seconds = self.http.unix_micros() / 1_000_000;
-        let (mut framing, body_bytes) = (request.framing, body_bytes(&request));
+        let (framing, body_bytes) = (request.framing, body_bytes(&request));
         self.http.turn_bytes += body_bytes;
-        framing.keep_alive &= self.stop_by.is_none();
+        // After a drain the port is closed, and each connection brings at most one more request.
+        let is_rejected = match self.http.drain.has_begun() {
+            true => matches!(request.method, Method::Get),
+            false => self.stop_by.is_some(),
+        };
         let is_allowed_origin = cors_headers(&request, &self.http.allowed_origins)
             .and_then(|headers| self.http.update(conn, |it| it.cors_headers = Some(headers)))
             .is_some();
         let call = match request.method {
             Method::Options => Err(Response::preflight(is_allowed_origin)),
-            _ if self.stop_by.is_some() => Err(Response::unavailable("The router is stopping")),
+            _ if is_rejected => Err(Response::unavailable("The router is stopping")),
             _ if self.http.access.as_ref().is_some_and(|access| !access.has_keys()) => {
                 Err(Response::unavailable("The router has not received the access keys yet"))
             }
@@ -410,7 +418,14 @@ impl Router {
         Placement { partitions, unix_micros: self.http.unix_micros(), random: self.random() }
     }
 
-    fn respond(&mut self, conn: ConnId, response: Response, framing: Framing, fx: &mut Effects) {
+    fn respond(
+        &mut self,
+        conn: ConnId,
+        response: Response,
+        mut framing: Framing,
+        fx: &mut Effects,
+    ) {
+        framing.keep_alive &= self.stop_by.is_none() && !self.http.drain.has_begun();
         self.http.end_orphan(conn);
         if !self.http.stale_calls.is_empty() {
             self.http.stale_calls.remove(&conn);

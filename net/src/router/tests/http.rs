@@ -356,3 +356,26 @@ fn a_connection_beyond_the_limit_gets_503_and_is_counted() {
     assert_eq!(ends, [(vec![200], true), (vec![503], false)]);
     assert_eq!(world.metrics().connections_refused.get(), 1);
 }
+
+#[test]
+fn a_stopping_router_fails_its_health_check_first_and_closes_only_between_requests() {
+    let mut world = World::new(12, 3, 1, None);
+    assert!(World::new(12, 3, 1, None).router.http.drain.begin(world.now).is_zero());
+    let [check, busy, slow] = [(); 3].map(|()| world.connect_http());
+    let exchange = |world: &mut World, conn, bytes: &[u8]| {
+        world.send_http(conn, bytes.to_vec());
+        world.run_for(200 * MILLI);
+        (world.take_statuses(conn), world.is_open(conn))
+    };
+    let (get, put) = (b"GET / HTTP/1.1\r\n\r\n", put("users", 1));
+    assert_eq!(exchange(&mut world, check, get), (vec![200], true));
+    assert_eq!(world.router.http.drain.begin(world.now).as_secs(), 5);
+    assert_eq!(exchange(&mut world, check, get), (vec![503], false));
+    assert_eq!(exchange(&mut world, busy, &put), (vec![200], false));
+    assert_eq!(exchange(&mut world, slow, &put[..30]), (vec![], true));
+    world.router.stop();
+    world.run_for(3_000 * MILLI);
+    assert!(!world.router.has_stopped());
+    assert_eq!(exchange(&mut world, slow, &put[30..]), (vec![200], false));
+    assert!(world.router.has_stopped());
+}

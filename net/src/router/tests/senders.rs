@@ -1,10 +1,10 @@
 //! Which requests carry their client's identity.
 
-use forebay_core::message::{AdminReply, GrantsRequest};
+use forebay_core::message::{AdminReply, ArchivedAdminRequest, GrantsRequest};
 
 use super::*;
 use crate::frame;
-use crate::replication::AdminAnswer;
+use crate::replication::{AdminAnswer, AdminCommand};
 use crate::rights::{Limit, Policy, TAGGED, untag};
 use crate::router::refusal::Refusal;
 
@@ -15,6 +15,10 @@ pub(super) struct Guard {
     policy: Option<Policy>,
     /// Of each request that they have served: whether it had a tag.
     tagged: Vec<bool>,
+    /// The ports of the shards that were reported as unreachable.
+    pub(super) reported: Vec<u16>,
+    /// Their peers reach those shards.
+    pub(super) are_running: bool,
 }
 
 impl Guard {
@@ -22,6 +26,17 @@ impl Guard {
     pub(super) fn pass<'a>(&mut self, frame: &Frame<'a>, out: &mut SendBuf) -> Option<Frame<'a>> {
         let (is_tagged, is_poll) =
             (frame.message_version >= TAGGED, frame.kind == Kind::Admin as u16);
+        if is_poll
+            && let Some(request) = frame.message::<ArchivedAdminRequest<'_>>()
+            && let Ok(AdminCommand::Unreachable { shards, .. }) =
+                serde_json::from_slice(&request.command)
+        {
+            self.reported.extend(shards.iter().map(|it| it.port()));
+            let running = shards.into_iter().filter(|_| self.are_running).collect();
+            let answer = &serde_json::to_vec(&AdminAnswer::Running(running)).unwrap();
+            frame::append(out, frame.correlation, &AdminReply { answer });
+            return None;
+        }
         match &self.policy {
             None if is_tagged || is_poll => {
                 frame::append(

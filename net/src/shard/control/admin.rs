@@ -213,6 +213,24 @@ impl Control {
                 }
                 AdminAnswer::Accepted
             }
+            AdminCommand::Unreachable { router, shards } => {
+                let replication = groups.replication.as_deref_mut();
+                let running =
+                    replication.map(|it| it.relay_unreachable(router, &shards, groups.now));
+                AdminAnswer::Running(running.unwrap_or_default())
+            }
+            AdminCommand::ReplaceTransactions => {
+                let unix_millis = groups.unix_micros() / 1000;
+                let (lead, behind) = self.leads_system(groups, requests)?;
+                if let Some(behind) = behind {
+                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+                }
+                lead.force_home_replacement(unix_millis)?;
+                if let (_, Some(behind)) = self.leads_system(groups, requests)? {
+                    return Ok(Outcome::Wait(Wait::Chosen(behind), None));
+                }
+                AdminAnswer::Accepted
+            }
             AdminCommand::MoveLeader { group, to } => {
                 accepted(groups.hand_over(GroupId(group), Peer(to), groups.now))
             }

@@ -76,6 +76,7 @@ impl Control {
             self.record_drained_shards(groups, requests);
         }
         if let Some(replication) = groups.replication.as_deref_mut() {
+            replication.yield_if_unreachable(&mut groups.store, now);
             replication.yield_leads(&mut groups.store, now);
             replication.log_quorum_loss(now);
         }
@@ -274,6 +275,8 @@ impl Control {
             MemberStep::DiskFull { rejected, run_blocks_max } => {
                 replication.note_full_disk(from, rejected, run_blocks_max, now)
             }
+            MemberStep::RouterFails { router } => replication.note_failing_router(router, now),
+            MemberStep::Unreachable { routers } => replication.note_unreachable(from, routers, now),
             MemberStep::NoDrive => {
                 if let Some(lead) = self.system.leader_mut() {
                     lead.placement.absences.note_driveless(from, now);

@@ -658,7 +658,12 @@ impl Control {
         }
         let unix_millis = groups.unix_micros() / 1000;
         if request.name.get() == HOME_TABLE {
-            lead.replace_home(table, unix_millis)?;
+            if !lead.replace_broken_home(table, unix_millis)? {
+                return Err(Refusal::constant(
+                    ErrorCode::InvalidRequest,
+                    crate::system::HEALTHY_HOME,
+                ));
+            }
         } else if lead.settings(table).is_some_and(|settings| settings.derived.is_some()) {
             lead.delete_derived(table)?;
         } else {

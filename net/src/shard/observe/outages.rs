@@ -7,6 +7,7 @@
 //! | `leaderless_since_…` | a group with a member here has no leader that serves strongly consistent requests |
 //! | `clusterless_since_…` | the node is configured for a cluster, but has not joined one |
 //! | `connections_refused_since_…` | the connection limit is reached |
+//! | `unreachable_since_…` | several routers cannot connect to the shard |
 
 use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
@@ -65,6 +66,7 @@ pub(in crate::shard) struct Unserved {
     leaderless: Outage,
     clusterless: Outage,
     crowded: Outage,
+    unreachable: Outage,
     connections_refused: u64,
     refused_by_peers: u64,
 }
@@ -102,6 +104,8 @@ impl Observer {
             // period.
             metrics.clusterless_since_boottime_nanoseconds.set(0);
         }
+        let is_unreachable = replication.is_some_and(Replication::is_unreachable);
+        seen.unreachable.look(is_unreachable, now, &metrics.unreachable_since_boottime_nanoseconds);
         let refused = metrics.connections_refused.get();
         let is_crowded = refused > std::mem::replace(&mut seen.connections_refused, refused);
         let gauge = &metrics.connections_refused_since_boottime_nanoseconds;

@@ -7,7 +7,7 @@
 //! | `id` | the cluster's id |
 //! | `routes`, `split` | `routes`; `split` |
 //! | `table`, `heat` | a table's capacity; its load |
-//! | `rebuild_index` | `rebuild-index` |
+//! | `rebuild_index`, `replace_transactions` | `rebuild-index`; `replace-transactions` |
 //! | `drain`, `maintenance`, `can_stop` | `drain`, `moves`; `maintenance`; `can-stop` |
 //! | `keys` | the access keys of the DynamoDB API |
 //! | `rights` | the rights of certificates |
@@ -28,6 +28,7 @@ mod maintenance;
 mod nodes;
 mod rebuild_index;
 mod regions;
+mod replace_transactions;
 mod rights;
 mod routes;
 mod split;
@@ -318,6 +319,7 @@ enum Command {
         #[arg(long, value_name = "NAME")]
         index: Option<String>,
     },
+    ReplaceTransactions(replace_transactions::Args),
     /// Split a partition in two, so that different shards can lead the halves
     #[command(after_help = SPLIT_EXAMPLES)]
     Split {
@@ -388,6 +390,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             let (node, table) = table.split()?;
             rebuild_index::run(&node.choose(), table, index.as_deref())
         }
+        Command::ReplaceTransactions(args) => replace_transactions::run(args),
         Command::Split { node, table, at } => split::split(&node.choose(), table, at),
         Command::MoveLeader { node, group, to } => groups::move_leader(&node.choose(), *group, to),
         Command::CanStop(args) => can_stop::run(args),

@@ -173,6 +173,12 @@ const ALERTS: &[Alert] = &[
         "has lost all GAC servers: a provisioned table with uneven traffic gets less than its capacity. Start one.",
     ),
     soon(
+        "ForebayUnreachableByRouters",
+        "1m",
+        "<unreachable_since_boottime_nanoseconds> > 0",
+        "hands over its groups, because routers cannot connect to its client ports. Check its firewall and address.",
+    ),
+    soon(
         "ForebayWritesWait",
         "10m",
         "rate(<writes_stalled_nanoseconds>[5m]) / 1e9 > 1",

@@ -204,7 +204,7 @@ impl Census<'_> {
     }
 
     fn name(&self, place: usize) -> String {
-        let address = self.list.nodes.get(place).and_then(|node| node.native.first());
-        address.map_or_else(|| format!("the node at index {place}"), ToString::to_string)
+        let node = self.list.nodes.get(place).filter(|node| !node.is_gone());
+        node.map_or_else(|| format!("the node at index {place}"), |node| node.name())
     }
 }

@@ -176,9 +176,9 @@ impl Api {
         let idle = lock(&self.idle).take();
         let mut stream = idle.map_or_else(|| self.connect(), Ok)?;
         stream.write_all(request.as_bytes())?;
-        let response = read_response(&mut stream)?;
-        *lock(&self.idle) = Some(stream);
-        Ok(response)
+        let (status, body, is_last) = read_response(&mut stream)?;
+        *lock(&self.idle) = (!is_last).then_some(stream);
+        Ok((status, body))
     }
 
     fn connect(&self) -> io::Result<Box<dyn Stream>> {
@@ -209,8 +209,8 @@ impl Api {
     }
 }
 
-/// The status and the body of one response, which must have a length.
-fn read_response(stream: &mut impl Read) -> io::Result<(u16, Vec<u8>)> {
+/// The status and the body of one response, which must have a length, and whether it ends its connection.
+fn read_response(stream: &mut impl Read) -> io::Result<(u16, Vec<u8>, bool)> {
     let (mut bytes, mut chunk) = (Vec::new(), [0; 4096]);
     while bytes.len() < RESPONSE_BYTES_MAX {
         match stream.read(&mut chunk) {
@@ -228,7 +228,11 @@ fn read_response(stream: &mut impl Read) -> io::Result<(u16, Vec<u8>)> {
         let length = length.and_then(|it| str::from_utf8(it.value).ok()?.trim().parse().ok());
         let length: usize = length.ok_or_else(|| io::Error::other("the response has no length"))?;
         if let Some(body) = bytes[start..].get(..length) {
-            return Ok((head.code.unwrap_or_default(), body.to_vec()));
+            let is_last = head.headers.iter().any(|it| {
+                it.name.eq_ignore_ascii_case("connection")
+                    && it.value.eq_ignore_ascii_case(b"close")
+            });
+            return Ok((head.code.unwrap_or_default(), body.to_vec(), is_last));
         }
     }
     Err(io::Error::other("the response is too large"))
@@ -281,7 +285,7 @@ mod tests {
         let body = r#"{"Item":{"id":{"S":"7"},"writes":{"N":"12"}}}"#;
         let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         let read = |mut bytes: &[u8]| {
-            let (status, body) = read_response(&mut bytes).ok()?;
+            let (status, body, _) = read_response(&mut bytes).ok()?;
             interpret(status, &body, "Item").ok()?
         };
         assert_eq!(read(response.as_bytes()), Some(Item::new().with(KEY, "7").with(COUNTER, 12)));

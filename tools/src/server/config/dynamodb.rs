@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use forebay_net::router::DynamoDbConfig;
 use forebay_net::tls::{HttpsFiles, TlsFiles};
@@ -23,6 +24,7 @@ pub(crate) struct FileDynamoDb {
     #[serde(default)]
     plain_text: bool,
     enforce_capacity: Option<bool>,
+    drain_seconds: Option<u16>,
     #[serde(default)]
     allowed_origins: Vec<String>,
 }
@@ -62,6 +64,7 @@ impl FileDynamoDb {
             is_like_local: false,
             allowed_origins,
             https,
+            drain: self.drain_seconds.map(|it| Duration::from_secs(it.into())),
         })
     }
 }

@@ -269,6 +269,8 @@ const DYNAMODB: &str = r#"
 # plain_text = false
 # Enforce the capacity that CreateTable and UpdateTable declare.
 # enforce_capacity = true
+# How long a stopping router serves while its health check fails. Default: 5 if it gets health checks, else 0.
+# drain_seconds = 5
 # Browsers let pages from these origins call the API, such as "https://app.example.com".
 # allowed_origins = []
 "#;

@@ -286,6 +286,7 @@ impl Names<'_> {
                 RegionCommand::Remove(name) => change("RemoveRegion", "", &name),
                 RegionCommand::List | RegionCommand::Fetch => None,
             },
+            AdminCommand::ReplaceTransactions => change("DeleteTable", HOME_TABLE, "forced"),
             AdminCommand::Archive(command) => self.archive(*command),
             AdminCommand::Restore(command) => self.restore(*command),
             AdminCommand::Backup(call) => backup(*call),
@@ -296,6 +297,7 @@ impl Names<'_> {
             | AdminCommand::Joined(_)
             | AdminCommand::Supersede(_)
             | AdminCommand::Gone(_)
+            | AdminCommand::Unreachable { .. }
             | AdminCommand::Groups
             | AdminCommand::GroupsFrom(_)
             | AdminCommand::Routes { .. }

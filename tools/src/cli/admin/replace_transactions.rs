@@ -1,0 +1,36 @@
+//! `admin replace-transactions`: replaces the table of transactions although its nodes are running.
+
+use forebay_net::replication::{AdminAnswer, AdminCommand};
+
+use crate::common::address::AnyNode;
+use crate::common::admin_client::{Cluster, describe, resolve, unexpected};
+use crate::common::console;
+use crate::common::exit::{Exit, Failure};
+
+/// Replace the internal table of transactions after it has lost data on nodes that still run
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    #[command(flatten)]
+    node: AnyNode,
+    /// Confirm that transactions fail for over ten minutes
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) fn run(args: &Args) -> Result<(), Failure> {
+    if !args.yes {
+        let message = "this would reject transactions for over ten minutes (see docs/recovery.md): add --yes to confirm";
+        return Err(Failure::new(Exit::NotAgreed, message));
+    }
+    let node = resolve(&args.node.choose())?;
+    let cluster = Cluster::around(node, describe(node)?.topology.as_ref());
+    match cluster.ask(&AdminCommand::ReplaceTransactions)? {
+        (_, AdminAnswer::Accepted) => {}
+        (leader, _) => return Err(unexpected(leader)),
+    }
+    console::print(&format!(
+        "The cluster is replacing the table. `forebay tables describe {}` shows what it waits for.\n",
+        forebay_core::transaction::HOME_TABLE
+    ));
+    Ok(())
+}
