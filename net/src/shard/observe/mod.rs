@@ -455,7 +455,7 @@ fn observe_risks(
     }
     if known.is_empty() && !told.is_empty() {
         let shard = metrics.shard();
-        tracing::info!("shard {shard}: every group can survive the loss of a replica again");
+        tracing::info!("shard {shard}: no group that it leads is at risk any more");
     }
     *told = known;
     metrics.groups_at_risk.set(groups);
