@@ -104,6 +104,10 @@ bugs! {
         RepeatRouted,
         /// A router asks MemDS only for what it does not know.
         AskOnMiss,
+        /// A router, MemDS or GAC server uses a server of any cluster.
+        TrustAnyCluster,
+        /// A node that starts at another address dials its peers before it has ruled out that it is a clone.
+        DialAsClone,
         /// A GAC server grants twice what there is.
         GrantTwice,
         /// A member that moves is removed before its successor has the state.

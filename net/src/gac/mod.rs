@@ -69,7 +69,7 @@ impl GacServer {
         let seed = RandomState::new().hash_one(config.listen);
         let gac = Gac::new(config.nodes.clone(), Arc::clone(&metrics), seed, ring::now())
             .guarded(config.guard.clone());
-        let (report, list) = (Arc::clone(&gac.report), Arc::clone(&gac.sources.updates));
+        let (report, list) = (Arc::clone(&gac.report), gac.configured());
         RoleServer::run(config, vec![gac], metrics, report, list)
     }
 
@@ -120,6 +120,12 @@ impl Gac {
             poll_at: now,
             stop_by: None,
         }
+    }
+
+    /// The list that replaces its configured nodes when it is set.
+    #[must_use]
+    pub fn configured(&self) -> Arc<crate::role::AddressList> {
+        Arc::clone(&self.sources.updates)
     }
 
     /// Uses only the cluster that `guard` admits. Call it before the first turn.

@@ -25,6 +25,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use forebay_core::ids::ShardId;
+use forebay_core::planted::{self, Flaw};
 
 use crate::replication::{NodeDescription, Topology, TopologyError, TopologyNode, peer_of};
 
@@ -34,6 +35,8 @@ const ASKED_MAX: usize = 16;
 const SOUGHT_MAX: usize = 3;
 /// So many responses are enough in a cluster of any size.
 const RESPONSES_MAX: usize = 4;
+/// The steps for which a displaced process waits for its twin to respond: at least ten seconds.
+const DISPLACED_STEPS: u32 = 50;
 
 /// A node's machine and network. Calls may block for a few seconds.
 pub trait Surroundings {
@@ -71,6 +74,9 @@ pub enum Obstacle {
     /// It may end in a moment, if the node has just moved.
     #[error("{0} has a link to another process with this node's id; stop one of the two processes")]
     TwinLinked(String),
+    /// It ends when a process responds there, or after a while.
+    #[error("the cluster has just listed it at {0}, where a clone may be starting")]
+    Displaced(SocketAddr),
     /// It needs the operator.
     #[error(
         "its data directory is a copy; if the original will never start again, start this node with --accept-copy"
@@ -116,6 +122,8 @@ pub struct Locator {
     is_held: bool,
     /// An address that is not the machine's, but has led to this process.
     mapped: Option<SocketAddr>,
+    /// Where this process was last listed, and the steps since the list has had another address.
+    home: Option<(SocketAddr, u32)>,
     /// Counts the peers that were asked.
     turn: usize,
 }
@@ -129,7 +137,8 @@ impl Locator {
         around: &mut impl Surroundings,
     ) -> Locator {
         let (configured, turn) = (configured.clone(), 0);
-        let mut locator = Locator { setup, configured, is_held: false, mapped: None, turn };
+        let mut locator =
+            Locator { setup, configured, is_held: false, mapped: None, home: None, turn };
         let mut list = list.clone();
         let mut is_listed = locator.listens_as_listed(&list, around);
         if is_listed && list.has_locations() {
@@ -146,7 +155,7 @@ impl Locator {
     /// Whether the node's shards must not dial.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.is_held
+        self.is_held && !planted::has(Flaw::DialAsClone)
     }
 
     /// Whether peers reach the node at an address of its own machine, without NAT. The node persists this, because it
@@ -183,8 +192,12 @@ impl Locator {
         let address = listed.native[0];
         let is_local = self.listens_on(address.ip(), around);
         self.setup.is_direct |= is_local;
-        (is_local || self.mapped == Some(address))
-            && listed.begins_where(&self.configured.reached_at(address.ip()))
+        let is_listed = (is_local || self.mapped == Some(address))
+            && listed.begins_where(&self.configured.reached_at(address.ip()));
+        if is_listed {
+            self.home = Some((address, 0));
+        }
+        is_listed
     }
 
     fn listens_on(&self, ip: IpAddr, around: &mut impl Surroundings) -> bool {
@@ -211,6 +224,15 @@ impl Locator {
             twins.into_iter().partition(|(_, it)| it.instance.process == own.instance.process);
         if twins.iter().any(|(at, _)| *at == listed.native[0]) {
             return Err(Obstacle::Twin(listed.native[0]));
+        }
+        // A twin that has taken over is silent while it discards its stale replicas. If this process dialed or announced
+        // meanwhile, the two would displace each other in turn.
+        if let Some((home, steps @ ..DISPLACED_STEPS)) = &mut self.home
+            && *home != listed.native[0]
+            && !mine.iter().any(|(at, _)| *at == listed.native[0])
+        {
+            (*steps, self.is_held) = (*steps + 1, true);
+            return Err(Obstacle::Displaced(listed.native[0]));
         }
         let mut responders = BTreeSet::new();
         for (_, peer) in &peers {

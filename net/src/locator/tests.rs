@@ -216,6 +216,16 @@ fn an_old_snapshot_at_the_address_that_its_original_has_left_is_held() {
 }
 
 #[test]
+fn a_displaced_node_waits_for_its_twin_before_it_takes_its_place_back() {
+    let mut world = World::at(&[1, 2, 3], &list(true));
+    world.network.nodes.get_mut(&1).unwrap().topology = list(true).relocated(&entry(3, 9)).ok();
+    assert_eq!(world.settle(), [Obstacle::Displaced(entry(3, 9).native[0])]);
+    assert!(world.locators[&3].is_held());
+    (0..DISPLACED_STEPS).for_each(|_| _ = world.settle());
+    world.assert_all_list([1, 2, 3]);
+}
+
+#[test]
 fn a_detected_copy_announces_nothing_until_it_is_accepted() {
     let mut world = World::at(&[1, 2], &list(true));
     world.start(3, 9, &list(true)).instance.is_copy = true;

@@ -115,7 +115,7 @@ impl MemdsServer {
         let seed = RandomState::new().hash_one(config.listen);
         let memds = Memds::new(config.nodes.clone(), Arc::clone(&metrics), seed, ring::now())
             .guarded(config.guard.clone());
-        let (report, list) = (memds.report(), Arc::clone(&memds.sources.updates));
+        let (report, list) = (memds.report(), memds.configured());
         let further = |_| Memds {
             shared: memds.shared.clone(),
             polls: false,
@@ -207,6 +207,12 @@ impl Memds {
             report_at: now,
             stop_by: None,
         }
+    }
+
+    /// The list that replaces its configured nodes when it is set.
+    #[must_use]
+    pub fn configured(&self) -> Arc<crate::role::AddressList> {
+        Arc::clone(&self.sources.updates)
     }
 
     /// Uses only the cluster that `guard` admits. Call it before the first turn.

@@ -34,7 +34,9 @@ use forebay_core::transaction::HOME_TABLE;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf};
 use forebay_storage::directory::{DataDirectory, Plan, Reassignment, ShardFiles};
-use forebay_storage::store::{self, NewIdentity, OpenError, Salvage, SalvagedGroup};
+use forebay_storage::store::{
+    self, BlockingDisk, NewIdentity, OpenError, Salvage, SalvagedGroup, StoreConfig,
+};
 
 use super::NodeError;
 use super::config::NodeConfig;
@@ -318,7 +320,7 @@ pub fn make(
         });
         let failed = |source| NodeError::Open { shard, source };
         if found.lacks_partitions() && shard == ShardId(0) {
-            write_tables(&mut remains, &tables, found, &mut disk).map_err(failed)?;
+            write_tables(&mut remains, &tables, &found.definitions, &mut disk).map_err(failed)?;
         }
         if let Some(archive) = found.archive.clone().filter(|_| shard == ShardId(0)) {
             fork_archive(&mut remains, archive, &plan).map_err(failed)?;
@@ -334,15 +336,8 @@ pub fn make(
             }
         }
         progress(Stage::Writing(shard), 0, 0);
-        let identity = NewIdentity {
-            node_id: plan.node_id,
-            log_id: plan.node_id as u64,
-            peer: peer_of(0, shard),
-            az,
-            member: &|group| sole_member(&plan, group),
-        };
         let now = Nanos(boottime_nanos() + started.elapsed().as_nanos() as u64);
-        remains.refound(&identity, &mut disk, now).map_err(failed)?;
+        refound(remains, &plan, (shard, az), &mut disk, now).map_err(failed)?;
     }
     let before = remaking.cluster_file()?;
     let cluster = found
@@ -350,6 +345,48 @@ pub fn make(
         .then(|| list_of_nodes(&plan, found, remaking.directory(), before.as_deref(), replaces));
     remaking.finish(cluster.as_deref())?;
     Ok(plan)
+}
+
+/// For simulations: [`look`] and [`make`] for a node's only shard, which has all partitions and no directory.
+///
+/// # Errors
+/// If the shard cannot be read or written.
+pub fn recover_shard(
+    config: StoreConfig,
+    old_id: u128,
+    plan: &Plan,
+    disk: &mut dyn BlockingDisk,
+    now: Nanos,
+) -> Result<(), OpenError> {
+    let mut remains = Salvage::read(config, old_id, disk, &mut |_| {})?;
+    let (shard, groups) = (config.log.shard, Vec::from_iter(remains.groups()));
+    let az = groups.iter().find_map(|group| group.az).unwrap_or_default();
+    let items = remains.items(GroupId::SYSTEM, disk);
+    let listed = read_tables(items.iter().map(|(key, item)| (&key[..], &item[..])));
+    let definitions = items.iter().filter_map(|(_, item)| read_definition(item));
+    let found =
+        ShardFound { shard, groups, log_damage: None, strays: 0, is_done: false, is_lost: false };
+    let tables = tables_of(&[found], listed, Some(*plan), az);
+    write_tables(&mut remains, &tables, &definitions.map(|it| (it.0.id, it)).collect(), disk)?;
+    refound(remains, plan, (shard, az), disk, now)
+}
+
+/// Makes the shard the only member of its groups, under the plan's ids.
+fn refound(
+    remains: Salvage,
+    plan: &Plan,
+    (shard, az): (ShardId, Az),
+    disk: &mut dyn BlockingDisk,
+    now: Nanos,
+) -> Result<(), OpenError> {
+    let identity = NewIdentity {
+        node_id: plan.node_id,
+        log_id: plan.node_id as u64,
+        peer: peer_of(0, shard),
+        az,
+        member: &|group| sole_member(plan, group),
+    };
+    remains.refound(&identity, disk, now)
 }
 
 /// A partition that needs preparing before the node starts.
@@ -447,8 +484,8 @@ fn fork_archive(
 fn write_tables(
     remains: &mut Salvage,
     tables: &[RecoveredTable],
-    found: &Found,
-    disk: &mut ShardFiles,
+    definitions: &BTreeMap<TableId, (TableRecord, TableSettings)>,
+    disk: &mut dyn BlockingDisk,
 ) -> Result<(), OpenError> {
     let mut before = BTreeMap::new();
     if remains.groups().any(|group| group.group == GroupId::SYSTEM) {
@@ -458,7 +495,7 @@ fn write_tables(
     }
     let mut written = HashSet::new();
     for table in tables {
-        let former = found.definitions.get(&table.description.id);
+        let former = definitions.get(&table.description.id);
         let record = table.description.record();
         let has_namesake =
             || tables.iter().filter(|it| it.description.name == record.name).count() > 1;

@@ -1,8 +1,17 @@
 //! The list of MemDS servers, which changes while a router runs as nodes join and leave its cluster.
 
+use std::sync::Arc;
+
 use super::Router;
+use crate::role::AddressList;
 
 impl Router {
+    /// The list that replaces its MemDS servers when it is set.
+    #[must_use]
+    pub fn configured(&self) -> Arc<AddressList> {
+        Arc::clone(&self.memds_list)
+    }
+
     /// Connects to the servers that are new in the list, and drops those that have left it.
     pub(super) fn follow_memds_list(&mut self) {
         let Some(mut wanted) = self.memds_list.changed(&mut self.memds_list_version) else {

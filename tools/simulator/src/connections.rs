@@ -52,6 +52,7 @@ impl World {
         for (token, address) in std::mem::take(&mut shell.fx.connect) {
             let dialer = Dialer::Host { host, incarnation, token };
             let (to, listener, home) = match roles::number_at(address) {
+                _ if self.options.identities => (host, 0, None),
                 Some(role) => (self.nodes.len() + role, 0, None),
                 None => {
                     let (node, listener) = listener_of(address);
@@ -59,7 +60,9 @@ impl World {
                 }
             };
             let place = self.place_of(to);
-            let dial = Dial { from, to: place, host: to, listener, dialer, home, since: now };
+            let address = self.options.identities.then_some(address);
+            let dial =
+                Dial { from, to: place, host: to, listener, dialer, home, address, since: now };
             self.network.dial(dial, now, &mut self.queue);
         }
     }
@@ -85,7 +88,8 @@ impl World {
         {
             return self.network.forget_dial(index);
         }
-        let listening = self.listening(&dial);
+        let directed = self.direct(dial).inspect(|dial| self.network.redirect(index, *dial));
+        let listening = directed.map_or(Listening::Silent, |dial| self.listening(&dial));
         match self.network.dial_arrives(index, listening, self.now, &mut self.queue) {
             Dialed::Later | Dialed::Opened(_) => {}
             Dialed::Failed(errno) => match dial.dialer {
@@ -129,6 +133,12 @@ impl World {
             match (self.network.owner(wire, side), item) {
                 (Some(Owner::Host { host, conn }), Item::Bytes(bytes)) => {
                     self.note_question(host, (wire, side));
+                    if let Some(oracle) = self.oracle.as_ref().filter(|_| side == 1)
+                        && let Some(dialer) = self.network.owner(wire, 0).and_then(Owner::host)
+                        && let Some(role) = self.role_of(dialer)
+                    {
+                        oracle.borrow_mut().requested(role, self.place_of(host), wire, &bytes);
+                    }
                     let (shell, machine) = self.connected_machine(host);
                     if shell.conns.get(conn).is_some_and(|conn| !conn.closing) {
                         machine.received(conn, &bytes, shell.clock.local(now), &mut shell.fx);
@@ -256,7 +266,8 @@ impl World {
             let (host, dialer) =
                 (self.clients[number].hosts[link], Dialer::Client { client: number, link });
             let to = self.place_of(host);
-            let dial = Dial { from, to, host, listener: 0, dialer, home: None, since: now };
+            let dial =
+                Dial { from, to, host, listener: 0, dialer, home: None, address: None, since: now };
             self.network.dial(dial, now, &mut self.queue);
         }
         self.wake_client(number);

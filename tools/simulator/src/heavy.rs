@@ -123,7 +123,7 @@ async fn scan(host: &Host<()>, (table, leader): (u64, SocketAddr), written: &[Ve
         resume: None,
     };
     let mut items = match host.send(leader, &request).await {
-        Ok(Response::Page { items, resume: None }) => items,
+        Ok(Response::Page { items, resume: None, .. }) => items,
         other => {
             panic!("a Scan gets no complete page beside expensive requests: {:?}", other.err())
         }

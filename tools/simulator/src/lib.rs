@@ -23,6 +23,7 @@
 //! | `shard_moves` | nodes that change their shard counts, and moves between shards |
 //! | `rebuilds` | replica rebuilds that outlast the WALs, and faults during them |
 //! | `drives` | drives that fail, return or are replaced; reboots |
+//! | `identities` | two clusters that swap addresses, clones, and replaced clusters that return |
 //! | `world`, `connections`, `queue` | the event loop |
 //! | `checks` | when each check runs |
 //! | `shell` | drives a state machine, in place of the ring |
@@ -94,6 +95,7 @@
 //! | transactions and plain requests have one serial order; each is whole or absent, and takes effect once | runs with `--transactions`, in the end | `transactions` |
 //! | a transactional read and a restore have the accounts' sum; no lock outlasts the last fault by 5 s | the same, each answer and five times a second | `transactions` |
 //! | the surviving regions end with each key's highest value; no deleted item returns; tombstones go; verification raises no alarm; a removed region's writes and all changes of the definition arrive | runs with `--regions`, each entry that is applied, and in the end | `indexes::regions` |
+//! | a write is only in the cluster that its client addressed; a clone displaces no reachable node; a replaced cluster stops | runs with `--identities`, each entry that is applied, and in the end | `identities` |
 //! | a node starts again whatever happened to it; time goes on | always | `world` |
 //!
 //! `forebay simulate --seeds 1000` runs seeds on one thread, `--jobs 2` on two; a seed of a minute
@@ -126,6 +128,7 @@ mod drives;
 mod faults;
 mod heavy;
 mod history;
+mod identities;
 mod indexes;
 mod items;
 mod leases;
@@ -300,6 +303,9 @@ pub struct Options {
     pub drives: bool,
     /// Whole clusters are copied and put back under one archive, or with `regions`, as regions of a global table.
     pub forks: bool,
+    /// Clusters take over each other's addresses, a node is cloned, or a replaced cluster returns. The run has a size and
+    /// a length of its own.
+    pub identities: bool,
     /// Routers, MemDS and GAC servers stand beside the nodes, and go wrong as well.
     pub routers: bool,
     /// Pumps archive the tables, and restores are checked. It combines with every kind of run.
@@ -349,6 +355,7 @@ impl Options {
             rebuilds: false,
             drives: false,
             forks: false,
+            identities: false,
             routers: false,
             archive: false,
             restores: false,
@@ -382,7 +389,7 @@ impl Options {
     /// The plan that the run follows.
     #[must_use]
     pub fn plan(&self) -> Plan {
-        if self.heavy || self.forks {
+        if self.heavy || self.forks || self.identities {
             Plan { faults: Vec::new() }
         } else if self.outage {
             Plan::draw_outage(self.seed, self.nodes, self.nanos)
@@ -443,6 +450,8 @@ pub enum FailureKind {
     Transaction,
     /// Replicas of a global table that differ, lose a write, or raise a false alarm.
     Regions,
+    /// A write or a request in another cluster than the addressed one, or a clone that harms its original.
+    Identity,
     /// Far more log entries than the load explains, as from a retry without a pause.
     Flood,
     /// Time does not go on.
@@ -515,6 +524,10 @@ pub struct Stats {
     pub put_back: u64,
     /// Nodes that were told to stop, and did when others could do without them.
     pub restarts: u64,
+    /// Connections of routers, MemDS and GAC servers that reached another cluster.
+    pub foreign_connections: u64,
+    /// Nodes that stopped because they found a twin or a successor.
+    pub nodes_stopped: u64,
     /// Hand-overs that an operator began.
     pub hand_overs: u64,
     /// Partitions that were divided.
@@ -629,6 +642,7 @@ pub fn run(options: &Options) -> Outcome {
     let caught = panic::catch_unwind(AssertUnwindSafe(|| match options.forks {
         true if options.regions => indexes::regions::rollbacks::run(options, &mut worlds),
         true => archive::forks::run(options, &mut worlds),
+        false if options.identities => identities::run(options, &mut worlds),
         false => World::run_all(&mut worlds),
     }));
     plant(None);

@@ -84,9 +84,11 @@ fn led(nodes: &[Node], group: GroupId, now: u64) -> Option<Led<'_>> {
 pub(super) fn holder<'a>(nodes: &'a [Node], topology: &Topology, peer: Peer) -> Option<&'a Node> {
     let place = topology.nodes.get((peer.0 / SHARDS_PER_NODE) as usize)?;
     let part = peer.0 % SHARDS_PER_NODE;
-    nodes.iter().find(|node| {
+    let holders = nodes.iter().filter(|node| {
         node.exists() && node.node_id() == place.node_id && u32::from(node.part.0) == part
-    })
+    });
+    // A node and its clone have the same id.
+    holders.min_by_key(|node| node.shard.is_none())
 }
 
 /// Whether the node leads the system group.

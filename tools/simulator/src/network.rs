@@ -17,6 +17,7 @@
 //! This module owns the connections and decides what passes; the world moves the bytes.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 
 use forebay_net::machine::{CloseReason, ConnId, SendBuf};
 use forebay_storage::sim_disk::SimRandom;
@@ -39,7 +40,7 @@ const DIAL_NANOS_MAX: u64 = 3_000 * MILLI;
 const SPARE_MAX: usize = 64;
 
 /// Names a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct WireId {
     index: usize,
     generation: u32,
@@ -112,6 +113,8 @@ pub(super) struct Dial {
     pub(super) dialer: Dialer,
     /// The node's, of which it has had several; None: whichever it has now.
     pub(super) home: Option<u8>,
+    /// An address that may pass to another server. Its owner at each arrival replaces `to`, `host` and `listener`.
+    pub(super) address: Option<SocketAddr>,
     /// It began.
     pub(super) since: u64,
 }
@@ -260,6 +263,10 @@ impl Network {
 
     pub(super) fn dialing(&self, index: usize) -> Dial {
         self.dials[index].expect("a dial under way")
+    }
+
+    pub(super) fn redirect(&mut self, index: usize, dial: Dial) {
+        self.dials[index] = Some(dial);
     }
 
     pub(super) fn forget_dial(&mut self, index: usize) {

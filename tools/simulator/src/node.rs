@@ -35,6 +35,7 @@ use forebay_storage::store::{self, INCARNATION_STEP_MAX, OpenError, Opened, Stor
 use super::capacity::CAPS;
 use super::clock::Clock;
 use super::disk::Disk;
+use super::identities::Site;
 use super::plan::FIRST_FAULT_NANOS;
 use super::shell::Shell;
 use super::{Options, between, mixed};
@@ -274,6 +275,8 @@ pub(super) struct Node {
     pub(super) life: u32,
     /// Raised whenever it moves.
     pub(super) home: u8,
+    /// Replaces the id and the addresses that follow from its number.
+    pub(super) site: Option<Site>,
     /// Its log has lost something that its members may have promised: they must end with its next start.
     pub(super) forgets: bool,
     /// Its data are those of an older copy: its members must end as soon as others have told it.
@@ -343,6 +346,7 @@ impl Node {
             shell: Shell::new(clock),
             life: 0,
             home: 0,
+            site: None,
             forgets: false,
             is_older: false,
             is_damaged: false,
@@ -371,16 +375,22 @@ impl Node {
 
     /// Of its present data.
     pub(super) fn node_id(&self) -> [u8; 16] {
-        node_id(self.place(), self.life).to_be_bytes()
+        self.id().to_be_bytes()
     }
 
-    fn store_config(&self) -> StoreConfig {
-        store_config(self.part, node_id(self.place(), self.life), self.variant)
+    fn id(&self) -> u128 {
+        self.site.as_ref().map_or(node_id(self.place(), self.life), |site| site.id)
+    }
+
+    pub(super) fn store_config(&self) -> StoreConfig {
+        store_config(self.part, self.id(), self.variant)
     }
 
     /// As the cluster's other nodes know it.
     pub(super) fn listed(&self) -> TopologyNode {
-        listed(self.place(), self.shards, self.life, self.home, self.variant)
+        let mut entry = listed(self.place(), self.shards, self.life, self.home, self.variant);
+        self.site.iter().for_each(|site| site.fill_in(&mut entry));
+        entry
     }
 
     /// Stops the pages file's growth, and leaves Puts about `spare_bytes` of the free space inside it.
@@ -404,7 +414,7 @@ impl Node {
 
     /// Starts the process: recovery, then service.
     pub(super) fn start(&mut self, now: u64) -> Result<Option<String>, OpenError> {
-        let (id, config) = (node_id(self.place(), self.life), self.store_config());
+        let (id, config) = (self.id(), self.store_config());
         let local = self.shell.clock.local(now);
         let blocks = config.log.batch_bytes_max as usize / BLOCK_BYTES;
         let buffers = (0..config.log.buffers_wanted()).map(|_| BlockBuf::zeroed(blocks)).collect();
@@ -440,6 +450,7 @@ impl Node {
         };
         let mut shard = Shard::new(context, store, local);
         shard.watch_chosen();
+        self.site.iter().for_each(|site| site.prepare(&mut shard, local));
         shard.set_rebuild_after(self.variant.rebuild_after_nanos);
         shard.set_siblings(self.siblings.clone());
         shard.set_balance(self.variant.balances);
@@ -484,6 +495,7 @@ impl Node {
     /// The cluster has grown, or this node is one of it from now on: it is written down, and the shard
     /// is told.
     pub(super) fn learn(&mut self, topology: Topology, now: u64) {
+        self.site.iter().for_each(|site| site.guard.with(|it| it.set_own(topology.identity())));
         let topology = Arc::new(topology);
         self.topology = Some(Arc::clone(&topology));
         let local = self.shell.clock.local(now);

@@ -55,6 +55,7 @@ pub(super) enum Response {
     Page {
         items: Vec<Vec<u8>>,
         resume: Option<Vec<u8>>,
+        next_hash: Option<u64>,
     },
 }
 
@@ -360,6 +361,7 @@ fn decode(received: Received) -> Reply {
             Ok(Response::Page {
                 items,
                 resume: reply.resume.as_ref().map(|key| key.get().to_vec()),
+                next_hash: reply.next_hash.as_ref().map(|hash| hash.to_native()),
             })
         }
         Some(Kind::ErrorReply) => {

@@ -31,6 +31,7 @@ use forebay_storage::sim_disk::SimRandom;
 use super::archive::Archiving;
 use super::checks::LIVENESS_NANOS;
 use super::clock::Clock;
+use super::identities::PROCESSES;
 use super::indexes::Indexing;
 use super::network::Owner;
 use super::node::{Down, Node};
@@ -70,6 +71,8 @@ enum Duty {
     Clients(usize),
     /// Of the transactions on this node.
     Recovery(usize),
+    /// One of a server's [`PROCESSES`], which a script starts.
+    Scripted,
 }
 
 const DUTIES: [Duty; 6] =
@@ -100,6 +103,11 @@ impl Duty {
             Duty::Gac => format!("GAC server {nth}"),
             Duty::Pump(node) => format!("the pump of node {node}"),
             Duty::Indexer(node) => format!("the indexer of node {node}"),
+            Duty::Scripted => format!(
+                "the {} of server {}",
+                PROCESSES[number % PROCESSES.len()],
+                number / PROCESSES.len()
+            ),
             Duty::Auditor => "the auditor".to_owned(),
             Duty::Clients(number) => format!("process {number} of transactions' clients"),
             Duty::Recovery(node) => format!("the recovery of node {node}"),
@@ -155,6 +163,8 @@ impl Role {
     pub(super) fn all(options: &Options) -> Vec<Role> {
         let servers = DUTIES.into_iter().filter(|_| options.routers);
         let servers = servers.chain(options.heavy.then_some(Duty::Heavy));
+        let scripted = (0..options.nodes * PROCESSES.len()).filter(|_| options.identities);
+        let servers = servers.chain(scripted.map(|_| Duty::Scripted));
         let pumps = (0..options.nodes).filter(|_| options.archive).map(Duty::Pump);
         let indexers = (0..options.nodes).map(Duty::Indexer).chain([Duty::Auditor]);
         let indexers = indexers.filter(|_| options.has_indexers());
@@ -218,6 +228,7 @@ impl Role {
                 let memds = Memds::new(nodes, Arc::clone(&metrics), seed, local);
                 (Box::new(memds), Counted::Memds { metrics, has_been_complete: false })
             }
+            Duty::Scripted => unreachable!("its script starts it"),
             Duty::Heavy => (super::heavy::start(nodes, seed, local), Counted::Nothing),
             Duty::Gac => {
                 let metrics = Arc::new(GacMetrics::default());
@@ -260,7 +271,11 @@ impl World {
 
     /// Where a machine is on the network.
     pub(super) fn place_of(&self, host: Host) -> Place {
-        self.role_of(host).map_or(host % self.options.nodes, |role| self.options.nodes + 1 + role)
+        match self.role_of(host) {
+            Some(role) if self.options.identities => role / PROCESSES.len(),
+            Some(role) => self.options.nodes + 1 + role,
+            None => host % self.options.nodes,
+        }
     }
 
     /// The server without data at a place, if there is one.
@@ -336,10 +351,14 @@ impl World {
 
     /// Its process is killed.
     pub(super) fn kill_role(&mut self, number: usize) {
+        self.end_role(number, Down::Process);
+    }
+
+    pub(super) fn end_role(&mut self, number: usize, how: Down) {
         if self.roles[number].machine.take().is_some() {
             self.roles[number].shell.end();
             self.stats.roles_killed += 1;
-            self.hang_up(self.nodes.len() + number, Down::Process);
+            self.hang_up(self.nodes.len() + number, how);
         }
     }
 

@@ -12,7 +12,9 @@
 //! Turns are no events of the queue: a node has one ahead at most, after what else happens at its
 //! moment.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
+use std::rc::Rc;
 
 use forebay_core::ids::GroupId;
 use forebay_core::paxos::{MemberId, MemberRole};
@@ -29,6 +31,7 @@ use super::checks::{INSPECT_NANOS, LIVENESS_NANOS, SETUP_NANOS_MAX};
 use super::client::{Client, READER};
 use super::clock::Clock;
 use super::drives::{self, Drives};
+use super::identities::Oracle;
 use super::indexes::{Indexing, regions};
 use super::leases::{self, Leases};
 use super::membership::Unled;
@@ -80,6 +83,8 @@ pub(super) struct World {
     pub(super) archiving: Option<Archiving>,
     pub(super) indexing: Option<Indexing>,
     pub(super) transacting: Option<Transacting>,
+    /// In a world with several clusters, it replaces the checkers that assume one.
+    pub(super) oracle: Option<Rc<RefCell<Oracle>>>,
     /// MemDS servers may have to wait for something else until then.
     pub(super) memds_disturbed_until: u64,
     pub(super) clients: Vec<Client>,
@@ -195,6 +200,7 @@ impl World {
             archiving,
             indexing: options.has_indexers().then(|| Indexing::draw(options)),
             transacting: options.transactions.then(|| Transacting::draw(options)),
+            oracle: None,
             memds_disturbed_until: 0,
             clients,
             network: Network::new(places, mixed(seed, 2)),
@@ -582,6 +588,10 @@ impl World {
         let (mut differs, mut repeats, mut misdated) = (None, None, None);
         let applied: Vec<_> = shard.take_watched().collect();
         for entry in applied {
+            if let Some(oracle) = &self.oracle {
+                oracle.borrow_mut().applied(number, &entry);
+                continue;
+            }
             if let Some(archiving) = &mut self.archiving {
                 let groups = &shard.store().groups;
                 let origin =
@@ -652,7 +662,7 @@ impl World {
             let message = format!("node {number} reads a page that is not what was written");
             return self.fail(FailureKind::Disk, message);
         }
-        if self.leases.observe(&self.nodes[number]) {
+        if self.oracle.is_none() && self.leases.observe(&self.nodes[number]) {
             self.has_begun_to_lead(number);
         }
         if let Some(reason) = failure {

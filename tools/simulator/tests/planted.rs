@@ -38,6 +38,8 @@ forebay_core::catches! {
     Flaw::RejectCatalogWhenFull => by_seed(full_disks, 0, "full disks prevent"),
     Flaw::SplitTooEarly => by_seed(splits, 5, "in an old cluster"),
     Flaw::AskOnMiss => by_seed(routers, 1, "questions"),
+    Flaw::TrustAnyCluster => by_seed(identities, 0, "in the wrong cluster"),
+    Flaw::DialAsClone => by_seed(identities, 4, "a clone has cost"),
     Flaw::MergeLosesItem => by_seed(archive, 0, "the reference replica differs"),
     Flaw::IgnoreForeignClaim => by_seed(forks, 1, "another history"),
     Flaw::ClaimOnce => by_seed(forks, 0, "another history"),

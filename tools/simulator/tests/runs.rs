@@ -73,6 +73,10 @@ pub(crate) fn forks(seed: u64) -> Options {
     Options { forks: true, nodes: 1, ..half_minute(seed) }
 }
 
+pub(crate) fn identities(seed: u64) -> Options {
+    Options { identities: true, ..mixed(seed) }
+}
+
 pub(crate) fn rollbacks(seed: u64) -> Options {
     Options { regions: true, nanos: 20_000_000_000, ..forks(seed) }
 }

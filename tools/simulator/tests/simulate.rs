@@ -31,6 +31,17 @@ fn no_restore_mixes_the_histories_of_a_cluster_and_its_copies() {
 }
 
 #[test]
+fn every_write_is_in_the_addressed_cluster_despite_reused_addresses_clones_and_recoveries() {
+    for seed in 0..or_soak(9, 60) {
+        let stats = clean(&runs::identities(seed));
+        assert!(stats.acknowledged_entries > 50, "seed {seed}: {stats:?}");
+        // A twin stops, or both nodes of the replaced cluster.
+        assert_eq!(stats.nodes_stopped, seed % 3);
+        assert!(seed % 3 > 0 || stats.foreign_connections > 0, "seed {seed}");
+    }
+}
+
+#[test]
 fn regions_that_are_cloned_put_back_and_recovered_end_with_the_clients_items() {
     let stats = clean(&Options { nodes: 3, ..runs::rollbacks(1) });
     assert!(stats.put_back >= 3 && stats.regions.items > 100, "{stats:?}");

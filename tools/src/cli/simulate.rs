@@ -35,6 +35,7 @@ const EXAMPLES: &str = "Examples:
   forebay simulate --shard-moves            nodes gain and lose shards, and groups move between them
   forebay simulate --rebuilds --seeds 100   faults during replica rebuilds, with small WALs
   forebay simulate --routers --seeds 100    with routers, MemDS and GAC servers
+  forebay simulate --identities --seeds 99  reused addresses, clones, and replaced clusters that return
   forebay simulate --archive --seeds 100    with an archive, from which restores are checked
   forebay simulate --indexes --seeds 100    with secondary indexes, streams and a TTL, which are checked
   forebay simulate --transactions           with transactions, which must be serializable
@@ -114,6 +115,11 @@ pub(crate) struct Args {
     /// and compare restores with each client's writes; with --regions, do that to a global table's regions
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds", "clocks", "restores", "heavy", "indexes", "transactions"])]
     forks: bool,
+    /// Only let two clusters take over each other's addresses, start a node's clone, or return a
+    /// replaced cluster; each write must be in the cluster that its client addressed
+    #[arg(long, conflicts_with_all = ["nodes", "shards", "partitions", "seconds", "damage", "gray", "outage", "heavy", "disks", "restarts", "splits", "routers"])]
+    #[arg(conflicts_with_all = ["moves", "shard_moves", "rebuilds", "drives", "forks", "full_disks", "page_moves", "archive", "clocks", "indexes", "transactions", "regions"])]
+    identities: bool,
     /// Fill the disks, and with odd seeds crash nodes; deleting items, a stream, an index and a table
     /// must each free space; combines with --archive and --transactions
     #[arg(long, conflicts_with_all = ["damage", "gray", "disks", "restarts", "splits", "routers", "moves", "rebuilds"])]
@@ -262,6 +268,8 @@ impl Totals {
         sum.comparisons += stats.comparisons;
         sum.logs_lost += stats.logs_lost;
         sum.log_ends_lost += stats.log_ends_lost;
+        sum.foreign_connections += stats.foreign_connections;
+        sum.nodes_stopped += stats.nodes_stopped;
         sum.put_back += stats.put_back;
         sum.acknowledged_entries += stats.acknowledged_entries;
         sum.network_bytes += stats.network_bytes;
@@ -345,10 +353,11 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         (args.routers, ", with routers"),
     ];
     let kind: String = kinds.iter().filter(|(given, _)| *given).map(|(_, words)| *words).collect();
-    console::print(&format!(
-        "seed {first}, {} seed(s) of {} s with {} node(s){kind}\n",
-        args.seeds, args.seconds, args.nodes
-    ));
+    let kind = match args.identities {
+        true => "reused addresses, clones and replaced clusters".to_owned(),
+        false => format!("{} s with {} node(s){kind}", args.seconds, args.nodes),
+    };
+    console::print(&format!("seed {first}, {} seed(s) of {kind}\n", args.seeds));
     let stop = stop_on_signal()?;
     let bar = progress_bar(args.seeds);
     let began = Instant::now();
@@ -447,6 +456,7 @@ fn options_of(args: &Args, seed: u64) -> Options {
         shard_moves: args.shard_moves,
         rebuilds: args.rebuilds,
         forks: args.forks,
+        identities: args.identities,
         restores: args.restores,
         archive: args.archive || args.clocks,
         clocks: args.clocks,
@@ -512,6 +522,12 @@ fn summarize(totals: &Totals, failed: usize, real_seconds: f64) {
         totals.seeds,
         totals.speed(real_seconds)
     ));
+    if stats.foreign_connections + stats.nodes_stopped > 0 {
+        return console::print(&format!(
+            "identity  {} acknowledged writes checked, {} connections to another cluster, {} twins and replaced nodes stopped\n",
+            stats.acknowledged_entries, stats.foreign_connections, stats.nodes_stopped
+        ));
+    }
     let rows = [
         (
             "faults",
@@ -698,6 +714,9 @@ fn explain(args: &Args, options: &Options, failure: &Found, stop: &AtomicBool) -
 
 /// The command that runs this seed alone.
 fn again(args: &Args, seed: u64) -> String {
+    if args.identities {
+        return format!("forebay simulate --seed {seed} --identities");
+    }
     let kinds = [
         (args.damage, " --damage"),
         (args.gray, " --gray"),

@@ -207,7 +207,7 @@ impl User<'_> {
         loop {
             let query = query(self.index, self.name, after.as_deref());
             let page = self.call(query.table, async |shard| host.send(shard, &query).await).await?;
-            let Response::Page { items, resume } = page else { panic!("{page:?} is no page") };
+            let Response::Page { items, resume, .. } = page else { panic!("{page:?} is no page") };
             rows.extend(items);
             after = resume;
             if after.is_none() {
