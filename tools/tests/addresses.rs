@@ -82,7 +82,7 @@ async fn nodes_and_roles_follow_new_and_swapped_addresses_without_a_command() {
             });
         }
     }
-    println!("{}", canary.status());
+
     wait_for("probed", || {
         let status = canary.status();
         status["health"]["ready"] == true && status.to_string().contains("10.0.0.13:4500")

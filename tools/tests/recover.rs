@@ -214,7 +214,8 @@ fn damage_log(data: &Path) {
     file.read_exact_at(&mut bytes, 0).unwrap();
     let end = bytes.chunks(4096).position(|block| block.iter().all(|byte| *byte == 0));
     let middle = end.expect("it is not full") as u64 / 2;
-    file.write_all_at(&[0xee; 4096], middle * 4096).unwrap();
+    // One block alone may be the marker of an idle moment, which holds no write.
+    file.write_all_at(&[0xee; 2 * 4096], middle * 4096).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

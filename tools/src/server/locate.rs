@@ -16,6 +16,8 @@ use crate::server::background;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// For the first steps of a held node, whose peers are often just starting too.
 const SHORT_INTERVAL: Duration = Duration::from_millis(200);
+/// While the node reaches the system group's leader.
+const CALM_INTERVAL: Duration = Duration::from_secs(3);
 /// Behind NAT, a node may never learn its address.
 const LONG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a step waits for unresponsive addresses.
@@ -49,10 +51,11 @@ pub(super) fn start(
     let (mut clear_at, mut logged, mut has_sought_name) = (Instant::now(), None, false);
     background::spawn("locator", drop, move || {
         loop {
-            let mut outcome = Outcome::default();
+            let (mut outcome, mut has_leader) = (Outcome::default(), false);
             // A shard does not respond during its recovery.
             if let Ok(own) = describe(network.shards[0]) {
                 outcome = locator.step(&own, &mut network);
+                has_leader = own.live_system_leader().is_some();
                 if outcome == Outcome::default()
                     && own.topology.as_ref().is_some_and(Topology::has_locations)
                     && !locator.is_held()
@@ -83,6 +86,7 @@ pub(super) fn start(
             std::thread::sleep(match logged {
                 None if is_held => SHORT_INTERVAL,
                 Some(Obstacle::UnknownAddress) => LONG_INTERVAL,
+                _ if has_leader => CALM_INTERVAL,
                 _ => INTERVAL,
             });
         }
