@@ -33,6 +33,10 @@ impl CachedDisk {
         CachedDisk { image, dirty: BTreeMap::new(), is_off: false, ignores_flushes: false }
     }
 
+    pub(super) fn replace_image(&mut self, image: File) {
+        (self.image, self.dirty) = (image, BTreeMap::new());
+    }
+
     pub(super) fn read(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
         let (first, end) = (offset - offset % BLOCK_BYTES, offset + bytes as u64);
         let mut blocks = vec![0; (end.next_multiple_of(BLOCK_BYTES) - first) as usize];

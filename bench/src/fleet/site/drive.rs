@@ -23,6 +23,7 @@ use super::cache::CachedDisk;
 use super::{Mount, system};
 use crate::error::BenchError;
 
+const IMAGE: &str = "disk.image";
 /// The image is sparse.
 const DISK_BYTES: u64 = 16 << 30;
 /// How long the kernel may take to unmount the file system of a process that has ended.
@@ -56,13 +57,7 @@ pub(super) struct Drive {
 impl Drive {
     /// Creates a drive with an empty ext4 in `dir`.
     pub(super) fn create(dir: &Path) -> Result<Drive, BenchError> {
-        let path = dir.join("disk.image");
-        let image = File::create_new(&path)
-            .and_then(|image| image.set_len(DISK_BYTES).map(|()| image))
-            .map_err(|source| BenchError::File { path: path.clone(), source })?;
-        // The image is all zeros, so the journal needs no initialization.
-        let options = "-q -F -b 4096 -N 4096 -J size=32 -E lazy_itable_init=0,lazy_journal_init=1";
-        system("mkfs.ext4", options.split(' ').chain([&*path.to_string_lossy()]))?;
+        let image = format(&dir.join(IMAGE))?;
         let shared = Arc::new(Shared {
             disk: CachedDisk::new(image).into(),
             flush_gate: Mutex::default(),
@@ -75,6 +70,16 @@ impl Drive {
             Ok(())
         })?;
         Ok(Drive { shared, mount })
+    }
+
+    /// Replaces its contents with an empty ext4. Its node must have ended.
+    pub(super) fn erase(&self) -> Result<(), BenchError> {
+        self.wait_until_released()?;
+        let path = self.path().with_file_name(IMAGE);
+        std::fs::remove_file(&path)
+            .map_err(|source| BenchError::File { path: path.clone(), source })?;
+        self.disk().replace_image(format(&path)?);
+        Ok(())
     }
 
     /// The file to mount.
@@ -103,6 +108,17 @@ impl Drive {
         }
         Ok(())
     }
+}
+
+/// Creates an image with an empty ext4.
+fn format(path: &Path) -> Result<File, BenchError> {
+    let image = File::create_new(path)
+        .and_then(|image| image.set_len(DISK_BYTES).map(|()| image))
+        .map_err(|source| BenchError::File { path: path.to_owned(), source })?;
+    // The image is all zeros, so the journal needs no initialization.
+    let options = "-q -F -b 4096 -N 4096 -J size=32 -E lazy_itable_init=0,lazy_journal_init=1";
+    system("mkfs.ext4", options.split(' ').chain([&*path.to_string_lossy()]))?;
+    Ok(image)
 }
 
 impl Drop for Drive {

@@ -245,17 +245,11 @@ impl Site {
         self.boot(&[node])
     }
 
-    /// Stops a node with SIGTERM, and starts it with a new, empty drive.
+    /// Stops a node with SIGTERM, and starts it with an empty drive.
     pub(crate) fn replace_volume(&mut self, node: usize) -> Result<(), BenchError> {
         self.findings = self.findings_with(&[node])?;
         self.servers[node].node.end(&format!("node {}", node + 1))?;
-        let mut server = self.servers.remove(node);
-        drop(server.drive);
-        for path in ["disk.image", "drive"].map(|name| server.dir.join(name)) {
-            fs::remove_file(&path).map_err(|source| BenchError::File { path, source })?;
-        }
-        server.drive = Drive::create(&server.dir)?;
-        self.servers.insert(node, server);
+        self.servers[node].drive.erase()?;
         self.boot(&[node])
     }
 
