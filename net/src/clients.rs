@@ -338,6 +338,27 @@ impl<K: Kept> Clients<K> {
         }
     }
 
+    /// The same for a shard that stops. A last `ShuttingDown` with correlation id 0 proves to a router that its requests
+    /// without a response were never read, so that it may send them elsewhere. Released clients do not get it.
+    pub(crate) fn end_all_with_notice(&mut self) {
+        let (code, message) = (ErrorCode::ShuttingDown as u16, "the node has stopped");
+        for slot in 0..self.slots.len() {
+            let conn = self.at(slot);
+            // A connection that is already ending may have lost responses.
+            if self
+                .get(conn)
+                .is_some_and(|it| it.checks_identity && !it.ending && it.unanswered == 0)
+            {
+                self.reply(
+                    conn,
+                    0,
+                    &ErrorReply { code, retry_after_micros: 0, message, item: None },
+                );
+            }
+            self.end(conn);
+        }
+    }
+
     /// Ends every connection that has replies to send, without sending them.
     pub(crate) fn cut_unsent(&mut self) {
         for slot in 0..self.slots.len() {
@@ -439,5 +460,30 @@ impl<K: Kept> Clients<K> {
     /// A client that is no longer paused.
     pub(crate) fn next_resumed(&mut self) -> Option<ConnId> {
         self.resumed.pop()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_notice_goes_only_to_a_client_that_has_all_its_responses() {
+        let (mut clients, mut fx): (Clients, Effects) = Default::default();
+        let conns = [0, 1, 2, 3].map(|slot| ConnId { slot, generation: 1 });
+        let [complete, waiting, cut, released] = conns;
+        for conn in conns {
+            clients.opened(conn);
+            clients.get(conn).unwrap().checks_identity = conn != released;
+        }
+        clients.asked(waiting);
+        clients.reply_by(cut, |out| out.extend_from_slice(b"a response"));
+        clients.cut_unsent();
+        clients.end_all_with_notice();
+        clients.flush(&mut fx);
+        assert_eq!(
+            (Vec::from_iter(fx.send.iter().map(|it| it.0)), fx.close.len()),
+            (vec![complete], 4)
+        );
     }
 }

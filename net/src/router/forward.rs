@@ -103,6 +103,15 @@ fn answer(frame: &Frame<'_>, reached: std::net::IpAddr) -> Option<Answer> {
     Some(Answer::Reply)
 }
 
+/// Whether the shard has stopped, after responding to every request that it has read.
+pub(super) fn is_stop_notice(frame: &Frame<'_>) -> bool {
+    let is_stop =
+        |it: &ArchivedErrorReply<'_>| it.code.to_native() == ErrorCode::ShuttingDown as u16;
+    frame.correlation == 0
+        && frame.kind == Kind::ErrorReply as u16
+        && frame.message::<ArchivedErrorReply<'_>>().is_some_and(is_stop)
+}
+
 impl Router {
     /// Sends the request for the first time, by its route.
     pub(super) fn start(&mut self, slot: u32) {

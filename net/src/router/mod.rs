@@ -250,23 +250,24 @@ impl Router {
     fn receive_from_upstream(&mut self, at: At, conn: ConnId, bytes: &[u8]) {
         let mut inbox = self.upstreams.take_inbox(at, self.now);
         let is_server = self.upstreams.is_server(at);
-        let (mut is_sound, mut is_admitted) = (true, true);
+        let (mut is_sound, mut is_admitted, mut has_stopped) = (true, true, false);
         let received = inbox.receive_while(bytes, true, |frame| {
             match is_server {
                 _ if frame.correlation == SIGN_OF_LIFE => {
                     is_admitted = self.upstream_identified(at, &frame)
                 }
                 true => is_sound = self.server_frame(at, &frame),
+                false if forward::is_stop_notice(&frame) => has_stopped = true,
                 false => self.shard_frame(at, &frame),
             }
             is_sound && is_admitted
         });
         self.upstreams.restore_inbox(conn, inbox);
-        if received.is_err() || !is_sound || !is_admitted {
+        if received.is_err() || !is_sound || !is_admitted || has_stopped {
             self.context.metrics.records_refused.add(u64::from(is_server && is_admitted));
             let random = self.random();
             let ended = self.upstreams.drop_connection(at, self.now, random);
-            self.ended(ended);
+            self.ended(if has_stopped { Ended { flushed: 0, ..ended } } else { ended });
         }
     }
 

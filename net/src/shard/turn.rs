@@ -239,10 +239,11 @@ impl Shard {
                     ErrorCode::TableNotActive,
                     "the node is stopping; it completes the table's change after it restarts",
                 ));
-                self.requests.connections.end_all();
                 *self.stop_deadline.insert(now + STOP_SEND_NANOS_MAX)
             }
         };
+        // In every turn, because routers connect again.
+        self.requests.connections.end_all_with_notice();
         fx.stop = self.requests.connections.open_count() == 0 || now >= deadline;
         fx.wake_at = Some(deadline);
     }

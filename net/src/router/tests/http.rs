@@ -361,6 +361,7 @@ fn a_connection_beyond_the_limit_gets_503_and_is_counted() {
 fn a_stopping_router_fails_its_health_check_first_and_closes_only_between_requests() {
     let mut world = World::new(12, 3, 1, None);
     assert!(World::new(12, 3, 1, None).router.http.drain.begin(world.now).is_zero());
+    world.run_for(200 * MILLI);
     let [check, busy, slow] = [(); 3].map(|()| world.connect_http());
     let exchange = |world: &mut World, conn, bytes: &[u8]| {
         world.send_http(conn, bytes.to_vec());
@@ -378,4 +379,17 @@ fn a_stopping_router_fails_its_health_check_first_and_closes_only_between_reques
     assert!(!world.router.has_stopped());
     assert_eq!(exchange(&mut world, slow, &put[30..]), (vec![200], false));
     assert!(world.router.has_stopped());
+}
+
+#[test]
+fn a_write_that_a_stopping_shard_has_not_read_is_sent_again() {
+    let mut world = World::new(13, 3, 1, None);
+    let conn = world.connect_http();
+    world.guard.stops = true;
+    world.send_http(conn, put("users", 1));
+    world.run_for(400 * MILLI);
+    assert_eq!(
+        (world.take_statuses(conn), world.written[&1], world.guard.stops),
+        (vec![200], 1, false)
+    );
 }

@@ -19,6 +19,8 @@ pub(super) struct Guard {
     pub(super) reported: Vec<u16>,
     /// Their peers reach those shards.
     pub(super) are_running: bool,
+    /// The next Put crosses its shard's stop notice.
+    pub(super) stops: bool,
 }
 
 impl Guard {
@@ -35,6 +37,10 @@ impl Guard {
             let running = shards.into_iter().filter(|_| self.are_running).collect();
             let answer = &serde_json::to_vec(&AdminAnswer::Running(running)).unwrap();
             frame::append(out, frame.correlation, &AdminReply { answer });
+            return None;
+        }
+        if frame.kind == Kind::Put as u16 && std::mem::take(&mut self.stops) {
+            frame::append(out, 0, &Refusal::constant(ErrorCode::ShuttingDown, "").reply());
             return None;
         }
         match &self.policy {
