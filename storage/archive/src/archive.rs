@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{self, LocalBoxStream};
@@ -14,14 +13,13 @@ use crate::error::Error;
 use crate::format::{FormatError, Heartbeats, Keys};
 use crate::layout::{Folder, HOUR_MICROS, Name, TableKey};
 use crate::objects::{Entry, ObjectError, Objects};
+use crate::retries::Retries;
 use crate::runtime::Runtime;
 
 /// Requests that one task has in flight, to hide the store's latency.
 pub(crate) const REQUESTS_MAX: usize = 8;
 /// A request costs about as much as transferring this many bytes.
 pub(crate) const REQUEST_COST_BYTES: u64 = 16 << 10;
-const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
-const RETRY_PERIOD: Duration = Duration::from_secs(10);
 /// Versions that [`Archive::prune`] keeps, so that a corrupt one has a substitute.
 const VERSIONS_KEPT: usize = 3;
 
@@ -77,6 +75,7 @@ pub struct Archive {
     /// Its clocks and timers.
     pub runtime: Rc<dyn Runtime>,
     pub(crate) limits: Limits,
+    retries: Retries,
     meter: Option<Rc<dyn Meter>>,
     /// All tables share them, so each is downloaded once.
     pub(crate) last_heartbeats: Rc<RefCell<Rc<Heartbeats>>>,
@@ -93,6 +92,7 @@ impl Archive {
             objects,
             runtime,
             limits,
+            retries: Retries::BRIEF,
             meter: None,
             last_heartbeats: Rc::default(),
             read_bytes,
@@ -111,6 +111,11 @@ impl Archive {
     #[must_use]
     pub fn with_limits(self, limits: Limits) -> Archive {
         Archive { limits, ..self }
+    }
+
+    /// The same archive, for work on a whole table.
+    pub(crate) fn patient(&self) -> Archive {
+        Archive { retries: Retries::PATIENT, ..self.clone() }
     }
 
     /// The same archive, read and written at the meter's rate. It counts its downloads anew.
@@ -161,28 +166,15 @@ impl Archive {
         }
     }
 
-    /// Repeats a request that fails quickly, so that one lost reply does not end a replay of thousands of objects.
     async fn request<'a, T>(
         &self,
         path: &str,
         send: impl Fn() -> LocalBoxFuture<'a, Result<T, ObjectError>>,
     ) -> Result<T, Error> {
-        let (deadline, mut pauses) =
-            (self.runtime.elapsed() + RETRY_PERIOD, RETRY_PAUSES.into_iter());
-        loop {
-            match (send().await, pauses.next()) {
-                (Ok(reply), _) => return Ok(reply),
-                (Err(ObjectError::Unavailable(_)), Some(pause))
-                    if self.runtime.elapsed() < deadline =>
-                {
-                    self.runtime.sleep(pause).await
-                }
-                (Err(ObjectError::NotFound), _) => {
-                    return Err(Error::Missing { path: path.to_owned() });
-                }
-                (Err(source), _) => return Err(Error::Store { path: path.to_owned(), source }),
-            }
-        }
+        self.retries.run(&*self.runtime, send).await.map_err(|source| match source {
+            ObjectError::NotFound => Error::Missing { path: path.to_owned() },
+            source => Error::Store { path: path.to_owned(), source },
+        })
     }
 
     /// Returns the object's size.

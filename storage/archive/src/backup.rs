@@ -105,7 +105,7 @@ impl Archive {
         let snapshot = source.write_chunks(&mut items, &chunks_folder(table.cluster, id)).await?;
         let contents = Some(Snapshot { anchors: Vec::new(), ..snapshot });
         let complete = Backup { contents, marked_micros: Some(time_micros), ..backup.clone() };
-        self.put_json(&backup.path(COMPLETE), &complete).await?;
+        self.patient().put_json(&backup.path(COMPLETE), &complete).await?;
         // A concurrent deletion removes this object first, and may have removed chunks since.
         if let Err(Error::Missing { .. }) = self.get(&backup.path(BEGUN)).await {
             self.delete_backup(table.cluster, id).await?;

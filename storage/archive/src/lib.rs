@@ -41,6 +41,7 @@ mod objects;
 mod reference;
 mod replay;
 mod requests;
+mod retries;
 mod run;
 mod runtime;
 mod skipped;

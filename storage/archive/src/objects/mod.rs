@@ -19,7 +19,7 @@ pub enum ObjectError {
     /// The store is unreachable, slow or full: retry.
     #[error("the object store failed; check that it is reachable and has free space: {0}")]
     Unavailable(String),
-    /// The [`Location`] is invalid, or names a directory or bucket that does not exist.
+    /// The [`Location`] is invalid, names no existing directory or bucket, or does not suit the server.
     #[error("{0}")]
     Configuration(String),
 }

@@ -100,7 +100,7 @@ impl Replay {
     pub(crate) fn of_snapshot(archive: &Archive, snapshot: &Snapshot, parent: &str) -> Replay {
         let range = KeyRange::ALL;
         let source = Source {
-            archive: archive.clone(),
+            archive: archive.patient(),
             time_micros: snapshot.name.micros,
             hashes: ALL_HASHES,
             snapshot: Some(snapshot.chunks_in(parent)),
@@ -160,12 +160,11 @@ impl Source {
         time_micros: u64,
         hashes: (u64, u64),
     ) -> Result<Source, Error> {
-        let plan = timeline.plan(time_micros)?;
+        let (plan, archive) = (timeline.plan(time_micros)?, archive.patient());
         let scan::Scanned { pieces, writes, anchors, cost_bytes } =
-            scan::scan(archive, timeline, &plan, hashes).await?;
+            scan::scan(&archive, timeline, &plan, hashes).await?;
         let snapshot = plan.snapshot.filter(|_| pieces.iter().any(|it| it.starts_at_snapshot));
         let snapshot = snapshot.map(|it| it.chunks_in(&timeline.table.folder(Folder::Chunks)));
-        let archive = archive.clone();
         Ok(Source { archive, time_micros, hashes, snapshot, pieces, writes, anchors, cost_bytes })
     }
 

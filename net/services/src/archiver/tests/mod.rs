@@ -8,6 +8,7 @@ mod histories;
 mod idle;
 mod maintenance;
 mod model;
+mod outages;
 mod transactions;
 pub(crate) mod world;
 

@@ -30,6 +30,10 @@ pub(crate) struct World {
     pub(super) store_requests: Cell<u64>,
     pub(super) segment_gets: Cell<u64>,
     pub(super) scratch_files: Cell<u64>,
+    /// How long the next spill of a sort blocks the thread.
+    pub(super) first_spill_micros: Cell<u64>,
+    /// Requests to the store that were in flight for over a minute, and failed.
+    pub(super) timeouts: Cell<u64>,
 }
 
 struct Woken(AtomicBool);
@@ -92,8 +96,11 @@ impl World {
     ) -> LocalBoxFuture<'a, Result<T, ObjectError>> {
         self.store_requests.set(self.store_requests.get() + 1);
         Box::pin(async move {
+            let began = self.elapsed();
             let reply = if self.is_store_down.get() { None } else { self.request(perform).await };
-            reply.unwrap_or(Err(ObjectError::Unavailable("no reply".into())))
+            let is_late = self.elapsed() - began > Duration::from_secs(60);
+            self.timeouts.set(self.timeouts.get() + u64::from(is_late));
+            reply.filter(|_| !is_late).unwrap_or(Err(ObjectError::Unavailable("no reply".into())))
         })
     }
 }
@@ -127,6 +134,7 @@ impl Runtime for World {
     }
 
     fn scratch(&self) -> io::Result<Box<dyn Scratch>> {
+        self.elapsed_micros.set(self.elapsed_micros.get() + self.first_spill_micros.take());
         self.scratch_files.set(self.scratch_files.get() + 1);
         Ok(Box::new(Cursor::new(Vec::new())))
     }

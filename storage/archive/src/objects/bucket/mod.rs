@@ -20,6 +20,18 @@ pub use key::RenewableKey;
 
 const NO_SYSTEM_CAS: Key = Key::Client(ClientConfigKey::NoSystemCertificates);
 const NO_SUCH_BUCKET: &str = "<Code>NoSuchBucket</Code>";
+/// Responses that no retry changes. Other 400s, such as for an expired token or a slow upload, can pass.
+const MISCONFIGURED: [&str; 9] = [
+    "redirect without LOCATION",
+    "301 Moved Permanently",
+    "405 Method Not Allowed",
+    "501 Not Implemented",
+    "<Code>AuthorizationHeaderMalformed<",
+    "<Code>IllegalLocationConstraintException<",
+    "<Code>InvalidArgument<",
+    "<Code>InvalidBucketName<",
+    "<Code>InvalidRequest<",
+];
 
 /// Where an archive is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -218,6 +230,11 @@ fn failure(error: object_store::Error) -> ObjectError {
     }
     if text.contains(NO_SUCH_BUCKET) {
         return ObjectError::Configuration("the bucket does not exist; create it first".into());
+    }
+    if MISCONFIGURED.iter().any(|it| text.contains(it)) {
+        let advice =
+            "the object store rejects the request; check the bucket's name, region and endpoint";
+        return ObjectError::Configuration(format!("{advice}: {}", without_xml(text)));
     }
     let text = without_xml(text);
     let is_denied = matches!(error, PermissionDenied { .. } | Unauthenticated { .. })
