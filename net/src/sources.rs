@@ -186,6 +186,9 @@ impl Sources {
             }
             shown => shown.unwrap_or(Affiliation::Anonymous),
         };
+        if let Some(identity) = shown.identity() {
+            self.watch.guard.with(|it| it.supersede(identity));
+        }
         source.pass = Some(self.watch.guard.admit(source.address, shown)?);
         Ok(())
     }

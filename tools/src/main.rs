@@ -37,7 +37,7 @@ struct Cli {
     #[command(subcommand)]
     command: Command,
     /// Connect only to the cluster with this id, or to its successor [default: $FOREBAY_CLUSTER_ID]
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", global = true)]
     expect_cluster: Option<ClusterId>,
 }
 

@@ -1,6 +1,7 @@
 //! Two clusters that meet: at a reused address, and after `forebay recover --replace`.
 
 use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
 
 use forebay_core::identity::{ClusterId, ClusterIdentity};
 use forebay_core::item::Item;
@@ -99,6 +100,11 @@ async fn a_replaced_cluster_stops_when_it_returns_and_stays_stopped_until_it_is_
     assert_eq!(table.client().cluster_id(), Some(id_at(&nodes, 0)));
     put_patiently(&table, &item(2)).await;
 
+    recover(&nodes, 2, &["--yes", "--replace"]);
+    let (status, log) = nodes.start_to_end(2);
+    assert!(status == 2 && log.contains("from the same cluster"), "{status}: {log}");
+    recover(&nodes, 2, &["--undo"]);
+
     nodes.kill(0);
     for place in [1, 2] {
         let (status, log) = nodes.start_to_end(place);
@@ -111,5 +117,22 @@ async fn a_replaced_cluster_stops_when_it_returns_and_stays_stopped_until_it_is_
         let found = old.get(&item(number)).consistent(true).send().await.unwrap();
         assert_eq!(found.is_some(), is_there);
     }
+    nodes.stop();
+}
+
+#[test]
+fn a_copy_that_was_recovered_with_replace_does_not_stop_its_running_original() {
+    let Some(dir) = scratch() else { return };
+    let mut nodes = Nodes::start(dir.path(), 2);
+    nodes.init(1);
+    (0..2).for_each(|place| nodes.end(place));
+    std::fs::remove_dir_all(nodes.data_dir(1)).unwrap();
+    let copied = Command::new("cp").arg("-a").args([0, 1].map(|it| nodes.data_dir(it))).status();
+    assert!(copied.unwrap().success());
+    nodes.restart(0);
+    recover(&nodes, 1, &["--yes", "--replace"]);
+    let (status, log) = nodes.start_to_end(1);
+    assert!(status == 2 && log.contains("is a copy of the node"), "{status}: {log}");
+    recover(&nodes, 1, &["--undo"]);
     nodes.stop();
 }

@@ -54,8 +54,8 @@ pub struct Guard {
     expected: Expected,
     current: Affiliation,
     generation: u64,
-    /// The servers whose latest connection showed another cluster.
-    foreign: BTreeMap<SocketAddr, Affiliation>,
+    /// What each server showed on its latest connection, unless it was unreachable since.
+    servers: BTreeMap<SocketAddr, Affiliation>,
     successor: Option<ClusterIdentity>,
 }
 
@@ -64,12 +64,6 @@ impl Guard {
     #[must_use]
     pub fn new(id: Option<ClusterId>) -> Guard {
         Guard { expected: id.map_or(Expected::FirstMet, Expected::Configured), ..Guard::default() }
-    }
-
-    /// For a client without a configured id, which met this cluster in an earlier run.
-    #[must_use]
-    pub fn having_met(id: ClusterId) -> Guard {
-        Guard { current: Cluster(ClusterIdentity::of(id)), ..Guard::default() }
     }
 
     /// For a node's own roles. It admits no cluster before [`Guard::set_own`].
@@ -101,7 +95,8 @@ impl Guard {
         self.successor.as_ref()
     }
 
-    /// Records `other` if it has replaced the node's cluster, and returns whether it has.
+    /// Records `other` if it has replaced the node's cluster, and returns whether it has. Only a node's word
+    /// counts, because a router may outlive the cluster that it names.
     pub fn supersede(&mut self, other: &ClusterIdentity) -> bool {
         let is_successor = self.current.id().is_some_and(|own| other.supersedes(own));
         if is_successor {
@@ -115,17 +110,14 @@ impl Guard {
     /// # Errors
     /// The caller must close the connection.
     pub fn check(&mut self, address: SocketAddr, shown: &Affiliation) -> Result<(), Mismatch> {
-        match (self.expected, shown) {
-            (Expected::Own, Cluster(other)) => _ = self.supersede(other),
-            (Expected::Own, _) => {}
-            _ => self.learn(shown),
+        if self.expected != Expected::Own {
+            self.learn(shown);
         }
-        let verdict = self.judge(shown);
-        match verdict {
-            Ok(()) | Err(Mismatch::Unjoined) => self.foreign.remove(&address),
-            Err(_) => self.foreign.insert(address, shown.clone()),
+        match shown {
+            Unjoined => self.servers.remove(&address),
+            _ => self.servers.insert(address, shown.clone()),
         };
-        verdict
+        self.judge(shown)
     }
 
     fn learn(&mut self, shown: &Affiliation) {
@@ -156,7 +148,7 @@ impl Guard {
     fn change(&mut self, to: &Affiliation) {
         self.current = to.clone();
         self.generation += 1;
-        self.foreign.clear();
+        self.servers.clear();
     }
 
     /// Checks a server without learning from it.
@@ -182,13 +174,20 @@ impl Guard {
 
     /// Records that no server responds at `address`.
     pub fn unreachable(&mut self, address: SocketAddr) {
-        self.foreign.remove(&address);
+        self.servers.remove(&address);
     }
 
     /// Why the server at `address` was rejected, if it belongs to another cluster.
     #[must_use]
     pub fn mismatch_at(&self, address: SocketAddr) -> Option<Mismatch> {
-        self.judge(self.foreign.get(&address)?).err()
+        self.judge(self.servers.get(&address)?).err()
+    }
+
+    /// Whether the `configured` servers are anonymous, and all those that they have led to have finished an upgrade.
+    #[must_use]
+    pub fn has_outdated(&self, configured: &[SocketAddr]) -> bool {
+        let mut others = self.servers.iter().filter(|it| !configured.contains(it.0)).peekable();
+        self.current == Anonymous && others.peek().is_some() && others.all(|it| *it.1 != Anonymous)
     }
 
     /// For a client that reaches no server of its cluster: changes to another cluster if all `configured` names lead
@@ -197,16 +196,17 @@ impl Guard {
         &mut self,
         configured: impl IntoIterator<Item = &'a [SocketAddr]>,
     ) {
-        let shown = |name: &[SocketAddr]| name.iter().find_map(|at| self.foreign.get(at));
+        let shown = |name: &[SocketAddr]| name.iter().find_map(|at| self.servers.get(at));
         let shown = Vec::from_iter(configured.into_iter().map(shown));
         let Some(other) = shown.iter().flatten().next().copied().cloned() else { return };
-        // An anonymous cluster may be the same one, upgraded while this client was idle.
+        // An anonymous cluster may be the same one, upgraded while this client was idle. Its dead nodes do not count.
         let agrees = |it: &Option<&Affiliation>| {
             it.map_or(self.current == Anonymous, |it| it.id() == other.id())
         };
         let is_replaced =
             self.current.identity().zip(other.id()).is_some_and(|(own, id)| own.supersedes(id));
-        if shown.iter().all(agrees) && self.is_eligible(&other) && !is_replaced {
+        let is_other = self.judge(&other).is_err();
+        if shown.iter().all(agrees) && is_other && self.is_eligible(&other) && !is_replaced {
             self.change(&other);
         }
     }

@@ -118,6 +118,14 @@ impl ClusterIdentity {
         self.predecessors.contains(&other)
     }
 
+    /// Whether two separate recoveries have replaced one cluster with these two.
+    #[must_use]
+    pub fn rivals(&self, other: &ClusterIdentity) -> bool {
+        let is_in_line =
+            self.id == other.id || self.supersedes(other.id) || other.supersedes(self.id);
+        !is_in_line && self.predecessors.iter().any(|id| other.supersedes(*id))
+    }
+
     /// Whether a client that is configured with `id` may use this cluster.
     #[must_use]
     pub fn matches(&self, id: ClusterId) -> bool {

@@ -20,6 +20,12 @@ fn cluster(number: u8, predecessors: &[u8]) -> Affiliation {
     Cluster(identity(number, predecessors))
 }
 
+fn having_met(number: u8) -> Guard {
+    let mut guard = Guard::new(None);
+    guard.check(at(1), &cluster(number, &[])).unwrap();
+    guard
+}
+
 /// Whether each server is admitted, one after the other.
 fn admits<const N: usize>(guard: &mut Guard, servers: [Affiliation; N]) -> [bool; N] {
     servers.map(|shown| guard.check(at(1), &shown).is_ok())
@@ -50,12 +56,12 @@ fn a_configured_id_admits_only_its_cluster_and_successors() {
 fn two_clusters_from_the_same_files_are_not_mixed() {
     let named = |number| Cluster(ClusterIdentity { alias: Some(id(9)), ..identity(number, &[]) });
     assert_eq!(admits(&mut Guard::new(Some(id(9))), [named(1), named(2)]), [true, false]);
-    assert_eq!(admits(&mut Guard::having_met(id(9)), [named(1)]), [false]);
+    assert_eq!(admits(&mut having_met(9), [named(1)]), [false]);
 }
 
 #[test]
 fn another_cluster_is_followed_only_when_every_configured_name_leads_to_it() {
-    let mut guard = Guard::having_met(id(1));
+    let mut guard = having_met(1);
     let mut meet = |host, number: Option<u8>| {
         match number {
             Some(number) => _ = guard.check(at(host), &cluster(number, &[])),
@@ -88,14 +94,27 @@ fn a_client_that_missed_the_whole_upgrade_continues_although_a_configured_node_i
 }
 
 #[test]
+fn a_stranger_at_one_address_does_not_replace_an_anonymous_cluster_that_responds() {
+    let mut guard = Guard::new(None);
+    guard.check(at(2), &Anonymous).unwrap();
+    guard.check(at(1), &cluster(1, &[])).unwrap_err();
+    guard.follow_configured([at(1), at(2)].chunks(1));
+    assert_eq!(*guard.current(), Anonymous);
+    assert!(guard.has_outdated(&[at(2)]) && !guard.has_outdated(&[at(1), at(2)]));
+    guard.check(at(3), &Anonymous).unwrap();
+    assert!(!guard.has_outdated(&[at(2)]));
+}
+
+#[test]
 fn a_nodes_roles_follow_no_other_cluster_and_report_a_successor() {
     let mut guard = Guard::of_node();
     assert_eq!(admits(&mut guard, [cluster(2, &[]), Anonymous]), [false; 2]);
     guard.set_own(identity(1, &[]));
     assert_eq!(admits(&mut guard, [cluster(1, &[]), cluster(2, &[7])]), [true, false]);
     guard.follow_configured([at(1)].chunks(1));
-    assert_eq!(guard.superseded_by(), None);
     assert_eq!(admits(&mut guard, [cluster(3, &[1]), cluster(1, &[])]), [false, true]);
+    assert!(!guard.supersede(&identity(2, &[7])) && guard.superseded_by().is_none());
+    assert!(guard.supersede(&identity(3, &[1])));
     assert_eq!(guard.superseded_by(), Some(&identity(3, &[1])));
 }
 

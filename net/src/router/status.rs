@@ -88,6 +88,10 @@ impl RoleSource for RouterRole {
         let (ready, state, reason) = match (self.is_ready(), complete) {
             _ if self.drain.has_begun() => (false, "stopping", Some("the router is stopping")),
             (false, _) => (false, "waiting", Some("no MemDS server is complete yet")),
+            _ if self.guard.with(|it| it.has_outdated(&self.memds.get())) => {
+                let reason = "the nodes are upgraded, but a MemDS server does not identify its cluster: upgrade it";
+                (false, "waiting", Some(reason))
+            }
             (true, Some(0)) => {
                 let reason = "no complete MemDS server is connected: only keys with a cached route are served";
                 (true, "serving", Some(reason))

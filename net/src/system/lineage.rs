@@ -8,6 +8,7 @@ use forebay_storage::directory::origin_of;
 use serde::{Deserialize, Serialize};
 
 use super::Topology;
+use crate::replication::NodeDescription;
 
 /// The part of a node list that is fixed when the cluster is created or recovered. Since cluster version 15.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,13 +16,24 @@ use super::Topology;
 pub struct Lineage {
     /// See [`ClusterIdentity::alias`].
     pub alias: Option<ClusterId>,
-    /// The clusters that `forebay recover --replace` has superseded.
+    /// The clusters that `forebay recover --replace` has superseded, and the standalone node that founded the first.
     pub predecessors: Vec<ClusterId>,
     /// HOST:PORT of their nodes, which must stop if they return.
     pub former: BTreeSet<String>,
 }
 
 impl Lineage {
+    /// The lineage of a new cluster of these nodes. A standalone founder's clients follow it.
+    #[must_use]
+    pub fn founded_by(nodes: &[NodeDescription]) -> Lineage {
+        let standalone = nodes.iter().filter(|it| it.began_alone);
+        Lineage {
+            alias: nodes.iter().find_map(|it| it.expects),
+            predecessors: standalone.map(|it| standalone_identity(it.node_id).id).collect(),
+            former: BTreeSet::new(),
+        }
+    }
+
     /// The lineage of a cluster that supersedes `old`.
     #[must_use]
     pub fn replacing(old: &Topology) -> Lineage {
@@ -48,13 +60,10 @@ impl Topology {
     /// What the cluster's servers show to their clients.
     #[must_use]
     pub fn identity(&self) -> ClusterIdentity {
-        let mut predecessors = self.lineage.predecessors.clone();
-        // The first node may have been standalone, and its clients carry on.
-        predecessors.extend(self.nodes.first().map(|it| standalone_identity(it.node_id).id));
         ClusterIdentity {
             id: ClusterId(self.cluster_id),
             alias: self.lineage.alias,
-            predecessors,
+            predecessors: self.lineage.predecessors.clone(),
             is_upgraded: self.version >= ClusterVersion::IDENTITY,
         }
     }

@@ -129,8 +129,13 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     console::print(&report);
     if !args.yes {
         let effect = match found.clustered {
+            true if args.replace => {
+                "makes this node the only one of a new cluster, which stops the old cluster's nodes. If \
+                 one of them may still return with its data, wait for it instead"
+            }
             true => {
-                "makes this node the only one of a new cluster. If another node of the old cluster \
+                "makes this node the only one of a new cluster, an independent copy. To take the old \
+                 cluster's place and its clients, add --replace. If another node of the old cluster \
                  may still return with its data, wait for it instead"
             }
             false => "keeps everything that is readable, and drops the rest",

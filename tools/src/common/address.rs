@@ -88,7 +88,7 @@ pub(crate) fn first_reachable(nodes: &str) -> &str {
     let is_reachable = |node: &&&str| {
         parse(node).is_ok_and(|at| {
             TcpStream::connect_timeout(&at, Duration::from_secs(1)).is_ok()
-                && (!identity::is_given() || admin_client::identify(at).is_ok())
+                && (identity::given().is_none() || admin_client::identify(at).is_ok())
         })
     };
     others.iter().find(is_reachable).unwrap_or(last)

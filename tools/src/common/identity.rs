@@ -29,9 +29,9 @@ pub(crate) fn expect(flag: Option<ClusterId>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether the command was given a cluster id.
-pub(crate) fn is_given() -> bool {
-    EXPECTED.get().is_some()
+/// The cluster id that the command was given.
+pub(crate) fn given() -> Option<ClusterId> {
+    EXPECTED.get().copied()
 }
 
 /// The guard for a new client.

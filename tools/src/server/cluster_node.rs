@@ -95,15 +95,16 @@ struct ClusterNode {
 /// See [`split_brain`]. It precedes [`open_directory`], after which a recovery cannot be undone. [`start`] reports
 /// unreadable files.
 pub(crate) fn check_split_brain(config: &NodeConfig) -> Result<(), Failure> {
+    check_superseded(config)?;
     if config.cluster.is_some()
         && let Some((path, node_id, shards)) = DataDirectory::peek(&config.data_dirs())
         && let Ok(Some(StoredTopology { topology, former, recovered, .. })) = read(&path)
         && config.tls.iter().try_for_each(use_node_certificate).is_ok()
     {
-        superseded::check(&config.data_dirs(), ClusterId(topology.cluster_id))?;
         accept_plain_text(config.accept_plain_text && !topology.secured);
         let wait = if recovered { split_brain::LONG_WAIT } else { split_brain::SHORT_WAIT };
-        split_brain::Check::new(config, (node_id, shards), topology, &former).run(wait)?;
+        split_brain::Check::new(config, (node_id, shards), topology, &former)
+            .run(wait, recovered)?;
     }
     Ok(())
 }
@@ -173,6 +174,13 @@ pub(crate) fn start(
     if let Some(stored) = &stored {
         stored.check(&config.data_dir, node_id, belongs_to)?;
         stored.check_security(&config)?;
+        let identity = stored.topology.identity();
+        if let Some(id) = config.cluster_id.filter(|id| !identity.matches(*id)) {
+            tracing::warn!(
+                "[cluster] has id = \"{id}\", but this node is in cluster {}: correct that here and in the clients",
+                identity.id
+            );
+        }
     }
     if let Some(warning) = crate::server::clock_source::warning(Path::new("/")) {
         tracing::warn!("{warning}");
@@ -253,6 +261,13 @@ pub(crate) fn start(
 /// The id of the cluster in this directory's cluster.json, if there is one.
 pub(crate) fn cluster_of(data: &Path) -> Result<Option<u128>, Failure> {
     Ok(read(data)?.map(|stored| u128::from_be_bytes(stored.topology.cluster_id)))
+}
+
+/// Fails if a recovery has stopped the node. It takes no lock.
+pub(crate) fn check_superseded(config: &NodeConfig) -> Result<(), Failure> {
+    let directories = config.data_dirs();
+    let stored = DataDirectory::peek(&directories).and_then(|(path, ..)| read(&path).ok()?);
+    stored.map_or(Ok(()), |it| superseded::check(&directories, ClusterId(it.topology.cluster_id)))
 }
 
 /// The lineage in this directory's cluster.json, if there is one.
@@ -442,7 +457,7 @@ impl Running for ClusterNode {
             && self.is_ready()
             && let Some(check) = self.second_check.take()
         {
-            self.checking = split_brain::spawn(move || check.run(split_brain::LONG_WAIT));
+            self.checking = split_brain::spawn(move || check.run(split_brain::LONG_WAIT, false));
         }
         if let Some(thread) = self.checking.take_if(|it| it.is_finished()) {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;

@@ -4,7 +4,7 @@
 //! starts, and once more when it serves, so that of two simultaneous starts at least one sees the other. It never
 //! checks later, because one mistaken recovery could then take a healthy cluster down.
 //!
-//! After `recover --replace`, the old cluster's nodes stop instead ([`super::succession`]), unless their release is too old.
+//! After `recover --replace`, the old cluster's nodes stop instead ([`succession`]), unless their release is too old.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,6 +22,7 @@ use forebay_storage::directory::origin_of;
 use crate::common::admin_client::describe_any;
 use crate::common::exit::{Exit, Failure};
 use crate::common::superseded::Superseded;
+use crate::server::succession;
 
 /// How long nodes that do not respond delay an ordinary start.
 pub(super) const SHORT_WAIT: Duration = Duration::from_secs(1);
@@ -60,19 +61,33 @@ impl Check {
         }
         // A copy on other machines has no reason to contact its original.
         let hosts = BTreeSet::from_iter(own.iter().chain(&others).map(SocketAddr::ip));
-        if former.iter().any(|it| hosts.contains(&it.ip())) {
+        let replaces = !topology.lineage.predecessors.is_empty();
+        if replaces || former.iter().any(|it| hosts.contains(&it.ip())) {
             others.extend(former);
         }
         Check { node_id, own, topology, others, directories: config.data_dirs() }
     }
 
-    pub(super) fn run(&self, wait: Duration) -> Result<(), Failure> {
+    /// `can_undo` is true before a recovered node's first start.
+    pub(super) fn run(&self, wait: Duration, can_undo: bool) -> Result<(), Failure> {
         let (own, mut lists) = (self.topology.identity(), Vec::new());
         for (address, node) in describe_all(self.others.iter().copied(), wait) {
             let Some(list) = node.topology else { continue };
             let id = ClusterId(list.cluster_id);
             if list.identity().supersedes(own.id) {
                 return Err(Superseded { cluster: own.id, by: id }.record(&self.directories));
+            }
+            if own.rivals(&list.identity()) {
+                return Err(Failure::new(Exit::Usage, succession::rivalry(address)));
+            }
+            let [here, there] =
+                [self.node_id, node.node_id].map(|it| origin_of(u128::from_be_bytes(it)));
+            if can_undo && own.supersedes(id) && here == there {
+                let message = format!(
+                    "this directory is a copy of the node that runs at {address}, and starting it would stop that \
+                     node's cluster. Run `forebay recover --undo`, and recover without --replace; or stop that node"
+                );
+                return Err(Failure::new(Exit::Usage, message));
             }
             if !own.supersedes(id) || node.knows < ClusterVersion::IDENTITY {
                 lists.push((address, list));

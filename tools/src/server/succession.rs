@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use forebay_core::identity::ClusterIdentity;
+use forebay_core::identity::{Affiliation, ClusterIdentity};
 use forebay_net::client::guard::SharedGuard;
 use forebay_net::client::{ClientConfig, ShardLink};
 use forebay_net::replication::{AdminAnswer, AdminCommand, Topology};
@@ -67,8 +67,13 @@ async fn notify_one(successor: &ClusterIdentity, address: SocketAddr) {
     let (guard, tls) = (SharedGuard::default(), client_certificates());
     let config = ClientConfig { tls, connections_per_shard: 1, ..ClientConfig::default() };
     let link = ShardLink::guarded(address, Arc::new(config), guard.clone());
-    if link.connect().await
-        && let Some(old) = guard.current().id().filter(|id| successor.supersedes(*id))
+    let (true, Affiliation::Cluster(found)) = (link.connect().await, guard.current()) else {
+        return;
+    };
+    let old = found.id;
+    if successor.rivals(&found) {
+        tracing::error!("{}", rivalry(address));
+    } else if successor.supersedes(old)
         && let Ok(response) =
             link.admin(&AdminCommand::Supersede(successor.clone()).to_json()).await
         && let (kind, payload) = response.parts()
@@ -80,4 +85,12 @@ async fn notify_one(successor: &ClusterIdentity, address: SocketAddr) {
             successor.id
         );
     }
+}
+
+/// The message about a [rival](ClusterIdentity::rivals) that runs at `address`.
+pub(super) fn rivalry(address: SocketAddr) -> String {
+    format!(
+        "`forebay recover --replace` has made both this cluster and the one at {address} from the same cluster, so \
+         clients would write to both. Stop all nodes of one of them for good"
+    )
 }

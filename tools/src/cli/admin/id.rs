@@ -16,7 +16,9 @@ pub(super) fn show(server: &str, json: bool) -> Result<(), Failure> {
             console::print(&format!("{text}\n"));
             return Ok(());
         }
-        Affiliation::Unjoined => "is not in a cluster yet; run `forebay admin init` or `join`",
+        Affiliation::Unjoined => {
+            "has no cluster yet; a node needs `forebay admin init` or `join`, and other servers log why"
+        }
         Affiliation::Anonymous => "does not identify its cluster; upgrade it first",
     };
     Err(Failure::new(Exit::Usage, format!("{server} {problem}")))

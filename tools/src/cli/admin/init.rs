@@ -25,7 +25,7 @@ use crate::common::admin_client::{
     ask, describe, describe_any, join, node_of, resolve, unexpected,
 };
 use crate::common::exit::{Exit, Failure};
-use crate::common::{console, new_cluster_id};
+use crate::common::{console, identity, new_cluster_id};
 
 /// How long a new cluster may take to elect the first leader.
 const INIT_MAX: Duration = Duration::from_secs(15);
@@ -67,6 +67,16 @@ pub(super) fn init(names: &[String]) -> Result<(), Failure> {
         && let Some((address, _)) = ids.find(|other| other.1 != id)
     {
         return Err(refuse(address, &format!("has another `id` in [cluster] than {first}")));
+    }
+    let has_id = |id, node: &NodeDescription| match &node.topology {
+        Some(list) => list.identity().matches(id),
+        None => node.expects == Some(id) || node.began_alone,
+    };
+    if let Some(id) = identity::given().filter(|id| !nodes.iter().any(|node| has_id(*id, node))) {
+        return Err(refuse(
+            &addresses[0],
+            &format!("is not configured for the expected cluster {id}"),
+        ));
     }
     if let Some(first) = first_of(&addresses, &nodes)? {
         return grow(names, &addresses, &nodes, first);
@@ -191,20 +201,16 @@ fn fresh(
     let cluster_id = new_cluster_id()?;
     // A new cluster begins with the newest that all its nodes know.
     let version = nodes.iter().map(|node| node.knows).fold(ClusterVersion::NEWEST, Ord::min);
-    let alias =
-        nodes.iter().find_map(|node| node.expects).filter(|_| version >= ClusterVersion::IDENTITY);
+    let lineage = match version >= ClusterVersion::IDENTITY {
+        true => Lineage::founded_by(nodes),
+        false => Lineage::default(),
+    };
     let nodes = addresses.iter().zip(nodes).zip(names).map(|((address, node), name)| {
         let host = host_name(name).filter(|_| version >= ClusterVersion::IDENTITY);
         join::named(node_of(*address, node), host.as_deref(), node)
     });
     let nodes: Vec<TopologyNode> = nodes.collect();
-    Ok(Topology {
-        cluster_id,
-        version,
-        secured: false,
-        lineage: Lineage { alias, ..Lineage::default() },
-        nodes,
-    })
+    Ok(Topology { cluster_id, version, secured: false, lineage, nodes })
 }
 
 /// Waits until every node has joined and the system group has a leader, and returns that shard.

@@ -156,6 +156,9 @@ fn look(
         add(about, found);
     }
     add("disk", disk(&dirs));
+    if let Err(failure) = crate::server::cluster_node::check_superseded(config) {
+        add("cluster", bad(failure.message));
+    }
     if let Some(resize) = crate::server::cluster_node::pending_resize(config).transpose() {
         add("shard count", resize.map_or_else(|failure| bad(failure.message), good));
     }

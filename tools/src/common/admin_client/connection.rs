@@ -121,6 +121,10 @@ impl Connection {
             Ok(shown) => shown,
             Err(refusal) => return Ok(Some(refusal)),
         };
+        // A node opens these connections only to other nodes.
+        if let Some(identity) = shown.identity() {
+            self.guard.with(|it| it.supersede(identity));
+        }
         match self.guard.with(|it| it.check(address, &shown)) {
             Ok(()) => {}
             Err(Mismatch::Unjoined) if self.admits_unjoined => {}

@@ -43,9 +43,7 @@ pub(super) struct Links {
 impl Links {
     pub(super) fn new(identity: Identity) -> Links {
         let guard = match identity {
-            Identity::Region(_, id) => {
-                SharedGuard::new(id.map(Guard::having_met).unwrap_or_default())
-            }
+            Identity::Region(_, id) => SharedGuard::new(Guard::new(id)),
             Identity::Process | Identity::Operator(_) => crate::common::identity::guard(),
         };
         Links { identity, guard, open: RefCell::default() }

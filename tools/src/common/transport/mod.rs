@@ -110,9 +110,9 @@ impl Nodes {
         Ok((shard, *node))
     }
 
-    /// The id of the cluster in use, if its nodes have shown one.
+    /// The id of the cluster in use, unless a rollback could make its nodes anonymous again.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
-        self.links.guard.current().id()
+        self.links.guard.current().identity().filter(|it| it.is_upgraded).map(|it| it.id)
     }
 
     /// Refreshes the list in the background, until it is dropped.
