@@ -28,6 +28,5 @@ pub mod ring;
 pub mod role;
 pub mod router;
 pub mod shard;
-mod sources;
 mod system;
 pub mod tls;

@@ -36,10 +36,10 @@ use crate::clients::Clients;
 use crate::frame::{self, Frame, SIGN_OF_LIFE};
 use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::ring;
+use crate::role::sources::{At, ShardReport, Source, Sources, Trouble};
 use crate::role::{
     Change, Poller, RoleConfig, RoleError, RoleMachine, RoleMetrics as _, RoleServer,
 };
-use crate::sources::{At, ShardReport, Source, Sources, Trouble};
 pub use metrics::GacMetrics;
 
 /// The interval between polls, and the interval while no table has a limit.

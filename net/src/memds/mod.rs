@@ -65,9 +65,9 @@ use crate::replication::{
     AdminAnswer, AdminCommand, KeyCommand, KeyList, RoutesPage, SECRETS_DENIED,
 };
 use crate::ring;
+pub use crate::role::sources::ShardReport;
+use crate::role::sources::{At, Source, Sources, Trouble};
 use crate::role::{Change, Poller, RoleConfig, RoleError, RoleMachine, RoleServer};
-pub use crate::sources::ShardReport;
-use crate::sources::{At, Source, Sources, Trouble};
 use directory::Directory;
 pub use metrics::MemdsMetrics;
 

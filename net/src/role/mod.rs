@@ -9,10 +9,12 @@
 //! | `thread` | one thread: its ring, and the state machine that the ring drives |
 //! | `addresses` | the servers that a role starts from |
 //! | `poller` | what MemDS and GAC servers share: one of their threads polls every shard |
+//! | `sources` | the connections of that thread |
 //! | `watch` | the cluster that a thread's state belongs to |
 
 mod addresses;
 mod poller;
+pub(crate) mod sources;
 mod thread;
 mod watch;
 

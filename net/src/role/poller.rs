@@ -17,7 +17,7 @@ use crate::lane::Wakeup;
 use crate::machine::SendBuf;
 use crate::metrics::Sample;
 use crate::ring::RingConfig;
-use crate::sources::ShardReport;
+use crate::role::sources::ShardReport;
 use crate::tls::{NodeTls, TlsFiles};
 
 /// The configuration of a MemDS or GAC server.
