@@ -1,3 +1,5 @@
+//! Which servers a guard admits, and the form of ids.
+
 use core::net::SocketAddr;
 
 use super::Affiliation::{Anonymous, Cluster, Unjoined};

@@ -8,7 +8,6 @@ use forebay_storage::directory::origin_of;
 use serde::{Deserialize, Serialize};
 
 use super::Topology;
-use crate::replication::NodeDescription;
 
 /// The part of a node list that is fixed when the cluster is created or recovered. Since cluster version 15.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,15 +22,11 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// The lineage of a new cluster of these nodes. A standalone founder's clients follow it.
+    /// The lineage of a new cluster. If a `standalone` node founds it, that node's clients follow.
     #[must_use]
-    pub fn founded_by(nodes: &[NodeDescription]) -> Lineage {
-        let standalone = nodes.iter().filter(|it| it.began_alone);
-        Lineage {
-            alias: nodes.iter().find_map(|it| it.expects),
-            predecessors: standalone.map(|it| standalone_identity(it.node_id).id).collect(),
-            former: BTreeSet::new(),
-        }
+    pub fn founding(alias: Option<ClusterId>, standalone: Option<[u8; 16]>) -> Lineage {
+        let predecessors = Vec::from_iter(standalone.map(|it| standalone_identity(it).id));
+        Lineage { alias, predecessors, former: BTreeSet::new() }
     }
 
     /// The lineage of a cluster that supersedes `old`.

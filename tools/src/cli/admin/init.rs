@@ -202,7 +202,10 @@ fn fresh(
     // A new cluster begins with the newest that all its nodes know.
     let version = nodes.iter().map(|node| node.knows).fold(ClusterVersion::NEWEST, Ord::min);
     let lineage = match version >= ClusterVersion::IDENTITY {
-        true => Lineage::founded_by(nodes),
+        true => Lineage::founding(
+            nodes.iter().find_map(|it| it.expects),
+            nodes.iter().find(|it| it.began_alone).map(|it| it.node_id),
+        ),
         false => Lineage::default(),
     };
     let nodes = addresses.iter().zip(nodes).zip(names).map(|((address, node), name)| {
