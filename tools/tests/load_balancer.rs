@@ -31,6 +31,15 @@ struct Caller {
 
 impl Caller {
     fn increment(&mut self, id: &str) -> io::Result<()> {
+        self.call("DescribeTable", json!({ "TableName": "counters" }))?;
+        let body = json!({
+            "TableName": "counters", "Key": { "id": { "S": id } },
+            "UpdateExpression": "ADD n :one", "ExpressionAttributeValues": { ":one": { "N": "1" } },
+        });
+        self.call("UpdateItem", body)
+    }
+
+    fn call(&mut self, operation: &str, body: Value) -> io::Result<()> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => {
@@ -40,12 +49,8 @@ impl Caller {
                 BufReader::new(StreamOwned::new(tls, socket))
             }
         };
-        let body = json!({
-            "TableName": "counters", "Key": { "id": { "S": id } },
-            "UpdateExpression": "ADD n :one", "ExpressionAttributeValues": { ":one": { "N": "1" } },
-        });
         let (host, key) = (self.at.to_string(), (self.key.0.as_str(), &self.key.1));
-        let request = signed_request(&host, "UpdateItem", &body.to_string(), key, unix_seconds());
+        let request = signed_request(&host, operation, &body.to_string(), key, unix_seconds());
         stream.get_mut().write_all(request.as_bytes())?;
         let mut head = String::new();
         while stream.read_line(&mut head)? > 2 {}
@@ -122,7 +127,12 @@ async fn a_rolling_restart_behind_haproxy_fails_no_request_of_a_client_without_r
         let name = nodes.natives[place].to_string();
         let output = nodes.admin(&["can-stop", &name, "--wait", "--timeout", "60s"]);
         assert_eq!(code(&output), 0, "{}", stderr(&output));
-        nodes.end(place);
+        let stopping = nodes.take(place);
+        stopping.signal("TERM");
+        wait_for("draining", || stopping.said().contains("failing the health check"));
+        let next = nodes.natives[(place + 1) % 3].to_string();
+        assert_eq!(code(&nodes.admin(&["can-stop", &next])), 24, "a stopping node does not count");
+        stopping.ended_well();
         nodes.restart(place);
         wait_for("ready", || http::get(nodes.node(place).http(), "/ready").code == 200);
     }

@@ -305,6 +305,8 @@ pub struct Instance {
     pub is_copy: bool,
     /// Its directory belonged to a cluster at its start, even if it has lost the node list.
     pub has_joined: bool,
+    /// It has begun a graceful shutdown.
+    pub is_stopping: bool,
 }
 
 /// What one node knows of another, or of itself.

@@ -34,10 +34,18 @@ const NOTICE_NANOS: u64 = 5 * REPEAT_NANOS;
 /// Transfers that one call begins, so that a turn stays short.
 const TRANSFERS_MAX: usize = 128;
 
+/// One router's reports about this shard.
+#[derive(Debug)]
+struct Reports {
+    count: u8,
+    first_at: Nanos,
+    last_at: Nanos,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
-    /// By router: how often it has reported this shard, and when last.
-    reports: BTreeMap<u64, (u8, Nanos)>,
+    /// By router.
+    reports: BTreeMap<u64, Reports>,
     /// By shard, including this one: how many routers cannot reach it, and when it said so.
     notices: BTreeMap<Peer, (u16, Nanos)>,
     repeat_at: Nanos,
@@ -76,12 +84,12 @@ impl Replication {
     /// Counts a router's report about this shard.
     pub fn note_failing_router(&mut self, router: u64, now: Nanos) {
         let reports = &mut self.members.reachability.reports;
-        if let Some((count, at)) = reports.get_mut(&router) {
+        if let Some(Reports { count, last_at: at, .. }) = reports.get_mut(&router) {
             if now.since(*at) >= REPORTS_APART_NANOS {
                 (*count, *at) = (count.saturating_add(1), now);
             }
         } else if reports.len() < ROUTERS_MAX {
-            reports.insert(router, (1, now));
+            reports.insert(router, Reports { count: 1, first_at: now, last_at: now });
         }
     }
 
@@ -99,9 +107,12 @@ impl Replication {
     /// Notifies the partners and transfers leadership while routers cannot reach this shard. Call it periodically.
     pub fn yield_if_unreachable(&mut self, store: &mut Store, now: Nanos) {
         let Reachability { reports, notices, repeat_at } = &mut self.members.reachability;
-        reports.retain(|_, (_, at)| now.since(*at) < REPORT_NANOS);
+        reports.retain(|_, it| now.since(it.last_at) < REPORT_NANOS);
         notices.retain(|_, (_, at)| now.since(*at) < NOTICE_NANOS);
-        let routers = reports.values().filter(|(count, _)| *count >= REPORTS_MIN).count();
+        // A restarted router has a new id, so only routers that report at the same time are different ones.
+        let steady = || reports.values().filter(|it| it.count >= REPORTS_MIN);
+        let newest_at = steady().map(|it| it.first_at).max();
+        let routers = steady().filter(|it| Some(it.last_at) > newest_at).count();
         if routers < ROUTERS_MIN {
             return;
         }

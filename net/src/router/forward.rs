@@ -21,6 +21,7 @@ use super::upstreams::{At, Ended, Upstreams};
 use crate::frame::{self, Frame};
 use crate::machine::SendBuf;
 use crate::rights::TAGGED;
+use crate::shard::TABLES_LOADING;
 
 /// The router passes a busy shard's rejection on, because the client knows its own deadline. It searches for a
 /// leader until the request's deadline.
@@ -34,6 +35,8 @@ const POLICY: Policy = Policy {
 };
 /// The retry delay when no leader is known.
 const NO_LEADER_NANOS: u64 = 20 * Nanos::PER_MILLI;
+/// How long a request waits for a new leader of the system group to load the tables.
+const LOADING_NANOS_MAX: u64 = 3 * Nanos::PER_SECOND;
 /// A request's MemDS lookups have normally completed this long after its arrival.
 const ANSWERED_NANOS: u64 = 3 * BEAT_NANOS;
 
@@ -347,6 +350,16 @@ impl Router {
                     self.routes.forget(route);
                 }
                 self.reply(slot, frame.kind, frame.message_version, frame.payload);
+            }
+            // That is the end of an election, which clients do not see either.
+            ErrorCode::Overloaded
+                if now.since(self.requests.at(slot).caller.asked_at) < LOADING_NANOS_MAX
+                    && frame
+                        .message::<ArchivedErrorReply<'_>>()
+                        .is_some_and(|it| it.message.get() == TABLES_LOADING) =>
+            {
+                self.begin_attempt(slot);
+                self.carry_out(slot, Step::Wait { nanos: NO_LEADER_NANOS });
             }
             // The reply names a shard's address, which the router's clients must not use.
             ErrorCode::NotLeader if frame.kind == Kind::NotLeaderReply as u16 => {

@@ -54,7 +54,15 @@ impl Router {
         if open.is_empty() || (*newest >= FAST_ROUNDS && !newest.is_multiple_of(SLOW_EVERY)) {
             return;
         }
-        let failing = reports.failing.keys().take(REPORTED_SHARDS_MAX);
+        // Dead nodes' shards must not fill every report.
+        let count = reports.failing.len();
+        let first = if count > REPORTED_SHARDS_MAX {
+            reports.sent * REPORTED_SHARDS_MAX % count
+        } else {
+            0
+        };
+        let failing =
+            reports.failing.keys().cycle().skip(first).take(count.min(REPORTED_SHARDS_MAX));
         let shards = failing.map(|at| upstreams.address(*at)).collect();
         let router = u128::from_be_bytes(self.context.node_id);
         let command =

@@ -350,10 +350,10 @@ impl Placement {
         self.groups.iter().filter_map(held)
     }
 
-    /// Whether most of the partition's voters were on unreachable or driveless shards at the last liveness check.
+    /// Whether most of the partition's voters are on dead shards. A short stall does not count.
     pub(crate) fn lacks_quorum(&self, partition: &PartitionRecord) -> bool {
         let configuration = &partition.members.configuration;
-        self.looked_at.is_some() && !configuration.has_quorum(|it| self.heard.contains(&it.peer))
+        !configuration.has_quorum(|it| !self.is_dead(it.peer))
     }
 
     /// Members that are being created.

@@ -163,5 +163,11 @@ fn the_table_of_transactions_can_be_deleted_only_without_a_quorum() {
         cluster.kill(place);
         cluster.millis(1000);
     }
+    assert_eq!(
+        code_of(&cluster.ask_all(&delete, Kind::ErrorReply)),
+        ErrorCode::InvalidRequest,
+        "a stall"
+    );
+    cluster.millis(30_000);
     assert_eq!(cluster.ask_for_table(&delete).status, forebay_core::table::TableStatus::Deleting);
 }

@@ -1,14 +1,17 @@
 //! Leaders that routers cannot reach.
 
+use std::ops::Range;
+
 use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{AdminAnswer, AdminCommand};
 
 use super::cluster::Cluster;
 
 /// Each router reports these nodes once a second.
-fn report(cluster: &mut Cluster, routers: u64, places: &[usize], seconds: u64) {
+fn report(cluster: &mut Cluster, routers: Range<u64>, places: &[usize], seconds: u64) {
     for _ in 0..seconds {
-        for (router, place) in (0..routers).flat_map(|it| places.iter().map(move |at| (it, *at))) {
+        for (router, place) in routers.clone().flat_map(|it| places.iter().map(move |at| (it, *at)))
+        {
             let shards = cluster.described(place).native;
             let running = AdminAnswer::Running(shards.iter().copied().collect());
             let command = AdminCommand::Unreachable { router, shards };
@@ -39,16 +42,18 @@ fn a_shard_leads_nothing_while_two_routers_report_it() {
     let metrics = cluster.nodes[0].metrics.clone().unwrap();
     let is_reported = || metrics.unreachable_since_boottime_nanoseconds.get() > 0;
     let before = leaders(&mut cluster);
-    report(&mut cluster, 1, &[0], 8);
-    report(&mut cluster, 2, &[0], 2);
+    // The same router before its restart.
+    report(&mut cluster, 9..10, &[0], 6);
+    report(&mut cluster, 0..1, &[0], 8);
+    report(&mut cluster, 0..2, &[0], 2);
     assert!(leaders(&mut cluster) == before && !is_reported(), "one router, and a short fault");
 
-    report(&mut cluster, 2, &[0], 4);
+    report(&mut cluster, 0..2, &[0], 4);
     let (after, won) = (leaders(&mut cluster), metrics.leads_won.get());
     assert!(after.len() == 7 && after.iter().all(|it| it.0 != 0) && is_reported(), "{after:?}");
     let refused = cluster.admin(after[0].0, &AdminCommand::MoveLeader { group: after[0].1, to: 0 });
     assert!(matches!(refused, Some(AdminAnswer::Refused(it)) if it.contains("routers")));
-    report(&mut cluster, 2, &[0], 60);
+    report(&mut cluster, 0..2, &[0], 60);
     assert_eq!(metrics.leads_won.get(), won, "rebalancing has given it a group");
 
     cluster.millis(90_000);
@@ -58,9 +63,9 @@ fn a_shard_leads_nothing_while_two_routers_report_it() {
 #[test]
 fn leadership_comes_to_rest_if_every_replica_is_reported() {
     let mut cluster = start(ClusterVersion::NEWEST);
-    report(&mut cluster, 2, &[0, 1, 2], 7);
+    report(&mut cluster, 0..2, &[0, 1, 2], 7);
     let before = leaders(&mut cluster);
-    report(&mut cluster, 2, &[0, 1, 2], 7);
+    report(&mut cluster, 0..2, &[0, 1, 2], 7);
     assert_eq!((before.len(), leaders(&mut cluster)), (7, before));
 }
 
@@ -68,6 +73,6 @@ fn leadership_comes_to_rest_if_every_replica_is_reported() {
 fn no_report_is_passed_on_while_an_older_release_may_run() {
     let mut cluster = start(ClusterVersion(14));
     let before = leaders(&mut cluster);
-    report(&mut cluster, 2, &[0], 8);
+    report(&mut cluster, 0..2, &[0], 8);
     assert_eq!(leaders(&mut cluster), before);
 }

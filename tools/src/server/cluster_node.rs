@@ -510,11 +510,9 @@ impl Running for ClusterNode {
     }
 
     fn leave(&mut self) -> Option<Duration> {
-        if self.stored.is_none() || self.stop_wait.is_zero() {
-            return None;
-        }
+        self.stored.as_ref()?;
         self.node.leave();
-        Some(self.stop_wait)
+        Some(self.stop_wait).filter(|wait| !wait.is_zero())
     }
 
     fn failure(&mut self) -> Option<Failure> {

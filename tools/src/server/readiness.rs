@@ -17,7 +17,9 @@ use crate::common::admin_client::describe;
 use crate::common::redundancy::{self, Census};
 
 /// The least pause between two checks. After a slower check, the pause is as long as the check.
+/// A census of the whole cluster adds [`PAUSE_PER_SHARD`], which bounds the load when all nodes check at once.
 const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_PER_SHARD: Duration = Duration::from_millis(2);
 /// How long the request that starts a check waits for it. It is below the operator port's timeout.
 const WAIT: Duration = Duration::from_secs(3);
 
@@ -49,10 +51,11 @@ impl Checks {
         if thread.as_ref().is_none_or(JoinHandle::is_finished) && lock(&self.verdict).is_err() {
             let ((done, finished), own) = (channel::<()>(), Arc::clone(self));
             let check = move || {
-                let (begun, verdict) = (Instant::now(), own.check());
+                let (begun, mut asked_shards) = (Instant::now(), 0);
+                let verdict = own.check(&mut asked_shards);
                 *lock(&own.verdict) = verdict;
                 drop(done);
-                std::thread::sleep(begun.elapsed().max(PAUSE));
+                std::thread::sleep(begun.elapsed().max(PAUSE) + PAUSE_PER_SHARD * asked_shards);
             };
             *thread = std::thread::Builder::new().name("readiness".into()).spawn(check).ok();
             drop(thread);
@@ -61,7 +64,7 @@ impl Checks {
         lock(&self.verdict).clone()
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self, asked_shards: &mut u32) -> Result<(), String> {
         let known = describe(self.shards[0]).map_err(|failure| failure.message)?;
         if !known.clustered {
             return Ok(());
@@ -76,6 +79,7 @@ impl Checks {
             let mut sources = redundancy::sources(list);
             sources.retain(|(other, _)| *other != place);
             sources.push(own);
+            *asked_shards = sources.iter().map(|(_, shards)| shards.len() as u32).sum();
             objections =
                 redundancy::check(list, &sources, |it| it.against_readiness(place, self.was_empty));
         }

@@ -35,18 +35,33 @@ const SETUP_SECONDS: u64 = 60;
 
 /// Never returns.
 pub(super) async fn run(shared: &Shared) {
-    let (mut ticks, mut was_prepared) = (interval(INTERVAL), true);
+    let (mut ticks, mut skipped) = (interval(INTERVAL), 0);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let plan = lock(&shared.state).plan.clone().filter(|it| it.survey.hides_features_table);
         let Some((plain, _)) = plan.and_then(|it| it.table.clone()) else { continue };
         let prepared = Box::pin(prepare(&plain.client().with_request_timeout(TRY_TIMEOUT))).await;
-        if let (Err(error), true) = (&prepared, was_prepared) {
-            tracing::info!("the canary cannot open table {CANARY_FEATURES_TABLE}: {error}");
-        }
-        was_prepared = prepared.is_ok();
-        let Ok(Some(table)) = prepared else { continue };
+        let Ok(Some(table)) = prepared else {
+            skipped += 1;
+            // Otherwise all three probes could stop unnoticed.
+            if skipped * INTERVAL.as_secs() > 2 * SETUP_SECONDS {
+                let cause =
+                    prepared.err().map_or("it is not active".to_owned(), |it| it.to_string());
+                let error = format!("cannot open table {CANARY_FEATURES_TABLE}: {cause}");
+                let (name, failed) = (Some("transactions".to_owned()), Outcome::ServerError);
+                record(
+                    shared,
+                    name,
+                    Step::Write,
+                    failed,
+                    failed,
+                    &Clue { leader_zone: None, error },
+                );
+            }
+            continue;
+        };
+        skipped = 0;
         let zone = shared.config.zone.map_or_else(String::new, |it| it.to_string());
         let [a, b, c] = ["transaction", "index", "stream"].map(|it| format!("{it} {zone}"));
         tokio::join!(

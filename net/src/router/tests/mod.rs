@@ -542,3 +542,14 @@ fn no_write_is_carried_out_twice_and_none_that_was_acknowledged_is_missing() {
 forebay_core::catches! {
     RepeatRouted => a_write_whose_shard_dies_is_never_sent_again_and_a_read_is,
 }
+
+#[test]
+fn a_table_request_waits_a_while_for_a_new_leader_to_load_the_tables() {
+    let mut world = World::new(1, 3, 1, None);
+    for (id, refusals, code) in [(1, 5, None), (2, u32::MAX, Some(ErrorCode::Overloaded))] {
+        world.guard.loading = refusals;
+        world.ask(id, &DescribeTableRequest { name: "users" });
+        world.run_until_answered([id]);
+        assert_eq!(world.replies[&id].code(), code);
+    }
+}

@@ -21,6 +21,8 @@ pub(super) struct Guard {
     pub(super) are_running: bool,
     /// The next Put crosses its shard's stop notice.
     pub(super) stops: bool,
+    /// So many table requests meet a leader that is still loading.
+    pub(super) loading: u32,
 }
 
 impl Guard {
@@ -37,6 +39,12 @@ impl Guard {
             let running = shards.into_iter().filter(|_| self.are_running).collect();
             let answer = &serde_json::to_vec(&AdminAnswer::Running(running)).unwrap();
             frame::append(out, frame.correlation, &AdminReply { answer });
+            return None;
+        }
+        if frame.kind == Kind::DescribeTable as u16 && self.loading > 0 {
+            self.loading -= 1;
+            let refusal = Refusal::constant(ErrorCode::Overloaded, crate::shard::TABLES_LOADING);
+            frame::append(out, frame.correlation, &refusal.reply());
             return None;
         }
         if frame.kind == Kind::Put as u16 && std::mem::take(&mut self.stops) {

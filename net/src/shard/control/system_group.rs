@@ -269,7 +269,7 @@ impl Control {
         self.system.propose_writes(groups, requests);
         let behind = self.system.last_write.filter(|last| groups.is_ahead(*last));
         let Some(lead) = self.system.leader_mut() else {
-            return Err(Refusal::constant(ErrorCode::Overloaded, "tables are being loaded")
+            return Err(Refusal::constant(ErrorCode::Overloaded, crate::shard::TABLES_LOADING)
                 .retry_after(50 * Nanos::PER_MILLI));
         };
         if lead.context.has_writes() {

@@ -155,10 +155,13 @@ impl Control {
                 self.settings.is_held = is_held;
                 groups.cluster_mut().into_iter().for_each(|it| it.hold(is_held, now));
             }
-            ShardMessage::Leave => match groups.cluster_mut() {
-                Some(replication) => replication.leave(now),
-                None => groups.context.metrics.publish_leave(LeaveNote::Free),
-            },
+            ShardMessage::Leave => {
+                self.settings.instance.is_stopping = true;
+                match groups.cluster_mut() {
+                    Some(replication) => replication.leave(now),
+                    None => groups.context.metrics.publish_leave(LeaveNote::Free),
+                }
+            }
         }
     }
 

@@ -32,7 +32,7 @@ pub(super) struct Args {
     /// Give up waiting after this time, such as 90s, 15min or 2h
     #[arg(long, value_name = "TIME", requires = "wait", value_parser = |it: &str| parse_seconds(it, 30 * 86_400))]
     timeout: Option<u32>,
-    /// Another node of the cluster, to contact if the first one is unreachable
+    /// Another node of the cluster, to contact if the first one is unreachable or is named by its id
     #[arg(long, value_name = "HOST:PORT")]
     cluster: Option<String>,
 }

@@ -104,9 +104,9 @@ fn leader(replicas: &[(u32, GroupDescription)]) -> Option<&(u32, GroupDescriptio
 
 /// Returns whether all shards of the node have responded.
 fn take_node(list: &Topology, (place, shards): Source<'_>, census: &Mutex<Census<'_>>) -> bool {
-    // Another node may have taken over the address.
+    // Another node may have taken over the address. A node that is stopping is as good as gone.
     let found = shards.first().and_then(|first| describe(*first).ok());
-    if found.is_none_or(|it| it.node_id != list.nodes[place].node_id) {
+    if found.is_none_or(|it| it.node_id != list.nodes[place].node_id || it.instance.is_stopping) {
         return false;
     }
     let mut is_complete = true;
