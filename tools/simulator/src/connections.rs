@@ -114,7 +114,7 @@ impl World {
         match self.network.owner(wire, side) {
             Some(Owner::Opening { host, listener, token }) => {
                 let (shell, machine) = self.connected_machine(host);
-                let conn = shell.conns.insert(Conn { wire, side, closing: false });
+                let conn = shell.conns.insert(Conn { wire, side, closing: false, sends: 0 });
                 machine.connected(conn, listener, token, shell.clock.local(now));
                 self.network.set_owner(wire, side, Owner::Host { host, conn });
                 self.turn_soon(host);

@@ -382,12 +382,13 @@ impl World {
         self.look_at_questions(number);
     }
 
-    /// MemDS servers that a machine has connections to, as far as both sides know.
+    /// MemDS servers that a machine has connections to, as far as both sides know. The first buffer is the identity
+    /// handshake, and no lookup may follow until the server has responded.
     fn memds_of(&self, shell: &Shell) -> u64 {
         let is_memds = |number: &usize| {
             shell.conns.iter().any(|conn| {
                 let far = self.network.owner(conn.wire, 1 - conn.side).and_then(Owner::host);
-                far.and_then(|host| self.role_of(host)) == Some(*number)
+                conn.sends > 1 && far.and_then(|host| self.role_of(host)) == Some(*number)
             })
         };
         of_duty(Duty::Memds).filter(is_memds).count() as u64

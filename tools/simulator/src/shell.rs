@@ -39,6 +39,8 @@ pub(super) struct Conn {
     pub(super) side: usize,
     /// The machine asked for its end.
     pub(super) closing: bool,
+    /// How many buffers the machine has sent on it.
+    pub(super) sends: u64,
 }
 
 /// A machine's connections by slot. A generation is never used twice.
@@ -179,11 +181,12 @@ impl Shell {
             by(&mut next, now + AGAIN_NANOS);
         }
         for (id, buf) in fx.send.drain(..) {
-            let Some(conn) = self.conns.get(id).copied() else {
+            let Some(conn) = self.conns.get(id) else {
                 self.pending.push(Pending::Sent(id, buf));
                 continue;
             };
             assert!(!conn.closing, "nothing is sent after a close");
+            conn.sends += 1;
             if network.send(conn.wire, conn.side, &buf, now, queue) {
                 self.pending.push(Pending::Sent(id, buf));
                 by(&mut sent_at, now + between(random, SENT_NANOS.0, SENT_NANOS.1));
