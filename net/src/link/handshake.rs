@@ -2,6 +2,7 @@
 
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{Hello, HelloRefusal, HelloRefused, Welcome};
+use forebay_core::planted::{self, Flaw};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
@@ -169,7 +170,10 @@ impl Links {
         if hello.incarnation < link.seen.0 {
             return Err(HelloRefusal::OldIncarnation);
         }
-        if (hello.incarnation, hello.dial) <= link.seen {
+        let is_twin = link.established.is_some() && hello.incarnation > link.seen.0;
+        if (hello.incarnation, hello.dial) <= link.seen
+            || is_twin && !planted::has(Flaw::DialAsClone)
+        {
             return Err(HelloRefusal::Superseded);
         }
         let greets = matches!(link.dialing, Dialing::Greeting { .. });

@@ -27,7 +27,8 @@
 //! 1. A shard dials only while it has no connection. A Hello that is *newer* than the one in use therefore shows
 //!    that the sender lost that connection, and replaces it. Hellos are ordered by incarnation and dial number. A
 //!    Welcome carries the acceptor's own dial number and makes the acceptor's earlier Hellos stale, so a delayed
-//!    one is rejected (`superseded`).
+//!    one is rejected (`superseded`). So is one of a later incarnation while the earlier one is still connected: it
+//!    may come from a clone, and a dead process's connection soon closes or times out.
 //! 2. While its own Hello is in flight, the shard with the lower peer number rejects the other's (`crossing`). The
 //!    shard with the higher number abandons its own.
 //! 3. A connection is established once the Welcome is sent or received. Later failures show as a closed connection

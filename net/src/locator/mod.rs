@@ -16,6 +16,9 @@
 //! - No peer has a link to a twin.
 //! - Enough peers have responded, and its files are not a detected copy. `--accept-copy` waives both.
 //!
+//! A clone behind a firewall can pass these checks. Peers reject its handshakes while its original is connected, and it
+//! exits when it finds that out.
+//!
 //! The [`Locator`] makes no system calls. A thread off the shards, or the simulator, supplies its [`Surroundings`].
 
 #[cfg(test)]
@@ -166,7 +169,7 @@ impl Locator {
     }
 
     /// Call it about once a second, with the description of the node's shard 0. It uses the network only while the node
-    /// is listed elsewhere, or reaches no leader of the system group.
+    /// is listed elsewhere, reaches no leader of the system group, or has moved and misses a peer.
     pub fn step(&mut self, own: &NodeDescription, around: &mut impl Surroundings) -> Outcome {
         let Some(known) = own.topology.as_ref().filter(|it| it.member(&own.node_id).is_some())
         else {
@@ -178,10 +181,13 @@ impl Locator {
             return Outcome::default();
         }
         let mut obstacle = None;
+        let has_moved = known.member(&own.node_id).is_some_and(|it| it.location.previous.is_some());
         if !is_listed || self.is_held {
             obstacle = self.announce(own, &mut list, around).err();
-        } else if own.live_system_leader().is_none() {
-            self.ask_peers(&mut list, SOUGHT_MAX, around);
+        } else if own.live_system_leader().is_none() || has_moved && !own.missed.is_empty() {
+            let responses = self.ask_peers(&mut list, SOUGHT_MAX, around);
+            obstacle = linked_twin(own, &list, &responses).map(Obstacle::Twin);
+            self.is_held = !self.listens_as_listed(&list, around);
         }
         Outcome { list: (list != *known).then_some(list), obstacle }
     }
@@ -322,6 +328,24 @@ impl Locator {
         addresses.dedup();
         merge_responses(list, around.describe(&addresses))
     }
+}
+
+/// The address of a twin that a peer lists, and has a link to.
+fn linked_twin(
+    own: &NodeDescription,
+    list: &Topology,
+    responses: &[(SocketAddr, NodeDescription)],
+) -> Option<SocketAddr> {
+    let place = list.place_of(&own.node_id)?;
+    responses.iter().find_map(|(at, peer)| {
+        // A peer at an unlisted address may be a clone itself.
+        let other =
+            list.place_of(&peer.node_id).filter(|it| list.nodes[*it].native.first() == Some(at))?;
+        let theirs = peer.topology.as_ref()?.member(&own.node_id)?.native[0];
+        let (_, twin) = responses.iter().find(|(at, _)| *at == theirs)?;
+        let is_twin = twin.node_id == own.node_id && twin.instance.process != own.instance.process;
+        (is_twin && other != place && peer.reaches(place) && twin.reaches(other)).then_some(theirs)
+    })
 }
 
 /// Returns the responses that come from the list's cluster.

@@ -216,6 +216,16 @@ fn an_old_snapshot_at_the_address_that_its_original_has_left_is_held() {
 }
 
 #[test]
+fn a_snapshot_that_finds_its_moved_peers_is_held_before_it_can_dial_them() {
+    let mut world = World::at(&[4, 5, 6], &list(true));
+    world.settle();
+    let own = world.start(3, 3, &list(true)).clone();
+    let locator = world.locators.get_mut(&3).unwrap();
+    assert!(!locator.is_held(), "nobody responds at the old addresses");
+    assert!(locator.step(&own, &mut world.network).list.is_some() && locator.is_held());
+}
+
+#[test]
 fn a_displaced_node_waits_for_its_twin_before_it_takes_its_place_back() {
     let mut world = World::at(&[1, 2, 3], &list(true));
     world.network.nodes.get_mut(&1).unwrap().topology = list(true).relocated(&entry(3, 9)).ok();

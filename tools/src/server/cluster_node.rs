@@ -463,6 +463,10 @@ impl Running for ClusterNode {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         }
         let mut update = self.locator.as_ref().and_then(|it| it.try_recv().ok()).transpose()?;
+        // The shards must not dial the addresses in a list that displaces this node.
+        if update.as_ref().is_some_and(|it| it.is_held) {
+            self.node.hold(true);
+        }
         let located = update.as_mut().and_then(|it| it.list.take());
         let located = located.map(|topology| Joined { topology, founded: false });
         if let Some(Joined { topology, founded }) = located.or_else(|| self.node.take_joined()) {

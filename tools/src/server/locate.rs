@@ -20,6 +20,8 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(200);
 const CALM_INTERVAL: Duration = Duration::from_secs(3);
 /// Behind NAT, a node may never learn its address.
 const LONG_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a node without a name resolves the one in its certificate.
+const NAME_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a step waits for unresponsive addresses.
 const STEP_WAIT: Duration = Duration::from_secs(2);
 /// How long they delay a node's start.
@@ -27,7 +29,7 @@ const START_WAIT: Duration = Duration::from_millis(300);
 /// An obstacle that ends sooner is not logged.
 const QUIET: Duration = Duration::from_secs(3);
 
-/// What the node must apply after a step, in this order.
+/// What the node must apply after a step.
 pub(super) struct Update {
     pub(super) list: Option<Topology>,
     pub(super) is_direct: bool,
@@ -48,7 +50,7 @@ pub(super) fn start(
     let mut locator = Locator::new(setup, list, &configured, &mut network);
     node.hold(locator.is_held());
     network.wait = STEP_WAIT;
-    let (mut clear_at, mut logged, mut has_sought_name) = (Instant::now(), None, false);
+    let (mut clear_at, mut logged, mut name_due_at) = (Instant::now(), None, Instant::now());
     background::spawn("locator", drop, move || {
         loop {
             let (mut outcome, mut has_leader) = (Outcome::default(), false);
@@ -59,8 +61,9 @@ pub(super) fn start(
                 if outcome == Outcome::default()
                     && own.topology.as_ref().is_some_and(Topology::has_locations)
                     && !locator.is_held()
-                    && !std::mem::replace(&mut has_sought_name, true)
+                    && name_due_at <= Instant::now()
                 {
+                    name_due_at = Instant::now() + NAME_INTERVAL;
                     outcome.list = with_certified_name(&own);
                 }
             }

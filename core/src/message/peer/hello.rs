@@ -132,7 +132,7 @@ refusals! {
     WrongCertificate = 8 "wrong_certificate" "give each node its own certificate",
     /// A later start of the greeter has been heard: this is a relic.
     OldIncarnation = 9 "old_incarnation" "nothing is to be done",
-    /// A later dial of the greeter has been heard: this is a relic.
+    /// A later dial of the greeter has been heard, or another process with its id is connected.
     Superseded = 10 "superseded" "nothing is to be done",
     /// Both dialed at once, and the other connection is the one to keep.
     Crossing = 11 "crossing" "nothing is to be done",

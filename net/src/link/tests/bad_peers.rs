@@ -169,6 +169,7 @@ fn relics_are_refused_and_newer_greetings_replace() {
     for (relic, reason) in [
         (Hello { dial: 4, ..hello() }, HelloRefusal::Superseded),
         (Hello { dial: 3, ..hello() }, HelloRefusal::Superseded),
+        (Hello { dial: 1, incarnation: 8, ..hello() }, HelloRefusal::Superseded),
         (Hello { dial: 9, incarnation: 6, ..hello() }, HelloRefusal::OldIncarnation),
     ] {
         let (answer, closed) = say(&mut world, &bytes_of(&relic));
@@ -177,9 +178,10 @@ fn relics_are_refused_and_newer_greetings_replace() {
     assert!(!world.stranger_heard(first).1);
     let (_, closed) = say(&mut world, &bytes_of(&Hello { dial: 5, ..hello() }));
     assert!(!closed && world.stranger_heard(first).1, "the newer dial is in use");
+    world.run_for(LinkSettings::DEFAULT.silent_nanos_max + 20 * MILLI);
     let (_, closed) = say(&mut world, &bytes_of(&Hello { dial: 1, incarnation: 8, ..hello() }));
-    assert!(!closed, "so is a restarted peer's");
-    assert_eq!(world.nodes[0].links.counters().replaced, 2);
+    assert!(!closed, "so is a restarted peer's, once the old connection has timed out");
+    assert_eq!(world.nodes[0].links.counters().replaced, 1);
     assert_eq!(world.nodes[0].links.status(Peer(2)).unwrap().incarnation, 8);
 }
 

@@ -22,6 +22,7 @@ mod site;
 
 use std::ops::Range;
 
+use forebay_net::locator::Setup;
 use forebay_net::replication::Topology;
 
 use crate::membership::what_is_missing;
@@ -105,7 +106,12 @@ fn clone_a_node(servers: &mut Servers<'_>) -> Option<()> {
     };
     let may_take_over = is_snapshot && unreached.len() > 2;
     servers.cut(&[original], &unreached);
-    servers.start(clone);
+    // Behind a firewall, an accepted copy announces itself.
+    let accepts_copy = unreached.len() < 2 && servers.random.chance(1, 2);
+    if accepts_copy {
+        servers.cut(&[clone], &Vec::from_iter(FIRST));
+    }
+    servers.start_with(clone, Setup { accepts_copy, ..Setup::default() });
     servers.pass(1_000, 6_000)?;
     servers.heal();
     let runs = |servers: &Servers<'_>| [original, clone].map(|it| servers.runs(it));

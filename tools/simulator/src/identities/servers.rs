@@ -219,13 +219,17 @@ impl Servers<'_> {
     }
 
     pub(super) fn start(&mut self, server: usize) {
+        self.start_with(server, Setup::default());
+    }
+
+    pub(super) fn start_with(&mut self, server: usize, setup: Setup) {
         let Site { host, ip, .. } = self.world.site(server);
         self.dns.insert(host.clone(), *ip);
         self.say(format!("server {server} starts at {ip}"));
         let (node, mut guard) = (&self.world.nodes[server], Guard::of_node());
         let locator = node.topology.as_ref().map(|list| {
             guard.set_own(list.identity());
-            Locator::new(Setup::default(), list, &node.listed(), &mut self.view(server))
+            Locator::new(setup, list, &node.listed(), &mut self.view(server))
         });
         let site = self.world.site_mut(server);
         (site.guard, site.process) = (SharedGuard::new(guard), self.random.bits());

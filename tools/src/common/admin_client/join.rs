@@ -90,7 +90,12 @@ pub(crate) fn join(
             listed.filter(|it| it.is_where(&node) || responds_at_listed_address(it))
         {
             // A name for another of its addresses may mean nothing to the other nodes.
-            let list = match topology.has_locations() && listed.is_where(&node) {
+            let is_own_name = host.is_some()
+                && host == listed.location.host.as_deref()
+                && !address.ip().is_loopback()
+                && describe(listed.native[0])
+                    .is_ok_and(|it| it.instance.process == new.instance.process);
+            let list = match topology.has_locations() && (listed.is_where(&node) || is_own_name) {
                 true => relocated(topology, &node)?,
                 false => topology.clone(),
             };
