@@ -213,6 +213,8 @@ struct Link {
     times_established: u64,
     /// It is not sent this shard's WAL position yet, which would overwrite the one that it remembers.
     is_hushed: bool,
+    /// It is not dialed, even if it is wanted.
+    is_deferred: bool,
     /// The `(incarnation, sequence)` of its last message with a relay header.
     relayed: (u64, u64),
 }
@@ -343,6 +345,15 @@ impl Links {
         }
     }
 
+    /// Suspends or resumes dialing a peer, unless it has had a link before.
+    pub fn defer_first_dial(&mut self, peer: Peer, defers: bool, now: Nanos) {
+        if let Some(link) = self.link(peer)
+            && std::mem::replace(&mut link.is_deferred, defers && link.times_established == 0)
+        {
+            self.due = self.due.min(now);
+        }
+    }
+
     /// Suspends or resumes all dialing.
     pub fn hold(&mut self, is_held: bool, now: Nanos) {
         if std::mem::replace(&mut self.is_held, is_held) {
@@ -409,6 +420,7 @@ impl Links {
                     failures: 0,
                     times_established: 0,
                     is_hushed: false,
+                    is_deferred: false,
                     relayed: (0, 0),
                 };
                 self.links.insert(place, link);

@@ -54,6 +54,9 @@ impl Links {
         let wanted = std::mem::take(&mut self.wanted);
         for peer in &wanted {
             let place = self.place(*peer).expect("wanted peers are listed");
+            if self.links[place].is_deferred {
+                continue;
+            }
             self.tick_link(place, now, random, fx);
             let due = link_due(&self.links[place], &self.settings);
             self.due = due.map_or(self.due, |due| due.min(self.due));

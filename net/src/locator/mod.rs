@@ -169,7 +169,7 @@ impl Locator {
     }
 
     /// Call it about once a second, with the description of the node's shard 0. It uses the network only while the node
-    /// is listed elsewhere, reaches no leader of the system group, or has moved and misses a peer.
+    /// is listed elsewhere, reaches no leader of the system group, or misses a peer.
     pub fn step(&mut self, own: &NodeDescription, around: &mut impl Surroundings) -> Outcome {
         let Some(known) = own.topology.as_ref().filter(|it| it.member(&own.node_id).is_some())
         else {
@@ -181,10 +181,9 @@ impl Locator {
             return Outcome::default();
         }
         let mut obstacle = None;
-        let has_moved = known.member(&own.node_id).is_some_and(|it| it.location.previous.is_some());
         if !is_listed || self.is_held {
             obstacle = self.announce(own, &mut list, around).err();
-        } else if own.live_system_leader().is_none() || has_moved && !own.missed.is_empty() {
+        } else if own.live_system_leader().is_none() || !own.missed.is_empty() {
             let responses = self.ask_peers(&mut list, SOUGHT_MAX, around);
             obstacle = linked_twin(own, &list, &responses).map(Obstacle::Twin);
             self.is_held = !self.listens_as_listed(&list, around);

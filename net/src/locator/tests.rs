@@ -219,7 +219,9 @@ fn an_old_snapshot_at_the_address_that_its_original_has_left_is_held() {
 fn a_snapshot_that_finds_its_moved_peers_is_held_before_it_can_dial_them() {
     let mut world = World::at(&[4, 5, 6], &list(true));
     world.settle();
-    let own = world.start(3, 3, &list(true)).clone();
+    let mut own = world.start(3, 3, &list(true)).clone();
+    // Snapshots of a majority have a leader of their own.
+    (own.system_leader, own.missed) = (Some(peer_of(1, ShardId(0)).0), vec![0]);
     let locator = world.locators.get_mut(&3).unwrap();
     assert!(!locator.is_held(), "nobody responds at the old addresses");
     assert!(locator.step(&own, &mut world.network).list.is_some() && locator.is_held());

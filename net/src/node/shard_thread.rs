@@ -217,6 +217,7 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         }
         let topology = machine.shard.replication().and_then(|known| known.topology().cloned());
         let hold = ShardMessage::Hold(machine.shard.is_held());
+        let is_stopping = machine.shard.describe().instance.is_stopping;
         plan.policy = Arc::clone(machine.shard.policy());
         // Drop the old shard and ring first: that closes the connections, frees the memory, and ends the last
         // writes.
@@ -232,6 +233,9 @@ pub(super) fn run(mut plan: ShardPlan, wakeup: Wakeup) -> Result<(), NodeError> 
         if let Some(topology) = topology {
             let told = ShardMessage::Topology { topology, bootstrap: false };
             machine.shard.deliver(told, Nanos(boottime_nanos()));
+        }
+        if is_stopping {
+            machine.shard.deliver(ShardMessage::Leave, Nanos(boottime_nanos()));
         }
         machine.begin_again(ring.counters());
     }

@@ -122,6 +122,8 @@ impl Replication {
         if is_optional {
             self.keep(peer, now);
             self.links.set_wanted(peer, true, now);
+            // This node may be a clone. Only shard 0 is sure to have a link to the original, and so to reject it.
+            self.links.defer_first_dial(peer, self.backbone_misses(peer, now), now);
         }
         is_optional
     }

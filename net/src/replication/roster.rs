@@ -117,6 +117,15 @@ impl Replication {
         nodes.filter(|(place, _)| is_down(*place)).map(|(_, node)| node.node_id).collect()
     }
 
+    /// Whether this node's shard 0 has missed the node of `peer` for [`DOWN_NANOS`].
+    pub(super) fn backbone_misses(&self, peer: Peer, now: Nanos) -> bool {
+        let (own, theirs) = (self.me.peer.first_shard(), peer.first_shard());
+        match own == self.me.peer {
+            true => own != theirs && self.members.liveness.missed_nanos(theirs, now) >= DOWN_NANOS,
+            false => self.links.is_up(own) && self.roster.absent_nanos(theirs, now) >= DOWN_NANOS,
+        }
+    }
+
     /// On shard 0, the node's other shards.
     pub(super) fn represented(&self) -> impl Iterator<Item = Peer> + use<> {
         let topology = self.topology.as_ref().filter(|_| self.me.peer.is_first_shard());

@@ -137,6 +137,23 @@ fn a_link_lasts_while_either_side_needs_it() {
 }
 
 #[test]
+fn no_new_link_is_dialed_to_a_node_that_shard_0_does_not_reach() {
+    let links = |world: &mut World, from: usize, to| {
+        world.nodes[from].replication.need(peer(to), world.now);
+        world.idle(1_000);
+        world.links_of(from).contains(&to)
+    };
+    let mut world = World::of_shards(2, store_config());
+    world.stop(1);
+    world.idle(4_000);
+    assert!(!links(&mut world, 3, 4) && !links(&mut world, 0, 4));
+    assert!(links(&mut world, 4, 5), "a node without its shard 0 still dials");
+    world.nodes[1].away = false;
+    world.idle(3_000);
+    assert!(links(&mut world, 3, 4));
+}
+
+#[test]
 fn all_shards_have_links_until_the_upgrade_is_finished() {
     let mut world = World::of_shards(2, store_config());
     let listed = Topology::clone(world.nodes[0].replication.topology().unwrap());
