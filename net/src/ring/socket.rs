@@ -185,6 +185,8 @@ impl Shell {
             // connections will free some.
             libc::ENFILE | libc::EMFILE | libc::ENOBUFS | libc::ENOMEM => {
                 add(&self.counters.accept_failures, 1);
+                // The kernel accepts first, and closes the connection if the ring's table has no slot for it.
+                add(&self.counters.refused, u64::from(-result == libc::ENFILE));
                 self.listeners[listener as usize].arm_at = Some(now + ACCEPT_PAUSE_NANOS);
             }
             errno @ (libc::EBADF | libc::EINVAL | libc::ENOTSOCK | libc::EFAULT) => {

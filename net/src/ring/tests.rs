@@ -170,11 +170,17 @@ struct Server {
 
 impl Server {
     fn start(kind: Kind, config: RingConfig, machine: Echo) -> Server {
+        Server::with_backlog(kind, config, machine, 0)
+    }
+
+    /// So many connections wait before the first turn.
+    fn with_backlog(kind: Kind, config: RingConfig, machine: Echo, backlog: u32) -> Server {
         let (ready, started) = mpsc::channel();
         let thread = thread::spawn(move || {
             let listen = vec!["127.0.0.1:0".parse().expect("an address")];
             let mut ring = kind.make(RingConfig { listen, ..config }).expect("a ring");
             let addr = ring.local_addr(0).expect("bound");
+            (0..backlog).for_each(|_| drop(TcpStream::connect(addr).expect("connects")));
             let stop = match &ring {
                 Driver::Ring(ring) => ring.stop_handle(),
                 Driver::Portable(portable) => portable.stop.clone(),
@@ -333,6 +339,19 @@ fn a_burst_larger_than_the_receive_buffers_arrives_whole(kind: Kind) {
         kind == Kind::Ring,
         "the buffers did run out"
     );
+    server.stop();
+}
+
+#[test]
+fn a_connection_that_overflows_the_file_table_counts_as_refused() {
+    if !require_io_uring() {
+        return;
+    }
+    let (config, burst) = (RingConfig { connections_max: 3, ..small() }, 2 * super::FILE_SLACK);
+    let server = Server::with_backlog(Kind::Ring, config, Echo::default(), burst);
+    server.wait_for("all are counted", "refused", |n| {
+        n + server.counter("closed") == u64::from(burst)
+    });
     server.stop();
 }
 
