@@ -347,9 +347,13 @@ impl Links {
 
     /// Suspends or resumes dialing a peer, unless it has had a link before.
     pub fn defer_first_dial(&mut self, peer: Peer, defers: bool, now: Nanos) {
-        if let Some(link) = self.link(peer)
-            && std::mem::replace(&mut link.is_deferred, defers && link.times_established == 0)
-        {
+        let Some(link) = self.link(peer) else { return };
+        let defers = defers && link.times_established == 0;
+        // The kernel keeps trying to connect, and a firewall may open meanwhile.
+        if defers && matches!(link.dialing, Dialing::Connecting { .. }) {
+            link.dialing = Dialing::Waiting { until: None };
+        }
+        if std::mem::replace(&mut link.is_deferred, defers) {
             self.due = self.due.min(now);
         }
     }

@@ -184,7 +184,13 @@ impl Locator {
         if !is_listed || self.is_held {
             obstacle = self.announce(own, &mut list, around).err();
         } else if own.live_system_leader().is_none() || !own.missed.is_empty() {
-            let responses = self.ask_peers(&mut list, SOUGHT_MAX, around);
+            let responses = self.ask_peers(&mut known.clone(), SOUGHT_MAX, around);
+            // A linked node sends its list itself, so a response in its name can only add a clone's claim.
+            let unlinked = responses.iter().filter(|(_, it)| {
+                it.node_id != own.node_id
+                    && !known.place_of(&it.node_id).is_some_and(|it| own.reaches(it))
+            });
+            merge_responses(&mut list, unlinked.cloned().collect());
             obstacle = linked_twin(own, &list, &responses).map(Obstacle::Twin);
             self.is_held = !self.listens_as_listed(&list, around);
         }

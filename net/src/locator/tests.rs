@@ -228,6 +228,18 @@ fn a_snapshot_that_finds_its_moved_peers_is_held_before_it_can_dial_them() {
 }
 
 #[test]
+fn nobody_takes_the_list_of_a_clone_whose_original_is_linked() {
+    let mut world = World::at(&[1, 2, 3], &list(true));
+    world.settle();
+    world.start(3, 9, &list(true).relocated(&entry(3, 9)).unwrap());
+    // Its handshakes are rejected, but it responds under its original's name.
+    world.locators.remove(&9);
+    world.network.names.insert("db3:4700".to_owned(), ip(9));
+    assert_eq!(world.settle(), []);
+    world.assert_all_list([1, 2, 3]);
+}
+
+#[test]
 fn a_displaced_node_waits_for_its_twin_before_it_takes_its_place_back() {
     let mut world = World::at(&[1, 2, 3], &list(true));
     world.network.nodes.get_mut(&1).unwrap().topology = list(true).relocated(&entry(3, 9)).ok();

@@ -55,7 +55,7 @@ counters! {
     sends_short,
     /// Connections accepted.
     accepted,
-    /// Connections closed at once because connections_max were open.
+    /// Connections closed at once because connections_max were open, or a file table was full.
     refused,
     /// Accepts that failed for want of memory or files and were re-armed a little later.
     accept_failures,
