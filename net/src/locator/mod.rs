@@ -191,6 +191,10 @@ impl Locator {
                     && !known.place_of(&it.node_id).is_some_and(|it| own.reaches(it))
             });
             merge_responses(&mut list, unlinked.cloned().collect());
+            // A list that differs without being newer was edited, and the links reject its node.
+            if list.age() <= known.age() {
+                list.clone_from(known);
+            }
             obstacle = linked_twin(own, &list, &responses).map(Obstacle::Twin);
             self.is_held = !self.listens_as_listed(&list, around);
         }

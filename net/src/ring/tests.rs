@@ -349,9 +349,8 @@ fn a_connection_that_overflows_the_file_table_counts_as_refused() {
     }
     let (config, burst) = (RingConfig { connections_max: 3, ..small() }, 2 * super::FILE_SLACK);
     let server = Server::with_backlog(Kind::Ring, config, Echo::default(), burst);
-    server.wait_for("all are counted", "refused", |n| {
-        n + server.counter("closed") == u64::from(burst)
-    });
+    let is_all = |refused| refused + server.counter("closed") == u64::from(burst);
+    server.wait_for("all are counted", "refused", is_all);
     server.stop();
 }
 
