@@ -89,7 +89,7 @@ impl Discovery {
         shared.blocking(move |it| it.refresh_access_key(leader)).await
     }
 
-    /// Connects anew when the certificates were reloaded, plain text has ended, or nodes have moved.
+    /// Reconnects when the certificates were reloaded, plain text has ended, or nodes have moved.
     async fn connect(&mut self, shared: &Shared, survey: &Survey) -> Result<Client, ClientError> {
         let config = probe::client_config(shared.environment.client_tls());
         let identity =

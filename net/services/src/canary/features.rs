@@ -134,7 +134,7 @@ fn fault(outcome: Outcome, message: String) -> Fault {
     Fault { outcome, message, is_refused: false }
 }
 
-/// The canary's requests are valid, so a rejection is the cluster's failure, unless a table is being created anew.
+/// The canary's requests are valid, so a rejection is the cluster's failure, unless a table is being recreated.
 fn blame(error: ClientError) -> Fault {
     let is_excused = error.code() == Some(ErrorCode::UnknownTable);
     match Fault::from(error) {

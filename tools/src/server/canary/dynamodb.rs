@@ -252,7 +252,7 @@ fn interpret(status: u16, body: &[u8], field: &str) -> Result<Option<Item>, Faul
     }
     let exception = json["__type"].as_str().and_then(|name| name.rsplit('#').next());
     let outcome = match exception.unwrap_or_default() {
-        // The table is being created anew.
+        // The table is being recreated.
         "ResourceNotFoundException" | "ResourceInUseException" => Outcome::Rejected,
         "ProvisionedThroughputExceededException" => Outcome::Throttled,
         _ => Outcome::ServerError,
