@@ -1,7 +1,7 @@
-//! Deliberate bugs in storage, shards and links, which verify that the tests catch real ones.
+//! Deliberate bugs, which verify that the tests catch real ones.
 //!
-//! [`crate::paxos`] has its own bugs for the protocol. These exist only in builds with the feature
-//! `planted-bugs`; in a release, [`has`] is constantly false. A bug is planted per thread, because
+//! They exist only in builds with the feature `planted-bugs`;
+//! in a release, [`has`] is constantly false. A bug is planted per thread, because
 //! a simulation runs on one thread and creates its nodes repeatedly. Every bug needs a row in a
 //! `catches!` table, which makes a test of it: `cargo test --workspace catches::` runs them all.
 
@@ -23,11 +23,77 @@ macro_rules! bugs {
         }
     };
 }
-pub(crate) use bugs;
 
 bugs! {
-    /// One way to be wrong.
-    pub enum Flaw {
+    /// A deliberate bug.
+    pub enum Bug {
+        // Paxos: the subject is a member.
+        /// Answers a Prepare before the promise is durable.
+        AnswerUndurablePromise,
+        /// Sends Prepare before its own promise is durable, so it may forget and reuse the ballot.
+        PrepareUndurableBallot,
+        /// Acknowledges entries before they are durable.
+        AcknowledgeUndurable,
+        /// Keeps serving after its lease has expired.
+        TrustExpiredLease,
+        /// Treats a corrupt range in a promise as empty.
+        IgnoreUnknownRange,
+        /// A log replica stands for election.
+        LogReplicaLeads,
+        /// Proposes the accepted value of the lowest ballot.
+        LowestBallotValue,
+        /// Proposes an older leader's tail after entries of a newer leader.
+        JoinOtherLeads,
+        /// Proposes none of the values that its promises reveal.
+        ForgetPromisedValues,
+        /// Comes back from a restart without its accepted entries.
+        ForgetAccepted,
+        /// Comes back from a restart without its promise.
+        ForgetPromise,
+        /// Counts a membership change, and the entries after it, by the old configuration only.
+        WrongConfiguration,
+        /// Accepts under a ballot lower than promised.
+        AcceptLowerBallot,
+        /// Accepts and acknowledges beyond a gap.
+        AcknowledgeBeyondGap,
+        /// Starts a membership change while another is in progress.
+        TwoChangesAtOnce,
+        /// Promises while it supports the leader.
+        PromiseDespiteSupport,
+        /// Promises at once after a restart.
+        NoWaitAfterRestart,
+        /// Ignores the support that it has given since its restart.
+        ForgetSupportToldSinceRestart,
+        /// Leaves no margin for clock slewing in a support's duration.
+        TrustClocks,
+        /// Resumes an expired support under its old epoch.
+        EndedEpochReturns,
+        /// Serves before what it learned is chosen under its own ballot and applied.
+        ServeBeforeOwnBallot,
+        /// Applies the leader's chosen watermark to entries of another ballot.
+        ChosenOverStaleEntries,
+        /// Goes on serving after it relinquished.
+        ServeAfterRelinquish,
+        /// Treats a ballot as relinquished when the owner of a higher ballot gives up.
+        RelinquishedCoversLower,
+        /// Counts acknowledgements of another ballot.
+        CountStaleAcknowledgement,
+        /// Becomes leader with one promise less than a quorum.
+        PromiseQuorumTooSmall,
+        /// Treats a slot as chosen with one acknowledgement less than a quorum.
+        AcceptQuorumTooSmall,
+        /// Checks an already known leader for contradictions as if it were new.
+        DoubtKnownLeader,
+        /// Follows a leader whose log contradicts what is chosen.
+        IgnoreContradiction,
+        /// Keeps serving keys that it has proposed to split off.
+        ForgetFence,
+        /// Applies a split without checking that it names the active configuration.
+        SplitAnyMembers,
+
+        // Storage, shards, links and services.
+        /// Simulated disks report writes and flushes as durable that are not.
+        LyingDisk,
         /// A write is answered when it is proposed.
         ReplyUnchosen,
         /// It does not look again between a read and its reply.
@@ -320,38 +386,36 @@ bugs! {
 
 #[cfg(any(test, feature = "planted-bugs"))]
 thread_local! {
-    static FLAW: Cell<Option<Flaw>> = const { Cell::new(None) };
-    static BUG: Cell<Option<crate::paxos::Bug>> = const { Cell::new(None) };
+    static BUG: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
 /// Whether what runs on this thread has this bug.
 #[cfg(any(test, feature = "planted-bugs"))]
 #[must_use]
-pub fn has(flaw: Flaw) -> bool {
-    FLAW.get() == Some(flaw)
+pub fn has(bug: Bug) -> bool {
+    BUG.get() == Some(bug)
 }
 
 /// Whether what runs on this thread has this bug: no.
 #[cfg(not(any(test, feature = "planted-bugs")))]
 #[inline(always)]
 #[must_use]
-pub const fn has(_: Flaw) -> bool {
+pub const fn has(_: Bug) -> bool {
     false
 }
 
 /// From now on, what runs on this thread has this bug, or none.
 #[cfg(any(test, feature = "planted-bugs"))]
-pub fn plant(flaw: Option<Flaw>) {
-    FLAW.set(flaw);
-}
-
-/// Replicas and leases that are made on this thread from now on have this bug, or none.
-#[cfg(any(test, feature = "planted-bugs"))]
-pub fn plant_in_protocol(bug: Option<crate::paxos::Bug>) {
+pub fn plant(bug: Option<Bug>) {
     BUG.set(bug);
 }
 
 #[cfg(any(test, feature = "planted-bugs"))]
-pub(crate) fn in_protocol() -> Option<crate::paxos::Bug> {
-    BUG.get()
+impl std::str::FromStr for Bug {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Bug, String> {
+        let found = Bug::ALL.iter().find(|bug| format!("{bug:?}") == name);
+        found.copied().ok_or_else(|| format!("no such bug; there are {:?}", Bug::ALL))
+    }
 }

@@ -9,7 +9,7 @@ use crate::changes::feed::{Control, Event, Stop};
 use crate::changes::rows::{Compound, TransactionRow, transaction_row};
 use crate::derived::{self, Row, stream};
 use crate::entry::Write;
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 
 /// How much of a disk's reserve an entry may use. The numbers are the wire's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +61,7 @@ impl Claim {
             Compound::Feed(record) => match record.control() {
                 // A delete's record is small, but it stays while the object store is down. So do ticks.
                 None => Claim::Completion,
-                Some(_) if planted::has(Flaw::RejectCursorWhenFull) => Claim::Growth,
+                Some(_) if planted::has(Bug::RejectCursorWhenFull) => Claim::Growth,
                 Some(Control { event: Event::Tick(_), trimmed_rows: 0, state, .. })
                     if matches!(state.stop, Stop::Running(_)) =>
                 {

@@ -3,13 +3,13 @@
 
 use std::io::Write;
 
-use crate::planted::{Flaw, plant};
+use crate::planted::{Bug, plant};
 
 /// Defines one test for each row, `catches::BUG`, which switches that bug on.
 ///
 /// ```text
 /// catches! {
-///     SkipPageFlush => a_test_of_this_file,       // must fail with this Flaw
+///     SkipPageFlush => a_test_of_this_file,       // must fail with this Bug
 /// }
 /// catches! {
 ///     Bug::TrustClocks => by_seed(7),             // by_seed(Bug::TrustClocks, 7) must be true
@@ -20,12 +20,12 @@ use crate::planted::{Flaw, plant};
 /// row on one line.
 #[macro_export]
 macro_rules! catches {
-    ($($flaw:ident => $test:ident,)+) => {
+    ($($bug:ident => $test:ident,)+) => {
         #[allow(non_snake_case, reason = "a test has the name of its bug")]
         mod catches {
             $(#[test]
-            fn $flaw() {
-                $crate::testing::assert_fails_with($crate::planted::Flaw::$flaw, super::$test);
+            fn $bug() {
+                $crate::testing::assert_fails_with($crate::planted::Bug::$bug, super::$test);
             })+
         }
     };
@@ -46,11 +46,11 @@ macro_rules! catches {
 ///
 /// # Panics
 /// If the test passes.
-pub fn assert_fails_with(flaw: Flaw, test: fn()) {
-    plant(Some(flaw));
+pub fn assert_fails_with(bug: Bug, test: fn()) {
+    plant(Some(bug));
     let outcome = std::panic::catch_unwind(test);
     plant(None);
-    assert!(outcome.is_err(), "the test passes with {flaw:?}");
+    assert!(outcome.is_err(), "the test passes with {bug:?}");
 }
 
 /// The seed that catches a bug: the pinned one, or else the first of `seeds` others, which is printed.

@@ -192,7 +192,7 @@ impl NodeFile {
         let mut text = format!(
             "{format}\n{node_id}\n{state}\n{shards}\n{log_segment_bytes}\n{log_segments}\n"
         );
-        if *format > ClusterVersion::RELEASED.0 {
+        if *format > ClusterVersion::FIRST.0 {
             text.push_str(self.cluster.as_deref().unwrap_or_default());
             text.push('\n');
         }
@@ -296,7 +296,7 @@ impl DataDirectory {
         let (node_id, geometry) = node.identity(&file)?;
         let version = ClusterVersion(node.format);
         let cluster = match &node.cluster {
-            Some(_) if version.is_released() => return Err(bad("cluster")),
+            Some(_) if version.is_first() => return Err(bad("cluster")),
             Some(digits) => Some(parse_id(digits).ok_or_else(|| bad("cluster"))?),
             None => None,
         };
@@ -344,7 +344,7 @@ impl DataDirectory {
         check_direct_io(&path)?;
         let node_id = random_id().map_err(at(Path::new("/dev/urandom")))?;
         let mut node = NodeFile {
-            format: ClusterVersion::RELEASED.0,
+            format: ClusterVersion::FIRST.0,
             node_id: format!("{node_id:032x}"),
             state: State::Creating,
             shards: geometry.shards,
@@ -353,7 +353,7 @@ impl DataDirectory {
             cluster: None,
             checksum: 0,
         };
-        let mark = Mutex::new((ClusterVersion::RELEASED, None));
+        let mark = Mutex::new((ClusterVersion::FIRST, None));
         let directory = DataDirectory { path, lock, node_id, geometry, created: true, mark };
         directory.write_node(&mut node)?;
         directory.drives().map_or(Ok(()), |drives| drives.assign(0..geometry.shards))?;
@@ -460,7 +460,7 @@ impl DataDirectory {
             return Err(DirectoryError::OtherCluster { path: self.path.clone(), found, asked });
         }
         let version = version.max(known);
-        if version.is_released() || (version, cluster) == (known, own) {
+        if version.is_first() || (version, cluster) == (known, own) {
             return Ok(());
         }
         self.write_ready(version, cluster)?;

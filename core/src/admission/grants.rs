@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 use super::Operation;
 use super::share::WHOLE;
 use crate::liveness::Peer;
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 /// A shard that is silent for this long is ignored, because other shards lead its groups by then.
@@ -130,7 +130,7 @@ impl Sum {
         let rate = quickly.max(all * 1000 / MOVED_MILLIS_MAX);
         let moved = lacking * rate / self.lacking.max(1) - spare * rate / self.spare.max(1);
         let (table, operation) = (report.table, report.operation);
-        let times = if planted::has(Flaw::GrantTwice) { 2 } else { 1 };
+        let times = if planted::has(Bug::GrantTwice) { 2 } else { 1 };
         Grant { table, operation, part: times * self.part(report), moved: moved as i64 }
     }
 }

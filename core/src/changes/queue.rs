@@ -13,7 +13,7 @@ use super::{
     QueueStatus, Record, cursor,
 };
 use crate::derived::stream::{Shard, ShardId};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::table::{from_json, to_json};
 
 /// A lagging partition admits a write this often, even if nothing is delivered.
@@ -216,7 +216,7 @@ impl Queue {
     #[inline]
     pub fn upgrade(&mut self) {
         if !std::mem::replace(&mut self.is_upgraded, true) {
-            if planted::has(Flaw::SwitchSkipsBacklog) {
+            if planted::has(Bug::SwitchSkipsBacklog) {
                 self.deliveries[0].cursor.position = self.head.position.saturating_sub(1);
             }
             self.deliveries = consumer::follow(&[], &self.config, self.deliveries[0]);
@@ -239,7 +239,7 @@ impl Queue {
     ) -> (Queue, Record<'a>) {
         let Inheritance { position, time_micros, backfilled, stream, shard_micros, .. } =
             inheritance;
-        let skipped = config.base().filter(|_| planted::has(Flaw::ChildSkipsBackfill));
+        let skipped = config.base().filter(|_| planted::has(Bug::ChildSkipsBackfill));
         let backfilled = skipped.map_or(backfilled, |base| base.backfill());
         let state = State { backfilled, ..State::default() };
         let queue =
@@ -378,7 +378,7 @@ impl Queue {
         let peers = self.state.cursors.values().filter_map(|it| it.delivered);
         let fastest = self.deliveries.iter().map(|it| it.cursor).max_by_key(position);
         let delivered =
-            fastest.filter(|_| planted::has(Flaw::TrimByFastest)).unwrap_or(self.delivered());
+            fastest.filter(|_| planted::has(Bug::TrimByFastest)).unwrap_or(self.delivered());
         let (after, last) = (self.state.trimmed, peers.fold(delivered, lower));
         match self.held {
             Some(held) if held.after.position <= after.position => {
@@ -404,7 +404,7 @@ impl Queue {
 
     /// The archive's cursor has moved, or a new leader has found it.
     pub fn set_held(&mut self, held: Option<Span>) {
-        self.held = held.filter(|_| !planted::has(Flaw::TrimPastArchive));
+        self.held = held.filter(|_| !planted::has(Bug::TrimPastArchive));
     }
 
     /// Whether a new leader would repeat deliveries that [`Queue::progress`] can spare it.

@@ -17,7 +17,7 @@ use crate::changes::{self, Body};
 use crate::entry::{Entry, Write};
 use crate::ids::GroupId;
 use crate::key::KEY_HEADER_BYTES;
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::trim::Trim;
 
 const STATE: u8 = 1;
@@ -250,7 +250,7 @@ pub fn for_each<E>(
     visit(Write { key: &feed_key(group, record.position()), item: Some(record.bytes()) })?;
     let Some(control) = record.control() else { return record.writes().try_for_each(visit) };
     let state = control.state;
-    if !planted::has(Flaw::ForgetFeedState) {
+    if !planted::has(Bug::ForgetFeedState) {
         visit(Write { key: &state_key(group), item: Some(&state.to_bytes()) })?;
     }
     let end = feed_key(group, state.trimmed + 1);

@@ -24,7 +24,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 use crate::message::peer::ClockStep;
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 /// A system clock that is further from the median is not used.
@@ -169,7 +169,7 @@ impl WallClock {
         let expected = self.steady.unwrap_or(votes[0]);
         let median = bounds.map_or(expected, |(least, most)| expected.clamp(least, most));
         let is_tolerated =
-            self.system.abs_diff(median) <= TOLERANCE_MILLIS || planted::has(Flaw::TrustOwnClock);
+            self.system.abs_diff(median) <= TOLERANCE_MILLIS || planted::has(Bug::TrustOwnClock);
         let agreed = if is_tolerated { self.system } else { median };
 
         let is_near = |zero: &i64| zero.abs_diff(agreed) <= JUMP_MILLIS;
@@ -186,7 +186,7 @@ impl WallClock {
                     || now.since(self.jumped_at) >= JUMP_NANOS
             }
         };
-        if is_accepted || planted::has(Flaw::AcceptJump) {
+        if is_accepted || planted::has(Bug::AcceptJump) {
             // A clock that has fallen expires nothing early, and timestamps never fall anyway.
             let jumped = self.recalled.take().filter(|(zero, limit)| agreed - zero > *limit as i64);
             self.steady = Some(jumped.map_or(agreed, |(zero, _)| zero));

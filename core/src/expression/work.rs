@@ -4,7 +4,7 @@
 //! times longer than its steps say.
 
 use crate::digest::Digest;
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 
 /// A condition that costs more on one item is evaluated in slices of this size.
 pub const SLICE_STEPS: usize = 65_536;
@@ -49,7 +49,7 @@ impl Evaluation {
     pub fn follow(&mut self, item: &[u8]) {
         let digest = Digest::of(&[], item);
         let has_changed = self.item.replace(digest).is_some_and(|known| known != digest);
-        if has_changed && !planted::has(Flaw::ContinueOnChangedItem) {
+        if has_changed && !planted::has(Bug::ContinueOnChangedItem) {
             (self.target, self.restarts) = (0, self.restarts + 1);
         }
     }

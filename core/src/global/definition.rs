@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::admission::Capacity;
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::table::{Index, KeySchema, TableSettings};
 
 const CAPACITY: &str = "capacity mode";
@@ -99,7 +99,7 @@ impl TableSettings {
         let Some(mut sharing) = self.sharing().cloned() else { return };
         let version = sharing.next(table, now_micros);
         let mut changed = self.differing_parts(old);
-        if planted::has(Flaw::KeepTtlRegional) {
+        if planted::has(Bug::KeepTtlRegional) {
             changed.retain(|part| part != TTL);
         }
         sharing.parts.extend(changed.into_iter().map(|part| (part, version)));

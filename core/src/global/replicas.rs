@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Missing, Resync, Safeguards, Sharing};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
@@ -457,7 +457,7 @@ impl Replicas {
         regions.shares_definition = self.sharing.is_some();
         let removed = |members: &Members| members.values().filter(|it| it.is_removed).count();
         let skips_copies =
-            planted::has(Flaw::NoCopyAfterLoss) && removed(&regions.members) > removed(&before);
+            planted::has(Bug::NoCopyAfterLoss) && removed(&regions.members) > removed(&before);
         if regions.members != before && !skips_copies {
             regions.copy = revision;
         }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Greeting, Member, Replicas};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 
 /// See the module's docs. Replicas are named by the ids of their tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +121,7 @@ impl Replicas {
             others.map(|(_, it)| it).partition(|it| self.is_leaving(it));
         let targets = if staying.is_empty() { leaving } else { staying };
         let is_safe =
-            targets.iter().any(|it| self.is_filled(it)) || planted::has(Flaw::LeaveUnfilledBehind);
+            targets.iter().any(|it| self.is_filled(it)) || planted::has(Bug::LeaveUnfilledBehind);
         is_safe.then(|| targets.iter().filter_map(|it| it.table).collect())
     }
 
@@ -185,7 +185,7 @@ impl Replicas {
                 self.begin_refill(true, revision)
             }
             Missing::Restore => self.begin_refill(false, revision),
-            _ if planted::has(Flaw::RepairRevives) => self.begin_refill(false, revision),
+            _ if planted::has(Bug::RepairRevives) => self.begin_refill(false, revision),
             Missing::Report | Missing::Trust(_) => self.begin_resync(false, revision),
         }
     }
@@ -199,7 +199,7 @@ impl Replicas {
         };
         own.leaving.extend(&its.leaving);
         let counters = own.counters.entry(greeting.table).or_default();
-        let is_rolled_back = sent.seen > counters.own && !planted::has(Flaw::IgnoreRegionRollback);
+        let is_rolled_back = sent.seen > counters.own && !planted::has(Bug::IgnoreRegionRollback);
         *counters =
             Counters { own: counters.own.max(sent.seen), seen: counters.seen.max(sent.own) };
         if is_rolled_back {

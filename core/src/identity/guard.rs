@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Affiliation::{self, Anonymous, Cluster, Unjoined};
 use super::{ClusterId, ClusterIdentity};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 
 /// Why a server must not be used. The message follows the server's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -159,7 +159,7 @@ impl Guard {
         let configured = if let Expected::Configured(id) = self.expected { Some(id) } else { None };
         match (&self.current, shown) {
             (Cluster(known), Cluster(other)) if known.id == other.id => Ok(()),
-            (Cluster(_), Cluster(_)) if planted::has(Flaw::TrustAnyCluster) => Ok(()),
+            (Cluster(_), Cluster(_)) if planted::has(Bug::TrustAnyCluster) => Ok(()),
             (Cluster(known), Anonymous) if !known.is_upgraded => Ok(()),
             (Anonymous, Anonymous) => Ok(()),
             (Unjoined, Unjoined) if configured.is_none() => Ok(()),

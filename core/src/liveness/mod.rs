@@ -51,8 +51,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use crate::ids::ShardId;
-use crate::paxos::planted::{Bug, Planted};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 /// The cluster-wide id of one shard of one node, assigned by the system group. Liveness is tracked
@@ -233,7 +232,6 @@ pub struct Liveness {
     heartbeat_at: Nanos,
     /// Before this time, no peer is lost or asked about.
     judge_at: Nanos,
-    planted: Planted,
 }
 
 impl Liveness {
@@ -258,16 +256,7 @@ impl Liveness {
             dropped: BTreeMap::new(),
             heartbeat_at: now,
             judge_at: Nanos(u64::MAX),
-            planted: Planted::of_thread(),
         }
-    }
-
-    /// Plants a bug, to see that the tests catch it.
-    #[cfg(any(test, feature = "planted-bugs"))]
-    #[must_use]
-    pub fn with_bug(mut self, bug: Option<Bug>) -> Liveness {
-        self.planted = Planted(bug);
-        self
     }
 
     /// This shard.
@@ -307,7 +296,7 @@ impl Liveness {
         let Ok(place) = self.links.binary_search_by_key(&peer, |link| link.peer) else { return };
         let (claims, answers, lost_at) = Default::default();
         let link = Link { claims, answers, lost_at, ..self.links.remove(place) };
-        if !planted::has(Flaw::ForgetDroppedPeer) {
+        if !planted::has(Bug::ForgetDroppedPeer) {
             self.dropped.insert(peer, link);
         }
     }
@@ -375,7 +364,7 @@ impl Liveness {
     }
 
     fn usable_nanos(&self) -> u64 {
-        match self.planted.has(Bug::TrustClocks) {
+        match planted::has(Bug::TrustClocks) {
             true => self.settings.lease_nanos / 1000 * 980,
             false => self.settings.usable_nanos(),
         }
@@ -458,7 +447,7 @@ impl Liveness {
     ) {
         let until = now + self.settings.lease_nanos;
         let my_incarnation = self.incarnation;
-        let returns = self.planted.has(Bug::EndedEpochReturns);
+        let returns = planted::has(Bug::EndedEpochReturns);
         let link = self.link_mut(from).expect("the caller looked");
         if incarnation < link.heard_incarnation {
             // The message is from an earlier incarnation.

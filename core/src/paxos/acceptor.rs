@@ -31,8 +31,8 @@ use std::collections::VecDeque;
 use super::effect::{Effect, Handle, PersistId};
 use super::journal::{Held, Journal};
 use super::message::{ConfigurationAt, EntryKind};
-use super::planted::{Bug, Planted};
 use crate::ids::{Ballot, Slot};
+use crate::planted::{self, Bug};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Persist {
@@ -64,7 +64,6 @@ pub(crate) struct Acceptor {
     stream_logged: Slot,
     persists: VecDeque<(PersistId, Persist)>,
     next_id: u64,
-    planted: Planted,
 }
 
 impl Acceptor {
@@ -73,7 +72,6 @@ impl Acceptor {
         promised: Ballot,
         (chosen, chosen_origin): (Slot, Ballot),
         entries: impl Iterator<Item = Held>,
-        planted: Planted,
     ) -> Acceptor {
         let mut journal = Journal::new(chosen);
         let mut highest = promised;
@@ -97,13 +95,7 @@ impl Acceptor {
             stream_logged: chosen,
             persists: VecDeque::new(),
             next_id: 0,
-            planted,
         }
-    }
-
-    #[cfg(any(test, feature = "planted-bugs"))]
-    pub(crate) fn plant(&mut self, planted: Planted) {
-        self.planted = planted;
     }
 
     pub(crate) fn promised(&self) -> Ballot {
@@ -171,7 +163,7 @@ impl Acceptor {
         assert!(ballot > self.promised, "a promise never goes down");
         self.log_accepted(effects);
         self.promised = ballot;
-        if self.planted.has(Bug::AnswerUndurablePromise) {
+        if planted::has(Bug::AnswerUndurablePromise) {
             self.promised_durable = ballot;
         }
         if ballot == self.reserved {
@@ -205,7 +197,7 @@ impl Acceptor {
             return;
         }
         self.log_accepted(effects);
-        assert!(ballot >= self.promised || self.planted.has(Bug::AcceptLowerBallot));
+        assert!(ballot >= self.promised || planted::has(Bug::AcceptLowerBallot));
         self.promised = self.promised.max(ballot);
         self.stream = ballot;
         // After a restart, the journal may already hold entries from this leader.
@@ -235,7 +227,7 @@ impl Acceptor {
     /// Accepts the next entry of the stream; returns the entry that it replaces.
     pub(crate) fn accept(&mut self, entry: Held) -> Option<Held> {
         assert_eq!(entry.ballot, self.stream, "an entry belongs to the stream");
-        assert!(self.stream >= self.promised || self.planted.has(Bug::AcceptLowerBallot));
+        assert!(self.stream >= self.promised || planted::has(Bug::AcceptLowerBallot));
         let slot = self.stream_slot.next();
         assert!(slot > self.chosen, "slot {slot} is chosen: nobody overwrites it");
         self.stream_slot = slot;
@@ -276,7 +268,7 @@ impl Acceptor {
         let (ballot, first, last) = (self.stream, self.stream_logged.next(), self.stream_slot);
         let id = self.persist(Persist::Entries { ballot, last });
         self.stream_logged = last;
-        if self.planted.has(Bug::AcknowledgeUndurable) {
+        if planted::has(Bug::AcknowledgeUndurable) {
             self.stream_durable = last;
         }
         effects.push(Effect::PersistEntries { id, ballot, first, last });

@@ -28,16 +28,16 @@
 
 use super::effect::Effect;
 use super::message::Offered;
-use super::planted::Bug;
 use super::replica::Replica;
 use crate::ids::{Ballot, Slot};
+use crate::planted::{self, Bug};
 
 impl Replica {
     /// Whether a new leader, whose log ends at `last`, lacks an entry that this member knows to be
     /// chosen. `promised` is the promise from before the leader's first message.
     pub(super) fn leader_lacks_chosen(&self, ballot: Ballot, promised: Ballot, last: Slot) -> bool {
         let chosen = self.acceptor.chosen();
-        let is_new = ballot > promised || self.planted.has(Bug::DoubtKnownLeader);
+        let is_new = ballot > promised || planted::has(Bug::DoubtKnownLeader);
         is_new && last < chosen && self.has_evidence(chosen)
     }
 
@@ -45,7 +45,7 @@ impl Replica {
     fn has_evidence(&self, slot: Slot) -> bool {
         self.acceptor.origin(slot).is_some()
             && !self.acceptor.is_hearsay(slot)
-            && !self.planted.has(Bug::IgnoreContradiction)
+            && !planted::has(Bug::IgnoreContradiction)
     }
 
     /// Whether the leader's entry for `slot` differs from the one chosen here.

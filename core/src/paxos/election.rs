@@ -50,11 +50,10 @@ use super::effect::Effect;
 use super::input::At;
 use super::membership::{MemberId, MemberRole};
 use super::message::{ConfigurationAt, Message, PromiseReport, Refusal};
-use super::planted::Bug;
 use super::replica::{Replica, Role};
 use crate::ids::{Ballot, Slot};
 use crate::liveness::Peer;
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -135,7 +134,7 @@ impl Replica {
     /// configuration, be listed in a chosen one (so that its number is unique), and have a complete
     /// state.
     pub(super) fn may_campaign(&self) -> bool {
-        if self.planted.has(Bug::LogReplicaLeads) {
+        if planted::has(Bug::LogReplicaLeads) {
             return self.my_role().is_some() && self.was_member;
         }
         self.my_role() == Some(MemberRole::Storage)
@@ -409,7 +408,7 @@ impl Replica {
                 + self.stretched(self.settings.give_up_nanos)
                 + self.spread(at, retry_nanos),
         });
-        if self.planted.has(Bug::PrepareUndurableBallot) {
+        if planted::has(Bug::PrepareUndurableBallot) {
             self.ask_promises(effects);
         }
     }
@@ -417,7 +416,7 @@ impl Replica {
     /// Sends Prepare to every member that has not promised.
     fn ask_promises(&mut self, effects: &mut Vec<Effect>) {
         let Role::Preparing(candidacy) = &self.role else { return };
-        if !candidacy.is_durable(self.id) && !self.planted.has(Bug::PrepareUndurableBallot) {
+        if !candidacy.is_durable(self.id) && !planted::has(Bug::PrepareUndurableBallot) {
             return;
         }
         let message = Message::Prepare {
@@ -600,17 +599,17 @@ impl Replica {
                 needed.push(*known);
             }
         }
-        if planted::has(Flaw::IgnoreRevealed) {
+        if planted::has(Bug::IgnoreRevealed) {
             needed = own[..1].to_vec();
         }
-        let ignores_unknown = self.planted.has(Bug::IgnoreUnknownRange);
+        let ignores_unknown = planted::has(Bug::IgnoreUnknownRange);
         // A configuration governs the slots after it, so a report counts only if none of those
         // undecided slots is corrupt.
         let knows = |report: &PromiseReport, from: Slot| {
             let decided = max_chosen.max(from);
             report.runs.iter().all(|run| !run.unknown || run.last <= decided)
         };
-        let missing = usize::from(self.planted.has(Bug::PromiseQuorumTooSmall));
+        let missing = usize::from(planted::has(Bug::PromiseQuorumTooSmall));
         // The own promise must be durable. Whether the own log is intact is checked with the other
         // reports.
         let own_promise = candidacy.is_durable(self.id);

@@ -14,10 +14,10 @@ use super::input::At;
 use super::membership::{MemberId, MemberRole};
 use super::message::{ConfigurationAt, Message, Offered, Refusal};
 use super::offered::{discard, discard_handle, held_of};
-use super::planted::Bug;
 use super::replica::{LeaderSeen, Owner, Replica, Role};
 use crate::ids::{Ballot, Slot};
 use crate::liveness::Peer;
+use crate::planted::{self, Bug};
 
 impl Replica {
     /// Decides whether to obey a leader's message. Starts following the owner of a new ballot.
@@ -30,7 +30,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) -> bool {
         let promised = self.acceptor.promised();
-        let lower = ballot < promised && !self.planted.has(Bug::AcceptLowerBallot);
+        let lower = ballot < promised && !planted::has(Bug::AcceptLowerBallot);
         if lower {
             self.refuse(from, ballot, Refusal::Promised, effects);
             return false;
@@ -101,7 +101,7 @@ impl Replica {
     ) {
         let before = self.acceptor.stream_slot();
         if first > before.next() {
-            if self.planted.has(Bug::AcknowledgeBeyondGap) {
+            if planted::has(Bug::AcknowledgeBeyondGap) {
                 self.acceptor.jump_gap(Slot(first.0 - 1));
             } else {
                 self.gap = true;
@@ -243,13 +243,13 @@ impl Replica {
     }
 
     pub(super) fn is_relinquished(&self, ballot: Ballot) -> bool {
-        let lower = self.planted.has(Bug::RelinquishedCoversLower);
+        let lower = planted::has(Bug::RelinquishedCoversLower);
         self.relinquished == ballot || (lower && self.relinquished > ballot)
     }
 
     /// Advances the chosen watermark, and acknowledges new progress.
     pub(super) fn settle_follower(&mut self, at: At<'_>, effects: &mut Vec<Effect>) {
-        let upto = if self.planted.has(Bug::ChosenOverStaleEntries) {
+        let upto = if planted::has(Bug::ChosenOverStaleEntries) {
             self.acceptor.journal().last()
         } else {
             self.acceptor.stream_durable()

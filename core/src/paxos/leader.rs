@@ -36,11 +36,11 @@ use super::membership::{
     Change, ChangeRefused, Configuration, MEMBERS_MAX, Member, MemberId, MemberRole,
 };
 use super::message::{EntryKind, Message, PromiseReport};
-use super::planted::Bug;
 use super::replica::{Replica, Role};
 use super::replication::Progress;
 use super::split::Fence;
 use crate::ids::{Ballot, Slot};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -186,9 +186,7 @@ impl Replica {
         let Role::Learning(learning) = core::mem::replace(&mut self.role, Role::Following) else {
             unreachable!("a leader has learned first");
         };
-        assert!(
-            self.my_role() == Some(MemberRole::Storage) || self.planted.has(Bug::LogReplicaLeads)
-        );
+        assert!(self.my_role() == Some(MemberRole::Storage) || planted::has(Bug::LogReplicaLeads));
         let (stream, chosen) = (self.acceptor.stream_slot(), self.acceptor.chosen());
         assert_eq!(learning.ballot, self.acceptor.stream());
         let unchosen_bytes = self.acceptor.journal().bytes(chosen.next(), stream);
@@ -258,7 +256,7 @@ impl Replica {
         if leadership.handing_over.is_some() {
             return Err(NotProposed::HandingOver);
         }
-        let overlaps = self.planted.has(Bug::TwoChangesAtOnce);
+        let overlaps = planted::has(Bug::TwoChangesAtOnce);
         if self.configurations.is_changing() && !overlaps {
             return Err(NotProposed::Changing);
         }
@@ -429,7 +427,7 @@ impl Replica {
                 leadership.progress(member.id).map_or(Slot(0), |progress| progress.durable)
             };
             let reached = |configuration: &Configuration| {
-                if self.planted.has(Bug::AcceptQuorumTooSmall) {
+                if planted::has(Bug::AcceptQuorumTooSmall) {
                     let best = configuration.members().iter().map(durable).max();
                     return best.unwrap_or_default();
                 }
@@ -438,7 +436,7 @@ impl Replica {
             let known = self.configurations.active().expect("a leader has a configuration");
             let mut upto = reached(&known.configuration);
             // A membership change is chosen only by majorities of both configurations.
-            let wrong = self.planted.has(Bug::WrongConfiguration);
+            let wrong = planted::has(Bug::WrongConfiguration);
             if let Some(change) = self.configurations.pending().first().filter(|_| !wrong)
                 && upto >= change.slot
             {
@@ -530,7 +528,7 @@ impl Replica {
 
     /// Gives up the ballot. This member never again leads or serves under it.
     fn relinquish(&mut self, successor: Option<MemberId>, effects: &mut Vec<Effect>) {
-        if self.planted.has(Bug::ServeAfterRelinquish) {
+        if planted::has(Bug::ServeAfterRelinquish) {
             self.relinquished = self.acceptor.stream();
             let ballot = self.relinquished;
             return self.ask_all(&Message::Relinquish { ballot, successor }, &[], effects);

@@ -7,9 +7,9 @@ use super::input::At;
 use super::membership::MemberId;
 use super::message::{Message, Offered, PromiseReport, Refusal};
 use super::offered::{discard, discard_handle, held_of};
-use super::planted::Bug;
 use super::replica::{Replica, Role};
 use crate::ids::{Ballot, Slot};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -43,7 +43,7 @@ impl Replica {
         };
         let Candidacy { ballot, promises, .. } = candidacy;
         assert!(self.acceptor.promised() == ballot && self.acceptor.promised_durable() >= ballot);
-        let forgets = self.planted.has(Bug::ForgetPromisedValues);
+        let forgets = planted::has(Bug::ForgetPromisedValues);
         let ends = promises.iter().filter(|(id, _)| *id == self.id || !forgets);
         let ends = ends.flat_map(|(_, report)| &report.runs).filter(|run| !run.unknown);
         let last = ends.map(|run| run.last).max().unwrap_or_default();
@@ -78,7 +78,7 @@ impl Replica {
             report.runs.iter().map(move |run| (run, own, *id))
         });
         let here = runs.filter(|(run, _, _)| run.first <= slot && slot <= run.last && !run.unknown);
-        let best = if self.planted.has(Bug::LowestBallotValue) {
+        let best = if planted::has(Bug::LowestBallotValue) {
             here.min_by_key(|(run, own, _)| (run.ballot, !*own))
         } else {
             // Entries of the same ballot have the same value, so prefer the local one.
@@ -86,7 +86,7 @@ impl Replica {
         };
         if let Some((run, _, _)) = best
             && !(slot == run.first && run.begins_lead)
-            && !self.planted.has(Bug::JoinOtherLeads)
+            && !planted::has(Bug::JoinOtherLeads)
         {
             match self.origin_before(learning, slot) {
                 None => return Source::UnknownPredecessor,

@@ -18,10 +18,10 @@
 
 use super::input::At;
 use super::membership::MemberId;
-use super::planted::Bug;
 use super::replica::{Replica, Role};
 use crate::ids::{Ballot, Slot};
 use crate::liveness::{Epoch, Peer};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 /// Permission for a strong read. It is granted before the read, and checked again before the
@@ -66,10 +66,10 @@ impl Replica {
             // a leader that sends no entries gives support without writing anything. Support given
             // since the restart is checked as usual.
             let over = at.now >= at.liveness.promises_from();
-            if !over && !self.planted.has(Bug::NoWaitAfterRestart) {
+            if !over && !planted::has(Bug::NoWaitAfterRestart) {
                 return false;
             }
-            if self.planted.has(Bug::ForgetSupportToldSinceRestart) {
+            if planted::has(Bug::ForgetSupportToldSinceRestart) {
                 return true;
             }
         }
@@ -79,7 +79,7 @@ impl Replica {
         {
             return true;
         }
-        if self.planted.has(Bug::PromiseDespiteSupport) {
+        if planted::has(Bug::PromiseDespiteSupport) {
             return true;
         }
         let (Some(peer), Some(told)) = (owner.peer, owner.epoch) else { return true };
@@ -126,7 +126,7 @@ impl Replica {
     #[must_use]
     pub fn holds_lease(&self, at: At<'_>) -> bool {
         let until = self.lease_until(at);
-        at.now < until || (until > Nanos(0) && self.planted.has(Bug::TrustExpiredLease))
+        at.now < until || (until > Nanos(0) && planted::has(Bug::TrustExpiredLease))
     }
 
     /// Grants permission to serve a strong read from the applied state.
@@ -137,7 +137,7 @@ impl Replica {
         let Role::Leading(leadership) = &self.role else {
             return Err(NotServed::NotLeading { leader: self.leader() });
         };
-        if !leadership.serving && !self.planted.has(Bug::ServeBeforeOwnBallot) {
+        if !leadership.serving && !planted::has(Bug::ServeBeforeOwnBallot) {
             return Err(NotServed::NotYet);
         }
         if !self.holds_lease(at) {

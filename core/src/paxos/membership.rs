@@ -49,7 +49,7 @@ use thiserror::Error;
 
 use super::ballot::MemberNumber;
 use crate::liveness::{Peer, SHARDS_PER_NODE};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 
 /// The most members that a group can have: five, plus room for an operator's change.
 pub const MEMBERS_MAX: usize = 7;
@@ -306,7 +306,7 @@ impl Configuration {
     pub fn voter_beside(&self, peer: Peer) -> Option<&Member> {
         let node = |peer: Peer| peer.0 / SHARDS_PER_NODE;
         let found = self.voters().find(|it| it.peer != peer && node(it.peer) == node(peer));
-        found.filter(|_| !planted::has(Flaw::TwoVotesOnNode))
+        found.filter(|_| !planted::has(Bug::TwoVotesOnNode))
     }
 
     /// The voter that must leave before this member is promoted (**Rule (one vote per node)**).
@@ -349,7 +349,7 @@ impl Configuration {
         let mut values = [T::default(); MEMBERS_MAX];
         let members = self.members();
         for (place, member) in members.iter().enumerate() {
-            if !self.learns(place) || planted::has(Flaw::LearnerVotes) {
+            if !self.learns(place) || planted::has(Bug::LearnerVotes) {
                 values[place] = value(member);
             }
         }
@@ -464,7 +464,7 @@ impl Configuration {
 
     fn check(&self) -> Result<(), ChangeRefused> {
         let storage = self.members().iter().any(|member| member.role == MemberRole::Storage)
-            || planted::has(Flaw::LeaveOnlyLogs);
+            || planted::has(Bug::LeaveOnlyLogs);
         if storage { Ok(()) } else { Err(ChangeRefused::OnlyLogReplicas) }
     }
 }

@@ -95,8 +95,6 @@ mod lease;
 mod membership;
 mod message;
 mod offered;
-#[cfg_attr(not(any(test, feature = "planted-bugs")), allow(dead_code, unreachable_pub))]
-pub(crate) mod planted;
 mod replica;
 mod replication;
 mod settings;
@@ -119,8 +117,6 @@ pub use membership::{
 pub use message::{
     ConfigurationAt, EntryKind, Message, Offered, Payload, PromiseReport, Refusal, Run,
 };
-#[cfg(any(test, feature = "planted-bugs"))]
-pub use planted::Bug;
 pub use replica::Replica;
 pub use settings::Settings;
 pub use split::{NotSplit, SplitEntry, SplitTerms};

@@ -25,11 +25,11 @@ use super::learning::Learning;
 use super::membership::{Configuration, Member, MemberId, MemberRole};
 use super::message::{ConfigurationAt, Message, Offered};
 use super::offered::discard;
-use super::planted::{Bug, Planted};
 use super::replication::Progress;
 use super::settings::Settings;
 use crate::ids::{Ballot, Slot};
 use crate::liveness::{Epoch, Peer};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -119,7 +119,6 @@ pub struct Replica {
     pub(super) gap: bool,
     pub(super) told_durable: Slot,
     pub(super) protocol_errors: u64,
-    pub(super) planted: Planted,
 }
 
 impl Replica {
@@ -154,7 +153,7 @@ impl Replica {
             configurations,
             entries: Vec::new(),
         };
-        Replica::assemble(id, settings, recovered, restarted, Planted::of_thread())
+        Replica::assemble(id, settings, recovered, restarted)
     }
 
     /// A member after a restart.
@@ -162,46 +161,16 @@ impl Replica {
     /// # Panics
     /// If the recovered numbers contradict each other.
     #[must_use]
-    pub fn recover(id: MemberId, settings: Settings, recovered: Recovered) -> Replica {
-        Replica::recover_planted(id, settings, recovered, Planted::of_thread())
-    }
-
-    /// The same member with a bug, to see that the tests catch it.
-    #[cfg(any(test, feature = "planted-bugs"))]
-    #[must_use]
-    pub fn with_bug(mut self, bug: Option<Bug>) -> Replica {
-        self.planted = Planted(bug);
-        self.acceptor.plant(self.planted);
-        self
-    }
-
-    /// A member after a restart, with a bug.
-    #[cfg(any(test, feature = "planted-bugs"))]
-    #[must_use]
-    pub fn recover_with_bug(
-        id: MemberId,
-        settings: Settings,
-        recovered: Recovered,
-        bug: Option<Bug>,
-    ) -> Replica {
-        Replica::recover_planted(id, settings, recovered, Planted(bug))
-    }
-
-    fn recover_planted(
-        id: MemberId,
-        settings: Settings,
-        mut recovered: Recovered,
-        planted: Planted,
-    ) -> Replica {
-        if planted.has(Bug::ForgetAccepted) {
+    pub fn recover(id: MemberId, settings: Settings, mut recovered: Recovered) -> Replica {
+        if planted::has(Bug::ForgetAccepted) {
             let chosen = recovered.chosen;
             recovered.entries.clear();
             recovered.configurations.retain(|at| at.slot <= chosen);
         }
-        if planted.has(Bug::ForgetPromise) {
+        if planted::has(Bug::ForgetPromise) {
             recovered.promised = Ballot(0);
         }
-        Replica::assemble(id, settings, recovered, true, planted)
+        Replica::assemble(id, settings, recovered, true)
     }
 
     fn assemble(
@@ -209,14 +178,13 @@ impl Replica {
         settings: Settings,
         recovered: Recovered,
         restarted: bool,
-        planted: Planted,
     ) -> Replica {
         let Recovered { promised, chosen, applied, checkpoint, trimmed, .. } = recovered;
         assert!(checkpoint <= applied || applied == Slot(0), "recovery restores the checkpoint");
         assert!(applied <= chosen && trimmed <= chosen, "only chosen slots are applied or trimmed");
         let configurations = Configurations::recovered(recovered.configurations, chosen);
         let (entries, origin) = (recovered.entries.into_iter(), recovered.chosen_origin);
-        let acceptor = Acceptor::recovered(promised, (chosen, origin), entries, planted);
+        let acceptor = Acceptor::recovered(promised, (chosen, origin), entries);
         let promised = acceptor.promised();
         let mut replica = Replica {
             id,
@@ -256,7 +224,6 @@ impl Replica {
             gap: false,
             told_durable: Slot(0),
             protocol_errors: 0,
-            planted,
         };
         let owner = replica.find_owner(promised).copied();
         replica.owner.member = owner.map(|member| member.id);
@@ -696,8 +663,7 @@ impl Replica {
             // No other member has seen this ballot, and a restart may reuse it, so it must not be
             // relinquished.
             Role::Preparing(candidacy)
-                if !candidacy.is_durable(self.id)
-                    && !self.planted.has(Bug::PrepareUndurableBallot) =>
+                if !candidacy.is_durable(self.id) && !planted::has(Bug::PrepareUndurableBallot) =>
             {
                 None
             }

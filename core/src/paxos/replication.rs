@@ -55,11 +55,11 @@ use super::effect::Effect;
 use super::input::At;
 use super::membership::{Member, MemberId, MemberRole};
 use super::message::{Message, PromiseReport};
-use super::planted::Bug;
 use super::replica::{Replica, Role};
 use super::settings::Settings;
 use crate::ids::Slot;
 use crate::liveness::{Epoch, Peer};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 /// What the leader knows of another member.
@@ -264,7 +264,7 @@ impl Replica {
             return;
         };
         let last = self.acceptor.stream_slot();
-        let stale = !self.planted.has(Bug::CountStaleAcknowledgement);
+        let stale = !planted::has(Bug::CountStaleAcknowledgement);
         let resend_nanos = self.settings.resend_nanos;
         let Role::Leading(leadership) = &mut self.role else { return };
         if ballot > leadership.ballot || (ballot < leadership.ballot && stale) {

@@ -34,10 +34,9 @@ use super::journal::Held;
 use super::leader::NotProposed;
 use super::membership::{Configuration, Member, MemberId, MemberRole};
 use super::message::{ConfigurationAt, EntryKind, Offered, Payload};
-use super::planted::Bug;
 use super::replica::{Replica, Role};
 use crate::ids::Slot;
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 
 /// The keys that a leader has stopped serving, because it proposed a split.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -127,7 +126,7 @@ impl Replica {
         let new = match offered.payload {
             Payload::Configuration(configuration) => Some(configuration),
             Payload::Split(members)
-                if before == Some(members) || self.planted.has(Bug::SplitAnyMembers) =>
+                if before == Some(members) || planted::has(Bug::SplitAnyMembers) =>
             {
                 Some(&members.configuration)
             }
@@ -149,7 +148,7 @@ impl Replica {
     #[must_use]
     pub fn fence(&self) -> Option<&[u8]> {
         let Role::Leading(leadership) = &self.role else { return None };
-        let fence = leadership.fence.as_ref().filter(|_| !self.planted.has(Bug::ForgetFence));
+        let fence = leadership.fence.as_ref().filter(|_| !planted::has(Bug::ForgetFence));
         fence.map(|fence| &*fence.cut)
     }
 
@@ -185,7 +184,7 @@ impl Replica {
         if found < wanted {
             return Err(NotSplit::MissesReplica { found, wanted });
         }
-        if planted::has(Flaw::SplitAnyTime) {
+        if planted::has(Bug::SplitAnyTime) {
             return Ok(known);
         }
         let since = terms.divided_at.max(Slot(1));

@@ -3,7 +3,7 @@
 
 use super::{Candidates, State, pause_nanos};
 use crate::message::{ErrorCode, Kind};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 /// How many consecutive leader redirects are followed immediately. After that the request pauses,
@@ -326,7 +326,7 @@ impl<A: Clone + PartialEq> Attempt<A> {
         if !sent {
             return None;
         }
-        if self.request.writes && !planted::has(Flaw::RepeatLostWrite) {
+        if self.request.writes && !planted::has(Bug::RepeatLostWrite) {
             return Some(Step::GiveUp(Reason::Unknown));
         }
         if self.sent_before || !self.policy.repeats_reads {

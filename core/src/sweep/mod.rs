@@ -23,7 +23,7 @@ pub use due::{Due, Horizon};
 
 use crate::changes::Config;
 use crate::ids::Slot;
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::time::Nanos;
 
 /// The memory of a span or a tombstone besides its key, about.
@@ -180,7 +180,7 @@ impl Sweeper {
 
     /// A row was proposed in `slot`, and `applied` is the partition's last applied slot.
     pub fn note_write(&mut self, key: &[u8], due: Due, slot: Slot, applied: Slot) {
-        if due == Due::NEVER || planted::has(Flaw::SweepMissesWrites) {
+        if due == Due::NEVER || planted::has(Bug::SweepMissesWrites) {
             return;
         }
         if due.time_micros == u64::MAX && self.tombstone_bytes < self.memory_bytes {

@@ -21,7 +21,7 @@ use crate::ids::{Ballot, GroupId, ShardId, Slot, TableId};
 use crate::item::{Item, ItemRef, Map, MapRef, Value, ValueRef};
 use crate::liveness::Peer;
 use crate::paxos::{Az, Configuration, ConfigurationAt, MemberId};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::routing::{KeyRange, PartitionRecord};
 
 /// Ranges in a description at most: with their members they take less than the largest item.
@@ -279,7 +279,7 @@ impl From<&PartitionRecord> for PartitionDescription {
     fn from(record: &PartitionRecord) -> PartitionDescription {
         let (hash_first, hash_last) = record.range.hashes();
         // **Rule (never founded).** A child's members come into being by the split alone.
-        let begins = record.members.slot.0 == 0 || planted::has(Flaw::FoundChild);
+        let begins = record.members.slot.0 == 0 || planted::has(Bug::FoundChild);
         let mut founders = [None; super::FOUNDERS_MAX];
         if begins {
             let members = record.members.configuration.members().iter();

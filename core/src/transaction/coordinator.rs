@@ -24,7 +24,7 @@ use crate::message::transact::{
     Action, Address, Attempt, Commitment, Cost, Decide, Failure, Identity, Reason, Step,
     TransactReply, TransactRequest,
 };
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use claim::{Claimant, Claiming};
 
 /// Attempts for one request.
@@ -291,7 +291,7 @@ impl Coordinator {
         if !again.is_empty() {
             return self.prepare(again);
         }
-        if !self.votes.reasons.is_empty() && planted::has(Flaw::CancelWithoutReceipt) {
+        if !self.votes.reasons.is_empty() && planted::has(Bug::CancelWithoutReceipt) {
             return self.cancel();
         }
         self.prepare(Vec::new())
@@ -335,7 +335,7 @@ impl Coordinator {
             }
             Ok(TransactReply::Rejected(failure)) => self.fail(failure),
             // **Rule (safe release).** The Decide may have committed, or may still arrive.
-            response if self.votes.may_commit() && !planted::has(Flaw::ReleaseAfterSilence) => {
+            response if self.votes.may_commit() && !planted::has(Bug::ReleaseAfterSilence) => {
                 self.votes.holders.push(self.identity.home.clone());
                 self.resolve(self.identity.home.clone(), failure_of(response), 0)
             }
@@ -394,7 +394,7 @@ impl Coordinator {
         let mut costs = std::mem::take(&mut self.votes.costs);
         costs.append(&mut commitment.costs);
         let outcome = Outcome::Committed { is_replay, costs };
-        if planted::has(Flaw::AnswerBeforeCommits) {
+        if planted::has(Bug::AnswerBeforeCommits) {
             return Next::Done { outcome, afterwards: commits(&commitment).collect() };
         }
         self.settle(Some(commitment), Some(outcome))

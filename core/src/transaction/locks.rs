@@ -9,7 +9,7 @@ use super::OVERDUE_MICROS;
 use super::rows::{self, AttemptRow, Body, Inheritance};
 use crate::changes::rows::{TransactionRow, transaction_row};
 use crate::message::transact::{Attempt, Identity};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 
 /// A read that gives up leaves its watches. Beyond this many, all are dropped, and their reads repeated.
 const WATCHES_MAX: usize = 4_096;
@@ -64,7 +64,7 @@ impl Locks {
                 self.floor_micros = value.try_into().ok().map(u64::from_le_bytes);
                 self.floor_micros.is_some()
             }
-            Some(TransactionRow::Attempt(_)) if planted::has(Flaw::ForgetLocks) => true,
+            Some(TransactionRow::Attempt(_)) if planted::has(Bug::ForgetLocks) => true,
             Some(TransactionRow::Attempt(position)) => AttemptRow::parse(position as u8, value)
                 .map(|row| self.insert(position as u8, &row, now_micros))
                 .is_some(),

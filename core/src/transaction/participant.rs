@@ -22,7 +22,7 @@ use crate::message::transact::{
     Address, ArchivedAction, ArchivedDecide, ArchivedGet, ArchivedStep, Attempt, Commitment, Cost,
     Failure, Identity, Reason, TransactReply,
 };
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::table::KeySchema;
 
 /// How far an attempt's start may be from the leader's clock. Beyond that, the leader tells it the time.
@@ -395,7 +395,7 @@ impl<L: Leader> Participant<'_, L> {
         for Ready { key, position, evaluated } in ready {
             // **Rule (checked items).** Checked and absent items are locked too.
             let is_skipped =
-                evaluated.effect() == Effect::None && planted::has(Flaw::CheckWithoutLock);
+                evaluated.effect() == Effect::None && planted::has(Bug::CheckWithoutLock);
             if !self.0.locks().is_locked(key.as_bytes()) && !is_skipped {
                 // A step is charged until it has a lock, so it does not pause before its first.
                 let paced = self.pace(evaluated.item().map_or(0, <[u8]>::len));
@@ -474,7 +474,7 @@ impl<L: Leader> Participant<'_, L> {
     fn parent(&mut self) -> Option<(Address, u64)> {
         let (inheritance, key) = self.0.locks().inherited.clone()?;
         let parent = Address { table: self.0.partition().1.table, key };
-        Some((parent, inheritance.split_micros)).filter(|_| !planted::has(Flaw::IgnoreAncestors))
+        Some((parent, inheritance.split_micros)).filter(|_| !planted::has(Bug::IgnoreAncestors))
     }
 
     /// The parent, while its receipts for this partition's keys count.
@@ -499,7 +499,7 @@ impl<L: Leader> Participant<'_, L> {
         let floor_micros = self.0.locks().floor();
         self.check_start(
             attempt,
-            Some(if planted::has(Flaw::IgnoreAbortFloor) { 0 } else { floor_micros }),
+            Some(if planted::has(Bug::IgnoreAbortFloor) { 0 } else { floor_micros }),
         )?;
         self.check_time(decide.prepared_micros.to_native())?;
         let participants: Vec<Address> = owned(&decide.participants);
@@ -519,7 +519,7 @@ impl<L: Leader> Participant<'_, L> {
             let body = Body::Unfinished(participants.clone());
             self.log_attempt_row(UNFINISHED, &AttemptRow { identity, prepared_micros, body })?;
         }
-        let others_micros = match planted::has(Flaw::CommitTimeOfHome) {
+        let others_micros = match planted::has(Bug::CommitTimeOfHome) {
             true => 0,
             false => decide.prepared_micros.to_native(),
         };
@@ -564,7 +564,7 @@ impl<L: Leader> Participant<'_, L> {
     }
 
     fn release(&mut self, mut attempt: Attempt) -> Stepped<TransactReply, L> {
-        if planted::has(Flaw::ReleaseAnyLock) {
+        if planted::has(Bug::ReleaseAnyLock) {
             attempt = self.0.locks().overdue(u64::MAX).next().map_or(attempt, |it| it.attempt);
         }
         for position in self.positions(attempt) {
@@ -647,7 +647,7 @@ fn check_address<P>(address: &Address) -> Result<(), Stop<P>> {
 /// **Rule (complete commit).** A receipt counts for as long as a participant may need it.
 fn is_expired(locks: &Locks, receipt: Receipt, now_micros: u64, lifetime_micros: u64) -> bool {
     now_micros >= receipt.commit_micros.saturating_add(lifetime_micros)
-        && (locks.held(receipt.attempt).is_none() || planted::has(Flaw::ExpireUnfinished))
+        && (locks.held(receipt.attempt).is_none() || planted::has(Bug::ExpireUnfinished))
 }
 
 /// Deletes the expired ones of the next applied receipts and claims. `slice` lists some from a token on, and says whether they are

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::parts::{self, Located, Part, failure_of, is_transient};
 use super::{BYTES_MAX, Next, Response};
 use crate::message::transact::{Cost, Failure, Get, Reason, Step, TransactReply};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 
 /// Reads hold nothing, so repeating them is harmless.
 const TRIES_MAX: u8 = 4;
@@ -100,7 +100,7 @@ impl Reader {
         if !self.reading.is_empty() {
             return self.read(0);
         }
-        if !parts.is_empty() && self.read.len() > 1 && !planted::has(Flaw::SkipValidation) {
+        if !parts.is_empty() && self.read.len() > 1 && !planted::has(Bug::SkipValidation) {
             return self.validate();
         }
         self.items.sort_unstable_by_key(|(cost, _)| cost.position);

@@ -2,7 +2,7 @@
 
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{Hello, HelloRefusal, HelloRefused, Welcome};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
@@ -156,7 +156,7 @@ impl Links {
     fn judge_greeting(&mut self, conn: ConnId, hello: &Hello) -> Result<u16, HelloRefusal> {
         if hello.cluster_id == self.me.cluster_id && self.former.contains(&hello.node_id) {
             // Release 3cbff81 does not know `StruckOut`.
-            let knows = hello.protocol_newest > ClusterVersion::RELEASED.protocol();
+            let knows = hello.protocol_newest > ClusterVersion::FIRST.protocol();
             return Err(if knows { HelloRefusal::StruckOut } else { HelloRefusal::UnknownNode });
         }
         let (me, certified) = (self.me_on(conn), self.certified_on(conn, hello));
@@ -172,7 +172,7 @@ impl Links {
         }
         let is_twin = link.established.is_some() && hello.incarnation > link.seen.0;
         if (hello.incarnation, hello.dial) <= link.seen
-            || is_twin && !planted::has(Flaw::DialAsClone)
+            || is_twin && !planted::has(Bug::DialAsClone)
         {
             return Err(HelloRefusal::Superseded);
         }
@@ -210,7 +210,7 @@ impl Links {
             self.words.note(reason.name(), who);
             self.dial_failed(peer, !reason.is_ordinary(), now);
             // Release 3cbff81 does not expect a rejection after its Welcome.
-            if hello.protocol_newest > ClusterVersion::RELEASED.protocol() {
+            if hello.protocol_newest > ClusterVersion::FIRST.protocol() {
                 self.tell(conn, reason);
                 return self.end_after(conn, true, now);
             }

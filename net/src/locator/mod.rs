@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use forebay_core::ids::ShardId;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use crate::replication::{NodeDescription, Topology, TopologyError, TopologyNode, peer_of};
 
@@ -158,7 +158,7 @@ impl Locator {
     /// Whether the node's shards must not dial.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.is_held && !planted::has(Flaw::DialAsClone)
+        self.is_held && !planted::has(Bug::DialAsClone)
     }
 
     /// Whether peers reach the node at an address of its own machine, without NAT. The node persists this, because it

@@ -247,8 +247,7 @@ impl Node {
                 log_id: node.directory.log_id(),
                 // Release 3cbff81 does not write these marks, and may have opened any existing directory of version
                 // 1.
-                log_has_reach: !node.directory.version().is_released()
-                    || node.directory.was_created(),
+                log_has_reach: !node.directory.version().is_first() || node.directory.was_created(),
                 geometry: node.directory.geometry(),
                 directory: Arc::clone(&node.directory),
                 unopened: Arc::clone(&unopened),

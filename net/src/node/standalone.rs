@@ -62,7 +62,7 @@ fn check_use(
     let path = || directory.path().to_owned();
     let has_members =
         store.groups.members().next().is_some() || store.groups.lost_members().next().is_some();
-    if is_alone && has_members && directory.version().is_released() {
+    if is_alone && has_members && directory.version().is_first() {
         return Err(DirectoryError::OfCluster { path: path(), cluster: None });
     }
     if directory.is_listed() && store.groups.without_member().next().is_some() {
@@ -76,7 +76,7 @@ pub(super) fn settle(plan: &mut ShardPlan, store: &mut Store) -> Result<bool, No
     let directory = &plan.directory;
     let place = plan.config.cluster;
     check_use(directory, store, place.is_none())?;
-    let is_marked = !directory.version().is_released();
+    let is_marked = !directory.version().is_first();
     let stood_alone = || store.groups.without_member().next().is_some() || is_marked;
     if place.is_some() && (directory.is_listed() || !stood_alone()) {
         return Ok(true);

@@ -3,7 +3,7 @@
 
 use forebay_core::ids::Slot;
 use forebay_core::paxos::{At, MemberId, MemberRole};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
@@ -114,7 +114,7 @@ impl Members {
         let Some(trouble) = self.flow.own_trouble().filter(|_| now >= self.yield_at) else {
             return;
         };
-        if planted::has(Flaw::LeadOnDeadDisk) {
+        if planted::has(Bug::LeadOnDeadDisk) {
             return;
         }
         self.yield_at = now + YIELDS_NANOS;

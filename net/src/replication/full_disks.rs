@@ -15,7 +15,7 @@ use forebay_core::ids::Slot;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::MemberStep;
 use forebay_core::paxos::{At, MemberId, MemberRole, RoleName, Settings};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
@@ -117,7 +117,7 @@ impl Replication {
         run_blocks_max: Option<u16>,
         now: Nanos,
     ) {
-        if !planted::has(Flaw::IgnoreFullFollowers) {
+        if !planted::has(Bug::IgnoreFullFollowers) {
             self.members
                 .full_disks
                 .peers

@@ -19,7 +19,7 @@ use forebay_core::paxos::{
     At, Change, Configuration, ConfigurationAt, Member as ConfiguredMember, MemberId, MemberRole,
     Replica, Settings,
 };
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, MemberDescriptor, Refused, Store, Ticket};
@@ -195,7 +195,7 @@ impl Member {
         let others = known.members().iter().filter(|other| other.id != id);
         let is_spared = others.filter(has_state).count() >= MEMBERS_WANTED
             || self.may_displace(known, id, liveness, now);
-        if is_spared || planted::has(Flaw::RemoveNeeded) || self.watched.is_lost(id, now) {
+        if is_spared || planted::has(Bug::RemoveNeeded) || self.watched.is_lost(id, now) {
             return Ok(());
         }
         if liveness.reaches(removed.peer, now) {

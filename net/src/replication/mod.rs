@@ -103,7 +103,7 @@ use forebay_core::message::peer::{
 use forebay_core::paxos::{
     At, Configuration, Member, MemberId, MemberRole, NotServed, Replica, Settings,
 };
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::marks;
@@ -224,7 +224,7 @@ impl Replication {
             az: me.az,
             incarnation: store.wal.incarnation(),
             authentication: Authentication::Dev,
-            version: ClusterVersion::RELEASED,
+            version: ClusterVersion::FIRST,
         };
         let settings = LivenessSettings::DEFAULT;
         let is_new = store.is_new();
@@ -291,7 +291,7 @@ impl Replication {
     /// The active cluster version, which limits what may be sent and stored.
     #[must_use]
     pub fn version(&self) -> ClusterVersion {
-        self.topology.as_ref().map_or(ClusterVersion::RELEASED, |topology| topology.version)
+        self.topology.as_ref().map_or(ClusterVersion::FIRST, |topology| topology.version)
     }
 
     /// The newest version that the node at `place` announced in its last handshakes. None if it
@@ -384,7 +384,7 @@ impl Replication {
     /// there were any.
     pub fn reads_stand(&mut self, clock: impl FnOnce() -> Nanos) -> bool {
         let until = self.reads_stand_until.take();
-        planted::has(Flaw::SkipSecondLook) || until.is_none_or(|until| clock() < until)
+        planted::has(Bug::SkipSecondLook) || until.is_none_or(|until| clock() < until)
     }
 
     /// How stale the state here may be, for an eventually consistent read. None if the member has no readable

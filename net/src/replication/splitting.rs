@@ -17,7 +17,7 @@ use forebay_core::changes::feed::Inheritance;
 use forebay_core::ids::Slot;
 use forebay_core::message::peer::{SLOT_MAX, SnapshotAsk};
 use forebay_core::paxos::{At, NotSplit, Replica, Settings, SplitEntry, SplitTerms};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::{Lineage, SPLITS_MAX, Split};
 use forebay_core::time::Nanos;
@@ -143,7 +143,7 @@ impl Replication {
     /// written or strongly read any more, also where that began before.
     #[must_use]
     pub fn fence(&self, group: GroupOrdinal) -> Option<&[u8]> {
-        self.replica(group)?.fence().filter(|_| !planted::has(Flaw::ReadBehindFence))
+        self.replica(group)?.fence().filter(|_| !planted::has(Bug::ReadBehindFence))
     }
 
     /// Whether a split of the group was proposed here and is yet to be applied.

@@ -2,7 +2,7 @@
 
 use forebay_core::ids::Slot;
 use forebay_core::paxos::{Input, MemberRole};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
@@ -66,7 +66,7 @@ impl Members {
             MemberRole::Storage => member.checkpoint,
             MemberRole::Log => figures.chosen_slot,
         };
-        let may_trim = if planted::has(Flaw::TrimByOwnCheckpoint) { own } else { member.may_trim };
+        let may_trim = if planted::has(Bug::TrimByOwnCheckpoint) { own } else { member.may_trim };
         let mut slot =
             may_trim.min(own).min(store.receiver.trim_limit(ordinal, &store.groups).unwrap_or(own));
         // A group of one has no follower to keep entries for.

@@ -12,7 +12,7 @@
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::liveness::Liveness;
 use forebay_core::paxos::{At, Change, Configuration, Member as Configured, MemberId, MemberRole};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
@@ -130,7 +130,7 @@ impl Replication {
         }
         let has_accepted = |it: &Configured| member.replica.is_durable_at(it.id, probe);
         let mut staying = known.members().iter().filter(|it| it.id != old.id);
-        if !staying.all(has_accepted) && !planted::has(Flaw::MoveWhileUnhealthy) {
+        if !staying.all(has_accepted) && !planted::has(Bug::MoveWhileUnhealthy) {
             return Some(());
         }
         self.change(store, ordinal, at.slot, Change::Remove { id: old.id }, now).ok()

@@ -35,7 +35,7 @@ use std::collections::{BTreeSet, HashSet};
 use forebay_core::ids::Lsn;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{MeshStep, Remembered, Standing};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::marks::Seen;
@@ -120,7 +120,7 @@ impl Replication {
         }
         let missing =
             self.all_peers().filter(|it| self.watches(*it) && !witnesses.knows(*it)).collect();
-        let asks_nodes = self.mesh.is_sparse && !planted::has(Flaw::AskOnlyKnownPeers);
+        let asks_nodes = self.mesh.is_sparse && !planted::has(Bug::AskOnlyKnownPeers);
         let shards = self.all_peers().chain([self.me.peer]);
         let nodes = shards.filter(|peer| asks_nodes && peer.is_first_shard()).collect();
         (self.members.witnesses.missing, self.members.witnesses.missing_nodes) = (missing, nodes);
@@ -190,7 +190,7 @@ impl Replication {
         self.members.witnesses.just_heard.drain(..).for_each(|peer| self.links.speak_again(peer));
         let Seen { incarnation, durable_lsn } = store.wal.position();
         // **Rule (failed drive).** The peers must keep the position of the WAL on the drive, which may return.
-        if !store.is_driveless || planted::has(Flaw::ReportDrivelessWal) {
+        if !store.is_driveless || planted::has(Bug::ReportDrivelessWal) {
             self.links.set_standing(Standing { incarnation, durable_lsn: durable_lsn.0 });
         }
         for peer in std::mem::take(&mut self.untold) {

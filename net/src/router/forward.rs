@@ -7,7 +7,7 @@ use forebay_client::availability::Outcome;
 use forebay_core::message::{
     ArchivedErrorReply, ArchivedNotLeaderReply, ErrorCode, Kind, version_of,
 };
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::{self, Attempt, Candidates, Event, Policy, Reason, State, Step};
 use forebay_core::time::Nanos;
 
@@ -263,7 +263,7 @@ impl Router {
         self.context.metrics.interrupted.add(1);
         let event = match ended.was_unopened {
             true => Event::Unreachable,
-            false => Event::Lost { sent: sent && !planted::has(Flaw::RepeatRouted) },
+            false => Event::Lost { sent: sent && !planted::has(Bug::RepeatRouted) },
         };
         self.failed(slot, ended.at, event);
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use forebay_core::ids::TableId;
 use forebay_core::key::KeyBuf;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
@@ -89,7 +89,7 @@ impl Archiving {
                 Some(*stored.get(&short(it.node_id))? == it.directory_id || it.accepts_copy)
             };
             let are_same: Vec<bool> = reports.clone().filter_map(is_same).collect();
-            if !are_same.contains(&true) && !planted::has(Flaw::IgnoreCopiedFiles) {
+            if !are_same.contains(&true) && !planted::has(Bug::IgnoreCopiedFiles) {
                 if reports.len() <= nodes.len() / 2 {
                     return Ok(());
                 } else if !are_same.is_empty() {

@@ -19,7 +19,7 @@ use forebay_core::ids::{Ballot, GroupId, Slot, TableId};
 use forebay_core::key::KeyBuf;
 use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_core::paxos::MemberId;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::space::Claim;
 use forebay_core::table::{
@@ -337,7 +337,7 @@ impl SystemState {
     pub(crate) fn claim_of(&self, write: &Write) -> Claim {
         let creates = matches!(write.then, Some(Chosen::Creating(_)))
             || write.then.is_none() && self.begins(write.table);
-        if creates || planted::has(Flaw::RejectCatalogWhenFull) {
+        if creates || planted::has(Bug::RejectCatalogWhenFull) {
             Claim::Growth
         } else {
             Claim::Release

@@ -33,7 +33,7 @@ impl Context {
             random_state: begin.random_seed,
             shards: begin.shards,
             topology: None,
-            version: ClusterVersion::RELEASED,
+            version: ClusterVersion::FIRST,
             unix_millis_at_zero: begin.unix_millis_at_zero,
             writes: VecDeque::new(),
             orders: Vec::new(),

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use forebay_core::ids::{GroupId, TableId};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::{KeyRange, PartitionRecord};
 use forebay_core::table::{KeySchema, KeyType, TableSettings, TableStatus};
 use forebay_core::time::Nanos;
@@ -125,7 +125,7 @@ impl SystemState {
         let lost = partitions.some(0, partitions.len()).filter(|it| self.context.is_lost(it));
         let is_complete =
             KeyRange::cover_all(lost.map(|it| &it.range).chain(drain.drained.values()))
-                || planted::has(Flaw::DropUndrainedHome);
+                || planted::has(Bug::DropUndrainedHome);
         drain.complete_at = is_complete.then(|| drain.complete_at.unwrap_or(now));
         if drain.tokens_expire_at().is_some_and(|at| at <= now) {
             return self.drop_home(table, now);

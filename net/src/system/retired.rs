@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use forebay_core::ids::TableId;
 use forebay_core::key::KeyBuf;
 use forebay_core::liveness::Peer;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::table::TableRecord;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
@@ -137,7 +137,7 @@ impl SystemState {
         if !is_archiving {
             return self.abandon_flush(id, "archiving was stopped", now);
         }
-        if version.is_err() || planted::has(Flaw::DropUnarchived) {
+        if version.is_err() || planted::has(Bug::DropUnarchived) {
             return self.abandon_flush(id, "a longer wait requires cluster version 13", now);
         }
         wait.due_at =

@@ -16,7 +16,7 @@
 //! overlap, in which the partition that starts later wins.
 
 use forebay_core::ids::{GroupId, Slot};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::PartitionRecord;
 use forebay_core::table::TableStatus;
 
@@ -46,7 +46,7 @@ impl SystemState {
         if table.record.status != TableStatus::Active || table.is_whole || epoch == 0 {
             return Heard::Later;
         }
-        if is_new && planted::has(Flaw::DropUnrecorded) {
+        if is_new && planted::has(Bug::DropUnrecorded) {
             return Heard::Gone;
         }
         if is_new {

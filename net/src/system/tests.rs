@@ -263,7 +263,7 @@ fn a_table_of_100_000_partitions_is_made_read_and_deleted_in_slices() {
 
 #[test]
 fn tables_come_to_the_same_end_wherever_the_lead_changes() {
-    for version in [ClusterVersion::RELEASED, ClusterVersion::NEWEST] {
+    for version in [ClusterVersion::FIRST, ClusterVersion::NEWEST] {
         for turns in 0..40 {
             let mut world = World::new(version);
             let old = world.create("old", 100);
@@ -303,7 +303,7 @@ fn grow(world: &mut World, group: GroupId, slot: u64) {
 #[test]
 fn tables_of_earlier_programs_are_taken_over_wherever_the_lead_changes() {
     for turns in 0..40 {
-        let mut world = World::new(ClusterVersion::RELEASED);
+        let mut world = World::new(ClusterVersion::FIRST);
         let tables = [world.create("small", 2), world.create("large", 300)];
         world.settle();
         assert_eq!(world.items.len(), 2);
@@ -429,7 +429,7 @@ fn a_node_is_struck_out_when_nobody_hears_it_and_it_holds_nothing() {
 
 #[test]
 fn the_next_version_waits_for_each_node_by_name() {
-    let known = topology(ClusterVersion::RELEASED);
+    let known = topology(ClusterVersion::FIRST);
     let shown = |place| (place != 1).then_some(ClusterVersion::NEWEST);
     let words = with_newest_version(&known, shown, |_| 0).unwrap_err();
     assert!(words.contains("index 1") && !words.contains("index 0"), "{words}");

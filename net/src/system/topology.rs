@@ -125,7 +125,7 @@ pub struct Topology {
     /// Random, drawn when the cluster was made.
     pub cluster_id: [u8; 16],
     /// What its nodes may say and write.
-    #[serde(default, skip_serializing_if = "ClusterVersion::is_released")]
+    #[serde(default, skip_serializing_if = "ClusterVersion::is_first")]
     pub version: ClusterVersion,
     /// Plain text has ended for good: who shows no certificate is refused, whatever a node's configuration says.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -426,7 +426,7 @@ impl Topology {
         };
         node.struck_out = node.native.first().copied();
         node.go();
-        if self.version.is_released() {
+        if self.version.is_first() {
             if self.nodes.len() >= NODES_MAX {
                 return Err(TopologyError::Full { max: NODES_MAX });
             }
@@ -567,7 +567,7 @@ mod tests {
     fn a_list_of_the_first_programs_is_read_and_written_as_they_do() {
         let text = r#"{"cluster_id":[7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7],"nodes":[]}"#;
         let list: Topology = serde_json::from_str(text).unwrap();
-        assert_eq!(list.version, ClusterVersion::RELEASED);
+        assert_eq!(list.version, ClusterVersion::FIRST);
         assert_eq!(serde_json::to_string(&list).unwrap(), text);
         let newer = Topology { version: ClusterVersion::NEWEST, ..list };
         let text = serde_json::to_string(&newer).unwrap();
@@ -644,7 +644,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_struck_out_never_returns_whoever_writes_the_list() {
-        let two = Topology { version: ClusterVersion::RELEASED, ..topology(&[0, 1]) };
+        let two = Topology { version: ClusterVersion::FIRST, ..topology(&[0, 1]) };
         let address = two.nodes[1].native[0];
         let struck = two.struck_out(1).unwrap();
         assert_eq!((struck.peers().count(), struck.nodes.len()), (1, 3), "longer, for 3cbff81");
@@ -666,8 +666,7 @@ mod tests {
 
     /// A life of a list: what operators do, and what a program does that drops what it does not know.
     fn grown(steps: &[u8]) -> Vec<Topology> {
-        let mut lists =
-            vec![Topology { version: ClusterVersion::RELEASED, ..topology(&[0, 1, 2]) }];
+        let mut lists = vec![Topology { version: ClusterVersion::FIRST, ..topology(&[0, 1, 2]) }];
         for (number, step) in steps.iter().enumerate() {
             let last = lists.last().unwrap();
             let place = usize::from(*step / 8) % last.nodes.len();
@@ -688,7 +687,7 @@ mod tests {
                 6 => Ok(Topology { version: ClusterVersion::NEWEST, ..last.clone() }),
                 _ => {
                     let mut next = last.joined(node, None).unwrap_or_else(|_| last.clone());
-                    next.version = ClusterVersion::RELEASED;
+                    next.version = ClusterVersion::FIRST;
                     next.nodes.iter_mut().for_each(|node| node.struck_out = None);
                     Ok(next)
                 }

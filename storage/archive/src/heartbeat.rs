@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use forebay_core::changes::feed::Event;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use crate::archive::Archive;
 use crate::error::Error;
@@ -143,7 +143,7 @@ impl Archive {
                     if name.micros < before_micros
                         && *known < idle.until_micros
                         && !is_proved(table, idle)
-                        && !planted::has(Flaw::DropLastHeartbeat)
+                        && !planted::has(Bug::DropLastHeartbeat)
                     {
                         kept.entry(table).or_default().push(idle.clone());
                     }

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::KeyRange;
 use serde::{Deserialize, Serialize};
 
@@ -309,7 +309,7 @@ impl Timeline {
 
     /// The routes to the run's items while `snapshot` is the newest, shortest first.
     fn routes(&self, run: &Run, snapshot: Option<&Snapshot>) -> Vec<Route> {
-        let is_careless = planted::has(Flaw::RestoreIncomplete);
+        let is_careless = planted::has(Bug::RestoreIncomplete);
         let route = |starts_at_snapshot, mut legs: Vec<Leg>, start, from_micros: u64| {
             let reach = run.reach(start);
             let idle_micros = self.idle_micros.get(&(run.id, reach.hash)).copied();
@@ -371,7 +371,7 @@ impl Timeline {
             }
         }
         let by_slice = by_slice.into_iter();
-        if planted::has(Flaw::IgnoreUncovered) {
+        if planted::has(Bug::IgnoreUncovered) {
             return union(by_slice.flatten().collect());
         }
         let intersect = |a: Vec<Window>, b: Vec<Window>| {
@@ -411,7 +411,7 @@ impl Timeline {
                 None => uncovered.push((self.explain(&range, time_micros), range)),
             }
         }
-        let is_careless = planted::has(Flaw::IgnoreUncovered) && !pieces.is_empty();
+        let is_careless = planted::has(Bug::IgnoreUncovered) && !pieces.is_empty();
         match uncovered.into_iter().max_by_key(|(cause, _)| *cause).filter(|_| !is_careless) {
             None => Ok(Plan { time_micros, snapshot, pieces }),
             Some((cause, range)) => {

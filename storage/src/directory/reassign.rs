@@ -169,7 +169,7 @@ impl Reassignment {
     /// Whether it belongs to a cluster, if it says so: from version 2 on it does.
     #[must_use]
     pub fn is_clustered(&self) -> Option<bool> {
-        let says = !ClusterVersion(self.node.format).is_released();
+        let says = !ClusterVersion(self.node.format).is_first();
         says.then_some(self.node.cluster.is_some())
     }
 

@@ -171,12 +171,12 @@ fn a_directory_is_as_commit_3cbff81_wrote_it_until_it_is_marked() {
     let file: NodeFile = toml::from_str(text).unwrap();
     assert_eq!(file.expected_checksum(), file.checksum);
     let opened = open(dir.path()).unwrap();
-    assert!(opened.version().is_released() && opened.cluster().is_none());
+    assert!(opened.version().is_first() && opened.cluster().is_none());
     assert!(!fs::read_to_string(&node).unwrap().contains("cluster"));
     // Either kind of node may use it.
     assert!(opened.check_use(true).is_ok() && opened.check_use(false).is_ok());
-    opened.set_mark(ClusterVersion::RELEASED, Some(7)).unwrap();
-    assert!(opened.version().is_released() && opened.cluster().is_none());
+    opened.set_mark(ClusterVersion::FIRST, Some(7)).unwrap();
+    assert!(opened.version().is_first() && opened.cluster().is_none());
     opened.set_mark(ClusterVersion::NEWEST, Some(7)).unwrap();
     drop(opened);
     assert!(fs::read_to_string(&node).unwrap().contains(&format!("format = {FORMAT}")));
@@ -186,9 +186,9 @@ fn a_directory_is_as_commit_3cbff81_wrote_it_until_it_is_marked() {
     for refused in [opened.check_use(false), opened.set_mark(ClusterVersion::NEWEST, None)] {
         assert!(matches!(refused, Err(DirectoryError::OfCluster { cluster: Some(7), .. })));
     }
-    let refused = opened.set_mark(ClusterVersion::RELEASED, Some(8));
+    let refused = opened.set_mark(ClusterVersion::FIRST, Some(8));
     assert!(matches!(refused, Err(DirectoryError::OtherCluster { found: 7, asked: 8, .. })));
-    opened.set_mark(ClusterVersion::RELEASED, Some(7)).unwrap();
+    opened.set_mark(ClusterVersion::FIRST, Some(7)).unwrap();
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn a_directory_that_stood_alone_may_begin_a_cluster_and_is_its_own_from_then_on(
     let opened = open(dir.path()).unwrap();
     assert!(opened.check_use(false).is_ok() && opened.check_use(true).is_ok());
     // What lies in it, an older cluster's programs do not know either.
-    opened.set_mark(ClusterVersion::RELEASED, Some(7)).unwrap();
+    opened.set_mark(ClusterVersion::FIRST, Some(7)).unwrap();
     drop(opened);
     let opened = open(dir.path()).unwrap();
     assert_eq!((opened.version(), opened.cluster()), (ClusterVersion::NEWEST, Some(7)));

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 /// Of a shard. Beyond that, the half that was used least recently is forgotten.
 const RUNS_MAX: usize = 2_048;
@@ -70,7 +70,7 @@ impl DeadRuns {
     #[inline]
     pub(super) fn note_put(&mut self, group: u32, key: &[u8]) {
         if let Some((first, _)) = self.around(group, key)
-            && !planted::has(Flaw::KeepDeadRun)
+            && !planted::has(Bug::KeepDeadRun)
         {
             self.split(group, first.to_vec(), key);
         }

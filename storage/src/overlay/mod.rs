@@ -51,7 +51,7 @@ mod trims;
 use std::ops::Bound;
 
 use forebay_core::ids::Slot;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use arena::{BYTES_MAX, CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, EntryRef, Staged};
@@ -407,7 +407,7 @@ impl Overlay {
     #[inline]
     pub fn get(&self, group: u32, key: &[u8], hash: KeyHash) -> Option<EntryRef<'_>> {
         let found = self.active.get(&self.arena, group, key, hash);
-        if found.is_none() && self.frozen_present && !planted::has(Flaw::MissFrozen) {
+        if found.is_none() && self.frozen_present && !planted::has(Bug::MissFrozen) {
             return self.frozen.get(&self.arena, group, key, hash);
         }
         found

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use forebay_core::changes::rows::{self, RowKey};
 use forebay_core::ids::GroupId;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::SpaceMap;
@@ -60,7 +60,7 @@ impl SpaceMap {
         locked_key: Option<&[u8]>,
         row_bytes: usize,
     ) -> Result<(), u16> {
-        if planted::has(Flaw::PrepareWithoutSpace) {
+        if planted::has(Bug::PrepareWithoutSpace) {
             return Ok(());
         }
         // A record of a third of a block can take all of it.

@@ -8,7 +8,7 @@
 //! The counters change at once, and only the bits follow in slices. So admission does not depend on how far the slices
 //! have come: an allocation that finds no run clears more bits first.
 
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use super::SpaceMap;
 
@@ -95,7 +95,7 @@ impl SpaceMap {
 
     fn defer(&mut self, checkpoint: u64, id: u64, blocks: u16) {
         self.clear_live(id, blocks);
-        if planted::has(Flaw::ReusePagesAtOnce) {
+        if planted::has(Bug::ReusePagesAtOnce) {
             self.deferred_blocks -= u64::from(blocks);
             return self.clear_busy(id, blocks);
         }

@@ -6,7 +6,7 @@
 //! Invariant: a hole is punched only when both superblocks record it.
 
 use forebay_core::ids::ShardId;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::disk_queue::DiskQueue;
@@ -123,7 +123,7 @@ impl HolePuncher {
         checkpointer: &mut Checkpointer,
         disk: &mut DiskQueue,
     ) {
-        if checkpointer.superblock().checkpoint <= checkpoint && !planted::has(Flaw::PunchEarly) {
+        if checkpointer.superblock().checkpoint <= checkpoint && !planted::has(Bug::PunchEarly) {
             if checkpointer.is_idle() {
                 checkpointer.demand();
             }

@@ -5,7 +5,7 @@
 use forebay_core::ids::{Ballot, GroupId, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{MemberId, Recovered};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 
 use super::groups::{GroupState, MemberState, SOLE_BALLOT};
@@ -95,7 +95,7 @@ impl Store {
     /// Nothing was begun; see [`Refused`].
     pub fn drop_group(&mut self, group: GroupOrdinal) -> Result<Ticket, Refused> {
         self.admit(0, Runs::default(), Claim::Release)?;
-        if self.groups.is_splitting(group) && !planted::has(Flaw::DropHalf) {
+        if self.groups.is_splitting(group) && !planted::has(Bug::DropHalf) {
             // **Rule (both or neither).**
             self.checkpointer.hasten();
             return Err(Refused::Overloaded);

@@ -24,7 +24,7 @@
 
 use forebay_core::ids::Lsn;
 use forebay_core::liveness::Peer;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::disk_queue::{DiskQueue, ops};
@@ -121,7 +121,7 @@ impl MarkWriter {
 
     /// What is known of the log from outside.
     pub(super) fn seen(&self) -> Seen {
-        let durable_lsn = match planted::has(Flaw::IgnoreMarks) {
+        let durable_lsn = match planted::has(Bug::IgnoreMarks) {
             true => Lsn(0),
             false => self.marks.durable_lsn,
         };
@@ -301,7 +301,7 @@ impl MarkWriter {
 
     /// See [`Store::compare_with`](crate::store::Store::compare_with).
     pub(super) fn compare_with(&mut self, by: Peer, seen: Seen, wal: &Wal, disk: &mut DiskQueue) {
-        let forgets = !planted::has(Flaw::IgnoreWitnesses);
+        let forgets = !planted::has(Bug::IgnoreWitnesses);
         if forgets && self.marks.has_forgotten(seen, wal.log().durable_lsn()) {
             self.marks.forgotten = Some(seen);
             disk.fail(StoreFailure::Forgotten { by, seen });

@@ -16,7 +16,7 @@
 
 use forebay_core::entry::Write;
 use forebay_core::ids::GroupId;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::disk_queue::DiskQueue;
@@ -116,7 +116,7 @@ impl PageMover {
         let change = stored.abs_diff(self.begun_with.0).max(live.abs_diff(self.begun_with.1));
         let is_worthwhile = trapped >= gain_min && change >= gain_min / GAIN_PART;
         match &mut self.stage {
-            Stage::Idle if planted::has(Flaw::MoveNoPages) => {}
+            Stage::Idle if planted::has(Bug::MoveNoPages) => {}
             Stage::Idle if is_worthwhile || self.is_forced => {
                 space.vacate_last(trapped.max(1));
                 (self.stage, self.begun_with) = (Stage::Due, (stored, live));
@@ -330,7 +330,7 @@ impl MoverTurn<'_> {
                 &first[..] <= key && end.as_deref().is_none_or(|end| key < end)
             });
         let is_newer = self.memtable.overlay().get(number, key, KeyHash::of(number, key)).is_some();
-        if !is_own || is_newer && !planted::has(Flaw::MoveOlderItem) {
+        if !is_own || is_newer && !planted::has(Bug::MoveOlderItem) {
             return Ok(None);
         }
         match self.pages.resolve(group, walk::lookup(self.pages.cache(), tree, key), self.groups) {

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use forebay_core::changes::rows::is_reserved;
 use forebay_core::global::item_of;
 use forebay_core::ids::Slot;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use super::long_reads::request_ahead;
 use super::{GroupOrdinal, Store};
@@ -157,7 +157,7 @@ impl Store {
         let number = self.groups.in_overlay(group);
         let hash = KeyHash::of(number, key);
         let in_flight = self.memtable.latest_in_flight(number, key, hash);
-        if let Some(staged) = in_flight.filter(|_| !planted::has(Flaw::IgnoreInFlight)) {
+        if let Some(staged) = in_flight.filter(|_| !planted::has(Bug::IgnoreInFlight)) {
             return match self.memtable.overlay().staged(staged).item {
                 Some(bytes) => {
                     item.extend_from_slice(bytes);

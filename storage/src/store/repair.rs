@@ -48,7 +48,7 @@
 //! must rejoin with an empty directory.
 
 use forebay_core::ids::ShardId;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use super::{Checkpointer, GroupOrdinal, Groups, PageStore, SnapshotReceiver, StoreStats};
 use crate::tree::PageRef;
@@ -145,7 +145,7 @@ impl Repair {
         let state = groups.get_mut(group);
         let member = state.member.as_deref_mut().filter(|member| member.tells_of_state());
         let Some(member) = member.filter(|member| !member.differs) else { return false };
-        if planted::has(Flaw::KeepDifferentState) {
+        if planted::has(Bug::KeepDifferentState) {
             return false;
         }
         if !member.is_damaged() {

@@ -39,7 +39,7 @@ use forebay_core::ids::{Ballot, GroupId, Slot};
 use forebay_core::paxos::{
     Configuration, ConfigurationAt, EntryKind, Handle, MemberId, MemberRole, PersistId,
 };
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::split::{Lineage, Split};
 
@@ -190,7 +190,7 @@ impl Store {
         state.changed = true;
         let member = state.member.as_deref_mut().expect(A_MEMBER);
         member.promised = member.promised.max(ballot);
-        if !planted::has(Flaw::SkipPromiseRecord) {
+        if !planted::has(Bug::SkipPromiseRecord) {
             self.append_or_queue(group, Append::Promise(ballot));
         }
         self.append_or_queue(group, Append::Id(id));
@@ -305,7 +305,7 @@ impl Store {
     /// Appends a record. Returns false if the WAL cannot take it now.
     fn append(&mut self, group: GroupOrdinal, append: &Append) -> bool {
         if let Append::Id(persist) = append
-            && planted::has(Flaw::ReportUndurable)
+            && planted::has(Bug::ReportUndurable)
         {
             self.reports.note_persisted(group, *persist);
             return true;

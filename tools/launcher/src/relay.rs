@@ -236,7 +236,7 @@ mod tests {
             az: 0,
             incarnation: 1,
             authentication: Authentication::Dev,
-            version: ClusterVersion::RELEASED,
+            version: ClusterVersion::FIRST,
         };
         let to = Expected { node_id: [3; 16], peer: 99 * SHARDS_PER_NODE, shard: 0, az: 0 };
         let mut bytes = SendBuf::new();

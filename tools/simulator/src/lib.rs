@@ -166,6 +166,9 @@ use std::sync::Once;
 use forebay_storage::notice;
 use forebay_storage::sim_disk::SimRandom;
 
+pub use forebay_core::planted::Bug;
+#[cfg(feature = "planted-bugs")]
+use forebay_core::planted::plant;
 pub use indexes::regions::Replicated;
 pub use minimise::{Minimised, minimise};
 pub use node::SHARDS_MAX;
@@ -176,85 +179,9 @@ pub use transactions::Transactions;
 pub use workload::Operations;
 use world::World;
 
-/// A bug on purpose: the checkers must find it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Planted {
-    /// Disks report writes and flushes as durable that are not, so a node acknowledges before
-    /// durability.
-    LyingDisk,
-    /// What is around the protocol has this one. Only in builds with the feature `planted-bugs`.
-    #[cfg(feature = "planted-bugs")]
-    Flaw(forebay_core::planted::Flaw),
-    /// The protocol has this one. Only in builds with the feature `planted-bugs`.
-    #[cfg(feature = "planted-bugs")]
-    Protocol(forebay_core::paxos::Bug),
-}
-
-impl Planted {
-    /// Every bug that there is. The protocol has a simulation and models of its own as well.
-    #[cfg(feature = "planted-bugs")]
-    pub fn all() -> impl Iterator<Item = Planted> {
-        use forebay_core::paxos::Bug;
-        use forebay_core::planted::Flaw;
-        let around = Flaw::ALL.iter().copied().map(Planted::Flaw);
-        let all = around.chain(Bug::ALL.iter().copied().map(Planted::Protocol));
-        std::iter::once(Planted::LyingDisk).chain(all)
-    }
-
-    /// The bug of this name.
-    ///
-    /// # Errors
-    /// There is none; the names that there are.
-    #[cfg(feature = "planted-bugs")]
-    pub fn by_name(name: &str) -> Result<Planted, String> {
-        let names = || Planted::all().map(Planted::name).collect::<Vec<_>>().join(", ");
-        let found = Planted::all().find(|planted| planted.name() == name);
-        found.ok_or_else(|| format!("no such bug; there are {}", names()))
-    }
-
-    /// Its name.
-    #[cfg(feature = "planted-bugs")]
-    #[must_use]
-    pub fn name(self) -> String {
-        match self {
-            Planted::LyingDisk => "LyingDisk".to_owned(),
-            Planted::Flaw(flaw) => format!("{flaw:?}"),
-            Planted::Protocol(bug) => format!("{bug:?}"),
-        }
-    }
-}
-
-#[cfg(feature = "planted-bugs")]
-impl From<forebay_core::planted::Flaw> for Planted {
-    fn from(flaw: forebay_core::planted::Flaw) -> Planted {
-        Planted::Flaw(flaw)
-    }
-}
-
-#[cfg(feature = "planted-bugs")]
-impl From<forebay_core::paxos::Bug> for Planted {
-    fn from(bug: forebay_core::paxos::Bug) -> Planted {
-        Planted::Protocol(bug)
-    }
-}
-
-/// Everything that runs on this thread from now on has this bug, or none.
-#[cfg(feature = "planted-bugs")]
-fn plant(planted: Option<Planted>) {
-    use forebay_core::planted;
-    let (mut flaw, mut bug) = (None, None);
-    match planted {
-        Some(Planted::Flaw(planted)) => flaw = Some(planted),
-        Some(Planted::Protocol(planted)) => bug = Some(planted),
-        Some(Planted::LyingDisk) | None => {}
-    }
-    planted::plant(flaw);
-    planted::plant_in_protocol(bug);
-}
-
-/// The disk's bug is the only one in this build, and it is planted there.
+/// Builds without the feature have no bugs to plant.
 #[cfg(not(feature = "planted-bugs"))]
-fn plant(_: Option<Planted>) {}
+fn plant(_: Option<Bug>) {}
 
 /// One run.
 #[derive(Clone, Debug)]
@@ -323,7 +250,7 @@ pub struct Options {
     /// Two more regions share a global table with the cluster. It combines with every kind of run.
     pub regions: bool,
     /// For tests of the checkers.
-    pub planted: Option<Planted>,
+    pub planted: Option<Bug>,
     /// Say what happened.
     pub trace: bool,
 }
@@ -372,7 +299,7 @@ impl Options {
     /// Whether clients' answers go unchecked, so that only the reference replica can find the planted bug.
     fn trusts_answers(&self) -> bool {
         #[cfg(feature = "planted-bugs")]
-        return self.planted == Some(Planted::Flaw(forebay_core::planted::Flaw::MergeLosesItem));
+        return self.planted == Some(Bug::MergeLosesItem);
         #[cfg(not(feature = "planted-bugs"))]
         false
     }

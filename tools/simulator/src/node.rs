@@ -249,7 +249,7 @@ impl DataCopy {
 
     /// Whether the other nodes have remembered ever since how far its log was written.
     pub(super) fn is_witnessed(&self) -> bool {
-        self.topology.as_ref().is_none_or(|known| !known.version.is_released())
+        self.topology.as_ref().is_none_or(|known| !known.version.is_first())
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) use plan::limits;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_net::gac::{Gac, GacMetrics};
 use forebay_net::machine::Machine;
 use forebay_net::memds::{Memds, MemdsMetrics};
@@ -217,7 +217,7 @@ impl Role {
                     memds: of_duty(Duty::Memds).map(address).collect(),
                     zone: Some(self.number as u16),
                     forget_nanos: FORGET_NANOS[seed as usize % FORGET_NANOS.len()],
-                    asks_on_miss_only: planted::has(Flaw::AskOnMiss),
+                    asks_on_miss_only: planted::has(Bug::AskOnMiss),
                     random_seed: seed,
                     metrics: Arc::clone(&metrics),
                 });

@@ -58,12 +58,12 @@ impl Upgrade {
                 [ClusterVersion::GLOBAL_TABLES, ClusterVersion::COMPLETENESS][random.below(2)];
             return Some(Upgrade { random, from: options.nanos / 2, ends_one, version });
         }
-        begins_old.then_some(Upgrade { random, from, ends_one, version: ClusterVersion::RELEASED })
+        begins_old.then_some(Upgrade { random, from, ends_one, version: ClusterVersion::FIRST })
     }
 
     /// Whether the indexers stand still now.
     pub(super) fn stalls_indexers(&self, now: u64) -> bool {
-        !self.version.is_released() && now + STALL_NANOS >= self.from
+        !self.version.is_first() && now + STALL_NANOS >= self.from
     }
 }
 
@@ -87,7 +87,7 @@ impl World {
     pub(super) fn finish_upgrade(&mut self) {
         let Some(upgrade) = &self.upgrade else { return };
         // Version 1 cannot list a node's new address, so that fault lasts until the operator does what its error says.
-        let is_needed = upgrade.version.is_released()
+        let is_needed = upgrade.version.is_first()
             && self.now >= self.healed_at
             && self.who_is_unlisted().is_some();
         if self.now < upgrade.from && !is_needed {

@@ -53,7 +53,7 @@ use super::trace::Trace;
 use super::transactions::Transacting;
 use super::upgrade::Upgrade;
 use super::workload::{Stage, Workload};
-use super::{Failure, FailureKind, Options, Planted, Stats, between, mixed};
+use super::{Bug, Failure, FailureKind, Options, Stats, between, mixed};
 
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000_000_000;
@@ -132,7 +132,7 @@ impl World {
         let keeps = |index: usize| options.keep.as_ref().is_none_or(|keep| keep.contains(&index));
         let schedule = Schedule::new(&plan, keeps);
         let mut random = SimRandom::new(mixed(seed, 1));
-        let lies = options.planted == Some(Planted::LyingDisk);
+        let lies = options.planted == Some(Bug::LyingDisk);
         let shape = Shape { nodes: options.nodes, shards: options.shards };
         let mut variant = Variant::draw(shape, &mut random);
         variant.limited = options.routers.then(|| roles::limits(seed)).flatten();

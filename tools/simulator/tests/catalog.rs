@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use forebay_simulator::Planted;
+use forebay_simulator::Bug;
 
 /// The bugs for which the tables in this source text define a test.
 fn bugs_in_tables(text: &str) -> Vec<&str> {
@@ -67,7 +67,8 @@ fn every_bug_is_switched_on_by_a_test() {
         read_module(&file, file.parent().expect("it is in a folder"), &mut tested);
     }
     // Removing the name makes a second bug of the same name fail too.
-    let untested: Vec<_> = Planted::all().filter(|bug| !tested.remove(&bug.name())).collect();
+    let untested: Vec<_> =
+        Bug::ALL.iter().filter(|bug| !tested.remove(&format!("{bug:?}"))).collect();
     assert!(untested.is_empty(), "no `catches!` table makes a test of {untested:?}");
 }
 

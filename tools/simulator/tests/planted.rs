@@ -5,9 +5,9 @@
 //! with `--features planted-bugs` and run `forebay simulate --plant NAME`.
 
 use forebay_core::paxos::Bug;
-use forebay_core::planted::Flaw;
+use forebay_core::planted::Bug;
 use forebay_core::testing::catching_seed;
-use forebay_simulator::{Options, Planted, run};
+use forebay_simulator::{Bug, Options, run};
 
 use crate::runs::*;
 
@@ -15,96 +15,98 @@ use crate::runs::*;
 const SEEDS: u64 = 64;
 
 /// Whether a run fails with the bug, with `words` in the checker's message. It must be clean without the bug.
-fn by_seed(bug: impl Into<Planted>, kind: fn(u64) -> Options, pinned: u64, words: &str) -> bool {
-    let bug = bug.into();
+fn by_seed(bug: Bug, kind: fn(u64) -> Options, pinned: u64, words: &str) -> bool {
+    let bug = bug;
     let catches = |seed| {
         let failure = run(&Options { planted: Some(bug), ..kind(seed) }).failure;
-        println!("{}, seed {seed}: {failure:?}", bug.name());
+        println!("{}, seed {seed}: {failure:?}", format!("{bug:?}"));
         failure.is_some_and(|failure| failure.message.contains(words))
     };
-    let Some(seed) = catching_seed(&bug.name(), pinned, SEEDS, &catches) else { return false };
+    let Some(seed) = catching_seed(&format!("{bug:?}"), pinned, SEEDS, &catches) else {
+        return false;
+    };
     clean(&kind(seed));
     true
 }
 
 forebay_core::catches! {
     // No lower level catches these.
-    Planted::LyingDisk => by_seed(mixed, 1, "does not start"),
-    Flaw::SkipSecondLook => by_seed(mixed, 4, "without its lease"),
-    Flaw::TrimByOwnCheckpoint => by_seed(mixed, 0, "is still needed"),
-    Flaw::ForgetDroppedPeer => by_seed(mixed, 1, "hold the lease"),
-    Flaw::ReportDrivelessWal => by_seed(drives, 7, "nobody leads"),
-    Flaw::LeadOnDeadDisk => by_seed(disks, 5, "no write of partition"),
-    Flaw::RejectCatalogWhenFull => by_seed(full_disks, 0, "full disks prevent"),
-    Flaw::SplitTooEarly => by_seed(splits, 5, "in an old cluster"),
-    Flaw::AskOnMiss => by_seed(routers, 1, "questions"),
-    Flaw::TrustAnyCluster => by_seed(identities, 0, "in the wrong cluster"),
-    Flaw::DialAsClone => by_seed(identities, 4, "a clone has cost"),
-    Flaw::MergeLosesItem => by_seed(archive, 0, "the reference replica differs"),
-    Flaw::IgnoreForeignClaim => by_seed(forks, 1, "another history"),
-    Flaw::ClaimOnce => by_seed(forks, 0, "another history"),
-    Flaw::KeepRunAfterFork => by_seed(forks, 0, "without its base"),
-    Flaw::IgnoreCopiedFiles => by_seed(forks, 0, "lost its folder"),
-    Flaw::SendFromClone => by_seed(rollbacks, 0, "after a clone"),
-    Flaw::KeepPurgedDeletes => by_seed(rollbacks, 0, "has the deleted item"),
-    Flaw::WriteUnconfigured => by_seed(rollbacks, 0, "item"),
-    Flaw::ExpireByStampTime => by_seed(clock_jumps, 6, "lacks session"),
-    Flaw::DropUnarchived => by_seed(forks, 0, "the deleted table's restore lacks"),
-    Flaw::OldImageStale => by_seed(indexes, 0, "the index"),
-    Flaw::DeliverInFlight => by_seed(indexes, 6, "the index"),
-    Flaw::IgnoreVersions => by_seed(indexes, 0, "two effects"),
-    Flaw::IgnoreFloor => by_seed(indexes, 2, "two effects"),
-    Flaw::SweepMissesWrites => by_seed(indexes, 5, "expired"),
-    Flaw::TrimWithoutStub => by_seed(indexes, 3, "without a stub"),
-    Flaw::ExpireStale => by_seed(indexes, 4, "lacks session"),
-    Flaw::TrimByFastest => by_seed(backlogs, 0, "a strong read"),
-    Flaw::SwitchSkipsBacklog => by_seed(backlogs, 0, "a strong read"),
-    Flaw::SkipBarrier => by_seed(indexes, 0, "a strong read"),
-    Flaw::ChildSkipsBackfill => by_seed(indexes_and_splits, 0, "lacks"),
-    Flaw::KeepLastArrival => by_seed(regions, 0, "replaces"),
-    Flaw::VersionByOwnClock => by_seed(regions, 0, "replaces"),
-    Flaw::ReplicateBelowFloor => by_seed(regions, 0, "two effects"),
-    Flaw::FloorOfOneRegion => by_seed(regions, 0, "differs"),
-    Flaw::NoCopyAfterLoss => by_seed(regions, 0, "differs"),
-    Flaw::SkipUnsentBatch => by_seed(regions, 0, "differs"),
-    Flaw::VerifyPastWatermark => by_seed(regions, 0, "differs"),
-    Flaw::DetachUndrained => by_seed(departures, 0, "before its removal"),
-    Flaw::WriteWhileLeaving => by_seed(departures, 0, "during its removal"),
-    Flaw::KeepTtlRegional => by_seed(departures, 0, "definition"),
+    Bug::LyingDisk => by_seed(mixed, 1, "does not start"),
+    Bug::SkipSecondLook => by_seed(mixed, 4, "without its lease"),
+    Bug::TrimByOwnCheckpoint => by_seed(mixed, 0, "is still needed"),
+    Bug::ForgetDroppedPeer => by_seed(mixed, 1, "hold the lease"),
+    Bug::ReportDrivelessWal => by_seed(drives, 7, "nobody leads"),
+    Bug::LeadOnDeadDisk => by_seed(disks, 5, "no write of partition"),
+    Bug::RejectCatalogWhenFull => by_seed(full_disks, 0, "full disks prevent"),
+    Bug::SplitTooEarly => by_seed(splits, 5, "in an old cluster"),
+    Bug::AskOnMiss => by_seed(routers, 1, "questions"),
+    Bug::TrustAnyCluster => by_seed(identities, 0, "in the wrong cluster"),
+    Bug::DialAsClone => by_seed(identities, 4, "a clone has cost"),
+    Bug::MergeLosesItem => by_seed(archive, 0, "the reference replica differs"),
+    Bug::IgnoreForeignClaim => by_seed(forks, 1, "another history"),
+    Bug::ClaimOnce => by_seed(forks, 0, "another history"),
+    Bug::KeepRunAfterFork => by_seed(forks, 0, "without its base"),
+    Bug::IgnoreCopiedFiles => by_seed(forks, 0, "lost its folder"),
+    Bug::SendFromClone => by_seed(rollbacks, 0, "after a clone"),
+    Bug::KeepPurgedDeletes => by_seed(rollbacks, 0, "has the deleted item"),
+    Bug::WriteUnconfigured => by_seed(rollbacks, 0, "item"),
+    Bug::ExpireByStampTime => by_seed(clock_jumps, 6, "lacks session"),
+    Bug::DropUnarchived => by_seed(forks, 0, "the deleted table's restore lacks"),
+    Bug::OldImageStale => by_seed(indexes, 0, "the index"),
+    Bug::DeliverInFlight => by_seed(indexes, 6, "the index"),
+    Bug::IgnoreVersions => by_seed(indexes, 0, "two effects"),
+    Bug::IgnoreFloor => by_seed(indexes, 2, "two effects"),
+    Bug::SweepMissesWrites => by_seed(indexes, 5, "expired"),
+    Bug::TrimWithoutStub => by_seed(indexes, 3, "without a stub"),
+    Bug::ExpireStale => by_seed(indexes, 4, "lacks session"),
+    Bug::TrimByFastest => by_seed(backlogs, 0, "a strong read"),
+    Bug::SwitchSkipsBacklog => by_seed(backlogs, 0, "a strong read"),
+    Bug::SkipBarrier => by_seed(indexes, 0, "a strong read"),
+    Bug::ChildSkipsBackfill => by_seed(indexes_and_splits, 0, "lacks"),
+    Bug::KeepLastArrival => by_seed(regions, 0, "replaces"),
+    Bug::VersionByOwnClock => by_seed(regions, 0, "replaces"),
+    Bug::ReplicateBelowFloor => by_seed(regions, 0, "two effects"),
+    Bug::FloorOfOneRegion => by_seed(regions, 0, "differs"),
+    Bug::NoCopyAfterLoss => by_seed(regions, 0, "differs"),
+    Bug::SkipUnsentBatch => by_seed(regions, 0, "differs"),
+    Bug::VerifyPastWatermark => by_seed(regions, 0, "differs"),
+    Bug::DetachUndrained => by_seed(departures, 0, "before its removal"),
+    Bug::WriteWhileLeaving => by_seed(departures, 0, "during its removal"),
+    Bug::KeepTtlRegional => by_seed(departures, 0, "definition"),
     // Each of these proves another checker.
-    Flaw::IgnoreInFlight => by_seed(mixed, 0, "no order of the operations"),
-    Flaw::RepeatLostWrite => by_seed(mixed, 0, "ledger entry"),
+    Bug::IgnoreInFlight => by_seed(mixed, 0, "no order of the operations"),
+    Bug::RepeatLostWrite => by_seed(mixed, 0, "ledger entry"),
     Bug::ForgetAccepted => by_seed(mixed, 1, "holds another entry to be chosen"),
     Bug::TrustExpiredLease => by_seed(mixed, 0, "hold the lease"),
-    Flaw::TellOtherSlot => by_seed(mixed, 0, "to differ that are the same"),
-    Flaw::KeepDifferentState => by_seed(mixed, 5, "has another content"),
-    Flaw::IgnoreMarks => by_seed(mixed, 16, "as if its log had not lost"),
-    Flaw::IgnoreWitnesses => by_seed(mixed, 1, "an older copy of its data"),
-    Flaw::NeverYield => by_seed(heavy, 0, "beside expensive requests"),
-    Flaw::MoveOlderItem => by_seed(page_moves, 1, "content"),
-    Flaw::EndAtBorder => by_seed(splits, 0, "a range read misses"),
-    Flaw::RemoveNeeded => by_seed(moves, 0, "third copy"),
-    Flaw::TwoVotesOnNode => by_seed(shard_moves, 0, "two votes"),
-    Flaw::MoveWhileUnhealthy => by_seed(shard_moves, 0, "while another was down"),
-    Flaw::GrantTwice => by_seed(routers, 1, "units a second"),
-    Flaw::ReplayWithoutRecord => by_seed(archive, 0, "has content"),
-    Flaw::AdvanceBeforeUpload => by_seed(archive, 0, "verification reports"),
-    Flaw::TrustWallClock => by_seed(archive, 0, "the timestamp"),
-    Flaw::IdleDespiteWrite => by_seed(idle, 1, "a heartbeat hides"),
-    Flaw::BackupByWallClock => by_seed(clocks, 1, "lacks the acknowledged"),
-    Flaw::TrustOwnClock => by_seed(clocks, 2, "into the future"),
-    Flaw::IgnoreUncovered => by_seed(archive, 0, "the chosen history"),
-    Flaw::CopyStale => by_seed(archive, 28, "a base has an item"),
-    Flaw::ExpireNeeded => by_seed(archive, 4, "should be restorable"),
-    Flaw::RejectCursorWhenFull => by_seed(archive, 13, "a full disk keeps"),
-    Flaw::WriteThroughLock => by_seed(transactions, 2, "has a cycle"),
-    Flaw::AnswerBeforeCommits => by_seed(transactions, 0, "has found a state"),
-    Flaw::CancelWithoutReceipt => by_seed(transactions, 0, "was cancelled"),
-    Flaw::OverwriteClaim => by_seed(transactions, 1, "one token has committed both"),
-    Flaw::ForgetLocks => by_seed(transactions, 0, "has had a lock"),
-    Flaw::ReleaseAnyLock => by_seed(transactions, 0, "whose sum is not 0"),
-    Flaw::SkipValidation => by_seed(transactions, 3, "flags that differ"),
-    Flaw::OpenAfterOneRange => by_seed(restores, 1, "the restore"),
-    Flaw::RestoreToOwnLatest => by_seed(restores, 1, "all tables gives the balances"),
-    Flaw::RestoreByRecordTime => by_seed(transactions_and_archive, 1, "gives the balances"),
+    Bug::TellOtherSlot => by_seed(mixed, 0, "to differ that are the same"),
+    Bug::KeepDifferentState => by_seed(mixed, 5, "has another content"),
+    Bug::IgnoreMarks => by_seed(mixed, 16, "as if its log had not lost"),
+    Bug::IgnoreWitnesses => by_seed(mixed, 1, "an older copy of its data"),
+    Bug::NeverYield => by_seed(heavy, 0, "beside expensive requests"),
+    Bug::MoveOlderItem => by_seed(page_moves, 1, "content"),
+    Bug::EndAtBorder => by_seed(splits, 0, "a range read misses"),
+    Bug::RemoveNeeded => by_seed(moves, 0, "third copy"),
+    Bug::TwoVotesOnNode => by_seed(shard_moves, 0, "two votes"),
+    Bug::MoveWhileUnhealthy => by_seed(shard_moves, 0, "while another was down"),
+    Bug::GrantTwice => by_seed(routers, 1, "units a second"),
+    Bug::ReplayWithoutRecord => by_seed(archive, 0, "has content"),
+    Bug::AdvanceBeforeUpload => by_seed(archive, 0, "verification reports"),
+    Bug::TrustWallClock => by_seed(archive, 0, "the timestamp"),
+    Bug::IdleDespiteWrite => by_seed(idle, 1, "a heartbeat hides"),
+    Bug::BackupByWallClock => by_seed(clocks, 1, "lacks the acknowledged"),
+    Bug::TrustOwnClock => by_seed(clocks, 2, "into the future"),
+    Bug::IgnoreUncovered => by_seed(archive, 0, "the chosen history"),
+    Bug::CopyStale => by_seed(archive, 28, "a base has an item"),
+    Bug::ExpireNeeded => by_seed(archive, 4, "should be restorable"),
+    Bug::RejectCursorWhenFull => by_seed(archive, 13, "a full disk keeps"),
+    Bug::WriteThroughLock => by_seed(transactions, 2, "has a cycle"),
+    Bug::AnswerBeforeCommits => by_seed(transactions, 0, "has found a state"),
+    Bug::CancelWithoutReceipt => by_seed(transactions, 0, "was cancelled"),
+    Bug::OverwriteClaim => by_seed(transactions, 1, "one token has committed both"),
+    Bug::ForgetLocks => by_seed(transactions, 0, "has had a lock"),
+    Bug::ReleaseAnyLock => by_seed(transactions, 0, "whose sum is not 0"),
+    Bug::SkipValidation => by_seed(transactions, 3, "flags that differ"),
+    Bug::OpenAfterOneRange => by_seed(restores, 1, "the restore"),
+    Bug::RestoreToOwnLatest => by_seed(restores, 1, "all tables gives the balances"),
+    Bug::RestoreByRecordTime => by_seed(transactions_and_archive, 1, "gives the balances"),
 }

@@ -8,7 +8,7 @@ mod planted;
 mod runs;
 
 use forebay_core::testing::or_soak;
-use forebay_simulator::{FailureKind, Fault, NANOS_MIN, Options, Outcome, Planted, minimise, run};
+use forebay_simulator::{Bug, FailureKind, Fault, NANOS_MIN, Options, Outcome, minimise, run};
 use runs::clean;
 
 fn short(seed: u64, nodes: usize) -> Options {
@@ -386,7 +386,7 @@ fn a_full_disk_does_not_make_the_creation_of_an_index_flood_the_log() {
 
 #[test]
 fn only_the_reference_replica_finds_a_merge_that_is_wrong_on_all_replicas() {
-    let planted = Some(Planted::Flaw(forebay_core::planted::Flaw::MergeLosesItem));
+    let planted = Some(Bug::MergeLosesItem);
     let outcome = run(&Options { archive: true, gray: true, planted, ..Options::new(0, 3) });
     let failure = outcome.failure.expect("it is found");
     assert!(failure.message.starts_with("the reference replica differs"), "{failure:?}");
@@ -442,7 +442,7 @@ fn a_seed_repeats_its_history() {
 fn a_disk_that_lies_about_durability_is_caught_and_the_trace_is_small() {
     let mut caught = 0;
     for seed in 0..10 {
-        let options = Options { planted: Some(Planted::LyingDisk), ..short(seed, 1) };
+        let options = Options { planted: Some(Bug::LyingDisk), ..short(seed, 1) };
         let Some(failure) = run(&options).failure else { continue };
         caught += 1;
         if caught == 1 {

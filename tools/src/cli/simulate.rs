@@ -173,8 +173,8 @@ pub(crate) struct Args {
     trace: bool,
     /// Plant this bug, which the simulation should find
     #[cfg(feature = "planted-bugs")]
-    #[arg(long, value_name = "NAME", value_parser = simulate::Planted::by_name)]
-    plant: Option<simulate::Planted>,
+    #[arg(long, value_name = "NAME")]
+    plant: Option<simulate::Bug>,
 }
 
 impl Args {

@@ -389,7 +389,7 @@ impl Nodes {
             moves: 0,
         };
         let nodes = self.natives.iter().take(count).enumerate().map(node).collect();
-        let version = ClusterVersion::RELEASED;
+        let version = ClusterVersion::FIRST;
         let list = Topology {
             cluster_id: [0xc1; 16],
             version,

@@ -10,7 +10,7 @@ use super::{
 use crate::digest::Digest;
 use crate::entry::Write;
 use crate::ids::{GroupId, Slot};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::routing::KeyRange;
 
 /// Rows that one record deletes at most before cluster version 14.
@@ -118,7 +118,7 @@ impl Feed {
 
     /// **Rule (rising timestamps).** Timestamps rise along a lineage, whatever a new leader's clock says.
     fn time_after(stamp: Stamp, previous_micros: u64) -> (Slot, u64, Times) {
-        let least = if planted::has(Flaw::TrustWallClock) { 0 } else { previous_micros + 1 };
+        let least = if planted::has(Bug::TrustWallClock) { 0 } else { previous_micros + 1 };
         // **Rule (commit time).** What follows a commit in the partition is later than its commit time.
         let least = least.max(stamp.times.commit_micros.unwrap_or(0));
         (stamp.slot, stamp.now_micros.max(least), stamp.times)
@@ -176,7 +176,7 @@ impl Feed {
         let begin = Feed::default().begin(range, inheritance.incarnation, inheritance.budget_bytes);
         let mut control = begin.expect("a child has no earlier run");
         control.event = Event::Begin(Some((parent, inheritance)));
-        if planted::has(Flaw::ChildWithoutBase) {
+        if planted::has(Bug::ChildWithoutBase) {
             control.state.base = Base::Complete;
         }
         control

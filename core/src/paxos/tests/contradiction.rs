@@ -1,14 +1,14 @@
 //! Tests with leaders that were elected by members which had lost data.
 
-use super::super::{Bug, Effect, MemberId, MemberNumber, Message, Offered, Replica, Settings};
+use super::super::{Effect, MemberId, MemberNumber, Message, Offered, Replica, Settings};
 use super::scenarios::{accept, alone, data, founders, last_persist, message, sent, step};
 use crate::ids::{Ballot, Slot};
 use crate::liveness::Liveness;
 use crate::paxos::Input;
 
 /// Member 3 of three, which holds five entries of member 1 and knows them to be chosen.
-fn who_remembers(liveness: &Liveness, bug: Option<Bug>) -> Replica {
-    let mut member = Replica::bootstrap(MemberId(3), Settings::DEFAULT, founders(3)).with_bug(bug);
+fn who_remembers(liveness: &Liveness) -> Replica {
+    let mut member = Replica::bootstrap(MemberId(3), Settings::DEFAULT, founders(3));
     let entries: Vec<Offered<'_>> = (1..=5).map(data).collect();
     let effects = step(&mut member, liveness, 0, message(1, &accept(1, 1, 1), &entries));
     let upto = last_persist(&effects);
@@ -32,18 +32,18 @@ fn contradicted(effects: &[Effect]) -> Option<Slot> {
 }
 
 /// What happens if a new leader's log ends before what is chosen, and it is followed.
-pub(super) fn a_leader_has_forgotten(bug: Option<Bug>) -> Option<&'static str> {
+pub(super) fn a_leader_has_forgotten() -> Option<&'static str> {
     let liveness = alone();
-    let mut member = who_remembers(&liveness, bug);
+    let mut member = who_remembers(&liveness);
     let effects = step(&mut member, &liveness, 0, message(2, &told(2, 2, 3), &[]));
     contradicted(&effects).is_none().then_some("a member follows who has forgotten chosen entries")
 }
 
 #[test]
 fn a_leader_that_lacks_what_is_chosen_stops_the_member_that_has_it() {
-    assert_eq!(a_leader_has_forgotten(None), None);
+    assert_eq!(a_leader_has_forgotten(), None);
     let liveness = alone();
-    let mut member = who_remembers(&liveness, None);
+    let mut member = who_remembers(&liveness);
     let effects = step(&mut member, &liveness, 0, message(2, &told(2, 2, 3), &[]));
     assert_eq!(contradicted(&effects), Some(Slot(5)));
     assert!(sent(&effects).is_empty(), "it says nothing that a candidate could believe");
@@ -57,7 +57,7 @@ fn a_leader_that_lacks_what_is_chosen_stops_the_member_that_has_it() {
 fn another_entry_in_a_chosen_slot_stops_the_member() {
     let liveness = alone();
     let other = Offered { origin: Ballot::of(2, MemberNumber(2)), ..data(9) };
-    let mut member = who_remembers(&liveness, None);
+    let mut member = who_remembers(&liveness);
     let entries = [data(8), other];
     let effects = step(&mut member, &liveness, 0, message(2, &accept(3, 2, 4), &entries));
     assert_eq!(contradicted(&effects), Some(Slot(5)));
@@ -66,7 +66,7 @@ fn another_entry_in_a_chosen_slot_stops_the_member() {
 #[test]
 fn who_is_only_late_or_behind_is_no_contradiction() {
     let liveness = alone();
-    let mut member = who_remembers(&liveness, None);
+    let mut member = who_remembers(&liveness);
     // What its own leader said earlier, and a new leader that has learned everything.
     for message in [told(1, 1, 3), told(2, 2, 5)] {
         let from = if message == told(1, 1, 3) { 1 } else { 2 };
@@ -96,7 +96,7 @@ fn the_origin_of_a_snapshot_joins_a_tail_and_contradicts_no_leader() {
 #[test]
 fn a_leader_that_a_crash_has_made_new_again_is_not_doubted_for_what_it_has_yet_to_send() {
     let liveness = alone();
-    let mut member = who_remembers(&liveness, None);
+    let mut member = who_remembers(&liveness);
     let ballot = Ballot::of(2, MemberNumber(2));
     let told = Message::Chosen { ballot, chosen: Slot(9), last: Slot(3), trim: Slot(0), ask: true };
     assert_eq!(contradicted(&step(&mut member, &liveness, 0, message(2, &told, &[]))), None);

@@ -14,7 +14,6 @@ use crate::time::Nanos;
 const QUIET: Plan = Plan {
     nodes: 4,
     members: 3,
-    bug: None,
     faults: false,
     changes: false,
     damage: false,
@@ -94,7 +93,7 @@ struct Lead {
 impl Lead {
     fn new() -> Lead {
         let liveness = supported();
-        let (leader, _) = new_leader(&liveness, None);
+        let (leader, _) = new_leader(&liveness);
         let mut lead = Lead { leader, liveness, now: 0, to_third: Vec::new(), trims: false };
         lead.accepted(2, 1, 0);
         lead.say(Input::Applied { slot: Slot(1) });

@@ -21,13 +21,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use stateright::{Checker, Model, Property};
 
 use super::super::{
-    At, Az, Bug, Change, Configuration, ConfigurationAt, Effect, Input, MemberId, MemberRole,
-    Message, PersistId, Replica, RoleName, Settings,
+    At, Az, Change, Configuration, ConfigurationAt, Effect, Input, MemberId, MemberRole, Message,
+    PersistId, Replica, RoleName, Settings,
 };
 use super::sim::disk::{Disk, Log, Record, Write};
 use super::sim::offer;
 use crate::ids::Slot;
 use crate::liveness::{Liveness, LivenessSettings, PairEffect, PairMessage, Peer};
+use crate::planted::{Bug, plant};
 use crate::time::Nanos;
 
 /// States of the ordinary run, in each model. The planted bugs must show within the same bound.
@@ -85,6 +86,7 @@ struct Small {
     led: bool,
     /// Disks take their time; only crashes can tell.
     disks: Disks,
+    /// The checker runs on its own thread, where `actions` plants this.
     bug: Option<Bug>,
 }
 
@@ -169,8 +171,7 @@ impl Small {
 
     fn liveness(&self, index: u32, start: u64, now: u64) -> Liveness {
         let first = start == 1;
-        let liveness = Liveness::new(self.peer(index), start, LIVENESS, first, Nanos(now));
-        let mut liveness = liveness.with_bug(self.bug);
+        let mut liveness = Liveness::new(self.peer(index), start, LIVENESS, first, Nanos(now));
         if self.timed {
             for peer in 0..self.nodes {
                 liveness.add_peer(Peer(peer), Nanos(now));
@@ -369,6 +370,7 @@ impl Model for Small {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
+        plant(self.bug);
         let first = ConfigurationAt { slot: Slot(0), configuration: self.configuration };
         let mut members = Vec::new();
         for node in 0..self.nodes {
@@ -387,7 +389,7 @@ impl Model for Small {
             }
             members.push(MemberState {
                 id,
-                replica: replica.with_bug(self.bug),
+                replica,
                 liveness: self.liveness(node, 1, 0),
                 start: 1,
                 disk,
@@ -413,6 +415,7 @@ impl Model for Small {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        plant(self.bug);
         if state.broken.is_some() {
             return;
         }
@@ -506,7 +509,7 @@ impl Model for Small {
                 member.writes.clear();
                 member.log = member.disk.log.clone();
                 let (id, recovered) = (member.id, member.disk.recovered());
-                member.replica = Replica::recover_with_bug(id, SETTINGS, recovered, self.bug);
+                member.replica = Replica::recover(id, SETTINGS, recovered);
                 member.liveness = self.liveness(index as u32, member.start, now);
             }
             Action::Time => {

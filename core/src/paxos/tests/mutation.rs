@@ -6,9 +6,9 @@
 //! `FOREBAY_PAXOS_SEEDS=100000 cargo test -p forebay-core paxos::tests::mutation::no_seed -- --nocapture`;
 //! one seed with all its messages: `FOREBAY_PAXOS_SEED=4711 FOREBAY_PAXOS_SEEDS=1 …`.
 
-use super::super::Bug;
 use super::sim::{Plan, Stats, simulate};
 use super::{contradiction, scenarios, splits};
+use crate::planted::{Bug, plant};
 use crate::testing::catching_seed;
 
 /// Seeds of the ordinary test run.
@@ -67,7 +67,9 @@ fn no_seed_breaks_a_property_while_members_learn() {
 
 fn by_seed(bug: Bug, pinned: u64) -> bool {
     let catches = |seed| {
-        let outcome = simulate(seed, Plan { bug: Some(bug), ..Plan::of_seed(seed) });
+        plant(Some(bug));
+        let outcome = simulate(seed, Plan::of_seed(seed));
+        plant(None);
         outcome.inspect_err(|how| println!("{bug:?}, seed {seed}: {how}")).is_err()
     };
     let Some(seed) = catching_seed(&format!("{bug:?}"), pinned, SEEDS_PER_BUG, &catches) else {
@@ -77,9 +79,10 @@ fn by_seed(bug: Bug, pinned: u64) -> bool {
     true
 }
 
-fn by_scenario(bug: Bug, scenario: fn(Option<Bug>) -> Option<&'static str>) -> bool {
-    assert_eq!(scenario(None), None, "without a bug");
-    scenario(Some(bug)).inspect(|how| println!("{bug:?}: {how}")).is_some()
+fn by_scenario(bug: Bug, scenario: fn() -> Option<&'static str>) -> bool {
+    assert_eq!(scenario(), None, "without a bug");
+    plant(Some(bug));
+    scenario().inspect(|how| println!("{bug:?}: {how}")).is_some()
 }
 
 // The models catch the other bugs.

@@ -33,7 +33,7 @@ fn what_was_lost_with_a_connection_goes_again_as_soon_as_there_is_another() {
         });
         to_it.count()
     };
-    let (mut leader, effects) = new_leader(&liveness, None);
+    let (mut leader, effects) = new_leader(&liveness);
     assert_eq!(entries_to(2, &effects), 1);
     let effects = step(&mut leader, &liveness, MILLI, Input::Tick);
     assert_eq!(entries_to(2, &effects), 0, "it waits for an answer");
@@ -61,7 +61,7 @@ type Accepts = Vec<(Message, Vec<Offered<'static>>)>;
 impl Pair {
     fn new() -> Pair {
         let liveness = supported();
-        let (leader, effects) = new_leader(&liveness, None);
+        let (leader, effects) = new_leader(&liveness);
         let follower = Replica::bootstrap(MemberId(2), Settings::DEFAULT, founders(3));
         let mut pair = Pair { leader, follower, liveness, now: 0, sent_entries: 0, written: 0 };
         let first = pair.accepts(&effects);

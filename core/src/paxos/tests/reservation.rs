@@ -13,7 +13,7 @@ use crate::time::Nanos;
 fn whose_ballot_is_reserved_promises_it_without_waiting_for_the_log() {
     let leads = Ballot::of(1, MemberNumber(1));
     for (successor, is_durable) in [(3, true), (3, false), (2, true), (2, false)] {
-        let (mut member, liveness, now) = supporter(None, None);
+        let (mut member, liveness, now) = supporter(None);
         let next = Ballot::of(2, MemberNumber(successor));
         // Only the leader that it follows may say so.
         for (from, ballot) in [(2, leads), (1, Ballot::of(1, MemberNumber(2)))] {
@@ -59,8 +59,7 @@ fn whose_ballot_is_reserved_promises_it_without_waiting_for_the_log() {
 #[test]
 fn a_reserved_ballot_that_a_restart_finds_in_the_log_was_promised_to_nobody() {
     let next = Ballot::of(2, MemberNumber(2));
-    let mut member =
-        Replica::recover_with_bug(MemberId(3), Settings::DEFAULT, only_promised(next), None);
+    let mut member = Replica::recover(MemberId(3), Settings::DEFAULT, only_promised(next));
     let mut liveness = Liveness::new(Peer(2), 2, LivenessSettings::DEFAULT, false, Nanos(0));
     (0..2).for_each(|peer| liveness.add_peer(Peer(peer), Nanos(0)));
     let over = liveness.promises_from().0;
@@ -73,7 +72,7 @@ fn a_reserved_ballot_that_a_restart_finds_in_the_log_was_promised_to_nobody() {
 
 #[test]
 fn who_stands_after_a_hand_over_that_failed_stands_above_what_was_reserved() {
-    let (mut member, liveness, now) = supporter(None, None);
+    let (mut member, liveness, now) = supporter(None);
     let leads = Ballot::of(1, MemberNumber(1));
     let reserve = Message::Reserve { ballot: leads, next: Ballot::of(2, MemberNumber(2)) };
     step(&mut member, &liveness, now, message(1, &reserve, &[]));

@@ -1,6 +1,6 @@
 //! One scenario per rule, and the cost of the protocol without faults.
 
-use super::super::{At, Bug, ballot::MemberNumber};
+use super::super::{At, ballot::MemberNumber};
 use super::super::{
     Az, Change, ChangeRefused, Configuration, ConfigurationAt, Effect, Handle, Input, MemberId,
     MemberRole, Message, NotBegun, NotProposed, Offered, Payload, PersistId, Recovered, Refusal,
@@ -14,7 +14,6 @@ use crate::time::Nanos;
 const QUIET: Plan = Plan {
     nodes: 3,
     members: 3,
-    bug: None,
     faults: false,
     changes: false,
     damage: false,
@@ -157,7 +156,7 @@ fn a_log_replica_never_stands_for_election() {
 
 #[test]
 fn a_failed_log_is_final_and_the_leader_steps_down() {
-    let mut member = lone_leader(None);
+    let mut member = lone_leader();
     let liveness = alone();
     let effects = step(&mut member, &liveness, 0, Input::LogFailed);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::StepsDown { .. })));
@@ -167,8 +166,8 @@ fn a_failed_log_is_final_and_the_leader_steps_down() {
 }
 
 /// A group of one whose member leads and serves.
-fn lone_leader(bug: Option<Bug>) -> Replica {
-    let mut member = Replica::bootstrap(MemberId(1), Settings::DEFAULT, founders(1)).with_bug(bug);
+fn lone_leader() -> Replica {
+    let mut member = Replica::bootstrap(MemberId(1), Settings::DEFAULT, founders(1));
     let liveness = alone();
     let mut effects = Vec::new();
     member.stand(At { now: Nanos(0), liveness: &liveness, random: 0 }, &mut effects);
@@ -193,7 +192,7 @@ fn lone_leader(bug: Option<Bug>) -> Replica {
 
 #[test]
 fn a_group_of_one_leads_alone_and_durable_is_chosen() {
-    let mut member = lone_leader(None);
+    let mut member = lone_leader();
     let liveness = alone();
     let slot = member.propose(Handle(9), 10).unwrap();
     let effects = step(&mut member, &liveness, 0, Input::Tick);
@@ -209,8 +208,8 @@ fn add(id: u64) -> Change {
 }
 
 /// A group of one that becomes one of two, and is asked for a third member before that is chosen.
-pub(super) fn a_change_follows_another(bug: Option<Bug>) -> Option<&'static str> {
-    let mut member = lone_leader(bug);
+pub(super) fn a_change_follows_another() -> Option<&'static str> {
+    let mut member = lone_leader();
     let liveness = alone();
     let at = At { now: Nanos(0), liveness: &liveness, random: 0 };
     member.change(add(2), 3, at, &mut Vec::new()).unwrap();
@@ -222,8 +221,8 @@ pub(super) fn a_change_follows_another(bug: Option<Bug>) -> Option<&'static str>
 
 #[test]
 fn membership_changes_come_one_at_a_time_and_nothing_follows_until_both_majorities_hold_them() {
-    assert_eq!(a_change_follows_another(None), None);
-    let mut member = lone_leader(None);
+    assert_eq!(a_change_follows_another(), None);
+    let mut member = lone_leader();
     let liveness = alone();
     let at = At { now: Nanos(0), liveness: &liveness, random: 0 };
     let mut effects = Vec::new();
@@ -265,7 +264,7 @@ fn a_log_replica_that_has_caught_up_says_so_though_the_group_is_idle() {
     let liveness = alone();
     let at = At { now: Nanos(0), liveness: &liveness, random: 0 };
     // As the leader, member 1, has it: itself, and member 2 as a log replica.
-    let mut leader = lone_leader(None);
+    let mut leader = lone_leader();
     let add = Change::AddLogReplica { id: MemberId(2), peer: Peer(1), az: Az(2) };
     leader.change(add, 3, at, &mut Vec::new()).unwrap();
     let figures = leader.figures();
@@ -490,14 +489,14 @@ fn ten_thousand_idle_groups_cost_as_many_messages_as_none() {
 }
 
 /// Member 3, which supports the shard of member 1 and has told it so under ballot 1 of member 1.
-pub(super) fn supporter(before: Option<Recovered>, bug: Option<Bug>) -> (Replica, Liveness, u64) {
+pub(super) fn supporter(before: Option<Recovered>) -> (Replica, Liveness, u64) {
     let settings = LivenessSettings::DEFAULT;
     let restarted = before.is_some();
     let mut liveness = Liveness::new(Peer(2), 2, settings, !restarted, Nanos(0));
     (0..2).for_each(|peer| liveness.add_peer(Peer(peer), Nanos(0)));
     let mut member = match before {
-        Some(before) => Replica::recover_with_bug(MemberId(3), Settings::DEFAULT, before, bug),
-        None => Replica::bootstrap(MemberId(3), Settings::DEFAULT, founders(3)).with_bug(bug),
+        Some(before) => Replica::recover(MemberId(3), Settings::DEFAULT, before),
+        None => Replica::bootstrap(MemberId(3), Settings::DEFAULT, founders(3)),
     };
     // After the wait of a restarted member.
     let now = 2 * settings.lease_nanos;
@@ -539,14 +538,14 @@ pub(super) fn only_promised(promised: Ballot) -> Recovered {
     }
 }
 
-pub(super) fn support_told_since_a_restart(bug: Option<Bug>) -> Option<&'static str> {
+pub(super) fn support_told_since_a_restart() -> Option<&'static str> {
     let before = only_promised(Ballot::of(1, MemberNumber(1)));
-    let (mut member, liveness, now) = supporter(Some(before), bug);
+    let (mut member, liveness, now) = supporter(Some(before));
     promises_another(&mut member, &liveness, now)
 }
 
-pub(super) fn a_candidate_gives_up(bug: Option<Bug>) -> Option<&'static str> {
-    let (mut member, liveness, now) = supporter(None, bug);
+pub(super) fn a_candidate_gives_up() -> Option<&'static str> {
+    let (mut member, liveness, now) = supporter(None);
     let ballot = Ballot::of(5, MemberNumber(2));
     let given_up = Message::Relinquish { ballot, successor: None };
     step(&mut member, &liveness, now, message(2, &given_up, &[]));
@@ -557,16 +556,12 @@ pub(super) fn a_candidate_gives_up(bug: Option<Bug>) -> Option<&'static str> {
 }
 
 /// Member 1 of three leads, and has logged its first entry. With what it sends then.
-pub(super) fn new_leader(liveness: &Liveness, bug: Option<Bug>) -> (Replica, Vec<Effect>) {
-    new_leader_with(Settings::DEFAULT, liveness, bug)
+pub(super) fn new_leader(liveness: &Liveness) -> (Replica, Vec<Effect>) {
+    new_leader_with(Settings::DEFAULT, liveness)
 }
 
-pub(super) fn new_leader_with(
-    settings: Settings,
-    liveness: &Liveness,
-    bug: Option<Bug>,
-) -> (Replica, Vec<Effect>) {
-    let mut leader = Replica::bootstrap(MemberId(1), settings, founders(3)).with_bug(bug);
+pub(super) fn new_leader_with(settings: Settings, liveness: &Liveness) -> (Replica, Vec<Effect>) {
+    let mut leader = Replica::bootstrap(MemberId(1), settings, founders(3));
     let mut effects = Vec::new();
     leader.stand(At { now: Nanos(0), liveness, random: 0 }, &mut effects);
     step(&mut leader, liveness, 0, Input::Persisted { upto: last_persist(&effects) });
@@ -587,9 +582,9 @@ pub(super) fn new_leader_with(
 }
 
 /// Member 2 acknowledges the leader's first entry under an older ballot.
-pub(super) fn a_stale_acknowledgement(bug: Option<Bug>) -> Option<&'static str> {
+pub(super) fn a_stale_acknowledgement() -> Option<&'static str> {
     let liveness = alone();
-    let (mut leader, _) = new_leader(&liveness, bug);
+    let (mut leader, _) = new_leader(&liveness);
     let last = leader.figures().last_slot;
     assert!(last > leader.figures().chosen_slot);
     let stale = Message::Accepted {
@@ -608,11 +603,11 @@ pub(super) fn a_stale_acknowledgement(bug: Option<Bug>) -> Option<&'static str> 
 }
 
 /// A candidate whose disk takes its time, and fails: what leaves it of a ballot that a restart forgets.
-pub(super) fn a_ballot_is_forgotten(bug: Option<Bug>) -> Option<&'static str> {
+pub(super) fn a_ballot_is_forgotten() -> Option<&'static str> {
     let liveness = alone();
     let stands = || {
         let founded = only_promised(Ballot(0));
-        let mut member = Replica::recover_with_bug(MemberId(1), Settings::DEFAULT, founded, bug);
+        let mut member = Replica::recover(MemberId(1), Settings::DEFAULT, founded);
         let mut effects = Vec::new();
         member.stand(At { now: Nanos(0), liveness: &liveness, random: 0 }, &mut effects);
         (member, effects)
@@ -634,17 +629,17 @@ pub(super) fn a_ballot_is_forgotten(bug: Option<Bug>) -> Option<&'static str> {
 
 #[test]
 fn nobody_hears_of_a_ballot_before_its_owner_is_sure_to_remember_it() {
-    assert_eq!(a_ballot_is_forgotten(None), None);
+    assert_eq!(a_ballot_is_forgotten(), None);
 }
 
 #[test]
 fn an_acknowledgement_counts_for_its_own_ballot_only() {
-    assert_eq!(a_stale_acknowledgement(None), None);
+    assert_eq!(a_stale_acknowledgement(), None);
 }
 
 #[test]
 fn support_told_since_a_restart_holds_back_a_promise() {
-    assert_eq!(support_told_since_a_restart(None), None);
+    assert_eq!(support_told_since_a_restart(), None);
 }
 
 /// Following a leader that has nothing to accept logs nothing, and yet tells it of support: so what the
@@ -657,7 +652,7 @@ fn a_restarted_member_promises_nobody_for_one_lease_length() {
         let before = only_promised(promised);
         let mut liveness = Liveness::new(Peer(2), 2, settings, false, Nanos(0));
         (0..2).for_each(|peer| liveness.add_peer(Peer(peer), Nanos(0)));
-        let mut member = Replica::recover_with_bug(MemberId(3), Settings::DEFAULT, before, None);
+        let mut member = Replica::recover(MemberId(3), Settings::DEFAULT, before);
         let promises = |effects: &[Effect]| {
             effects.iter().any(|effect| matches!(effect, Effect::PersistPromise { .. }))
         };
@@ -679,9 +674,9 @@ fn a_restarted_member_promises_nobody_for_one_lease_length() {
 
 #[test]
 fn a_candidate_that_gives_up_releases_nobody_from_the_leader() {
-    assert_eq!(a_candidate_gives_up(None), None);
+    assert_eq!(a_candidate_gives_up(), None);
     // What its owner relinquishes is free.
-    let (mut member, liveness, now) = supporter(None, None);
+    let (mut member, liveness, now) = supporter(None);
     let ballot = Ballot::of(1, MemberNumber(1));
     let relinquished = Message::Relinquish { ballot, successor: None };
     step(&mut member, &liveness, now, message(1, &relinquished, &[]));
@@ -691,7 +686,7 @@ fn a_candidate_that_gives_up_releases_nobody_from_the_leader() {
 /// Its next start may not even have the member: nobody would ever lead again.
 #[test]
 fn what_is_told_late_to_a_leader_that_has_started_again_supports_nobody() {
-    let (mut member, mut liveness, now) = supporter(None, None);
+    let (mut member, mut liveness, now) = supporter(None);
     // An entry that its last start had sent is durable only now.
     let effects = step(&mut member, &liveness, now, message(1, &accept(1, 1, 2), &[data(8)]));
     let upto = last_persist(&effects);

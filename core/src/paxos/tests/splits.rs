@@ -2,8 +2,8 @@
 //! shard that has just started.
 
 use super::super::{
-    At, Bug, Change, Effect, Handle, Input, MemberId, Message, NotBegun, NotProposed, NotSplit,
-    Offered, Payload, Replica, Settings, SplitEntry, SplitTerms,
+    At, Change, Effect, Handle, Input, MemberId, Message, NotBegun, NotProposed, NotSplit, Offered,
+    Payload, Replica, Settings, SplitEntry, SplitTerms,
 };
 use super::scenarios::{accept, alone, data, founders, last_persist, message, prepare, sent, step};
 use crate::ids::{Ballot, Slot};
@@ -85,9 +85,9 @@ fn the_upper_half_is_fenced_until_the_lead_ends_and_the_lower_one_goes_on() {
 }
 
 /// A follower gets a split that names the members of another slot, and one that names those in force.
-pub(super) fn a_split_for_other_members(bug: Option<Bug>) -> Option<&'static str> {
+pub(super) fn a_split_for_other_members() -> Option<&'static str> {
     let liveness = alone();
-    let mut member = Replica::bootstrap(MemberId(1), Settings::DEFAULT, founders(3)).with_bug(bug);
+    let mut member = Replica::bootstrap(MemberId(1), Settings::DEFAULT, founders(3));
     let members = *member.configuration().unwrap();
     let others = super::super::ConfigurationAt { slot: Slot(1), ..members };
     let origin = data(1).origin;
@@ -108,7 +108,7 @@ pub(super) fn a_split_for_other_members(bug: Option<Bug>) -> Option<&'static str
 
 #[test]
 fn a_split_has_an_effect_once_and_for_the_members_in_force() {
-    assert_eq!(a_split_for_other_members(None), None);
+    assert_eq!(a_split_for_other_members(), None);
 }
 
 #[test]

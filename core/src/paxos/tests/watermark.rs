@@ -23,7 +23,7 @@ impl Lead {
     /// It serves, and everybody knows everything.
     fn new(settings: Settings) -> Lead {
         let liveness = supported();
-        let (leader, _) = new_leader_with(settings, &liveness, None);
+        let (leader, _) = new_leader_with(settings, &liveness);
         let mut lead = Lead { leader, liveness, now: 0, sent: Vec::new() };
         let slot = lead.last();
         [2, 3].into_iter().for_each(|from| lead.accepts(from, Slot(0)));

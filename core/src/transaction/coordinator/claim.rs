@@ -16,7 +16,7 @@ use crate::message::ErrorCode;
 use crate::message::transact::{
     Address, Attempt, Claim, Failure, Identity, Step, TransactReply, TransactRequest,
 };
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::transaction::parts::{failure_of, is_transient};
 use crate::transaction::{HOME_TABLE, Next, Response};
 
@@ -113,7 +113,7 @@ impl Coordinator {
         state.replaces = Some(attempt);
         if home.table == home_table || self.actions.iter().any(|it| it.address.table == home.table)
         {
-            if planted::has(Flaw::ReplaceLiveClaim) {
+            if planted::has(Bug::ReplaceLiveClaim) {
                 return self.find_receipt(state, &home);
             }
             let request = home.request(Step::Resolve { attempt, token });

@@ -2,7 +2,7 @@
 
 use super::{Leader, Participant, SKEW_MICROS_MAX, Stepped, check_address};
 use crate::message::transact::{Address, Attempt, Claim, TransactReply};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::transaction::RECEIPT_MICROS;
 use crate::transaction::rows::ClaimRow;
 
@@ -23,7 +23,7 @@ impl<L: Leader> Participant<'_, L> {
             }
             Some(stored)
                 if replaces != Some(stored.identity.attempt)
-                    && !planted::has(Flaw::OverwriteClaim) =>
+                    && !planted::has(Bug::OverwriteClaim) =>
             {
                 return Ok(TransactReply::Claimed(stored));
             }

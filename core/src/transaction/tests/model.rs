@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::cluster::*;
 use crate::changes::rows::{TransactionRow, transaction_row};
 use crate::message::transact::{Address, Attempt, Step, TransactRequest};
-use crate::planted::{self, Flaw};
+use crate::planted::{self, Bug};
 use crate::transaction::rows::{AttemptRow, ClaimRow, Receipt};
 use crate::transaction::{
     Coordinator, Next, Outcome, RECEIPT_MICROS, ReadOutcome, Reader, Response,
@@ -71,7 +71,7 @@ pub(super) struct Scenario {
     pub(super) faults_max: u8,
     /// Each must happen in some history.
     pub(super) sometimes: &'static [&'static str],
-    pub(super) flaw: Option<Flaw>,
+    pub(super) bug: Option<Bug>,
 }
 
 #[derive(Clone, Hash)]
@@ -196,8 +196,8 @@ impl Scenario {
         world.faults_left > 0 && self.faults.contains(&fault)
     }
 
-    fn is_planted(&self, flaw: Flaw) -> bool {
-        self.flaw == Some(flaw)
+    fn is_planted(&self, bug: Bug) -> bool {
+        self.bug == Some(bug)
     }
 
     fn write_of(&self, job: usize) -> (&'static str, &'static [(Op, usize)]) {
@@ -361,7 +361,7 @@ impl Scenario {
                 }
                 (Some(reply), Some(asker)) => {
                     let is_early = matches!(sent.step, Step::Release(_) | Step::Validate { .. })
-                        || is_prepare && self.is_planted(Flaw::PrepareUnchosen);
+                        || is_prepare && self.is_planted(Bug::PrepareUnchosen);
                     self.choose(&mut world, at, if is_early { 0 } else { usize::MAX });
                     self.respond(&mut world, asker, Ok(reply));
                 }
@@ -383,7 +383,7 @@ impl Scenario {
     fn split(&self, mut world: World, cut: Address) -> Option<Event> {
         let (at, group) = (world.cluster.route(&cut), world.cluster.0.len());
         let parent = &world.cluster.0[at];
-        let must_wait = parent.locks.count() > 0 && !self.is_planted(Flaw::SplitWithLocks);
+        let must_wait = parent.locks.count() > 0 && !self.is_planted(Bug::SplitWithLocks);
         if must_wait || *parent.first() == cut {
             return None;
         }
@@ -479,7 +479,7 @@ impl Model for Scenario {
 
     fn actions(&self, before: &World, events: &mut Vec<Event>) {
         // The checker has threads of its own.
-        planted::plant(self.flaw);
+        planted::plant(self.bug);
         for (at, client) in before.clients.iter().enumerate() {
             let unanswered = client.round.iter().enumerate().filter(|(_, it)| it.1.is_none());
             for (request, (sent, _)) in unanswered {
@@ -497,7 +497,7 @@ impl Model for Scenario {
             let (mut world, address) = (before.clone(), address(key));
             let at = world.cluster.route(&address);
             let partition = &mut world.cluster.0[at];
-            if !partition.locks.is_locked(&address.key) || self.is_planted(Flaw::WriteThroughLock) {
+            if !partition.locks.is_locked(&address.key) || self.is_planted(Bug::WriteThroughLock) {
                 partition.change(|it| it.write(&address.key, item(key, count).as_deref()));
                 self.choose(&mut world, at, usize::MAX);
                 let mut serial = world.serial;

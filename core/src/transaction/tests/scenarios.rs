@@ -13,7 +13,7 @@ use super::model::Job::{self, Read, Write};
 use super::model::{
     AT_MOST_ONCE, ATOMIC, COMMIT_TIMES, CONSISTENT_READS, SERIALIZABLE, Scenario, TRUE_ANSWERS,
 };
-use crate::planted::Flaw;
+use crate::planted::Bug;
 
 fn check(name: &str, mut scenario: Scenario) {
     scenario.faults_max += std::env::var("FOREBAY_MORE_FAULTS").map_or(0, |it| it.parse().unwrap());
@@ -186,24 +186,24 @@ fn a_repeated_prepare_would_write_twice() {
     assert!(breaks(Scenario { faults, ..plain_writes() }, ATOMIC));
 }
 
-fn by_model(flaw: Flaw, scenario: Scenario, property: &'static str) -> bool {
-    breaks(Scenario { flaw: Some(flaw), ..scenario }, property)
+fn by_model(bug: Bug, scenario: Scenario, property: &'static str) -> bool {
+    breaks(Scenario { bug: Some(bug), ..scenario }, property)
 }
 
 crate::catches! {
-    Flaw::PrepareUnchosen => by_model(transfer(), ATOMIC),
-    Flaw::CheckWithoutLock => by_model(write_skew(), SERIALIZABLE),
-    Flaw::ForgetLocks => by_model(transfer(), ATOMIC),
-    Flaw::WriteThroughLock => by_model(plain_writes(), ATOMIC),
-    Flaw::ReleaseAfterSilence => by_model(transfer(), ATOMIC),
-    Flaw::IgnoreAbortFloor => by_model(transfer(), ATOMIC),
-    Flaw::ReleaseAnyLock => by_model(transfer(), ATOMIC),
-    Flaw::CancelWithoutReceipt => by_model(retry(), TRUE_ANSWERS),
-    Flaw::IgnoreAncestors => by_model(retry_at_the_home(), AT_MOST_ONCE),
-    Flaw::ReplaceLiveClaim => by_model(reuse(), AT_MOST_ONCE),
-    Flaw::AnswerBeforeCommits => by_model(transfer(), TRUE_ANSWERS),
-    Flaw::ExpireUnfinished => by_model(expiry(), ATOMIC),
-    Flaw::SplitWithLocks => by_model(split(), ATOMIC),
-    Flaw::SkipValidation => by_model(repeating_values(), CONSISTENT_READS),
-    Flaw::CommitTimeOfHome => by_model(transfer(), COMMIT_TIMES),
+    Bug::PrepareUnchosen => by_model(transfer(), ATOMIC),
+    Bug::CheckWithoutLock => by_model(write_skew(), SERIALIZABLE),
+    Bug::ForgetLocks => by_model(transfer(), ATOMIC),
+    Bug::WriteThroughLock => by_model(plain_writes(), ATOMIC),
+    Bug::ReleaseAfterSilence => by_model(transfer(), ATOMIC),
+    Bug::IgnoreAbortFloor => by_model(transfer(), ATOMIC),
+    Bug::ReleaseAnyLock => by_model(transfer(), ATOMIC),
+    Bug::CancelWithoutReceipt => by_model(retry(), TRUE_ANSWERS),
+    Bug::IgnoreAncestors => by_model(retry_at_the_home(), AT_MOST_ONCE),
+    Bug::ReplaceLiveClaim => by_model(reuse(), AT_MOST_ONCE),
+    Bug::AnswerBeforeCommits => by_model(transfer(), TRUE_ANSWERS),
+    Bug::ExpireUnfinished => by_model(expiry(), ATOMIC),
+    Bug::SplitWithLocks => by_model(split(), ATOMIC),
+    Bug::SkipValidation => by_model(repeating_values(), CONSISTENT_READS),
+    Bug::CommitTimeOfHome => by_model(transfer(), COMMIT_TIMES),
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use forebay_archive::{Archive, Error, Guard, LocalBoxFuture};
 use forebay_core::archive::{ArchiveCommand, Claim, Claims, Generation};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use tokio::sync::Mutex;
 
 use super::Shards;
@@ -91,7 +91,7 @@ impl Guard for Claimant {
             let earlier = self.begun.get();
             let mut last = self.last.lock().await;
             // Callers that waited together share one round.
-            if last.0 > earlier || last.0 > 0 && last.1.is_none() && planted::has(Flaw::ClaimOnce) {
+            if last.0 > earlier || last.0 > 0 && last.1.is_none() && planted::has(Bug::ClaimOnce) {
                 return last.1.clone().map_or(Ok(()), |error| Err(Error::Unclaimed(error)));
             }
             self.begun.set(self.begun.get() + 1);
@@ -190,7 +190,7 @@ impl Claimant {
             own = self.ask(ArchiveCommand::Describe).await?.ok_or_else(forked)?;
         }
         if let Some(foreign) =
-            own.foreign(&listed).max().filter(|_| !planted::has(Flaw::IgnoreForeignClaim))
+            own.foreign(&listed).max().filter(|_| !planted::has(Bug::IgnoreForeignClaim))
         {
             // After a long pause of this process, the listing may be older than all remembered terms.
             if own.foreign(&self.list().await?).any(|it| it == foreign) {

@@ -19,7 +19,7 @@ use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::message::{
     FeedCommand, FeedReply, FeedRequest, PartitionFeed, SurveyScope, survey_feeds,
 };
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::KeyRange;
 use forebay_core::size::ByteSize;
 use futures_util::StreamExt;
@@ -42,7 +42,7 @@ pub async fn mark(
     table: u64,
     patience: Duration,
 ) -> Result<u64, Error> {
-    if planted::has(Flaw::BackupByWallClock) {
+    if planted::has(Bug::BackupByWallClock) {
         return Ok(runtime.now_micros());
     }
     let marker = Marker { cluster, runtime, table, obstacle: RefCell::default() };
@@ -69,7 +69,7 @@ fn greatest_micros(marks: &Marks) -> u64 {
 
 fn cover_all_keys(marks: &Marks) -> bool {
     KeyRange::cover_all(marks.values().map(|mark| &mark.range))
-        || planted::has(Flaw::MarkSomeKeys) && !marks.is_empty()
+        || planted::has(Bug::MarkSomeKeys) && !marks.is_empty()
 }
 
 struct Marker<'a> {

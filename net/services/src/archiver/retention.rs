@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use forebay_archive::{Archive, ArchivedTable, ClusterId, Error, Timeline, micros};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 /// Whether the table is no longer archived, and has no time from `start_micros` on.
 fn has_ended(table: &ArchivedTable, timeline: &Timeline, start_micros: u64) -> bool {
@@ -36,7 +36,7 @@ pub(super) async fn expire(
     }
     let start_micros = archive.runtime.now_micros().saturating_sub(micros(retention));
     let has_ended = has_ended(table, &timeline, start_micros);
-    let before_micros = if has_ended || planted::has(Flaw::ExpireNeeded) {
+    let before_micros = if has_ended || planted::has(Bug::ExpireNeeded) {
         start_micros
     } else {
         archive.replaced_micros(&timeline, start_micros).await?

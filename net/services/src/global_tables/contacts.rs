@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use forebay_core::message::{CatalogRequest, ChangeRequest};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use crate::runtime::client::Client;
 use crate::runtime::{Reply, Request};
@@ -29,7 +29,7 @@ pub(super) struct Contacts {
 impl Contacts {
     /// Whether this paired region has greeted the cluster.
     pub(super) async fn has(&self, local: &Client, region: &str) -> bool {
-        if self.confirmed.borrow().contains(region) || planted::has(Flaw::SendFromClone) {
+        if self.confirmed.borrow().contains(region) || planted::has(Bug::SendFromClone) {
             return true;
         }
         self.wanted.borrow_mut().insert(region.to_owned());

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use forebay_core::changes::{Place, QueueStatus};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use super::round::{Peer, Round, cursors};
 use crate::runtime::cluster::{Partition, cover_all};
@@ -48,7 +48,7 @@ fn is_drained(
         let mut greetings = round.peers.iter().flat_map(|it| &it.greeting).chain([&own]);
         greetings.any(|it| it.table == target && !it.is_resyncing())
             && cover_all(partitions.iter().filter(has_sent))
-            || planted::has(Flaw::DetachUndrained)
+            || planted::has(Bug::DetachUndrained)
     })
 }
 

@@ -18,7 +18,7 @@ use forebay_core::changes::check::{Order, Pass};
 use forebay_core::global::{Coverage, Greeting, Observed, PeerState, ReplicaChange, Replicas};
 use forebay_core::key::hash_hint;
 use forebay_core::message::{CatalogRequest, ChangeRequest, PartitionRequest};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::table::{from_json, to_json};
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all, join3};
@@ -376,8 +376,7 @@ impl<'a> Overseer<'a> {
         join_all(idle.map(|it| self.client.ask(it, PartitionRequest::Tick))).await;
 
         let are_created = regions.peers().all(|(_, it)| it.table.is_some());
-        let counted =
-            all().skip(if planted::has(Flaw::FloorOfOneRegion) { peers.len() } else { 0 });
+        let counted = all().skip(if planted::has(Bug::FloorOfOneRegion) { peers.len() } else { 0 });
         let Some(watermark_micros) =
             counted.map(|it| watermark(it, regions)).min().flatten().filter(|_| are_created)
         else {
@@ -473,7 +472,7 @@ impl<'a> Overseer<'a> {
             };
             prune(sides, &regions.members, end.as_deref(), store).await
         };
-        if resync.prunes && !planted::has(Flaw::KeepPurgedDeletes) {
+        if resync.prunes && !planted::has(Bug::KeepPurgedDeletes) {
             join_all(ranges().map(&prune_range)).await.into_iter().collect::<Result<()>>()?;
         }
         self.change(regions.table, ReplicaChange::AdvanceResync(regions.copy)).await

@@ -4,7 +4,7 @@
 //! lacks it. If another peer has it, one of the two is wrong: the item stays, and verification reports it.
 
 use forebay_core::global::{Content, Members, Versioned};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::Separator;
 use futures_util::future::try_join_all;
 
@@ -53,7 +53,7 @@ pub(super) async fn prune(
             };
             let have_it: Vec<_> =
                 witnesses.map(|(_, its)| its.get(key).is_some_and(keeps_it)).collect();
-            let is_disputed = have_it.contains(&true) && !planted::has(Flaw::PruneByOnePeer);
+            let is_disputed = have_it.contains(&true) && !planted::has(Bug::PruneByOnePeer);
             (have_it.contains(&false) && !is_disputed).then(|| {
                 // It has the item's version, so it outranks no later write.
                 let (deleted_micros, mut bytes) =

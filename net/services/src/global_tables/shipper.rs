@@ -12,7 +12,7 @@ use std::time::Duration;
 use forebay_core::changes::{Cursor, QueueStatus};
 use forebay_core::global::Regions;
 use forebay_core::message::GlobalRequest;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use super::contacts::Contacts;
 use super::{Remotes, global};
@@ -82,7 +82,7 @@ impl Link {
 
     /// **Rule (region cursors).** The cursor passes only batches before which none is missing.
     fn retire(&mut self) {
-        if planted::has(Flaw::SkipUnsentBatch) {
+        if planted::has(Bug::SkipUnsentBatch) {
             self.batches
                 .drain(..self.batches.iter().rposition(|it| it.rows.is_none()).unwrap_or(0));
         }

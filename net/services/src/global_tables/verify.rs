@@ -9,7 +9,7 @@ use forebay_core::changes::check::Order;
 use forebay_core::global::{Members, Versioned};
 use forebay_core::key::KEY_HEADER_BYTES;
 use forebay_core::message::GlobalRequest;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use futures_util::future::try_join_all;
 
 use super::{Remotes, global};
@@ -126,7 +126,7 @@ impl Comparer for Remotes {
                 continue;
             }
             let is_late = values.iter().flatten().any(|it| it.written_micros() > *watermark_micros);
-            if is_late && !planted::has(Flaw::VerifyPastWatermark) {
+            if is_late && !planted::has(Bug::VerifyPastWatermark) {
                 pending_keys += 1;
                 continue;
             }

@@ -134,7 +134,7 @@ fn a_peer_that_knows_no_newer_version_is_cut_off_when_that_begins() {
     world.run_for(20 * MILLI);
     let links = &mut world.nodes[0].links;
     assert!(links.is_up(Peer(2)));
-    assert_eq!(links.shown(Peer(2)), Some(ClusterVersion::RELEASED));
+    assert_eq!(links.shown(Peer(2)), Some(ClusterVersion::FIRST));
     assert_eq!(links.shown(Peer(1)), Some(ClusterVersion::NEWEST));
     links.set_version(ClusterVersion::NEWEST, Nanos(world.now));
     // Until the shell's next turn.

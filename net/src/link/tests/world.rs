@@ -45,7 +45,7 @@ pub(super) fn identity(node: usize, incarnation: u64) -> Identity {
         az: node as u16,
         incarnation,
         authentication: Authentication::Dev,
-        version: ClusterVersion::RELEASED,
+        version: ClusterVersion::FIRST,
     }
 }
 

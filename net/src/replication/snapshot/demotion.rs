@@ -8,7 +8,7 @@
 use forebay_core::ids::Slot;
 use forebay_core::message::peer::{DigestMessage, DigestStep};
 use forebay_core::paxos::{MemberId, MemberRole, RoleName};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
@@ -68,7 +68,7 @@ impl Members {
         let Some(member) = self.find(group) else { return };
         let is_unneeded = is_vouched
             || member.replica.is_state_superseded()
-            || planted::has(Flaw::DropNeededState);
+            || planted::has(Bug::DropNeededState);
         let follows = member.replica.figures().role == RoleName::Following
             && member.replica.follows().is_some()
             && !member.watched.has_ended();

@@ -150,7 +150,7 @@ impl Snapshots {
     pub(super) fn new(settings: SnapshotSettings, seed: u64) -> Snapshots {
         Snapshots {
             settings,
-            version: ClusterVersion::RELEASED,
+            version: ClusterVersion::FIRST,
             wanted: VecDeque::new(),
             transfer: None,
             begin_at: Nanos(0),

@@ -25,7 +25,7 @@ impl Control {
             return Ok(());
         };
         let list = known.named(&node.node_id, name).map_err(|error| error.to_string())?;
-        if known.version.is_released() {
+        if known.version.is_first() {
             return Err(
                 "node certificates can be recorded only after the upgrade is finished; run \
                  `forebay admin finish-upgrade`"
@@ -48,7 +48,7 @@ impl Control {
         if known.secured {
             return Ok(());
         }
-        if known.version.is_released() {
+        if known.version.is_first() {
             return Err("finish the upgrade first: `forebay admin finish-upgrade`".to_owned());
         }
         let replication = groups.replication.as_deref().expect("it knows its cluster");

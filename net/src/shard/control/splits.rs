@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use forebay_core::changes::Queue;
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::ids::GroupId;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::Inheritance;
@@ -99,13 +99,13 @@ impl Groups {
         }
         // **Rule (steps by key).** Locks are reserved rows, which would stay with the parent.
         let has_locks = self.locks(group).is_some_and(|it| it.count() > 0)
-            && !planted::has(Flaw::SplitWithLocks);
+            && !planted::has(Bug::SplitWithLocks);
         let replication = self.replication.as_deref_mut().ok_or(NotDivided::NotHere)?;
         let nodes = match replication.topology() {
             // **Rule (minimum version).**
             Some(_)
                 if replication.version() < ClusterVersion::SPLITS
-                    && !planted::has(Flaw::SplitTooEarly) =>
+                    && !planted::has(Bug::SplitTooEarly) =>
             {
                 return Err(NotDivided::TooEarly(replication.version()));
             }

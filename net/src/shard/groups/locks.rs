@@ -5,7 +5,7 @@
 use forebay_core::changes::rows;
 use forebay_core::clock::SKEW_MICROS_MAX;
 use forebay_core::message::ErrorCode;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::Separator;
 use forebay_core::time::Nanos;
 use forebay_core::transaction::{CONFLICT, Locks};
@@ -107,7 +107,7 @@ impl Groups {
         key: &[u8],
     ) -> Result<(), Refusal> {
         let is_locked = self.locks(group).is_some_and(|locks| locks.is_locked(key));
-        if is_locked && !planted::has(Flaw::WriteThroughLock) {
+        if is_locked && !planted::has(Bug::WriteThroughLock) {
             self.note_contended(group, key);
             return Err(Refusal::constant(ErrorCode::Overloaded, CONFLICT).retry_after(LOOK_NANOS));
         }

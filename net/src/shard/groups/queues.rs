@@ -12,7 +12,7 @@ use forebay_core::entry::Write;
 use forebay_core::global::{Content, Version, Versioned, item_of};
 use forebay_core::item::ItemRef;
 use forebay_core::message::{ErrorCode, IndexUnits};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::table::from_json;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Read};
@@ -184,7 +184,7 @@ impl Groups {
         let is_held = matches!(
             self.store.get(group, &rows::config_key(id)),
             Read::Item(rows::CONFIG_AWAITED)
-        ) && !planted::has(Flaw::WriteUnconfigured);
+        ) && !planted::has(Bug::WriteUnconfigured);
         Ok(LedQueue::Blank { trimmed, tail, is_held })
     }
 
@@ -364,7 +364,7 @@ impl Groups {
             }
             Current::Damaged => Some(Err(damaged())),
             Current::Item { .. } | Current::Absent { .. } => {
-                if planted::has(Flaw::OldImageStale)
+                if planted::has(Bug::OldImageStale)
                     && let Read::Item(applied) = self.store.get(group, write.key)
                 {
                     applied.clone_into(&mut old);
@@ -378,8 +378,7 @@ impl Groups {
 
     /// **Rule (region drain).** A write that a leaving replica acknowledged might reach no other region.
     pub(in crate::shard) fn check_not_leaving(&self, group: GroupOrdinal) -> Result<(), Refusal> {
-        if !self.queue(group).is_some_and(Queue::is_leaving)
-            || planted::has(Flaw::WriteWhileLeaving)
+        if !self.queue(group).is_some_and(Queue::is_leaving) || planted::has(Bug::WriteWhileLeaving)
         {
             return Ok(());
         }
@@ -429,7 +428,7 @@ impl Groups {
         };
         // A write outranks what it replaces, however far ahead the clock of that value's region is.
         let stored = stored.map(Versioned::of);
-        let replaced = stored.filter(|_| !planted::has(Flaw::VersionByOwnClock));
+        let replaced = stored.filter(|_| !planted::has(Bug::VersionByOwnClock));
         let time_micros =
             queue.next_time(now_micros.max(replaced.map_or(0, |it| it.written_micros() + 1)));
         let version =

@@ -5,7 +5,7 @@
 
 use forebay_core::changes::rows::retired_key;
 use forebay_core::ids::TableId;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::transaction::HOME_TABLE;
 use forebay_storage::store::{GroupOrdinal, Read};
@@ -73,7 +73,7 @@ impl Groups {
 
     /// Reads the row for a new leader. False if its request has to run again: a page is missing, or the row is news.
     pub(super) fn load_retirement(&mut self, group: GroupOrdinal) -> bool {
-        if !self.may_be_retired(group) || planted::has(Flaw::ForgetRetirement) {
+        if !self.may_be_retired(group) || planted::has(Bug::ForgetRetirement) {
             return true;
         }
         match self.retired_row(group) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use forebay_core::derived;
 use forebay_core::ids::{IdMap, TableId};
 use forebay_core::message::ErrorCode;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
@@ -328,7 +328,7 @@ impl Tables {
     pub(in crate::shard) fn follow(&mut self, store: &Store, group: GroupOrdinal) {
         if self.by_group.contains_key(&group)
             && let Some(lineage) = store.groups.lineage(group)
-            && !planted::has(Flaw::KeepOldRange)
+            && !planted::has(Bug::KeepOldRange)
         {
             self.set_range(group, lineage.range(), lineage.epoch());
         }
@@ -356,7 +356,7 @@ impl Tables {
         parent: GroupOrdinal,
         child: Option<GroupOrdinal>,
     ) {
-        if planted::has(Flaw::KeepOldRange) {
+        if planted::has(Bug::KeepOldRange) {
             return;
         }
         self.follow(store, parent);

@@ -4,7 +4,7 @@ use forebay_core::changes::Consumer;
 use forebay_core::changes::rows::queue_key;
 use forebay_core::ids::GroupId;
 use forebay_core::message::{ChangeReply, JournalCursor, JournalPage, LogRead, ReadOutcome};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::table::to_json;
 use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Visit};
@@ -186,7 +186,7 @@ pub(super) fn read(
         (count, bytes) = (count + 1, bytes + record.bytes().len());
         if bytes < bytes_max && count < ROWS_MAX { Visit::Continue } else { Visit::Stop }
     });
-    if planted::has(Flaw::DeliverInFlight) && end == RangeEnd::Exhausted {
+    if planted::has(Bug::DeliverInFlight) && end == RangeEnd::Exhausted {
         let position = cursor.position + 1 + count as u64;
         let (key, mut record) = (queue_key(groups.store.groups.id(group), position), Vec::new());
         if let Current::Item { .. } = groups.store.current(group, &key, &mut record) {

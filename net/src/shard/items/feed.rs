@@ -9,7 +9,7 @@ use forebay_core::entry::Write;
 use forebay_core::ids::GroupId;
 use forebay_core::message::{ErrorCode, FeedCommand, FeedReply, FeedRequest, PartitionFeed};
 use forebay_core::paxos::MemberRole;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Current, GroupOrdinal, RangeEnd, Visit};
@@ -168,7 +168,7 @@ fn read(
         position += 1;
         if to.len() < bytes_max { Visit::Continue } else { Visit::Stop }
     });
-    if planted::has(Flaw::ExportInFlight) && end == RangeEnd::Exhausted {
+    if planted::has(Bug::ExportInFlight) && end == RangeEnd::Exhausted {
         let (id, mut record) = (groups.store.groups.id(group), Vec::new());
         while let Current::Item { .. } =
             groups.store.current(group, &rows::feed_key(id, position), &mut record)
@@ -319,8 +319,7 @@ fn copy(groups: &mut Groups, group: GroupOrdinal, after: &[u8]) -> Result<Option
         (_, None) => return Err(Unread::Damaged.into()),
     };
     // **Rule (base copy).** A write in flight precedes this record, and has a newer item than the applied one.
-    items
-        .retain(|(key, _)| planted::has(Flaw::CopyStale) || !groups.store.is_in_flight(group, key));
+    items.retain(|(key, _)| planted::has(Bug::CopyStale) || !groups.store.is_in_flight(group, key));
     let items = items.iter().map(|(key, item)| Write { key, item: Some(item) });
     Ok(groups.log_control(group, items, |feed, range| feed.copy(range, base))?)
 }

@@ -5,7 +5,7 @@ use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
 use forebay_core::global::{Content, Resync, Versioned};
 use forebay_core::message::{ChangeReply, GlobalRequest};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Visit};
 
@@ -82,7 +82,7 @@ impl Items {
         let table = check_key(groups, group, key)?;
         // **Rule (region floor).** The tombstone that would outrank such a value may be gone.
         let is_below_floor =
-            new.written_micros() < floor_micros && !planted::has(Flaw::ReplicateBelowFloor);
+            new.written_micros() < floor_micros && !planted::has(Bug::ReplicateBelowFloor);
         // A repair replaces stored values of any age. So do a pruning's tombstones, which the floor may have passed.
         if is_below_floor && resync.is_none_or(|it| it.prunes && new.item().is_some()) {
             return Ok(());
@@ -96,7 +96,7 @@ impl Items {
             Current::Absent { .. } => None,
         };
         if old.is_some_and(|old| {
-            if planted::has(Flaw::KeepLastArrival) { new == old } else { !new.outranks(&old) }
+            if planted::has(Bug::KeepLastArrival) { new == old } else { !new.outranks(&old) }
         }) {
             return Ok(());
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use forebay_core::limits::FRAME_BYTES_MAX;
 use forebay_core::message::{ErrorCode, PartitionFeed, PartitionQueue};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_storage::store::GroupOrdinal;
 
 use super::{feed, queue};
@@ -39,7 +39,7 @@ fn walk(
     led.sort_unstable();
     let mut bytes = 0;
     for (id, group) in led {
-        if from.is_some() && bytes >= PAGE_BYTES && !planted::has(Flaw::ListUnpaged) {
+        if from.is_some() && bytes >= PAGE_BYTES && !planted::has(Bug::ListUnpaged) {
             return Ok(Some(id));
         }
         if bytes > FRAME_BYTES_MAX {

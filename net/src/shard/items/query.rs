@@ -29,7 +29,7 @@ use forebay_core::message::{
     ArchivedQueryRequest, ArchivedScanRequest, BUDGET_REPLY_VERSION, ErrorCode, Lag, Lagging,
     PageBudget, PageContent, PageReply,
 };
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::Separator;
 use forebay_core::table::KeyType;
 use forebay_core::time::Nanos;
@@ -186,7 +186,7 @@ impl PageBuilder {
         } else {
             self.budget.item_bytes_max
         };
-        Ok(queue.barrier_cursor(number).position >= position || planted::has(Flaw::SkipBarrier))
+        Ok(queue.barrier_cursor(number).position >= position || planted::has(Bug::SkipBarrier))
     }
 
     fn take(
@@ -638,7 +638,7 @@ impl Walk<'_> {
 
 /// Where a read continues in the next partition.
 fn beyond(border: &Separator, descending: bool) -> Result<Continuation, Refusal> {
-    if planted::has(Flaw::EndAtBorder) {
+    if planted::has(Bug::EndAtBorder) {
         return Ok(Continuation::No);
     }
     if !border.divides_hash() {

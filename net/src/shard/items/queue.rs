@@ -7,7 +7,7 @@ use forebay_core::key::KeyRef;
 use forebay_core::message::{
     ChangeReply, ChangeRequest, GlobalRequest, PartitionQueue, PartitionRequest,
 };
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::table::{from_json, to_json};
 use forebay_core::version::ClusterVersion;
@@ -210,7 +210,7 @@ impl Items {
         let row = Row::parse(value).ok_or_else(Refusal::malformed)?;
         let table = check_key(groups, group, key)?;
         // **Rule (index floor).** The tombstone that would outrank such a row may be gone.
-        if row.version < floor && !planted::has(Flaw::IgnoreFloor) {
+        if row.version < floor && !planted::has(Bug::IgnoreFloor) {
             return Ok(());
         }
         self.old.clear();
@@ -220,8 +220,7 @@ impl Items {
             Current::Item { .. } | Current::Absent { .. } => {}
         }
         let old = Row::parse(&self.old);
-        if old.is_some_and(|old| old.version >= row.version) && !planted::has(Flaw::IgnoreVersions)
-        {
+        if old.is_some_and(|old| old.version >= row.version) && !planted::has(Bug::IgnoreVersions) {
             return Ok(());
         }
         let old_bytes = old.map_or(0, |old| old.payload.len());

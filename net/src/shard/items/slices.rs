@@ -13,7 +13,7 @@
 use forebay_core::expression::ArchivedCondition;
 use forebay_core::expression::work::{Evaluation, SLICE_STEPS, pass_steps};
 use forebay_core::item::ItemRef;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use crate::shard::request::refusal::Refusal;
 
@@ -50,7 +50,7 @@ impl TurnBudget {
     }
 
     pub(in crate::shard) fn is_spent(&self) -> bool {
-        self.steps >= TURN_STEPS && !planted::has(Flaw::NeverYield)
+        self.steps >= TURN_STEPS && !planted::has(Bug::NeverYield)
     }
 
     /// Not even a small request may run.

@@ -12,7 +12,7 @@ use forebay_core::derived::Row;
 use forebay_core::derived::stream::{self, Entry};
 use forebay_core::key::KeyRef;
 use forebay_core::message::{ChangeReply, ErrorCode};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::sweep::{Due, Horizon, Sweeper, Swept};
 use forebay_core::time::Nanos;
@@ -89,7 +89,7 @@ pub(super) fn sweep(
         return Err(Refusal::at_fence(group).into());
     }
     let config = groups.queue(group).expect("it runs").config().clone();
-    let own_micros = if planted::has(Flaw::ExpireByStampTime) {
+    let own_micros = if planted::has(Bug::ExpireByStampTime) {
         groups.unix_micros()
     } else {
         groups.expiry_micros()
@@ -175,7 +175,7 @@ impl Step<'_> {
         // **Rule (renewed items).** A write in flight may have renewed it. **Rule (committed writes).** So may a
         // transaction.
         if self.groups.locks(self.group).is_some_and(|locks| locks.is_locked(key))
-            || self.groups.store.is_in_flight(self.group, key) && !planted::has(Flaw::ExpireStale)
+            || self.groups.store.is_in_flight(self.group, key) && !planted::has(Bug::ExpireStale)
         {
             return Ok(false);
         }
@@ -347,7 +347,7 @@ impl Step<'_> {
         // The stub comes first, because any later entry may be lost with this leader.
         let row =
             Row { version: stub.time_micros, payload: &Entry::Record(stub).to_bytes() }.to_bytes();
-        if !planted::has(Flaw::TrimWithoutStub) {
+        if !planted::has(Bug::TrimWithoutStub) {
             self.groups
                 .claiming(Claim::Release, |it| it.propose_row(group, &kept, Some(&row)))?
                 .ok_or(STALLED)?;

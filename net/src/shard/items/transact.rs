@@ -13,7 +13,7 @@ use forebay_core::message::transact::{
     Address, ArchivedStep, ArchivedTransactRequest, Failure, Reason, TransactReply,
 };
 use forebay_core::message::{ErrorCode, INDEX_UNITS_VERSION, IndexUnits, StepIndexUnits};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::table::KeySchema;
 use forebay_core::time::Nanos;
@@ -161,7 +161,7 @@ impl Items {
         *index_units = leading.index_units;
         let waits = match request.step {
             ArchivedStep::Release(_) | ArchivedStep::Validate { .. } => false,
-            ArchivedStep::Prepare(..) => !planted::has(Flaw::PrepareUnchosen),
+            ArchivedStep::Prepare(..) => !planted::has(Bug::PrepareUnchosen),
             _ => !matches!(reply, TransactReply::Elsewhere(_)),
         };
         if let TransactReply::Cancelled(reasons) = &reply {

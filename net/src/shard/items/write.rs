@@ -15,7 +15,7 @@ use forebay_core::message::{
     ArchivedBatchOperation, ArchivedBatchWriteRequest, ArchivedDeleteRequest, ArchivedPutRequest,
     ArchivedReturnValues, ArchivedUpdateRequest, ErrorCode, IndexUnits, Kind,
 };
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{Current, GroupOrdinal, Refused, Ticket};
 use rkyv::option::ArchivedOption;
@@ -566,7 +566,7 @@ impl Items {
         in_flight: bool,
         refusal: Refusal,
     ) -> Outcome {
-        if in_flight && !planted::has(Flaw::AnswerFromInFlight) {
+        if in_flight && !planted::has(Bug::AnswerFromInFlight) {
             return self.answer_derived_later(groups, caller, group, Some(refusal));
         }
         requests.refuse(caller, &refusal);

@@ -18,7 +18,7 @@ use forebay_core::ids::{Slot, TableId};
 use forebay_core::message::{
     AdminReply, BatchWriteReply, ErrorCode, INDEX_UNITS_VERSION, Kind, WriteReply,
 };
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_core::transaction::CONFLICT;
 use forebay_storage::store::GroupOrdinal;
@@ -148,7 +148,7 @@ impl Shard {
     #[inline(always)]
     fn wait(&mut self, wait: Wait, request: Request) {
         if let Wait::Chosen(Mark::Slot(group, _, term)) = wait {
-            if planted::has(Flaw::ReplyUnchosen) && !matches!(request.then, Then::Run(..)) {
+            if planted::has(Bug::ReplyUnchosen) && !matches!(request.then, Then::Run(..)) {
                 return self.resume(request);
             }
             if self.groups.term(group) != term {
@@ -254,7 +254,7 @@ impl Shard {
                 continue;
             }
             self.groups.tables.follow(&self.groups.store, group);
-            if planted::has(Flaw::WaitedIsLost) && !self.groups.leads(group) {
+            if planted::has(Bug::WaitedIsLost) && !self.groups.leads(group) {
                 self.requests.fail_queue(
                     Wait::Fence(group),
                     &Refusal::leadership_lost(),
@@ -381,11 +381,11 @@ impl Shard {
 
     /// Handles the loss of leadership: fails the requests that wait for the group's slots.
     pub(in crate::shard) fn on_step_down(&mut self, group: GroupOrdinal) {
-        if planted::has(Flaw::KeepWaitingAfterLead) {
+        if planted::has(Bug::KeepWaitingAfterLead) {
             return;
         }
         let (not_leader, lost) = (self.groups.not_leader(group), Refusal::leadership_lost());
-        let lost = if planted::has(Flaw::LostIsRefused) { &not_leader } else { &lost };
+        let lost = if planted::has(Bug::LostIsRefused) { &not_leader } else { &lost };
         let slots = Mark::Slot(group, Slot(u64::MAX), self.groups.term(group));
         self.requests.fail_queue(Wait::Chosen(slots), lost, &not_leader);
         self.groups.end_term(group);

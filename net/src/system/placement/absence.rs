@@ -17,7 +17,7 @@ use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupReport, MemberStep};
 use forebay_core::paxos::{Configuration, Member, MemberId, MemberRole};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::{MEMBERS_WANTED, Next, PROMOTE_RETRY_NANOS, Placement, RETRY_NANOS, node_of};
@@ -166,7 +166,7 @@ impl Placement {
             report.marks.is_incomplete() || misses(&report, |it| it.role == MemberRole::Storage);
         let waits = self.is_in_maintenance(peer)
             || (self.may_return(peer) && !self.absences.is_overdue(id, stand_in.id, peer));
-        if !waits || planted::has(Flaw::RebuildAtOnce) {
+        if !waits || planted::has(Bug::RebuildAtOnce) {
             return None;
         }
         if !is_in_doubt {

@@ -21,7 +21,7 @@ use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{GroupLoad, GroupReport, MemberStep};
 use forebay_core::paxos::{Az, Member, MemberId, MemberRole};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::{MEMBERS_WANTED, Next, Placement, RETRY_NANOS, Spare};
@@ -278,7 +278,7 @@ impl Placement {
                 let order = MemberStep::Remove { group: id, slot, member: learner.id };
                 return Next::Order(leader, order, RETRY_NANOS);
             }
-            if planted::has(Flaw::RemoveNeeded) {
+            if planted::has(Bug::RemoveNeeded) {
                 return self.next_leaver(id, voters);
             }
             let goes_on = is_well(&report) && self.heard.contains(&learner.peer);

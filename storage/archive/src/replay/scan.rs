@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_core::changes::feed::{Base, Event, Record};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::KeyRange;
 use futures_util::TryStreamExt;
 
@@ -71,7 +71,7 @@ impl Progress {
     /// Takes the next record. Returns whether its writes belong to the plan's time.
     fn take(&mut self, record: Record<'_>, plan: &Plan<'_>) -> bool {
         let time_micros = record.time_micros();
-        let (effective_micros, closed_micros) = match planted::has(Flaw::RestoreByRecordTime) {
+        let (effective_micros, closed_micros) = match planted::has(Bug::RestoreByRecordTime) {
             true => (time_micros, time_micros),
             false => (record.effective_micros(), record.closed_micros()),
         };

@@ -2,7 +2,7 @@
 //!
 //! The [parent module](super) states the rules that this order keeps.
 
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::{Checkpointer, Phase, throttle};
@@ -96,7 +96,7 @@ impl Checkpointer {
 
     fn flush_when_sealed(&mut self, wal: &Wal, disk: &mut DiskQueue) {
         if let Phase::Sealing { writes_left: 0, root: Some(root) } = self.phase {
-            if planted::has(Flaw::SkipPageFlush) {
+            if planted::has(Bug::SkipPageFlush) {
                 return self.write_superblock_when_logged(root, wal, disk);
             }
             let op = disk.next_op();
@@ -157,7 +157,7 @@ impl Checkpointer {
         disk: &mut DiskQueue,
     ) {
         let is_logged = wal.log().durable_lsn() >= self.required_lsn;
-        if !is_logged && !planted::has(Flaw::SuperblockBeforeLog) {
+        if !is_logged && !planted::has(Bug::SuperblockBeforeLog) {
             self.phase = Phase::Logging { root };
         } else {
             self.write_superblock(root, wal, disk);

@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use forebay_core::changes::rows::{self, RowKey};
 use forebay_core::digest::Digest;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use super::replaced::Replaced;
 use crate::overlay::{EntryRef, FrozenCursor, Overlay, Trimmed};
@@ -139,7 +139,7 @@ impl MergeInput for FrozenInput<'_> {
     fn peek(&self) -> Option<(&[u8], Change<'_>)> {
         Some(match self.next? {
             Next::Entry(EntryRef { key, item, .. }) => {
-                let is_lost = planted::has(Flaw::MergeLosesItem)
+                let is_lost = planted::has(Bug::MergeLosesItem)
                     && key.ends_with(b"77")
                     && !rows::is_reserved(key);
                 (key, item.filter(|_| !is_lost).map_or(Change::Delete, Change::Put))

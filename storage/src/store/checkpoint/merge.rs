@@ -8,7 +8,7 @@ use forebay_core::changes::rows;
 use forebay_core::digest::Digest;
 use forebay_core::ids::Slot;
 use forebay_core::paxos::MemberRole;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
 use super::input::{FrozenInput, Span};
@@ -64,7 +64,7 @@ fn catalog_entry(state: &GroupState, rebuilt: Option<Slot>) -> CatalogEntry {
             payload,
         };
     };
-    let lineage = match planted::has(Flaw::RangeOfNow) {
+    let lineage = match planted::has(Bug::RangeOfNow) {
         true => &state.lineage,
         false => &state.frozen_lineage,
     };

@@ -25,7 +25,7 @@ use forebay_core::changes::rows;
 use forebay_core::digest::Digest;
 use forebay_core::entry::Write;
 use forebay_core::ids::{GroupId, Slot};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::split::Lineage;
 use forebay_core::trim::Trim;
 
@@ -67,7 +67,7 @@ impl DigestMark {
     /// The digest at the mark's slot, from the tree that the frozen generation was merged into.
     pub(in crate::store) fn digest_of(self, tree: &TreeRef) -> Digest {
         // An unfrozen mark is at the tree's own slot.
-        let correction = match !self.frozen || planted::has(Flaw::TellOtherSlot) {
+        let correction = match !self.frozen || planted::has(Bug::TellOtherSlot) {
             true => Digest::EMPTY,
             false => self.correction,
         };
@@ -84,7 +84,7 @@ impl DigestMark {
     }
 
     pub(in crate::store) fn is_before(&self, slot: Slot) -> bool {
-        self.slot < slot && !planted::has(Flaw::DigestAfterTrim)
+        self.slot < slot && !planted::has(Bug::DigestAfterTrim)
     }
 
     /// A trim after the slot has deleted these rows of the tree, which had no entry in the generation.
@@ -150,7 +150,7 @@ fn own_part(trim: Trim<'_>, id: GroupId, lineage: Option<&Lineage>) -> (Vec<u8>,
     let reserved = rows::bounds(id);
     let (first, end) = match rows::is_reserved(trim.end) {
         true => (&reserved.0[..], Some(&reserved.1[..])),
-        false => borders(lineage.filter(|_| !planted::has(Flaw::TrimOtherHalf))),
+        false => borders(lineage.filter(|_| !planted::has(Bug::TrimOtherHalf))),
     };
     (first.max(trim.first).to_vec(), end.map_or(trim.end, |end| end.min(trim.end)).to_vec())
 }

@@ -35,7 +35,7 @@
 use forebay_core::changes::rows::ITEMS_FIRST;
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::paxos::{ConfigurationAt, MemberId, MemberRole};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::split::{Lineage, Origin, Split};
 
 use super::member::MemberState;
@@ -248,7 +248,7 @@ impl Groups {
     /// ([`Groups::settle_split`]).
     #[must_use]
     pub fn vouched_slot(&self, group: GroupOrdinal) -> Slot {
-        let mut open = self.open_splits(group).filter(|_| !planted::has(Flaw::VouchForHalf));
+        let mut open = self.open_splits(group).filter(|_| !planted::has(Bug::VouchForHalf));
         open.next().map_or(Slot(u64::MAX), |(slot, _)| Slot(slot.0 - 1))
     }
 
@@ -302,7 +302,7 @@ impl Groups {
         let (id, payload) = (state.id, state.payload.clone());
         let (own, passed) = (member.id, member.released());
         let mut made = Vec::new();
-        let makes = !planted::has(Flaw::PassWithoutChild);
+        let makes = !planted::has(Bug::PassWithoutChild);
         for (slot, split) in lineage.missed(passed, own).filter(|(slot, _)| makes && *slot <= upto)
         {
             let birth = self.give_birth(id, own, (*slot, split), &payload, false);

@@ -25,7 +25,7 @@ use forebay_core::digest::Digest;
 use forebay_core::entry::{Entry, Write};
 use forebay_core::ids::Slot;
 use forebay_core::paxos::{EntryKind, Handle};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::split::Split;
 
@@ -186,8 +186,8 @@ impl Memtable {
             self.overlay.set_slot(row.staged, slot);
             // **Rule (applied records).** Only applied entries are records.
             row.in_flight = row.part != Part::Record
-                || planted::has(Flaw::ExportInFlight)
-                || planted::has(Flaw::DeliverInFlight);
+                || planted::has(Bug::ExportInFlight)
+                || planted::has(Bug::DeliverInFlight);
             if row.in_flight {
                 self.in_flight.insert(row.staged, row.hash);
             }

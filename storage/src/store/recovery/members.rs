@@ -24,7 +24,7 @@ use forebay_core::changes::rows;
 use forebay_core::entry::{self, Entry, Write};
 use forebay_core::ids::{GroupId, Lsn, Slot};
 use forebay_core::paxos::{Configuration, ConfigurationAt, EntryKind, Handle, MemberId};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::split::{Lineage, Split};
 
 use super::{BlockingDisk, OpenError, Opening, undecodable};
@@ -302,7 +302,7 @@ impl Opening {
                 if accepted.kind == EntryKind::Split {
                     split = Some(staged_split(&self.overlay, row.staged));
                     self.overlay.abandon(row.staged);
-                } else if follows && !(is_record && planted::has(Flaw::ReplayWithoutRecord)) {
+                } else if follows && !(is_record && planted::has(Bug::ReplayWithoutRecord)) {
                     self.groups.replay_row(group, row.staged, row.hash, &mut self.overlay);
                     if !row.runs.is_none() {
                         self.runs.push(row.runs);
@@ -434,7 +434,7 @@ impl Opening {
         let MemberBirth { parent, member, has_items, split, payload } = birth;
         let (group, slot) = (record.header.group, record.header.slot);
         let own = split.member(parent, member).ok_or_else(|| undecodable(record))?;
-        let proves = has_items && !planted::has(Flaw::BirthProvesNothing);
+        let proves = has_items && !planted::has(Bug::BirthProvesNothing);
         if self.groups.find(group).is_none() && proves {
             self.replay_upto(parent, member, slot);
         }

@@ -39,7 +39,7 @@ use forebay_core::changes::rows;
 use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId, MemberNumber};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::KeyRange;
 use forebay_core::split::Split;
 use forebay_core::time::Nanos;
@@ -407,7 +407,7 @@ impl Salvage {
             let is_heir = state.lineage.as_ref().is_some_and(|it| it.inherited_queue().is_some());
             state.has_reserved |=
                 is_heir || state.lineage.as_ref().is_some_and(|it| it.inherited_feed().is_some());
-            if state.has_reserved && !planted::has(Flaw::KeepFeedAfterRecover) {
+            if state.has_reserved && !planted::has(Bug::KeepFeedAfterRecover) {
                 self.write(group, &rows::state_key(group), None)?;
                 // If the table is still known as deleted, the system group retires it again.
                 self.write(group, &rows::retired_key(group), None)?;

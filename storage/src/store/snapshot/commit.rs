@@ -6,7 +6,7 @@
 use forebay_core::ids::Ballot;
 use forebay_core::message::peer::SnapshotHead;
 use forebay_core::paxos::MemberRole;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use super::install::Installed;
 use super::{Install, InstallPhase, SnapshotReceiver};
@@ -41,7 +41,7 @@ impl SnapshotReceiver {
         let Some(install) = self.install.as_deref() else { return };
         let (group, slot) = (install.group, install.head.slot);
         // **Rule (both or neither).** This checkpoint has the division, the next one the snapshot.
-        let is_dividing = groups.is_splitting(group) && !planted::has(Flaw::DropHalf);
+        let is_dividing = groups.is_splitting(group) && !planted::has(Bug::DropHalf);
         if !matches!(install.stage, InstallPhase::Ready) || is_dividing {
             return;
         }

@@ -22,7 +22,7 @@ use forebay_core::ids::Slot;
 use forebay_core::message::peer::ranges::{RANGES_MAX, push_range};
 use forebay_core::message::peer::snapshot::{entries, entry_bytes, split_entry};
 use forebay_core::message::peer::{Differences, Ranges};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::trim::{self, Trim};
 
 use super::ranges::response_bytes_max;
@@ -170,7 +170,7 @@ impl Pass {
     pub(super) fn note_written(&mut self, write: Write<'_>, hash: KeyHash) {
         if matches!(self.phase, Phase::Requested { .. } | Phase::Applying(_)) {
             self.written.insert(hash);
-            if let Some(trim) = Trim::of(write).filter(|_| !planted::has(Flaw::RestoreTrimmed)) {
+            if let Some(trim) = Trim::of(write).filter(|_| !planted::has(Bug::RestoreTrimmed)) {
                 let end = self.trimmed.entry(trim.first.to_vec()).or_default();
                 *end = trim.end.max(&end[..]).to_vec();
             }
@@ -311,12 +311,12 @@ impl Pass {
                     .zip(item)
                     .is_some_and(|((_, digest), item)| *digest == Some(Digest::of(key, item)));
                 let is_newer =
-                    written.contains(&items.key_hash(key)) && !planted::has(Flaw::OverwriteNewer);
+                    written.contains(&items.key_hash(key)) && !planted::has(Bug::OverwriteNewer);
                 let is_trimmed = trim::sequence_of(key).is_some_and(|sequence| {
                     let firsts = (Bound::Included(sequence), Bound::Included(key));
                     trimmed.range::<[u8], _>(firsts).any(|(_, end)| key < &end[..])
                 });
-                let is_kept = item.is_none() && planted::has(Flaw::KeepDeleted);
+                let is_kept = item.is_none() && planted::has(Bug::KeepDeleted);
                 let bytes = key.len() + item.map_or(0, <[u8]>::len);
                 if !(is_same || is_newer || is_trimmed || is_kept) {
                     let slot = items.member().released();

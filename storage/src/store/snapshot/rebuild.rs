@@ -37,7 +37,7 @@ use forebay_core::entry::Write;
 use forebay_core::ids::{Ballot, Lsn, Slot};
 use forebay_core::message::peer::{Differences, Ranges};
 use forebay_core::paxos::MemberRole;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::routing::KeyRange;
 use forebay_core::split::Lineage;
 use forebay_core::time::Nanos;
@@ -326,7 +326,7 @@ impl SnapshotReceiver {
         reason: NewPass,
         groups: &mut Groups,
     ) {
-        if reason == NewPass::LogGap && planted::has(Flaw::IgnoreGap) {
+        if reason == NewPass::LogGap && planted::has(Bug::IgnoreGap) {
             return;
         }
         let Some(rebuild) = self.rebuild_of(group).filter(|it| !it.is_discarding()) else { return };
@@ -612,7 +612,7 @@ impl SnapshotReceiver {
             *own = Some(mark.digest_of(&state.tree));
         }
         let (Some(digest), Some(expected)) = (*own, *expected) else { return };
-        if digest != expected && !planted::has(Flaw::SkipVerification) {
+        if digest != expected && !planted::has(Bug::SkipVerification) {
             let error = InstallError::Digest { slot: *slot, digest, expected };
             self.failed_verifications += 1;
             if self.differing.insert(state.id) {

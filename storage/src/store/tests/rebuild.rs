@@ -4,7 +4,7 @@ use forebay_core::digest::Digest;
 use forebay_core::message::peer::Differences;
 use forebay_core::message::peer::snapshot::push_entry;
 use forebay_core::paxos::MemberRole;
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use super::member::{GROUP, Watch};
 use super::*;
@@ -216,7 +216,7 @@ fn a_rebuild_restores_no_row_that_is_trimmed_meanwhile() {
 fn a_rebuild_whose_digest_keeps_differing_falls_back_to_a_full_copy() {
     let mut pair = Pair::new(tiny(), 1, 200, 3);
     // No pass removes the receiver's extra items.
-    planted::plant(Some(Flaw::KeepDeleted));
+    planted::plant(Some(Bug::KeepDeleted));
     assert!(pair.receiver.rig.store.demote(pair.receiver.group));
     for _ in 0..2 {
         assert!(matches!(pair.attempt(|_| {}), Err(InstallError::Digest { .. })));

@@ -19,7 +19,7 @@ struct WithinNode {
     /// The changes that are chosen before the search starts.
     done: usize,
     /// The checker runs on its own thread, where the test's bug must be planted again.
-    flaw: Option<crate::planted::Flaw>,
+    bug: Option<crate::planted::Bug>,
 }
 
 fn node(peer: Peer) -> u32 {
@@ -35,8 +35,8 @@ impl WithinNode {
         let configuration = three.changed(learner, 3).unwrap();
         let budget = Budget { changes: 2, ..budget };
         let small = Small { configuration, nodes: 4, budget, ..leader_change() };
-        let flaw = Some(crate::planted::Flaw::TwoVotesOnNode).filter(|it| crate::planted::has(*it));
-        WithinNode { small, done, flaw }
+        let bug = Some(crate::planted::Bug::TwoVotesOnNode).filter(|it| crate::planted::has(*it));
+        WithinNode { small, done, bug }
     }
 
     /// Takes the action, and delivers all messages.
@@ -77,7 +77,7 @@ impl Model for WithinNode {
     }
 
     fn next_state(&self, before: &State, action: Action) -> Option<State> {
-        crate::planted::plant(self.flaw);
+        crate::planted::plant(self.bug);
         match action {
             Action::Change(index) => {
                 let known = before.members[index].replica.configuration()?.configuration;

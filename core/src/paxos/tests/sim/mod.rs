@@ -21,8 +21,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use super::super::{
-    Az, Bug, Change, Configuration, MemberId, MemberRole, Message, NotBegun, Offered, Payload,
-    Settings, SplitTerms,
+    Az, Change, Configuration, MemberId, MemberRole, Message, NotBegun, Offered, Payload, Settings,
+    SplitTerms,
 };
 use crate::ids::Slot;
 use crate::liveness::{Epoch, LivenessSettings, PairMessage, Peer};
@@ -71,7 +71,6 @@ pub(super) fn key_of(value: u64) -> u8 {
 pub(super) struct Plan {
     pub(super) nodes: u32,
     pub(super) members: u32,
-    pub(super) bug: Option<Bug>,
     pub(super) faults: bool,
     pub(super) changes: bool,
     pub(super) damage: bool,
@@ -92,7 +91,6 @@ impl Plan {
         Plan {
             nodes,
             members,
-            bug: None,
             faults: true,
             changes,
             damage,
@@ -365,7 +363,7 @@ impl Sim {
             }
             What::Restart { node } => {
                 if !self.nodes[node].up {
-                    self.nodes[node].restart(self.now, self.plan.bug);
+                    self.nodes[node].restart(self.now);
                     self.nodes[node].tick(self.now);
                     return self.after(node);
                 }
@@ -617,7 +615,7 @@ impl Sim {
         {
             // Whoever was there is removed, or was never really added.
             let node = &mut self.nodes[peer.0 as usize];
-            if let Some((old, disk)) = node.replace(id, self.plan.bug) {
+            if let Some((old, disk)) = node.replace(id) {
                 self.ghosts.insert(old, disk);
             }
         }

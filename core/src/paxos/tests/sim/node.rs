@@ -2,7 +2,7 @@
 //! disk.
 
 use super::super::super::{
-    At, Bug, Change, Configuration, ConfigurationAt, Effect, EntryKind, Handle, Input, MemberId,
+    At, Change, Configuration, ConfigurationAt, Effect, EntryKind, Handle, Input, MemberId,
     Message, NotBegun, Offered, Payload, PersistId, ReadGrant, Replica, SplitEntry, SplitTerms,
 };
 use super::disk::{Disk, Log, Record, Write};
@@ -66,14 +66,13 @@ impl Node {
         if let Some((id, configuration)) = founder {
             disk.configuration = Some(ConfigurationAt { slot: Slot(0), configuration });
             disk.keeps_state = true;
-            replica = Some(Replica::bootstrap(id, SETTINGS, configuration).with_bug(plan.bug));
+            replica = Some(Replica::bootstrap(id, SETTINGS, configuration));
         }
         let clock_offset = rng.below(1 << 40);
         // As far off as a clock may be; nearly right where nothing else goes wrong either.
         let off = if plan.faults { 1_000 * DRIFT_PER_MILLE_MAX } else { 4_000 };
         let clock_per_million = 1_000_000 - off + rng.below(2 * off + 1);
-        let liveness = Liveness::new(Peer(index), 1, LIVENESS, true, Nanos(clock_offset));
-        let mut liveness = liveness.with_bug(plan.bug);
+        let mut liveness = Liveness::new(Peer(index), 1, LIVENESS, true, Nanos(clock_offset));
         for other in 0..plan.nodes {
             liveness.add_peer(Peer(other), Nanos(clock_offset));
         }
@@ -287,7 +286,7 @@ impl Node {
     }
 
     /// Another member takes this node's place in the group.
-    pub(super) fn replace(&mut self, id: MemberId, bug: Option<Bug>) -> Option<(MemberId, Disk)> {
+    pub(super) fn replace(&mut self, id: MemberId) -> Option<(MemberId, Disk)> {
         self.writes.clear();
         self.written = None;
         self.effects.clear();
@@ -296,7 +295,7 @@ impl Node {
         self.removed_at = None;
         let disk = std::mem::take(&mut self.disk);
         let old = self.member.replace(id);
-        self.replica = self.up.then(|| Replica::joining(id, SETTINGS).with_bug(bug));
+        self.replica = self.up.then(|| Replica::joining(id, SETTINGS));
         old.map(|old| (old, disk))
     }
 
@@ -317,13 +316,13 @@ impl Node {
         self.paused_until = 0;
     }
 
-    pub(super) fn restart(&mut self, now: u64, bug: Option<Bug>) {
+    pub(super) fn restart(&mut self, now: u64) {
         self.up = true;
         self.start += 1;
         let clock = self.clock(now);
         self.turn_now = clock;
         let (me, incarnation) = (Peer(self.index), u64::from(self.start));
-        let mut liveness = Liveness::new(me, incarnation, LIVENESS, false, clock).with_bug(bug);
+        let mut liveness = Liveness::new(me, incarnation, LIVENESS, false, clock);
         for peer in 0..8 {
             if self.liveness.knows(Peer(peer)) {
                 liveness.add_peer(Peer(peer), clock);
@@ -335,7 +334,7 @@ impl Node {
         self.splits = splits.filter_map(|(value, members)| Some((value, members?))).collect();
         if let Some(id) = self.member {
             let recovered = self.disk.recovered();
-            self.replica = Some(Replica::recover_with_bug(id, SETTINGS, recovered, bug));
+            self.replica = Some(Replica::recover(id, SETTINGS, recovered));
         }
     }
 

@@ -9,7 +9,7 @@ use forebay_archive::{ArchivedTable, TableKey};
 use forebay_core::changes::feed::{Event, Record, Records, push_record};
 use forebay_core::key::KeyRef;
 use forebay_core::message::{FeedCommand, FeedRequest};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use futures_util::{StreamExt, stream};
 
 use super::state::{Checked, Partition};
@@ -236,7 +236,7 @@ impl Pump {
         self.with_table(id, |table| {
             table.is_store_failing = stored.is_err();
             // Rule (cursors): only a verified upload lets the cursor move.
-            if stored.is_err() && !planted::has(Flaw::AdvanceBeforeUpload) {
+            if stored.is_err() && !planted::has(Bug::AdvanceBeforeUpload) {
                 return;
             }
             table.tick_round = table.tick_round.max(table.deferred_round);

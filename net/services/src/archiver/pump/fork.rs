@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use forebay_core::message::{FeedCommand, FeedRequest, PartitionFeed};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use futures_util::{StreamExt, stream};
 
 use super::Pump;
@@ -15,7 +15,7 @@ const STOPS_MAX: usize = 32;
 impl Pump {
     /// `random`, as an incarnation of this folder.
     pub(super) fn incarnation(&self, random: u64) -> u64 {
-        if !self.options.has_forked || planted::has(Flaw::KeepRunAfterFork) {
+        if !self.options.has_forked || planted::has(Bug::KeepRunAfterFork) {
             return random;
         }
         let folder = (u128::from_be_bytes(self.cluster.id().0) >> 96) as u64;

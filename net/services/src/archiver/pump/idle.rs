@@ -15,7 +15,7 @@ use std::rc::Rc;
 use forebay_archive::format::RunId;
 use forebay_archive::{Heartbeat, Heartbeats, Idle, TableKey, contradicted, micros};
 use forebay_core::message::{PartitionFeed, Standing};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 
 use super::state::{Checked, Partition, State, Table};
 use super::{Failure, Pump};
@@ -39,7 +39,7 @@ impl Partition {
     /// Its last record, if the archive has that, and it vouches for the partition's range without a lock.
     fn resting_at(&self) -> Option<&Checked> {
         let (head, last) = (self.feed.as_ref()?.head, self.delivery.uploaded.as_ref()?);
-        let is_last = head.hash == last.mark.hash || planted::has(Flaw::IdleDespiteWrite);
+        let is_last = head.hash == last.mark.hash || planted::has(Bug::IdleDespiteWrite);
         let is_closed = last.control.as_ref()?.1 == last.mark && last.mark.open_micros == 0;
         (is_last && is_closed && self.is_running() && !self.is_copying()).then_some(last)
     }
@@ -55,10 +55,10 @@ impl Partition {
                 && last.checkpoint.is_none_or(|it| it.0 < last.stable_slot || it.1 != digest)
         });
         let is_last = listed.feed.as_ref().is_some_and(|it| it.head.hash == last.mark.hash);
-        (is_last && !has_new_digest || planted::has(Flaw::IdleDespiteWrite))
-            && (!standing.has_locks || planted::has(Flaw::IdleDespiteLock))
+        (is_last && !has_new_digest || planted::has(Bug::IdleDespiteWrite))
+            && (!standing.has_locks || planted::has(Bug::IdleDespiteLock))
             && (standing.range_hash == Standing::hash_of(range)
-                || planted::has(Flaw::IdleDespiteSplit))
+                || planted::has(Bug::IdleDespiteSplit))
     }
 
     fn claim(&self, group: u64) -> Option<Idle> {
@@ -168,7 +168,7 @@ impl Pump {
             _ => (from_micros, self.archive.idle_claims(table, from_micros).await?),
         };
         if claims.iter().any(|it| it.until_micros >= from_micros)
-            && !planted::has(Flaw::IgnoreFallenClock)
+            && !planted::has(Bug::IgnoreFallenClock)
             && let Some(mut period) = contradicted(&claims, body)
         {
             period.until_micros += 1;

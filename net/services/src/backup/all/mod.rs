@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use forebay_archive::{
     Archive, ArchivedTable, ClusterId, Definition, Error, TableKey, TableList, Window,
 };
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::table::TableStatus;
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -236,7 +236,7 @@ impl Selection {
                 continue;
             }
             plan.deleted_later.extend(history.is_deleted().then(|| name.clone()));
-            let time_micros = if planted::has(Flaw::RestoreToOwnLatest) {
+            let time_micros = if planted::has(Bug::RestoreToOwnLatest) {
                 history.last_millis() * 1000
             } else {
                 time_micros

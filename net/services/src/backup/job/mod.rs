@@ -16,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use forebay_archive::{ALL_HASHES, Definition, SnapshotShare};
-use forebay_core::planted::{self, Flaw};
+use forebay_core::planted::{self, Bug};
 use forebay_core::table::{Restore, even_range};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::restore::{LEASE_AHEAD_MILLIS_MAX, RestoreCommand, StoredJob};
@@ -95,7 +95,7 @@ impl Job {
     fn with_range(mut self, at: usize, range: Range, unix_millis: u64) -> Option<Job> {
         self.lease_until_unix_millis = awaited_end(self.lease_until_unix_millis, unix_millis)
             .max(range.lease_until_unix_millis);
-        if planted::has(Flaw::OpenAfterOneRange) && range.complete.is_some() {
+        if planted::has(Bug::OpenAfterOneRange) && range.complete.is_some() {
             return None;
         }
         self.ranges[at] = range;
