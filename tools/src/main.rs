@@ -98,7 +98,7 @@ fn program() -> clap::Command {
 
 fn main() -> ExitCode {
     if let Some(commit) = option_env!("FOREBAY_REVISION") {
-        forebay_net::control::set_commit(commit);
+        forebay_net::operator::set_commit(commit);
     }
     let matches = program().get_matches();
     let cli = match Cli::from_arg_matches(&matches) {

@@ -8,8 +8,8 @@ use forebay_core::table::{from_json, to_json};
 use forebay_core::time::Nanos;
 use forebay_storage::directory::replace_file;
 
-use crate::control::boottime_nanos;
 use crate::metrics::ShardMetrics;
+use crate::operator::boottime_nanos;
 
 const FILE: &str = "clock";
 const FILE_NEW: &str = "clock.new";

@@ -20,8 +20,8 @@ use forebay_storage::store::{INCARNATION_STEP_MAX, Store, StoreConfig, StoreFail
 use super::NodeError;
 use super::config::MEMORY_BYTES_PER_SHARD_MIN;
 use super::shard_thread::ShardPlan;
-use crate::control::boottime_nanos;
 use crate::metrics::ShardMetrics;
+use crate::operator::boottime_nanos;
 
 /// Records that the shard's drive has failed. A running shard stops using it in its next turn.
 pub(super) fn mark(metrics: &ShardMetrics) {

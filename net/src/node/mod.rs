@@ -42,17 +42,17 @@ use forebay_storage::directory::{DataDirectory, DirectoryError};
 use forebay_storage::maintenance::VerifierError;
 use forebay_storage::store::OpenError;
 
-use crate::control::outages::{self, Outage};
-use crate::control::{
-    ControlConfig, ControlError, ControlServer, NodeSource, RoleSource, boottime_nanos,
-};
+use crate::cluster::standalone_identity;
 use crate::lane::{Receiver, Sender, Waker, Wakeup, channel as lane};
 use crate::metrics::ShardMetrics;
+use crate::operator::outages::{self, Outage};
+use crate::operator::{
+    ControlConfig, ControlError, ControlServer, NodeSource, RoleSource, boottime_nanos,
+};
 use crate::replication::snapshot::CopyBudget;
 use crate::replication::{Joined, Topology, TopologyNode};
 use crate::ring::{RingConfig, RingError, listen};
 use crate::shard::{METRIC_NAMES, ShardMessage, Unreadable};
-use crate::system::standalone_identity;
 use crate::tls::{
     ARRIVALS_QUEUE, Arrival, DIALS_QUEUE, Dial, Handshaker, HandshakerPlan, Mailbox, NodeTls, Port,
     PortKind, TlsError,

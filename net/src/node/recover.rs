@@ -42,12 +42,12 @@ use super::NodeError;
 use super::config::NodeConfig;
 use super::definitions::Definitions;
 use super::shard_thread::store_config;
-use crate::control::boottime_nanos;
-use crate::replication::{ClusterArchive, Lineage, Topology, TopologyNode, peer_of};
-use crate::system::{
+use crate::cluster::{
     self, ARCHIVE_KEY, Known, NODES_KEY, archive_item, exact_range, is_partition, items_of,
     read_definition, read_tables, system_key, with_boundaries,
 };
+use crate::operator::boottime_nanos;
+use crate::replication::{ClusterArchive, Lineage, Topology, TopologyNode, peer_of};
 
 /// The result of inspecting one shard.
 #[derive(Clone, Debug)]
@@ -169,7 +169,7 @@ pub fn look(remaking: &Reassignment, progress: &mut Progress<'_>) -> Result<Foun
             let items = remains.items(GroupId::SYSTEM, &mut disk);
             listed = read_tables(items.iter().map(|(key, item)| (&key[..], &item[..])));
             for (key, item) in &items {
-                match system::read(key, item) {
+                match cluster::read(key, item) {
                     Some(Known::Archive(stored)) => archive = Some(stored),
                     Some(Known::Table(_) | Known::Whole(_)) => {
                         definitions.extend(read_definition(item))

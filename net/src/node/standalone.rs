@@ -22,7 +22,7 @@ use forebay_storage::store::Store;
 
 use super::NodeError;
 use super::shard_thread::ShardPlan;
-use crate::control::boottime_nanos;
+use crate::operator::boottime_nanos;
 use crate::replication::ReplicationIdentity;
 
 /// How often a waiting shard checks whether the node is stopping.

@@ -10,7 +10,7 @@
 //!   has a member that ───► was removed, was never added, or has long had no leader: asks whether to drop it
 //! ```
 //!
-//! [`crate::system`] makes the decisions, and [`forebay_core::paxos::Change`] has the rules of a change.
+//! [`crate::cluster`] makes the decisions, and [`forebay_core::paxos::Change`] has the rules of a change.
 
 use forebay_core::ids::{Ballot, GroupId, Slot};
 use forebay_core::liveness::{Liveness, Peer};
@@ -26,7 +26,7 @@ use forebay_storage::store::{GroupOrdinal, MemberDescriptor, Refused, Store, Tic
 
 use super::Replication;
 use super::member::{A_MEMBER, Member, Members};
-use crate::system::{APART_NANOS, DEAD_AFTER_NANOS, MEMBERS_WANTED, Seen, successor};
+use crate::cluster::{APART_NANOS, DEAD_AFTER_NANOS, MEMBERS_WANTED, Seen, successor};
 
 /// A report that was not noted is sent again after this.
 const REPORT_AGAIN_NANOS: u64 = 300 * Nanos::PER_MILLI;
@@ -488,7 +488,7 @@ impl Replication {
         self.members.liveness.peers().filter(|peer| self.links.is_up(*peer))
     }
 
-    /// What this shard knows of another one, or of itself, for [`crate::system`]. `reached` are the
+    /// What this shard knows of another one, or of itself, for [`crate::cluster`]. `reached` are the
     /// shards that this one reaches.
     #[must_use]
     pub(crate) fn see<'a>(&'a self, peer: Peer, reached: &'a [Peer], now: Nanos) -> Seen<'a> {

@@ -27,8 +27,8 @@ use forebay_storage::marks::Seen;
 use forebay_storage::store::Store;
 
 use super::{Replication, Topology};
+use crate::cluster::node_of;
 use crate::link::is_backbone;
-use crate::system::node_of;
 
 /// How often unchanged messages are repeated.
 const REPEAT_NANOS: u64 = Nanos::PER_SECOND;

@@ -109,10 +109,10 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::marks;
 use forebay_storage::store::{GroupOrdinal, MemberDescriptor, Refused, Store, Ticket};
 
+use crate::cluster::node_of;
 use crate::link::{LinkCounters, LinkEvent, LinkSettings, Links, NOBODY};
 use crate::machine::{CloseReason, ConnId, Effects, SendBuf};
 use crate::refusals::RefusalDetails;
-use crate::system::node_of;
 use arrivals::Arrivals;
 use compare::{Comparisons, SPOKEN_SINCE};
 use flow::Flow;
@@ -120,9 +120,11 @@ use member::Members;
 use shutdown::Shutdown;
 use snapshot::Snapshots;
 
-pub use crate::system::encryption::NodeEncryption;
-pub use crate::system::pairings::{Pairing, Pairings, PeerLoad, RegionCommand, RegionTls};
-pub use crate::system::protocol::*;
+pub use crate::cluster::archive::protocol::*;
+pub use crate::cluster::regions::pairings::{
+    Pairing, Pairings, PeerLoad, RegionCommand, RegionTls,
+};
+pub use crate::cluster::security::encryption::NodeEncryption;
 pub use admin::*;
 pub use compare::{CompareSettings, Comparison, ComparisonStatus, Difference};
 pub use identity::ReplicationIdentity;
@@ -139,7 +141,7 @@ pub use splitting::{NotDivided, SplitOrder};
 pub use status::MemberStatus;
 
 // Who is in the cluster: what operators and nodes say to each other is made of it.
-pub use crate::system::{
+pub use crate::cluster::{
     DEAD_AFTER_NANOS, Joined, Lineage, Location, MEMBERS_WANTED, Resize, Topology, TopologyError,
     TopologyNode, peer_of,
 };

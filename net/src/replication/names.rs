@@ -16,7 +16,7 @@
 use forebay_core::time::Nanos;
 
 use super::Replication;
-use crate::system::{Topology, TopologyError, TopologyNode};
+use crate::cluster::{Topology, TopologyError, TopologyNode};
 
 /// Why a node's name is not listed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -20,8 +20,8 @@ use forebay_storage::store::Store;
 
 use super::Replication;
 use super::membership::Watcher;
+use crate::cluster::{node_of, peer_of};
 use crate::link::is_backbone;
-use crate::system::{node_of, peer_of};
 
 /// A node that is missed for less may only have stalled.
 const DOWN_NANOS: u64 = 2 * Nanos::PER_SECOND;

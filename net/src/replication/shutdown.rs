@@ -25,8 +25,8 @@ use forebay_core::version::ClusterVersion;
 
 use super::member::Members;
 use super::risks::{Cause, Risk};
+use crate::cluster::{MEMBERS_WANTED, node_of};
 use crate::link::Links;
-use crate::system::{MEMBERS_WANTED, node_of};
 
 /// The first cluster version with this protocol.
 const SPOKEN_SINCE: ClusterVersion = ClusterVersion(2);

@@ -18,7 +18,7 @@ use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::Replication;
 use super::member::{A_MEMBER, Member, Members};
-use crate::system::MEMBERS_WANTED;
+use crate::cluster::MEMBERS_WANTED;
 
 /// After this long, the first acknowledgements of a probe are too old to count.
 const PROBE_NANOS: u64 = 500 * Nanos::PER_MILLI;

@@ -26,9 +26,9 @@ use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::control::{ControlConfig, ControlError, ControlServer, RoleSource};
 use crate::lane::Waker;
 pub use crate::node::plan::THREADS_MAX;
+use crate::operator::{ControlConfig, ControlError, ControlServer, RoleSource};
 use crate::ring::{RingConfig, RingError, listen};
 use crate::tls::{Handshaker, NodeTls, RoleTls, TlsError, TlsFiles, TlsPortError};
 pub use addresses::AddressList;

@@ -10,12 +10,12 @@ use serde_json::json;
 use super::{
     AddressList, Role, RoleError, RoleMachine, RoleServer, ServerInfo, ServerPlan, ThreadPlan,
 };
-use crate::control::status::Health;
-use crate::control::{Family, Labelled, RoleSource};
 use crate::frame;
 use crate::lane::Wakeup;
 use crate::machine::SendBuf;
 use crate::metrics::Sample;
+use crate::operator::status::Health;
+use crate::operator::{Family, Labelled, RoleSource};
 use crate::ring::RingConfig;
 use crate::role::sources::ShardReport;
 use crate::tls::{NodeTls, TlsFiles};

@@ -10,9 +10,9 @@ use serde_json::json;
 
 use super::drain::Drain;
 use super::{DynamoDbEndpoint, RouterMetrics};
-use crate::control::status::Health;
-use crate::control::{Family, Labelled, RoleSource};
 use crate::metrics::Counter;
+use crate::operator::status::Health;
+use crate::operator::{Family, Labelled, RoleSource};
 use crate::role::AddressList;
 use crate::role::{Role, ServerInfo};
 use crate::shard::METRIC_NAMES;

@@ -8,8 +8,8 @@ use forebay_core::routing::PartitionRecord;
 use forebay_core::table::TableDescription;
 
 use crate::audit::Record;
+use crate::cluster::{CapacityNotice, Topology};
 use crate::rights::Policy;
-use crate::system::{CapacityNotice, Topology};
 
 /// A message to another shard of the node.
 #[derive(Debug)]

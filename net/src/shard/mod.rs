@@ -43,7 +43,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::block::DiskDone;
 use forebay_storage::store::{PageId, Store};
 
-pub use crate::system::CapacityNotice;
+pub use crate::cluster::CapacityNotice;
 pub use groups::siblings::Siblings;
 pub use message::{Envelope, ShardMessage};
 pub use observe::METRIC_NAMES;

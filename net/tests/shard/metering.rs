@@ -7,8 +7,8 @@ use forebay_core::message::{
     GrantsRequest, Kind, PageBudget, PageContent, PutRequest, ReturnValues,
 };
 use forebay_core::time::Nanos;
-use forebay_net::control::outages;
 use forebay_net::machine::SendBuf;
+use forebay_net::operator::outages;
 use forebay_net::replication::{
     AdminAnswer, AdminCommand, GroupDescription, SplitNote, TableCapacity,
 };

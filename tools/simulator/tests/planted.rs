@@ -4,8 +4,6 @@
 //! `cargo test -p forebay-simulator catches:: -- --nocapture` prints what they find. For a trace, build `forebay`
 //! with `--features planted-bugs` and run `forebay simulate --plant NAME`.
 
-use forebay_core::paxos::Bug;
-use forebay_core::planted::Bug;
 use forebay_core::testing::catching_seed;
 use forebay_simulator::{Bug, Options, run};
 

@@ -4,8 +4,8 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use forebay_net::control::ControlError;
 use forebay_net::node::config::ConfigError;
+use forebay_net::operator::ControlError;
 use forebay_net::ring::RingError;
 use forebay_net::tls::TlsError;
 use forebay_storage::directory::DirectoryError;

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant, SystemTime};
 
 use forebay_core::calendar::utc;
-use forebay_net::control::outages;
 use forebay_net::metrics::ShardsLog;
 use forebay_net::node::{Node, log_span};
+use forebay_net::operator::outages;
 
 use crate::common::unix_seconds;
 

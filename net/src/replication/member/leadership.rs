@@ -6,7 +6,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::{A_MEMBER, Members};
-use crate::system::MEMBERS_WANTED;
+use crate::cluster::MEMBERS_WANTED;
 
 impl Members {
     pub(in crate::replication) fn hand_over(

@@ -26,13 +26,13 @@ use super::load_splits::HotPartitions;
 use super::sample::Sample;
 use super::throttle::ReasonKey;
 use super::warm_splits::WarmSplits;
+use crate::cluster::CapacityNotice;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::items::Items;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::refusal::Refusal;
-use crate::system::CapacityNotice;
 
 /// How often the shard recomputes its default shares from the partitions that it leads.
 const REFRESH_NANOS: u64 = Nanos::PER_SECOND / 4;

@@ -12,6 +12,7 @@ use forebay_core::table::{
 use super::Control;
 use super::system_group::check_name_is_free;
 use super::table_settings::{definition_of, partitions_for};
+use crate::cluster::SystemState;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::items::deliver::may_wait;
@@ -19,7 +20,6 @@ use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
-use crate::system::SystemState;
 
 /// A page ends at this size, or with this many tables, which bounds the work of one turn.
 const PAGE_BYTES: usize = 512 * 1024;

@@ -3,10 +3,10 @@
 //! enforces both.
 
 use super::Control;
+use crate::cluster::name_of;
 use crate::replication::{Topology, TopologyNode};
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
-use crate::system::name_of;
 
 impl Control {
     /// Records the certificate name of a node that is already in the cluster, unless it is

@@ -10,11 +10,11 @@ use forebay_core::item::{Item, ItemRef};
 use forebay_core::time::Nanos;
 
 use super::Control;
+use crate::cluster::CLOSED;
 use crate::replication::peer_of;
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
-use crate::system::CLOSED;
 
 /// How often a shard asks about its closed tables.
 const ASK_NANOS: u64 = 200 * Nanos::PER_MILLI;

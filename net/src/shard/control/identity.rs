@@ -4,10 +4,10 @@ use forebay_client::guard::SharedGuard;
 use forebay_core::identity::{Affiliation, ClusterId, ClusterIdentity};
 use forebay_core::message::IdentityReply;
 
+use crate::cluster::standalone_identity;
 use crate::replication::Replication;
 use crate::shard::Shard;
 use crate::shard::groups::Groups;
-use crate::system::standalone_identity;
 
 /// What the node tells its shards about its cluster's identity.
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! The shard's part of the control plane. It executes the decisions of [`crate::system`], and
+//! The shard's part of the control plane. It executes the decisions of [`crate::cluster`], and
 //! reports to it. Item requests never come here.
 //!
 //! | module | job |
@@ -50,6 +50,7 @@ use forebay_core::table::TableDescription;
 use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
+use crate::cluster::{CLOSED, CapacityNotice, mark_closed, part_bytes, read_part};
 use crate::replication::{Joined, Replication, ReplicationIdentity, Topology, peer_of};
 use crate::shard::Envelope;
 use crate::shard::Unreadable;
@@ -57,7 +58,6 @@ use crate::shard::groups::Groups;
 use crate::shard::groups::create;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
-use crate::system::{CLOSED, CapacityNotice, mark_closed, part_bytes, read_part};
 use moves::Loads;
 use replacement::ReplacementTimers;
 use replication_settings::ReplicationSettings;

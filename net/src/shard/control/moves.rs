@@ -6,7 +6,7 @@
 //!   operator ───── Drain, Moves ─────────────────────────────────────────────►  └─► orders to groups
 //! ```
 //!
-//! [`crate::system`] decides what moves, and [`replacement`](super::replacement) executes the
+//! [`crate::cluster`] decides what moves, and [`replacement`](super::replacement) executes the
 //! orders.
 
 use forebay_core::ids::{GroupId, ShardId};
@@ -18,11 +18,11 @@ use forebay_storage::store::GroupOrdinal;
 
 use super::Control;
 use super::nodes::NOT_SYSTEM_LEADER;
+use crate::cluster::{DEAD_AFTER_NANOS, UnderWay, peer_of};
 use crate::replication::{DrainStatus, MOVES_MAX, MaintenanceStatus, MoveStatus, MovesStatus};
 use crate::shard::admission::metering::Metering;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
-use crate::system::{DEAD_AFTER_NANOS, UnderWay, peer_of};
 
 /// The interval between load reports.
 const TELL_NANOS: u64 = Nanos::PER_SECOND;

@@ -1,4 +1,4 @@
-//! Stores and distributes the cluster's node list. [`crate::system`] decides which changes are
+//! Stores and distributes the cluster's node list. [`crate::cluster`] decides which changes are
 //! allowed.
 //!
 //! ```text
@@ -26,12 +26,12 @@ use forebay_core::space::Claim;
 
 use super::Control;
 use super::table_changes::Step;
-use crate::shard::groups::Groups;
-use crate::shard::request::Requests;
-use crate::system::{
+use crate::cluster::{
     Joined, NODES_KEY, Topology, TopologyNode, nodes_item, system_key, with_newest_version,
     with_node,
 };
+use crate::shard::groups::Groups;
+use crate::shard::request::Requests;
 
 pub(in crate::shard) const NOT_SYSTEM_LEADER: &str = "this shard does not lead the system group";
 

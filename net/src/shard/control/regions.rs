@@ -4,6 +4,7 @@ use forebay_core::global::{Missing, ReplicaChange};
 use forebay_core::message::{ArchivedReplicaAction, ErrorCode, ReplicaAction};
 
 use super::Control;
+use crate::cluster::SystemState;
 use crate::replication::{AdminAnswer, RegionCommand, SECRETS_DENIED};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -11,7 +12,6 @@ use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
-use crate::system::SystemState;
 
 impl Control {
     /// Responds only with what is chosen. The request runs again when it is, and then changes nothing.

@@ -7,7 +7,7 @@
 //!     │  "may I drop this removed replica?" ────► yes, once the removal is chosen and the group is complete
 //! ```
 //!
-//! [`crate::system`] decides what to replace, and [`crate::replication`] copies the data. Moves use
+//! [`crate::cluster`] decides what to replace, and [`crate::replication`] copies the data. Moves use
 //! the same orders. A *relic* is a removed member's data, which stays until its group no longer
 //! needs it.
 //!

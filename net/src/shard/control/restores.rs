@@ -22,6 +22,7 @@ use super::system_group::check_name_is_free;
 use super::table_settings::{definition_of, partitions_for};
 use super::{Control, System};
 use crate::audit::{Record, Verdict};
+use crate::cluster::{NewTable, NotStored, RESTORES_MAX};
 use crate::replication::{AdminAnswer, RestoreCommand, RestoreState};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -29,7 +30,6 @@ use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
-use crate::system::{NewTable, NotStored, RESTORES_MAX};
 
 const POLL_NANOS: u64 = Nanos::PER_SECOND;
 /// Less than a router waits for the response.

@@ -25,6 +25,7 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
 use super::Control;
+use crate::cluster::Chosen;
 use crate::machine::Effects;
 use crate::replication::{ROUTES_PAGE, RouteDescription, RoutesPage, peer_of};
 use crate::shard::Caller;
@@ -32,7 +33,6 @@ use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::refusal::Refusal;
-use crate::system::Chosen;
 use journal::Journal;
 
 /// Entries per response, and entries checked per turn: some tens of microseconds of work.

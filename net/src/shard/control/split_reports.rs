@@ -25,10 +25,10 @@ use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
 use super::Control;
+use crate::cluster::Heard;
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
-use crate::system::Heard;
 
 /// An unacknowledged report is repeated after this long.
 const AGAIN_NANOS: u64 = 200 * Nanos::PER_MILLI;

@@ -1,4 +1,4 @@
-//! Drives the system group's [state machine](crate::system) on the shard that leads it, and handles
+//! Drives the system group's [state machine](crate::cluster) on the shard that leads it, and handles
 //! table requests.
 //!
 //! ```text
@@ -38,6 +38,10 @@ use forebay_storage::store::{GroupOrdinal, PageId, RangeEnd, Visit};
 use super::Control;
 use super::table_changes::{Dropping, Step};
 use crate::audit::Verdict;
+use crate::cluster::{
+    Answer, Begin, CLOSED, DEAD_AFTER_NANOS, Malformed, NewTable, NotStored, Order, SystemState,
+    Topology, audit_end, exact_range,
+};
 use crate::shard::groups::Groups;
 use crate::shard::groups::Mark;
 use crate::shard::message::ShardMessage;
@@ -46,10 +50,6 @@ use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::refusal::{NO_CLUSTER, Refusal};
 use crate::shard::request::waiting::{Request, Then, Wait};
 use crate::shard::{Caller, Unreadable};
-use crate::system::{
-    Answer, Begin, CLOSED, DEAD_AFTER_NANOS, Malformed, NewTable, NotStored, Order, SystemState,
-    Topology, audit_end, exact_range,
-};
 
 /// Names in one ListTables page at most.
 const LIST_TABLES_MAX: u32 = 100;
@@ -661,7 +661,7 @@ impl Control {
             if !lead.replace_broken_home(table, unix_millis)? {
                 return Err(Refusal::constant(
                     ErrorCode::InvalidRequest,
-                    crate::system::HEALTHY_HOME,
+                    crate::cluster::HEALTHY_HOME,
                 ));
             }
         } else if lead.settings(table).is_some_and(|settings| settings.derived.is_some()) {

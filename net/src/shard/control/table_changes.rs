@@ -1,7 +1,7 @@
 //! Creates and drops this shard's replicas when a table is created or deleted, and confirms once
 //! that is durable.
 //!
-//! The orders come from the system group's leader ([`crate::system`]), which repeats them because
+//! The orders come from the system group's leader ([`crate::cluster`]), which repeats them because
 //! messages can be lost.
 
 use forebay_core::ids::{GroupId, TableId};
@@ -13,6 +13,7 @@ use forebay_storage::store::Refused;
 
 use super::Control;
 use super::identity;
+use crate::cluster::{Chosen, mark_closed};
 use crate::metrics::LeaveNote;
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
@@ -20,7 +21,6 @@ use crate::shard::groups::Mark;
 use crate::shard::message::ShardMessage;
 use crate::shard::request::Requests;
 use crate::shard::request::waiting::{Request, Then, Wait};
-use crate::system::{Chosen, mark_closed};
 
 /// Groups that are dropped in one turn.
 const DROPPED_AT_ONCE: usize = 16;

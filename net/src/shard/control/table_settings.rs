@@ -13,13 +13,13 @@ use forebay_core::time::Nanos;
 use super::Control;
 use super::regions::replica_change;
 use super::system_group::{named, new_table};
+use crate::cluster::{NotStored, SystemState};
 use crate::shard::Caller;
 use crate::shard::groups::Groups;
 use crate::shard::request::Requests;
 use crate::shard::request::dispatch::Outcome;
 use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
-use crate::system::{NotStored, SystemState};
 
 impl Control {
     pub(in crate::shard) fn describe_settings(

@@ -7,8 +7,8 @@ use forebay_core::time::Nanos;
 use forebay_core::version::ClusterVersion;
 
 use super::Groups;
+use crate::cluster::node_of;
 use crate::metrics::Gauge;
-use crate::system::node_of;
 
 /// Timestamps wait for the first reading, so it is requested more often.
 const FIRST_PROBE_NANOS: u64 = 20 * Nanos::PER_MILLI;

@@ -1,5 +1,5 @@
 //! Gauges for outages on a running shard: what clients cannot do, and since when.
-//! [`crate::control::outages`] turns them into messages for health, status and the log.
+//! [`crate::operator::outages`] turns them into messages for health, status and the log.
 //!
 //! | gauge | set while |
 //! |---|---|

@@ -18,9 +18,9 @@ use super::dispatch::message;
 use super::refusal::Refusal;
 use super::regions;
 use crate::audit::{Record, Verdict};
+use crate::cluster::NotStored;
 use crate::rights::{Limit, REVOKED, Tag};
 use crate::shard::{Caller, Shard};
-use crate::system::NotStored;
 
 /// A refusal, and the table that it is about, or an empty name.
 struct Stop(Box<Refusal>, String);

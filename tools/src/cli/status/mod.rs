@@ -7,7 +7,7 @@ mod table;
 
 use std::net::SocketAddr;
 
-use forebay_net::control::status::NodeStatus;
+use forebay_net::operator::status::NodeStatus;
 
 pub(crate) use moves::render_moves;
 pub(crate) use table::block;

@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use forebay_net::control::outages::Outage;
-use forebay_net::control::status::{DamageStatus, NodeStatus, ShardStatus};
+use forebay_net::operator::outages::Outage;
+use forebay_net::operator::status::{DamageStatus, NodeStatus, ShardStatus};
 
 use forebay_core::size::{ByteSize, duration};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_archive::{GapCause, TableStatus};
-use forebay_net::control::status::Health;
-use forebay_net::control::{Family, Labelled, RoleSource};
+use forebay_net::operator::status::Health;
+use forebay_net::operator::{Family, Labelled, RoleSource};
 use forebay_net::tls::NodeTls;
 use forebay_services::archiver::{Maintenance, PumpStats, TableStats};
 use serde_json::json;

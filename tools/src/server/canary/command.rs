@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::TryRecvError;
 
-use forebay_net::control::{ControlConfig, ControlServer};
 use forebay_net::metrics::ShardMetrics;
 use forebay_net::node::Node;
+use forebay_net::operator::{ControlConfig, ControlServer};
 
 use super::dynamodb::ApiUrl;
 use super::{Canary, CanaryConfig, Targets};

@@ -19,8 +19,8 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use forebay_dynamodb::auth::Secret;
-use forebay_net::control::RoleSource;
 use forebay_net::metrics::ShardMetrics;
+use forebay_net::operator::RoleSource;
 use forebay_services::canary::{self, CanaryOptions};
 use tokio::sync::watch;
 

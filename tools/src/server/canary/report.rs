@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use forebay_net::client::availability::{Alarm, Outcome};
-use forebay_net::control::status::Health;
-use forebay_net::control::{Family, Labelled, RoleSource};
+use forebay_net::operator::status::Health;
+use forebay_net::operator::{Family, Labelled, RoleSource};
 use forebay_net::tls::NodeTls;
 use forebay_services::canary::Canary;
 use serde_json::json;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_core::global::PeerState;
-use forebay_net::control::status::Health;
-use forebay_net::control::{Family, Labelled, RoleSource};
+use forebay_net::operator::status::Health;
+use forebay_net::operator::{Family, Labelled, RoleSource};
 use forebay_net::tls::NodeTls;
 use forebay_services::{
     CoordinatorStats, IndexStats, PeerStats, PumpStats, RecoveryStats, TableStats,

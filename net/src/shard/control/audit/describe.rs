@@ -18,6 +18,7 @@ use forebay_dynamodb::backup::{BackupAction, BackupCall};
 use forebay_dynamodb::transfer::TransferAction;
 
 use crate::audit::{Record, Sender};
+use crate::cluster::SystemState;
 use crate::replication::{
     ADMIN_BYTES_MAX, AdminCommand, ArchiveCommand, KeyCommand, RegionCommand, RestoreCommand,
     TopologyNode,
@@ -26,7 +27,6 @@ use crate::rights::{Limit, RightsCommand, is_revocable};
 use crate::shard::control::Control;
 use crate::shard::groups::Groups;
 use crate::shard::request::dispatch::message;
-use crate::system::SystemState;
 
 /// When a request gets a record, apart from denials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -339,7 +339,7 @@ impl Names<'_> {
     fn restore(&self, command: RestoreCommand) -> Described {
         match command {
             RestoreCommand::Create { table, .. } => {
-                let (record, settings) = crate::system::read_definition(&table)?;
+                let (record, settings) = crate::cluster::read_definition(&table)?;
                 let origin = settings.restore.filter(|it| !it.is_import());
                 let detail = origin.map_or("an import".to_owned(), |it| {
                     format!("a restore of {}", it.source_table)

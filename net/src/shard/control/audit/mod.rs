@@ -16,6 +16,7 @@ use forebay_storage::store::{RangeEnd, Visit};
 use super::Control;
 use super::system_group::no_space_for_records;
 use crate::audit::{AuditCommand, Log, Queue, Record, Sender, Verdict};
+use crate::cluster::{self, Known, audit_key};
 use crate::replication::AdminAnswer;
 use crate::shard::groups::Groups;
 use crate::shard::message::ShardMessage;
@@ -24,7 +25,6 @@ use crate::shard::request::dispatch::{Outcome, Progress, message};
 use crate::shard::request::refusal::Refusal;
 use crate::shard::request::waiting::Wait;
 use crate::shard::{Caller, Shard};
-use crate::system::{self, Known, audit_key};
 use describe::{Recorded, describe};
 
 const REPEAT_NANOS: u64 = 100 * Nanos::PER_MILLI;
@@ -271,7 +271,7 @@ impl Control {
         let [newest, known] = [u64::MAX, after].map(|sequence| audit_key(log, sequence));
         let (from, to) = (Bound::Included(newest.as_bytes()), Bound::Excluded(known.as_bytes()));
         let end = groups.store.range(group, from, to, true, &mut |key, item| {
-            if let Some(Known::Audit(record)) = system::read(key, item) {
+            if let Some(Known::Audit(record)) = cluster::read(key, item) {
                 records.push(record);
             }
             if records.len() < PAGE_RECORDS { Visit::Continue } else { Visit::Stop }

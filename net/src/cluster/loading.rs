@@ -1,0 +1,214 @@
+//! Loading: a new leader of the system group builds its catalog from the group's items.
+//!
+//! Items arrive in the order of their keys' hashes, so a table may come before or after its partitions, but its
+//! partitions come together. Each group's state is filled in as its item arrives. At the end, tables and partitions
+//! are joined, one slice at a time.
+
+use std::collections::BTreeMap;
+
+use forebay_core::ids::TableId;
+use forebay_core::item::ItemRef;
+use forebay_core::key::{KeyBuf, KeyRef};
+use forebay_core::table::{TableDescription, TableRecord, TableSettings, TableStatus};
+use forebay_core::time::Nanos;
+
+use super::Topology;
+use super::items::{Known, partition_key, read};
+use super::{SLICE, SystemState, Write};
+use crate::cluster::archive::protocol::retired_name;
+use crate::cluster::tables::catalog::{Partitions, Table};
+use crate::cluster::tables::changes::Change;
+
+/// What was read so far.
+#[derive(Debug, Default)]
+pub(super) struct Loading {
+    /// Items read.
+    items: usize,
+    /// Each table with its item's number, and whether that item contains the partitions.
+    tables: BTreeMap<TableId, (TableRecord, TableSettings, usize, bool)>,
+    partitions: BTreeMap<TableId, Partitions>,
+    /// Retired tables that still have an item under their names.
+    half_retired: Vec<(TableId, String)>,
+}
+
+/// This binary cannot decode an item, or a table's partitions do not cover every key exactly once. Items are
+/// numbered from 1, in key order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Malformed {
+    pub(crate) item: usize,
+}
+
+impl SystemState {
+    /// Whether the catalog is still incomplete.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.loading.is_some()
+    }
+
+    /// Loads one item. Returns the number of partitions that it described (at least 1), and the list of nodes if it
+    /// was that item.
+    pub(crate) fn load(
+        &mut self,
+        key: &[u8],
+        item: &[u8],
+    ) -> Result<(usize, Option<Topology>), Malformed> {
+        let loading = self.loading.as_mut().expect("it is loading");
+        loading.items += 1;
+        let malformed = Malformed { item: loading.items };
+        let settings = || TableSettings::from_item(ItemRef::trusted(item)).map_err(|_| malformed);
+        let known = read(key, item).ok_or(malformed)?;
+        self.audit.load_carried(ItemRef::trusted(item));
+        if let Known::Table(TableRecord { id, .. }) | Known::Whole(TableDescription { id, .. }) =
+            &known
+        {
+            if KeyRef::trusted(key).partition_key() == retired_name(id.0).as_bytes() {
+                self.catalog.retired.insert(*id);
+            }
+            if let Some((record, ..)) = loading.tables.get(id) {
+                loading.half_retired.push((*id, record.name.clone()));
+            }
+        }
+        match known {
+            Known::Nodes(nodes) => Ok((1, nodes)),
+            Known::Drains(nodes) => {
+                self.drains.set(&self.context, &mut self.placement, nodes);
+                Ok((1, None))
+            }
+            Known::Maintenance(nodes) => {
+                self.maintenance.until = nodes.into_iter().collect();
+                self.maintenance.apply(&self.context, &mut self.placement);
+                Ok((1, None))
+            }
+            Known::AccessKeys(keys) => {
+                self.credentials.access_keys = self.credentials.unwrapped(keys);
+                Ok((1, None))
+            }
+            Known::Pairings(pairings) => {
+                self.credentials.pairings = self.credentials.unwrapped(pairings);
+                Ok((1, None))
+            }
+            Known::Archive(archive) => {
+                self.archiving.stored = Some(archive);
+                Ok((1, None))
+            }
+            Known::Policy(policy) => {
+                self.policy = policy.into();
+                Ok((1, None))
+            }
+            Known::Audit(record) => {
+                self.audit.load_filed(&record);
+                Ok((1, None))
+            }
+            Known::Table(record) => {
+                loading.tables.insert(record.id, (record, settings()?, malformed.item, false));
+                Ok((1, None))
+            }
+            Known::Partition(record) => {
+                loading.partitions.entry(record.table).or_default().push(record.clone());
+                self.known(&record);
+                Ok((1, None))
+            }
+            Known::Whole(description) => {
+                let (table, count) = (description.id, description.partitions.len());
+                let record = TableRecord::from_item(ItemRef::trusted(item));
+                let record = record.map_err(|_| malformed)?;
+                loading.tables.insert(table, (record, settings()?, malformed.item, true));
+                for partition in &description.partitions {
+                    let record = partition.to_record(table).ok_or(malformed)?;
+                    let loading = self.loading.as_mut().expect("it is loading");
+                    loading.partitions.entry(table).or_default().push(record.clone());
+                    self.known(&record);
+                }
+                Ok((count, None))
+            }
+        }
+    }
+
+    /// After the last item, joins one slice of the tables with their partitions. Returns true when all are done.
+    pub(crate) fn put_together(&mut self, now: Nanos) -> Result<bool, Malformed> {
+        for _ in 0..SLICE {
+            let loading = self.loading.as_mut().expect("it is loading");
+            let Some((id, (record, settings, item, is_whole))) = loading.tables.pop_first() else {
+                // Partitions without a table are left from an unfinished creation, or from a deletion.
+                let remains = std::mem::take(&mut loading.partitions);
+                let remains = remains.into_values();
+                self.remains.extend(remains.map(|of| Remains { partitions: of, have_items: true }));
+                for (id, name) in std::mem::take(&mut loading.half_retired) {
+                    self.free_name(id, &name);
+                }
+                self.loading = None;
+                self.audit.file_carried(&mut self.context);
+                return Ok(true);
+            };
+            let mut partitions = loading.partitions.remove(&id).unwrap_or_default();
+            if !partitions.settle() {
+                return Err(Malformed { item });
+            }
+            let stands_alone = partitions.get(0).members.configuration.members()[0].id.0 == 0;
+            let (status, founded) = (record.status, record.founded || stands_alone);
+            if crate::cluster::tables::capacity::has_notice(&record, &settings) {
+                self.telling.begin(id, now);
+            }
+            self.deriving.note(id, &settings);
+            self.catalog.insert(Table { record, settings, partitions, logged: status, is_whole });
+            if is_whole {
+                self.whole.insert(id);
+            }
+            match status {
+                // An initial member may have been down when the table was created.
+                TableStatus::Active if !founded => self.changes.unfounded.push_back(id),
+                TableStatus::Active => {}
+                TableStatus::Creating => {
+                    self.changes.by_table.insert(id, Change::founding());
+                    self.changes.asking.push_back(id);
+                }
+                TableStatus::Deleting => {
+                    self.changes.by_table.insert(id, Change::dropping());
+                    self.drop_after_flush(id, now);
+                }
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Partitions of a table that was deleted, or never completely created.
+#[derive(Debug)]
+pub(super) struct Remains {
+    partitions: Partitions,
+    have_items: bool,
+}
+
+impl SystemState {
+    pub(super) fn leave(&mut self, partitions: Partitions, is_whole: bool) {
+        // A table in the old format also has partition items if its migration had begun.
+        let have_items = !is_whole || self.context.writes_partitions();
+        self.remains.push_back(Remains { partitions, have_items });
+    }
+
+    /// Removes one slice of those partitions.
+    pub(super) fn remove_some(&mut self) {
+        for _ in 0..SLICE {
+            let Some(remains) = self.remains.front_mut() else { return };
+            let have_items = remains.have_items;
+            let Some(record) = remains.partitions.pop() else {
+                self.remains.pop_front();
+                continue;
+            };
+            self.catalog.forget(record.group);
+            self.placement.forget(record.group);
+            self.dirty.remove(&record.group);
+            if have_items {
+                let mut key = KeyBuf::new();
+                partition_key(&record, &mut key);
+                let table = record.table;
+                self.context.writes.push_back(Write {
+                    key,
+                    item: None,
+                    table,
+                    then: None,
+                    shows: false,
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,403 @@
+//! The control plane: the state machine of the system group's leader, which tracks tables, partitions and nodes.
+//!
+//! ```text
+//!   the group's items, after an election ─┐               ┌─► Write: items to log, in this order
+//!   create or delete a table              │               │
+//!   a write is chosen                     ├─► SystemState ┼─► Order: create or drop these groups
+//!   shards have created or dropped groups │     work(now) │
+//!   reports from the groups' leaders      │               ├─► membership orders to groups and shards
+//!   time ─────────────────────────────────┘               └─► Answer: a completed table request
+//! ```
+//!
+//! | module | contents |
+//! |---|---|
+//! | `tables` | the catalog; creation, deletion, settings, indexes and streams; the records of splits and members |
+//! | `nodes` | the node list and its valid changes: addresses, drains, shard counts, maintenance |
+//! | `placement` | which members each group should have |
+//! | `balance` | where to move replicas and leaders |
+//! | `archive` | the archive's settings and claims; tables that are being restored, or wait for the archive |
+//! | `regions` | pairings with other regions, and the replicas of global tables |
+//! | `security` | access keys, the cluster key, rights, the audit log |
+//! | `items`, `loading` | the stored format, and how a new leader loads it |
+//! | `context` | what all parts share: the nodes, the version, the queued writes and orders |
+//!
+//! **In slices.** A table may have a hundred thousand partitions, and a cluster as many tables. So
+//! [`SystemState::work`] handles only a few per call, and [`SystemState::is_busy`] says whether more remain. Items
+//! are logged in order, and chosen slots form a prefix, so a new leader finds only these kinds of interrupted work:
+//!
+//! - Partitions without a table, from an unfinished creation or a deletion. The leader removes them.
+//! - A table that is CREATING or DELETING. The leader repeats its orders to the shards.
+//! - A table whose item still contains its partitions. The leader restarts the migration.
+//!
+//! The [shard](crate::shard) drives this state machine: it reads and logs the items, sends the orders, and tracks
+//! the waiting clients.
+
+pub(crate) mod archive;
+mod balance;
+mod context;
+mod items;
+mod loading;
+mod nodes;
+mod placement;
+pub(crate) mod regions;
+pub(crate) mod security;
+mod tables;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use forebay_core::ids::{Ballot, GroupId, TableId};
+use forebay_core::key::KeyBuf;
+use forebay_core::liveness::Peer;
+use forebay_core::random;
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::{TableDescription, TableRecord, TableStatus};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use archive::Archiving;
+pub(crate) use archive::restores::{CLOSED, RESTORES_MAX, mark_closed};
+use context::Context;
+pub(crate) use items::{
+    ARCHIVE_KEY, Known, NODES_KEY, archive_item, audit_end, audit_key, is_partition, items_of,
+    nodes_item, part_bytes, read, read_definition, read_part, read_tables, system_key,
+};
+pub(crate) use loading::Malformed;
+use loading::{Loading, Remains};
+use nodes::drains::Drains;
+pub use nodes::lineage::Lineage;
+pub(crate) use nodes::lineage::standalone_identity;
+pub use nodes::location::Location;
+use nodes::maintenance::Maintenance;
+pub use nodes::resize::Resize;
+pub(crate) use nodes::topology::node_of;
+pub use nodes::topology::{Joined, Topology, TopologyError, TopologyNode, peer_of};
+pub(crate) use nodes::{name_of, with_newest_version, with_node};
+use placement::Placement;
+pub(crate) use placement::{APART_NANOS, Seen, UnderWay, successor};
+pub use placement::{DEAD_AFTER_NANOS, MEMBERS_WANTED};
+use security::encryption::Credentials;
+pub use tables::capacity::CapacityNotice;
+use tables::capacity::Telling;
+use tables::catalog::{Catalog, Table};
+pub(crate) use tables::changes::NewTable;
+use tables::changes::{Changes, Creation};
+use tables::features::Deriving;
+pub(crate) use tables::homes::HEALTHY_HOME;
+use tables::members::Whole;
+pub(crate) use tables::members::{exact_range, with_boundaries};
+pub(crate) use tables::settings::NotStored;
+pub(crate) use tables::splits::Heard;
+
+/// The number of partitions that are written or checked in one turn.
+const SLICE: usize = 16;
+
+/// An item of the system group that is to be logged.
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) key: KeyBuf,
+    /// None: it is removed.
+    pub(crate) item: Option<Vec<u8>>,
+    /// The table that it belongs to.
+    table: TableId,
+    /// What to call [`SystemState::chosen`] with when it is chosen.
+    pub(crate) then: Option<Chosen>,
+    /// The write is visible to later table requests.
+    pub(crate) shows: bool,
+}
+
+/// What a chosen write has made durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Chosen {
+    /// The table is CREATING.
+    Creating(TableId),
+    /// It is ACTIVE.
+    Active(TableId),
+    /// Its restore is complete.
+    Opened(TableId),
+    /// It is DELETING.
+    Deleting(TableId),
+    /// Its name is free, although its partitions wait for the archive.
+    Retired(TableId),
+    /// It is gone.
+    Deleted(TableId),
+    /// The group's members since this slot, and its key range in this epoch.
+    Members(GroupId, forebay_core::ids::Slot, u64),
+    /// The same for all groups of a table, as of the last write of its item.
+    MembersOf(TableId),
+    /// The table's capacity or settings.
+    Capacity(TableId),
+}
+
+/// An instruction to a shard.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// Create the shard's members of these partitions' groups.
+    Found {
+        /// The shard.
+        to: Peer,
+        /// The table, with only those partitions.
+        part: Box<TableDescription>,
+    },
+    /// Drop the shard's members of all the table's groups.
+    Drop {
+        /// The shard.
+        to: Peer,
+        /// The table.
+        table: TableId,
+    },
+    /// Close the table's partitions to clients.
+    Retire {
+        /// The shard.
+        to: Peer,
+        /// The table.
+        table: TableId,
+    },
+    /// Accept clients' writes to the table.
+    Open {
+        /// The shard.
+        to: Peer,
+        /// The table.
+        table: TableId,
+    },
+    /// Apply the table's capacity limit.
+    Capacity {
+        /// The shard.
+        to: Peer,
+        /// The table.
+        table: TableId,
+        /// The limit.
+        notice: CapacityNotice,
+    },
+}
+
+/// A completed table change, for the client that requested it.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) table: TableId,
+    pub(crate) description: TableDescription,
+    /// The creation could not give every group a quorum, and the table is gone.
+    pub(crate) is_cancelled: bool,
+}
+
+/// The parameters of a new term of leadership.
+#[derive(Debug)]
+pub(crate) struct Begin {
+    pub(crate) ballot: Ballot,
+    pub(crate) random_seed: u64,
+    /// The number of shards, on a standalone node.
+    pub(crate) shards: usize,
+    pub(crate) topology: Option<Arc<Topology>>,
+    /// An unresponsive node's members are replaced after this long.
+    pub(crate) replace_after_nanos: u64,
+    /// Replicas and leaders are rebalanced automatically.
+    pub(crate) balances: bool,
+    /// Wall-clock milliseconds since 1970 at zero of the shard's clock.
+    pub(crate) unix_millis_at_zero: u64,
+}
+
+/// The state of the system group's leader. Its own methods change tables, or several parts together.
+#[derive(Debug)]
+pub(crate) struct SystemState {
+    /// The leader's ballot.
+    pub(crate) ballot: Ballot,
+    pub(crate) context: Context,
+    balances: bool,
+    pub(crate) drains: Drains,
+    maintenance: Maintenance,
+    pub(crate) credentials: Credentials,
+    /// The regions that have greeted this leader. It is not stored, because a copy of the cluster must not have it.
+    contacts: BTreeSet<String>,
+    pub(crate) archiving: Archiving,
+    pub(crate) audit: security::audit::Auditing,
+    policy: Arc<crate::rights::Policy>,
+    unflushed: BTreeMap<TableId, archive::retired::Unflushed>,
+    home_drain: Option<tables::homes::HomeDrain>,
+    deriving: Deriving,
+    loading: Option<Loading>,
+    catalog: Catalog,
+    pub(crate) placement: Placement,
+    creations: VecDeque<Creation>,
+    pub(crate) changes: Changes,
+    /// Groups whose membership needs to be recorded.
+    dirty: BTreeSet<GroupId>,
+    whole: Whole,
+    telling: Telling,
+    /// Partitions of deleted tables, waiting for removal.
+    remains: VecDeque<Remains>,
+    answers: Vec<Answer>,
+}
+
+impl SystemState {
+    /// Creates an empty state, for [`SystemState::load`] to fill.
+    pub(crate) fn new(begin: Begin) -> SystemState {
+        let mut state = SystemState {
+            ballot: begin.ballot,
+            context: Context::new(&begin),
+            balances: begin.balances,
+            drains: Drains::default(),
+            maintenance: Maintenance::default(),
+            credentials: Credentials::default(),
+            contacts: Default::default(),
+            archiving: Archiving::new(random::next(&mut !begin.random_seed)),
+            audit: security::audit::Auditing::default(),
+            policy: Arc::default(),
+            unflushed: BTreeMap::new(),
+            home_drain: None,
+            deriving: Deriving::new(begin.random_seed),
+            loading: Some(Loading::default()),
+            catalog: Catalog::default(),
+            placement: Placement::new(begin.replace_after_nanos),
+            creations: VecDeque::new(),
+            changes: Changes::default(),
+            dirty: BTreeSet::new(),
+            whole: Whole::default(),
+            telling: Telling::default(),
+            remains: VecDeque::new(),
+            answers: Vec::new(),
+        };
+        if let Some(topology) = begin.topology {
+            state.set_nodes(topology);
+        } else {
+            state.placement.set_standalone(begin.shards.max(1) as u16);
+        }
+        state
+    }
+
+    /// Sets the list of nodes, and with it the active cluster version.
+    pub(crate) fn set_nodes(&mut self, topology: Arc<Topology>) {
+        self.context.version = self.context.version.max(topology.version);
+        self.placement.set_nodes(&topology);
+        self.placement.set_moves(self.context.version >= ClusterVersion::MOVES, self.balances);
+        self.context.topology = Some(topology);
+        self.drains.apply(&self.context, &mut self.placement);
+        self.maintenance.apply(&self.context, &mut self.placement);
+    }
+
+    /// Does one slice of the pending work.
+    pub(crate) fn work(&mut self, now: Nanos) {
+        // A request's record must not be bound to a write of this work.
+        if self.is_loading() || !self.context.writes.is_empty() || self.audit.request.is_some() {
+            return;
+        }
+        self.derive_some(now);
+        self.create_some();
+        self.take_over_some();
+        self.write_members(now);
+        self.remove_some();
+        self.retire_one(now);
+        self.drain_home(now);
+        self.ask_some(now);
+        self.tell_capacities(now);
+    }
+
+    /// Whether there is more to do at once.
+    pub(crate) fn is_busy(&self) -> bool {
+        let has_work =
+            !(self.creations.is_empty() && self.dirty.is_empty() && self.remains.is_empty())
+                || self.changes.is_busy()
+                || self.deriving.is_busy()
+                || self.takes_over();
+        has_work && !self.is_loading() && self.context.writes.is_empty()
+    }
+
+    /// When the next timer is due.
+    pub(crate) fn wake_at(&self) -> Option<Nanos> {
+        let asks = self.changes.wake_at();
+        let retires = self.unflushed.values().map(|it| it.due_at).min();
+        let drains = self.home_drain.as_ref().map(|it| it.due_at);
+        let timers = [asks, self.whole.write_at(), self.telling.wake_at(), retires, drains];
+        timers.into_iter().flatten().chain(self.deriving.wake_at()).min()
+    }
+
+    pub(crate) fn take_answers(&mut self) -> Vec<Answer> {
+        std::mem::take(&mut self.answers)
+    }
+
+    /// Logs a table's item as `record` has it; with its partitions, if it has them now.
+    fn write_table(&mut self, record: &TableRecord, then: Option<Chosen>) {
+        let table = self.catalog.get_mut(record.id).expect("the table is known");
+        table.logged = record.status;
+        self.deriving.note(record.id, &table.settings);
+        let item = match table.is_whole {
+            true => {
+                let count = table.partitions.len();
+                record.add_capacity(record.describe(count, |at| table.partitions.get(at)).to_item())
+            }
+            false => record.to_item(),
+        };
+        let item = table.settings.add_to(item);
+        let bytes = item.to_bytes().expect("a table's item is far smaller than items may be");
+        let mut key = KeyBuf::new();
+        system_key(&self.catalog.name_of(record), &mut key);
+        self.archiving.note_table(record.id, true);
+        self.context.write(record.id, then, bytes, key);
+    }
+
+    /// The table of this name.
+    pub(crate) fn named(&self, name: &str) -> Option<&TableRecord> {
+        self.catalog.by_name(name).map(|table| &table.record)
+    }
+
+    /// The table with this number.
+    pub(crate) fn table(&self, id: TableId) -> Option<&TableRecord> {
+        self.catalog.get(id).map(|table| &table.record)
+    }
+
+    /// The table that the group keeps a partition of.
+    pub(crate) fn table_of(&self, group: GroupId) -> Option<&TableRecord> {
+        self.table(self.catalog.table_of(group)?)
+    }
+
+    /// The table with the next higher id.
+    pub(crate) fn table_after(&self, id: TableId) -> Option<TableId> {
+        self.catalog.after(id)
+    }
+
+    /// Whether a table of this name is about to exist.
+    pub(crate) fn is_creating(&self, name: &str) -> bool {
+        self.creations.iter().any(|creation| creation.record.name == name)
+    }
+
+    /// A table's description for clients.
+    pub(crate) fn describe(&self, table: TableId) -> Option<TableDescription> {
+        let mut description = self.catalog.get(table).map(Table::describe)?;
+        // A client fails if none of the nodes that it knows has the number. Larger nodes redirect.
+        let common = self.context.shard_count().max(1) as u16;
+        description.partitions.iter_mut().for_each(|partition| partition.shard.0 %= common);
+        Some(description)
+    }
+
+    /// The table names after this one, in order.
+    pub(crate) fn names_after(&self, name: &str) -> impl Iterator<Item = &String> {
+        let after = (Bound::Excluded(name), Bound::Unbounded);
+        let names = self.catalog.names().range::<str, _>(after);
+        names.filter(|(_, id)| !self.is_retired(**id)).map(|(name, _)| name)
+    }
+
+    /// Whether the group is of a table that is being deleted.
+    pub(crate) fn is_going(&self, group: GroupId) -> bool {
+        let Some(id) = self.catalog.table_of(group) else { return false };
+        match self.catalog.get(id) {
+            Some(table) => table.record.status == TableStatus::Deleting,
+            None => self.creations.iter().all(|creation| creation.record.id != id),
+        }
+    }
+
+    /// Frees one slice of the state after leadership has ended. Returns true while more remains.
+    pub(crate) fn shed(&mut self) -> bool {
+        let has_groups = self.placement.shed(SLICE);
+        let has_tables = self.catalog.shed(SLICE);
+        let has_changes = self.changes.shed();
+        has_groups || has_tables || has_changes
+    }
+
+    fn known(&mut self, record: &PartitionRecord) {
+        self.catalog.know(record);
+        let peers = record.members.configuration.members().iter().map(|member| member.peer);
+        self.placement.know(record.group, record.shard(), peers);
+    }
+}

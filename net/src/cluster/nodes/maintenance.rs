@@ -1,0 +1,66 @@
+//! Announced maintenance: an item of the system group, so that it holds whichever shard leads that group.
+//!
+//! [Placement](crate::cluster::placement) decides what it means for the node's members.
+
+use std::collections::BTreeMap;
+
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::items::{MAINTENANCE_KEY, maintenance_item};
+use crate::cluster::{Context, Placement, SystemState};
+
+/// See the module's docs.
+#[derive(Debug, Default)]
+pub(crate) struct Maintenance {
+    /// By node id, in wall-clock milliseconds: the next leader has another clock.
+    pub(crate) until: BTreeMap<[u8; 16], u64>,
+}
+
+impl Maintenance {
+    /// The list of nodes has changed, or which ones are in maintenance.
+    pub(crate) fn apply(&self, context: &Context, placement: &mut Placement) {
+        let nodes = context.topology.iter().flat_map(|topology| topology.nodes.iter().enumerate());
+        let until = nodes.filter(|(_, node)| !node.is_gone()).filter_map(|(place, node)| {
+            let unix_millis = self.until.get(&node.node_id)?;
+            let millis = unix_millis.saturating_sub(context.unix_millis_at_zero);
+            Some((place, Nanos(millis.saturating_mul(Nanos::PER_MILLI))))
+        });
+        placement.set_maintenance(until.collect());
+    }
+}
+
+impl SystemState {
+    /// Lets a node be absent until `until`; a time that has passed ends its maintenance. A change is written to
+    /// the log.
+    ///
+    /// # Errors
+    /// Nothing was begun, for this reason, for people.
+    pub(crate) fn announce_maintenance(
+        &mut self,
+        node_id: &[u8; 16],
+        until: Nanos,
+        now: Nanos,
+    ) -> Result<(), String> {
+        let topology = self.context.topology.as_ref().ok_or("this node is in no cluster")?;
+        let (active, required) = (self.context.version, ClusterVersion::MAINTENANCE);
+        if active < required {
+            return Err(format!(
+                "maintenance requires cluster version {required} (active: {active}); run `forebay admin \
+                 finish-upgrade`"
+            ));
+        }
+        let place = topology.place_of(node_id).filter(|place| !topology.nodes[*place].is_gone());
+        place.ok_or("the cluster has no such node")?;
+        let mut nodes = self.maintenance.until.clone();
+        nodes.insert(*node_id, self.context.unix_millis(until));
+        nodes.retain(|_, until| self.context.unix_millis(now) < *until);
+        if nodes != self.maintenance.until {
+            // Even an empty list is stored, because a deletion cannot carry an audit record.
+            self.context.store(MAINTENANCE_KEY, maintenance_item(&nodes));
+            self.maintenance.until = nodes;
+            self.maintenance.apply(&self.context, &mut self.placement);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,175 @@
+//! The valid changes to the list of nodes: adding a node, removing one, and activating the next cluster version.
+//!
+//! Each function returns the new list, None if nothing needs to change, or an error message for the operator.
+
+pub(super) mod drains;
+pub(super) mod lineage;
+pub(super) mod location;
+pub(super) mod maintenance;
+pub(super) mod resize;
+pub(super) mod topology;
+
+use forebay_core::liveness::Peer;
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::{DEAD_AFTER_NANOS, Seen, SystemState, Topology, TopologyNode};
+
+/// A node for people, who know it by its host name or address.
+pub(crate) fn name_of(place: usize, node: &TopologyNode) -> String {
+    let at = if node.is_gone() { "a node".to_owned() } else { node.name() };
+    format!("{at} (index {place}, node {:032x})", u128::from_be_bytes(node.node_id))
+}
+
+/// The list with one more node, or with one that is listed elsewhere at these addresses. Clusters of
+/// `forebay dev` do not grow.
+pub(crate) fn with_node(
+    known: &Topology,
+    node: TopologyNode,
+    replaces: Option<[u8; 16]>,
+    grows: bool,
+) -> Result<Topology, String> {
+    if !grows {
+        return Err("a cluster of `forebay dev` does not grow, because its addresses change at every start; start \
+            it with `forebay dev --nodes N`"
+            .to_owned());
+    }
+    let list = if known.place_of(&node.node_id).is_none() {
+        let replaces = replaces.and_then(|node_id| known.place_of(&node_id));
+        known.joined(node, replaces)
+    } else if known.version.is_first() {
+        return Err("the node is already in the cluster at other addresses; addresses can change only after \
+            `forebay admin finish-upgrade`"
+            .to_owned());
+    } else {
+        known.moved(&node)
+    };
+    list.map_err(|error| error.to_string())
+}
+
+/// The list with the newest version in force that this program knows, once every node has `shown` that it
+/// knows it. Says of each other node what is to be done. `missed` says how long a shard was not heard.
+pub(crate) fn with_newest_version(
+    known: &Topology,
+    shown: impl Fn(usize) -> Option<ClusterVersion>,
+    missed: impl Fn(Peer) -> u64,
+) -> Result<Option<Topology>, String> {
+    let newest = ClusterVersion::NEWEST;
+    if known.version >= newest {
+        return Ok(None);
+    }
+    let mut lines = String::new();
+    for (place, node) in known.nodes.iter().enumerate().filter(|(_, node)| !node.is_gone()) {
+        let shown = shown(place);
+        if shown.is_some_and(|shown| shown >= newest) {
+            continue;
+        }
+        let is_heard = known.peers_of(place).all(|peer| missed(peer) == 0);
+        let words = match shown {
+            Some(shown) if is_heard => format!(
+                "runs an older release, which supports only version {shown}: restart it with the new binary"
+            ),
+            Some(shown) => format!(
+                "is down, and last supported only version {shown}: start it with the new binary, or remove it \
+                 with `forebay admin forget` if it is permanently lost"
+            ),
+            None => "has not connected since this leader started: start it with the new binary, or remove it with \
+                `forebay admin forget` if it is permanently lost"
+                .to_owned(),
+        };
+        lines.push_str(&format!("\n  {} {words}", name_of(place, node)));
+    }
+    if !lines.is_empty() {
+        let version = known.version;
+        return Err(format!(
+            "cluster version {newest} cannot be activated (active: {version}), because not every node has shown \
+             that it supports it:{lines}"
+        ));
+    }
+    Ok(Some(Topology { version: newest, ..known.clone() }))
+}
+
+impl SystemState {
+    /// The list without a node that is gone for good, and holds no member of any group. `me` is the place of
+    /// this one.
+    pub(crate) fn without_node<'a>(
+        &self,
+        known: &Topology,
+        node_id: &[u8; 16],
+        me: Option<usize>,
+        grows: bool,
+        see: impl Fn(Peer) -> Seen<'a>,
+    ) -> Result<Option<Topology>, String> {
+        let place = known.place_of(node_id).ok_or("the cluster has no such node")?;
+        let node = &known.nodes[place];
+        if node.is_gone() {
+            return Ok(None);
+        }
+        if !grows {
+            return Err("nodes cannot be removed from a cluster of `forebay dev`".to_owned());
+        }
+        let name = name_of(place, node);
+        check_silence(known, place, me, see).map_err(|words| format!("{name} {words}"))?;
+        self.check_members(place).map_err(|words| format!("{name} {words}"))?;
+        known.struck_out(place).map(Some).map_err(|error| error.to_string())
+    }
+
+    /// Whether no group has a member on the node.
+    fn check_members(&self, place: usize) -> Result<(), String> {
+        let held = self.placement.held_by(place).filter(|(group, _)| !self.is_going(*group));
+        let (mut told, mut untold) = (0, 0);
+        for (_, is_told) in held {
+            *(if is_told { &mut told } else { &mut untold }) += 1;
+        }
+        match (told, untold) {
+            (0, 0) => Ok(()),
+            (0, _) => Err(format!(
+                "may hold members: the leaders of {untold} group(s) have not reported their members yet; try again"
+            )),
+            _ => Err(format!(
+                "holds members of {told} group(s). They are replaced automatically if another node can take them: \
+                 check `forebay admin groups`, add a node with `forebay admin join` if there are fewer than three \
+                 others, and repeat this command. `forebay admin drain` replaces them without waiting for \
+                 rebuild_after_seconds. A group without a quorum cannot replace members: see docs/recovery.md"
+            )),
+        }
+    }
+}
+
+/// Whether nobody hears the node, and nobody has for long.
+fn check_silence<'a>(
+    known: &Topology,
+    place: usize,
+    me: Option<usize>,
+    see: impl Fn(Peer) -> Seen<'a>,
+) -> Result<(), String> {
+    let running = |evidence: &str| {
+        Err(format!(
+            "is still running: {evidence}; stop it first, and wait a moment if you just have"
+        ))
+    };
+    if me == Some(place) {
+        return running("it leads the system group");
+    }
+    let shards = known.peers_of(place);
+    let missed = shards.clone().map(|peer| see(peer).missed_nanos).min().unwrap_or(u64::MAX);
+    if missed == 0 {
+        return running("the leader of the system group reaches it");
+    }
+    for (other, node) in known.nodes.iter().enumerate().filter(|(other, _)| *other != place) {
+        let hears = |from: Peer| {
+            let reaches = see(from).reaches;
+            shards.clone().any(|peer| reaches.contains(&peer))
+        };
+        if known.peers_of(other).any(hears) {
+            return running(&format!("{} reaches it", name_of(other, node)));
+        }
+    }
+    if missed < DEAD_AFTER_NANOS {
+        let (seconds, least) = (missed / Nanos::PER_SECOND, DEAD_AFTER_NANOS / Nanos::PER_SECOND);
+        return Err(format!(
+            "was last reached {seconds} s ago, and may be restarting: it must be unreachable for {least} s; try again"
+        ));
+    }
+    Ok(())
+}

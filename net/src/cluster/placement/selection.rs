@@ -1,0 +1,250 @@
+//! Selects the shards for new members: the least loaded ones, as far as the zones allow.
+//!
+//! A group's members are [aligned](crate::cluster::balance) unless that would need a dead or full shard. The system
+//! group stays on shard 0, where every client looks for it.
+
+use forebay_core::ids::{GroupId, ShardId};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, Member};
+
+use super::{MEMBERS_WANTED, Node, Placement, node_of, peer_of};
+
+impl Placement {
+    /// The only node is this one.
+    pub(crate) fn set_standalone(&mut self, shards: u16) {
+        self.nodes = vec![Node { az: Az(0), shards }];
+        self.balance.set_nodes([(Az(0), shards)].into_iter());
+    }
+
+    fn members_on(&self, peer: Peer) -> u32 {
+        self.load.get(&peer).copied().unwrap_or(0)
+    }
+
+    /// The members on a node's shards from this number on, with those that are being created.
+    pub(super) fn members_from(&self, place: usize, number: u16) -> u32 {
+        let shards = peer_of(place, ShardId(number))..peer_of(place + 1, ShardId(0));
+        self.load.range(shards).map(|(_, members)| members).sum()
+    }
+
+    /// The best shard for a new member of the group.
+    pub(super) fn choose(
+        &self,
+        id: GroupId,
+        dead: Option<Member>,
+        left: &[Member],
+    ) -> Option<(Peer, Az)> {
+        let (beside, means) = (Vec::from_iter(left.iter().map(|it| it.peer)), self.balance.means());
+        let shard_on = |place: usize| {
+            let own = dead.filter(|it| node_of(it.peer) == place && self.stays_on_shard(it));
+            if let Some(own) = own {
+                Some(own.peer)
+            } else if id == GroupId::SYSTEM || !self.balance.changes_numbers {
+                Some(peer_of(place, self.groups[&id].shard))
+            } else {
+                let is_usable = |peer| !self.is_dead(peer) && !self.is_occupied(id, peer);
+                self.balance.best_shard(place, &beside, means, is_usable)
+            }
+        };
+        let rank = |(peer, az): &(Peer, Az)| {
+            let shared = left.iter().any(|member| member.az == *az);
+            let elsewhere = dead.is_some_and(|dead| dead.az != *az);
+            let drains = self.balance.drains(node_of(*peer));
+            let leaves = drains || self.is_in_maintenance(*peer);
+            let misfits = self.balance.misfits(*peer, &beside);
+            (leaves, shared, elsewhere, misfits, self.members_on(*peer), *peer)
+        };
+        let nodes = self.nodes.iter().enumerate();
+        let candidates = nodes.filter_map(|(place, node)| Some((shard_on(place)?, node.az)));
+        candidates.filter(|(peer, _)| self.is_free(id, *peer, left)).min_by_key(rank)
+    }
+
+    /// Whether a replacement on the dead member's own node must be on the same shard, which may still have the data.
+    /// A silent shard may only be replaying its WAL for longer than the node's other shards.
+    fn stays_on_shard(&self, dead: &Member) -> bool {
+        self.balance.is_kept(dead.peer) && !self.absences.is_driveless(dead.peer)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn founders(&self, index: usize) -> Vec<(Peer, Az)> {
+        self.founders_beside(index, |_| 0)
+    }
+
+    /// The shards on which a table's partition of this index begins. `of_table` counts the table's members on a
+    /// shard, because its partitions get their load at the same time. The first founder, which stands for election
+    /// first, is on another node each time.
+    pub(crate) fn founders_beside(
+        &self,
+        index: usize,
+        of_table: impl Fn(Peer) -> u32,
+    ) -> Vec<(Peer, Az)> {
+        let (balance, places) = (&self.balance, self.founding_nodes(index));
+        let numbers = places.iter().map(|place| balance.usable_shards(*place)).max().unwrap_or(1);
+        let shards = |number: u16| places.iter().map(move |place| balance.fold(*place, number));
+        let is_unfit = |peer: &Peer| self.is_dead(*peer) || balance.is_full(*peer);
+        let means = balance.means();
+        let rank = |number: &u16| {
+            let own: u32 = shards(*number).map(&of_table).sum();
+            let load: u64 = shards(*number).map(|peer| balance.pressure(peer, means)).sum();
+            (shards(*number).filter(is_unfit).count(), own, load)
+        };
+        let in_turn = (index..index + usize::from(numbers)).map(|at| at % usize::from(numbers));
+        let number = in_turn.map(|at| at as u16).min_by_key(rank).unwrap_or(0);
+        let founder = |peer: Peer| {
+            let other = || balance.best_shard(node_of(peer), &[], means, |it| !is_unfit(&it));
+            let other = (balance.changes_numbers && is_unfit(&peer)).then(other).flatten();
+            (other.unwrap_or(peer), self.nodes[node_of(peer)].az)
+        };
+        shards(number).map(founder).collect()
+    }
+
+    /// The places of the nodes with the fewest members a shard.
+    fn founding_nodes(&self, index: usize) -> Vec<usize> {
+        let nodes = self.nodes.len();
+        let turn = |place: usize| (place + nodes - index % nodes) % nodes;
+        let system = self.groups.get(&GroupId::SYSTEM);
+        let mut ranked = Vec::from_iter((0..nodes).filter(|place| self.nodes[*place].shards > 0));
+        ranked.sort_by_cached_key(|&place| {
+            // The system group takes no space worth counting.
+            let has_system = system.is_some_and(|it| it.holders().any(|at| node_of(at) == place));
+            let members = u64::from(self.members_from(place, 0) - u32::from(has_system));
+            let shards = (0..self.balance.usable_shards(place)).map(ShardId);
+            let live = shards.filter(|it| !self.is_dead(peer_of(place, *it))).count() as u64;
+            (live == 0, self.balance.drains(place), (members << 16) / live.max(1), turn(place))
+        });
+        let mut chosen: Vec<usize> = Vec::with_capacity(MEMBERS_WANTED);
+        while chosen.len() < MEMBERS_WANTED && !ranked.is_empty() {
+            let az = |place: &usize| self.nodes[*place].az;
+            let apart = ranked.iter().position(|it| chosen.iter().all(|other| az(other) != az(it)));
+            chosen.push(ranked.remove(apart.unwrap_or(0)));
+        }
+        chosen.sort_by_key(|place| turn(*place));
+        chosen
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use forebay_core::ids::{Ballot, Slot};
+    use forebay_core::message::peer::{GroupReport, Marks, MemberStep};
+    use forebay_core::paxos::{Change, Configuration, ConfigurationAt, MemberId};
+    use forebay_core::time::Nanos;
+
+    use super::super::{DEAD_AFTER_NANOS, Next};
+    use super::*;
+    use crate::cluster::balance::Load;
+
+    /// Of nodes with these zones and numbers of shards.
+    fn placement(nodes: &[(u16, u16)]) -> Placement {
+        let nodes =
+            nodes.iter().map(|(az, shards)| Node { az: Az(*az), shards: *shards }).collect();
+        let mut placement = Placement { nodes, ..Placement::new(DEAD_AFTER_NANOS) };
+        placement.balance.changes_numbers = true;
+        placement.balance.set_nodes(placement.nodes.iter().map(|node| (node.az, node.shards)));
+        placement
+    }
+
+    fn found(placement: &mut Placement, index: usize) -> Vec<(Peer, Az)> {
+        let founders = placement.founders(index);
+        let peers = || founders.iter().map(|(peer, _)| *peer);
+        let id = GroupId(placement.groups.len() as u64 + 1);
+        placement.know(id, peers().map(Peer::shard).min().unwrap(), peers());
+        founders
+    }
+
+    #[test]
+    fn members_of_a_group_stand_in_three_azs_where_there_are_three() {
+        let mut placement = placement(&[(0, 1), (0, 1), (1, 1), (2, 1), (2, 1)]);
+        for index in 0..10 {
+            let azs: BTreeSet<Az> =
+                found(&mut placement, index).iter().map(|(_, az)| *az).collect();
+            assert_eq!(azs.len(), 3, "partition {index}");
+        }
+    }
+
+    #[test]
+    fn three_nodes_that_are_not_gone_hold_a_group_however_few_azs_there_are() {
+        let founders = placement(&[(0, 1), (0, 0), (0, 1), (0, 1)]).founders(1);
+        assert_eq!(founders, [2, 3, 0].map(|node| (peer_of(node, ShardId(0)), Az(0))));
+    }
+
+    #[test]
+    fn tables_of_one_partition_fill_all_nodes_that_live() {
+        let mut placement = placement(&[(0, 1), (1, 1), (2, 1), (3, 1), (4, 1)]);
+        placement.dead.insert(peer_of(2, ShardId(0)));
+        (0..8).for_each(|_| drop(found(&mut placement, 0)));
+        assert_eq!(
+            [0, 1, 2, 3, 4].map(|node| placement.members_on(peer_of(node, ShardId(0)))),
+            [6, 6, 0, 6, 6]
+        );
+    }
+
+    #[test]
+    fn new_partitions_avoid_busy_and_dead_shards_and_those_of_their_table() {
+        let mut placement = placement(&[(0, 4), (1, 4), (2, 4)]);
+        let numbers = |all: Vec<(Peer, Az)>| Vec::from_iter(all.iter().map(|it| it.0.shard().0));
+        for number in 0..4 {
+            assert_eq!(numbers(found(&mut placement, 0)), [number; 3]);
+        }
+        placement.balance.weigh(GroupId(1), Load { bytes: 1 << 30, units: 0 });
+        placement.balance.weigh(GroupId(2), Load { bytes: 0, units: 5_000 });
+        placement.dead.insert(peer_of(1, ShardId(2)));
+        assert_eq!(numbers(placement.founders(0)), [3; 3]);
+        assert_eq!(numbers(placement.founders_beside(0, |it| it.shard().0.into())), [0; 3]);
+        placement.dead.extend([0, 1, 3].map(|number| peer_of(0, ShardId(number))));
+        assert!(placement.founders(0).iter().all(|(peer, _)| !placement.is_dead(*peer)));
+    }
+
+    #[test]
+    fn a_group_that_a_move_has_left_with_two_voters_gets_its_third_node_back() {
+        let (mut placement, group) = (placement(&[(0, 2), (1, 2), (2, 2)]), GroupId(1));
+        let [a, b, old, new] =
+            [(0, 0), (1, 0), (2, 0), (2, 1)].map(|it| peer_of(it.0, ShardId(it.1)));
+        let voters = [(MemberId(1), a, Az(0)), (MemberId(2), b, Az(1))];
+        let two = Configuration::bootstrap(&voters, 2).unwrap();
+        let learner = Change::AddLearner { id: MemberId(4), peer: new, az: Az(2) };
+        let at = ConfigurationAt { slot: Slot(9), configuration: two.changed(learner, 3).unwrap() };
+        let mut report = GroupReport { group, ballot: Ballot(1), at, marks: Marks::default() };
+        placement.know(group, ShardId(0), [a, b, old].into_iter());
+
+        report.marks.set_unreached(2);
+        placement.reported(a, report);
+        (placement.heard, placement.apart) = ([a, b].into(), [(a, new), (b, new)].into());
+        assert!(matches!(placement.next(group, &mut || 5), Next::Wait));
+
+        placement.reported(a, GroupReport { marks: Marks::default(), ..report });
+        placement.heard.extend([old, new]);
+        let next = placement.next(group, &mut || 5);
+        assert!(matches!(next, Next::Order(_, MemberStep::Add { member: MemberId(4), .. }, _)));
+
+        // A replacement avoids the shard that keeps the old voter's data.
+        placement.occupied(group, old, Nanos(0));
+        assert_eq!(placement.choose(group, None, two.members()), Some((new, Az(2))));
+    }
+
+    #[test]
+    fn larger_nodes_use_all_their_shards_and_equal_ones_share_a_number() {
+        let mut placement = placement(&[(0, 4), (1, 4), (2, 4), (3, 4), (4, 8), (5, 8)]);
+        for index in 0..320 {
+            let peers = Vec::from_iter(found(&mut placement, index).iter().map(|it| it.0));
+            assert!(
+                peers.iter().all(|it| placement.balance.misfits(*it, &peers) == 0),
+                "{peers:?}"
+            );
+        }
+        assert_eq!(placement.load.len(), 32);
+        assert!(
+            placement.load.values().all(|members| (29..=31).contains(members)),
+            "{:?}",
+            placement.load
+        );
+        // The released program founds no member there.
+        placement.balance.changes_numbers = false;
+        assert!(
+            (0..32)
+                .flat_map(|index| found(&mut placement, index))
+                .all(|(peer, _)| peer.shard().0 < 4)
+        );
+    }
+}

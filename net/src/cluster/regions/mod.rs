@@ -1,0 +1,107 @@
+//! The cluster's name and its [pairings](Pairings) with other regions: one item of the system group.
+
+pub(crate) mod pairings;
+pub(super) mod replicas;
+
+use forebay_core::global::check_region_name;
+use forebay_core::keyring::KeyId;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::items::{REGIONS_KEY, pairings_item};
+use crate::cluster::regions::pairings::{Pairings, RegionCommand};
+use crate::cluster::{Context, Credentials, NotStored, SystemState};
+
+const UNNAMED: &str = "this cluster has no region name; run `forebay admin regions name`";
+
+impl Credentials {
+    pub(crate) fn pairings(&self) -> &Pairings {
+        &self.pairings
+    }
+
+    /// The cluster's name, if it is paired with `region`.
+    pub(crate) fn name_for(&self, region: &str) -> Result<&str, NotStored> {
+        let name = self.pairings.name.as_deref().ok_or(NotStored::Invalid(UNNAMED.to_owned()))?;
+        if name != region && !self.pairings.peers.contains_key(region) {
+            let words = format!("{name} is not paired with {region}; see `forebay admin regions`");
+            return Err(NotStored::Invalid(words));
+        }
+        Ok(name)
+    }
+
+    pub(super) fn store_pairings(
+        &mut self,
+        context: &mut Context,
+        next: Pairings,
+        cluster_key: Option<KeyId>,
+    ) -> Result<(), String> {
+        let item = pairings_item(&self.wrapped(&next, cluster_key)?)
+            .ok_or("all pairings together must fit into 400 KB")?;
+        context.store(REGIONS_KEY, item);
+        self.pairings = next;
+        Ok(())
+    }
+}
+
+impl SystemState {
+    pub(crate) fn change_pairings(&mut self, command: RegionCommand) -> Result<(), NotStored> {
+        match &command {
+            RegionCommand::Fetch => self.credentials.check_unwrapped(),
+            RegionCommand::Add(_, pairing) if pairing.tls.is_some() => {
+                self.credentials.check_new_secret(&self.context, &self.archiving)
+            }
+            _ => Ok(()),
+        }
+        .map_err(NotStored::Invalid)?;
+        let mut next = self.credentials.pairings.clone();
+        self.edit(&mut next, command).map_err(NotStored::Invalid)?;
+        if next == self.credentials.pairings {
+            return Ok(());
+        }
+        self.context.check_version(ClusterVersion::GLOBAL_TABLES)?;
+        self.credentials
+            .store_pairings(&mut self.context, next, self.credentials.access_keys.cluster_key)
+            .map_err(NotStored::Invalid)
+    }
+
+    fn edit(&self, pairings: &mut Pairings, command: RegionCommand) -> Result<(), String> {
+        match command {
+            RegionCommand::Name(name) => {
+                check_region_name(&name)?;
+                if let Some(old) = pairings.name.replace(name.clone())
+                    && old != name
+                    && !pairings.peers.is_empty()
+                {
+                    return Err(format!(
+                        "other regions know this one as {old}; remove its pairings first"
+                    ));
+                }
+            }
+            RegionCommand::Add(region, pairing) => {
+                check_region_name(&region)?;
+                if pairings.name.as_ref().ok_or(UNNAMED)? == &region {
+                    return Err(format!("{region} is this cluster's own name"));
+                }
+                pairings.peers.insert(region, pairing);
+            }
+            RegionCommand::Remove(region) => {
+                if let Some(table) = self.table_shared_with(&region) {
+                    return Err(format!(
+                        "the table {table} has a replica in {region}; remove that first, with `forebay replicas remove`"
+                    ));
+                }
+                pairings.peers.remove(&region);
+            }
+            RegionCommand::List | RegionCommand::Fetch => {}
+        }
+        Ok(())
+    }
+
+    fn table_shared_with(&self, region: &str) -> Option<&str> {
+        let mut tables = self.catalog.names().values().filter_map(|id| self.catalog.get(*id));
+        let shared = tables.find(|table| {
+            let replicas = table.settings.feature_state.replicas.as_ref();
+            replicas.is_some_and(|it| it.regions.peers().any(|(peer, _)| peer == region))
+        });
+        Some(&shared?.record.name)
+    }
+}

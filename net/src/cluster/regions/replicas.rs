@@ -1,0 +1,154 @@
+//! Stores the [replicas](forebay_core::global::Replicas) of global tables, and creates those that other regions ask for.
+
+use forebay_core::global::{Greeting, LOST_TABLE, ReplicaChange, Replicas, Safeguards};
+use forebay_core::ids::TableId;
+use forebay_core::table::{TableRecord, TableSettings};
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::{Chosen, NewTable, NotStored, SystemState};
+
+/// No greeting waits longer for its changes to be chosen. One that seems older shows that the clock has fallen.
+const GREETING_MICROS_MAX: u64 = 30_000_000;
+
+impl SystemState {
+    /// Notes that this paired region's addresses for the cluster lead here.
+    pub(crate) fn note_contact(&mut self, region: &str) {
+        self.contacts.insert(region.to_owned());
+    }
+
+    /// The paired regions of which that is not known.
+    pub(crate) fn silent_regions(&self) -> impl Iterator<Item = &String> {
+        self.credentials.pairings.peers.keys().filter(|it| !self.contacts.contains(*it))
+    }
+
+    /// The settings keep their revision, so that no user's update conflicts with the change.
+    pub(crate) fn change_replicas(
+        &mut self,
+        id: TableId,
+        change: &ReplicaChange,
+        now_micros: u64,
+    ) -> Result<(), NotStored> {
+        self.context.check_version(match change {
+            ReplicaChange::Repair(_) | ReplicaChange::ShareDefinition => {
+                ClusterVersion::COMPLETENESS
+            }
+            _ => ClusterVersion::GLOBAL_TABLES,
+        })?;
+        let version = if self.context.topology.is_some() {
+            self.context.version
+        } else {
+            ClusterVersion::NEWEST
+        };
+        let table = self.changeable(id)?;
+        NotStored::check_not_home(&table.record.name)?;
+        if table.settings.derived.is_some() {
+            return Err(NotStored::derived(&table.record.name));
+        }
+        let (before, was_closed) =
+            (table.settings.feature_state.clone(), table.settings.is_closed());
+        if was_closed && matches!(change, ReplicaChange::Add { .. }) {
+            return Err(NotStored::Busy);
+        }
+        table
+            .settings
+            .feature_state
+            .change_replicas(id.0, change, version, now_micros)
+            .map_err(NotStored::Invalid)?;
+        if table.settings.feature_state != before {
+            let then = (was_closed && !table.settings.is_closed()).then_some(Chosen::Opened(id));
+            let record = table.record.clone();
+            self.write_table(&record, then);
+        }
+        Ok(())
+    }
+
+    /// Takes over what is newer in the definition of a greeting's sender, and notes what still differs.
+    pub(crate) fn follow_definition(
+        &mut self,
+        id: TableId,
+        (source, sent): (&TableRecord, &TableSettings),
+        greeting: &Greeting,
+        arrived_micros: u64,
+    ) -> Result<(), NotStored> {
+        let table = self.changeable(id)?;
+        let (old, mut new) = (&table.settings, table.settings.clone());
+        let replicas = old.feature_state.replicas.as_ref();
+        if !replicas.is_some_and(|it| it.safeguards.is_some() && it.knows(greeting)) {
+            return Ok(());
+        }
+        new.adopt_parts(sent, &table.record.schema);
+        let is_adopted = !new.differing_parts(old).is_empty();
+        if is_adopted {
+            // A user's concurrent update must not write the old definition back.
+            new.revision += 1;
+            new.prune_throughput();
+            new.feature_state.follow(&old.features, &new.features, arrived_micros);
+        }
+        let is_enforced = |record: &TableRecord, settings: &TableSettings| {
+            record.capacity.is_some() && record.capacity == settings.declared_capacity
+        };
+        if new.declared_capacity != old.declared_capacity
+            && (is_enforced(source, sent) || is_enforced(&table.record, old))
+        {
+            table.record.capacity = new.declared_capacity.or(table.record.capacity);
+        }
+        let parts = new.differing_parts(sent);
+        let peers = &mut new.feature_state.replicas.as_mut().expect("it knows the sender").peers;
+        let mut peer = peers.get(&greeting.from).cloned().unwrap_or_default();
+        // A greeting runs again when its changes are chosen, so two could undo each other for ever.
+        let age_micros = peer.compared_micros.checked_sub(arrived_micros);
+        if peer.differing_parts != parts && age_micros.is_none_or(|it| it > GREETING_MICROS_MAX) {
+            (peer.differing_parts, peer.compared_micros) = (parts, arrived_micros);
+            peers.insert(greeting.from.clone(), peer);
+        }
+        if new != *old {
+            table.settings = new;
+            let record = table.record.clone();
+            self.write_table(&record, is_adopted.then_some(Chosen::Capacity(id)));
+        }
+        Ok(())
+    }
+
+    /// Begins to create this region's replica of another region's table. It is closed until it is filled.
+    pub(crate) fn create_replica(
+        &mut self,
+        region: &str,
+        (source, settings): (&TableRecord, TableSettings),
+        greeting: &Greeting,
+        partitions_min: u32,
+        now_micros: u64,
+    ) -> Result<(), NotStored> {
+        self.context.check_version(ClusterVersion::GLOBAL_TABLES)?;
+        // However slow the clock here is, no write may be older than the other regions' floors.
+        let revision = now_micros.max(settings.feature_state.revision);
+        let mut replicas = Replicas::joining(greeting, region, 0, revision).ok_or_else(|| {
+            NotStored::Invalid(format!(
+                "{region} {LOST_TABLE} {}; remove the replica, and add it again",
+                source.name
+            ))
+        })?;
+        if self.context.check_version(ClusterVersion::COMPLETENESS).is_ok() {
+            let repair = greeting.safeguards.as_ref().map_or(0, |it| it.repair);
+            replicas.safeguards = Some(Safeguards { repair, ..Safeguards::default() });
+            replicas.sharing = settings.feature_state.replicas.and_then(|it| it.sharing);
+        }
+        let is_extended = self.context.check_version(ClusterVersion::EXTENDED_SETTINGS).is_ok();
+        let TableSettings { declared_capacity, infrequent_access, features, .. } = settings;
+        let settings = TableSettings {
+            declared_capacity,
+            infrequent_access,
+            features,
+            extended: settings.extended.filter(|_| is_extended),
+            ..TableSettings::default()
+        };
+        let (name, schema) = (source.name.clone(), source.schema.clone());
+        let new = NewTable { name, schema, partitions: 0, created_unix_millis: now_micros / 1000 };
+        let id = self.create_closed(new, source, settings, partitions_min)?;
+        replicas.regions.table = id.0;
+        replicas.regions.members.entry(region.to_owned()).and_modify(|it| it.table = Some(id.0));
+        let state =
+            &mut self.creations.back_mut().expect("it was just queued").settings.feature_state;
+        (state.revision, state.replicas) = (revision, Some(replicas));
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! The access keys of the DynamoDB API: one item of the system group.
+
+use forebay_core::keyring::KeyId;
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+use forebay_dynamodb::auth::AccessKey;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::items::{ACCESS_KEYS_KEY, access_keys_item};
+use crate::cluster::{Context, Credentials, SystemState};
+
+/// The item's content.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AccessKeys {
+    /// Grows with every change. It follows the wall clock, so that a recreated cluster does not repeat
+    /// one that routers still hold.
+    pub(crate) revision: u64,
+    /// In the order of their creation.
+    pub(crate) keys: Vec<AccessKey>,
+    /// The active cluster key. Since cluster version 13, like the next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_key: Option<KeyId>,
+    /// All nodes' drives are encrypted. Routers receive this with the keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) drives_encrypted: bool,
+}
+
+impl Credentials {
+    pub(crate) fn access_keys(&self) -> &AccessKeys {
+        &self.access_keys
+    }
+
+    /// Removes a key, if it is stored.
+    ///
+    /// # Errors
+    /// Nothing was begun, for this reason, for people.
+    pub(crate) fn revoke_key(
+        &mut self,
+        context: &mut Context,
+        id: &str,
+        now: Nanos,
+    ) -> Result<(), String> {
+        let mut keys = self.access_keys.keys.clone();
+        keys.retain(|key| key.info.id != id);
+        if keys == self.access_keys.keys { Ok(()) } else { self.store_keys(context, keys, now) }
+    }
+
+    fn store_keys(
+        &mut self,
+        context: &mut Context,
+        keys: Vec<AccessKey>,
+        now: Nanos,
+    ) -> Result<(), String> {
+        self.store_keys_item(context, AccessKeys { keys, ..self.access_keys }, now)
+    }
+
+    /// Stores the item with a new revision.
+    pub(crate) fn store_keys_item(
+        &mut self,
+        context: &mut Context,
+        mut next: AccessKeys,
+        now: Nanos,
+    ) -> Result<(), String> {
+        let unix_millis = context.unix_millis(now);
+        next.revision = unix_millis.max(self.access_keys.revision + 1);
+        let item = access_keys_item(&self.wrapped(&next, next.cluster_key)?)
+            .ok_or("all access keys together must fit into 400 KB; revoke some first")?;
+        context.store(ACCESS_KEYS_KEY, item);
+        self.access_keys = next;
+        Ok(())
+    }
+}
+
+impl SystemState {
+    /// Stores a key, unless exactly this one is stored already.
+    ///
+    /// # Errors
+    /// Nothing was begun, for this reason, for people.
+    pub(crate) fn create_key(&mut self, key: AccessKey, now: Nanos) -> Result<(), String> {
+        let (active, required) = (self.context.version, ClusterVersion::ACCESS_KEYS);
+        // A standalone node has marked its directory with the newest version.
+        if self.context.topology.is_some() && active < required {
+            return Err(format!(
+                "access keys require cluster version {required} (active: {active}); run `forebay admin finish-upgrade`"
+            ));
+        }
+        key.validate()?;
+        let mut keys = self.credentials.access_keys.keys.clone();
+        match keys.iter().find(|it| it.info.id == key.info.id || it.info.name == key.info.name) {
+            Some(stored) if *stored == key => return Ok(()),
+            Some(stored) => {
+                let name = &stored.info.name;
+                return Err(format!(
+                    "a key named {name} exists; revoke it, or choose another name"
+                ));
+            }
+            None => keys.push(key),
+        }
+        self.credentials.check_new_secret(&self.context, &self.archiving)?;
+        self.credentials.store_keys(&mut self.context, keys, now)
+    }
+}

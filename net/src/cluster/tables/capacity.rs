@@ -1,0 +1,197 @@
+//! A table's capacity limit: stored in its item, and sent to the shards that serve it.
+//!
+//! ```text
+//!   set ─► the table's item: logged, chosen ─► every shard with a member ─► again after 1 s, 2 s, … 32 s
+//!                                                  ▲
+//!   the leader or the members change ──────────────┘ at once
+//! ```
+//!
+//! Shards keep the limit only in memory, and messages can be lost. So once a limit was set, the leader repeats it
+//! for as long as the table exists.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::admission::{Capacity, partition_weight};
+use forebay_core::ids::{GroupId, TableId};
+use forebay_core::item::{Item, ItemRef, ValueRef};
+use forebay_core::table::{TableRecord, TableSettings, TableStatus, Throughput};
+use forebay_core::time::Nanos;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::{Chosen, Order, SLICE, SystemState};
+
+/// Between two times that shards are told: at first, and at most.
+const AGAIN_NANOS: (u64, u64) = (Nanos::PER_SECOND, 32 * Nanos::PER_SECOND);
+
+/// With more partitions a table's are not weighed: that would hold up the shard, and each shard leads so many that their
+/// number is as good.
+const WEIGHED_PARTITIONS_MAX: usize = 4096;
+
+/// What shards are told of a table's capacity.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CapacityNotice {
+    /// The table's capacity.
+    pub capacity: Capacity,
+    /// How many partitions it has.
+    pub partitions: u64,
+    /// The sum of their [`partition_weight`]s. Older releases do not send it.
+    pub weight: Option<u64>,
+    /// See [`Throughput::on_demand_max`].
+    pub on_demand_max: [u64; 2],
+    /// See [`Throughput::warm_partitions`].
+    pub warm_partitions: u64,
+}
+
+/// Whether the table's shards need a [`CapacityNotice`].
+pub(crate) fn has_notice(record: &TableRecord, settings: &TableSettings) -> bool {
+    record.capacity.is_some() || settings.throughput(None).warm_partitions > 0
+}
+
+/// Tables of which shards are told.
+#[derive(Debug, Default)]
+pub(crate) struct Telling {
+    due: BTreeSet<(Nanos, TableId)>,
+    /// When each is due, and the pause after that.
+    tables: BTreeMap<TableId, (Nanos, u64)>,
+}
+
+impl Telling {
+    /// There is news of the table, or of who serves it.
+    pub(crate) fn begin(&mut self, table: TableId, now: Nanos) {
+        self.set(table, now, AGAIN_NANOS.0);
+    }
+
+    fn set(&mut self, table: TableId, at: Nanos, pause: u64) {
+        if let Some((before, _)) = self.tables.insert(table, (at, pause)) {
+            self.due.remove(&(before, table));
+        }
+        self.due.insert((at, table));
+    }
+
+    pub(crate) fn wake_at(&self) -> Option<Nanos> {
+        self.due.first().map(|(at, _)| *at)
+    }
+
+    fn next(&mut self, now: Nanos) -> Option<TableId> {
+        let due = self.due.first().copied().filter(|(at, _)| *at <= now)?;
+        self.due.remove(&due);
+        Some(due.1)
+    }
+}
+
+impl SystemState {
+    /// The table's capacity, and how many partitions it has.
+    pub(crate) fn capacity(&self, table: TableId) -> Option<(Capacity, usize)> {
+        let table = self.catalog.get(table)?;
+        Some((table.record.capacity.unwrap_or_default(), table.partitions.len()))
+    }
+
+    /// Writes down how much of a table may be used, which was checked ([`Capacity::check`]). False, if it is so
+    /// already.
+    ///
+    /// # Errors
+    /// It stays as it is, for this reason, for people.
+    pub(crate) fn set_capacity(&mut self, id: TableId, capacity: Capacity) -> Result<bool, String> {
+        // A node that stands alone has marked its directory as of the newest version.
+        if self.context.topology.is_some() && self.context.version < ClusterVersion::SPLITS {
+            return Err(format!(
+                "capacity limits require cluster version {} (active: {}); upgrade every node, then run `forebay \
+                 admin finish-upgrade`",
+                ClusterVersion::SPLITS,
+                self.context.version
+            ));
+        }
+        let takes_over = self.takes_over();
+        let table = self.catalog.get_mut(id).ok_or("there is no such table")?;
+        if table.record.status != TableStatus::Active || (table.is_whole && takes_over) {
+            return Err("the table is changing at this moment; try again".to_owned());
+        }
+        if table.settings.derived.is_some() {
+            return Err(
+                "an index's capacity is declared with the index; use UpdateTable".to_owned()
+            );
+        }
+        if table.record.name == forebay_core::transaction::HOME_TABLE {
+            return Err(
+                "this table holds the decisions of transactions, and has no capacity".to_owned()
+            );
+        }
+        if table.record.capacity.unwrap_or_default() == capacity {
+            return Ok(false);
+        }
+        table.record.capacity = Some(capacity);
+        let record = table.record.clone();
+        self.write_table(&record, Some(Chosen::Capacity(id)));
+        Ok(true)
+    }
+
+    /// Somebody else serves the group's partition, as is heard just now.
+    pub(crate) fn tell_capacity_again(&mut self, group: GroupId) {
+        let table = self.catalog.table_of(group).and_then(|table| self.catalog.get(table));
+        if let Some(table) = table.filter(|it| has_notice(&it.record, &it.settings)) {
+            self.telling.begin(table.record.id, Nanos(0));
+        }
+    }
+
+    /// Tells shards of some tables' capacity.
+    pub(crate) fn tell_capacities(&mut self, now: Nanos) {
+        for _ in 0..SLICE {
+            let Some(id) = self.telling.next(now) else { return };
+            let known = self.catalog.get(id).filter(|t| t.record.status == TableStatus::Active);
+            // A restore is not charged to the table's capacity.
+            let known = known.filter(|_| !self.is_closed(id));
+            let Some(table) = known.filter(|it| has_notice(&it.record, &it.settings)) else {
+                self.telling.tables.remove(&id);
+                continue;
+            };
+            let partitions = table.partitions.len() as u64;
+            let weight = (table.partitions.len() <= WEIGHED_PARTITIONS_MAX).then(|| {
+                let all = table.partitions.some(0, usize::MAX);
+                all.map(|record| partition_weight(record.range.hashes(), partitions)).sum()
+            });
+            let capacity = table.record.capacity.unwrap_or_default();
+            let Throughput { on_demand_max, warm_partitions, .. } = table.settings.throughput(None);
+            let notice =
+                CapacityNotice { capacity, partitions, weight, on_demand_max, warm_partitions };
+            let tell = |to| Order::Capacity { to, table: id, notice };
+            self.context.orders.extend(table.partitions.holders().map(tell));
+            let (_, pause) = self.telling.tables[&id];
+            self.telling.set(id, now + pause, (2 * pause).min(AGAIN_NANOS.1));
+        }
+    }
+}
+
+const CAPACITY: &str = "capacity";
+const PARTITIONS: &str = "partitions";
+const WEIGHT: &str = "weight";
+/// Each is absent if it is 0.
+const THROUGHPUT: [&str; 3] = ["read_units_max", "write_units_max", "warm_partitions"];
+
+impl CapacityNotice {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        let mut item =
+            Item::new().with(CAPACITY, self.capacity.to_value()).with(PARTITIONS, self.partitions);
+        if let Some(weight) = self.weight {
+            item = item.with(WEIGHT, weight);
+        }
+        let numbers = self.on_demand_max.into_iter().chain([self.warm_partitions]);
+        for (name, number) in THROUGHPUT.into_iter().zip(numbers).filter(|it| it.1 > 0) {
+            item = item.with(name, number);
+        }
+        item.to_bytes().expect("a small item")
+    }
+
+    /// None if it is of another version.
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<CapacityNotice> {
+        let item = ItemRef::validate(bytes).ok()?;
+        let number = |name| match item.get(name) {
+            Some(ValueRef::N(number)) => number.to_number().to_u64(),
+            _ => None,
+        };
+        let Some(ValueRef::M(capacity)) = item.get(CAPACITY) else { return None };
+        let (capacity, partitions) = (Capacity::from_map(capacity)?, number(PARTITIONS)?);
+        let [on_demand_max @ .., warm_partitions] = THROUGHPUT.map(|it| number(it).unwrap_or(0));
+        let weight = number(WEIGHT);
+        Some(CapacityNotice { capacity, partitions, weight, on_demand_max, warm_partitions })
+    }
+}

@@ -1,0 +1,246 @@
+//! Records each partition's members in the system group, as the groups' leaders report them.
+//!
+//! The groups' logs are authoritative, and a report from a later slot replaces the record. A member may be dropped
+//! only when the record is as new as the configuration that excludes it. So an initial member that was replaced is
+//! never created again.
+//!
+//! **Migration.** Once the cluster version allows it, partitions that are stored in their table's item get their
+//! own items: first all partitions, then the table's item without them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_core::ids::{GroupId, Slot, TableId};
+use forebay_core::item::{Item, ItemRef, ValueRef};
+use forebay_core::liveness::Peer;
+use forebay_core::message::peer::{GroupReport, MemberStep};
+use forebay_core::paxos::MemberId;
+use forebay_core::random;
+use forebay_core::routing::{KeyRange, Separator};
+use forebay_core::table::{TableRecord, TableStatus};
+use forebay_core::time::Nanos;
+
+use crate::cluster::{Chosen, SLICE, Seen, SystemState, mark_closed};
+
+/// The minimum interval between writes of a table item that contains all its partitions.
+const WHOLE_NANOS: u64 = 100 * Nanos::PER_MILLI;
+
+/// Attributes of a new member's description, which otherwise has only hashes: the partition's boundaries, if they
+/// lie within a partition key. Older releases ignore them.
+const BOUNDARIES: [&str; 2] = ["first_key", "end_key"];
+
+pub(crate) fn with_boundaries(mut description: Item, range: &KeyRange) -> Item {
+    for (name, boundary) in BOUNDARIES.into_iter().zip([Some(range.first()), range.end()]) {
+        if let Some(boundary) = boundary.filter(|it| it.divides_hash()) {
+            description = description.with(name, boundary.as_bytes().to_vec());
+        }
+    }
+    description
+}
+
+/// Narrows the range of a member's `hashes` to the boundaries in its description. None if nothing remains.
+pub(crate) fn exact_range(description: ItemRef<'_>, hashes: &KeyRange) -> Option<KeyRange> {
+    let [first, end] = BOUNDARIES.map(|name| match description.as_map().get(name) {
+        Some(ValueRef::B(bytes)) => Separator::from_bytes(bytes),
+        _ => None,
+    });
+    KeyRange::new(
+        first.unwrap_or_else(|| hashes.first().clone()),
+        end.or_else(|| hashes.end().cloned()),
+    )
+}
+
+/// Tables in the old format, whose items contain their partitions.
+#[derive(Debug, Default)]
+pub(crate) struct Whole {
+    tables: BTreeSet<TableId>,
+    /// The table that is being migrated, and how many of its partitions have items.
+    taken: Option<(TableId, usize)>,
+    /// Tables whose membership needs to be recorded.
+    dirty: BTreeSet<TableId>,
+    /// The memberships in writes that are not chosen yet.
+    writing: BTreeMap<TableId, Vec<(GroupId, Slot, u64)>>,
+    written_at: Nanos,
+}
+
+impl Whole {
+    pub(crate) fn insert(&mut self, table: TableId) {
+        self.tables.insert(table);
+    }
+
+    pub(crate) fn remove(&mut self, table: TableId) {
+        self.tables.remove(&table);
+        self.dirty.remove(&table);
+        self.writing.remove(&table);
+    }
+
+    /// When the next table may be written.
+    pub(crate) fn write_at(&self) -> Option<Nanos> {
+        (!self.dirty.is_empty()).then_some(self.written_at + WHOLE_NANOS)
+    }
+}
+
+impl SystemState {
+    /// Handles a leader's report of its group's members. Returns false if it was ignored, as for a table that is
+    /// being created or dropped; the leader then reports again.
+    pub(crate) fn reported(&mut self, from: Peer, report: GroupReport) -> bool {
+        let group = report.group;
+        if group == GroupId::SYSTEM {
+            self.placement.reported(from, report);
+            return true;
+        }
+        let table = self.catalog.table_of(group).and_then(|table| self.catalog.get(table));
+        let is_kept = table.is_some_and(|it| {
+            it.record.status == TableStatus::Active || self.is_lingering(it.record.id)
+        });
+        // **Rule (unknown groups).** No member of a child changes before its record is chosen.
+        if !is_kept || self.catalog.recorded(group) == 0 {
+            return false;
+        }
+        self.placement.reported(from, report);
+        self.tell_capacity_again(group);
+        if self.catalog.learn(group, report.ballot, &report.at) {
+            self.dirty.insert(group);
+            self.founders_replaced(group);
+        }
+        true
+    }
+
+    /// Records one slice of the reported memberships.
+    pub(crate) fn write_members(&mut self, now: Nanos) {
+        for _ in 0..SLICE {
+            let Some(group) = self.dirty.pop_first() else { break };
+            let Some((table, index)) = self.catalog.find(group) else { continue };
+            if table.is_whole && !self.context.writes_partitions() {
+                self.whole.dirty.insert(table.record.id);
+                continue;
+            }
+            let record = table.partitions.get(index).clone();
+            let then = Chosen::Members(group, record.members.slot, record.epoch);
+            self.context.write_partition(&record, Some(then));
+        }
+        if self.whole.write_at().is_some_and(|at| at <= now) {
+            self.write_whole(now);
+        }
+    }
+
+    fn write_whole(&mut self, now: Nanos) {
+        self.whole.written_at = now;
+        let writing = &self.whole.writing;
+        let next = self.whole.dirty.iter().find(|table| !writing.contains_key(*table)).copied();
+        let Some(id) = next else { return };
+        self.whole.dirty.remove(&id);
+        let Some(table) = self.catalog.get(id) else { return };
+        let all = table.partitions.some(0, table.partitions.len());
+        let slots = all.map(|record| (record.group, record.members.slot, record.epoch)).collect();
+        let record = table.record.clone();
+        self.whole.writing.insert(id, slots);
+        self.write_table(&record, Some(Chosen::MembersOf(id)));
+    }
+
+    pub(crate) fn whole_written(&mut self, table: TableId) {
+        for (group, slot, epoch) in self.whole.writing.remove(&table).unwrap_or_default() {
+            self.catalog.write(group, slot, epoch);
+        }
+    }
+
+    /// Whether tables are waiting for migration.
+    pub(crate) fn takes_over(&self) -> bool {
+        self.context.writes_partitions() && !self.whole.tables.is_empty()
+    }
+
+    /// Migrates one slice of partitions to their own items. After a table's last one, rewrites its item without
+    /// them.
+    pub(crate) fn take_over_some(&mut self) {
+        if !self.takes_over() {
+            return;
+        }
+        let taken = self.whole.taken.take().filter(|(id, _)| self.whole.tables.contains(id));
+        let Some((id, from)) = taken.or_else(|| Some((*self.whole.tables.first()?, 0))) else {
+            return;
+        };
+        let Some(table) = self.catalog.get(id) else { return self.whole.remove(id) };
+        let some: Vec<_> = table.partitions.some(from, SLICE).cloned().collect();
+        let upto = from + some.len();
+        let is_last = upto == table.partitions.len();
+        for record in some {
+            let then = Chosen::Members(record.group, record.members.slot, record.epoch);
+            self.context.write_partition(&record, Some(then));
+        }
+        if !is_last {
+            self.whole.taken = Some((id, upto));
+            return;
+        }
+        self.whole.remove(id);
+        let table = self.catalog.get_mut(id).expect("just found");
+        table.is_whole = false;
+        let record = TableRecord { status: table.logged, ..table.record.clone() };
+        self.write_table(&record, None);
+    }
+
+    /// The membership orders that are due, and whether more will follow soon.
+    pub(crate) fn heal<'a>(
+        &mut self,
+        now: Nanos,
+        see: impl Fn(Peer) -> Seen<'a>,
+    ) -> (Vec<(Peer, MemberStep)>, bool) {
+        let mut orders = Vec::new();
+        let random_state = &mut self.context.random_state;
+        let goes_on = self.placement.step(now, see, || random::next(random_state), &mut orders);
+        orders.retain_mut(|(_, order)| self.fill_in(order));
+        (orders, goes_on)
+    }
+
+    /// Adds the table and partition description to a `Create` order. Returns false if the partition no longer
+    /// exists.
+    fn fill_in(&self, order: &mut MemberStep) -> bool {
+        let MemberStep::Create { group, payload, .. } = order else { return true };
+        if *group == GroupId::SYSTEM {
+            return true;
+        }
+        let Some((table, index)) = self.catalog.find(*group) else { return false };
+        let description = table.record.describe_some(table.partitions.some(index, 1));
+        let item = with_boundaries(description.to_item(), &table.partitions.get(index).range);
+        let item = mark_closed(item, self.closes_members(description.id)).to_bytes();
+        *payload = item.expect("a description of three ranges is a valid item");
+        true
+    }
+
+    /// Whether a shard may drop the member. `slot` is that of the newest configuration that the shard knows.
+    pub(crate) fn may_drop(&self, group: GroupId, member: MemberId, slot: Slot) -> bool {
+        if self.catalog.table_of(group).is_some() && self.catalog.recorded(group) == 0 {
+            // The group is about to be recorded.
+            return false;
+        }
+        let report = self.placement.report(group);
+        // The system group's own membership is recorded only in its log.
+        let written = match group {
+            GroupId::SYSTEM => report.map(|report| report.at.slot),
+            _ => self.catalog.written(group),
+        };
+        let newer = report.is_none_or(|report| report.at.slot >= slot);
+        let is_known = !self.is_loading();
+        is_known && newer && self.placement.may_drop(group, member, written.unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_member_learns_boundaries_within_a_partition_key() {
+        let key = |day: u8| vec![0, 0, 0, 0, 0, 0, 0, 7, day];
+        let at = |day| Separator::from_bytes(&key(day));
+        let range = |first: Option<Separator>, end| KeyRange::new(first.unwrap(), end).unwrap();
+        for (range, stored) in [
+            (KeyRange::of_hashes(7, 9), Item::new()),
+            (range(at(1), None), Item::new().with("first_key", key(1))),
+            (range(at(1), at(2)), Item::new().with("first_key", key(1)).with("end_key", key(2))),
+        ] {
+            assert_eq!(with_boundaries(Item::new(), &range), stored);
+            let ((first, last), bytes) = (range.hashes(), stored.to_bytes().unwrap());
+            let hashes = KeyRange::of_hashes(first, last);
+            assert_eq!(exact_range(ItemRef::trusted(&bytes), &hashes), Some(range));
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Tables and their partitions: the catalog, and every change to it.
+
+pub(super) mod capacity;
+pub(super) mod catalog;
+pub(super) mod changes;
+pub(super) mod features;
+pub(super) mod homes;
+pub(super) mod members;
+pub(super) mod settings;
+pub(super) mod splits;

@@ -1,0 +1,152 @@
+//! Stores [`TableSettings`] in the table's item, at creation or later.
+
+use forebay_core::admission::Capacity;
+use forebay_core::ids::TableId;
+use forebay_core::table::{FeatureState, Features, TableSettings, TableStatus};
+use forebay_core::transaction::HOME_TABLE;
+use forebay_core::version::ClusterVersion;
+
+use crate::cluster::tables::catalog::Table;
+use crate::cluster::{Chosen, NewTable, SystemState};
+
+/// Why settings were not stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum NotStored {
+    /// Older binaries would drop the settings when they rewrite the item.
+    TooEarly {
+        active: ClusterVersion,
+        required: ClusterVersion,
+    },
+    UnknownTable,
+    /// The table is being created, restored, deleted or converted.
+    Busy,
+    /// Another change came first.
+    Conflict,
+    /// For this reason, for people.
+    Invalid(String),
+}
+
+impl NotStored {
+    /// Only the system group creates, configures and deletes derived tables.
+    pub(crate) fn derived(name: &str) -> NotStored {
+        NotStored::Invalid(format!(
+            "the name {name} is reserved for an index or a stream; change the table that it belongs to instead"
+        ))
+    }
+
+    /// Nobody configures the table of homes.
+    pub(crate) fn check_not_home(name: &str) -> Result<(), NotStored> {
+        match name == HOME_TABLE {
+            true => Err(NotStored::Invalid(format!(
+                "the name {name} is reserved for the decisions of transactions"
+            ))),
+            false => Ok(()),
+        }
+    }
+}
+
+impl SystemState {
+    pub(crate) fn settings(&self, id: TableId) -> Option<&TableSettings> {
+        self.catalog.get(id).map(|table| &table.settings)
+    }
+
+    fn check_stores(&self, settings: &TableSettings) -> Result<(), NotStored> {
+        if settings.extended.as_ref().is_some_and(|it| it.stream_retention_seconds.is_some()) {
+            return self.context.check_version(ClusterVersion::CHANGE_LOG);
+        }
+        let mut indexes = settings.features.indexes.iter();
+        if settings.extended.is_some() || indexes.any(|it| it.schema.is_multi_attribute()) {
+            return self.context.check_version(ClusterVersion::EXTENDED_SETTINGS);
+        }
+        if settings.features != Features::default() {
+            return self.context.check_version(ClusterVersion::INDEXES);
+        }
+        self.context.check_version(match settings.archive_disabled || settings.restore.is_some() {
+            true => ClusterVersion::FEEDS,
+            false => ClusterVersion::TABLE_SETTINGS,
+        })
+    }
+
+    /// Begins to create a table with these settings, an enforced capacity, and at least the partitions for that.
+    pub(crate) fn create_with_settings(
+        &mut self,
+        mut new: NewTable,
+        settings: TableSettings,
+        enforced: Option<Capacity>,
+        partitions_min: u32,
+    ) -> Result<TableId, NotStored> {
+        self.check_stores(&settings)?;
+        settings.features.validate(&new.schema).map_err(NotStored::Invalid)?;
+        let mut feature_state = FeatureState::default();
+        // A restored table's features begin when it opens.
+        if !settings.is_restoring() {
+            let now_micros = new.created_unix_millis * 1000;
+            feature_state.follow(&Features::default(), &settings.features, now_micros);
+        }
+        let mut settings = TableSettings { feature_state, derived: None, ..settings };
+        settings.prune_throughput();
+        if new.partitions == 0 {
+            new.partitions = self.context.shard_count() as u32;
+        }
+        new.partitions = new.partitions.max(partitions_min).max(self.warm_partitions(&settings));
+        let id = self.create(new);
+        let creation = self.creations.back_mut().expect("it was just queued");
+        (creation.settings, creation.record.capacity) = (settings, enforced);
+        Ok(id)
+    }
+
+    /// The partitions with which a new table has its warm throughput.
+    pub(crate) fn warm_partitions(&self, settings: &TableSettings) -> u32 {
+        settings.throughput(None).warm_partitions.min(self.partitions_max().into()) as u32
+    }
+
+    /// The table, if its item may be rewritten now.
+    pub(crate) fn changeable(&mut self, id: TableId) -> Result<&mut Table, NotStored> {
+        let takes_over = self.takes_over();
+        let table = self.catalog.get_mut(id).ok_or(NotStored::UnknownTable)?;
+        let is_changing = table.settings.is_restoring() || (table.is_whole && takes_over);
+        if table.record.status != TableStatus::Active || is_changing {
+            return Err(NotStored::Busy);
+        }
+        Ok(table)
+    }
+
+    /// Stores the next revision of a table's settings, and with `enforced` its capacity. False if exactly these
+    /// settings are stored already, which makes the request idempotent.
+    pub(crate) fn store_settings(
+        &mut self,
+        id: TableId,
+        mut settings: TableSettings,
+        enforced: Option<Capacity>,
+        now_micros: u64,
+    ) -> Result<bool, NotStored> {
+        self.check_stores(&settings)?;
+        let table = self.changeable(id)?;
+        NotStored::check_not_home(&table.record.name)?;
+        if table.settings.derived.is_some() {
+            return Err(NotStored::derived(&table.record.name));
+        }
+        settings.derived = None;
+        settings.imported_indexes.retain(|name| settings.features.index(name).is_some());
+        settings.feature_state.clone_from(&table.settings.feature_state);
+        settings.restore.clone_from(&table.settings.restore);
+        if settings.extended.is_none() {
+            settings.extended.clone_from(&table.settings.extended);
+        }
+        settings.prune_throughput();
+        if table.settings == settings {
+            return Ok(false);
+        }
+        if settings.revision != table.settings.revision + 1 {
+            return Err(NotStored::Conflict);
+        }
+        settings.features.validate(&table.record.schema).map_err(NotStored::Invalid)?;
+        settings.feature_state.follow(&table.settings.features, &settings.features, now_micros);
+        settings.version_parts(&table.settings, id.0, now_micros);
+        table.settings = settings;
+        table.record.capacity = enforced.or(table.record.capacity);
+        let record = table.record.clone();
+        self.write_table(&record, Some(Chosen::Capacity(id)));
+        Ok(true)
+    }
+}

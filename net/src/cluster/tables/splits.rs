@@ -1,0 +1,90 @@
+//! Records split partitions in the system group. Every shard with a member of a half reports it until it is
+//! recorded.
+//!
+//! ```text
+//!   every member's shard ── table, range, epoch, members ─► Heard::Later     not yet: report again
+//!                        ◄─ recorded in this epoch ────────┤ Heard::Recorded  the table now lists it
+//!                        ◄─ drop the member ───────────────┘ Heard::Gone      the table was deleted
+//! ```
+//!
+//! **Rule (unknown groups).** A group that names an existing table is recorded, whichever shard reports it
+//! and in whatever order. While the table is being deleted, its shards are told to wait, and once it is gone they
+//! drop their members. So a deletion also covers groups that were never recorded.
+//!
+//! **Every key always has a partition.** A split gives away the upper part, so a partition ends where the next one
+//! begins. The child's record is written before the parent's shorter one. A reader between the two writes finds an
+//! overlap, in which the partition that starts later wins.
+
+use forebay_core::ids::{GroupId, Slot};
+use forebay_core::planted::{self, Bug};
+use forebay_core::routing::PartitionRecord;
+use forebay_core::table::TableStatus;
+
+use crate::cluster::{Chosen, SystemState};
+
+/// What a shard is told that has a member of a partition which was divided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Heard {
+    /// Nothing: it says it again.
+    Later,
+    /// The partition is written down, and its table described so, in this epoch.
+    Recorded(u64),
+    /// The table is no more.
+    Gone,
+}
+
+impl SystemState {
+    /// A shard says what its member of a divided group knows.
+    pub(crate) fn divided(&mut self, told: PartitionRecord) -> Heard {
+        let (group, epoch) = (told.group, told.epoch);
+        let is_new = self.catalog.table_of(group).is_none();
+        let Some(table) = self.catalog.get_mut(told.table) else {
+            let begins = self.creations.iter().any(|creation| creation.record.id == told.table);
+            return if begins { Heard::Later } else { Heard::Gone };
+        };
+        // One whose item still holds its partitions is taken over first.
+        if table.record.status != TableStatus::Active || table.is_whole || epoch == 0 {
+            return Heard::Later;
+        }
+        if is_new && planted::has(Bug::DropUnrecorded) {
+            return Heard::Gone;
+        }
+        if is_new {
+            let Some(place) = table.partitions.insert(told.clone()) else { return Heard::Later };
+            let parent = table.partitions.get(place - 1).clone();
+            let child = table.partitions.get(place).clone();
+            self.catalog.know(&child);
+            self.placement.balance.divided(parent.group);
+            self.changes.make_place(told.table, place);
+            for record in [child, parent] {
+                let then = Chosen::Members(record.group, record.members.slot, record.epoch);
+                self.context.write_partition(&record, Some(then));
+            }
+            return Heard::Later;
+        }
+        if self.catalog.raise(group, epoch) {
+            self.dirty.insert(group);
+        }
+        let Some((table, index)) = self.catalog.find(group) else { return Heard::Later };
+        let known = table.partitions.get(index);
+        // Whoever is told may answer by it: the other half must be there, too.
+        let is_so = known.epoch > epoch || known.range == told.range;
+        let recorded = self.catalog.recorded(group);
+        if is_so && recorded >= epoch { Heard::Recorded(recorded) } else { Heard::Later }
+    }
+
+    /// It is chosen who the group's members are, and what it holds.
+    pub(crate) fn written(&mut self, group: GroupId, slot: Slot, epoch: u64) {
+        if !self.catalog.write(group, slot, epoch) {
+            return;
+        }
+        // From here on its members are looked after.
+        if let Some((table, index)) = self.catalog.find(group) {
+            let record = table.partitions.get(index);
+            let peers = record.members.configuration.members().iter().map(|member| member.peer);
+            if self.placement.know(group, record.shard(), peers) {
+                self.placement.relieve(group);
+            }
+        }
+    }
+}

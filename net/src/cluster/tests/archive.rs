@@ -1,0 +1,228 @@
+//! The cluster's archive in the system group.
+
+use super::*;
+use crate::cluster::archive::protocol::{ArchiveSettings, ArchiverReport, retired_name};
+
+pub(super) fn start(
+    world: &mut World,
+    url: &str,
+    retention_days: u32,
+) -> Result<(String, u32), String> {
+    let settings = ArchiveSettings {
+        url: url.to_owned(),
+        endpoint: None,
+        region: None,
+        path_style: None,
+        instance_credentials: false,
+        interval_millis: 10_000,
+        retention_days,
+        backlog_bytes: 1 << 30,
+        copy_bytes_per_second: 1 << 20,
+        verify_seconds: 3600,
+        verify_bytes_per_second: 1 << 20,
+    };
+    world.state.archiving.start(&mut world.state.context, settings, [1; 16])?;
+    world.turn();
+    world.lead_anew();
+    let stored = world.state.archiving.archive().expect("it survives a change of leader");
+    assert_eq!((stored.cluster_id, stored.is_on), ([7; 16], true));
+    Ok((stored.settings.url.clone(), stored.settings.retention_days))
+}
+
+#[test]
+fn settings_can_change_at_any_time_but_the_location_only_after_a_stop() {
+    let early = start(&mut World::new(ClusterVersion(8)), "/a", 35);
+    assert!(early.unwrap_err().contains("finish-upgrade"));
+    let mut world = World::new(ClusterVersion::NEWEST);
+    assert_eq!(start(&mut world, "/a", 35), Ok(("/a".to_owned(), 35)));
+    assert_eq!(start(&mut world, "/a", 90), Ok(("/a".to_owned(), 90)));
+    assert_eq!(start(&mut world, "/b", 1), Ok(("/a".to_owned(), 90)));
+    world.state.archiving.stop(&mut world.state.context).unwrap();
+    assert_eq!(start(&mut world, "/b", 1), Ok(("/b".to_owned(), 1)));
+}
+
+#[test]
+fn before_version_13_a_deletion_waits_for_the_archive_only_briefly() {
+    let mut world = World::new(ClusterVersion::GLOBAL_TABLES);
+    start(&mut world, "/a", 35).unwrap();
+    for is_flushed in [true, false] {
+        let table = world.create("table", 2);
+        world.settle();
+        world.state.delete(table);
+        world.turn();
+        world.lead_anew();
+        (0..1000).for_each(|_| world.turn());
+        assert_eq!(world.state.archive_state(world.now).deleting, [table.0]);
+        assert_eq!(world.groups.len(), 6, "the replicas still have their feeds");
+        let waited_until = world.now;
+        if is_flushed {
+            world.state.table_flushed(table, world.now);
+        }
+        world.settle();
+        assert!(world.groups.is_empty());
+        assert_eq!(world.now.since(waited_until) < Nanos::PER_SECOND, is_flushed);
+    }
+}
+
+#[test]
+fn a_copy_of_all_nodes_leaves_the_folder_before_it_can_claim_it() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    start(&mut world, "/a", 35).unwrap();
+    // Returns whether claims wait, and the number of forks.
+    let mut restart = |directories: &[u64], accepts_copy| {
+        world.turn();
+        world.lead_anew();
+        for (node, &directory_id) in (0..).zip(directories) {
+            let report = ArchiverReport {
+                node_id: [node; 16],
+                directory_id,
+                accepts_copy,
+                ..ArchiverReport::default()
+            };
+            world.state.note_archiver(report, world.now).unwrap();
+            world.state.archiving.check_directories(&mut world.state.context, 1).unwrap();
+        }
+        (
+            world.state.archiving.may_be_copy(),
+            world.state.archiving.archive().unwrap().ancestors.len(),
+        )
+    };
+    assert_eq!(restart(&[1, 1, 1], false), (false, 0));
+    assert_eq!(restart(&[2], false), (true, 0));
+    assert_eq!(restart(&[2, 1], false), (false, 0), "one node has a new disk");
+    assert_eq!(restart(&[2, 2, 2], false), (false, 0), "and then the others");
+    assert_eq!(restart(&[3, 3, 3], true), (false, 0));
+    assert_eq!(restart(&[4, 4, 4], false), (false, 1));
+}
+
+#[test]
+fn a_shorter_retention_applies_once_every_nodes_configuration_agrees() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    start(&mut world, "/a", 35).unwrap();
+    assert_eq!(start(&mut world, "/a", 1).unwrap().1, 35);
+    let mut report = |node: u8, retention_days| {
+        let report =
+            ArchiverReport { node_id: [node; 16], retention_days, ..ArchiverReport::default() };
+        world.state.note_archiver(report, world.now).unwrap();
+        world.state.archiving.archive().unwrap().settings.retention_days
+    };
+    assert_eq!([report(0, Some(1)), report(1, Some(1))], [35, 35], "node 2 is down");
+    assert_eq!(report(2, None), 35, "it runs an older release");
+    assert_eq!(report(2, Some(35)), 35);
+    assert_eq!(report(2, Some(7)), 7);
+    assert_eq!(report(2, Some(0)), 1, "it has no section");
+    assert_eq!([report(0, Some(0)), report(1, Some(0))], [1, 1]);
+}
+
+/// A world with an archive, and a table whose deletion has just begun.
+fn deleting() -> (World, TableId) {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    start(&mut world, "/a", 35).unwrap();
+    let table = world.create("table", 2);
+    world.settle();
+    world.answers.clear();
+    world.state.delete(table);
+    (world, table)
+}
+
+#[test]
+fn a_deleted_table_waits_for_the_archive_while_its_name_is_free() {
+    let (mut world, old) = deleting();
+    world.away = [1, 2].map(|node| peer_of(node, ShardId(0))).into();
+    (0..5000).for_each(|_| world.turn());
+    assert!(world.answers.is_empty(), "two nodes may still take writes");
+    world.away.pop_first();
+    (0..100).for_each(|_| world.turn());
+    assert_eq!((world.answers.len(), world.state.names_after("").count()), (1, 0));
+
+    world.away.clear();
+    let new = world.create("table", 1);
+    for _ in 0..2 {
+        (0..10_000).for_each(|_| world.turn());
+        world.lead_anew();
+    }
+    assert_eq!(world.state.named(&retired_name(old.0)).unwrap().name, "table");
+    assert_eq!(
+        (world.state.archive_state(world.now).deleting, world.groups.len()),
+        (vec![old.0], 9)
+    );
+    world.state.table_flushed(old, world.now);
+    world.settle();
+    assert_eq!(world.state.named("table").unwrap().id, new);
+    assert_eq!((world.groups.len(), world.items.len()), (3, 3));
+}
+
+#[test]
+fn a_new_leader_completes_a_retirement_and_the_end_of_archiving_drops_the_table() {
+    let (mut world, table) = deleting();
+    world.turn();
+    let before = world.items.clone();
+    (0..4000).for_each(|_| world.turn());
+    // The removal of the item under its name was never chosen.
+    world.items.extend(before);
+    world.lead_anew();
+    assert!(world.state.is_retired(table) && world.state.named("table").is_none());
+    world.state.archiving.stop(&mut world.state.context).unwrap();
+    world.settle();
+    assert_eq!((world.groups.len(), world.items.len()), (0, 1));
+}
+
+#[test]
+fn a_deletion_ends_once_a_partitions_majority_is_removed() {
+    let (mut world, table) = deleting();
+    world.away = (0..3).map(|node| peer_of(node, ShardId(0))).collect();
+    let mut nodes = topology(ClusterVersion::NEWEST);
+    for (place, deleting) in [(1, vec![table.0]), (2, Vec::new())] {
+        nodes = Arc::new(nodes.struck_out(place).unwrap());
+        world.state.set_nodes(Arc::clone(&nodes));
+        (0..4000).for_each(|_| world.turn());
+        assert_eq!(world.state.archive_state(world.now).deleting, deleting);
+    }
+    world.away.clear();
+    world.settle();
+    assert!(world.state.table(table).is_none());
+}
+
+#[test]
+fn a_retired_tables_members_can_be_replaced() {
+    let (mut world, table) = deleting();
+    (0..4000).for_each(|_| world.turn());
+    let group = world.groups.first().unwrap().0;
+    grow(&mut world, group, 5);
+    world.turn();
+    world.lead_anew();
+    assert!(world.state.is_retired(table));
+    assert_eq!(world.state.catalog.written(group), Some(Slot(5)));
+}
+
+#[test]
+fn definitions_come_in_pages_and_again_only_if_they_have_changed() {
+    let mut world = World::new(ClusterVersion::NEWEST);
+    (0..200).for_each(|number| _ = world.create(&format!("table-{number}"), 1));
+    world.settle();
+    let known = world.state.archive_state(world.now).generation.unwrap();
+    world.create("new", 1);
+    world.settle();
+    let sent = |world: &World| {
+        let page = |after| Some(world.state.definitions(known, after)).filter(|it| !it.is_empty());
+        let pages = std::iter::successors(page(0), |before| page(before.last()?.0));
+        Vec::from_iter(pages.map(|page| page.iter().filter(|(_, item)| item.is_some()).count()))
+    };
+    assert_eq!(sent(&world), [1]);
+    world.lead_anew();
+    assert!(sent(&world).len() > 1 && sent(&world).iter().sum::<usize>() == 201);
+}
+
+#[test]
+fn a_new_leader_does_not_wait_for_the_flush_of_dropped_partitions() {
+    let (mut world, table) = deleting();
+    world.turn();
+    world.away.insert(peer_of(1, ShardId(0)));
+    world.state.table_flushed(table, world.now);
+    (0..10).for_each(|_| world.turn());
+    world.lead_anew();
+    assert!(world.state.archive_state(world.now).deleting.is_empty());
+    world.away.clear();
+    world.settle();
+    assert!(world.groups.is_empty());
+}
