@@ -167,7 +167,7 @@ pub enum MarkError {
     },
 }
 
-/// A mark. See the module's docs.
+/// The contents of the marks file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marks {
     /// The shard whose log it is about.

@@ -156,7 +156,7 @@ fn examine(path: &Path) -> Result<Option<(File, Mirror)>, DirectoryError> {
     Ok(Some((lock, Mirror { layout, files })))
 }
 
-/// See the module's docs.
+/// The data directories of a node with several drives.
 #[derive(Debug)]
 pub(super) struct Drives {
     /// In the configured order.

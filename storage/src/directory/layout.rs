@@ -21,7 +21,7 @@ use super::{DirectoryError, read_if_there, replace_file};
 pub(super) const FILE: &str = "drives.toml";
 pub(super) const FILE_NEW: &str = "drives.toml.new";
 
-/// See the module's docs.
+/// The contents of `drives.toml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Layout {
     pub(super) drive: String,

@@ -344,7 +344,7 @@ impl Arena {
         }
     }
 
-    /// Of a key's first entry the latest, of its latest entry the first; see the module's docs.
+    /// Of a key's first entry the latest, of its latest entry the first.
     #[inline]
     pub(super) fn link(&self, at: Staged) -> Staged {
         Staged(word(self.parts(at).0, LINK))

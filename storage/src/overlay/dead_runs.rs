@@ -27,7 +27,7 @@ struct Run {
     descending: bool,
 }
 
-/// See the module's docs.
+/// The key ranges that are known to hold no live row.
 #[derive(Debug, Default)]
 pub(crate) struct DeadRuns {
     /// By the group's number in the overlay, and the first key. They do not overlap.

@@ -33,7 +33,7 @@ struct Link {
     newer: u32,
 }
 
-/// Finds the latest write in flight of a key; see the module's docs.
+/// Finds the latest write in flight of a key.
 pub struct InFlight {
     table: HashTable<Chain>,
     links: Vec<Link>,

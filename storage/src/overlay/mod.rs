@@ -210,7 +210,7 @@ impl Generation {
     }
 }
 
-/// One shard's overlay; see the module's docs.
+/// One shard's overlay.
 pub struct Overlay {
     config: OverlayConfig,
     pub(crate) dead_runs: dead_runs::DeadRuns,
@@ -474,7 +474,7 @@ impl Overlay {
         std::mem::swap(&mut self.active, &mut self.frozen);
         self.frozen_present = true;
         self.freezes += 1;
-        // Chunks with entries in flight go along with them; see the module's docs.
+        // Chunks with entries in flight go along with them.
         let (frozen, active, arena) = (&mut self.frozen, &mut self.active, &self.arena);
         frozen.chunks.retain(|&chunk| {
             let staged = arena.staged_in(chunk);

@@ -48,7 +48,7 @@ struct Segment {
     age: u64,
 }
 
-/// One generation's keys; see the module's docs.
+/// One generation's keys.
 pub(super) struct Points {
     segments: Box<[Segment]>,
     segment_bits: u32,

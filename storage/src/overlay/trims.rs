@@ -27,7 +27,7 @@ pub struct Trimmed<'a> {
 /// The first key and the slot of each range, by its end.
 type Ranges = BTreeMap<Vec<u8>, (Vec<u8>, Slot)>;
 
-/// See the module's docs.
+/// The trimmed key ranges of one generation.
 #[derive(Default)]
 pub(super) struct Trims {
     groups: IdMap<u32, Ranges>,

@@ -26,7 +26,7 @@ struct Reservation {
     is_doubtful: bool,
 }
 
-/// See the module's docs.
+/// The space that is reserved for the commits of locks.
 #[derive(Default)]
 pub(super) struct CommitSpace {
     locks: BTreeMap<RowKey, Reservation>,

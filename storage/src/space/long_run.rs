@@ -9,7 +9,7 @@ use std::ops::Range;
 use super::region::bit;
 use super::{REGION_BLOCKS, SpaceMap};
 
-/// See the module's docs.
+/// A run of free blocks that small allocations leave intact.
 #[derive(Default)]
 pub(super) struct LongRun {
     wanted_blocks: u16,

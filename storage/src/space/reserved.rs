@@ -137,7 +137,7 @@ impl Aside {
     }
 }
 
-/// See the module's docs.
+/// The runs that are reserved for admitted entries.
 #[derive(Default)]
 pub(super) struct SetAside {
     active: Aside,

@@ -30,7 +30,7 @@ struct Writes {
     large: u64,
 }
 
-/// See the module's docs.
+/// The space that is reserved for rewriting wide leaves.
 #[derive(Default)]
 pub(super) struct WideLeaves {
     /// In the last checkpoint's trees. None until they are counted.

@@ -103,7 +103,7 @@ struct Reading {
     op: Option<OpId>,
 }
 
-/// See the module's docs.
+/// Copies the oldest needed entries to the WAL's head.
 #[derive(Debug)]
 pub struct Compactor {
     log_config: LogConfig,

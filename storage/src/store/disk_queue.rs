@@ -21,7 +21,7 @@ pub(super) mod ops {
     }
 }
 
-/// See the module's docs.
+/// The disk operations that the shell has yet to take.
 #[derive(Debug, Default)]
 pub(super) struct DiskQueue {
     ops: Vec<DiskOp>,

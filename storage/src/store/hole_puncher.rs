@@ -22,7 +22,7 @@ const KEPT_GENERATION_BYTES_MAX: usize = 64 << 20;
 /// Between two holes, for reads of the file.
 const PAUSE_NANOS: u64 = 10 * Nanos::PER_MILLI;
 
-/// See the module's docs.
+/// Decides when free blocks return to the file system.
 #[derive(Debug)]
 pub struct HolePuncher {
     shard: ShardId,
@@ -97,7 +97,7 @@ impl HolePuncher {
         pages.space_mut().make_holes(if *least >= kept / 2 { *least } else { 0 });
         let trapped = *least - (pages.space().hole_blocks() - before);
         // Pages of dropped trees cannot be moved, and freeing them may make a pass needless.
-        let trapped = if checkpointer.is_freeing() { 0 } else { trapped };
+        let trapped = if checkpointer.merger.reclaimer.is_freeing() { 0 } else { trapped };
         self.mover.period_ended(trapped, kept, period_nanos, pages.space_mut());
         self.period = None;
         work.run_again = true;
@@ -105,10 +105,10 @@ impl HolePuncher {
             self.marked = Some((pages.space().building(), now));
         } else if pages.space().reclaimable_blocks() > kept
             && checkpointer.is_idle()
-            && now.since(checkpointer.finished_at()) >= period_nanos
+            && now.since(checkpointer.schedule.finished_at()) >= period_nanos
         {
             // What the last checkpoint freed waits for the next one, which nothing else may ask for.
-            checkpointer.demand();
+            checkpointer.schedule.demand();
         }
     }
 
@@ -125,7 +125,7 @@ impl HolePuncher {
     ) {
         if checkpointer.superblock().checkpoint <= checkpoint && !planted::has(Bug::PunchEarly) {
             if checkpointer.is_idle() {
-                checkpointer.demand();
+                checkpointer.schedule.demand();
             }
         } else if now < at {
             work.wake_by(at);

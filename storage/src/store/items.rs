@@ -127,11 +127,11 @@ impl<'a> GroupItems<'a> {
         let staged = self.memtable.stage(self.group, key, item, runs, unlogged_bytes, self.groups);
         let Some(handle) = staged else {
             self.pages.space_mut().give_back(runs);
-            self.checkpointer.hasten();
+            self.checkpointer.schedule.hasten();
             return Err(Refused::Overloaded);
         };
         if is_item {
-            self.checkpointer.count_delete(tree, item.map_or(0, <[u8]>::len), self.pages);
+            self.checkpointer.pacing.count_delete(tree, item.map_or(0, <[u8]>::len), self.pages);
         }
         if is_v2 {
             // A trim rewrites the leaves at both its edges.
@@ -180,7 +180,7 @@ impl<'a> GroupItems<'a> {
     fn admit(&self, write: Write<'_>, runs: Runs, claim: Claim) -> Result<(), Refused> {
         let bytes = write.key.len() + write.item.map_or(0, <[u8]>::len);
         self.memtable.admit_entry(bytes, self.disk)?;
-        self.checkpointer.admit_to_disk(
+        self.checkpointer.reservation.admit(
             runs.single_bytes(bytes),
             runs,
             claim,
@@ -205,7 +205,7 @@ impl<'a> GroupItems<'a> {
             };
             claim = write
                 .map_or(claim, |it| self.pages.claim_for(self.group, it.key, claim, self.groups));
-            self.checkpointer.admit_record(record, claim, self.memtable, self.pages)?;
+            self.checkpointer.reservation.admit_record(record, claim, self.memtable, self.pages)?;
         }
         let staged = record.for_each(self.groups.id(self.group), |row| {
             let runs = if is_merged { Runs::of(row.key, row.item) } else { Runs::default() };

@@ -40,7 +40,7 @@ impl Store {
                 return self.recreate_member(earlier, descriptor);
             }
             assert!(self.groups.get(earlier).dropped, "group {} exists", descriptor.group);
-            self.checkpointer.hasten();
+            self.checkpointer.schedule.hasten();
             return Err(Refused::Overloaded);
         }
         let MemberDescriptor { group, member, role, configuration, payload } = descriptor;
@@ -97,7 +97,7 @@ impl Store {
         self.admit(0, Runs::default(), Claim::Release)?;
         if self.groups.is_splitting(group) && !planted::has(Bug::DropHalf) {
             // **Rule (both or neither).**
-            self.checkpointer.hasten();
+            self.checkpointer.schedule.hasten();
             return Err(Refused::Overloaded);
         }
         if self.receiver.has_birth_pending(group) || !self.may_forget(group) {

@@ -19,7 +19,7 @@ use crate::tree::{PageRef, Value};
 /// Between two rounds.
 const PAUSE_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
-/// See the module's docs.
+/// The progress of a scan of the groups' locks.
 #[derive(Default)]
 pub(super) struct LockScan {
     /// Of this round.

@@ -43,7 +43,7 @@ impl Streak {
     }
 }
 
-/// See the module's docs.
+/// A store's operations for range reads that pass many rows.
 #[derive(Debug)]
 pub struct LongReads<'a>(pub &'a mut Store);
 

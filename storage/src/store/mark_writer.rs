@@ -47,7 +47,7 @@ const REACH_BYTES: u64 = 64 << 20;
 /// mark.
 const REACH_MARKS: u8 = 2;
 
-/// See the module's docs.
+/// Keeps the marks file up to date with the WAL.
 #[derive(Debug)]
 pub struct MarkWriter {
     log_config: LogConfig,

@@ -76,7 +76,7 @@ use crate::block::{DiskDone, DiskError, DiskOp};
 use crate::log::{LogConfig, LogFailed};
 use crate::marks::Seen;
 use crate::space::Runs;
-use checkpoint::Phase;
+use checkpoint::Context;
 use disk_queue::{DiskQueue, ops};
 use items::GroupItems;
 use page_mover::MoverTurn;
@@ -229,7 +229,7 @@ const WRITES_IN_FLIGHT: usize = 16_384;
 /// What [`Store::has_room`] asks for: a key and an item of about a kibibyte.
 const TYPICAL_ENTRY_BYTES: usize = 1_280;
 
-/// See the module's docs.
+/// One shard's storage engine.
 pub struct Store {
     /// The groups, and the state of their members.
     pub groups: Groups,
@@ -296,7 +296,7 @@ impl Store {
         if self.checkpointer.admit_at_pace(&self.wal, &self.memtable).is_err() {
             return false;
         }
-        match self.checkpointer.admit_to_disk(
+        match self.checkpointer.reservation.admit(
             TYPICAL_ENTRY_BYTES,
             Runs::default(),
             Claim::Growth,
@@ -398,9 +398,11 @@ impl Store {
             self.holes.punch_done(done.result, now);
         } else if ops::belongs_to(done.op, ops::MARKS) {
             self.marks.write_done(done, wal, disk);
-        } else if let Some(superblock) = checkpointer.disk_done(done, now, wal, pages, disk) {
-            checkpointer.superblock_durable(superblock, now, wal, memtable, pages);
-            checkpointer.publish(groups, pages, receiver, &mut self.reports);
+        } else {
+            let context = Context { groups, wal, memtable, pages, receiver, disk };
+            if checkpointer.disk_done(done, now, context) {
+                checkpointer.merger.publish(groups, pages, receiver, &mut self.reports);
+            }
         }
     }
 
@@ -454,55 +456,27 @@ impl Store {
             pages.count_wide_leaves(checkpointer.number(), now, groups, memtable);
         }
         checkpointer.step_reclaimer(now, work, pages, disk);
-        checkpointer.schedule_split(now);
+        checkpointer.schedule.schedule_split(now);
         let install_blocks = receiver.blocks_wanted();
-        let needed = checkpointer.grow_ahead(install_blocks, now, work, memtable, pages, disk);
+        let needed =
+            checkpointer.reservation.grow_ahead(install_blocks, now, work, memtable, pages, disk);
         holes.step(needed, now, work, pages, checkpointer, disk);
-        if checkpointer.is_idle() && !self.begin_checkpoint_if_due(now, work) {
-            // Writes pay for merge work only while there is something to merge.
-            return self.checkpointer.mark_writes_paid(&self.wal, &self.memtable);
+        let (checkpointer, context) = self.checkpoint_parts();
+        if checkpointer.is_idle() && checkpointer.is_due(now, work, context) {
+            // The checkpoint must contain the effect of every record before the WAL's durable point.
+            self.apply_durable();
+            let (checkpointer, context) = self.checkpoint_parts();
+            if checkpointer.begin(now, context) {
+                self.compactor.checkpoint_began();
+            }
         }
-
-        let Store { groups, wal, memtable, pages, checkpointer, receiver, disk, .. } = self;
-        checkpointer.step_pace(now, work, wal, memtable, pages);
-        let is_throttled = checkpointer.is_throttled(now, wal, memtable, pages, receiver, disk);
-        let budget = checkpointer.take_budget(is_throttled, now, work, wal, memtable);
-        let Some(budget) = budget else { return };
-        match *checkpointer.phase() {
-            Phase::Merging => checkpointer
-                .merge_groups(budget, now, work, groups, memtable, pages, receiver, disk),
-            Phase::Catalog => checkpointer.merge_catalog(budget, now, work, pages, disk),
-            Phase::Logging { root } => checkpointer.write_superblock_when_logged(root, wal, disk),
-            Phase::Idle | Phase::Writing | Phase::Sealing { .. } => {}
-            Phase::Flushing { .. } | Phase::Superblock { .. } => {}
-        }
-        checkpointer.start_read_ahead(pages, disk);
-        match is_throttled {
-            true => checkpointer.write_pages_throttled(pages, disk),
-            false => checkpointer.write_pages(wal, memtable, pages, disk),
-        }
-        checkpointer.finish_writing(work, wal, pages, disk);
+        let (checkpointer, context) = self.checkpoint_parts();
+        checkpointer.step(now, work, context);
     }
 
-    /// Begins a checkpoint if one is due. Otherwise `work` says when to check again.
-    fn begin_checkpoint_if_due(&mut self, now: Nanos, work: &mut Work) -> bool {
+    fn checkpoint_parts(&mut self) -> (&mut Checkpointer, Context<'_>) {
         let Store { groups, wal, memtable, pages, checkpointer, receiver, disk, .. } = self;
-        if !checkpointer.is_due(now, work, groups, wal, memtable, pages, receiver, disk) {
-            return false;
-        }
-        // The checkpoint must contain the effect of every record before the WAL's durable point.
-        self.apply_durable();
-
-        let Store { groups, wal, memtable, pages, checkpointer, receiver, compactor, .. } = self;
-        if checkpointer.needs_clearing(memtable, pages) {
-            checkpointer.begin_clearing(now, groups, wal, memtable, pages);
-            return true;
-        }
-        checkpointer.freeze(now, groups, wal, memtable, pages);
-        compactor.checkpoint_began();
-        receiver.freeze_install(groups, pages, checkpointer);
-        checkpointer.begin_pace(now, groups, wal, memtable);
-        true
+        (checkpointer, Context { groups, wal, memtable, pages, receiver, disk })
     }
 
     /// Direct access to one group's items.

@@ -51,7 +51,7 @@ const LAST_CHECKPOINTS: u64 = 3;
 /// The boundary then stays for so many periods, in which the hole puncher returns what is beyond it.
 const LAST_PERIODS: u8 = 2;
 
-/// See the module's docs.
+/// Moves pages from the end of the file toward its start.
 #[derive(Debug, Default)]
 pub(super) struct PageMover {
     stage: Stage,
@@ -162,7 +162,7 @@ impl MoverTurn<'_> {
             mover.batch = (number, 0);
         }
         let is_batch_full = mover.batch.1 >= mover.batch_blocks_max;
-        let checkpoint_at = self.checkpointer.finished_at() + mover.batch_nanos;
+        let checkpoint_at = self.checkpointer.schedule.finished_at() + mover.batch_nanos;
         let due_at = mover.due_at;
         self.mover.stage = match std::mem::take(&mut mover.stage) {
             Stage::Due => {
@@ -188,7 +188,7 @@ impl MoverTurn<'_> {
                 if now < checkpoint_at {
                     work.wake_by(checkpoint_at);
                 } else if self.checkpointer.is_idle() {
-                    self.checkpointer.begin_early();
+                    self.checkpointer.schedule.begin_early();
                 }
                 waiting
             }

@@ -45,7 +45,7 @@ struct Suspect {
     confirmed: bool,
 }
 
-/// See the module's docs.
+/// A shard's pages file, page cache and space map.
 pub struct PageStore {
     shard: ShardId,
     cache: PageCache,

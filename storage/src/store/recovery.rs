@@ -15,16 +15,16 @@
 //!
 //! Recovery runs before the shard serves, with blocking I/O through [`BlockingDisk`].
 
+mod compat;
 mod error;
 mod members;
 mod salvage;
 mod startup;
-mod upgrade;
 
 use std::collections::VecDeque;
 
 use forebay_core::entry::{Entry, Write};
-use forebay_core::ids::{Lsn, Slot};
+use forebay_core::ids::Lsn;
 use forebay_core::time::Nanos;
 
 use super::catalog::{CatalogEntry, catalog_group, dropped_subtree};
@@ -44,7 +44,7 @@ use crate::log::{
     ScanStart, ScanStep,
 };
 use crate::marks::{FileIds, Marks, Seen};
-use crate::overlay::{KeyHash, Overlay, OverlayConfig};
+use crate::overlay::{Overlay, OverlayConfig};
 use crate::space::{Runs, SpaceMap, SpaceRoot};
 use crate::superblock::{self, Chosen, LogGeometry, Superblock, SuperblockError};
 use crate::tree::walk::{self, Cursor, Direction, Step};
@@ -279,29 +279,26 @@ impl Opening {
         let shard = config.log.shard;
         let cache = PageCache::new(shard, config.cache_bytes).map_err(OpenError::Cache)?;
         let overlay = Overlay::new(OverlayConfig::new(config.overlay_generation_bytes));
-        let groups = Groups::default();
+        let mut opening = Opening {
+            config,
+            node_id,
+            superblock: blank(&config, node_id),
+            trim_lsn: Lsn(0),
+            groups: Groups::default(),
+            dropped: Vec::new(),
+            members: 0,
+            members_without_entries: 0,
+            staged: StagedEntries::default(),
+            history_lost: false,
+            has_heard_others: false,
+            cache,
+            space: SpaceMap::new(shard),
+            overlay,
+            runs: Vec::new(),
+        };
         let Some(Chosen { superblock, older, .. }) = chosen else {
-            let superblock = blank(&config, node_id);
-            let mut space = SpaceMap::new(shard);
-            space.keep_reserve(RESERVE_BLOCKS);
-            let trim_lsn = Lsn(0);
-            return Ok(Opening {
-                config,
-                node_id,
-                superblock,
-                trim_lsn,
-                groups,
-                dropped: Vec::new(),
-                members: 0,
-                members_without_entries: 0,
-                staged: StagedEntries::default(),
-                history_lost: false,
-                has_heard_others: false,
-                cache,
-                space,
-                overlay,
-                runs: Vec::new(),
-            });
+            opening.space.keep_reserve(RESERVE_BLOCKS);
+            return Ok(opening);
         };
         check(&config, node_id, superblock)?;
         // Check the file's length before allocating a space map for it.
@@ -311,31 +308,16 @@ impl Opening {
             read.map_err(|error| OpenError::PagesLength { file_blocks, error })?;
         }
         let older_root = older.as_ref().map(root_of);
-        let space = SpaceMap::load(shard, &root_of(superblock), older_root.as_ref(), |block| {
-            read_block(disk, block).ok()
-        })?;
+        opening.space =
+            SpaceMap::load(shard, &root_of(superblock), older_root.as_ref(), |block| {
+                read_block(disk, block).ok()
+            })?;
         // The older superblock does not count if its WAL was abandoned, or was another node's.
         let older = older.filter(|older| {
             (older.logs_lost, older.node) == (superblock.logs_lost, superblock.node)
         });
-        let trim_lsn = older.map_or(superblock.history_start(), |older| older.history_start());
-        let mut opening = Opening {
-            config,
-            node_id,
-            superblock: *superblock,
-            trim_lsn,
-            groups,
-            dropped: Vec::new(),
-            members: 0,
-            members_without_entries: 0,
-            staged: StagedEntries::default(),
-            history_lost: false,
-            has_heard_others: false,
-            cache,
-            space,
-            overlay,
-            runs: Vec::new(),
-        };
+        opening.trim_lsn = older.unwrap_or(*superblock).history_start();
+        opening.superblock = *superblock;
         opening.load_catalog(disk)?;
         Ok(opening)
     }
@@ -444,13 +426,8 @@ impl Opening {
             return self.replay_member(record, batch);
         }
         match header.kind {
-            RecordKind::GROUP_CREATE => {
-                if known.is_some() {
-                    return Ok(false);
-                }
-                let mut state = GroupState::new(header.group, record.payload.to_vec());
-                state.changed = true;
-                self.groups.insert(header.group, state);
+            RecordKind::GROUP_CREATE | RecordKind::PUT | RecordKind::DELETE => {
+                return self.replay_memberless(record);
             }
             RecordKind::GROUP_DROP => {
                 let Some(group) = known else { return Ok(false) };
@@ -460,38 +437,6 @@ impl Opening {
                 state.dropped = true;
                 state.drop_chosen = true;
                 state.changed = true;
-            }
-            RecordKind::PUT | RecordKind::DELETE => {
-                let (key, item) = entry_of(record).ok_or_else(|| undecodable(record))?;
-                let Some(group) = known else {
-                    // A group dropped before the checkpoint has no entries behind it.
-                    let (group, found) = (header.group, header.slot);
-                    return Err(OpenError::Gap { group, expected: Slot(0), found });
-                };
-                let state = self.groups.get_mut(group);
-                // Dropped, or the tree has the entry.
-                if state.dropped || header.slot <= state.memberless_slot {
-                    return Ok(false);
-                }
-                let expected = state.memberless_slot.next();
-                if header.slot != expected {
-                    let (group, found) = (header.group, header.slot);
-                    return Err(OpenError::Gap { group, expected, found });
-                }
-                state.memberless_slot = expected;
-                state.changed = true;
-                let number = self.groups.in_overlay(group);
-                let staged =
-                    self.overlay.stage(number, header.slot, key, item).map_err(|full| {
-                        OpenError::Memory {
-                            bytes: 8 * (full.active_bytes + full.needed_bytes) as u64,
-                        }
-                    })?;
-                self.overlay.apply(staged, KeyHash::of(number, key));
-                let runs = Runs::of(key, item);
-                if !runs.is_none() {
-                    self.runs.push(runs);
-                }
             }
             RecordKind::DIGEST_MARK => return Ok(false),
             RecordKind::NO_OP

@@ -53,7 +53,7 @@ use forebay_core::planted::{self, Bug};
 use super::{Checkpointer, GroupOrdinal, Groups, PageStore, SnapshotReceiver, StoreStats};
 use crate::tree::PageRef;
 
-/// See the module's docs.
+/// The corruption that a shard has found, and its repairs.
 #[derive(Debug)]
 pub struct Repair {
     shard: ShardId,

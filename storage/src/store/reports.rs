@@ -79,7 +79,7 @@ impl ChosenEntry {
     }
 }
 
-/// See the module's docs.
+/// The events that the replicas have yet to take.
 #[derive(Debug, Default)]
 pub struct Reports {
     persisted: Vec<(GroupOrdinal, PersistId)>,

@@ -92,7 +92,7 @@ struct Reading {
     again: bool,
 }
 
-/// See the module's docs.
+/// Verifies the durable trees in the background.
 #[derive(Debug, Default)]
 pub struct Scrubber {
     shard: ShardId,

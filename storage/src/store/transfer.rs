@@ -40,8 +40,7 @@ impl Store {
         self.sender.release(id, &mut self.pages);
     }
 
-    /// The part of a pinned snapshot that begins after this key; with the empty key, the first. See
-    /// the module's docs.
+    /// The part of a pinned snapshot that begins after this key; with the empty key, the first.
     pub fn read_snapshot(&mut self, id: SnapshotPin, after: &[u8], now: Nanos) -> SnapshotRead<'_> {
         self.sender.read(id, after, now, &self.groups, &mut self.pages, &mut self.disk)
     }

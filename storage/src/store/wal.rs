@@ -69,7 +69,7 @@ pub(super) enum PendingEntry {
     Persisted(PersistId),
 }
 
-/// See the module's docs.
+/// Appends the members' records, and tracks which are durable.
 pub struct Wal {
     log: LogWriter,
     /// Records whose durability is to be reported, in WAL order.

@@ -150,7 +150,7 @@ struct Pass {
     op: Option<OpId>,
 }
 
-/// See the module's docs.
+/// Reads past entries from the WAL.
 #[derive(Debug)]
 pub struct WalReader {
     log_config: LogConfig,

@@ -152,7 +152,7 @@ impl Store {
         if self.compactor.history_is_full(group, &self.groups)
             || !self.wal.has_space_for(bytes, &self.memtable)
         {
-            self.checkpointer.hasten();
+            self.checkpointer.schedule.hasten();
             return Err(Refused::Overloaded);
         }
         Ok(())
@@ -162,7 +162,7 @@ impl Store {
     pub(super) fn admit(&self, bytes: usize, runs: Runs, claim: Claim) -> Result<(), Refused> {
         self.memtable.admit_entry(bytes, &self.disk)?;
         self.checkpointer.admit_at_pace(&self.wal, &self.memtable)?;
-        self.checkpointer.admit_to_disk(
+        self.checkpointer.reservation.admit(
             runs.single_bytes(bytes),
             runs,
             claim,
@@ -178,7 +178,7 @@ impl Store {
             AppendError::Failed(_) => Refused::Failed,
             AppendError::Busy { .. } => Refused::Overloaded,
             AppendError::Full { .. } => {
-                self.checkpointer.hasten();
+                self.checkpointer.schedule.hasten();
                 Refused::Overloaded
             }
         }
@@ -313,7 +313,7 @@ impl Store {
         match self.wal.append_member(group, append, &mut self.groups, &mut self.memtable) {
             Ok(()) => {}
             Err(AppendError::Full { .. }) => {
-                self.checkpointer.hasten();
+                self.checkpointer.schedule.hasten();
                 return false;
             }
             Err(AppendError::Busy { .. }) => return false,
@@ -434,7 +434,8 @@ impl Store {
     /// The highest claim that is rejected now because the disk is full.
     #[must_use]
     pub fn rejected_claim(&self) -> Option<Claim> {
-        let rejects = |it: &Claim| self.checkpointer.rejects(*it, &self.memtable, &self.pages);
+        let rejects =
+            |it: &Claim| self.checkpointer.reservation.rejects(*it, &self.memtable, &self.pages);
         Claim::REJECTABLE.into_iter().take_while(rejects).last()
     }
 

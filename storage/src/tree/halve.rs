@@ -19,7 +19,7 @@ use crate::cache::PageCache;
 /// Parts of the whole that each side should keep at least: one of so many.
 const PARTS: u64 = 4;
 
-/// See the module's docs.
+/// The result of a search for a split point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Middle {
     /// Here.

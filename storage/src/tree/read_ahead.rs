@@ -24,7 +24,7 @@ const WINDOW_PAGES_MAX: usize = 64;
 /// Read-ahead stops after this many cached pages in a row.
 const CACHED_PAGES_MAX: usize = 4 * WINDOW_PAGES_MAX;
 
-/// See the module's docs.
+/// Finds the pages that a merge needs next.
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
     /// By level: leaves and their parents. Higher pages are few, and are requested on the way.

@@ -82,7 +82,7 @@ enum Next<'a> {
     },
 }
 
-/// See the module's docs.
+/// One group's frozen changes, as a merge reads them.
 pub(super) struct FrozenInput<'a> {
     span: Span<'a>,
     position: &'a mut Position,

@@ -11,15 +11,16 @@ use forebay_core::paxos::MemberRole;
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 
-use super::input::{FrozenInput, Span};
+use super::input::{FrozenInput, Position, Span};
+use super::reclaimer::Reclaimer;
+use super::replaced::Replaced;
 use super::reservation::RESERVE_BLOCKS;
-use super::{Checkpointer, Part, Phase};
 use crate::store::catalog::{CatalogEntry, CatalogMember, catalog_key};
 use crate::store::disk_queue::DiskQueue;
 use crate::store::groups::{GroupState, TreeSharing, borders};
-use crate::store::{GroupOrdinal, Groups, Memtable, PageStore, SnapshotReceiver, Work};
-use crate::tree::merge::{Change, MergeInput, MergeStep};
-use crate::tree::{PageRef, TreeRef};
+use crate::store::{GroupOrdinal, Groups, Memtable, PageStore, Reports, SnapshotReceiver, Work};
+use crate::tree::merge::{Change, Merge, MergeInput, MergeStep};
+use crate::tree::{ChildRef, PageRef, TreeRef};
 
 /// A key of the catalog, and its new value unless it is deleted.
 pub(super) type CatalogChange = (Vec<u8>, Option<Vec<u8>>);
@@ -92,9 +93,105 @@ fn catalog_entry(state: &GroupState, rebuilt: Option<Slot>) -> CatalogEntry {
     }
 }
 
-impl Checkpointer {
+/// One group's work in a checkpoint.
+#[derive(Clone, Copy, Debug)]
+struct Part {
+    group: GroupOrdinal,
+    drop: bool,
+    /// The group shares its tree after a split, and gets its own now.
+    cuts: bool,
+}
+
+/// How far the merge has come.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct MergeProgress {
+    pub(super) frozen_entries: usize,
+    pub(super) merged_entries: usize,
+    pub(super) units_used: usize,
+    /// The merge waits for a corrupt page or for space on a full disk, possibly forever.
+    pub(super) is_blocked: bool,
+}
+
+/// Builds a checkpoint's trees and catalog in the page cache.
+pub(in crate::store) struct Merger {
+    /// The catalog tree as of the last merge.
+    pub(super) catalog: TreeRef,
+    pub(super) progress: MergeProgress,
+    pub(super) replaced: Replaced,
+    pub(in crate::store) reclaimer: Reclaimer,
+    merge: Merge,
+    cursor: Option<Position>,
+    /// Pages that the merge needs soon; empty between turns.
+    read_ahead: Vec<PageRef>,
+    parts: Vec<Part>,
+    next_part: usize,
+    /// A group was split since the freeze.
+    pub(super) has_split: bool,
+    catalog_changes: Vec<CatalogChange>,
+    next_change: usize,
+}
+
+impl Merger {
+    pub(super) fn new(catalog: TreeRef, dropped: Vec<ChildRef>) -> Merger {
+        Merger {
+            catalog,
+            progress: MergeProgress::default(),
+            replaced: Replaced::new(),
+            reclaimer: Reclaimer::resume(dropped),
+            merge: Merge::new(TreeRef::EMPTY),
+            cursor: None,
+            read_ahead: Vec::new(),
+            parts: Vec::new(),
+            next_part: 0,
+            has_split: false,
+            catalog_changes: Vec::new(),
+            next_change: 0,
+        }
+    }
+
+    /// Lists the changed groups, and fixes the slot of each.
+    pub(super) fn freeze(&mut self, frozen_entries: usize, groups: &mut Groups) {
+        self.progress =
+            MergeProgress { frozen_entries, merged_entries: 0, units_used: 0, ..self.progress };
+        self.parts.clear();
+        self.catalog_changes.clear();
+        (self.next_part, self.next_change, self.has_split) = (0, 0, false);
+        let is_standalone = groups.is_standalone();
+        for (group, state) in groups.iter_mut() {
+            if std::mem::take(&mut state.changed) {
+                state.frozen_slot = state.applied_slot();
+                if let Some(member) = &mut state.member {
+                    member.freeze();
+                    // **Rule (trimming).** In a group of one, this checkpoint is enough. If the entries went only
+                    // with the next one, the log would hold three checkpoints' worth, not two.
+                    let is_whole = state.sharing == TreeSharing::None && !member.is_damaged();
+                    if is_standalone && is_whole && member.is_sole() {
+                        member.freeze_trimmed();
+                    }
+                }
+                state.frozen_lineage.clone_from(&state.lineage);
+                state.tree_of = None;
+                let cuts = state.sharing == TreeSharing::Shared;
+                self.parts.push(Part { group, drop: state.drop_chosen, cuts });
+            }
+        }
+        // The tree's original owner goes first: if the tree is corrupt, no child gets a part of it.
+        self.parts.sort_by_key(|part| part.cuts && !groups.get(part.group).in_catalog);
+    }
+
+    /// Adds a group that was created as the checkpoint began.
+    pub(in crate::store) fn include(&mut self, group: GroupOrdinal) {
+        self.parts.push(Part { group, drop: false, cuts: false });
+    }
+
+    /// Blocks that the merge under way will free.
+    pub(super) fn replaced_blocks(&self) -> u64 {
+        self.merge.replaced_blocks()
+    }
+
+    /// Merges for up to `budget` units. Returns whether all groups are merged.
     #[expect(clippy::too_many_arguments, reason = "names each part that it uses")]
-    pub(in crate::store) fn merge_groups(
+    pub(super) fn merge_groups(
         &mut self,
         budget: usize,
         now: Nanos,
@@ -104,7 +201,7 @@ impl Checkpointer {
         pages: &mut PageStore,
         receiver: &mut SnapshotReceiver,
         disk: &mut DiskQueue,
-    ) {
+    ) -> bool {
         let mut left = budget;
         while let Some(part) = self.parts.get(self.next_part).copied() {
             let shares = groups.get(part.group).sharing == TreeSharing::Shared;
@@ -123,7 +220,7 @@ impl Checkpointer {
             if receiver.commits_install(part.group) {
                 if !receiver.commit_slice(pages) {
                     work.run_again = true;
-                    return;
+                    return false;
                 }
                 self.next_part += 1;
                 continue;
@@ -134,8 +231,8 @@ impl Checkpointer {
             let is_gone = !part.drop && state.drop_chosen && state.has_others();
             if is_gone || groups.is_stopped(part.group) {
                 if !groups.abandon_split(part.group) {
-                    self.blocked = true;
-                    return;
+                    self.progress.is_blocked = true;
+                    return false;
                 }
                 self.skip_group(part.group, groups, pages);
                 continue;
@@ -144,36 +241,36 @@ impl Checkpointer {
                 Ok(used) => used,
                 Err(step) => {
                     self.merge_blocked(step, now, work, pages, disk);
-                    if self.blocked
+                    if self.progress.is_blocked
                         && let MergeStep::Missing(page) = step
                     {
                         pages.suspect(part.group, page, groups);
                         self.lose_if_log_replica(part.group, page, work, groups, receiver);
                     }
-                    return;
+                    return false;
                 }
             };
             left = left.saturating_sub(used);
             if left == 0 {
                 work.run_again = true;
-                return;
+                return false;
             }
         }
         if !self.reclaimer.commit(&mut self.catalog_changes, work, pages) {
-            return;
+            return false;
         }
         if memtable.overlay().is_frozen() {
-            // Until a snapshot's superblock is durable, its group is what it was.
+            // Until a snapshot's superblock is durable, its group needs its frozen entries.
             if !receiver.commits_any_install() {
                 memtable.overlay_mut().drop_frozen();
             }
             pages.space_mut().drop_frozen_aside();
         }
-        receiver.decide_rebuild(groups, self);
+        receiver.decide_rebuild(groups, |group| self.parts.iter().any(|part| part.group == group));
         self.list_catalog_changes(groups, receiver);
         self.merge.reset(self.catalog);
-        self.phase = Phase::Catalog;
         work.run_again = true;
+        true
     }
 
     /// Merges for up to `budget` units and returns the units used, or what the merge waits for.
@@ -187,7 +284,7 @@ impl Checkpointer {
     ) -> Result<usize, MergeStep> {
         let group = part.group;
 
-        self.blocked = false;
+        self.progress.is_blocked = false;
         if !memtable.overlay().is_frozen() {
             self.next_part += 1;
             return Ok(0);
@@ -211,17 +308,17 @@ impl Checkpointer {
         let replaced = (group, &mut self.replaced);
         let mut input = FrozenInput::new(span, cursor, mark, replaced);
         let step = pages.step_merge(&mut self.merge, &mut input, budget);
-        self.merged_entries += input.taken;
+        self.progress.merged_entries += input.taken;
         self.read_ahead.extend(self.merge.read_ahead(&input, pages.cache()));
         match step {
             MergeStep::Progress => {
-                self.units_used += budget;
+                self.progress.units_used += budget;
                 Ok(budget)
             }
             MergeStep::Done(tree) => {
-                self.units_used += budget / 4;
+                self.progress.units_used += budget / 4;
                 self.cursor = None;
-                // What is dropped has its pages yet to be freed.
+                // A dropped group stays next, so that its new tree goes to the reclaimer.
                 self.next_part += usize::from(!part.drop);
                 self.merged(part, tree, groups);
                 // Many small groups share a slice.
@@ -231,17 +328,17 @@ impl Checkpointer {
         }
     }
 
-    /// A merge has made the group's part of the checkpoint.
+    /// Stores the group's merged tree.
     fn merged(&mut self, part: Part, tree: TreeRef, groups: &mut Groups) {
         let state = groups.get_mut(part.group);
         state.tree = tree;
         state.is_upper_half &= !part.cuts;
-        // Divided again since, it has a tree that it shares again.
+        // A group that was split again since the freeze still shares its tree.
         let is_whole = state.lineage == state.frozen_lineage;
         if part.cuts && is_whole {
             state.sharing = TreeSharing::Cut;
         }
-        if self.divided {
+        if self.has_split {
             let left = groups.iter_mut().filter(|(_, s)| s.tree_of == Some(part.group));
             left.for_each(|(_, state)| state.tree = tree);
         }
@@ -266,11 +363,7 @@ impl Checkpointer {
     }
 
     /// Starts the reads that this turn's merge steps have requested.
-    pub(in crate::store) fn start_read_ahead(
-        &mut self,
-        pages: &mut PageStore,
-        disk: &mut DiskQueue,
-    ) {
+    pub(super) fn start_read_ahead(&mut self, pages: &mut PageStore, disk: &mut DiskQueue) {
         for page in self.read_ahead.drain(..) {
             pages.prefetch(page, disk);
         }
@@ -281,7 +374,7 @@ impl Checkpointer {
         if self.cursor.take().is_some() {
             pages.abandon_merge(&mut self.merge);
         }
-        self.blocked = false;
+        self.progress.is_blocked = false;
     }
 
     /// Continues without a group whose state is to be replaced.
@@ -300,7 +393,7 @@ impl Checkpointer {
         pages: &mut PageStore,
         disk: &mut DiskQueue,
     ) {
-        self.blocked = match step {
+        self.progress.is_blocked = match step {
             MergeStep::Missing(page) => pages.is_unreadable(page),
             MergeStep::NeedSpace(_) => pages.is_disk_full(),
             _ => false,
@@ -336,15 +429,16 @@ impl Checkpointer {
         self.catalog_changes.sort_unstable();
     }
 
-    pub(in crate::store) fn merge_catalog(
+    /// Returns whether the catalog is complete.
+    pub(super) fn merge_catalog(
         &mut self,
         budget: usize,
         now: Nanos,
         work: &mut Work,
         pages: &mut PageStore,
         disk: &mut DiskQueue,
-    ) {
-        self.blocked = false;
+    ) -> bool {
+        self.progress.is_blocked = false;
         let mut input =
             CatalogInput { changes: &self.catalog_changes, next: &mut self.next_change };
         let step = pages.step_merge(&mut self.merge, &mut input, budget);
@@ -353,9 +447,52 @@ impl Checkpointer {
             MergeStep::Progress => work.run_again = true,
             MergeStep::Done(tree) => {
                 self.catalog = tree;
-                self.phase = Phase::Writing;
+                return true;
             }
             other => self.merge_blocked(other, now, work, pages, disk),
+        }
+        false
+    }
+
+    /// Records in each group of the finished checkpoint what is durable now, and reports it.
+    pub(in crate::store) fn publish(
+        &mut self,
+        groups: &mut Groups,
+        pages: &mut PageStore,
+        receiver: &mut SnapshotReceiver,
+        reports: &mut Reports,
+    ) {
+        receiver.superblock_durable();
+        for part in self.parts.drain(..) {
+            if receiver.commits_install(part.group) {
+                receiver.install_durable(part.group, groups, pages);
+                continue;
+            }
+            let state = groups.get_mut(part.group);
+            if part.drop {
+                groups.remove(part.group);
+            } else {
+                state.in_catalog = true;
+                let frozen = state.member.as_ref().map(|member| &member.frozen);
+                let level = frozen.filter(|frozen| frozen.chosen == state.frozen_slot);
+                state.checkpoint_origin =
+                    level.map(|frozen| frozen.chosen_origin).unwrap_or_default();
+                state.checkpoint_slot = state.frozen_slot;
+                state.checkpoint_tree = state.tree;
+                state.checkpoint_lineage = state.frozen_lineage.take();
+                if state.sharing == TreeSharing::Cut {
+                    state.sharing = TreeSharing::None;
+                }
+                if state.member.as_ref().is_some_and(|member| member.keeps_state()) {
+                    reports.note_checkpointed(part.group, state.frozen_slot);
+                }
+                if let Some(member) = state.member.as_deref_mut().filter(|_| !state.dropped) {
+                    let before = member.history_bytes();
+                    member.trim(member.frozen.trimmed);
+                    groups.history_changed(part.group, before);
+                }
+                groups.settle_digest(part.group, reports);
+            }
         }
     }
 }

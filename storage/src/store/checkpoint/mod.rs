@@ -8,19 +8,17 @@
 //!     │              ▼ frozen generation released: the cache's dirty pages hold it all
 //!     │           Catalog: the changed groups' entries
 //!     │              ▼
-//!     │           Writing: the remaining dirty pages, and the space map's bitmaps
+//!     │           Writing: the remaining dirty pages
 //!     │              ▼
-//!     │           Flushing ─► Logging: waits until the applied entries are durable in this WAL
+//!     │           Committing: bitmaps, a flush, and a wait until the applied entries are durable in this WAL
 //!     │              ▼
 //!     │           Superblock (durable) ─► WAL trimmed, pages freed earlier become reusable
 //!     └──────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! This module decides when a checkpoint begins, and freezes its input. [`merge`] and [`commit`] carry it out.
-//! [`pacing`], [`pacer`] and [`throttle`] set its speed and that of writes, and [`reservation`] keeps disk
-//! space for it. The [`reclaimer`] finds the pages of dropped trees.
-//!
-//! One checkpoint runs at a time, and the checkpointer owns the superblock and the catalog's root.
+//! [`Checkpointer`] runs one checkpoint at a time through these phases. Each of its parts owns its state:
+//! [`schedule`] decides when a checkpoint begins, [`merge`] builds the trees, and [`commit`] writes them. [`pacing`]
+//! and [`throttle`] set its speed and that of writes, and [`reservation`] keeps disk space for it.
 //!
 //! **Rule (superblock).** Pages and bitmaps are written and flushed before the superblock is written, and that
 //! write is durable when it completes. The WAL is trimmed to the *older* of the two superblocks.
@@ -43,142 +41,83 @@ mod pacing;
 mod reclaimer;
 mod replaced;
 mod reservation;
+mod schedule;
 mod throttle;
 
-use forebay_core::ids::Lsn;
+use forebay_core::admission::Units;
 use forebay_core::time::Nanos;
 
 use super::disk_queue::DiskQueue;
-use super::groups::TreeSharing;
 use super::{
-    GroupOrdinal, Groups, Memtable, PageStore, SnapshotReceiver, StoreConfig, StoreStats,
+    GroupOrdinal, Groups, Memtable, PageStore, Refused, SnapshotReceiver, StoreConfig, StoreStats,
     TYPICAL_ENTRY_BYTES, Wal, Work,
 };
-use crate::block::OpId;
-use crate::log::{AppendError, LogPoint};
-use crate::space::SpaceRoot;
+use crate::block::DiskDone;
 use crate::superblock::Superblock;
-use crate::tree::merge::Merge;
-use crate::tree::{ChildRef, PageRef, TreeRef};
-use pacer::Pacer;
-use pacing::Begun;
-use reclaimer::Reclaimer;
-use replaced::Replaced;
-use reservation::Merging;
+use crate::tree::ChildRef;
+use commit::Committer;
+use merge::{MergeProgress, Merger};
+use pacing::Pacing;
+use reservation::Reservation;
+use schedule::Schedule;
+use throttle::Throttle;
 
 pub(super) use reservation::{RESERVE_BLOCKS, compound_blocks, first_blocks};
 
-/// The delay from a split to the checkpoint that separates the halves. The child's first election takes several
-/// WAL writes in sequence, and each would queue behind the checkpoint's pages.
-const SPLIT_DELAY_NANOS: u64 = 100 * Nanos::PER_MILLI;
+/// Page writes in flight while nothing is urgent: the log shares the device.
+const PAGE_WRITES_MAX: usize = 4;
 
-/// When the WAL holds more than this share of its client space, a checkpoint begins, provided that it or the
-/// next one trims [`LOG_GAIN_PART`] of that space.
-const LOG_HELD_PERCENT_MAX: u64 = 75;
-/// The least gain that justifies such a checkpoint. Members may need most of the WAL for a long time, and
-/// back-to-back checkpoints would then trim a few batches each.
-const LOG_GAIN_PART: u64 = 8;
-
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
+    #[default]
     Idle,
     Merging,
     Catalog,
     Writing,
-    Sealing {
-        writes_left: usize,
-        /// None until the last bitmap is encoded.
-        root: Option<SpaceRoot>,
-    },
-    Flushing {
-        op: OpId,
-        root: SpaceRoot,
-    },
-    /// Waits until the WAL is durable up to `required_lsn`.
-    Logging {
-        root: SpaceRoot,
-    },
-    Superblock {
-        op: OpId,
-        superblock: Superblock,
-    },
+    Committing,
 }
 
-/// One group's work in a checkpoint.
+impl Phase {
+    fn is_merging(self) -> bool {
+        matches!(self, Phase::Merging | Phase::Catalog)
+    }
+
+    fn writes_pages(self) -> bool {
+        self.is_merging() || self == Phase::Writing
+    }
+}
+
+/// How far the checkpoint under way has come.
 #[derive(Clone, Copy, Debug)]
-struct Part {
-    group: GroupOrdinal,
-    drop: bool,
-    /// Its tree has the items of other groups, too: it gets one of its own.
-    cuts: bool,
+struct Progress {
+    phase: Phase,
+    merge: MergeProgress,
+    /// By all checkpoints since the store was opened.
+    written_bytes: u64,
 }
 
-/// See the module's docs.
+/// The store's other parts that a checkpoint uses in one turn.
+pub(super) struct Context<'a> {
+    pub(super) groups: &'a mut Groups,
+    pub(super) wal: &'a mut Wal,
+    pub(super) memtable: &'a mut Memtable,
+    pub(super) pages: &'a mut PageStore,
+    pub(super) receiver: &'a mut SnapshotReceiver,
+    pub(super) disk: &'a mut DiskQueue,
+}
+
+/// Runs a shard's checkpoints.
 pub struct Checkpointer {
     config: StoreConfig,
-    node_id: u128,
-    /// The newest durable one.
-    superblock: Superblock,
-    /// The catalog tree as of the last merge.
-    catalog: TreeRef,
     phase: Phase,
-    merge: Merge,
-    cursor: Option<input::Position>,
-    replaced: Replaced,
-    /// Pages that the merge needs soon; empty between turns.
-    read_ahead: Vec<PageRef>,
-    parts: Vec<Part>,
-    /// A group was divided since it began.
-    divided: bool,
-    /// When the next one begins for that, at the latest.
-    cuts_at: Option<Nanos>,
-    next_part: usize,
-    reclaimer: Reclaimer,
-    catalog_changes: Vec<merge::CatalogChange>,
-    next_change: usize,
-    point: LogPoint,
-    /// The oldest entry that a member needs, at most the point.
-    history_start: Lsn,
-    /// The log is durable up to here before the superblock is written.
-    required_lsn: Lsn,
-    /// Entries frozen and entries merged.
-    frozen_entries: usize,
-    merged_entries: usize,
-    units_used: usize,
-    begun: Begun,
-    pacer: Pacer,
-    merging: Merging,
-    /// The last checkpoint was empty, to free pages for the next one, which follows at once.
-    cleared: bool,
-    /// Writes begun when the last slice ran.
-    paid_writes: u64,
-    /// It waits for a corrupt page or for space on a full disk, possibly forever.
-    blocked: bool,
-    /// A write was rejected that a checkpoint makes space for.
-    hastened: bool,
-    /// A caller waits for the changes to be in a checkpoint.
-    wanted: bool,
-    /// See [`Checkpointer::begin_early`].
-    is_early: bool,
-    /// What this shard's leaders have trimmed since the last freeze.
-    trimmed_bytes: u64,
-    /// The share of their budget that deletes have used since then; see [`Checkpointer::count_delete`].
-    deletes_used: f64,
-
     begun_at: Nanos,
-    finished_at: Nanos,
     last_nanos: u64,
-    number: u64,
-    written_bytes: u64,
-    page_writes: usize,
-    /// A checkpoint is due even without changes.
-    format: bool,
-    /// It began because of time or volume, and nothing waits for it.
-    is_routine: bool,
-    /// The last one had no time to spare.
-    was_pressed: bool,
-    /// A throttled checkpoint pauses until then.
-    paused_until: Nanos,
+    pub(super) schedule: Schedule,
+    pub(super) merger: Merger,
+    committer: Committer,
+    pub(super) pacing: Pacing,
+    throttle: Throttle,
+    pub(super) reservation: Reservation,
 }
 
 impl Checkpointer {
@@ -189,316 +128,308 @@ impl Checkpointer {
         dropped: Vec<ChildRef>,
         now: Nanos,
     ) -> Checkpointer {
-        let number = superblock.checkpoint;
         Checkpointer {
             config,
-            node_id,
-            superblock,
-            catalog: superblock.catalog,
             phase: Phase::Idle,
-            merge: Merge::new(TreeRef::EMPTY),
-            cursor: None,
-            replaced: Replaced::new(),
-            read_ahead: Vec::new(),
-            parts: Vec::new(),
-            divided: false,
-            cuts_at: None,
-            next_part: 0,
-            reclaimer: Reclaimer::resume(dropped),
-            catalog_changes: Vec::new(),
-            next_change: 0,
-            point: LogPoint::default(),
-            history_start: Lsn(0),
-            required_lsn: Lsn(0),
-            frozen_entries: 0,
-            merged_entries: 0,
-            units_used: 0,
-            begun: Begun::default(),
-            pacer: Pacer::default(),
-            merging: Merging::default(),
-            cleared: false,
-            paid_writes: 0,
-            blocked: false,
-            hastened: false,
-            wanted: false,
-            is_early: false,
-            trimmed_bytes: 0,
-            deletes_used: 0.0,
-
             begun_at: now,
-            finished_at: now,
             last_nanos: 0,
-            number,
-            written_bytes: 0,
-            page_writes: 0,
-            format: number == 0,
-            is_routine: false,
-            was_pressed: false,
-            paused_until: now,
-        }
-    }
-
-    /// Lets the next checkpoint begin as soon as it can.
-    pub(super) fn hasten(&mut self) {
-        self.hastened = true;
-    }
-
-    /// Begins the next checkpoint as soon as anything has changed.
-    pub fn want(&mut self) {
-        self.wanted = true;
-    }
-
-    /// Lets the next checkpoint begin at once, whether anything has changed or not.
-    pub(super) fn demand(&mut self) {
-        self.format = true;
-    }
-
-    /// Like [`Checkpointer::demand`], but the checkpoint is not urgent.
-    pub(super) fn begin_early(&mut self) {
-        self.is_early = true;
-    }
-
-    /// Whether it waits for a corrupt page or for space on a full disk.
-    pub(super) fn is_blocked(&self) -> bool {
-        self.blocked
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        matches!(self.phase, Phase::Idle)
-    }
-
-    /// The number of the last complete checkpoint.
-    #[must_use]
-    pub fn number(&self) -> u64 {
-        self.number
-    }
-
-    pub(super) fn finished_at(&self) -> Nanos {
-        self.finished_at
-    }
-
-    pub(super) fn last_nanos(&self) -> u64 {
-        self.last_nanos
-    }
-
-    /// A split was applied: a checkpoint must give each half a tree of its own.
-    pub(super) fn note_split(&mut self) {
-        self.divided = true;
-    }
-
-    /// The next checkpoint merges at once, without an empty one before it.
-    pub(super) fn skip_clearing(&mut self) {
-        self.cleared = true;
-    }
-
-    /// Adds a group that was created as the checkpoint began.
-    pub(super) fn include(&mut self, group: GroupOrdinal) {
-        self.parts.push(Part { group, drop: false, cuts: false });
-    }
-
-    pub(super) fn includes(&self, group: GroupOrdinal) -> bool {
-        self.parts.iter().any(|part| part.group == group)
-    }
-
-    /// Sets the deadline of the checkpoint that must follow a split.
-    pub(super) fn schedule_split(&mut self, now: Nanos) {
-        if self.divided {
-            self.cuts_at.get_or_insert(now + SPLIT_DELAY_NANOS);
+            schedule: Schedule::new(superblock.checkpoint == 0, now),
+            merger: Merger::new(superblock.catalog, dropped),
+            committer: Committer::new(node_id, config.log, superblock),
+            pacing: Pacing::new(config),
+            throttle: Throttle::default(),
+            reservation: Reservation::default(),
         }
     }
 
     /// Whether a checkpoint should begin now. If not, `work` says when to check again.
-    #[expect(clippy::too_many_arguments, reason = "names each part that it uses")]
-    pub(super) fn is_due(
-        &mut self,
-        now: Nanos,
-        work: &mut Work,
-        groups: &Groups,
-        wal: &Wal,
-        memtable: &Memtable,
-        pages: &PageStore,
-        receiver: &SnapshotReceiver,
-        disk: &DiskQueue,
-    ) -> bool {
-        let is_saturated = self.pacer.take_saturated();
+    pub(super) fn is_due(&mut self, now: Nanos, work: &mut Work, context: Context<'_>) -> bool {
+        let Context { groups, wal, memtable, pages, receiver, disk } = context;
+        let Checkpointer { config, schedule, pacing, reservation, .. } = self;
+        let is_saturated = pacing.pacer.take_saturated();
         work.run_again |= is_saturated;
         // Memory and disk differ from a snapshot's superblock until the shell takes the snapshot.
         if receiver.is_durable() {
             work.run_again = true;
             return false;
         }
-        let config = &self.config;
+        let (superblock, finished_at) = (&self.committer.superblock, schedule.finished_at);
         let changed = memtable.overlay().active_entries() > 0 || groups.any_changed();
-        let due_at = self.finished_at + config.checkpoint_interval_nanos;
-        let paced = !config.checkpoints_off
-            && (now >= due_at || is_saturated || self.is_filling(wal, memtable));
-        let cuts_at = self.cuts_at;
-        let is_needed = self.format
-            || cuts_at.is_some_and(|at| now >= at)
+        let is_needed = schedule.is_requested(changed, now)
             || receiver.is_ready()
-            || (changed && self.wanted)
             || (changed
                 && (disk.is_closing() || !memtable.overlay().has_room(TYPICAL_ENTRY_BYTES)))
-            || self.cleared
-            || self.log_needs_checkpoint(groups, wal)
-            || self.disk_needs_checkpoint(changed, now, work, memtable, pages);
-        if !(is_needed || self.is_early || changed && paced) {
-            if changed && !config.checkpoints_off {
-                work.wake_by(due_at);
+            || schedule.log_needs_checkpoint(config, superblock, groups, wal)
+            || reservation.disk_needs_checkpoint(changed, finished_at, now, work, memtable, pages);
+        let routine_at = (changed && !config.checkpoints_off).then(|| {
+            let is_full = is_saturated
+                || schedule::is_filling(config, superblock, pacing.deletes_used, wal, memtable);
+            if is_full { now } else { finished_at + config.checkpoint_interval_nanos }
+        });
+        schedule.decide(is_needed, routine_at, now, work)
+    }
+
+    /// Begins a checkpoint, and returns whether it froze the overlay. If the merge lacks space, an empty checkpoint
+    /// comes first: it replaces the older superblock, which makes freed pages reusable.
+    pub(super) fn begin(&mut self, now: Nanos, context: Context<'_>) -> bool {
+        let Context { groups, wal, memtable, pages, receiver, .. } = context;
+        let freezes = self.schedule.cleared || !reservation::needs_clearing(memtable, pages);
+        if freezes {
+            let bytes = reservation::active_single_bytes(memtable, pages);
+            let frozen = memtable.overlay_mut().freeze();
+            let (entries, visible_keys) = frozen.map_or((0, 0), |it| (it.entries, it.visible_keys));
+            self.reservation.begin(entries as u64, bytes, pages);
+            pages.space_mut().freeze_aside(memtable.staged().runs());
+            pages.space_mut().freeze_wide_writes(memtable.unapplied_entries() as u64);
+            pages.clear_run_refused();
+            self.schedule.freeze();
+            (self.pacing.trimmed_bytes, self.pacing.deletes_used) = (0, 0.0);
+            self.merger.freeze(visible_keys, groups);
+            self.committer.freeze_history(groups, wal);
+            self.enter(Phase::Merging);
+            receiver.freeze_install(groups, pages, self);
+        } else {
+            self.reservation.begin(0, 0, pages);
+            self.schedule.cleared = true;
+            (self.merger.progress.frozen_entries, self.merger.progress.merged_entries) = (0, 0);
+            self.committer.keep_history();
+            self.enter(Phase::Writing);
+        }
+        self.begun_at = now;
+        self.pacing.begin(self.progress(), now, groups, wal, memtable);
+        freezes
+    }
+
+    /// Does one turn's work on the checkpoint under way, if there is one.
+    pub(super) fn step(&mut self, now: Nanos, work: &mut Work, context: Context<'_>) {
+        if self.is_idle() {
+            // Writes pay for merge work only while there is something to merge.
+            return self.pacing.mark_writes_paid(context.wal, context.memtable);
+        }
+        let is_throttled = self.is_throttled(now, &context);
+        let Context { groups, wal, memtable, pages, receiver, disk } = context;
+        self.pacing.step(self.progress(), now, work, wal, memtable, pages);
+        let budget = match is_throttled {
+            true => self.pacing.whole_slice_units(),
+            false => self.pacing.slice_units(self.progress(), wal, memtable),
+        };
+        self.pacing.mark_writes_paid(wal, memtable);
+        if is_throttled && !self.throttle.take_step(&self.config, now, work) {
+            return;
+        }
+        let merger = &mut self.merger;
+        let next = match self.phase {
+            Phase::Merging => merger
+                .merge_groups(budget, now, work, groups, memtable, pages, receiver, disk)
+                .then_some(Phase::Catalog),
+            Phase::Catalog => {
+                merger.merge_catalog(budget, now, work, pages, disk).then_some(Phase::Writing)
             }
-            cuts_at.into_iter().for_each(|at| work.wake_by(at));
+            _ => None,
+        };
+        merger.start_read_ahead(pages, disk);
+        self.enter(next.unwrap_or(self.phase));
+        if is_throttled {
+            let (bytes, is_merging) = (throttle::STEP_BYTES, self.phase.is_merging());
+            self.committer.write_pages(PAGE_WRITES_MAX, bytes, is_merging, pages, disk);
+        } else {
+            self.write_pages(wal, memtable, pages, disk);
+        }
+        if self.phase == Phase::Writing && pages.cache().is_written() {
+            self.committer.begin(self.merger.catalog);
+            self.enter(Phase::Committing);
+        }
+        self.committer.advance(work, wal, pages, disk);
+    }
+
+    /// Whether the checkpoint under way pauses between its steps.
+    fn is_throttled(&self, now: Nanos, context: &Context<'_>) -> bool {
+        let Context { wal, memtable, pages, receiver, disk, .. } = context;
+        if !(self.phase.writes_pages() && self.throttle.is_useful(&self.config, now, wal)) {
             return false;
         }
-        self.is_routine = !is_needed && cuts_at.is_none() && !self.hastened;
+        let is_urgent = self.schedule.is_urgent()
+            || self.pacing.is_log_tight(wal)
+            || disk.is_closing()
+            || receiver.progress().is_some()
+            || pages.cache().is_half_dirty()
+            || pages.is_disk_full()
+            || !memtable.overlay().has_room(TYPICAL_ENTRY_BYTES);
+        let used = self.pacing.headroom_used(wal, memtable);
+        let finished = self.pacing.finished_share(self.progress(), pages);
+        !is_urgent && throttle::is_ahead(&self.config, now.since(self.begun_at), used, finished)
+    }
+
+    /// Keeps a few page writes in flight, or many when writes are about to wait for the checkpoint.
+    pub(super) fn write_pages(
+        &mut self,
+        wal: &Wal,
+        memtable: &Memtable,
+        pages: &mut PageStore,
+        disk: &mut DiskQueue,
+    ) {
+        let is_late = !self.is_idle()
+            && (self.schedule.hastened
+                || self.pacing.is_falling_behind(self.progress(), wal, memtable, pages));
+        let max = if is_late || disk.is_closing() { usize::MAX } else { PAGE_WRITES_MAX };
+        self.committer.write_pages(max, u64::MAX, self.phase.is_merging(), pages, disk);
+    }
+
+    /// Takes the completion of one of its operations. Returns whether that ended the checkpoint.
+    pub(super) fn disk_done(&mut self, done: DiskDone, now: Nanos, context: Context<'_>) -> bool {
+        let Context { wal, memtable, pages, disk, .. } = context;
+        let Some(superblock) = self.committer.disk_done(done, now, wal, pages, disk) else {
+            return false;
+        };
+        let used = self.pacing.headroom_used(wal, memtable);
+        self.throttle.checkpoint_ended(used);
+        self.pacing.pacer.end(used, now);
+        self.committer.finish(superblock, wal, pages);
+        if memtable.overlay().is_frozen() {
+            memtable.overlay_mut().drop_frozen();
+        }
+        self.merger.replaced.checkpoint_ended();
+        self.schedule.finished_at = now;
+        self.last_nanos = now.since(self.begun_at);
+        self.enter(Phase::Idle);
         true
     }
 
-    /// Whether the overlay, the WAL or the deletes' budget has reached its checkpoint threshold.
-    fn is_filling(&self, wal: &Wal, memtable: &Memtable) -> bool {
-        let (config, end) = (&self.config, wal.log().end_lsn().0);
-        let percent = u64::from(config.log_fill_percent) * config.log.client_bytes();
-        // The WAL is trimmed to the older superblock, so it holds the writes of two checkpoints.
-        let log_filling = (end - wal.log().trim_lsn().0) * 100 >= percent
-            && (end - self.superblock.log_start.lsn.0) * 200 >= percent;
-        let overlay = memtable.overlay().fill().active.max(self.deletes_used) * 100.0;
-        overlay >= f64::from(config.overlay_fill_percent) || log_filling
-    }
-
-    /// Whether trimming the WAL needs a checkpoint, with or without changes. The WAL is trimmed to the older
-    /// superblock, so a second checkpoint may have to follow the first before any write fits.
-    fn log_needs_checkpoint(&self, groups: &Groups, wal: &Wal) -> bool {
-        let (trim, start) = (wal.log().trim_lsn(), self.superblock.log_start.lsn);
-        // What another checkpoint trims to.
-        let next_trim = self.superblock.history_start();
-        let (held, all) = (wal.log().end_lsn().0 - trim.0, self.config.log.client_bytes());
-        let gain = next_trim.0.saturating_sub(trim.0);
-        // The compactor may copy as fast as the WAL is written, so a checkpoint may release that much.
-        let written =
-            if groups.member_count() > 0 { wal.log().durable_lsn().0 - start.0 } else { 0 };
-        let nearly_full = held * 100 >= all * LOG_HELD_PERCENT_MAX;
-        let pays = nearly_full && gain.max(written) >= all / LOG_GAIN_PART;
-        let full = || {
-            let room = wal.log().check_room(TYPICAL_ENTRY_BYTES);
-            self.hastened || matches!(room, Err(AppendError::Full { .. }))
-        };
-        pays || (trim < next_trim || start < wal.log().durable_lsn()) && full()
-    }
-
-    /// Begins an empty checkpoint. It only replaces the older superblock, which makes freed pages reusable.
-    pub(super) fn begin_clearing(
+    /// Does one turn's work on dropped trees, and requests the checkpoints that an idle shard would not begin.
+    pub(super) fn step_reclaimer(
         &mut self,
         now: Nanos,
-        groups: &Groups,
-        wal: &Wal,
-        memtable: &Memtable,
-        pages: &PageStore,
-    ) {
-        self.begin_reservation(0, 0, pages);
-
-        self.cleared = true;
-        self.point = self.superblock.log_start;
-        self.history_start = self.superblock.history_start();
-        self.required_lsn = Lsn(0);
-        self.begun_at = now;
-        (self.frozen_entries, self.merged_entries) = (0, 0);
-        self.phase = Phase::Writing;
-        self.begin_pace(now, groups, wal, memtable);
-    }
-
-    /// Begins a checkpoint: freezes the overlay, and a slot of each changed group.
-    pub(super) fn freeze(
-        &mut self,
-        now: Nanos,
-        groups: &mut Groups,
-        wal: &Wal,
-        memtable: &mut Memtable,
+        work: &mut Work,
         pages: &mut PageStore,
+        disk: &mut DiskQueue,
     ) {
-        let point = wal.log().durable_point();
-        let bytes = self.active_single_bytes(memtable, pages);
-        let frozen = memtable.overlay_mut().freeze();
-        let (entries, visible_keys) = frozen.map_or((0, 0), |it| (it.entries, it.visible_keys));
-        self.begin_reservation(entries as u64, bytes, pages);
-        pages.space_mut().freeze_aside(memtable.staged().runs());
-        pages.space_mut().freeze_wide_writes(memtable.unapplied_entries() as u64);
-
-        pages.clear_run_refused();
-        self.format = false;
-        self.cleared = false;
-        self.hastened = false;
-        self.wanted = false;
-        self.is_early = false;
-        self.trimmed_bytes = 0;
-        self.deletes_used = 0.0;
-        self.point = point;
-        self.begun_at = now;
-        self.frozen_entries = visible_keys;
-        self.merged_entries = 0;
-        self.units_used = 0;
-        self.parts.clear();
-        (self.divided, self.cuts_at) = (false, None);
-        self.next_part = 0;
-        self.catalog_changes.clear();
-        self.next_change = 0;
-        let is_standalone = groups.is_standalone();
-        for (group, state) in groups.iter_mut() {
-            if std::mem::take(&mut state.changed) {
-                state.frozen_slot = state.applied_slot();
-                if let Some(member) = &mut state.member {
-                    member.freeze();
-                    // **Rule (trimming).** In a group of one, this checkpoint is enough. If the entries went only
-                    // with the next one, the log would hold three checkpoints' worth, not two.
-                    let is_whole = state.sharing == TreeSharing::None && !member.is_damaged();
-                    if is_standalone && is_whole && member.is_sole() {
-                        member.freeze_trimmed();
-                    }
-                }
-                state.frozen_lineage.clone_from(&state.lineage);
-                state.tree_of = None;
-                let cuts = state.sharing == TreeSharing::Shared;
-                self.parts.push(Part { group, drop: state.drop_chosen, cuts });
-            }
+        let due_at = self.merger.reclaimer.step(self.schedule.finished_at, now, work, pages, disk);
+        if let Some(due_at) = due_at.filter(|_| self.is_idle()) {
+            if now < due_at { work.wake_by(due_at) } else { self.schedule.begin_early() }
         }
-        // The tree's original owner goes first: if the tree is corrupt, no child gets a part of it.
-
-        self.parts.sort_by_key(|part| part.cuts && !groups.get(part.group).in_catalog);
-        self.phase = Phase::Merging;
-        self.freeze_history(point, groups, wal);
     }
 
-    /// Fixes the start of the WAL that this checkpoint needs.
-    fn freeze_history(&mut self, point: LogPoint, groups: &Groups, wal: &Wal) {
-        // This includes members whose drop is not durable yet.
-        let kept = groups.iter().filter(|(_, state)| !state.drop_chosen);
-        let members = kept.filter_map(|(_, state)| state.member.as_ref());
-        let oldest = members.filter_map(|member| member.oldest_needed()).min();
-        self.history_start = oldest.map_or(point.lsn, |oldest| oldest.min(point.lsn));
-        let needs_log = groups.member_count() > 0 || oldest.is_some();
-        self.required_lsn = if needs_log { wal.log().end_lsn() } else { Lsn(0) };
+    fn enter(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.reservation.update(phase, self.merger.replaced_blocks());
     }
 
-    /// Fills in its part of the statistics.
-    pub(super) fn add_stats(&self, stats: &mut StoreStats) {
-        stats.checkpoint_number = self.number();
-        stats.checkpoint_finished_at = self.finished_at();
-        stats.checkpoint_nanos = self.last_nanos();
-        stats.checkpoint_written_bytes = self.written_bytes;
-        stats.pages_dropped_bytes = self.reclaimer.remaining_bytes();
+    fn progress(&self) -> Progress {
+        let written_bytes = self.committer.written_bytes;
+        Progress { phase: self.phase, merge: self.merger.progress, written_bytes }
+    }
+
+    /// Rejects a write as overloaded if writes are too far ahead of the checkpoint.
+    pub(super) fn admit_at_pace(&self, wal: &Wal, memtable: &Memtable) -> Result<(), Refused> {
+        self.pacing.admit(self.progress(), wal, memtable)
+    }
+
+    pub(super) fn are_writes_pressed(&self, wal: &Wal, memtable: &Memtable) -> bool {
+        self.pacing.are_writes_pressed(self.progress(), wal, memtable)
+    }
+
+    /// A split was applied: a checkpoint must give each half a tree of its own.
+    pub(super) fn note_split(&mut self) {
+        (self.schedule.has_split, self.merger.has_split) = (true, true);
+    }
+
+    /// Whether it waits for a corrupt page or for space on a full disk.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.merger.progress.is_blocked
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.phase == Phase::Idle
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.phase
     }
 
     pub(super) fn superblock(&self) -> &Superblock {
-        &self.superblock
+        &self.committer.superblock
     }
 
-    pub(super) fn phase(&self) -> &Phase {
-        &self.phase
+    pub(super) fn add_stats(&self, stats: &mut StoreStats) {
+        stats.checkpoint_number = self.number();
+        stats.checkpoint_finished_at = self.schedule.finished_at;
+        stats.checkpoint_nanos = self.last_nanos;
+        stats.checkpoint_written_bytes = self.committer.written_bytes;
+        stats.pages_dropped_bytes = self.merger.reclaimer.remaining_bytes();
+    }
+
+    /// The number of the last complete checkpoint.
+    #[must_use]
+    pub fn number(&self) -> u64 {
+        self.superblock().checkpoint
+    }
+
+    /// Begins the next checkpoint as soon as anything has changed.
+    pub fn want(&mut self) {
+        self.schedule.wanted = true;
+    }
+
+    /// While this is set, writes are not paced: they belong to a service's batch whose first row was admitted. Later
+    /// writes wait for it instead. Otherwise a service would get a few rows for each round trip, while clients' batches
+    /// keep their place in the queue, and it would fall ever further behind. Returns the previous value.
+    pub fn set_within_batch(&mut self, is_within_batch: bool) -> bool {
+        std::mem::replace(&mut self.pacing.pacer.is_within_batch, is_within_batch)
+    }
+
+    /// Whether a leader should propose a [trim](forebay_core::trim) now. A merge reads every trimmed leaf, so writes would
+    /// wait for a checkpoint with too many. After a refusal, the next checkpoint begins as soon as it can, and renews the
+    /// budget.
+    pub fn may_trim(&mut self) -> bool {
+        let bytes_max =
+            pacing::TRIMMED_GENERATIONS_MAX * self.config.overlay_generation_bytes as u64;
+        if self.pacing.trimmed_bytes >= bytes_max {
+            self.schedule.demand();
+        }
+        self.pacing.trimmed_bytes < bytes_max
+    }
+
+    /// A trim of about `bytes` has its slot. One that has to wait must not count, or it would block its own retry.
+    pub fn note_trim(&mut self, bytes: u64) {
+        self.pacing.trimmed_bytes = self.pacing.trimmed_bytes.saturating_add(bytes);
+    }
+
+    /// How far a follower with this configuration may lag its leader. Entries that its pacer delays wait in its
+    /// memory.
+    #[must_use]
+    pub fn follower_window_bytes(&self) -> u64 {
+        let of_memory = self.config.overlay_generation_bytes as u64 / 4;
+        of_memory.min(self.config.log.client_bytes() / 16).min(pacing::FOLLOWER_WINDOW_BYTES_MAX)
+    }
+
+    /// From now on no checkpoint waits until a dropped tree is freed. Formats before 15 cannot store that.
+    pub fn allow_background_freeing(&mut self) {
+        self.merger.reclaimer.may_list = true;
+    }
+
+    /// A write of `key` was counted by the size of the item that it replaces.
+    pub fn old_size_counted(&mut self, key: &[u8]) {
+        self.merger.replaced.old_size_counted(key);
+    }
+
+    /// Write units that merges have found since the last call, beyond what was counted at the writes.
+    pub fn take_uncounted_units(&mut self) -> Vec<(GroupOrdinal, Units)> {
+        self.merger.replaced.take_uncounted_units()
+    }
+
+    /// For simulations: occupies the file's free blocks until the next start, except for the reserves and what a Put of
+    /// `bytes` needs.
+    pub fn occupy_free_space(&self, bytes: usize, memtable: &Memtable, pages: &mut PageStore) {
+        self.reservation.occupy_free_space(bytes, memtable, pages);
     }
 }
 
 #[cfg(test)]
 impl Checkpointer {
     pub(super) fn phase_name(&self) -> String {
-        format!("{:?}", self.phase)
+        match self.phase {
+            Phase::Committing => format!("{:?}", self.committer.step),
+            phase => format!("{phase:?}"),
+        }
     }
 
     pub(super) fn config_mut(&mut self) -> &mut StoreConfig {
@@ -506,26 +437,26 @@ impl Checkpointer {
     }
 
     pub(super) fn force_phase(&mut self, phase: Phase) {
-        self.phase = phase;
+        self.enter(phase);
     }
 
     pub(super) fn force_blocked(&mut self, blocked: bool) {
-        self.blocked = blocked;
+        self.merger.progress.is_blocked = blocked;
     }
 
     pub(super) fn merged_entries(&self) -> usize {
-        self.merged_entries
+        self.merger.progress.merged_entries
     }
 
     pub(super) fn page_writes(&self) -> usize {
-        self.page_writes
+        self.committer.page_writes
     }
 
     pub(super) fn is_clearing(&self) -> bool {
-        self.cleared
+        self.schedule.cleared
     }
 
-    pub(super) fn catalog(&self) -> TreeRef {
-        self.catalog
+    pub(super) fn catalog(&self) -> crate::tree::TreeRef {
+        self.merger.catalog
     }
 }

@@ -29,7 +29,7 @@ const PREVIOUS_WEIGHT: f64 = 0.1;
 /// This part of the merge time is added to the time left, so that a slow flush finds room left.
 const MARGIN: f64 = 0.05;
 
-/// See the module's docs. Amounts are parts of the room.
+/// Releases a checkpoint's headroom over time. Amounts are parts of the room.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pacer {
     allowed: f64,
@@ -42,7 +42,7 @@ pub(super) struct Pacer {
     previous: Measured,
     /// The previous checkpoint ended with writes waiting, and the store has had no turn since.
     is_saturated: bool,
-    /// See [`Checkpointer::set_within_batch`](super::Checkpointer::set_within_batch).
+    /// Writes belong to a service's admitted batch, and are not paced.
     pub(super) is_within_batch: bool,
 }
 

@@ -17,11 +17,11 @@
 use forebay_core::ids::Lsn;
 use forebay_core::time::Nanos;
 
-use super::pacer::{DONE_AT, HEAD_START};
-use super::{Checkpointer, Phase};
+use super::pacer::{DONE_AT, HEAD_START, Pacer};
+use super::{Phase, Progress};
 use crate::block::BLOCK_BYTES;
 use crate::space::GROW_BLOCKS_MIN;
-use crate::store::{Groups, Memtable, PageStore, Refused, Wal, Work};
+use crate::store::{Groups, Memtable, PageStore, Refused, StoreConfig, Wal, Work};
 use crate::tree::TreeRef;
 use crate::tree::page::ENTRY_BYTES_MAX;
 
@@ -47,11 +47,11 @@ const TIGHT_PART: u64 = 6;
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// The largest lag of a follower. It is a fraction of a second on a fast device, which bounds a new leader's
 /// wait, and less than a link queues.
-const FOLLOWER_WINDOW_BYTES_MAX: u64 = 6 << 20;
+pub(super) const FOLLOWER_WINDOW_BYTES_MAX: u64 = 6 << 20;
 /// Writes after which their use of the log is known well enough.
 const WRITES_KNOWN: u64 = 1_000;
 /// Leaders may trim this many generations' bytes for each checkpoint: more than writes can add.
-const TRIMMED_GENERATIONS_MAX: u64 = 4;
+pub(super) const TRIMMED_GENERATIONS_MAX: u64 = 4;
 /// One generation's deletes may reserve this part of the trees for wide leaves, or a generation's bytes.
 const DELETES_PART: u64 = 8;
 /// What a write reserves for a wide leaf, and the large items of such a leaf.
@@ -62,17 +62,36 @@ const TOMBSTONE_PART: u64 = 16;
 
 /// The WAL position and the counters at the checkpoint's start.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Begun {
+struct Begun {
     end_lsn: Lsn,
     log_headroom_bytes: u64,
     writes: u64,
     written_bytes: u64,
 }
 
-impl Checkpointer {
+/// Balances writes against the checkpoint under way.
+pub(in crate::store) struct Pacing {
+    config: StoreConfig,
+    pub(super) pacer: Pacer,
+    begun: Begun,
+    /// Writes begun when the last slice ran.
+    paid_writes: u64,
+    /// What this shard's leaders have trimmed since the last freeze.
+    pub(super) trimmed_bytes: u64,
+    /// The share of their budget that deletes have used since then; see [`Pacing::count_delete`].
+    pub(super) deletes_used: f64,
+}
+
+impl Pacing {
+    pub(super) fn new(config: StoreConfig) -> Pacing {
+        let (pacer, begun) = Default::default();
+        Pacing { config, pacer, begun, paid_writes: 0, trimmed_bytes: 0, deletes_used: 0.0 }
+    }
+
     /// Rejects a write as overloaded if writes are too far ahead of the checkpoint.
-    pub(in crate::store) fn admit_at_pace(
+    pub(super) fn admit(
         &self,
+        progress: Progress,
         wal: &Wal,
         memtable: &Memtable,
     ) -> Result<(), Refused> {
@@ -80,7 +99,7 @@ impl Checkpointer {
             return Err(Refused::Overloaded);
         }
         // A blocked checkpoint has no rate to pace by, so writes may use all of its room.
-        if self.is_idle() || self.is_blocked() {
+        if progress.phase == Phase::Idle || progress.merge.is_blocked {
             return Ok(());
         }
         if self.headroom_used(wal, memtable) <= self.pacer.allowed() || self.pacer.is_within_batch {
@@ -88,29 +107,6 @@ impl Checkpointer {
         } else {
             Err(Refused::Overloaded)
         }
-    }
-
-    /// While this is set, writes are not paced: they belong to a service's batch whose first row was admitted. Later
-    /// writes wait for it instead. Otherwise a service would get a few rows for each round trip, while clients' batches
-    /// keep their place in the queue, and it would fall ever further behind. Returns the previous value.
-    pub fn set_within_batch(&mut self, is_within_batch: bool) -> bool {
-        std::mem::replace(&mut self.pacer.is_within_batch, is_within_batch)
-    }
-
-    /// Whether a leader should propose a [trim](forebay_core::trim) now. A merge reads every trimmed leaf, so writes would
-    /// wait for a checkpoint with too many. After a refusal, the next checkpoint begins as soon as it can, and renews the
-    /// budget.
-    pub fn may_trim(&mut self) -> bool {
-        let bytes_max = TRIMMED_GENERATIONS_MAX * self.config.overlay_generation_bytes as u64;
-        if self.trimmed_bytes >= bytes_max {
-            self.demand();
-        }
-        self.trimmed_bytes < bytes_max
-    }
-
-    /// A trim of about `bytes` has its slot. One that has to wait must not count, or it would block its own retry.
-    pub fn note_trim(&mut self, bytes: u64) {
-        self.trimmed_bytes = self.trimmed_bytes.saturating_add(bytes);
     }
 
     /// Counts a write of `item_bytes` against the headroom if it is a delete or a tombstone. These hardly fill the
@@ -138,8 +134,9 @@ impl Checkpointer {
     }
 
     /// To be called as a checkpoint begins.
-    pub(in crate::store) fn begin_pace(
+    pub(super) fn begin(
         &mut self,
+        progress: Progress,
         now: Nanos,
         groups: &Groups,
         wal: &Wal,
@@ -155,81 +152,51 @@ impl Checkpointer {
             end_lsn: wal.log().end_lsn(),
             log_headroom_bytes: free_bytes.min(log.client_bytes() / checkpoints),
             writes: writes_begun(wal, memtable),
-            written_bytes: self.written_bytes,
+            written_bytes: progress.written_bytes,
         };
         let used = self.headroom_used(wal, memtable);
-        self.pacer.begin(self.frozen_entries, used, now);
+        self.pacer.begin(progress.merge.frozen_entries, used, now);
     }
 
     /// Releases more headroom, and wakes the shard while writes may be waiting for it.
-    pub(in crate::store) fn step_pace(
+    pub(super) fn step(
         &mut self,
+        progress: Progress,
         now: Nanos,
         work: &mut Work,
         wal: &Wal,
         memtable: &Memtable,
         pages: &PageStore,
     ) {
-        let was_holding = self.admit_at_pace(wal, memtable).is_err();
+        let was_holding = self.admit(progress, wal, memtable).is_err();
         if now >= self.pacer.next_tick() {
-            let phase = &self.phase;
-            let is_merging = matches!(phase, Phase::Merging | Phase::Catalog | Phase::Writing);
-            let progress = is_merging.then(|| self.progress(pages));
-            self.pacer.tick(progress, now);
+            let share = progress.phase.writes_pages().then(|| self.finished_share(progress, pages));
+            self.pacer.tick(share, now);
         }
-        match self.admit_at_pace(wal, memtable) {
+        match self.admit(progress, wal, memtable) {
             Ok(()) => work.run_again |= was_holding,
             Err(_) => work.wake_by(self.pacer.next_tick()),
         }
     }
 
-    /// How far a follower with this configuration may lag its leader. Entries that its pacer delays wait in its
-    /// memory.
-    #[must_use]
-    pub fn follower_window_bytes(&self) -> u64 {
-        let of_memory = self.config.overlay_generation_bytes as u64 / 4;
-        of_memory.min(self.config.log.client_bytes() / 16).min(FOLLOWER_WINDOW_BYTES_MAX)
-    }
-
-    /// The merge work of this turn. None while a throttled checkpoint pauses.
-    pub(in crate::store) fn take_budget(
-        &mut self,
-        is_throttled: bool,
-        now: Nanos,
-        work: &mut Work,
-        wal: &Wal,
-        memtable: &Memtable,
-    ) -> Option<usize> {
-        let budget =
-            if is_throttled { self.whole_slice_units() } else { self.slice_units(wal, memtable) };
-        self.mark_writes_paid(wal, memtable);
-        if is_throttled {
-            if now < self.paused_until {
-                work.wake_by(self.paused_until);
-                return None;
-            }
-            self.paused_until = now + self.config.checkpoint_rest_nanos;
-        }
-        Some(budget)
-    }
-
     /// The writes so far owe no more merge work.
-    pub(in crate::store) fn mark_writes_paid(&mut self, wal: &Wal, memtable: &Memtable) {
+    pub(super) fn mark_writes_paid(&mut self, wal: &Wal, memtable: &Memtable) {
         self.paid_writes = writes_begun(wal, memtable);
     }
 
     /// How much merge work this turn's writes must pay for.
-    fn slice_units(&self, wal: &Wal, memtable: &Memtable) -> usize {
+    pub(super) fn slice_units(&self, progress: Progress, wal: &Wal, memtable: &Memtable) -> usize {
         let slice = self.whole_slice_units();
         let writes = (writes_begun(wal, memtable) - self.paid_writes) as usize;
         if writes == 0 && !wal.has_pending() {
             return slice;
         }
-        let per_entry = match self.merged_entries {
+        let per_entry = match progress.merge.merged_entries {
             0 => UNITS_PER_ENTRY_GUESS,
-            merged => (self.units_used / merged).max(1),
+            merged => (progress.merge.units_used / merged).max(1),
         };
-        let left = self.frozen_entries.saturating_sub(self.merged_entries) * per_entry;
+        let left =
+            progress.merge.frozen_entries.saturating_sub(progress.merge.merged_entries) * per_entry;
         let per_write = (left / self.writes_left(wal, memtable)).min(UNITS_PER_WRITE_MAX);
         // A turn of many writes may take a few slices' time, but not more: a merge that falls behind
         // makes writes wait, which is smoother than one long turn.
@@ -260,12 +227,14 @@ impl Checkpointer {
 
     /// The finished share of the checkpoint: the share of entries merged, times the share of their pages
     /// written.
-    pub(super) fn progress(&self, pages: &PageStore) -> f64 {
-        let merged = match (&self.phase, self.frozen_entries) {
-            (Phase::Merging, 1..) => self.merged_entries as f64 / self.frozen_entries as f64,
+    pub(super) fn finished_share(&self, progress: Progress, pages: &PageStore) -> f64 {
+        let merged = match (progress.phase, progress.merge.frozen_entries) {
+            (Phase::Merging, 1..) => {
+                progress.merge.merged_entries as f64 / progress.merge.frozen_entries as f64
+            }
             _ => 1.0,
         };
-        let written = (self.written_bytes - self.begun.written_bytes) as f64;
+        let written = (progress.written_bytes - self.begun.written_bytes) as f64;
         let unwritten = pages.cache().unwritten_bytes() as f64;
         merged.min(1.0) * (written + 1.0) / (written + unwritten + 1.0)
     }
@@ -281,30 +250,32 @@ impl Checkpointer {
     /// Whether writes outrun the checkpoint or wait for its end. Page writes then run at full speed.
     pub(super) fn is_falling_behind(
         &self,
+        progress: Progress,
         wal: &Wal,
         memtable: &Memtable,
         pages: &PageStore,
     ) -> bool {
-        if self.is_idle() {
-            return false;
-        }
         let used = self.headroom_used(wal, memtable);
-        let is_late = used > DONE_AT || used * DONE_AT > self.progress(pages);
-        is_late || self.is_log_waiting(wal) || self.are_writes_pressed(wal, memtable)
+        let is_late = used > DONE_AT || used * DONE_AT > self.finished_share(progress, pages);
+        is_late || self.is_log_tight(wal) || self.are_writes_pressed(progress, wal, memtable)
     }
 
     /// See [`Store::are_writes_pressed`](crate::store::Store::are_writes_pressed).
-    pub(in crate::store) fn are_writes_pressed(&self, wal: &Wal, memtable: &Memtable) -> bool {
-        if self.is_idle() || self.is_blocked() {
+    pub(super) fn are_writes_pressed(
+        &self,
+        progress: Progress,
+        wal: &Wal,
+        memtable: &Memtable,
+    ) -> bool {
+        if progress.phase == Phase::Idle || progress.merge.is_blocked {
             return false;
         }
         self.headroom_used(wal, memtable) + HEAD_START / 2.0 > self.pacer.allowed()
     }
 
-    /// Whether writes wait for the log to be trimmed, or soon will.
-    pub(super) fn is_log_waiting(&self, wal: &Wal) -> bool {
-        let is_tight = wal.log().free_bytes() < self.config.log.client_bytes() / TIGHT_PART;
-        self.hastened || is_tight
+    /// Whether writes will soon wait for the WAL to be trimmed.
+    pub(super) fn is_log_tight(&self, wal: &Wal) -> bool {
+        wal.log().free_bytes() < self.config.log.client_bytes() / TIGHT_PART
     }
 }
 

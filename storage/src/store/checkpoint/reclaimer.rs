@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_core::time::Nanos;
 
-use super::Checkpointer;
 use super::merge::CatalogChange;
 use crate::store::catalog::dropped_key;
 use crate::store::disk_queue::DiskQueue;
@@ -37,9 +36,9 @@ const CHECKPOINT_PAUSE_NANOS: u64 = Nanos::PER_SECOND;
 
 /// What remains of the dropped trees.
 #[derive(Debug, Default)]
-pub(super) struct Reclaimer {
+pub(in crate::store) struct Reclaimer {
     /// Every binary that may open the file reads the catalog's list.
-    may_list: bool,
+    pub(super) may_list: bool,
     /// The last one is next.
     subtrees: VecDeque<ChildRef>,
     /// The root pages that the catalog lists.
@@ -161,48 +160,39 @@ impl Reclaimer {
     pub(super) fn remaining_bytes(&self) -> u64 {
         self.subtrees.iter().map(|root| root.totals.bytes).sum()
     }
-}
-
-impl Checkpointer {
-    /// From now on no checkpoint waits until a dropped tree is freed. Formats before 15 cannot store that.
-    pub fn allow_background_freeing(&mut self) {
-        self.reclaimer.may_list = true;
-    }
 
     /// Whether dropped trees still have allocated pages.
     pub(in crate::store) fn is_freeing(&self) -> bool {
-        !(self.reclaimer.subtrees.is_empty() && self.reclaimer.batch.is_empty())
+        !(self.subtrees.is_empty() && self.batch.is_empty())
     }
 
-    /// Does one turn's work on dropped trees, and requests the checkpoints that an idle shard would not begin.
-    pub(in crate::store) fn step_reclaimer(
+    /// Does one turn's work on dropped trees. Returns when a checkpoint should free the batch, if the last one
+    /// ended at `finished_at`.
+    pub(super) fn step(
         &mut self,
+        finished_at: Nanos,
         now: Nanos,
         work: &mut Work,
         pages: &mut PageStore,
         disk: &mut DiskQueue,
-    ) {
-        if !self.is_freeing() || (disk.is_closing() && self.reclaimer.may_list) {
-            return;
+    ) -> Option<Nanos> {
+        if !self.is_freeing() || (disk.is_closing() && self.may_list) {
+            return None;
         }
-        self.reclaimer.walk(now, work, pages, disk);
-        let Reclaimer { batch, subtrees, .. } = &self.reclaimer;
-        if !self.is_idle() || batch.is_empty() {
-            return;
+        self.walk(now, work, pages, disk);
+        match (self.subtrees.is_empty(), pages.is_short_of_space(now)) {
+            _ if self.batch.is_empty() => None,
+            _ if self.batch.len() >= BATCH_EXTENTS => Some(now),
+            (true, true) => Some(now),
+            (true, false) | (false, true) => Some(finished_at + CHECKPOINT_PAUSE_NANOS),
+            (false, false) => None,
         }
-        let due_at = match (subtrees.is_empty(), pages.is_short_of_space(now)) {
-            _ if batch.len() >= BATCH_EXTENTS => now,
-            (true, true) => now,
-            (true, false) | (false, true) => self.finished_at + CHECKPOINT_PAUSE_NANOS,
-            (false, false) => return,
-        };
-        if now < due_at { work.wake_by(due_at) } else { self.begin_early() }
     }
 
     /// The subtrees and the batch: all that dropped trees still have allocated.
     #[cfg(test)]
     pub(in crate::store) fn unfreed(&self) -> (Vec<TreeRef>, &[(u64, u16)]) {
-        let trees = self.reclaimer.subtrees.iter().map(|root| TreeRef { root: Some(*root) });
-        (trees.collect(), &self.reclaimer.batch)
+        let trees = self.subtrees.iter().map(|root| TreeRef { root: Some(*root) });
+        (trees.collect(), &self.batch)
     }
 }

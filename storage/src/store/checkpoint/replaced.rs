@@ -8,13 +8,12 @@ use forebay_core::admission::{Units, WRITE_UNIT_BYTES};
 use forebay_core::ids::IdMap;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Checkpointer;
 use crate::store::GroupOrdinal;
 
 /// 32 KiB for each filter.
 const FILTER_WORDS: usize = 4096;
 
-/// See the module's docs.
+/// The write units that merges have found, by group.
 pub(super) struct Replaced {
     /// Keys counted since the last checkpoint ended, and in the period before. A write is merged by the end of the
     /// second checkpoint after it.
@@ -50,17 +49,13 @@ impl Replaced {
         self.counted.swap(0, 1);
         self.counted[0].fill(0);
     }
-}
 
-impl Checkpointer {
-    /// A write of `key` was counted by the size of the item that it replaces.
-    pub fn old_size_counted(&mut self, key: &[u8]) {
+    pub(super) fn old_size_counted(&mut self, key: &[u8]) {
         let (word, bit) = place(key);
-        self.replaced.counted[0][word] |= bit;
+        self.counted[0][word] |= bit;
     }
 
-    /// Write units that merges have found since the last call, beyond what was counted at the writes.
-    pub fn take_uncounted_units(&mut self) -> Vec<(GroupOrdinal, Units)> {
-        self.replaced.uncounted.drain().collect()
+    pub(super) fn take_uncounted_units(&mut self) -> Vec<(GroupOrdinal, Units)> {
+        self.uncounted.drain().collect()
     }
 }

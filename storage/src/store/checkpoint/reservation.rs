@@ -11,7 +11,7 @@
 //! **The supply** is the free blocks. For the generation that is merged later, it includes the blocks that the
 //! trees no longer hold. A page freed by one checkpoint is reusable when the next superblock is durable, and an
 //! empty checkpoint needs no blocks. So an empty checkpoint precedes any merge that the free blocks alone
-//! cannot hold ([`Checkpointer::needs_clearing`]).
+//! cannot hold ([`needs_clearing`]).
 //!
 //! ```text
 //!   now          free                                    ≥ what the merge under way may still take
@@ -40,7 +40,7 @@ use forebay_core::ids::GroupId;
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
 
-use super::{Checkpointer, Phase};
+use super::Phase;
 use crate::block::BLOCK_BYTES;
 use crate::space::Runs;
 use crate::store::disk_queue::DiskQueue;
@@ -112,21 +112,35 @@ const AHEAD_PART: u64 = 8;
 /// The input of the checkpoint under way, and the space map's counters at its start. It is kept until the
 /// superblock is durable, because a crash before then replays all of it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Merging {
+struct Merging {
     entries: u64,
     bytes: u64,
     /// Blocks of the trees.
     live_blocks: u64,
-    /// Of all time, when it began.
+    /// The space map's totals at the freeze.
     allocated_blocks: u64,
     freed_blocks: u64,
-    /// What it may take.
+    /// Blocks that the merge may take.
     need: u64,
 }
 
-impl Checkpointer {
+/// Keeps disk space for the merges of all admitted entries.
+#[derive(Debug, Default)]
+pub(in crate::store) struct Reservation {
+    merging: Merging,
+    phase: Phase,
+    /// Blocks that the merge under way will free.
+    replaced_blocks: u64,
+}
+
+impl Reservation {
+    /// Follows the checkpoint under way.
+    pub(super) fn update(&mut self, phase: Phase, replaced_blocks: u64) {
+        (self.phase, self.replaced_blocks) = (phase, replaced_blocks);
+    }
+
     /// Rejects an entry whose merge might not fit beside the reserves of higher claims.
-    pub(in crate::store) fn admit_to_disk(
+    pub(in crate::store) fn admit(
         &self,
         bytes: usize,
         runs: Runs,
@@ -171,7 +185,7 @@ impl Checkpointer {
             return Ok(());
         }
         // While Puts are rejected, one checkpoint follows the other until everything is merged and reusable.
-        let is_settled = self.is_idle()
+        let is_settled = self.phase == Phase::Idle
             && memtable.overlay().entries() + memtable.unapplied_entries() == 0
             && pages.space().deferred_blocks() == 0;
         let will_fit = claim > Claim::Growth
@@ -185,7 +199,8 @@ impl Checkpointer {
     fn settled_free_blocks(&self, pages: &PageStore) -> u64 {
         let space = pages.space();
         let unused = space.free_blocks() + space.deferred_blocks() + space.aside_blocks();
-        let live = if self.is_idle() { space.live_blocks() } else { self.merging.live_blocks };
+        let live =
+            if self.phase == Phase::Idle { space.live_blocks() } else { self.merging.live_blocks };
         (unused + space.live_blocks()).saturating_sub(live + RESERVE_BLOCKS)
     }
 
@@ -196,22 +211,17 @@ impl Checkpointer {
         memtable: &Memtable,
         pages: &PageStore,
     ) -> bool {
-        let admitted =
-            || self.admit_to_disk(TYPICAL_ENTRY_BYTES, Runs::default(), claim, memtable, pages);
+        let admitted = || self.admit(TYPICAL_ENTRY_BYTES, Runs::default(), claim, memtable, pages);
         pages.is_disk_full() && matches!(admitted(), Err(Refused::DiskFull { .. }))
     }
 
-    /// For simulations: occupies the file's free blocks until the next start, except for the reserves and what a Put of
-    /// `spare_bytes` needs.
-    pub fn occupy_free_space(
+    pub(super) fn occupy_free_space(
         &self,
         spare_bytes: usize,
         memtable: &Memtable,
         pages: &mut PageStore,
     ) {
-        while self
-            .admit_to_disk(spare_bytes, Runs::default(), Claim::Growth, memtable, pages)
-            .is_ok()
+        while self.admit(spare_bytes, Runs::default(), Claim::Growth, memtable, pages).is_ok()
             && pages.space().free_blocks() > self.merge_left_blocks(pages)
             && pages.space_mut().borrow(1).is_some()
         {}
@@ -219,7 +229,7 @@ impl Checkpointer {
 
     /// Records what a beginning checkpoint merges. The caller counts the bytes before the freeze, which leaves
     /// chunks with entries in flight to the active generation.
-    pub(super) fn begin_reservation(&mut self, entries: u64, bytes: u64, pages: &PageStore) {
+    pub(super) fn begin(&mut self, entries: u64, bytes: u64, pages: &PageStore) {
         let live_blocks = pages.space().live_blocks();
         self.merging = Merging {
             entries,
@@ -231,54 +241,31 @@ impl Checkpointer {
         };
     }
 
-    /// Bytes of the active generation that go to single blocks.
-    pub(super) fn active_single_bytes(&self, memtable: &Memtable, pages: &PageStore) -> u64 {
-        (memtable.overlay().active_bytes() as u64)
-            .saturating_sub(pages.space().active_aside_bytes())
-            + pages.space().active_padding_bytes()
-    }
-
-    /// Whether what is to be merged next may need blocks that an empty checkpoint would set free.
-    pub(in crate::store) fn needs_clearing(&self, memtable: &Memtable, pages: &PageStore) -> bool {
-        let entries = memtable.overlay().active_entries() as u64;
-        let need = blocks_max(
-            entries,
-            self.active_single_bytes(memtable, pages),
-            pages.space().live_blocks(),
-        );
-        let kept = pages.space().reserve_missing_blocks() + pages.space().long_run_blocks();
-        !self.cleared
-            && entries > 0
-            && pages.space().free_blocks() < need + kept
-            && pages.space().reclaimable_blocks() > 0
-    }
-
     /// What the merge under way may still take.
     pub(in crate::store) fn merge_left_blocks(&self, pages: &PageStore) -> u64 {
         let merging = &self.merging;
         let allocated = pages.space().allocated_blocks() - merging.allocated_blocks;
-        let is_merging = matches!(self.phase, Phase::Merging | Phase::Catalog);
-        if is_merging { merging.need.saturating_sub(allocated) } else { 0 }
+        if self.phase.is_merging() { merging.need.saturating_sub(allocated) } else { 0 }
     }
 
     /// Blocks missing for merging everything in memory plus `extra`, of which `now` are allocated at once.
     fn missing_blocks(&self, extra: u64, now: u64, memtable: &Memtable, pages: &PageStore) -> u64 {
         let (space, merging) = (pages.space(), &self.merging);
         let entries = memtable.overlay().active_entries() + memtable.unapplied_entries();
-        let (entries, bytes) = (entries as u64, self.active_single_bytes(memtable, pages));
+        let (entries, bytes) = (entries as u64, active_single_bytes(memtable, pages));
         let allocated = space.allocated_blocks() - merging.allocated_blocks;
         let freed = space.freed_blocks() - merging.freed_blocks;
         let left = self.merge_left_blocks(pages);
         // Until a merge is done, the pages that it replaces count as live.
         let new = merging.bytes / BLOCK_BYTES as u64;
         let live_after = if left > 0 { merging.live_blocks + new } else { space.live_blocks() };
-        let replaced = self.merge.replaced_blocks();
+        let replaced = self.replaced_blocks;
         let free = space.free_blocks();
         let active = blocks_max(entries, bytes, live_after);
         let mut missing = (left + now).saturating_sub(free);
         let later = free + replaced + space.reclaimable_blocks();
         missing = missing.max((left + active + extra).saturating_sub(later));
-        if !self.is_idle() {
+        if self.phase != Phase::Idle {
             let (entries, bytes) = (entries + merging.entries, bytes + merging.bytes);
             let both = blocks_max(entries, bytes, merging.live_blocks);
             // Those that wait for reuse hold what this checkpoint has freed.
@@ -291,7 +278,7 @@ impl Checkpointer {
     /// Grows the pages file before a checkpoint or the largest entry needs it, so that writes do not wait.
     /// Returns the free blocks that the file must keep.
     pub(in crate::store) fn grow_ahead(
-        &mut self,
+        &self,
         install_blocks: u64,
         now: Nanos,
         work: &mut Work,
@@ -307,12 +294,7 @@ impl Checkpointer {
             pages.scarce_blocks = is_scarce.then_some(free.max(most));
         }
         let largest = entry_blocks(memtable.entry_bytes_max());
-        let entries = memtable.overlay().active_entries() as u64;
-        let need = blocks_max(
-            entries,
-            self.active_single_bytes(memtable, pages),
-            pages.space().live_blocks(),
-        );
+        let need = active_blocks_max(memtable, pages);
 
         let kept = kept_blocks(Claim::Growth, memtable, pages);
         let extra = pages.space().reserve_missing_blocks() + kept + largest + install_blocks;
@@ -322,7 +304,7 @@ impl Checkpointer {
             pages.grow(run.max(1), run.max(missing), now, work, disk);
         }
         // After a crash both generations are merged again.
-        let merging = if self.is_idle() { 0 } else { self.merging.need };
+        let merging = if self.phase == Phase::Idle { 0 } else { self.merging.need };
         let waiting = 3 * memtable.unapplied_entries() as u64;
         let needed = extra + 2 * (need + merging + waiting);
         if missing > 0 { pages.space().file_blocks() } else { needed }
@@ -332,6 +314,7 @@ impl Checkpointer {
     pub(super) fn disk_needs_checkpoint(
         &self,
         changed: bool,
+        finished_at: Nanos,
         now: Nanos,
         work: &mut Work,
         memtable: &Memtable,
@@ -341,14 +324,12 @@ impl Checkpointer {
             return false;
         }
 
-        if self
-            .admit_to_disk(TYPICAL_ENTRY_BYTES, Runs::default(), Claim::Growth, memtable, pages)
-            .is_err()
+        if self.admit(TYPICAL_ENTRY_BYTES, Runs::default(), Claim::Growth, memtable, pages).is_err()
         {
             return true;
         }
         // Whether a checkpoint frees a run is unknown beforehand, so limit the rate of attempts.
-        let due_at = self.finished_at() + GROW_RETRY_NANOS;
+        let due_at = finished_at + GROW_RETRY_NANOS;
         if pages.run_refused() && now < due_at {
             work.wake_by(due_at);
         }
@@ -359,4 +340,25 @@ impl Checkpointer {
 /// Blocks that merging one more entry may take, of which this many bytes go to single blocks.
 fn entry_blocks(bytes: usize) -> u64 {
     2 * (bytes as u64).div_ceil(BLOCK_BYTES as u64) + 3
+}
+
+/// Bytes of the active generation that go to single blocks.
+pub(super) fn active_single_bytes(memtable: &Memtable, pages: &PageStore) -> u64 {
+    (memtable.overlay().active_bytes() as u64).saturating_sub(pages.space().active_aside_bytes())
+        + pages.space().active_padding_bytes()
+}
+
+/// Blocks that the active generation's merge may take.
+fn active_blocks_max(memtable: &Memtable, pages: &PageStore) -> u64 {
+    let entries = memtable.overlay().active_entries() as u64;
+    blocks_max(entries, active_single_bytes(memtable, pages), pages.space().live_blocks())
+}
+
+/// Whether what is to be merged next may need blocks that an empty checkpoint would set free.
+pub(super) fn needs_clearing(memtable: &Memtable, pages: &PageStore) -> bool {
+    let need = active_blocks_max(memtable, pages);
+    let kept = pages.space().reserve_missing_blocks() + pages.space().long_run_blocks();
+    memtable.overlay().active_entries() > 0
+        && pages.space().free_blocks() < need + kept
+        && pages.space().reclaimable_blocks() > 0
 }

@@ -13,9 +13,7 @@
 
 use forebay_core::time::Nanos;
 
-use super::{Checkpointer, Phase};
-use crate::store::disk_queue::DiskQueue;
-use crate::store::{Memtable, PageStore, SnapshotReceiver, TYPICAL_ENTRY_BYTES, Wal};
+use crate::store::{StoreConfig, Wal, Work};
 
 /// A throttled checkpoint aims to end when writes have used this share of the headroom, before the pacer slows
 /// any.
@@ -25,7 +23,7 @@ const THROTTLED_DONE_AT: f64 = 0.2;
 const THROTTLED_HEAD_START: f64 = 0.33;
 /// If writes have used more headroom at a checkpoint's end, the device is busy, and the next checkpoint is not
 /// throttled.
-pub(super) const PRESSED_AT: f64 = 0.4;
+const PRESSED_AT: f64 = 0.4;
 /// Throttling stops after this time without a WAL write.
 const IDLE_NANOS: u64 = 50 * Nanos::PER_MILLI;
 /// A throttled checkpoint ends within this time or the checkpoint interval, which bounds the replay after a
@@ -34,52 +32,45 @@ const THROTTLED_NANOS_MAX: u64 = 10 * Nanos::PER_SECOND;
 /// A throttled step starts no further page write after this many bytes.
 pub(super) const STEP_BYTES: u64 = 64 << 10;
 
-impl Checkpointer {
-    /// Whether the checkpoint under way pauses between its steps.
-    pub(in crate::store) fn is_throttled(
-        &self,
-        now: Nanos,
-        wal: &Wal,
-        memtable: &Memtable,
-        pages: &PageStore,
-        receiver: &SnapshotReceiver,
-        disk: &DiskQueue,
-    ) -> bool {
-        let is_worth_it = self.config.checkpoint_rest_nanos > 0
+/// Decides when a non-urgent checkpoint pauses.
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    /// The last checkpoint had no time to spare.
+    was_pressed: bool,
+    paused_until: Nanos,
+}
+
+impl Throttle {
+    /// Whether pauses would help WAL writes.
+    pub(super) fn is_useful(&self, config: &StoreConfig, now: Nanos, wal: &Wal) -> bool {
+        config.checkpoint_rest_nanos > 0
             && !self.was_pressed
-            && matches!(self.phase, Phase::Merging | Phase::Catalog | Phase::Writing)
-            && now < wal.last_write_at() + IDLE_NANOS;
-        is_worth_it
-            && !self.is_urgent(wal, memtable, pages, receiver, disk)
-            && self.is_ahead(now, wal, memtable, pages)
+            && now < wal.last_write_at() + IDLE_NANOS
     }
 
-    /// Whether its progress exceeds the used share of its headroom and of its time.
-    fn is_ahead(&self, now: Nanos, wal: &Wal, memtable: &Memtable, pages: &PageStore) -> bool {
-        let time_nanos = THROTTLED_NANOS_MAX.min(self.config.checkpoint_interval_nanos);
-        let of_time = now.since(self.begun_at) as f64 / time_nanos as f64;
-        let used = of_time.max(self.headroom_used(wal, memtable) / THROTTLED_DONE_AT);
-        used <= THROTTLED_HEAD_START + (1.0 - THROTTLED_HEAD_START) * self.progress(pages)
+    /// Whether the pause has ended. If so, the next one begins.
+    pub(super) fn take_step(&mut self, config: &StoreConfig, now: Nanos, work: &mut Work) -> bool {
+        if now < self.paused_until {
+            work.wake_by(self.paused_until);
+            return false;
+        }
+        self.paused_until = now + config.checkpoint_rest_nanos;
+        true
     }
 
-    /// Whether anything waits for the checkpoint under way, or for the next.
-    fn is_urgent(
-        &self,
-        wal: &Wal,
-        memtable: &Memtable,
-        pages: &PageStore,
-        receiver: &SnapshotReceiver,
-        disk: &DiskQueue,
-    ) -> bool {
-        !self.is_routine
-            || self.is_log_waiting(wal)
-            || self.wanted
-            || self.format
-            || self.divided
-            || disk.is_closing()
-            || receiver.progress().is_some()
-            || pages.cache().is_half_dirty()
-            || pages.is_disk_full()
-            || !memtable.overlay().has_room(TYPICAL_ENTRY_BYTES)
+    pub(super) fn checkpoint_ended(&mut self, headroom_used: f64) {
+        self.was_pressed = headroom_used > PRESSED_AT;
     }
+}
+
+/// Whether a checkpoint's `finished` share exceeds the used share of its headroom and of its time.
+pub(super) fn is_ahead(
+    config: &StoreConfig,
+    nanos: u64,
+    headroom_used: f64,
+    finished: f64,
+) -> bool {
+    let of_time = nanos as f64 / THROTTLED_NANOS_MAX.min(config.checkpoint_interval_nanos) as f64;
+    let used = of_time.max(headroom_used / THROTTLED_DONE_AT);
+    used <= THROTTLED_HEAD_START + (1.0 - THROTTLED_HEAD_START) * finished
 }

@@ -53,7 +53,7 @@ pub(in crate::store) struct FrozenMember {
     pub(in crate::store) configurations: Vec<ConfigurationAt>,
 }
 
-/// See the module's docs.
+/// What the store keeps in memory of one Paxos member.
 #[derive(Debug)]
 pub(in crate::store) struct MemberState {
     pub(in crate::store) id: MemberId,

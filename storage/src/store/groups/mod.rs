@@ -96,7 +96,7 @@ pub(super) struct GroupState {
     pub(super) birth: Option<Box<Birth>>,
 }
 
-/// The groups of one shard. See the module's docs.
+/// The groups of one shard.
 #[derive(Debug, Default)]
 pub struct Groups {
     states: Vec<Option<GroupState>>,

@@ -41,7 +41,7 @@ impl Run {
     }
 }
 
-/// See the module's docs. Invariant: runs are in order of slots and cover them without a gap up to
+/// Where a member's slots are in the WAL. Invariant: runs are in order of slots and cover them without a gap up to
 /// `last`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct Positions {

@@ -44,7 +44,7 @@ use crate::tree::{PageRef, TreeRef, Value};
 
 pub(super) use staged::{Chain, Part, StagedEntries, StagedEntry};
 
-/// See the module's docs.
+/// A shard's entries in memory: the staged ones and the overlay.
 pub struct Memtable {
     overlay: Overlay,
     in_flight: InFlight,

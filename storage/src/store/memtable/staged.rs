@@ -101,7 +101,7 @@ struct Place {
     entry: Option<StagedEntry>,
 }
 
-/// See the module's docs.
+/// The entries that are admitted but not applied yet.
 #[derive(Debug, Default)]
 pub(in crate::store) struct StagedEntries {
     places: Vec<Place>,

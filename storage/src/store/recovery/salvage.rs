@@ -136,7 +136,7 @@ struct Found {
     damaged_items: u64,
 }
 
-/// See the module's docs.
+/// What could be read of a shard that cannot recover.
 pub struct Salvage {
     opening: Opening,
     found: BTreeMap<GroupId, Found>,
@@ -376,7 +376,7 @@ impl Salvage {
         mark_writer.assume_marked(lsn);
         let mut store = opening.into_store(&recovered, mark_writer, buffers, now);
         // At once, and without one before it that only clears space: that would be a second one.
-        store.checkpointer.skip_clearing();
+        store.checkpointer.schedule.skip_clearing();
         let (before, mut idle) = (store.checkpointer.number(), 0);
         while store.checkpointer.number() == before {
             let mut begun = Vec::new();

@@ -1,15 +1,21 @@
 //! The writes that a store makes between its recovery and the first request.
 
+use forebay_core::ids::{Ballot, GroupId, Lsn, Slot};
+use forebay_core::liveness::Peer;
+use forebay_core::paxos::{Az, Configuration, ConfigurationAt, MemberId};
 use forebay_core::time::Nanos;
 
 use super::{BlockingDisk, OpenError};
-use crate::log::{LogFailed, opening_block};
+use crate::log::{AppendError, LogFailed, RecordHeader, RecordKind, opening_block};
 use crate::store::checkpoint::first_blocks;
+use crate::store::groups::GroupState;
 use crate::store::wal::Append;
 use crate::store::{GroupOrdinal, Store};
 
 /// Turns without anything to do for the disk, after which a first checkpoint is not going to come.
 const IDLE_TURNS_MAX: u32 = 1_000;
+/// The same for space in the WAL.
+const WAIT_TURNS_MAX: u32 = 10_000;
 
 impl Store {
     /// Writes the opening block, so that batches which recovery cut cannot reappear (**Rule (opening block)**).
@@ -50,7 +56,7 @@ impl Store {
     ) -> Result<(), OpenError> {
         self.repair.count_log_range();
         let (before, mut idle) = (self.checkpointer.number(), 0);
-        self.checkpointer.demand();
+        self.checkpointer.schedule.demand();
         while self.checkpointer.number() == before {
             idle = if self.turn_blocking(disk, now)? { 0 } else { idle + 1 };
             if idle > IDLE_TURNS_MAX {
@@ -67,6 +73,90 @@ impl Store {
         for group in unsaid {
             self.append_or_queue(group, Append::Birth);
         }
+    }
+
+    /// Gives each group without a member its single member, and moves all single members to this shard's zone,
+    /// which may have changed if the node starts a cluster. Call it right after [`crate::store::open`], before
+    /// any peer knows these members. Its records are durable when it returns.
+    ///
+    /// # Errors
+    /// Call it again after the next opening.
+    pub fn add_first_members(
+        &mut self,
+        member: &dyn Fn(GroupId) -> MemberId,
+        (peer, az): (Peer, Az),
+        disk: &mut dyn BlockingDisk,
+        mut now: Nanos,
+    ) -> Result<(), OpenError> {
+        let sole = |id| Configuration::bootstrap(&[(id, peer, az)], 1).expect("it keeps state");
+        let mut last = self.upgrade_memberless(member, sole, disk, &mut now)?;
+        let stands_elsewhere = |(group, state): (GroupOrdinal, &GroupState)| {
+            let member = state.member.as_ref().filter(|member| member.is_sole())?;
+            let known = member.newest_configuration()?.configuration;
+            let moved = known.members()[0].az != az && !state.dropped;
+            moved.then(|| (group, member.released(), sole(member.id)))
+        };
+        let moved: Vec<_> = self.groups.iter().filter_map(stands_elsewhere).collect();
+        for (group, slot, configuration) in moved {
+            let (at, mut bytes) = (ConfigurationAt { slot, configuration }, Vec::new());
+            at.encode(&mut bytes);
+            let record = (RecordKind::BASE, slot);
+            last = Some(self.append_blocking(group, record, &bytes, disk, &mut now)?);
+            let state = self.groups.get_mut(group);
+            state.changed = true;
+            let member = state.member.as_deref_mut().expect("just looked");
+            let before = member.history_bytes();
+            let gone = member.begin_after(slot, at);
+            assert!(gone.is_empty(), "what is released is not in memory");
+            self.groups.history_changed(group, before);
+        }
+        let mut idle = 0;
+        while last.is_some_and(|last| last >= self.wal.log().durable_lsn()) {
+            self.wait_blocking(&mut idle, disk, &mut now)?;
+        }
+        Ok(())
+    }
+
+    /// Appends a record of the group, and runs turns until the WAL has space.
+    pub(super) fn append_blocking(
+        &mut self,
+        group: GroupOrdinal,
+        (kind, slot): (RecordKind, Slot),
+        payload: &[u8],
+        disk: &mut dyn BlockingDisk,
+        now: &mut Nanos,
+    ) -> Result<Lsn, OpenError> {
+        let (group, none) = (self.groups.id(group), Ballot(0));
+        let header = RecordHeader { kind, group, slot, ballot: none, origin: none };
+        let mut idle = 0;
+        loop {
+            match self.wal.log_mut().append_reserved(&header, &[payload]) {
+                Ok(position) => return Ok(position),
+                Err(AppendError::Failed(failed)) => return Err(failed.into()),
+                Err(AppendError::TooLarge { .. }) => unreachable!("it has no item"),
+                Err(AppendError::Full { .. }) => self.checkpointer.schedule.hasten(),
+                Err(AppendError::Busy { .. }) => {}
+            }
+            self.wait_blocking(&mut idle, disk, now)?;
+        }
+    }
+
+    /// Runs one turn. Fails after too many consecutive turns without disk operations.
+    fn wait_blocking(
+        &mut self,
+        idle: &mut u32,
+        disk: &mut dyn BlockingDisk,
+        now: &mut Nanos,
+    ) -> Result<(), OpenError> {
+        let worked = self.turn_blocking(disk, *now)?;
+        if let Some(failure) = self.disk.failure() {
+            return Err(OpenError::Failed(failure));
+        }
+        *idle = if worked { 0 } else { *idle + 1 };
+        if *idle > 0 {
+            *now = *now + Nanos::PER_MILLI;
+        }
+        if *idle > WAIT_TURNS_MAX { Err(OpenError::NoRoomForMembers) } else { Ok(()) }
     }
 
     /// Runs one turn and executes its disk operations. Returns whether there were any.

@@ -81,7 +81,7 @@ impl SnapshotReceiver {
             state.changed = false;
             state.frozen_lineage.clone_from(&state.lineage);
             state.member.as_deref_mut().expect("it is a member").freeze();
-            checkpointer.include(*child);
+            checkpointer.merger.include(*child);
         }
         self.install.as_deref_mut().expect("just looked").children = children;
     }

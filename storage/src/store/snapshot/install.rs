@@ -207,7 +207,7 @@ impl SnapshotReceiver {
         self.check_use(group, head.slot, groups)?;
         // That the file could not grow a while ago says nothing of now: the disk may have room again, and
         // what an install before this one gave back may be free.
-        let room = checkpointer.admit_to_disk(
+        let room = checkpointer.reservation.admit(
             SLICE_SPACE_BYTES,
             Runs::default(),
             Claim::Growth,
@@ -420,13 +420,14 @@ impl SnapshotReceiver {
         }
         let largest = split_entry(rest).map_or(0, |((key, item), _)| key.len() + item.len());
         let room = SLICE_SPACE_BYTES + largest;
-        match checkpointer.admit_to_disk(room, Runs::default(), Claim::Growth, memtable, pages) {
+        match checkpointer.reservation.admit(room, Runs::default(), Claim::Growth, memtable, pages)
+        {
             Ok(()) => {}
             Err(Refused::DiskFull { .. }) => return self.give_up(InstallError::DiskFull, pages),
             // The file grows.
             Err(_) => return work.wake_by(now + Nanos::PER_MILLI),
         }
-        let budget = checkpointer.whole_slice_units() / SLICE_PART;
+        let budget = checkpointer.pacing.whole_slice_units() / SLICE_PART;
         let install = self.install.as_deref_mut().expect("it loads");
         let complete = install.complete;
         let mut input = LoadInput { bytes: &install.input, at: &mut install.at, complete };
@@ -480,7 +481,7 @@ impl SnapshotReceiver {
         if number >= until || !waits {
             return self.give_up(InstallError::DiskFull, pages);
         }
-        checkpointer.demand();
+        checkpointer.schedule.demand();
         work.wake_by(now + Nanos::PER_MILLI);
     }
 

@@ -597,13 +597,13 @@ impl SnapshotReceiver {
     pub(in crate::store) fn decide_rebuild(
         &mut self,
         groups: &mut Groups,
-        checkpointer: &Checkpointer,
+        is_in_checkpoint: impl Fn(GroupOrdinal) -> bool,
     ) {
         let Some(rebuild) = self.rebuild.as_deref_mut() else { return };
         let Stage::Verifying { slot: Some(slot), own, expected } = &mut rebuild.stage else {
             return;
         };
-        if !checkpointer.includes(rebuild.group) {
+        if !is_in_checkpoint(rebuild.group) {
             return;
         }
         let state = groups.get_mut(rebuild.group);

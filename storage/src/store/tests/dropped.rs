@@ -24,7 +24,7 @@ pub(super) fn dropping(seed: u64, leaves: u64) -> (Rig, u64) {
 /// Runs a checkpoint on a disk that takes no time, and returns its reads.
 pub(super) fn checkpoint_now(rig: &mut Rig) -> u64 {
     let (number, reads) = (rig.store.checkpointer.number(), rig.disk.stats().reads);
-    rig.store.checkpointer.demand();
+    rig.store.checkpointer.schedule.demand();
     rig.settle();
     assert!(rig.store.checkpointer.number() > number, "{}", rig.store.checkpoint_phase());
     rig.disk.stats().reads - reads
@@ -33,7 +33,8 @@ pub(super) fn checkpoint_now(rig: &mut Rig) -> u64 {
 /// Takes only the turns that the store requests, until all is freed.
 fn idle_until_freed(rig: &mut Rig) {
     let begun = rig.now;
-    while rig.store.checkpointer.is_freeing() || !rig.store.checkpointer.is_idle() {
+    while rig.store.checkpointer.merger.reclaimer.is_freeing() || !rig.store.checkpointer.is_idle()
+    {
         let work = rig.turn();
         if !rig.complete() && !work.run_again {
             rig.now = rig.now.max(work.wake_at.expect("the store wakes itself")) + 1;
@@ -120,7 +121,7 @@ fn freeing_resumes_after_crashes_and_from_the_older_superblock() {
             rig = rig.after_crash(disk);
             rig.settle();
             assert_no_leak_when_idle(&mut rig);
-            if !rig.store.checkpointer.is_freeing() {
+            if !rig.store.checkpointer.merger.reclaimer.is_freeing() {
                 break;
             }
             resumed += 1;
@@ -152,7 +153,7 @@ fn a_full_disk_gets_a_dropped_trees_space_without_pauses() {
     rig.drop_group(goes);
     // No time passes.
     rig.settle();
-    assert!(!rig.store.checkpointer.is_freeing());
+    assert!(!rig.store.checkpointer.merger.reclaimer.is_freeing());
     rig.put(stays, &key(2), 100).unwrap();
     full::all_merged(&mut rig);
     assert_all_freed(&mut rig);
@@ -165,7 +166,7 @@ fn one_failed_read_leaks_nothing_and_a_corrupt_page_only_its_subtree() {
         checkpoint_now(&mut rig);
         checkpoint_now(&mut rig);
         rig.cold_start();
-        let root = rig.store.checkpointer.unfreed().0[0].root.unwrap();
+        let root = rig.store.checkpointer.merger.reclaimer.unfreed().0[0].root.unwrap();
         assert_eq!(root.page.level, 1);
         match is_corrupt {
             true => rig.disk.flip_bit(ShardFile::Pages, root.page.id * BLOCK_BYTES as u64 + 99, 0),

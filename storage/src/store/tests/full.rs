@@ -272,7 +272,7 @@ fn after_a_crash_the_runs_of_replayed_values_are_not_given_to_others() {
         assert!((1..=12).contains(&accepted), "{accepted}");
         let Store { checkpointer, memtable, pages, .. } = &rig.store;
         let admitted =
-            checkpointer.admit_to_disk(LARGE, Runs::default(), Claim::Growth, memtable, pages);
+            checkpointer.reservation.admit(LARGE, Runs::default(), Claim::Growth, memtable, pages);
         assert_eq!(admitted, Ok(()), "only runs are short");
         rig.settle();
         let disk = match seed % 3 {

@@ -10,6 +10,7 @@ use forebay_core::testing::or_soak;
 
 use super::*;
 use crate::cache::{WRITE_BLOCKS, WRITES_MAX};
+use crate::store::checkpoint::Phase;
 
 /// Simulated time between two turns while nothing ends.
 const TURN_NANOS: u64 = 100_000;
@@ -123,7 +124,7 @@ impl Client {
             self.turn();
             let stuck = refused_at.is_some_and(|at| self.rig.now.0 - at > 5 * Nanos::PER_SECOND);
             assert!(!stuck, "{}", self.rig.store.checkpoint_phase());
-            let last = self.rig.store.checkpointer.last_nanos();
+            let last = self.rig.store.stats().checkpoint_nanos;
             seen.checkpoint_nanos_max = seen.checkpoint_nanos_max.max(last);
         }
         seen.page_writes = std::mem::take(&mut self.page_writes);
@@ -309,10 +310,7 @@ fn pages_hurry_where_the_log_is_tight_although_no_write_waits_yet() {
         let mut client = Client::new(config(), device, 20_000, 300);
         let all = client.rig.config.log.client_bytes();
         // No checkpoint begins beside one that is under way, and this one is far from its end.
-        client.rig.store.checkpointer.force_phase(Phase::Flushing {
-            op: OpId(u64::MAX),
-            root: crate::space::SpaceRoot { checkpoint: 0, file_blocks: 0, digest: 0 },
-        });
+        client.rig.store.checkpointer.force_phase(Phase::Committing);
         client.rig.store.checkpointer.force_blocked(true);
         while client.rig.store.wal.log().free_bytes() * 100 > all * free_percent {
             client.run(1, 2);

@@ -26,7 +26,7 @@ fn short_key(number: usize) -> Vec<u8> {
 /// come to is less: so the promise is checked, and not only that nothing is stuck.)
 fn assert_promise(rig: &Rig) {
     let (left, free) = (
-        rig.store.checkpointer.merge_left_blocks(&rig.store.pages),
+        rig.store.checkpointer.reservation.merge_left_blocks(&rig.store.pages),
         rig.store.pages.space().free_blocks(),
     );
     assert!(left <= free, "{left} blocks may be taken, {free} are free: {:?}", rig.store.stats());

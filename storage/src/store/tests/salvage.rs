@@ -49,7 +49,7 @@ fn a_salvaged_shard_keeps_its_list_of_dropped_trees() {
     let mut disk = copy(&rig.disk);
     read(&rig.config, &mut disk).refound(&IDENTITY, &mut Blocking(&mut disk), NOW).unwrap();
     let store = open_new(&rig.config, &mut disk);
-    assert!(store.checkpointer.is_freeing());
+    assert!(store.checkpointer.merger.reclaimer.is_freeing());
     space::assert_no_leak(&store, &mut disk);
 }
 

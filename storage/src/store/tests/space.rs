@@ -31,7 +31,7 @@ pub(super) fn assert_no_leak(store: &Store, disk: &mut SimDisk) {
     if !store.checkpointer.is_idle() || !store.pages.cache().is_written() {
         return;
     }
-    let (mut trees, batch) = store.checkpointer.unfreed();
+    let (mut trees, batch) = store.checkpointer.merger.reclaimer.unfreed();
     for (_, state) in store.groups.iter() {
         // Groups that have just parted have one tree.
         if !(state.sharing == TreeSharing::Shared && trees.contains(&state.tree)) {

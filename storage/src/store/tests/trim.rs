@@ -123,7 +123,7 @@ fn a_full_disk_admits_a_trim_which_frees_it() {
             assert!(number - first > 100.max(first / 2), "{first} and then {number} rows");
             rig.delete_patiently(group, &trim_key(&sequence_key(3 * number)));
             rig.checkpoint_if_changed();
-            rig.store.checkpointer.demand();
+            rig.store.checkpointer.schedule.demand();
             rig.checkpoint();
             space::assert_no_leak_when_idle(&mut rig);
         }

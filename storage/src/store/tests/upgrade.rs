@@ -148,7 +148,7 @@ fn the_older_superblock_leads_to_the_same_members() {
         let mut store = open_on(&rig.config, &mut disk, rig.now).expect("no damage").store;
         begin(&mut store, 1, &mut Blocking(&mut disk), rig.now).expect("there is room");
         let before = store.checkpointer.number();
-        store.checkpointer.demand();
+        store.checkpointer.schedule.demand();
         let mut now = rig.now;
         while store.checkpointer.number() == before {
             now.0 += Nanos::PER_MILLI;

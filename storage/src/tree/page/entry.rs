@@ -30,7 +30,7 @@ pub(super) const SPAN_BYTES: usize = 4;
 /// The form's place in the slot's last field. The bits below count the key's stored bytes.
 pub(super) const FORM_SHIFT: u32 = 14;
 
-/// See the module's docs.
+/// The layout of one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     Full = 0,

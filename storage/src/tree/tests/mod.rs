@@ -8,5 +8,4 @@ mod model;
 mod packing;
 mod pages;
 mod read_ahead;
-mod sparse;
 mod versions;
