@@ -13,6 +13,7 @@ pub mod audit;
 mod clients;
 mod cluster;
 pub mod gac;
+pub mod http_client;
 mod journal;
 pub mod lane;
 pub mod link;

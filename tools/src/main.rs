@@ -2,33 +2,29 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`cli`] | commands that run and exit: `admin`, `get`, `import`, `status`, `check`, `inspect`, `recover`, … |
+//! | [`cli`] | the commands: `node`, `admin`, `get`, `import`, `status`, `check`, `inspect`, `recover`, … |
 //! | [`dev`] | `forebay dev`: a whole cluster in one process |
-//! | [`server`] | `forebay node`: configuration, startup, the main loop and shutdown |
-//! | [`common`] | what all of them use: exit codes, logging, signals, addresses, certificates, the admin client |
+//! | [`common`] | what both use: certificates, and the options that name an archive |
 //!
-//! Each module imports only from those below it in this table.
-//!
-//! Results go to standard output; progress and log messages go to standard error. [`common::exit`]
-//! lists the exit codes.
+//! The server itself is the crate [`forebay_server`]. Results go to standard output; progress and log messages go to
+//! standard error. [`exit`] lists the exit codes.
 
 mod cli;
 mod common;
 mod dev;
-mod server;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use forebay_core::identity::ClusterId;
+use forebay_server::exit::{self, Exit, Failure};
+use forebay_server::node::huge_pages;
+use forebay_server::{console, identity, logging};
 
 use cli::{
-    admin, archive, audit, availability, backup, certs, check, copy, data, generate, inspect, jobs,
-    probe_disk, recover, replace_drive, simulate, status, top, transfer,
+    admin, archive, audit, availability, backup, canary, certs, check, copy, data, generate,
+    inspect, jobs, node, probe_disk, recover, replace_drive, simulate, status, top, transfer,
 };
-use common::exit::{self, Exit, Failure};
-use common::{identity, logging};
-use server::{Configured, canary, huge_pages};
 
 /// A durable, distributed key-value and document store with DynamoDB's data model.
 #[derive(Debug, Parser)]
@@ -44,14 +40,14 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Dev(Box<dev::Args>),
-    Node(server::Args),
+    Node(node::Args),
     Check(check::Args),
     ProbeDisk(probe_disk::Args),
     Status(status::Args),
     Top(top::Args),
     Jobs(jobs::Args),
     Availability(availability::Args),
-    Canary(canary::command::Args),
+    Canary(canary::Args),
     Admin(admin::Args),
     Audit(audit::Args),
     Tables(data::TablesArgs),
@@ -110,7 +106,7 @@ fn main() -> ExitCode {
         Command::Dev(args) => Some(args.memory.map_or(0, |memory| memory.0)),
         Command::Node(args) => match args.memory_bytes() {
             Ok(bytes) => bytes,
-            Err(failure) => return failure.report(),
+            Err(failure) => return report(&failure),
         },
         _ => None,
     };
@@ -122,7 +118,7 @@ fn main() -> ExitCode {
             logging::wait_until_written();
             ExitCode::SUCCESS
         }
-        Err(failure) => failure.report(),
+        Err(failure) => report(&failure),
     }
 }
 
@@ -144,18 +140,14 @@ fn run(Cli { command, expect_cluster }: Cli) -> Result<(), Failure> {
     }
     match command {
         Command::Dev(args) => dev::run(*args),
-        Command::Node(args) => match args.resolve()? {
-            Some(Configured::Node(file)) => server::run(*file),
-            Some(Configured::Role(role, names)) => role.run(names),
-            None => Ok(()),
-        },
+        Command::Node(args) => node::run(&args),
         Command::Check(args) => check::run(&args),
         Command::ProbeDisk(args) => probe_disk::run(&args),
         Command::Status(args) => status::run(&args),
         Command::Jobs(args) => jobs::run(&args),
         Command::Top(args) => top::run(&args),
         Command::Availability(args) => availability::run(&args),
-        Command::Canary(args) => canary::command::run(args),
+        Command::Canary(args) => canary::run(args),
         Command::Admin(args) => admin::run(&args),
         Command::Audit(args) => audit::run(&args),
         Command::Tables(args) => data::tables(&args),
@@ -181,4 +173,15 @@ fn run(Cli { command, expect_cluster }: Cli) -> Result<(), Failure> {
         Command::ReplaceDrive(args) => replace_drive::run(&args),
         Command::Simulate(args) => simulate::run(&args),
     }
+}
+
+/// Prints the message and returns the exit code.
+fn report(failure: &Failure) -> ExitCode {
+    if logging::is_started() {
+        tracing::error!("{}", failure.message);
+        logging::wait_until_written();
+    } else {
+        console::note(&failure.message);
+    }
+    ExitCode::from(failure.exit as u8)
 }

@@ -25,7 +25,7 @@ const TOP_LEVEL: [&str; 11] = [
 ];
 
 /// Crates from the lowest to the highest, each by its folder; those of one rank do not know each other.
-const RANKS: [(&str, u8); 12] = [
+const RANKS: [(&str, u8); 13] = [
     ("tools/features", 0),
     ("core", 1),
     ("bench/peers", 1),
@@ -34,6 +34,7 @@ const RANKS: [(&str, u8); 12] = [
     ("storage/archive", 2),
     ("net/services", 3),
     ("net", 3),
+    ("net/server", 4),
     ("tools/simulator", 4),
     ("tools/launcher", 4),
     ("bench", 5),
@@ -317,8 +318,15 @@ fn the_shard_knows_no_ring_and_no_runtime() {
 fn no_reader_can_end_or_delay_a_node() {
     let sources = sources();
     let speaks = |source: &&Source| {
-        let folders =
-            ["net/src/", "net/client/src/", "storage/src/", "tools/src/", "tools/simulator/src/"];
+        let folders = [
+            "net/src/",
+            "net/client/src/",
+            "net/server/src/",
+            "net/services/src/",
+            "storage/src/",
+            "tools/src/",
+            "tools/simulator/src/",
+        ];
         folders.iter().any(|folder| source.path.starts_with(folder))
     };
     let long_running: Vec<_> = sources.iter().filter(speaks).collect();
@@ -366,7 +374,7 @@ fn arrows_between_crates_point_down() {
 
 #[test]
 fn imports_between_the_folders_of_the_binary_point_down() {
-    let layers = ["cli", "dev", "server", "common"];
+    let layers = ["cli", "dev", "common"];
     let (sources, mut findings) = (sources(), Vec::new());
     for (index, layer) in layers.iter().enumerate() {
         let folder = format!("tools/src/{layer}/");
@@ -376,7 +384,7 @@ fn imports_between_the_folders_of_the_binary_point_down() {
             findings.extend(find_words(&files, Source::production, &[&format!("crate::{above}")]));
         }
     }
-    assert_none("cli → dev → server → common", findings);
+    assert_none("cli → dev → common", findings);
 }
 
 /// For each top-level module of each crate, as `CRATE/src/MODULE`, the others that its code names.

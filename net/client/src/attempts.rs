@@ -23,7 +23,7 @@ use super::wire::{Answer, Call, Received, Refusal};
 /// A busy node may miss a deadline that is this near.
 const LAST_MOMENT_NANOS: u64 = 500 * Nanos::PER_MILLI;
 
-/// See the module's docs.
+/// The retry state of one operation.
 pub(super) struct Attempts<'a> {
     cluster: &'a Cluster,
     config: &'a ClientConfig,

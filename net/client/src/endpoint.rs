@@ -90,7 +90,7 @@ impl Health {
     }
 }
 
-/// See the module's docs.
+/// A pool of connections to one shard, which backs off after failures.
 #[derive(Debug)]
 pub(super) struct Endpoint {
     /// For tasks that must not keep it alive.

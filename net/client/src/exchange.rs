@@ -80,7 +80,7 @@ struct Slot {
     waker: Option<Waker>,
 }
 
-/// See the module's docs.
+/// One connection's queued and sent requests.
 #[derive(Debug)]
 pub(super) struct Exchange {
     slots: Vec<Slot>,

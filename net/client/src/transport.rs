@@ -21,7 +21,7 @@ struct Sealed {
     early: Vec<u8>,
 }
 
-/// See the module's docs.
+/// Encrypts and decrypts a connection's bytes, if it uses TLS.
 #[derive(Debug, Default)]
 pub(super) struct Transport {
     sealed: Option<Mutex<Sealed>>,

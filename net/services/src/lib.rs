@@ -1,6 +1,6 @@
 //! The background services. Each is a client of the shards, and keeps nothing durable of its own: it may die at any
-//! step, and two may run at once. Only the canary does I/O or reads a clock itself, so the simulator runs the same code
-//! as a node. The crate's README shows what runs where.
+//! step, and two may run at once. They get clocks and connections from their host, so the simulator runs the same code
+//! as a node. The crate's README has the exceptions, and shows what runs where.
 //!
 //! | module | job |
 //! |---|---|
@@ -10,16 +10,20 @@
 //! | `global_tables` | replicates global tables to other regions, and verifies them |
 //! | `transactions` | on every node: commits or aborts the transactions that were abandoned in its partitions |
 //! | [`archiver`] | moves change feeds into the archive, and maintains it |
-//! | [`backup`] | serves backup calls, and restores tables |
+//! | [`backup`] | backups, restores, exports and imports |
+//! | [`formats`] | the file formats of exports and imports |
 //! | `verification` | spreads the verification of indexes and regions over the partitions' leaders |
 //! | [`canary`] | measures availability as clients see it |
 //! | `runtime` | what they share: the client of the cluster, the [`scheduler`] and the [`supervisor`] |
+//! | [`host`] | the clocks, timers and temporary files of a real process |
 #![forbid(unsafe_code)]
 
 pub mod archiver;
 pub mod backup;
 pub mod canary;
+pub mod formats;
 mod global_tables;
+pub mod host;
 mod indexes;
 mod runtime;
 mod streams;

@@ -7,7 +7,7 @@ use crate::format::{FormatError, KeyError, Mark, RunId, json};
 use crate::objects::ObjectError;
 use crate::run::{GapCause, Window};
 
-/// See the module's docs. Only [`Error::is_transient`] errors are worth a retry.
+/// An error of the archive. Only [`Error::is_transient`] errors are worth a retry.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The object store failed.

@@ -10,7 +10,7 @@ use crate::layout::TableKey;
 use crate::reference::Verification;
 use crate::timeline::{Gap, Timeline, Window};
 
-/// See the module's docs.
+/// A summary of what the archive holds of one table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableStatus {
     /// The table's cluster and id.

@@ -58,7 +58,7 @@ pub enum Speaks {
     Tls,
 }
 
-/// See the module's docs. The vectors are indexed by place, and a change shows in a node's next [`Plan::config`].
+/// The layout of a cluster that a test or a benchmark starts. The vectors are indexed by place, and a change shows in a node's next [`Plan::config`].
 #[derive(Debug)]
 pub struct Plan {
     /// What it was made from.

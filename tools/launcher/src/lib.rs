@@ -12,7 +12,6 @@
 
 mod child;
 pub mod cluster;
-pub mod http;
 pub mod ledger;
 mod ports;
 mod ready;
@@ -20,6 +19,7 @@ pub mod relay;
 mod requirements;
 
 pub use child::{OwnedChild, signal};
+pub use forebay_net::http_client as http;
 pub use ports::{free_address, free_run, port_run};
 pub use ready::{ReadyLine, responds};
 pub use requirements::{require_direct, require_io_uring, require_program, skip};

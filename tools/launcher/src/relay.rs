@@ -39,7 +39,7 @@ pub enum Way {
     Late(Duration),
 }
 
-/// See the module's docs. Dropping it closes its listeners and ends its faults.
+/// A running relay. Dropping it closes its listeners and ends its faults.
 #[derive(Debug)]
 pub struct Relay {
     /// By sender, then by receiver.

@@ -6,16 +6,19 @@ use forebay_archive::{Archive, ClusterId};
 use forebay_core::calendar::utc;
 use forebay_core::version::ClusterVersion;
 use forebay_net::audit::{Log, Record};
+use forebay_net::client::availability::unix_seconds;
 use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_server::admin_client::audit;
+use forebay_server::admin_client::transport::ask_leader;
+use forebay_server::archive::{access, block_on};
+use forebay_server::availability::printable;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 use futures_util::{StreamExt, stream};
 
 use super::data::Connection;
 use super::progress::Progress;
-use crate::common::archive::{ArchiveArgs, block_on};
-use crate::common::availability::printable;
-use crate::common::backup::Access;
-use crate::common::exit::{Exit, Failure};
-use crate::common::{audit, console, parse_seconds, unix_seconds};
+use crate::common::{ArchiveArgs, parse_seconds};
 
 const EXAMPLES: &str = "Examples:
   forebay audit --since 7d --certificates certificates    needs operator.pem in that directory
@@ -81,7 +84,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let read = block_on(async {
         match args.archive.settings() {
             Some(settings) => {
-                read_archive(&Access::new(settings, args.archive.keys()?).open()?, &mut add).await
+                read_archive(&access(settings, args.archive.keys()?).open()?, &mut add).await
             }
             None => read_cluster(&args.connection, &mut add).await,
         }
@@ -102,7 +105,7 @@ async fn read_cluster(
     add: &mut impl FnMut(Option<ClusterId>, Record),
 ) -> Result<(), Failure> {
     let (cluster, required) = (connection.connect_as_operator().await?, ClusterVersion::AUDIT);
-    if let AdminAnswer::Node(node) = cluster.admin(&AdminCommand::Describe).await?
+    if let AdminAnswer::Node(node) = ask_leader(&cluster, &AdminCommand::Describe).await?
         && node.topology.map_or(node.knows, |it| it.version) < required
     {
         let message = format!(

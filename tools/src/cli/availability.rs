@@ -5,14 +5,15 @@ use std::fmt::Write as _;
 use forebay_core::calendar::utc;
 use forebay_core::size::duration;
 use forebay_net::client::availability::{History, RETENTION_SECONDS, Report, unix_seconds};
+use forebay_server::availability::printable;
+use forebay_server::availability::summary::{Availability, Bucket, GOAL_PERCENT, Line, Summary};
+use forebay_server::console;
+use forebay_server::exit::Failure;
 
 use super::data::{Connection, failed, finish};
 use super::progress::Progress;
 use super::status::block;
-use crate::common::availability::printable;
-use crate::common::availability::summary::{Availability, Bucket, GOAL_PERCENT, Line, Summary};
-use crate::common::exit::Failure;
-use crate::common::{console, parse_seconds};
+use crate::common::parse_seconds;
 
 /// The most characters of the timeline.
 const TIMELINE_COLUMNS: usize = 73;

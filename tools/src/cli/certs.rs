@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use forebay_core::calendar;
+use forebay_net::client::availability::unix_seconds;
 use forebay_net::tls::{self, Role};
+use forebay_server::console;
+use forebay_server::exit::Failure;
 
 use crate::common::certs::{
     AUTHORITY_DAYS, DAY, DAYS, Holder, ca, client_name, failed, holder, host, make_for,
     operator_name, region_name,
 };
-use crate::common::console;
-use crate::common::exit::Failure;
-use crate::common::unix_seconds;
 
 const EXAMPLES: &str = "Examples:
   forebay certs certificates a b c                create a CA, and certificates for three nodes,

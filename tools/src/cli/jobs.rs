@@ -2,14 +2,15 @@
 
 use std::path::PathBuf;
 
+use forebay_server::admin_client::survey::take_survey;
+use forebay_server::admin_client::{resolve, use_operator_certificate};
+use forebay_server::availability::printable;
+use forebay_server::console;
+use forebay_server::exit::Failure;
+use forebay_server::jobs::{Jobs, cells, error_line};
+
 use super::status::block;
-use crate::common::address::AnyNode;
-use crate::common::admin_client::survey::take_survey;
-use crate::common::admin_client::{resolve, use_operator_certificate};
-use crate::common::availability::printable;
-use crate::common::console;
-use crate::common::exit::Failure;
-use crate::common::jobs::{Jobs, cells, error_line};
+use crate::cli::nodes::AnyNode;
 
 const EXAMPLES: &str = "Examples:
   forebay jobs                      the jobs of the local node's cluster

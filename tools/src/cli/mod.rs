@@ -1,4 +1,4 @@
-//! The commands that run and exit. Each module is named after its command, except for [`data`]
+//! The commands. Each module is named after its command, except for the helpers `nodes` and `progress`, [`data`]
 //! (`get`, `put`, `delete`, `query`, `scan`, `tables`) and [`transfer`] (`export`, `import`).
 
 pub(crate) mod admin;
@@ -6,6 +6,7 @@ pub(crate) mod archive;
 pub(crate) mod audit;
 pub(crate) mod availability;
 pub(crate) mod backup;
+pub(crate) mod canary;
 pub(crate) mod certs;
 pub(crate) mod check;
 pub(crate) mod copy;
@@ -13,6 +14,8 @@ pub(crate) mod data;
 pub(crate) mod generate;
 pub(crate) mod inspect;
 pub(crate) mod jobs;
+pub(crate) mod node;
+mod nodes;
 pub(crate) mod probe_disk;
 mod progress;
 pub(crate) mod recover;

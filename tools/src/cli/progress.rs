@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use forebay_server::console;
 use indicatif::{ProgressBar, ProgressStyle};
-
-use crate::common::console;
 
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 

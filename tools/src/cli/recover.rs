@@ -18,13 +18,12 @@ use std::path::PathBuf;
 
 use forebay_core::ids::GroupId;
 use forebay_net::node::recover::{self, Found, Stage};
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::node::cluster_node;
+use forebay_server::{console, superseded};
 use forebay_storage::directory::{Reassignment, replace_file};
 use forebay_storage::store::SalvagedGroup;
 use indicatif::ProgressBar;
-
-use crate::common::exit::{Exit, Failure};
-use crate::common::{console, superseded};
-use crate::server::cluster_node;
 
 const EXAMPLES: &str = "Use this command when most nodes of a cluster are permanently lost, or when a standalone node's data is corrupt.
 If other nodes may still return with their data, wait for them instead. Stop the node first.
@@ -366,7 +365,7 @@ impl Bars {
 }
 
 fn bytes_bar() -> ProgressBar {
-    crate::common::logging::bytes_bar("")
+    forebay_server::logging::bytes_bar("")
 }
 
 fn items_bar() -> ProgressBar {

@@ -4,10 +4,9 @@
 
 use std::path::PathBuf;
 
+use forebay_server::console;
+use forebay_server::exit::Failure;
 use forebay_storage::directory::mark_replacement;
-
-use crate::common::console;
-use crate::common::exit::Failure;
 
 const EXAMPLES: &str = "At its next start, the node gives up the failed drive for good, and creates that drive's shards in DIR, empty.
 If the drive is only unmounted, mount it and restart the node instead.

@@ -3,19 +3,16 @@
 //! Results go to standard output, and progress to standard error. The seed is printed first, so
 //! that every run can be reproduced.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
-use forebay_simulator::{
-    self as simulate, Failure as Found, NANOS_MIN, Operations, Options, Outcome, Stats,
-};
+use ::forebay_simulator as simulate;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::signals::listen_for_signals;
+use forebay_simulator::{Failure as Found, NANOS_MIN, Operations, Options, Outcome, Stats};
 use indicatif::{ProgressBar, ProgressStyle};
-
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
-use crate::common::signals::listen_for_signals;
 
 const EXAMPLES: &str = "Examples:
   forebay simulate --seeds 100              100 runs of three nodes, one simulated minute each

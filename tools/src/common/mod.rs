@@ -1,33 +1,16 @@
-//! What the commands and the servers share.
+//! What the commands and `dev` share.
 
-pub(crate) mod address;
-pub(crate) mod admin_client;
-pub(crate) mod archive;
-pub(crate) mod audit;
-pub(crate) mod availability;
-pub(crate) mod backup;
+mod archive;
 pub(crate) mod certs;
-pub(crate) mod console;
-pub(crate) mod dev_cluster_file;
-pub(crate) mod disk_profile;
-pub(crate) mod exit;
-pub(crate) mod formats;
-pub(crate) mod identity;
-pub(crate) mod jobs;
-pub(crate) mod key_file;
-pub(crate) mod logging;
-pub(crate) mod names;
-pub(crate) mod redundancy;
-pub(crate) mod region;
-pub(crate) mod signals;
-pub(crate) mod superseded;
-pub(crate) mod transient;
-pub(crate) mod transport;
 
-pub(crate) use forebay_net::client::availability::unix_seconds;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use forebay_server::exit::{Exit, Failure, of_file};
 use rand::TryRngCore;
 
-use exit::{Exit, Failure};
+pub(crate) use archive::ArchiveArgs;
 
 /// A random id for a new cluster.
 pub(crate) fn new_cluster_id() -> Result<[u8; 16], Failure> {
@@ -48,8 +31,20 @@ pub(crate) fn parse_seconds(text: &str, max: u32) -> Result<u32, String> {
     })
 }
 
-/// Runs `work` on one of tokio's blocking threads.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Replaces a small file atomically.
+pub(crate) fn write_whole(path: &Path, text: &str) -> Result<(), Failure> {
+    let new = with_suffix(path, ".new");
+    let write = || -> io::Result<()> {
+        let mut file = File::create(&new)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&new, path)
+    };
+    write().map_err(of_file(path))
 }

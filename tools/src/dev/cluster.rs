@@ -23,12 +23,12 @@ use forebay_net::node::config::{ClusterPlace, NodeConfig};
 use forebay_net::node::{Node, NodeError};
 use forebay_net::replication::{Topology, TopologyNode};
 use forebay_net::tls::TlsFiles;
+use forebay_server::dev_cluster_file::{ClusterFile, FILE_NEW, bad_file, read, write};
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::node::lifecycle::Running;
 use forebay_storage::directory::DataDirectory;
 
-use crate::common::dev_cluster_file::{ClusterFile, FILE_NEW, bad_file, read, write};
-use crate::common::exit::{Exit, Failure};
 use crate::common::new_cluster_id;
-use crate::server::lifecycle::Running;
 
 /// The most nodes in one process.
 pub(crate) const NODES_MAX: u32 = 16;

@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use forebay_net::ring;
+use forebay_server::exit::{Exit, Failure};
 use forebay_storage::directory::direct_io_obstacle;
 use forebay_storage::portable;
-
-use crate::common::exit::{Exit, Failure};
 
 /// Overrides the choice. It is no option, so that benchmarks can set it for older binaries too.
 const VARIABLE: &str = "FOREBAY_DRIVER";

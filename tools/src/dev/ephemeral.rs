@@ -13,7 +13,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::common::exit::{Exit, Failure};
+use forebay_server::exit::{Exit, Failure};
 
 const PREFIX: &str = "forebay-ephemeral-";
 

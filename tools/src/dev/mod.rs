@@ -18,26 +18,26 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use forebay_core::admission::Caps;
+use forebay_core::size::ByteSize;
 use forebay_net::node::config::{ConfigError, HTTP_PORT, NodeConfig};
 use forebay_net::ring;
 use forebay_net::router::DynamoDbConfig;
 use forebay_net::tls::TlsFiles;
+use forebay_server::config::archive::{ArchiveConfig, bucket_url};
+use forebay_server::config::dynamodb::DYNAMODB_PORT;
+use forebay_server::config::roles::ROUTER_PORT;
+use forebay_server::config::{HttpAt, apply_profile};
+use forebay_server::disk_profile::DiskProfile;
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::logging::{self, Format};
+use forebay_server::node::lifecycle::{self, Running, Supervisor};
+use forebay_server::node::standalone;
+use forebay_server::{address, archive};
 use forebay_storage::directory::DataDirectory;
 use forebay_storage::log::SEGMENTS_MIN;
 
-use crate::common::archive::{self, ArchiveArgs};
-use crate::common::disk_profile::DiskProfile;
-use crate::common::exit::{Exit, Failure};
-use crate::common::logging::{self, Format};
-use crate::common::{address, certs};
-use crate::server::config::archive::{ArchiveConfig, bucket_url};
-use crate::server::config::dynamodb::DYNAMODB_PORT;
-use crate::server::config::roles::ROUTER_PORT;
-use crate::server::config::{HttpAt, apply_profile};
-use crate::server::lifecycle::{self, Running, Supervisor};
-use crate::server::standalone;
+use crate::common::{ArchiveArgs, certs};
 use cluster::{Found, NODES_MAX};
-use forebay_core::size::ByteSize;
 
 const EXAMPLES: &str = "When it is ready, `dev` prints one line on standard output: 'ready native=ADDR,…' lists the nodes, 'router=ADDR,…'
 the routers, and 'dynamodb=URL' the endpoint for AWS SDKs, which accepts any credentials. Native clients can use

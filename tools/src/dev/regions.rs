@@ -11,16 +11,16 @@ use forebay_core::size::ByteSize;
 use forebay_core::version::ClusterVersion;
 use forebay_net::node::config::HTTP_PORT;
 use forebay_net::replication::{Pairing, RegionCommand};
+use forebay_server::admin_client::{Cluster, resolve};
+use forebay_server::config::HttpAt;
+use forebay_server::config::dynamodb::DYNAMODB_PORT;
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::logging::announce;
+use forebay_server::node::lifecycle::Supervisor;
+use forebay_server::signals::{USER_1, USER_2, listen_for_signals};
 
 use super::cluster::{self, Found};
 use super::{Args, local, run_cluster};
-use crate::common::admin_client::{Cluster, resolve};
-use crate::common::exit::{Exit, Failure};
-use crate::common::logging::announce;
-use crate::common::signals::{USER_1, USER_2, listen_for_signals};
-use crate::server::config::HttpAt;
-use crate::server::config::dynamodb::DYNAMODB_PORT;
-use crate::server::lifecycle::Supervisor;
 
 pub(super) const REGIONS_MAX: i64 = 4;
 /// Between the ports of two regions.

@@ -13,9 +13,8 @@ use forebay_net::ring::RingError;
 use forebay_net::role::{RoleConfig, RoleError};
 use forebay_net::router::{DynamoDbConfig, DynamoDbEndpoint, RouterConfig, RouterServer};
 use forebay_net::tls::TlsFiles;
-
-use crate::common::exit::Failure;
-use crate::server::lifecycle::Running;
+use forebay_server::exit::Failure;
+use forebay_server::node::lifecycle::Running;
 
 const MEMDS: usize = 2;
 const GAC: usize = 2;

@@ -9,7 +9,7 @@ tokio::task_local! {
     static TRACE: Cell<Trace>;
 }
 
-/// See the module's docs.
+/// The failures that one operation's attempts have met.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trace {
     /// The first try that failed. A redirect is not a failure.

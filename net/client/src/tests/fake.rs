@@ -124,7 +124,7 @@ struct Shared {
     connections: AtomicUsize,
 }
 
-/// See the module's docs. Requests to describe node and table are answered without the script.
+/// A server that responds as a test's script says. Requests to describe node and table are answered without the script.
 pub(super) struct FakeNode {
     shared: Arc<Shared>,
     listeners: tokio::task::JoinSet<()>,

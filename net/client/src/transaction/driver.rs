@@ -18,7 +18,7 @@ use crate::deadline::{Deadline, back_off};
 use crate::error::{ClientError, ProtocolError};
 use crate::{CapacityMeter, Client, ConsumedCapacity, Table};
 
-/// See the module's docs.
+/// Sends one transaction's requests, and collects their responses.
 pub(super) struct Driver {
     client: Client,
     /// The tables that the steps may name, with the ids that they had at the beginning.

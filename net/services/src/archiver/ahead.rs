@@ -31,7 +31,7 @@ struct Listed {
     time_micros: u64,
 }
 
-/// See the module's docs.
+/// Tracks the tables whose timestamps are ahead of the cluster's clock.
 #[derive(Default)]
 pub(super) struct AheadWatch {
     /// When each table was last seen without timestamps in the future.

@@ -9,7 +9,8 @@ use forebay_dynamodb::backup::{
 };
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
-use super::{Catalog, Result, create_closed, of_archive};
+use super::restore::create_closed;
+use super::{Catalog, Result, of_archive};
 use crate::archiver::begin_backup;
 
 /// Replies are bounded by the admin protocol.

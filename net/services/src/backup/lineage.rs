@@ -1,16 +1,15 @@
 //! Finds a cluster's past in the folders that it has left at forks, and never another history's (**Rule (fork)**).
 
 use forebay_archive::{Backup, ClusterId};
-use forebay_core::archive::{Ancestor, ArchiveCommand, ArchiveState, retired_name};
+use forebay_core::archive::{Ancestor, ArchiveState, retired_name};
 use forebay_dynamodb::backup::{BackupError, BackupFault, RestorePoint};
 
 use super::{Catalog, Found, Result, Source, of_archive, time};
-use crate::archiver::Admin;
 
 impl Catalog {
     async fn state(&self) -> Result<ArchiveState> {
         let Some((cluster, _)) = &self.own else { return Ok(ArchiveState::default()) };
-        cluster.admin(&Admin::Archive(ArchiveCommand::Describe)).await.map(|Admin::Archive(it)| it)
+        cluster.archive_state().await
     }
 
     /// Newest first.

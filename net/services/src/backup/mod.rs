@@ -1,49 +1,34 @@
-//! Restores and backups, as the commands and the nodes' workers carry them out.
-//!
-//! ```text
-//!   archive ─► reader thread ─► batches in key order ─► Loader ─► closed table ─► digest compared ─► opened
-//!                                                         └─ progress ─► Lease ─► the table's settings
-//! ```
+//! Backups, restores, exports and imports, as commands and nodes carry them out.
 //!
 //! | module | job |
 //! |---|---|
+//! | `worker` | on the system leader's node: receives the API's calls, and completes backups |
+//! | `calls` | serves one [`BackupCall`](forebay_dynamodb::backup::BackupCall) |
+//! | [`restore`] | every step of a restore |
+//! | `transfer` | the API's exports and imports |
 //! | `catalog` | finds a table's past state or a backup in the archive |
 //! | `present` | finds the state with all acknowledged writes |
 //! | `lineage` | finds states and backups from before a fork |
-//! | `restore` | the steps of a restore |
-//! | `runner` | on every node: takes the restores that the DynamoDB API has begun |
-//! | `job`, `load` | its stored progress and lease; its requests to the new table |
-//! | `all`, `common_time` | restores all tables of a cluster; chooses their time |
-//! | `calls` | serves a [`BackupCall`](forebay_dynamodb::backup::BackupCall) |
-//! | `transfers`, `import` | the records of the API's exports and imports; the load of an import |
-//! | `system` | requests to the system group's leader |
+//! | `system`, `access` | requests to the system group's leader; real archives and threads |
 
-mod all;
+mod access;
 mod calls;
 mod catalog;
-mod common_time;
-mod import;
-mod job;
 mod lineage;
-mod load;
 mod present;
-mod restore;
-mod runner;
+pub mod restore;
 mod system;
-mod transfers;
+mod transfer;
+mod worker;
 
 use forebay_archive::{Error, GapCause};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 
-pub use all::{Plan, Planned, Selection, When};
+pub use access::{Access, location, on_thread};
 pub use catalog::{Catalog, Found, Source, time};
-pub use import::{Chunk, Cursor};
-pub use job::{Job, Occupant, Prefix};
 pub use present::UNMARKED;
-pub use restore::{Feeder, Reader, Step, complete, create_closed};
-pub use runner::run_restores;
 pub use system::SystemClient;
-pub use transfers::Transfers;
+pub use worker::serve_calls;
 
 /// The result of any step.
 pub type Result<T> = std::result::Result<T, BackupError>;

@@ -4,18 +4,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use forebay_archive::{ClusterId, Definition, Runtime};
+use forebay_core::archive::{ArchiveCommand, ArchiveState};
 use forebay_core::ids::ShardId;
 use forebay_core::item::ItemRef;
 use forebay_core::message::ErrorCode;
-use forebay_core::table::TableDescription;
+use forebay_core::table::{TableDescription, from_json, to_json};
 use forebay_dynamodb::backup::{BackupError, BackupFault};
 use forebay_dynamodb::restore::{RestoreCommand, RestoreState};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Result;
-use super::job::RANGES_MAX;
-use crate::archiver::Shards;
+use super::restore::job::RANGES_MAX;
+use crate::archiver::{self, Shards};
 use crate::runtime::client::Client;
 use crate::runtime::cluster::Transport;
 use crate::runtime::scheduler::{Budget, Job, JobKind, JobSpec};
@@ -117,26 +117,32 @@ impl SystemClient {
         &*self.0.runtime
     }
 
-    async fn call(&self, command: &impl Serialize) -> Result<Reply> {
-        let command = serde_json::to_vec(command).expect("plain data serializes");
+    async fn call(&self, command: &[u8]) -> Result<Reply> {
         let mut backoff = Backoff::default();
         loop {
-            match self.0.call_system(Request::Admin(&command)).await {
+            match self.0.call_system(Request::Admin(command)).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => backoff.wait(self.runtime(), error).await?,
             }
         }
     }
 
-    /// Sends an admin command to the system group's leader.
-    pub async fn admin<A: DeserializeOwned>(&self, command: &impl Serialize) -> Result<A> {
+    /// Sends an admin command, in JSON, to the system group's leader.
+    pub async fn admin<A>(&self, command: &[u8], decode: fn(&[u8]) -> Option<A>) -> Result<A> {
         let Reply::Admin(json) = self.call(command).await? else { return Err(unexpected()) };
-        serde_json::from_slice(&json).map_err(|_| unexpected())
+        decode(&json).ok_or_else(unexpected)
     }
 
     /// The same for the restore commands whose response is a state.
     pub async fn ask(&self, command: RestoreCommand) -> Result<RestoreState> {
-        self.admin(&Admin::Restore(command)).await.map(|Admin::Restore(state)| state)
+        let command = to_json(&Admin::Restore(command));
+        self.admin(command.as_ref(), from_json).await.map(|Admin::Restore(state)| state)
+    }
+
+    /// The cluster's archive and its keys.
+    pub async fn archive_state(&self) -> Result<ArchiveState> {
+        let describe = to_json(&archiver::Admin::Archive(ArchiveCommand::Describe));
+        self.admin(describe.as_ref(), from_json).await.map(|archiver::Admin::Archive(state)| state)
     }
 
     /// The definition of the table that has this name.
@@ -147,7 +153,8 @@ impl SystemClient {
 
     /// For the commands whose reply is a table's description.
     pub(super) async fn describe(&self, command: RestoreCommand) -> Result<TableDescription> {
-        let Reply::Table(bytes) = self.call(&Admin::Restore(command)).await? else {
+        let Reply::Table(bytes) = self.call(to_json(&Admin::Restore(command)).as_ref()).await?
+        else {
             return Err(unexpected());
         };
         let item = ItemRef::validate(&bytes).map_err(|_| unexpected())?;

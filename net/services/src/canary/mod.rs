@@ -62,7 +62,7 @@ pub struct CanaryOptions {
     pub spool: PathBuf,
 }
 
-/// See the module's docs.
+/// A handle to one canary's probes, reports and alarms.
 #[derive(Debug)]
 pub struct Canary(Arc<Shared>);
 

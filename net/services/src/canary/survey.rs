@@ -26,7 +26,7 @@ impl SurveyedNode {
     }
 }
 
-/// See the module's docs.
+/// A cluster's nodes, as one of them lists them.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
     /// At least one.

@@ -17,7 +17,7 @@ use crate::runtime::{Reply, Request};
 /// The least time between two lookups, however many partitions wait.
 const LOOKUP_PAUSE: Duration = Duration::from_millis(100);
 
-/// See the module's docs.
+/// The state of the check that this region is not a clone.
 #[derive(Default)]
 pub(super) struct Contacts {
     confirmed: RefCell<BTreeSet<String>>,

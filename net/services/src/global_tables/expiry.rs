@@ -14,7 +14,7 @@ use super::{Remotes, global};
 use crate::runtime::client::Client;
 use crate::runtime::cluster::Partition;
 
-/// See the module's docs.
+/// The peers' confirmations of each global table's TTL.
 #[derive(Default)]
 pub(crate) struct TtlChecks {
     remotes: Remotes,

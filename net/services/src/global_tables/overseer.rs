@@ -76,7 +76,7 @@ struct Memory {
 /// A table's name, a peer's region, and the verification that is due between them.
 type Comparison = (String, String, Pass);
 
-/// See the module's docs.
+/// The service that adds, drains and resynchronizes the replicas of global tables.
 pub(crate) struct Overseer<'a> {
     client: &'a Client,
     catalog: &'a RefCell<Rc<Catalog>>,

@@ -18,7 +18,7 @@ pub(super) struct Peer<'a> {
     pub(super) partitions: Vec<Partition>,
 }
 
-/// See the module's docs.
+/// One global table's state here and in its peer regions.
 pub(super) struct Round<'a> {
     pub(super) replicas: &'a Replicas,
     pub(super) own: Vec<Partition>,

@@ -92,7 +92,7 @@ impl Link {
     }
 }
 
-/// See the module's docs.
+/// Sends the writes of the partitions led here to other regions.
 #[derive(Default)]
 pub(crate) struct Shipper {
     remotes: Remotes,

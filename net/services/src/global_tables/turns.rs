@@ -17,7 +17,7 @@ pub(super) enum Finding {
     Silent(String),
 }
 
-/// See the module's docs. Tables are named by id.
+/// The schedule of the overseer's rounds. Tables are named by id.
 #[derive(Default)]
 pub(super) struct Turns {
     /// The number of each idle table's last round, and its peers' regions.

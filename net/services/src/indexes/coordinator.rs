@@ -87,7 +87,7 @@ pub struct IndexStats {
     pub state: IndexState,
 }
 
-/// See the module's docs.
+/// The service that configures partitions, on the system leader's node.
 pub struct Coordinator {
     client: Client,
     options: CoordinatorOptions,

@@ -96,7 +96,7 @@ pub(super) struct Tally {
     pub(super) errors: BTreeMap<(u64, Consumer), String>,
 }
 
-/// See the module's docs.
+/// The state of a pump's deliveries to indexes and streams.
 pub(super) struct Deliveries<'a> {
     client: &'a Client,
     led: &'a Led,

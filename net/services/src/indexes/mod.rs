@@ -1,4 +1,4 @@
-//! The *indexer*: keeps [derived tables](forebay_core::derived) in step with their base tables, and deletes what has
+//! Keeps [derived tables](forebay_core::derived) in step with their base tables, and deletes what has
 //! expired. Indexes, streams and TTL share its pump and its coordinator.
 //!
 //! ```text

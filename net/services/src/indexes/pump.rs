@@ -79,7 +79,7 @@ pub struct TableStats {
     pub peers: BTreeMap<String, PeerStats>,
 }
 
-/// See the module's docs.
+/// The service that runs deliveries and jobs for the partitions of a few shards.
 pub struct Pump {
     client: Client,
     options: PumpOptions,

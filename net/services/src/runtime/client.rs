@@ -104,7 +104,7 @@ impl Walk {
     }
 }
 
-/// See the module's docs.
+/// A service's client of one cluster, with its cached routes.
 pub(crate) struct Client {
     pub(crate) cluster: Rc<dyn Transport>,
     pub(crate) runtime: Rc<dyn Runtime>,

@@ -57,7 +57,7 @@ impl Inbox {
     }
 }
 
-/// See the module's docs.
+/// The latest status of each partition that is led here.
 #[derive(Default)]
 pub(crate) struct Led {
     /// By group.

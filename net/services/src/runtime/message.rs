@@ -140,7 +140,8 @@ fn error(shard: SocketAddr, kind: Kind, payload: &[u8]) -> Option<CallError> {
         Kind::ErrorReply => {
             let reply = access::<ArchivedErrorReply<'_>, Failure>(payload).ok()?;
             Some(CallError {
-                code: Some(ErrorCode::from_wire(reply.code.to_native())?),
+                code: ErrorCode::from_wire(reply.code.to_native())
+                    .or(Some(ErrorCode::MalformedMessage)),
                 message: format!("{shard} rejected the request: {}", reply.message.get()),
                 retry_after: delay(reply.retry_after_micros.to_native()),
                 leader: None,

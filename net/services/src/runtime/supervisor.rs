@@ -23,7 +23,7 @@ struct Failures {
     last_cause: String,
 }
 
-/// See the module's docs.
+/// The recent failures of a process's services, by name.
 #[derive(Debug, Default)]
 pub struct Supervisor(Mutex<BTreeMap<&'static str, Failures>>);
 

@@ -96,7 +96,7 @@ struct State {
     stats: RecoveryStats,
 }
 
-/// See the module's docs.
+/// The service that commits or aborts abandoned transactions.
 pub struct Recovery {
     client: Client,
     options: RecoveryOptions,

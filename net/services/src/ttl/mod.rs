@@ -25,7 +25,7 @@ const STEP_BYTES_MIN: u64 = 4 << 10;
 /// Clocks are compared this often, while the node sweeps.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// See the module's docs.
+/// A pump's jobs that delete expired rows.
 pub(crate) struct Sweeps<'a> {
     client: &'a Client,
     led: &'a Led,

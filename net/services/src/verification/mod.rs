@@ -13,6 +13,7 @@
 //!
 //! `indexes` and `global_tables` decide when a verification is due, and compare the rows.
 
+mod compat;
 pub(crate) mod ranges;
 
 use std::collections::BTreeMap;
@@ -62,7 +63,7 @@ pub(crate) async fn run_pass(
         }
         let findings = match partition.status.as_ref()?.checks {
             Some(_) => ask(client, &partition, CheckRequest::Order(order_now)).await.ok()?.0?,
-            None => ranges::compare_here(client, &partition, comparer, order).await.ok()?,
+            None => compat::compare_here(client, &partition, comparer, order).await.ok()?,
         };
         findings.next.is_none().then_some(((partition.table, partition.first), findings))
     };

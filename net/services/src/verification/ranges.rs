@@ -84,23 +84,6 @@ async fn follow_order(
     }
 }
 
-/// For a partition that takes no orders, before cluster version 14.
-pub(super) async fn compare_here(
-    client: &Client,
-    partition: &Partition,
-    comparer: &impl Comparer,
-    order: &dyn Fn() -> Option<Order>,
-) -> Result<Findings> {
-    let order = || order().ok_or(ClusterError::Stale);
-    let mut range = Range::new(client, partition, &order()?);
-    let job = range.job.clone();
-    while range.findings.next.is_some() {
-        // The scheduler shows the error, and backs off.
-        let _ = job.step(range.compare_slice(comparer, &order()?)).await;
-    }
-    Ok(range.findings)
-}
-
 /// A comparison under way.
 pub(crate) struct Range<'a> {
     pub(crate) client: &'a Client,
@@ -110,7 +93,7 @@ pub(crate) struct Range<'a> {
 }
 
 impl<'a> Range<'a> {
-    fn new(client: &'a Client, partition: &'a Partition, order: &Order) -> Range<'a> {
+    pub(super) fn new(client: &'a Client, partition: &'a Partition, order: &Order) -> Range<'a> {
         let kind = if order.is_region { JobKind::VerifyRegion } else { JobKind::VerifyIndex };
         let side = if partition.table == order.table { "" } else { " (its rows)" };
         let job = client.job(JobSpec {
@@ -136,7 +119,11 @@ impl<'a> Range<'a> {
     }
 
     /// The findings stay as they are if it fails.
-    async fn compare_slice(&mut self, comparer: &impl Comparer, order: &Order) -> Result<()> {
+    pub(super) async fn compare_slice(
+        &mut self,
+        comparer: &impl Comparer,
+        order: &Order,
+    ) -> Result<()> {
         let Some(from) = self.findings.next.clone() else { return Ok(()) };
         self.job.reach(&from);
         let next = comparer.compare(self, order, &from).await?;

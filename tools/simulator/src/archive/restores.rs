@@ -21,10 +21,8 @@ use forebay_core::table::TableDescription;
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupError, BackupFault, RestorePoint};
 use forebay_net::frame;
 use forebay_services::archiver::finish_backup;
-use forebay_services::backup::{
-    Catalog, Occupant, Reader, Result, Selection, Source, SystemClient, When, of_archive,
-    run_restores,
-};
+use forebay_services::backup::restore::{Occupant, Reader, Selection, When, run_restores};
+use forebay_services::backup::{Catalog, Result, Source, SystemClient, of_archive};
 use forebay_services::scheduler::Job;
 use forebay_services::{Reply, Transport};
 use forebay_storage::store::Store;

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::{console, redundancy};
+
 use super::cluster_changes::find;
 use super::drain::cluster_around;
-use crate::common::address::first_reachable;
-use crate::common::exit::{Exit, Failure};
-use crate::common::{console, parse_seconds, redundancy};
+use crate::cli::nodes::first_reachable;
+use crate::common::parse_seconds;
 
 const EXAMPLES: &str = "Examples:
   forebay admin can-stop 10.0.0.3:4700 --wait && ssh 10.0.0.3 systemctl restart forebay

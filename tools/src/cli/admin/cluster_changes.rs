@@ -15,12 +15,11 @@ use std::time::{Duration, Instant};
 
 use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription, Topology};
-
-use crate::common::admin_client::{
+use forebay_server::admin_client::{
     accept_plain_text, describe, has_certificate, join, resolve, try_ask, unexpected,
 };
-use crate::common::exit::{Exit, Failure};
-use crate::common::{address, console};
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::{address, console};
 
 /// How long the cluster may take to record a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -18,11 +18,12 @@ use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{
     AdminAnswer, AdminCommand, DrainStatus, MovesStatus, Topology, TopologyNode,
 };
+use forebay_server::admin_client::compat::{FINISH_UPGRADE, require};
+use forebay_server::admin_client::{Cluster, ask_all, describe, resolve, unexpected};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 use super::cluster_changes::{find, list_of};
-use crate::common::admin_client::{Cluster, ask_all, describe, resolve, unexpected};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -54,16 +55,8 @@ fn cluster_of(name: &str) -> Result<(Cluster, Topology), Failure> {
 }
 
 fn require_moves(list: &Topology) -> Result<(), Failure> {
-    if list.version < ClusterVersion::MOVES {
-        let message = format!(
-            "draining and moving replicas require cluster version {} (active: {}); run `forebay \
-             admin finish-upgrade`",
-            ClusterVersion::MOVES,
-            list.version
-        );
-        return Err(Failure::new(Exit::Usage, message));
-    }
-    Ok(())
+    let what = "draining and moving replicas require";
+    require(what, ClusterVersion::MOVES, list.version, FINISH_UPGRADE)
 }
 
 /// Starts a drain and shows its progress, or cancels it.

@@ -3,19 +3,16 @@
 use std::net::SocketAddr;
 
 use forebay_core::version::ClusterVersion;
-use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState};
+use forebay_net::replication::{ArchiveCommand, ArchiveState};
+use forebay_server::admin_client::{Cluster, describe, describe_any, resolve};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 use serde_json::json;
 
 use crate::cli::status::block;
-use crate::common::admin_client::{Cluster, describe, describe_any, resolve, unexpected};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 pub(super) fn state(cluster: &Cluster) -> Result<ArchiveState, Failure> {
-    match cluster.ask(&AdminCommand::Archive(Box::new(ArchiveCommand::Describe)))? {
-        (_, AdminAnswer::Archive(state)) => Ok(*state),
-        (leader, _) => Err(unexpected(leader)),
-    }
+    cluster.ask_archive(ArchiveCommand::Describe)
 }
 
 /// Fails if a new node lacks the cluster's active key. A listed node may always correct its address.

@@ -8,10 +8,9 @@ use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
 use forebay_net::replication::{
     AdminAnswer, AdminCommand, GroupDescription, NodeDescription, Topology,
 };
-
-use crate::common::admin_client::{ask, ask_all, describe, resolve, unexpected};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
+use forebay_server::admin_client::{ask, ask_all, describe, resolve, unexpected};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 /// How long `move-leader` waits for the new leader, and how often it repeats its command.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);

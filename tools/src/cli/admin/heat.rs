@@ -3,11 +3,10 @@
 use std::net::SocketAddr;
 
 use forebay_net::replication::{AdminAnswer, AdminCommand, PartitionHeat, SplitNote};
-
-use crate::common::admin_client::heat::{Heat, Partition, merge_reports};
-use crate::common::admin_client::{ask_all, describe, resolve, unexpected};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
+use forebay_server::admin_client::heat::{Heat, Partition, merge_reports};
+use forebay_server::admin_client::{ask_all, describe, resolve, unexpected};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 /// The most partitions to show.
 const SHOWN: usize = 32;

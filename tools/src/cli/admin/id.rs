@@ -1,10 +1,9 @@
 //! `admin id`: the id for the configuration of clients and separate roles.
 
 use forebay_core::identity::Affiliation;
-
-use crate::common::admin_client::{identify, resolve};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
+use forebay_server::admin_client::{identify, resolve};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 pub(super) fn show(server: &str, json: bool) -> Result<(), Failure> {
     let problem = match identify(resolve(server)?)? {

@@ -19,13 +19,14 @@ use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{
     AdminAnswer, AdminCommand, Lineage, NodeDescription, Topology, TopologyNode,
 };
-
-use crate::common::address::host_name;
-use crate::common::admin_client::{
+use forebay_server::address::host_name;
+use forebay_server::admin_client::{
     ask, describe, describe_any, join, node_of, resolve, unexpected,
 };
-use crate::common::exit::{Exit, Failure};
-use crate::common::{console, identity, new_cluster_id};
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::{console, identity};
+
+use crate::common::new_cluster_id;
 
 /// How long a new cluster may take to elect the first leader.
 const INIT_MAX: Duration = Duration::from_secs(15);

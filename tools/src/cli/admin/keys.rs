@@ -5,13 +5,14 @@ use std::time::Duration;
 use forebay_core::calendar;
 use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::auth::{AccessKey, KeyInfo, Rights, check_key_name, check_pattern};
+use forebay_net::client::availability::unix_seconds;
 use forebay_net::replication::{AdminAnswer, AdminCommand, KeyCommand};
+use forebay_server::admin_client::{Cluster, resolve, unexpected};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 use rand::Rng as _;
 
-use crate::common::admin_client::{Cluster, resolve, unexpected};
-use crate::common::exit::{Exit, Failure};
-use crate::common::unix_seconds;
-use crate::common::{address, console};
+use crate::cli::nodes::{default_nodes, first_reachable};
 
 const EXAMPLES: &str = "Examples:
   forebay admin keys create shop --read 'shop-*' --write 'shop-*' --cluster 10.0.0.1:4700
@@ -32,7 +33,7 @@ pub(super) const PROPAGATION: Duration = Duration::from_secs(1);
 pub(super) struct Args {
     /// Any node of the cluster, or a standalone node [default: $FOREBAY_NODE, or 127.0.0.1:4700]
     #[arg(long, global = true, value_name = "HOST:PORT")]
-    #[arg(default_value_t = address::default_nodes(), hide_default_value = true)]
+    #[arg(default_value_t = default_nodes(), hide_default_value = true)]
     cluster: String,
     #[command(subcommand)]
     command: Command,
@@ -86,7 +87,7 @@ pub(super) fn pattern(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn run(args: &Args) -> Result<(), Failure> {
-    let node = resolve(address::first_reachable(&args.cluster))?;
+    let node = resolve(first_reachable(&args.cluster))?;
     let cluster = Cluster::requiring(node, "access keys", ClusterVersion::ACCESS_KEYS)?;
     match &args.command {
         Command::Create { name, read, write, admin, import, json } => {

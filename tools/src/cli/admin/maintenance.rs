@@ -6,12 +6,13 @@ use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{
     AdminAnswer, AdminCommand, MaintenanceStatus, NodeDescription, Topology,
 };
+use forebay_server::admin_client::compat::{FINISH_UPGRADE, require};
+use forebay_server::admin_client::{ask, unexpected};
+use forebay_server::console;
+use forebay_server::exit::Failure;
 
 use super::cluster_changes::find;
 use super::drain::cluster_around;
-use crate::common::admin_client::{ask, unexpected};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 /// Groups have two storage replicas meanwhile, so a typing error must not last for months.
 const SECONDS_MAX: u32 = 7 * 86_400;
@@ -24,14 +25,7 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
 /// Announces maintenance for so many seconds; 0 ends it.
 pub(super) fn announce(name: &str, cluster: Option<&str>, seconds: u32) -> Result<(), Failure> {
     let (cluster, list) = cluster_around(name, cluster)?;
-    // An older leader would only report an unknown command.
-    let (active, required) = (list.version, ClusterVersion::MAINTENANCE);
-    if active < required {
-        let message = format!(
-            "maintenance requires cluster version {required} (active: {active}); run `forebay admin finish-upgrade`"
-        );
-        return Err(Failure::new(Exit::Usage, message));
-    }
+    require("maintenance requires", ClusterVersion::MAINTENANCE, list.version, FINISH_UPGRADE)?;
     match cluster.ask(&AdminCommand::Maintenance { node_id: find(&list, name)?, seconds })? {
         (_, AdminAnswer::Accepted) => {}
         (leader, _) => return Err(unexpected(leader)),

@@ -2,7 +2,7 @@
 //!
 //! | module | commands |
 //! |---|---|
-//! | `init` | `init` (`join` is in [`crate::common::admin_client`], because nodes use it too) |
+//! | `init` | `init` (`join` is in [`forebay_server::admin_client`], because nodes use it too) |
 //! | `nodes`, `groups` | `nodes`; `groups`, `move-leader` |
 //! | `id` | the cluster's id |
 //! | `routes`, `split` | `routes`; `split` |
@@ -39,9 +39,10 @@ pub(crate) use table::capacity;
 
 use std::path::PathBuf;
 
-use crate::common::address::{self, AnyNode, NodeAndTable, first_reachable};
-use crate::common::admin_client::use_operator_certificate;
-use crate::common::exit::Failure;
+use forebay_server::admin_client::use_operator_certificate;
+use forebay_server::exit::Failure;
+
+use crate::cli::nodes::{AnyNode, NodeAndTable, default_nodes, first_reachable};
 
 const EXAMPLES: &str = "Examples:
   forebay admin init 10.0.0.1:4700 10.0.0.2:4700 10.0.0.3:4700
@@ -279,7 +280,7 @@ enum Command {
     Routes {
         /// Any node, or a MemDS server to see the routes that it gives routers [default:
         /// $FOREBAY_NODE, or 127.0.0.1:4700]
-        #[arg(value_name = "HOST:PORT", default_value_t = address::default_nodes(), hide_default_value = true)]
+        #[arg(value_name = "HOST:PORT", default_value_t = default_nodes(), hide_default_value = true)]
         at: String,
         /// Show only this table
         #[arg(long)]

@@ -4,18 +4,18 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use forebay_core::calendar::utc;
+use forebay_core::size::duration;
 use forebay_core::version::ClusterVersion;
 use forebay_net::replication::{
     AdminAnswer, AdminCommand, GroupDescription, NodeDescription, NodeSeen, Topology, TopologyNode,
 };
+use forebay_server::admin_client::ask_all;
+use forebay_server::console;
+use forebay_server::exit::Failure;
 use serde::Serialize;
 
 use super::groups::Cluster;
 use super::maintenance;
-use crate::common::admin_client::ask_all;
-use crate::common::console;
-use crate::common::exit::Failure;
-use forebay_core::size::duration;
 
 /// A line of the list, and an object of its JSON.
 #[derive(Debug, PartialEq, Eq, Serialize)]

@@ -2,17 +2,12 @@
 
 use std::net::SocketAddr;
 
-use forebay_core::item::ItemRef;
-use forebay_core::message::{
-    ArchivedSettingsReply, CatalogRequest, ChangeRequest, DescribeSettingsRequest, Kind,
-};
-use forebay_core::table::TableRecord;
-use forebay_net::frame::{self, SendBuf};
-use rkyv::rancor;
-
-use crate::common::admin_client::{Cluster, Connection, Rejection, describe, resolve};
-use crate::common::console;
-use crate::common::exit::Failure;
+use forebay_archive::Definition;
+use forebay_core::message::{CatalogRequest, ChangeRequest};
+use forebay_server::admin_client::{Cluster, Connection, Rejection, describe, resolve, unexpected};
+use forebay_server::console;
+use forebay_server::exit::Failure;
+use forebay_services::{Reply, Request};
 
 pub(super) fn run(node: &str, table: &str, index: Option<&str>) -> Result<(), Failure> {
     let node = resolve(node)?;
@@ -26,14 +21,12 @@ pub(super) fn run(node: &str, table: &str, index: Option<&str>) -> Result<(), Fa
 }
 
 fn rebuild(leader: SocketAddr, name: &str, index: Option<&str>) -> Result<(), Rejection> {
-    let (mut connection, mut request) = (Connection::open(leader)?, SendBuf::new());
-    frame::append(&mut request, 1, &DescribeSettingsRequest { name });
-    let table = connection.request(&request, Kind::SettingsReply, |payload| {
-        let reply = rkyv::access::<ArchivedSettingsReply<'_>, rancor::Failure>(payload).ok()?;
-        Some(TableRecord::from_item(ItemRef::validate(&reply.table).ok()?).ok()?.id.0)
-    })??;
+    let mut connection = Connection::open(leader)?;
+    let definition = match connection.call(Request::Settings(name))? {
+        Reply::Settings(item) => Definition::from_bytes(&item),
+        _ => None,
+    };
+    let table = definition.ok_or_else(|| Rejection::permanent(unexpected(leader)))?.record.id.0;
     let rebuild = CatalogRequest::Rebuild { table, index: index.map(str::to_owned) };
-    let mut request = SendBuf::new();
-    frame::append(&mut request, 2, &ChangeRequest::Catalog(rebuild));
-    connection.request(&request, Kind::ChangeReply, |_| Some(()))?
+    connection.call(Request::Change(&ChangeRequest::Catalog(rebuild))).map(drop)
 }

@@ -9,14 +9,15 @@ use forebay_core::version::ClusterVersion;
 use forebay_net::client::IntoAddresses;
 use forebay_net::replication::{NodeDescription, Pairing, Pairings, RegionCommand, RegionTls};
 use forebay_net::tls::{self, REGION_PREFIX, TlsFiles};
+use forebay_server::admin_client::region::Region;
+use forebay_server::admin_client::{Cluster, describe, has_certificate, resolve};
+use forebay_server::archive::block_on;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
+use crate::cli::nodes::{default_nodes, first_reachable};
 use crate::cli::status::block;
-use crate::common::admin_client::{Cluster, describe, has_certificate, resolve};
-use crate::common::archive::block_on;
 use crate::common::certs::failed;
-use crate::common::exit::{Exit, Failure};
-use crate::common::region::Region;
-use crate::common::{address, console};
 
 const EXAMPLES: &str = "Examples:
   forebay admin regions name eu
@@ -32,7 +33,7 @@ authority.pem, region.eu.pem and region.eu.key. `forebay replicas add` then make
 pub(super) struct Args {
     /// Any node of this cluster, or a standalone node [default: $FOREBAY_NODE, or 127.0.0.1:4700]
     #[arg(long, global = true, value_name = "HOST:PORT")]
-    #[arg(default_value_t = address::default_nodes(), hide_default_value = true)]
+    #[arg(default_value_t = default_nodes(), hide_default_value = true)]
     cluster: String,
     #[command(subcommand)]
     command: Command,
@@ -84,7 +85,7 @@ fn usage(message: impl Into<String>) -> Failure {
 }
 
 pub(super) fn run(args: &Args) -> Result<(), Failure> {
-    let node = resolve(address::first_reachable(&args.cluster))?;
+    let node = resolve(first_reachable(&args.cluster))?;
     let cluster = Cluster::requiring(node, "regions", ClusterVersion::GLOBAL_TABLES)?;
     let before = cluster.change_pairings(RegionCommand::List)?;
     let command = match &args.command {

@@ -1,11 +1,11 @@
 //! `admin replace-transactions`: replaces the table of transactions although its nodes are running.
 
 use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_server::admin_client::{Cluster, describe, resolve, unexpected};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
-use crate::common::address::AnyNode;
-use crate::common::admin_client::{Cluster, describe, resolve, unexpected};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
+use crate::cli::nodes::AnyNode;
 
 /// Replace the internal table of transactions after it has lost data on nodes that still run
 #[derive(Debug, clap::Args)]

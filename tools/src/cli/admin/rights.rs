@@ -7,11 +7,12 @@ use forebay_dynamodb::auth::Rights;
 use forebay_net::replication::{AdminAnswer, AdminCommand};
 use forebay_net::rights::{Limit, RightsCommand, check_name};
 use forebay_net::tls;
+use forebay_server::admin_client::{Cluster, describe, resolve, unexpected};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 use super::keys::{PROPAGATION, pattern};
-use crate::common::admin_client::{Cluster, describe, resolve, unexpected};
-use crate::common::exit::{Exit, Failure};
-use crate::common::{address, console};
+use crate::cli::nodes::{default_nodes, first_reachable};
 
 const EXAMPLES: &str = "Examples:
   forebay admin --certificates certificates rights restrict client.shop --read 'shop-*' --write 'shop-*'
@@ -27,7 +28,7 @@ that name, also to future ones. In a pattern, * stands for any characters; quote
 pub(super) struct Args {
     /// Any node of the cluster, or a standalone node [default: $FOREBAY_NODE, or 127.0.0.1:4700]
     #[arg(long, global = true, value_name = "HOST:PORT")]
-    #[arg(default_value_t = address::default_nodes(), hide_default_value = true)]
+    #[arg(default_value_t = default_nodes(), hide_default_value = true)]
     cluster: String,
     #[command(subcommand)]
     command: Command,
@@ -99,7 +100,7 @@ fn has_certificate(directory: &Path, name: &str) -> bool {
 }
 
 pub(super) fn run(args: &Args, certificates: Option<&Path>) -> Result<(), Failure> {
-    let node = resolve(address::first_reachable(&args.cluster))?;
+    let node = resolve(first_reachable(&args.cluster))?;
     let cluster = Cluster::requiring(node, "rights of certificates", ClusterVersion::AUDIT)?;
     if describe(node)?.certified.is_none() {
         console::note(&format!("{node} does not use TLS, so its clients have all rights"));

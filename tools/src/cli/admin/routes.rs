@@ -5,10 +5,9 @@ use std::net::SocketAddr;
 
 use forebay_core::size::ByteSize;
 use forebay_net::replication::{AdminAnswer, AdminCommand, RouteDescription};
-
-use crate::common::admin_client::{ask, describe, resolve, unexpected};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
+use forebay_server::admin_client::{ask, describe, resolve, unexpected};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 /// Fetches all routes from one shard or MemDS server. A MemDS server also reports whether they are
 /// complete.

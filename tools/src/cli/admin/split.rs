@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 use forebay_core::routing::Separator;
 use forebay_core::table::TableStatus;
 use forebay_net::replication::{AdminAnswer, AdminCommand, RouteDescription};
+use forebay_server::admin_client::{certificates, resolve, try_ask, unexpected};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 use super::routes::{CollectedRoutes, collect, render};
 use super::table::is_missing;
 use crate::cli::data;
-use crate::common::admin_client::{certificates, resolve, try_ask, unexpected};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 /// How long the split may take, until both halves have a leader.
 const SPLIT_MAX: Duration = Duration::from_secs(60);

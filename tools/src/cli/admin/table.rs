@@ -10,14 +10,14 @@ use forebay_core::admission::{Capacity, even_cut};
 use forebay_core::message::ErrorCode;
 use forebay_core::routing::Separator;
 use forebay_net::replication::{AdminAnswer, AdminCommand, RouteDescription, TableCapacity};
+use forebay_server::admin_client::{
+    Rejection, describe, resolve, system_leader, try_ask, unexpected,
+};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 use super::routes::{collect, standalone_partitions};
 use super::split::split_partition;
-use crate::common::admin_client::{
-    Rejection, describe, resolve, system_leader, try_ask, unexpected,
-};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 /// How long the cluster may take to record the capacity.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -13,19 +13,17 @@ use forebay_core::message::{PartitionFeed, list_feeds};
 use forebay_core::version::ClusterVersion;
 use forebay_net::client::availability::is_internal_table;
 use forebay_net::replication::{
-    AdminAnswer, AdminCommand, ArchiveCommand, ArchiveSettings, ArchiveState, ClusterArchive,
-    NodeDescription,
+    ArchiveCommand, ArchiveSettings, ArchiveState, ClusterArchive, NodeDescription,
 };
+use forebay_server::admin_client::transport::{all_shards, archived_cluster};
+use forebay_server::admin_client::{Cluster, describe, resolve, use_operator_certificate};
+use forebay_server::archive::{block_on, bucket, open};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 use forebay_services::archiver::Shards;
 
-use crate::common::address::{default_nodes, first_reachable};
-use crate::common::admin_client::{
-    Cluster, describe, resolve, unexpected, use_operator_certificate,
-};
-use crate::common::archive::{ArchiveArgs, archived_cluster, block_on, bucket, open};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
-use crate::common::transport::all_shards;
+use crate::cli::nodes::{default_nodes, first_reachable};
+use crate::common::ArchiveArgs;
 
 const EXAMPLES: &str = "Examples:
   forebay archive status                                     the local cluster's archive, by table
@@ -208,8 +206,9 @@ impl Live {
         let node = describe(address)?;
         let active = node.topology.as_ref().map_or(node.knows, |topology| topology.version);
         let is_member = !node.clustered || node.topology.is_some();
-        let state = (is_member && active >= ClusterVersion::FEEDS)
-            .then(|| ask(address, &node, ArchiveCommand::Describe));
+        let state = (is_member && active >= ClusterVersion::FEEDS).then(|| {
+            Cluster::around(address, node.topology.as_ref()).ask_archive(ArchiveCommand::Describe)
+        });
         let state = state.transpose()?;
         let active_key = state.as_ref().and_then(|state| state.encryption.key);
         let archive = state.and_then(|state| state.archive).ok_or_else(|| {
@@ -224,7 +223,7 @@ impl Live {
     }
 
     fn ask(&self, command: ArchiveCommand) -> Result<ArchiveState, Failure> {
-        ask(self.address, &self.node, command)
+        Cluster::around(self.address, self.node.topology.as_ref()).ask_archive(command)
     }
 
     /// The partitions whose leaders respond.
@@ -239,19 +238,6 @@ impl Live {
             );
         }
         partitions
-    }
-}
-
-fn ask(
-    address: SocketAddr,
-    node: &NodeDescription,
-    command: ArchiveCommand,
-) -> Result<ArchiveState, Failure> {
-    match Cluster::around(address, node.topology.as_ref())
-        .ask(&AdminCommand::Archive(Box::new(command)))?
-    {
-        (_, AdminAnswer::Archive(state)) => Ok(*state),
-        (leader, _) => Err(unexpected(leader)),
     }
 }
 

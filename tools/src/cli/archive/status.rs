@@ -11,16 +11,16 @@ use forebay_core::ids::TableId;
 use forebay_core::message::PartitionFeed;
 use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::TableStatus;
-use forebay_net::client::availability::is_internal_table;
+use forebay_net::client::availability::{is_internal_table, unix_seconds};
 use forebay_net::replication::ArchiveCommand;
+use forebay_server::console;
+use forebay_server::exit::Failure;
 use forebay_services::archiver::describe_backlog;
 use serde::Serialize;
 
 use super::verify::{Verified, findings};
 use super::{FoundTable, Live, Reading, Source, name_of, print_json, verdict};
 use crate::cli::status::block;
-use crate::common::exit::Failure;
-use crate::common::{console, unix_seconds};
 
 /// Nodes report every second, and a new leader of the system group starts without reports.
 const REPORT_WAIT: Duration = Duration::from_millis(1500);

@@ -5,12 +5,12 @@ use std::time::Duration;
 use forebay_archive::{Archive, Verification};
 use forebay_core::calendar::utc;
 use forebay_core::size::ByteSize;
+use forebay_server::console;
+use forebay_server::exit::Failure;
 use forebay_services::archiver::{VerifyOptions, backlog, describe_backlog, verify};
 use serde::Serialize;
 
 use super::{Reading, Source, name_of, print_json, verdict};
-use crate::common::console;
-use crate::common::exit::Failure;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -1,15 +1,16 @@
 //! The part of `restore --all` that brings back the access keys and the rights of certificates.
 
 use forebay_dynamodb::auth::{AccessKey, Rights};
-use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, KeyCommand};
+use forebay_net::replication::{AdminAnswer, AdminCommand, KeyCommand};
 use forebay_net::rights::{Limit, Policy, RightsCommand};
 use forebay_net::tls::Role;
+use forebay_server::admin_client::transport::ask_leader;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::node::canary::KEY_NAME as CANARY_KEY;
 use forebay_services::backup::SystemClient;
 
 use super::unexpected;
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
-use crate::server::canary::KEY_NAME as CANARY_KEY;
 
 /// Creates the keys whose ids the target lacks.
 pub(super) async fn restore(
@@ -17,7 +18,7 @@ pub(super) async fn restore(
     target: &SystemClient,
 ) -> Result<(), Failure> {
     let AdminAnswer::KeyInfos(existing) =
-        target.admin(&AdminCommand::Keys(KeyCommand::List)).await?
+        ask_leader(target, &AdminCommand::Keys(KeyCommand::List)).await?
     else {
         return Err(unexpected());
     };
@@ -31,7 +32,7 @@ pub(super) async fn restore(
             key.info.name = format!("{:.43}-{}", key.info.name, key.info.id);
         }
         let name = key.info.name.clone();
-        match target.admin(&AdminCommand::Keys(KeyCommand::Create(Box::new(key)))).await? {
+        match ask_leader(target, &AdminCommand::Keys(KeyCommand::Create(Box::new(key)))).await? {
             AdminAnswer::Accepted => console::note(&format!("restored the access key {name}")),
             AdminAnswer::Refused(reason) => {
                 let message = format!(
@@ -42,9 +43,7 @@ pub(super) async fn restore(
             _ => return Err(unexpected()),
         }
     }
-    let state: AdminAnswer =
-        target.admin(&AdminCommand::Archive(Box::new(ArchiveCommand::Describe))).await?;
-    if count > 0 && matches!(state, AdminAnswer::Archive(it) if it.encryption.key.is_none()) {
+    if count > 0 && target.archive_state().await?.encryption.key.is_none() {
         console::note(
             "this cluster has no active cluster key, so it stores the secrets unencrypted",
         );
@@ -55,7 +54,8 @@ pub(super) async fn restore(
 /// Restricts the clients that the target has not restricted itself. It revokes nothing, because that is permanent, and a
 /// new CA may have issued the same names.
 pub(super) async fn restore_rights(lost: Policy, target: &SystemClient) -> Result<(), Failure> {
-    let AdminAnswer::Rights(own) = target.admin(&AdminCommand::Rights(RightsCommand::List)).await?
+    let AdminAnswer::Rights(own) =
+        ask_leader(target, &AdminCommand::Rights(RightsCommand::List)).await?
     else {
         return Err(unexpected());
     };
@@ -74,7 +74,7 @@ pub(super) async fn restore_rights(lost: Policy, target: &SystemClient) -> Resul
         let limit = Limit::Restricted(rights);
         let done = format!("restricted {name}: {limit}");
         let set = RightsCommand::Set { name: name.clone(), limit: Some(limit) };
-        match target.admin(&AdminCommand::Rights(set)).await? {
+        match ask_leader(target, &AdminCommand::Rights(set)).await? {
             AdminAnswer::Accepted => console::note(&done),
             AdminAnswer::Refused(reason) => {
                 return Err(Failure::new(Exit::Other, format!("cannot restrict {name}: {reason}")));

@@ -4,6 +4,7 @@
 //! archive. With `--archive` it serves the calls itself. `restore` always reads the archive itself.
 
 mod access_keys;
+mod compat;
 pub(crate) mod moment;
 pub(crate) mod restore;
 mod restore_all;
@@ -15,13 +16,14 @@ use forebay_core::size::{ByteSize, duration};
 use forebay_core::table::{TableRecord, validate_table_name};
 use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupInfo};
 use forebay_net::replication::{AdminAnswer, AdminCommand};
+use forebay_server::admin_client::transport::ask_leader;
+use forebay_server::archive::{access, block_on};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 use forebay_services::backup::{Catalog, SystemClient, UNMARKED, time};
 
 use crate::cli::data::Connection;
-use crate::common::archive::{ArchiveArgs, block_on};
-use crate::common::backup::Access;
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
+use crate::common::ArchiveArgs;
 
 const PAGE_BACKUPS: usize = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -93,7 +95,7 @@ impl Server {
     ) -> Result<Server, Failure> {
         Ok(match archive.and_then(ArchiveArgs::settings).zip(archive) {
             Some((settings, archive)) => Server::Here(Catalog {
-                archive: Access::new(settings, archive.keys()?).open()?,
+                archive: access(settings, archive.keys()?).open()?,
                 own: None,
                 only: None,
             }),
@@ -106,7 +108,7 @@ impl Server {
         let reply = match self {
             Server::Here(catalog) => catalog.serve(call).await,
             Server::Nodes(cluster) => {
-                match cluster.admin(&AdminCommand::Backup(Box::new(call))).await? {
+                match ask_leader(cluster, &AdminCommand::Backup(Box::new(call))).await? {
                     AdminAnswer::Backup(result) => result,
                     _ => return Err(unexpected()),
                 }

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant, SystemTime};
 use forebay_archive::ClusterId;
 use forebay_core::size::ByteSize;
 use forebay_dynamodb::backup::RestorePoint;
-use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand};
+use forebay_server::archive::access;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 use forebay_services::archiver::wait_restorable;
-use forebay_services::backup::{Catalog, Found, Source, UNMARKED, When, time};
+use forebay_services::backup::restore::When;
+use forebay_services::backup::{Access, Catalog, Found, Source, UNMARKED, time};
 
 use crate::cli::data::Connection;
-use crate::common::archive::ArchiveArgs;
-use crate::common::backup::Access;
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
+use crate::common::ArchiveArgs;
 
 /// How long the archive may take to reach a recent time, in addition to two of its intervals.
 const CATCH_UP: Duration = Duration::from_secs(30);
@@ -61,7 +61,7 @@ impl Time {
     }
 }
 
-/// See the module's docs.
+/// A time or a backup, and the archive that has it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Moment {
     /// The table as it was then: 2026-03-01T14:30:00Z, Unix seconds, '10m ago' or now
@@ -105,11 +105,8 @@ impl Moment {
             Some(settings) => (settings, self.archive.keys()?, None),
             None => {
                 let cluster = connection.connect_as_operator().await?;
-                let describe = AdminCommand::Archive(Box::new(ArchiveCommand::Describe));
-                let (stored, active) = match cluster.admin(&describe).await? {
-                    AdminAnswer::Archive(state) => (state.archive, state.encryption.key),
-                    _ => (None, None),
-                };
+                let state = cluster.archive_state().await?;
+                let (stored, active) = (state.archive, state.encryption.key);
                 let message = "this cluster has no archive; name one with --archive";
                 let stored = stored.ok_or_else(|| Failure::new(Exit::Usage, message))?;
                 let keys =
@@ -117,7 +114,7 @@ impl Moment {
                 (stored.settings, keys, Some((cluster, ClusterId(stored.cluster_id))))
             }
         };
-        let access = Access::new(settings, keys);
+        let access = access(settings, keys);
         let archive = access.open()?;
         let own = own.filter(|(_, id)| self.cluster_id.is_none_or(|only| only == *id));
         Ok((access, Catalog { archive, own, only: self.cluster_id }))

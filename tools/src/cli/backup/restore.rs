@@ -4,17 +4,17 @@ use std::cell::RefCell;
 
 use forebay_archive::Definition;
 use forebay_core::table::validate_table_name;
-use forebay_core::version::ClusterVersion;
 use forebay_dynamodb::backup::BackupFault;
-use forebay_net::replication::{AdminAnswer, AdminCommand};
-use forebay_services::backup::{Job, Occupant, Step, SystemClient, complete, create_closed, time};
+use forebay_server::archive::block_on;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
+use forebay_services::backup::restore::{Job, Occupant, Reader, Step, complete, create_closed};
+use forebay_services::backup::{SystemClient, time};
 
+use super::compat;
 use super::moment::{Moment, reading_progress};
 use crate::cli::data::Connection;
 use crate::cli::progress::Progress;
-use crate::common::archive::block_on;
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 const EXAMPLES: &str = "Examples:
   forebay restore orders --to orders-2                     the latest restorable time
@@ -82,7 +82,7 @@ async fn restore(
                 "resuming the restore of {source} after {} item(s){failure}",
                 loaded.items
             ));
-            check_ttl_goes(&cluster, to).await?;
+            compat::ensure_opens_without_ttl(&cluster, to).await?;
             // The archive's definition may be older than the live one.
             let live = catalog
                 .live(table)
@@ -100,7 +100,7 @@ async fn restore(
         }
     };
     // A replay that lacks an object fails here, before a table exists.
-    let reader = access.read(source.clone(), reading_progress()).await?;
+    let reader = Reader::open(&access, source.clone(), reading_progress()).await?;
     let totals = reader.totals;
     let verdict = match source.is_unmarked(&catalog.archive).await? {
         true => "; they equal the backup, which is not proved complete",
@@ -153,22 +153,6 @@ async fn unfinished_job(cluster: &SystemClient, name: &str) -> Result<Option<Job
         Occupant::Other => String::new(),
     };
     Err(Failure::new(Exit::Usage, format!("table {name} exists{origin}; choose another name")))
-}
-
-/// A closed table that commit 9d1ece1 has created has its source's TTL. Only newer nodes remove it when it opens.
-pub(super) async fn check_ttl_goes(cluster: &SystemClient, name: &str) -> Result<(), Failure> {
-    let settings = cluster.definition(name).await?.map(|it| it.settings);
-    if settings.is_some_and(|it| it.is_restoring() && it.features.ttl_attribute.is_some())
-        && let AdminAnswer::Node(leader) = cluster.admin(&AdminCommand::Describe).await?
-        && leader.knows < ClusterVersion::COMPLETENESS
-    {
-        let message = format!(
-            "table {name} would open with its source's TTL, which could delete restored items; upgrade the nodes, or \
-             run `forebay tables delete {name} --yes` and restore again"
-        );
-        return Err(Failure::new(Exit::Usage, message));
-    }
-    Ok(())
 }
 
 /// Says how to give the new table `to` its source's TTL, if that has one.

@@ -4,18 +4,17 @@ use std::cell::{Cell, RefCell};
 
 use forebay_archive::{Archive, ClusterId};
 use forebay_dynamodb::backup::BackupFault;
-use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand};
-use forebay_services::backup::{Catalog, Plan, Planned, Selection, Step, SystemClient, time};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
+use forebay_services::backup::restore::{Plan, Planned, Reader, Selection, Step};
+use forebay_services::backup::{Access, Catalog, SystemClient, time};
 use futures_util::{StreamExt as _, stream};
 
 use super::moment::{Moment, reading_progress};
-use super::restore::{check_ttl_goes, note_ttl};
-use super::{Server, print};
+use super::restore::note_ttl;
+use super::{Server, compat, print};
 use crate::cli::data::Connection;
 use crate::cli::progress::Progress;
-use crate::common::backup::Access;
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 /// Each holds a replay's memory.
 const TABLES_AT_ONCE: usize = 4;
@@ -58,7 +57,7 @@ pub(super) async fn run(
     let verb = if plan.is_resumed { "resuming the restore of" } else { "restoring" };
     console::note(&format!("{verb} {what}; keep applications stopped until all are complete"));
     for table in plan.tables.iter().filter(|_| plan.is_resumed) {
-        check_ttl_goes(&target, &table.name).await?;
+        compat::ensure_opens_without_ttl(&target, &table.name).await?;
     }
     for Planned { name, found, .. } in &plan.tables {
         if plan.ahead_micros == Some(found.source.time_micros) {
@@ -138,11 +137,7 @@ async fn lost_cluster(
     target: &SystemClient,
     wanted: Option<ClusterId>,
 ) -> Result<ClusterId, Failure> {
-    let own = match target.admin(&AdminCommand::Archive(Box::new(ArchiveCommand::Describe))).await?
-    {
-        AdminAnswer::Archive(state) => state.archive.map(|it| ClusterId(it.cluster_id)),
-        _ => None,
-    };
+    let own = target.archive_state().await?.archive.map(|it| ClusterId(it.cluster_id));
     let mut clusters = Vec::new();
     for cluster in archive.clusters().await? {
         let is_meant = wanted.map_or(Some(cluster) != own, |wanted| wanted == cluster);
@@ -196,7 +191,7 @@ async fn restore(plan: &Plan, access: &Access, target: &SystemClient) -> Result<
             }
             progress.borrow_mut().update(done.get(), loaded.get());
         };
-        let reader = access.read(table.found.source.clone(), reading_progress());
+        let reader = Reader::open(access, table.found.source.clone(), reading_progress());
         (table.name.clone(), table.restore(target, reader, show).await)
     };
     let mut results = stream::iter(&plan.tables).map(restore_one).buffer_unordered(TABLES_AT_ONCE);

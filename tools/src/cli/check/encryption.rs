@@ -3,9 +3,10 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use forebay_server::config::encryption::{CREDENTIALS_DIRECTORY, FileEncryption};
+use forebay_server::dm_crypt;
+
 use super::{Found, Point, bad, good, improve};
-use crate::server::config::encryption::{CREDENTIALS_DIRECTORY, FileEncryption};
-use crate::server::dm_crypt;
 
 pub(super) fn points(section: &FileEncryption, dirs: &[PathBuf], root: &Path) -> [Point; 2] {
     let drives = match dirs.iter().find(|dir| !dm_crypt::holds(dir, root)) {

@@ -12,25 +12,26 @@ use std::path::{Path, PathBuf};
 
 use forebay_core::calendar::utc;
 use forebay_core::size::{ByteSize, duration};
+use forebay_net::client::availability::unix_seconds;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::memlock;
 use forebay_net::ring;
 use forebay_net::router::RouterConfig;
 use forebay_net::tls::{self, NodeTls, TlsFiles};
+use forebay_server::archive::{block_on, bucket, open};
+use forebay_server::config::archive::ArchiveConfig;
+use forebay_server::config::auto::{AutoKeys, Planned};
+use forebay_server::config::colocated::ColocatedConfig;
+use forebay_server::config::roles::{self, Role};
+use forebay_server::config::{self};
+use forebay_server::console;
+use forebay_server::disk_profile::DiskProfile;
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::node::warnings::EXPIRY_WARNING;
+use forebay_server::node::{clock_source, preflight};
 use forebay_storage::directory::check_direct_io;
 use serde::Serialize;
 
-use crate::common::archive::{block_on, bucket, open};
-use crate::common::console;
-use crate::common::disk_profile::DiskProfile;
-use crate::common::exit::{Exit, Failure};
-use crate::common::unix_seconds;
-use crate::server::config::archive::ArchiveConfig;
-use crate::server::config::auto::{AutoKeys, Planned};
-use crate::server::config::colocated::ColocatedConfig;
-use crate::server::config::roles::{self, Role};
-use crate::server::warnings::EXPIRY_WARNING;
-use crate::server::{clock_source, config, preflight};
 use device::Mount;
 
 const EXAMPLES: &str = "Examples:
@@ -156,10 +157,10 @@ fn look(
         add(about, found);
     }
     add("disk", disk(&dirs));
-    if let Err(failure) = crate::server::cluster_node::check_superseded(config) {
+    if let Err(failure) = forebay_server::node::cluster_node::check_superseded(config) {
         add("cluster", bad(failure.message));
     }
-    if let Some(resize) = crate::server::cluster_node::pending_resize(config).transpose() {
+    if let Some(resize) = forebay_server::node::cluster_node::pending_resize(config).transpose() {
         add("shard count", resize.map_or_else(|failure| bad(failure.message), good));
     }
     let mut listeners = addresses(config, shards);
@@ -291,7 +292,7 @@ fn https(config: &RouterConfig) -> Option<(&'static str, Found)> {
         (Verdict::Good, _)
             if tls::hosts(&files.certificate).is_ok_and(|hosts| hosts.is_empty()) =>
         {
-            improve(crate::common::certs::NO_HOST)
+            improve(forebay_server::node::canary::NO_HOST)
         }
         found => found,
     };

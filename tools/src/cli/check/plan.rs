@@ -3,9 +3,9 @@
 use forebay_core::size::ByteSize;
 use forebay_net::node::config::NodeConfig;
 use forebay_net::node::cores::{self, Unpinned};
+use forebay_server::config::auto::Planned;
 
 use super::{Found, good, improve};
-use crate::server::config::auto::Planned;
 
 pub(super) fn points(config: &NodeConfig, planned: &Planned) -> [(&'static str, Found); 4] {
     let Planned { hardware, plan, .. } = planned;

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use forebay_core::text;
+use forebay_server::exit::of_file;
 use serde::Deserialize;
 
 use super::{Result, usage};
-use crate::common::exit::of_file;
 
 /// As a `credential_process` prints it.
 #[derive(Clone, PartialEq, Eq, Deserialize)]

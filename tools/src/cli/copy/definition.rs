@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
+use forebay_server::console;
 use serde_json::{Value, json};
 
 use super::endpoint::Endpoint;
 use super::table::{Table, elements};
 use super::{Result, usage};
-use crate::common::console;
 
 const INDEX_LISTS: [&str; 2] = ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"];
 /// What a new on-demand table of DynamoDB serves.

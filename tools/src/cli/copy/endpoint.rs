@@ -5,14 +5,15 @@ use std::time::{Duration, Instant};
 
 use forebay_dynamodb::auth::Signer;
 use forebay_dynamodb::http::AWAIT_STREAM;
+use forebay_net::client::availability::unix_seconds;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure, of_file};
 use reqwest::{Certificate, Client, Url, redirect};
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::credentials::{Credentials, Key};
 use super::{Result, usage};
-use crate::common::exit::{Exit, Failure, of_file};
-use crate::common::{console, unix_seconds};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Long, because a write that is given up could still overwrite a later one.
@@ -52,7 +53,7 @@ impl From<Rejection> for Failure {
 
 type Sent<T> = std::result::Result<T, Rejection>;
 
-/// See the module's docs.
+/// A client of one endpoint of the DynamoDB API.
 pub(super) struct Endpoint {
     pub(super) url: Url,
     pub(super) streams_url: Url,

@@ -29,12 +29,13 @@ mod table;
 
 use std::path::PathBuf;
 
+use forebay_server::archive::block_on;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 use reqwest::Url;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::common::archive::block_on;
-use crate::common::exit::{Exit, Failure};
-use crate::common::{console, parse_seconds};
+use crate::common::parse_seconds;
 use endpoint::Endpoint;
 use state::{State, StateDirectory};
 use table::Table;

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use forebay_core::item::{Item, ItemRef};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 use super::scan::{Pace, Pass};
 use super::state::{State, StateDirectory};
 use super::stream::{Follower, Polled};
 use super::table::Table;
 use super::{Args, Result, definition};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 /// DynamoDB throttles a shard that is polled much more often.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -5,18 +5,18 @@ use std::fmt;
 use std::fs::{self, File, TryLockError};
 use std::path::PathBuf;
 
+use forebay_server::exit::{Exit, Failure, of_file};
 use serde::{Deserialize, Serialize};
 
 use super::Result;
 use super::scan::{Pass, Scan};
 use super::shards::Shards;
 use super::table::Table;
-use crate::common::exit::{Exit, Failure, of_file};
-use crate::common::formats::write_whole;
+use crate::common::write_whole;
 
 const FILE: &str = "state.json";
 
-/// See the module's docs.
+/// What a killed copy needs to resume.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct State {
     /// The identities of the source and the target.

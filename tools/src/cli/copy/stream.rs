@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use forebay_core::item::ItemRef;
 use forebay_dynamodb::item_to_json;
+use forebay_server::exit::{Exit, Failure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -15,7 +16,6 @@ use super::shards::{Gap, Listed, Shard, Shards};
 use super::state::StateDirectory;
 use super::table::{Table, delete, elements, put};
 use super::{Result, definition};
-use crate::common::exit::{Exit, Failure};
 
 const SHARDS_AT_ONCE: usize = 32;
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
@@ -119,7 +119,7 @@ async fn iterator(
     Ok(response["ShardIterator"].as_str().unwrap_or_default().to_owned())
 }
 
-/// See the module's docs.
+/// Applies the source's stream to the target.
 pub(super) struct Follower<'a> {
     pub(super) source: &'a Table<'a>,
     pub(super) target: &'a Table<'a>,

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use forebay_core::item::{ItemRef, ItemWriter};
 use forebay_dynamodb::{item_from_json, item_to_json};
+use forebay_server::exit::{Exit, Failure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 
 use super::Result;
 use super::endpoint::Endpoint;
-use crate::common::exit::{Exit, Failure};
 
 const WRITES_MAX: usize = 25;
 const READS_MAX: usize = 100;
@@ -24,7 +24,7 @@ const BATCHES_IN_FLIGHT: usize = 4;
 /// Encoded items, which are equal if their values are, by their keys in canonical JSON.
 pub(super) type Items = BTreeMap<String, Vec<u8>>;
 
-/// See the module's docs.
+/// A table at the source's or the target's endpoint.
 pub(super) struct Table<'a> {
     pub(super) endpoint: &'a Endpoint,
     pub(super) name: String,

@@ -8,11 +8,11 @@ use forebay_core::table::{IndexSchema, KeyAttribute};
 use forebay_net::client::{
     IndexDescription, Projected, StreamRecord, StreamStart, StreamView, Table,
 };
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 use super::retry::Retries;
 use super::{Connection, Notation, attribute, failed, finish, of_file, show};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 const INDEX_EXAMPLES: &str = "Examples:
   forebay index create users by-city --key city:S --sort age:N

@@ -21,7 +21,7 @@ use forebay_dynamodb::{value_from_json, value_to_json};
 use serde::de::{self, Deserializer as _, MapAccess};
 use serde_json::value::RawValue;
 
-pub(crate) use crate::common::formats::without_position;
+pub(crate) use forebay_services::formats::without_position;
 
 /// The members of a JSON object, with their values unparsed.
 pub(crate) type Members<'t> = BTreeMap<String, &'t RawValue>;

@@ -8,6 +8,7 @@ pub(crate) mod json;
 pub(crate) mod replicas;
 pub(crate) mod retry;
 mod tables;
+pub(crate) mod transient;
 
 use std::io::{self, BufReader, BufWriter, IsTerminal as _, Write as _};
 use std::net::SocketAddr;
@@ -22,19 +23,19 @@ use forebay_net::client::{
     CapacityMeter, Client, ClientConfig, ClientError, Index, Pages, SortKey, Table,
 };
 use forebay_net::tls::ClientTls;
+use forebay_server::admin_client::transport::{Identity, Nodes};
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::{address, console, identity};
 use forebay_services::backup::SystemClient;
 use serde_json::value::RawValue;
 use tokio::runtime::Runtime;
 
-use crate::common::exit::{Exit, Failure};
-use crate::common::identity;
-use crate::common::transport::{Identity, Nodes};
-use crate::common::{address, console};
+use crate::cli::nodes::default_nodes;
 use json::Form;
 use retry::Retries;
 
-pub(crate) use crate::common::exit::of_file;
 pub(crate) use features::{IndexArgs, TailArgs, TtlArgs, index, tail, ttl};
+pub(crate) use forebay_server::exit::of_file;
 pub(crate) use tables::{Args as TablesArgs, attribute, run as tables, show};
 
 /// The options for connecting to a cluster.
@@ -42,7 +43,7 @@ pub(crate) use tables::{Args as TablesArgs, attribute, run as tables, show};
 pub(crate) struct Connection {
     /// Any nodes of the cluster [default: $FOREBAY_NODE, or 127.0.0.1:4700]
     #[arg(long, value_name = "HOST:PORT,…", global = true)]
-    #[arg(default_value_t = address::default_nodes(), hide_default_value = true)]
+    #[arg(default_value_t = default_nodes(), hide_default_value = true)]
     node: String,
     /// For TLS: the directory with authority.pem, client.pem and client.key from `forebay certs`
     #[arg(long, value_name = "DIR", global = true)]

@@ -6,12 +6,12 @@ use forebay_core::calendar;
 use forebay_core::message::ReplicaAction;
 use forebay_core::size::ByteSize;
 use forebay_net::client::{ReplicaDescription, Table};
+use forebay_server::availability::printable;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 use super::retry::Retries;
 use super::{Connection, failed, finish};
-use crate::common::availability::printable;
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 const EXAMPLES: &str = "Examples:
   forebay replicas add users us       make the table global, with a replica in the region `us`

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use forebay_core::message::ErrorCode;
 use forebay_net::client::ClientError;
+use forebay_server::console;
+use forebay_server::exit::Failure;
 
 use super::failed;
-use crate::common::console;
-use crate::common::exit::Failure;
-use crate::common::transient::{OUTAGE_MAX, is_outage, is_throttle};
+use crate::cli::data::transient::{OUTAGE_MAX, is_outage, is_throttle};
 
 const PAUSE: Duration = Duration::from_millis(500);
 /// An operator may raise the capacity meanwhile, so a longer delay from the node is cut to this.

@@ -3,12 +3,12 @@
 use forebay_core::calendar::utc;
 use forebay_core::table::{KeyAttribute, KeySchema, KeyType};
 use forebay_core::transaction::HOME_TABLE;
+use forebay_server::admin_client::use_operator_certificate;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 
 use super::{Connection, failed, finish};
 use crate::cli::admin::standalone_partitions;
-use crate::common::admin_client::use_operator_certificate;
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 const EXAMPLES: &str = "Examples:
   forebay tables                                        list the tables

@@ -16,10 +16,10 @@ use forebay_core::identity::ClusterId;
 use forebay_core::size::ByteSize;
 use forebay_net::node::config::{NodeConfig, SHARDS_MAX};
 use forebay_net::node::plan::Auto;
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::key_file;
 
-use crate::common::archive::ArchiveArgs;
-use crate::common::exit::{Exit, Failure};
-use crate::common::{certs, key_file, new_cluster_id};
+use crate::common::{ArchiveArgs, certs, new_cluster_id};
 
 pub(super) const OPERATOR: &str = "certificates";
 pub(super) const FILE: &str = "forebay.toml";
@@ -368,7 +368,7 @@ mod tests {
             ("db-3.example.com", "c", "0.0.0.0:4700"),
         ] {
             let folder = out.join(host);
-            let file = crate::server::config::read(&folder.join("forebay.toml")).unwrap();
+            let file = forebay_server::config::read(&folder.join("forebay.toml")).unwrap();
             assert_eq!(file.node.native.to_string(), native);
             let id = fs::read_to_string(out.join("client/cluster-id")).unwrap();
             assert_eq!(file.node.cluster_id, Some(id.parse().unwrap()));

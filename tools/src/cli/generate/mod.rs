@@ -18,9 +18,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap_complete::Shell;
-
-use crate::common::exit::{Exit, Failure};
-use crate::common::{console, key_file};
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::{console, key_file};
 
 const EXAMPLES: &str = "Examples:
   forebay generate cluster 10.0.0.1 10.0.0.2 10.0.0.3   then run the commands that it prints

@@ -7,12 +7,13 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use forebay_server::config::{about, text_of};
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::key_file;
 use toml::{Table, Value};
 
 use super::cluster::{FILE, OPERATOR, Server, Size, bracketed, check_host, name, shell_word};
-use crate::common::exit::{Exit, Failure};
-use crate::common::{certs, key_file};
-use crate::server::config::{about, text_of};
+use crate::common::certs;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -176,7 +177,7 @@ mod tests {
 
     use super::super::{Command, cluster};
     use super::*;
-    use crate::server::config;
+    use forebay_server::config;
 
     fn generate(out: &Path, words: &str) -> Result<String, Failure> {
         #[derive(clap::Parser)]

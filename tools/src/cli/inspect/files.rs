@@ -6,12 +6,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use forebay_core::ids::ShardId;
+use forebay_server::exit::{Exit, Failure};
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskError};
 use forebay_storage::marks::SLOT_BYTES;
 use forebay_storage::superblock::{self, Chosen, SuperblockError};
 use forebay_storage::tree::PageRef;
-
-use crate::common::exit::{Exit, Failure};
 
 /// One shard of a data directory.
 pub(super) struct ShardDir {

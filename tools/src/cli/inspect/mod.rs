@@ -15,7 +15,8 @@ mod wal;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use crate::common::exit::{Exit, Failure};
+use forebay_server::exit::{Exit, Failure};
+
 use files::ShardDir;
 
 const EXAMPLES: &str = "Examples:

@@ -16,15 +16,15 @@ mod table;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use forebay_core::size::ByteSize;
+use forebay_net::client::availability::unix_seconds;
+use forebay_server::console;
+use forebay_server::disk_profile::{DiskProfile, FILE_NAME};
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::logging::bytes_bar;
 use forebay_storage::directory;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::common::console;
-use crate::common::disk_profile::{DiskProfile, FILE_NAME};
-use crate::common::exit::{Exit, Failure};
-use crate::common::logging::bytes_bar;
-use crate::common::unix_seconds;
-use forebay_core::size::ByteSize;
 use point::{Kind, Plan};
 
 const EXAMPLES: &str = "Examples:
@@ -85,7 +85,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 fn measure(
     args: &Args,
     file_bytes: u64,
-) -> Result<Vec<crate::common::disk_profile::Point>, Failure> {
+) -> Result<Vec<forebay_server::disk_profile::Point>, Failure> {
     let path = args.dir.join(format!(".forebay-probe-{}", std::process::id()));
     let bar = bytes_bar("prewriting");
     bar.set_length(file_bytes);

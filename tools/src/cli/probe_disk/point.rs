@@ -3,11 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use forebay_net::node::config::{BATCHES_IN_FLIGHT_MAX, DurableMode};
-use hdrhistogram::Histogram;
-
-use crate::common::disk_profile::Point;
 use forebay_core::size::ByteSize;
+use forebay_net::node::config::{BATCHES_IN_FLIGHT_MAX, DurableMode};
+use forebay_server::disk_profile::Point;
+use hdrhistogram::Histogram;
 
 /// The three patterns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,10 +2,9 @@
 
 use std::fmt::Write;
 
-use forebay_net::node::config::DurableMode;
-
-use crate::common::disk_profile::{DiskProfile, Point};
 use forebay_core::size::ByteSize;
+use forebay_net::node::config::DurableMode;
+use forebay_server::disk_profile::{DiskProfile, Point};
 
 /// The tables and the conclusion.
 pub(super) fn render(profile: &DiskProfile) -> String {

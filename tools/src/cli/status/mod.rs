@@ -1,19 +1,21 @@
 //! `status`: fetches a running server's `/status` and formats it.
 
-mod get;
 mod moves;
 mod role;
 mod table;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use forebay_net::http_client::Connection;
 use forebay_net::operator::status::NodeStatus;
+use forebay_server::exit::{Exit, Failure};
+use forebay_server::{address, console};
 
 pub(crate) use moves::render_moves;
 pub(crate) use table::block;
 
-use crate::common::exit::{Exit, Failure};
-use crate::common::{address, console};
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "Examples:
   forebay status                            the local node
@@ -35,7 +37,13 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let body = get::get(args.http, "/status")?;
+    let at = args.http;
+    let body = Connection::with_timeout(at, TIMEOUT).and_then(|mut it| it.get("/status"));
+    let body = body.map_err(|error| {
+        let hint = "check that it is running, and that --http names its HTTP address";
+        Failure::new(Exit::Unreachable, format!("cannot reach a node at {at}: {error}; {hint}"))
+    })?;
+    let body = String::from_utf8_lossy(&body);
     if args.json {
         console::print(&body);
         return Ok(());
@@ -47,7 +55,6 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         return Ok(());
     }
     let status: NodeStatus = serde_json::from_str(&body).map_err(|error| {
-        let at = args.http;
         Failure::new(
             Exit::Unreachable,
             format!("{at} responds, but is not a Forebay node: {error}"),

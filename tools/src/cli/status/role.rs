@@ -5,11 +5,11 @@ use std::fmt::Write;
 use forebay_core::calendar::utc;
 use forebay_core::size::duration;
 use forebay_net::client::availability::{Outcome, RequestCounts};
+use forebay_server::availability::printable;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::table::block;
-use crate::common::availability::printable;
 
 /// Of a role in a process of its own; None if the status is a node's.
 pub(super) fn render(status: &Value) -> Option<String> {

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use forebay_net::client::availability::{History, unix_seconds};
 use forebay_net::client::{ClientConfig, ClientError};
+use forebay_server::admin_client::certificates;
+use forebay_server::availability::{add_firing, first_fresh_bucket, printable};
+use forebay_server::exit::Failure;
+use forebay_server::identity;
 use tokio::runtime::Runtime;
 
 use super::COLUMNS;
 use crate::cli::data::runtime;
-use crate::common::admin_client::certificates;
-use crate::common::availability::{add_firing, first_fresh_bucket, printable};
-use crate::common::exit::Failure;
-use crate::common::identity;
 
 /// The most alarms to show.
 const ALARMS_MAX: usize = 4;

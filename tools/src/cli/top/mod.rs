@@ -13,15 +13,16 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use crate::common::address::AnyNode;
-use crate::common::admin_client::{ask_all, describe, resolve, use_operator_certificate};
-use crate::common::console;
-use crate::common::exit::Failure;
-use crate::common::signals::listen_for_signals;
-use alarms::AlarmReader;
 use forebay_core::admission::Capacity;
 use forebay_core::size::ByteSize;
 use forebay_net::replication::{AdminAnswer, AdminCommand, ShardLoad, SplitNote, TableLoad};
+use forebay_server::admin_client::{ask_all, describe, resolve, use_operator_certificate};
+use forebay_server::console;
+use forebay_server::exit::Failure;
+use forebay_server::signals::listen_for_signals;
+
+use crate::cli::nodes::AnyNode;
+use alarms::AlarmReader;
 use keyboard::Keyboard;
 
 const PERIOD: Duration = Duration::from_secs(1);

@@ -4,11 +4,11 @@
 //! certificate.
 
 use forebay_core::admission::Capacity;
+use forebay_server::admin_client::use_operator_certificate;
+use forebay_server::exit::Failure;
 
 use crate::cli::admin::capacity;
 use crate::cli::data::Connection;
-use crate::common::admin_client::use_operator_certificate;
-use crate::common::exit::Failure;
 
 /// What the table has, once it has what is wanted.
 pub(super) fn of(

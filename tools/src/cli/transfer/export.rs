@@ -9,11 +9,16 @@ use forebay_core::admission::Capacity;
 use forebay_core::calendar::utc;
 use forebay_core::item::{Item, ItemRef};
 use forebay_core::size::ByteSize;
+use forebay_net::client::availability::unix_seconds;
 use forebay_net::client::{Resume, Table};
+use forebay_server::archive::block_on;
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 use forebay_services::backup::{of_archive, time};
+use forebay_services::formats::export::Summary;
 
 use super::definition::Definition;
-use super::folder::{DataWriter, Folder, Summary, Unfinished};
+use super::folder::{DataWriter, Folder, Unfinished};
 use super::output::{Conversion, Format};
 use super::{capacity, csv, settings, with_suffix};
 use crate::cli::backup::moment::{Moment, reading_progress};
@@ -21,10 +26,6 @@ use crate::cli::data::json::{self, Form};
 use crate::cli::data::retry::Retries;
 use crate::cli::data::{Connection, failed, finish, of_file};
 use crate::cli::progress::Progress;
-use crate::common::archive::block_on;
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
-use crate::common::unix_seconds;
 
 const EXAMPLES: &str = "Examples:
   forebay export users users-monday               a folder, as DynamoDB exports to S3; also has the key and settings

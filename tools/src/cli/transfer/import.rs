@@ -9,6 +9,8 @@ use forebay_core::admission::Capacity;
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{KeyAttribute, KeySchema, TableDescription, TableSettings};
 use forebay_net::client::{Client, Table};
+use forebay_server::console;
+use forebay_server::exit::{Exit, Failure};
 use tokio::runtime::Runtime;
 
 use super::definition::Definition;
@@ -17,8 +19,6 @@ use super::source::Source;
 use super::store::{Checkpoint, store};
 use super::{capacity, csv, key_attributes, settings, with_suffix};
 use crate::cli::data::{Connection, attribute, failed, runtime, show};
-use crate::common::console;
-use crate::common::exit::{Exit, Failure};
 
 const EXAMPLES: &str = "Examples:
   forebay import users users-monday               a folder from `forebay export`, or DynamoDB's export to S3
@@ -150,7 +150,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let mut restored = Ok(());
     match definition {
         Some(mut definition) if checkpoint.made_table => {
-            definition.fit(&args.table, &schema, checked.expired);
+            settings::fit(&mut definition, &args.table, &schema, checked.expired);
             restore_settings(&runtime, &table, &definition)?;
             // Last, so that the capacity throttles neither the import nor the backfills.
             restored = restore_capacity(args, definition.capacity);

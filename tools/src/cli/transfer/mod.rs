@@ -8,11 +8,12 @@
 //! | module | job |
 //! |---|---|
 //! | `export`, `import` | the commands |
+//! | `folder`, `input` | an export's folder; a file that is imported |
 //! | `output` | converts a folder to one file |
 //! | `source` | what is imported; the check that precedes the first write |
 //! | `store` | batched writes, and the record from which a killed import resumes |
 //! | `duplicates` | finds repeated keys in bounded memory |
-//! | `json`, `csv` | the formats, on top of [`formats`](crate::common::formats) |
+//! | `json`, `csv` | the formats, on top of [`formats`](forebay_services::formats) |
 //! | `capacity`, `settings` | read and restore a table's definition |
 //!
 //! An import reads its source twice, so an invalid file stores nothing. Both commands resume when they are repeated
@@ -22,7 +23,9 @@ mod capacity;
 mod csv;
 mod duplicates;
 mod export;
+mod folder;
 mod import;
+mod input;
 mod json;
 mod output;
 mod settings;
@@ -33,11 +36,10 @@ mod tests;
 
 use forebay_core::item::Item;
 use forebay_core::table::{KeyAttribute, KeySchema};
+use forebay_server::exit::Failure;
+use forebay_services::formats::{RECORD_BYTES_MAX, definition};
 
-use crate::common::exit::Failure;
-use crate::common::formats::{
-    RECORD_BYTES_MAX, definition, folder, input, with_suffix, write_whole,
-};
+use crate::common::{with_suffix, write_whole};
 
 pub(crate) use export::{Args as ExportArgs, run as export};
 pub(crate) use import::{Args as ImportArgs, run as import};

@@ -8,6 +8,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use forebay_core::item::Item;
 use forebay_core::table::KeySchema;
+use forebay_server::exit::{Exit, Failure};
 
 use super::folder::Folder;
 use super::source::Source;
@@ -15,7 +16,6 @@ use super::{csv, with_suffix};
 use crate::cli::data::json::{self, Form};
 use crate::cli::data::of_file;
 use crate::cli::progress::Progress;
-use crate::common::exit::{Exit, Failure};
 
 /// Extensions of formats that `export` does not write. A folder of such a name would be a surprise.
 const UNSUPPORTED: [&str; 10] =

@@ -8,11 +8,11 @@ use forebay_core::item::{Item, Number, Value};
 use forebay_core::message::ErrorCode;
 use forebay_core::table::{Features, KeySchema, TableSettings};
 use forebay_net::client::Table;
+use forebay_server::console;
+use forebay_server::exit::Failure;
 
 use super::definition::Definition;
 use crate::cli::data::retry::Retries;
-use crate::common::console;
-use crate::common::exit::Failure;
 
 pub(super) async fn of(table: &Table) -> Result<TableSettings, Failure> {
     let read = async || match table.settings().await {
@@ -47,32 +47,35 @@ pub(super) fn has_expired(item: &Item, attribute: &str, now_seconds: u64) -> boo
         .contains(expiry)
 }
 
-impl Definition {
-    /// Omits the indexes that do not fit the new table's key, and a TTL that would delete imported items. Also
-    /// omits deletion protection and the opt-out from the archive: scripts delete and back up what they have imported.
-    pub(super) fn fit(&mut self, table: &str, schema: &KeySchema, expired_items: u64) {
-        let features = &mut self.settings.features;
-        for index in std::mem::take(&mut features.indexes) {
-            features.indexes.push(index);
-            if let Err(problem) = features.validate(schema) {
-                features.indexes.pop();
-                self.omissions.push(problem);
-            }
+/// Omits the indexes that do not fit the new table's key, and a TTL that would delete imported items. Also
+/// omits deletion protection and the opt-out from the archive: scripts delete and back up what they have imported.
+pub(super) fn fit(
+    definition: &mut Definition,
+    table: &str,
+    schema: &KeySchema,
+    expired_items: u64,
+) {
+    let features = &mut definition.settings.features;
+    for index in std::mem::take(&mut features.indexes) {
+        features.indexes.push(index);
+        if let Err(problem) = features.validate(schema) {
+            features.indexes.pop();
+            definition.omissions.push(problem);
         }
-        if let Some(attribute) = features.ttl_attribute.take_if(|_| expired_items > 0) {
-            self.omissions.push(format!(
+    }
+    if let Some(attribute) = features.ttl_attribute.take_if(|_| expired_items > 0) {
+        definition.omissions.push(format!(
                 "the TTL, because it would delete {expired_items} expired item(s); `forebay ttl {table} {attribute}` \
                  turns it on"
             ));
-        }
-        if std::mem::take(&mut self.settings.deletion_protection) {
-            self.omissions.push("deletion protection; UpdateTable turns it on".to_owned());
-        }
-        if std::mem::take(&mut self.settings.archive_disabled) {
-            self.omissions.push(format!(
-                "the opt-out from the archive; `forebay archive exclude {table}` sets it"
-            ));
-        }
+    }
+    if std::mem::take(&mut definition.settings.deletion_protection) {
+        definition.omissions.push("deletion protection; UpdateTable turns it on".to_owned());
+    }
+    if std::mem::take(&mut definition.settings.archive_disabled) {
+        definition.omissions.push(format!(
+            "the opt-out from the archive; `forebay archive exclude {table}` sets it"
+        ));
     }
 }
 

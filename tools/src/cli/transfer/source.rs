@@ -9,6 +9,8 @@ use encoding_rs::Encoding;
 use forebay_core::item::Item;
 use forebay_core::key::KeyBuf;
 use forebay_core::table::KeySchema;
+use forebay_net::client::availability::unix_seconds;
+use forebay_server::exit::{Exit, Failure};
 
 use super::duplicates::{Keys, Position};
 use super::folder::Folder;
@@ -16,8 +18,6 @@ use super::input::Input;
 use super::{csv, json, settings};
 use crate::cli::data::{check_item, of_file};
 use crate::cli::progress::Progress;
-use crate::common::exit::{Exit, Failure};
-use crate::common::unix_seconds;
 
 /// Items between two updates of the progress.
 const PROGRESS_ITEMS: u64 = 64;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use forebay_core::item::size::item_size_bytes;
 use forebay_core::message::ErrorCode;
 use forebay_net::client::{BatchWrite, Table};
+use forebay_server::exit::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 
@@ -14,9 +15,8 @@ use super::source::Source;
 use super::write_whole;
 use crate::cli::data::failed;
 use crate::cli::data::retry::Retries;
+use crate::cli::data::transient::is_transient;
 use crate::cli::progress::Progress;
-use crate::common::exit::{Exit, Failure};
-use crate::common::transient::is_transient;
 
 const BATCH_ITEMS_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 4 << 20;

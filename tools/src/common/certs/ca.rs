@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use forebay_net::tls::{ClientTls, TlsFiles};
+use forebay_server::exit::{Exit, Failure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
 use super::{AUTHORITY_DAYS, failed, generate, valid_for, write};
-use crate::common::exit::{Exit, Failure};
 
 /// The whole subject of a CA that an earlier release made.
 const NAME: &str = "forebay authority";

@@ -21,17 +21,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use forebay_net::tls::{self, Role};
+use forebay_server::exit::{Exit, Failure};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose};
-
-use crate::common::exit::{Exit, Failure};
 
 pub(crate) const AUTHORITY_DAYS: u64 = 3650;
 /// The default lifetime of a certificate.
 pub(crate) const DAYS: u64 = 825;
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
-
-/// What is wrong with a node's certificate that was made without `--host`, if it serves HTTPS.
-pub(crate) const NO_HOST: &str = "the certificate names no host, so AWS clients reject it: `forebay certs DIR NAME --renew --host HOST`";
 
 /// Whom a certificate is for. Its files bear the name.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -90,7 +90,7 @@ struct Queue {
     error: RefCell<Option<String>>,
 }
 
-/// See the module's docs.
+/// The service that maintains one cluster's archive.
 pub struct Maintenance {
     archive: Archive,
     time: Rc<ClusterTime>,

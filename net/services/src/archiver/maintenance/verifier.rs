@@ -73,7 +73,7 @@ pub(super) fn short_id(node_id: [u8; 16]) -> u64 {
     u128::from_be_bytes(node_id) as u64
 }
 
-/// See the module's docs.
+/// The service that runs the verifications assigned to one node.
 pub struct Verifier {
     archive: Archive,
     time: Rc<ClusterTime>,

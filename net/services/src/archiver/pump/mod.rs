@@ -144,7 +144,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// See the module's docs. Share it by reference or `Rc` between [`Pump::run`] and other calls on the same thread.
+/// The service that uploads one node's feeds. Share it by reference or `Rc` between [`Pump::run`] and other calls on the same thread.
 pub struct Pump {
     archive: Archive,
     time: Rc<ClusterTime>,

@@ -89,7 +89,7 @@ struct Share {
     queue: VecDeque<JobId>,
 }
 
-/// See the module's docs.
+/// A node's jobs, their turns and their budgets.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     pub(super) options: SchedulerOptions,

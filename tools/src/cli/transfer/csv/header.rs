@@ -3,6 +3,7 @@
 //! The header is the first row that names the table's key, in any case. Rows above it are titles.
 
 use forebay_core::table::{KeyAttribute, KeySchema};
+use forebay_server::exit::{Exit, Failure};
 
 use super::super::input::Input;
 use super::super::key_attributes;
@@ -10,7 +11,6 @@ use super::cell::Kind;
 use super::escape::unescape;
 use super::rows::{Row, Rows, needs_quotes};
 use super::{ReadOptions, SEPARATORS};
-use crate::common::exit::{Exit, Failure};
 
 const TITLE_ROWS_MAX: usize = 20;
 /// Separators that also occur in titles and names, and so are tried last and only on the first line.
@@ -25,20 +25,20 @@ pub(super) struct Column {
 }
 
 /// A header, and the reader of the rows below it.
-pub(super) struct Header<'a> {
+pub(super) struct Header {
     pub(super) titles: Vec<Row>,
     pub(super) row: Row,
-    pub(super) rows: Rows<'a>,
+    pub(super) rows: Rows,
     /// The row was converted by [`of_older_console`].
     is_of_older_console: bool,
 }
 
-impl<'a> Header<'a> {
+impl Header {
     pub(super) fn find(
-        input: &'a Input,
+        input: &Input,
         schema: &KeySchema,
         separator: Option<u8>,
-    ) -> Result<Header<'a>, Failure> {
+    ) -> Result<Header, Failure> {
         let mut start = String::new();
         input.open()?.read(&mut start, |_| 1)?;
         let mut failure = None;
@@ -48,8 +48,8 @@ impl<'a> Header<'a> {
                 None
             })
         };
-        let is_first_line = |header: &Header<'_>| header.row.line == 1;
-        let has_common_separator = |header: &Header<'_>| {
+        let is_first_line = |header: &Header| header.row.line == 1;
+        let has_common_separator = |header: &Header| {
             let mut bytes = header.row.cells.iter().flat_map(|cell| cell.bytes());
             bytes.any(|byte| SEPARATORS.contains(&byte))
         };
@@ -69,14 +69,10 @@ impl<'a> Header<'a> {
         found.ok_or_else(|| failure.unwrap_or_else(|| no_header(input, schema, &start)))
     }
 
-    fn search(
-        input: &'a Input,
-        schema: &KeySchema,
-        separator: u8,
-    ) -> Result<Option<Header<'a>>, Failure> {
-        let (mut rows, mut titles) = (Rows::open(input, separator)?, Vec::new());
+    fn search(input: &Input, schema: &KeySchema, separator: u8) -> Result<Option<Header>, Failure> {
+        let (mut rows, mut titles) = (Rows::new(input.open()?, separator), Vec::new());
         while titles.len() < TITLE_ROWS_MAX
-            && let Some(mut row) = rows.next()?
+            && let Some(mut row) = rows.next_row()?
         {
             let converted = of_older_console(&row.cells, schema);
             let is_of_older_console = converted.is_some();

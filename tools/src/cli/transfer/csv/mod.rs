@@ -18,7 +18,8 @@ mod read;
 mod totals;
 mod write;
 
-use crate::common::formats::rows::{self, SEPARATORS};
+use forebay_services::formats::rows::{self, SEPARATORS};
+
 use cell::Kind;
 
 pub(super) use read::read;

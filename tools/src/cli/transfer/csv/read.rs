@@ -2,6 +2,7 @@
 
 use forebay_core::item::{Item, Value};
 use forebay_core::table::KeySchema;
+use forebay_server::exit::Failure;
 
 use super::super::Sink;
 use super::super::input::Input;
@@ -11,7 +12,6 @@ use super::escape::unescape;
 use super::header::{self, Column, Header};
 use super::rows::{Row, Rows};
 use super::totals::Totals;
-use crate::common::exit::Failure;
 
 /// Skipped rows that a note lists, and rows after an error that can still be totals or notes.
 const FOOTER_ROWS_MAX: usize = 20;
@@ -42,7 +42,7 @@ pub(in crate::cli::transfer) fn read(
     let mut skipped: Vec<Row> =
         titles.into_iter().filter(|row| !row.cells[0].starts_with("sep=")).collect();
     let (mut last_line, mut footer_rows) = (0, 0);
-    while let Some(row) = rows.next()? {
+    while let Some(row) = rows.next_row()? {
         if options.last_line.is_some_and(|last| row.line > last) {
             footer_rows += 1;
             skipped.extend((footer_rows <= FOOTER_ROWS_MAX).then_some(row));
@@ -86,9 +86,9 @@ pub(in crate::cli::transfer) fn read(
 }
 
 /// Advice for an invalid row, if it belongs to totals or notes at the end of the file.
-fn footer_hint(mut rows: Rows<'_>, mut totals: Totals, line: u64) -> String {
+fn footer_hint(mut rows: Rows, mut totals: Totals, line: u64) -> String {
     for _ in 0..FOOTER_ROWS_MAX {
-        match rows.next() {
+        match rows.next_row() {
             Ok(Some(row)) => totals.see(&row, false),
             Ok(None) => match totals.doubt() {
                 Some((first, _)) if first <= line => {

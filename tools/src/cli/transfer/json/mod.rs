@@ -14,13 +14,14 @@ mod scanner;
 
 use forebay_core::key::KeyPart;
 use forebay_core::table::KeySchema;
+use forebay_server::exit::Failure;
+use forebay_services::formats::text::Lines;
 use serde_json::value::RawValue;
 
-use super::input::{Input, Lines};
+use super::input::Input;
 use super::{RECORD_BYTES_MAX, Sink};
 use crate::cli::data::json::{self, Form, Members, without_position};
 use crate::cli::data::missing_key;
-use crate::common::exit::Failure;
 use scanner::Scanner;
 
 /// The members that a `scan` or `query` response can have beside `Items`.
@@ -79,7 +80,7 @@ fn is_page(object: &Members<'_>) -> bool {
 
 struct Reader<'a, 's> {
     input: &'a Input,
-    scanner: Scanner<'a>,
+    scanner: Scanner,
     table: &'a str,
     /// The partition key's name.
     key: &'a str,

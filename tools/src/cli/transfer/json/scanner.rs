@@ -1,19 +1,21 @@
 //! Cuts a stream of JSON into values, and counts its lines. `serde_json` then parses each value.
 
-use super::super::RECORD_BYTES_MAX;
-use super::super::input::{Input, Lines, Text};
-use crate::common::exit::Failure;
+use forebay_server::exit::Failure;
+use forebay_services::formats::text::{Lines, Text};
 
-pub(super) struct Scanner<'a> {
-    text: Text<'a>,
+use super::super::RECORD_BYTES_MAX;
+use super::super::input::Input;
+
+pub(super) struct Scanner {
+    text: Text,
     buffer: String,
     /// The consumed bytes of the buffer.
     consumed: usize,
     lines: Lines,
 }
 
-impl<'a> Scanner<'a> {
-    pub(super) fn open(input: &'a Input) -> Result<Scanner<'a>, Failure> {
+impl Scanner {
+    pub(super) fn open(input: &Input) -> Result<Scanner, Failure> {
         Ok(Scanner { text: input.open()?, buffer: String::new(), consumed: 0, lines: Lines::FIRST })
     }
 
@@ -85,6 +87,6 @@ impl<'a> Scanner<'a> {
 
     fn fill(&mut self) -> Result<bool, Failure> {
         self.buffer.drain(..std::mem::take(&mut self.consumed));
-        self.text.read(&mut self.buffer, |rest| self.lines.after(rest).current)
+        Ok(self.text.read(&mut self.buffer, |rest| self.lines.after(rest).current)?)
     }
 }

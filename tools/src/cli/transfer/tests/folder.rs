@@ -3,10 +3,10 @@
 use std::fs;
 
 use forebay_core::table::{Features, Index, Projected, StreamView, from_json, to_json};
+use forebay_server::exit::Exit;
 
 use super::super::definition::Described;
 use super::*;
-use crate::common::exit::Exit;
 
 fn orders() -> Vec<Item> {
     items(&[r#"{"id":"a","n":1}"#, r#"{"id":"b","n":1}"#, r#"{"id":"a","n":2}"#])
@@ -126,7 +126,7 @@ fn every_declared_setting_is_read_back_and_what_does_not_fit_is_named() {
     let no_role = text.replace(r#""all","KeyType":"RANGE""#, r#""all","KeyType":"OTHER""#);
     assert!(read(&no_role).omissions[0].starts_with("index all"));
 
-    definition.fit("shop", &by_id(), 3);
+    super::super::settings::fit(&mut definition, "shop", &by_id(), 3);
     assert!(!definition.settings.deletion_protection && !definition.settings.archive_disabled);
     assert_eq!(definition.omissions.len(), 4);
     let Definition { settings: TableSettings { features, .. }, omissions, .. } = definition;

@@ -15,13 +15,13 @@ use flate2::write::GzEncoder;
 use forebay_core::admission::Capacity;
 use forebay_core::item::Item;
 use forebay_core::table::{KeySchema, KeyType, TableSettings};
+use forebay_server::exit::Failure;
 
 use super::csv::ReadOptions;
 use super::definition::Definition;
 use super::folder::{DataWriter, Folder, Unfinished};
 use super::source::Source;
 use crate::cli::data::json::{Form, members, read, write};
-use crate::common::exit::Failure;
 
 /// The options of `import` that affect reading.
 #[derive(Parser)]

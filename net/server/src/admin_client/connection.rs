@@ -1,0 +1,159 @@
+//! A blocking connection to one shard, with one request at a time.
+
+use std::io::{ErrorKind, Write};
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use forebay_core::identity::{Affiliation, Mismatch};
+use forebay_net::client::guard::{self, SharedGuard};
+use forebay_net::frame::{Frame, Inbox, SIGN_OF_LIFE, SendBuf};
+use forebay_net::http_client::{Stream, connect, read_some};
+use forebay_net::replication::{AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState};
+use forebay_services::{Reply, Request};
+
+use super::{PLAIN_TEXT, Rejection, answer_in, certificates, compat, decode, unexpected};
+use crate::exit::{Exit, Failure};
+use crate::identity;
+
+/// The timeout for connecting, and for each read and write.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An open connection to one shard. It is of no further use after an error.
+pub struct Connection {
+    address: SocketAddr,
+    stream: Box<dyn Stream>,
+    inbox: Inbox,
+    bytes: Vec<u8>,
+    pub(super) guard: SharedGuard,
+    /// The request may also go to a node that is in no cluster.
+    admits_unjoined: bool,
+    /// What the server has shown, once the guard has admitted it.
+    shown: Option<Affiliation>,
+    /// The server has closed it instead of responding.
+    pub(super) is_closed: bool,
+}
+
+fn unreachable(address: SocketAddr, error: &std::io::Error) -> Failure {
+    let hint = "check that a node is running there, and that this is its client (native) address";
+    Failure::new(Exit::Unreachable, format!("{address} is unreachable: {error}; {hint}"))
+}
+
+impl Connection {
+    /// Connects, with the process's certificate if it has one.
+    pub fn open(address: SocketAddr) -> Result<Connection, Failure> {
+        let connect = || connect(address, TIMEOUT);
+        let open = || -> std::io::Result<Box<dyn Stream>> {
+            let stream = connect()?;
+            let Some(tls) = certificates() else { return Ok(Box::new(stream)) };
+            match tls.wrap(stream) {
+                Ok(secured) => Ok(Box::new(secured)),
+                Err(_) if PLAIN_TEXT.load(Ordering::Relaxed) => Ok(Box::new(connect()?)),
+                Err(error) => Err(error),
+            }
+        };
+        let stream = open().map_err(|error| unreachable(address, &error))?;
+        Ok(Connection {
+            address,
+            stream,
+            inbox: Inbox::default(),
+            bytes: vec![0; 64 * 1024],
+            guard: identity::guard(),
+            admits_unjoined: false,
+            shown: None,
+            is_closed: false,
+        })
+    }
+
+    /// Sends a request, after checking the server's cluster.
+    pub fn call(&mut self, request: Request<'_>) -> Result<Reply, Rejection> {
+        self.identify()?;
+        let (address, mut bytes) = (self.address, SendBuf::new());
+        request.append_to(&mut bytes, 1);
+        self.exchange(&bytes, |frame| {
+            guard::affiliation_in(frame)
+                .is_none()
+                .then(|| decode(address, frame.kind, frame.payload))
+        })?
+    }
+
+    /// Sends an admin command.
+    pub(crate) fn ask(&mut self, command: &AdminCommand) -> Result<AdminAnswer, Rejection> {
+        use AdminCommand::{Describe, Init, Joined};
+        self.admits_unjoined = matches!(command, Describe | Init(_) | Joined(_));
+        answer_in(self.address, self.call(Request::Admin(&command.to_json()))?)
+    }
+
+    /// Sends a command about the archive to the system group's leader.
+    pub(crate) fn ask_archive(
+        &mut self,
+        command: ArchiveCommand,
+    ) -> Result<ArchiveState, Rejection> {
+        match self.ask(&AdminCommand::Archive(Box::new(command)))? {
+            AdminAnswer::Archive(state) => Ok(*state),
+            AdminAnswer::Refused(reason) => Err(compat::of_refusal(self.address, &reason)),
+            _ => Err(Rejection::permanent(unexpected(self.address))),
+        }
+    }
+
+    /// Checks the server's cluster, once, and returns it.
+    pub(super) fn identify(&mut self) -> Result<Affiliation, Rejection> {
+        if let Some(shown) = &self.shown {
+            return Ok(shown.clone());
+        }
+        let (address, mut request) = (self.address, SendBuf::new());
+        guard::append_request(&mut request);
+        let shown = self.exchange(&request, |frame| {
+            Some(match frame.correlation {
+                SIGN_OF_LIFE => Ok(guard::affiliation_in(frame).unwrap_or(Affiliation::Anonymous)),
+                // The server refuses the connection.
+                _ => decode(address, frame.kind, frame.payload)
+                    .and(Err(Rejection::permanent(unexpected(address)))),
+            })
+        })??;
+        // A node opens these connections only to other nodes.
+        if let Some(identity) = shown.identity() {
+            self.guard.with(|it| it.supersede(identity));
+        }
+        match self.guard.with(|it| it.check(address, &shown)) {
+            Ok(()) => {}
+            Err(Mismatch::Unjoined) if self.admits_unjoined => {}
+            Err(mismatch) => {
+                return Err(Failure::new(Exit::Unreachable, format!("{address} {mismatch}")).into());
+            }
+        }
+        Ok(self.shown.insert(shown).clone())
+    }
+
+    /// Sends a frame, and reads frames until `decode` returns something.
+    fn exchange<T>(
+        &mut self,
+        request: &[u8],
+        decode: impl Fn(&Frame<'_>) -> Option<T>,
+    ) -> Result<T, Failure> {
+        let Connection { address, stream, inbox, bytes, is_closed, .. } = self;
+        stream.write_all(request).map_err(|error| unreachable(*address, &error))?;
+        loop {
+            let read = read_some(stream, bytes).map_err(|error| {
+                *is_closed =
+                    matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset);
+                unreachable(*address, &error)
+            })?;
+            if read == 0 {
+                *is_closed = true;
+                let closed =
+                    format!("{address} closed the connection; check that it is a Forebay node");
+                return Err(Failure::new(Exit::Unreachable, closed));
+            }
+            let mut response = None;
+            let received = inbox.receive(&bytes[..read], |frame| {
+                response = response.take().or_else(|| decode(&frame));
+            });
+            received
+                .map_err(|error| Failure::new(Exit::Unreachable, format!("{address}: {error}")))?;
+            if let Some(response) = response {
+                return Ok(response);
+            }
+        }
+    }
+}

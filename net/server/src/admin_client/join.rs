@@ -1,0 +1,209 @@
+//! Adds a node to a cluster, for `admin join` and for a node's automatic rejoin.
+//!
+//! ```text
+//!   caller ──► Describe ─► the new node                  get its id and addresses
+//!          ──► Join{node} ─► the system group's leader   records the node, and notifies all nodes
+//!          ◄── Describe ── until the node list has it
+//!          ──► Joined(list) ─► the new node              stores the list, and starts to participate
+//! ```
+//!
+//! Every step is idempotent. If the node is already listed at an address where it does not respond,
+//! the list is corrected, which needs no leader.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
+use forebay_net::replication::{
+    AdminAnswer, AdminCommand, NodeDescription, Topology, TopologyNode,
+};
+
+use super::{ask, describe, describe_any, node_of, try_ask, unexpected};
+use crate::exit::{Exit, Failure};
+
+/// How long the cluster may take to record the new node.
+const JOIN_MAX: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Checks that the node at `address` may join `topology`, and returns its entry for the node list.
+fn joinable(
+    address: SocketAddr,
+    node: &NodeDescription,
+    topology: &Topology,
+) -> Result<TopologyNode, Failure> {
+    let refuse = |words: String| {
+        Err(Failure::new(Exit::Usage, format!("{address} {words}; nothing was changed")))
+    };
+    if !node.clustered {
+        return refuse(
+            "is a standalone node: add a [cluster] section to its configuration, and restart it"
+                .to_owned(),
+        );
+    }
+    if node.began_alone && node.topology.is_none() {
+        return refuse(
+            "holds data from running standalone, which the cluster lacks: create a cluster from \
+             it (`forebay admin init`), or restart it with an empty data directory"
+                .to_owned(),
+        );
+    }
+    if let Some(other) = &node.topology
+        && other.cluster_id != topology.cluster_id
+    {
+        let [here, there] = [other, topology].map(|list| u128::from_be_bytes(list.cluster_id));
+        return refuse(format!(
+            "is in cluster {here:032x}, not in {there:032x}: to change clusters, a node needs an \
+             empty data directory"
+        ));
+    }
+    if node.knows < topology.version {
+        return refuse(format!(
+            "runs an older binary, which does not support the cluster's active version {}: \
+             restart it with the binary of the other nodes",
+            topology.version
+        ));
+    }
+    Ok(node_of(address, node))
+}
+
+/// Adds the node at `address` to the cluster of the node at `cluster`. Returns the node list and
+/// the new node's index in it. `host` is the name that has resolved to `address`.
+pub fn join(
+    cluster: SocketAddr,
+    address: SocketAddr,
+    host: Option<&str>,
+    replaces: Option<[u8; 16]>,
+) -> Result<(Topology, usize), Failure> {
+    let new = describe_any(address)?;
+    let until = Instant::now() + JOIN_MAX;
+    let mut said = format!("{cluster} knows no leader of the system group");
+    loop {
+        let known = describe(cluster)?;
+        let Some(topology) = &known.topology else {
+            let message =
+                format!("{cluster} is not in a cluster: --cluster must name a node that is");
+            return Err(Failure::new(Exit::Usage, message));
+        };
+        let node = named(joinable(address, &new, topology)?, host, &new);
+        let listed = topology.member(&new.node_id);
+        if let Some(listed) =
+            listed.filter(|it| it.is_where(&node) || responds_at_listed_address(it))
+        {
+            // A name for another of its addresses may mean nothing to the other nodes.
+            let is_own_name = host.is_some()
+                && host == listed.location.host.as_deref()
+                && !address.ip().is_loopback()
+                && describe(listed.native[0])
+                    .is_ok_and(|it| it.instance.process == new.instance.process);
+            let list = match topology.has_locations() && (listed.is_where(&node) || is_own_name) {
+                true => relocated(topology, &node)?,
+                false => topology.clone(),
+            };
+            send_list(address, &list)?;
+            return Ok((list, topology.place_of(&new.node_id).expect("it is listed")));
+        }
+        let old = match replaces {
+            _ if listed.is_some() => None,
+            Some(node_id) => topology.member(&node_id),
+            None => replaced_by(&node, topology),
+        };
+        let is_linked = |it: &TopologyNode| {
+            topology.place_of(&it.node_id).is_some_and(|place| known.reaches(place))
+        };
+        // A node that has moved may have that link itself.
+        let has_link = topology.place_of(&known.node_id).is_some_and(|place| new.reaches(place));
+        let displaced = old.or(listed.filter(|_| topology.has_locations() && !has_link));
+        let leader = known.live_system_leader().map(Peer);
+        if let Some(running) = displaced.filter(|it| is_linked(it)) {
+            said = format!(
+                "it would displace the node at {}, which still runs; stop that first",
+                running.native[0]
+            );
+        } else if let Some(leader) = leader.and_then(|leader| native_of(topology, leader, &node)) {
+            let same_server = old.filter(|old| old.begins_where(&node));
+            let host = host.or(same_server.and_then(|old| old.location.host.as_deref()));
+            let (node, replaces) = (named(node, host, &new), old.map(|old| old.node_id));
+            match try_ask(leader, &AdminCommand::Join { node, replaces }) {
+                Ok(AdminAnswer::Accepted) => {
+                    said = format!("{leader} has not recorded the new node yet")
+                }
+                Ok(_) => return Err(unexpected(leader)),
+                Err(rejection) if rejection.is_temporary => said = rejection.failure.message,
+                Err(rejection) => return Err(rejection.failure),
+            }
+        } else if listed.is_some() && topology.has_locations() {
+            send_list(cluster, &relocated(topology, &node)?)?;
+        }
+        if Instant::now() > until {
+            let message = format!(
+                "{address} has not joined the cluster yet: {said}; check `forebay admin groups`, \
+                 and repeat this command"
+            );
+            return Err(Failure::new(Exit::Other, message));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn relocated(list: &Topology, node: &TopologyNode) -> Result<Topology, Failure> {
+    list.relocated(node).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
+}
+
+fn send_list(address: SocketAddr, list: &Topology) -> Result<(), Failure> {
+    match ask(address, &AdminCommand::Joined(list.clone()))? {
+        AdminAnswer::Accepted => Ok(()),
+        AdminAnswer::Refused(words) => {
+            Err(Failure::new(Exit::Other, format!("{address} rejected the command: {words}")))
+        }
+        _ => Err(unexpected(address)),
+    }
+}
+
+/// Whether the node still responds at its listed address. It may have several addresses.
+pub(crate) fn responds_at_listed_address(listed: &TopologyNode) -> bool {
+    let found = listed.native.first().map(|address| describe(*address));
+    matches!(found, Some(Ok(found)) if found.node_id == listed.node_id)
+}
+
+/// The address of the system group's leader, which may be the described node at an address that is not listed yet.
+pub fn leader_address(address: SocketAddr, known: &NodeDescription) -> Option<SocketAddr> {
+    let (topology, leader) = (known.topology.as_ref()?, Peer(known.system_leader?));
+    let listed = topology.native(leader);
+    let current = native_of(topology, leader, &node_of(address, known));
+    let has_moved = |place: usize| !responds_at_listed_address(&topology.nodes[place]);
+    match current != listed && topology.place_of(&known.node_id).is_some_and(has_moved) {
+        true => current,
+        false => listed,
+    }
+}
+
+/// Where a shard listens for clients. It may be one of the node itself, which is listed where it was before.
+fn native_of(topology: &Topology, peer: Peer, node: &TopologyNode) -> Option<SocketAddr> {
+    let [place, shard] = [peer.0 / SHARDS_PER_NODE, peer.0 % SHARDS_PER_NODE].map(|n| n as usize);
+    match topology.place_of(&node.node_id) == Some(place) {
+        true => node.native.get(shard).copied(),
+        false => topology.native(peer),
+    }
+}
+
+/// The node whose server the new one runs on, and whose data is therefore gone: the one with its host name and port,
+/// or else with its address. An address does not count against a name, because it may have changed hands.
+fn replaced_by<'a>(node: &TopologyNode, topology: &'a Topology) -> Option<&'a TopologyNode> {
+    let others = || topology.nodes.iter().filter(|old| !old.is_gone());
+    let has_address = |old: &&TopologyNode| {
+        let is_unnamed = node.location.host.is_none() && node.certified == old.certified;
+        old.native.first() == node.native.first() && (old.location.host.is_none() || is_unnamed)
+    };
+    others().find(|old| old.name() == node.name()).or_else(|| others().find(has_address))
+}
+
+/// The entry with this host name.
+pub fn named(
+    mut node: TopologyNode,
+    host: Option<&str>,
+    described: &NodeDescription,
+) -> TopologyNode {
+    node.location.is_certified = described.instance.hosts.iter().any(|it| Some(&**it) == host);
+    node.location.host = host.map(str::to_owned);
+    node
+}

@@ -1,0 +1,124 @@
+//! Finds the system group's leader, and sends commands to it.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use forebay_core::liveness::Peer;
+use forebay_core::version::ClusterVersion;
+use forebay_net::replication::{
+    AdminAnswer, AdminCommand, ArchiveCommand, ArchiveState, NodeDescription, Pairings,
+    RegionCommand, Topology,
+};
+
+use super::{Connection, Rejection, compat, describe, try_ask, unexpected};
+use crate::exit::{Exit, Failure};
+
+/// How long to retry while no leader responds.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause before a retry.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The address of the system group's leader, according to the description of the node at `node`.
+pub fn system_leader(
+    node: SocketAddr,
+    known: &NodeDescription,
+    is_standalone: bool,
+) -> Result<SocketAddr, Failure> {
+    if is_standalone {
+        // Its first shard has the system group.
+        let port = known.native_ports.first().copied().unwrap_or(node.port());
+        return Ok(SocketAddr::new(node.ip(), port));
+    }
+    let leader =
+        known.system_leader.and_then(|leader| known.topology.as_ref()?.native(Peer(leader)));
+    leader.ok_or_else(|| {
+        Failure::new(Exit::Other, format!("{node} knows no leader of the system group"))
+    })
+}
+
+/// The addresses through which a command finds the system group's leader.
+pub struct Cluster {
+    nodes: Vec<SocketAddr>,
+}
+
+impl Cluster {
+    /// The node at `address`, and the others of its list; a standalone node has none.
+    pub fn around(address: SocketAddr, list: Option<&Topology>) -> Cluster {
+        let others =
+            list.iter().flat_map(|list| &list.nodes).filter_map(|it| it.native.first().copied());
+        let nodes = std::iter::once(address).chain(others.filter(|other| *other != address));
+        Cluster { nodes: nodes.collect() }
+    }
+
+    /// The cluster of `node`, if it has the version that `feature` needs.
+    pub fn requiring(
+        node: SocketAddr,
+        feature: &str,
+        required: ClusterVersion,
+    ) -> Result<Cluster, Failure> {
+        let known = describe(node)?;
+        let (active, advice) = match &known.topology {
+            Some(list) => (list.version, compat::FINISH_UPGRADE),
+            None if known.clustered => {
+                let message =
+                    format!("{node} is not in a cluster yet; run `forebay admin init` first");
+                return Err(Failure::new(Exit::Usage, message));
+            }
+            None => (known.knows, "upgrade the node"),
+        };
+        compat::require(&format!("{feature} require"), required, active, advice)?;
+        Ok(Cluster::around(node, known.topology.as_ref()))
+    }
+
+    /// Returns the pairings after the command.
+    pub fn change_pairings(&self, command: RegionCommand) -> Result<Pairings, Failure> {
+        match self.ask(&AdminCommand::Regions(Box::new(command)))? {
+            (_, AdminAnswer::Regions(pairings)) => Ok(*pairings),
+            (leader, _) => Err(unexpected(leader)),
+        }
+    }
+
+    /// Returns the archive's state after the command.
+    pub fn ask_archive(&self, command: ArchiveCommand) -> Result<ArchiveState, Failure> {
+        self.with_leader(|leader| Connection::open(leader)?.ask_archive(command.clone()))
+    }
+
+    /// The leader's address, from the first node that knows it.
+    pub fn leader(&self) -> Result<SocketAddr, Failure> {
+        let mut failure = None;
+        for node in &self.nodes {
+            let found =
+                describe(*node).and_then(|known| system_leader(*node, &known, !known.clustered));
+            match found {
+                Ok(leader) => return Ok(leader),
+                Err(error) => _ = failure.get_or_insert(error),
+            }
+        }
+        Err(failure.expect("a cluster has nodes"))
+    }
+
+    /// Sends a command to the system group's leader, and retries temporary failures.
+    pub fn ask(&self, command: &AdminCommand) -> Result<(SocketAddr, AdminAnswer), Failure> {
+        self.with_leader(|leader| Ok((leader, try_ask(leader, command)?)))
+    }
+
+    /// Calls `work` with the leader's address, and again after a temporary failure.
+    pub fn with_leader<T>(
+        &self,
+        work: impl Fn(SocketAddr) -> Result<T, Rejection>,
+    ) -> Result<T, Failure> {
+        let begun = Instant::now();
+        loop {
+            let leader = self.leader().map_err(Rejection::from);
+            let failure = match leader.and_then(&work) {
+                Ok(answer) => return Ok(answer),
+                Err(rejection) if rejection.is_temporary => rejection.failure,
+                Err(rejection) => return Err(rejection.failure),
+            };
+            if begun.elapsed() > RETRY_TIMEOUT {
+                return Err(failure);
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Another region's cluster.
+
+use std::rc::Rc;
+
+use forebay_net::replication::{Pairing, RegionTls};
+use forebay_net::tls::ClientTls;
+
+use crate::admin_client::transport::{Identity, Nodes};
+
+/// A paired region, and the links to its nodes.
+pub struct Region {
+    pub(crate) pairing: Pairing,
+    pub nodes: Rc<Nodes>,
+    tls: Option<ClientTls>,
+}
+
+impl Region {
+    /// The error is a message for the user.
+    pub fn new(pairing: Pairing) -> Result<Region, String> {
+        let read = |it: &RegionTls| ClientTls::of_region(&it.authority, &it.certificate, &it.key);
+        let tls = pairing.tls.as_ref().map(read).transpose()?;
+        let nodes = Rc::new(Nodes::named(
+            pairing.nodes.clone(),
+            Identity::Region(tls.clone(), pairing.cluster_id),
+        ));
+        Ok(Region { pairing, nodes, tls })
+    }
+
+    /// The region that the certificate is for; None in plain text.
+    pub fn certified(&self) -> Option<&str> {
+        self.tls.as_ref().map(ClientTls::name)
+    }
+}

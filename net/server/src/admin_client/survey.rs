@@ -1,0 +1,78 @@
+//! Asks a cluster for its nodes, and which of them are down.
+
+use std::net::SocketAddr;
+
+use forebay_core::liveness::Peer;
+use forebay_core::version::ClusterVersion;
+use forebay_net::replication::{AdminAnswer, AdminCommand, NodeDescription};
+
+use super::{ask_all, unexpected};
+use crate::exit::{Exit, Failure};
+
+pub(crate) use forebay_services::canary::{Survey, SurveyedNode};
+
+/// Asks these nodes at once. The first one that responds provides the list.
+pub fn take_survey(addresses: &[SocketAddr]) -> Result<Survey, Failure> {
+    let (mut described, mut failure) = (Vec::new(), None);
+    for (at, answer) in addresses.iter().zip(ask_all(addresses, &AdminCommand::Describe)) {
+        match answer {
+            Ok(AdminAnswer::Node(node)) => described.push((*at, *node)),
+            Ok(_) => _ = failure.get_or_insert(unexpected(*at)),
+            Err(error) => _ = failure.get_or_insert(error),
+        }
+    }
+    let member = described.iter().find(|(_, node)| !node.clustered || node.topology.is_some());
+    match (member.and_then(|(at, first)| survey_of(*at, first, &described)), failure) {
+        (Some(survey), _) => Ok(survey),
+        (None, Some(failure)) if described.is_empty() => Err(failure),
+        (None, _) => {
+            let message = "the node is in no cluster yet; run `forebay admin init` or `join`";
+            Err(Failure::new(Exit::Usage, message))
+        }
+    }
+}
+
+fn survey_of(
+    at: SocketAddr,
+    first: &NodeDescription,
+    all: &[(SocketAddr, NodeDescription)],
+) -> Option<Survey> {
+    let version = first.topology.as_ref().map_or(first.knows, |list| list.version);
+    let hides_features_table = version >= ClusterVersion::REACHABILITY;
+    let Some(list) = &first.topology else {
+        let shards = first.native_ports.iter().map(|port| SocketAddr::new(at.ip(), *port));
+        let node = SurveyedNode {
+            label: SocketAddr::new(at.ip(), *first.native_ports.first()?).to_string(),
+            shards: shards.collect(),
+            peers: Vec::new(),
+            zone: None,
+            is_down: false,
+        };
+        let system_leader = Some(*node.shards.first()?);
+        return Some(Survey { nodes: vec![node], first: 0, system_leader, hides_features_table });
+    };
+    let mut survey = Survey {
+        system_leader: first.system_leader.and_then(|shard| list.native(Peer(shard))),
+        hides_features_table,
+        ..Survey::default()
+    };
+    for (place, node) in list.nodes.iter().enumerate() {
+        if node.is_gone() || node.native.is_empty() {
+            continue;
+        }
+        if node.node_id == first.node_id {
+            survey.first = survey.nodes.len();
+        }
+        let mut views = all.iter().filter_map(|(_, other)| other.seen.get(place)).peekable();
+        let is_down = views.peek().is_some() && views.all(|seen| seen.missed_millis > 0);
+        let (shards, zone) = (node.native.clone(), Some(node.az));
+        survey.nodes.push(SurveyedNode {
+            label: node.name(),
+            shards,
+            peers: list.peers_of(place).collect(),
+            zone,
+            is_down,
+        });
+    }
+    (!survey.nodes.is_empty()).then_some(survey)
+}

@@ -1,0 +1,13 @@
+//! Standard output and standard error of short-lived commands.
+
+use std::io::Write;
+
+/// Prints a result to standard output. A closed pipe (`| head`) is not an error.
+pub fn print(text: &str) {
+    let _ = std::io::stdout().write_all(text.as_bytes());
+}
+
+/// Prints a short-lived command's message to standard error, and ignores write errors.
+pub fn note(message: &str) {
+    let _ = std::io::stderr().write_all(format!("forebay: {message}\n").as_bytes());
+}

@@ -1,0 +1,291 @@
+//! The threads of the pump and of maintenance. They are separate, because a verification sorts for seconds at a time.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use forebay_archive::{Archive, Bucket, ClusterId};
+use forebay_net::replication::{ClusterArchive, retired_name};
+use forebay_services::archiver::{
+    Maintenance, MaintenanceOptions, Pump, PumpOptions, Shards, VerificationTask, Verifier,
+    claiming, flush_deleted,
+};
+use forebay_services::backup::restore::serve_restores;
+use forebay_services::backup::{Access, SystemClient, of_archive, on_thread, serve_calls};
+use forebay_services::scheduler::Job;
+use futures_util::future::select;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+use super::report::Report;
+use super::{access_keys, audit, spawn};
+use crate::admin_client::transport::{Nodes, archived_cluster};
+use crate::archive::{block_on, open};
+use crate::exit::Failure;
+
+/// How long the pump goes on after a stop.
+const STOP_FLUSH: Duration = Duration::from_secs(5);
+/// Deleted tables that are flushed at once, and the pause between two attempts for one.
+const FLUSHES_MAX: usize = 16;
+const FLUSH_PAUSE: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What the workers work on.
+pub(super) struct Target {
+    pub(super) archive: ClusterArchive,
+    /// How `bucket` was opened.
+    pub(super) access: Access,
+    pub(super) bucket: Bucket,
+    pub(super) node_id: [u8; 16],
+    /// For exports and imports.
+    pub(super) allowed_buckets: Vec<String>,
+    /// The node's own.
+    pub(super) shards: Vec<SocketAddr>,
+}
+
+enum Order {
+    /// Archive a table that is being deleted, and then notify the system group's leader.
+    Flush { table: u64, stopped: oneshot::Receiver<()> },
+    /// Archive everything, and end.
+    Finish,
+}
+
+/// Dropping them ends the threads without a flush.
+pub(super) struct Workers {
+    target: Arc<Target>,
+    report: Arc<Report>,
+    orders: mpsc::UnboundedSender<Order>,
+    pump_ended: Receiver<()>,
+    /// Dropping it ends the restores.
+    _restores: oneshot::Sender<()>,
+    /// Dropping them ends maintenance and jobs.
+    maintenance: Option<[oneshot::Sender<()>; 2]>,
+    /// Deleted tables whose flush was ordered. Dropping a sender ends it.
+    flushing: BTreeMap<u64, oneshot::Sender<()>>,
+}
+
+impl Workers {
+    pub(super) fn start(target: Target, report: Arc<Report>) -> Workers {
+        let (target, (orders, mut ordered)) = (Arc::new(target), mpsc::unbounded_channel());
+        let shared = (Arc::clone(&target), Arc::clone(&report));
+        let pump_ended = spawn("archive-pump", &report, move || {
+            block_on(pump(Arc::clone(&shared.0), &shared.1, &mut ordered))
+        });
+        let (shared, (_restores, mut stopped)) = (Arc::clone(&target), oneshot::channel());
+        spawn("archive-restore", &report, move || {
+            block_on(async {
+                select(pin!(serve_restores(&shared.connect(), &shared.access)), &mut stopped).await;
+                Ok(())
+            })
+        });
+        Workers {
+            target,
+            report,
+            orders,
+            pump_ended,
+            _restores,
+            maintenance: None,
+            flushing: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// Starts or ends verification, snapshots, retention, backups and transfers. They run while this node is the
+    /// system group's leader.
+    pub(super) fn set_maintenance(&mut self, leads: bool) {
+        if !leads {
+            self.maintenance = None;
+        } else if self.maintenance.is_none() {
+            let (stop, mut stopped) = oneshot::channel();
+            let (target, report) = (Arc::clone(&self.target), Arc::clone(&self.report));
+            spawn("archive-verify", &self.report, move || {
+                block_on(maintain(&target, &report, &mut stopped))
+            });
+            let (target, (stop_jobs, mut stopped)) = (Arc::clone(&self.target), oneshot::channel());
+            let report = Arc::clone(&self.report);
+            spawn("archive-jobs", &self.report, move || {
+                block_on(async {
+                    let (shared, buckets) = (Arc::clone(&target), target.allowed_buckets.clone());
+                    let connect = Arc::new(move || shared.connect());
+                    tokio::select! {
+                        () = serve_calls(connect, target.id(), target.access.clone(), buckets) => {}
+                        () = audit::run(target.open(), target.id(), target.connect(), &report) => {}
+                        _ = &mut stopped => {}
+                    }
+                    report.set_problem("audit", None);
+                    Ok(())
+                })
+            });
+            self.maintenance = Some([stop, stop_jobs]);
+        }
+    }
+
+    /// Flushes these tables, and no others.
+    pub(super) fn flush_deleted(&mut self, tables: &[u64]) {
+        // A restart of the pump's thread drops its flushes.
+        self.flushing.retain(|table, stop| tables.contains(table) && !stop.is_closed());
+        for &table in tables {
+            self.flushing.entry(table).or_insert_with(|| {
+                let (stop, stopped) = oneshot::channel();
+                let _ = self.orders.send(Order::Flush { table, stopped });
+                stop
+            });
+        }
+    }
+
+    /// Flushes for a bounded time, and ends the threads.
+    pub(super) fn finish(self) {
+        let _ = self.orders.send(Order::Finish);
+        let _ = self.pump_ended.recv_timeout(STOP_FLUSH + REPORT_INTERVAL);
+    }
+}
+
+impl Target {
+    fn id(&self) -> ClusterId {
+        ClusterId(self.archive.cluster_id)
+    }
+
+    fn open(&self) -> Archive {
+        claiming(open(self.bucket.clone()).with_keys(self.access.keys.clone()), self.own_node())
+    }
+
+    pub(super) fn connect(&self) -> SystemClient {
+        Nodes::around(self.shards.clone()).into_system_client()
+    }
+
+    fn own_node(&self) -> Rc<Shards> {
+        Rc::new(archived_cluster(self.id(), self.shards.clone()))
+    }
+
+    /// The shards of all nodes that this node reaches, as nodes come and go.
+    async fn all_nodes(&self) -> Rc<Shards> {
+        let nodes = Nodes::around(self.shards.clone());
+        // After a failure, the own shards stand in until the next refresh.
+        let _ = nodes.refresh().await;
+        Rc::new(nodes.into_system_client().shards(self.id()))
+    }
+
+    fn maintenance_options(&self) -> MaintenanceOptions {
+        let (settings, defaults) = (&self.archive.settings, MaintenanceOptions::default());
+        let verify_interval = Duration::from_secs(settings.verify_seconds);
+        MaintenanceOptions {
+            retention: Duration::from_secs(u64::from(settings.retention_days) * 86_400),
+            index_interval: defaults.index_interval.min(verify_interval),
+            verify_interval,
+            bytes_per_second: settings.verify_bytes_per_second,
+            ..defaults
+        }
+    }
+
+    fn pump_options(&self) -> PumpOptions {
+        let settings = &self.archive.settings;
+        PumpOptions {
+            interval: Duration::from_millis(settings.interval_millis),
+            budget_bytes: settings.backlog_bytes,
+            copy_bytes_per_second: settings.copy_bytes_per_second,
+            has_forked: !self.archive.ancestors.is_empty(),
+            ..PumpOptions::default()
+        }
+    }
+}
+
+async fn every_interval(mut publish: impl FnMut()) {
+    loop {
+        publish();
+        tokio::time::sleep(REPORT_INTERVAL).await;
+    }
+}
+
+async fn pump(
+    target: Arc<Target>,
+    report: &Report,
+    orders: &mut mpsc::UnboundedReceiver<Order>,
+) -> Result<(), Failure> {
+    // Flushes share its claims: a new claimant would first read the entire catalog.
+    let archive = target.open();
+    let pump = Pump::new(archive.clone(), target.own_node(), target.pump_options());
+    let verifier = Verifier::new(
+        target.open(),
+        target.own_node(),
+        target.maintenance_options(),
+        target.node_id,
+    );
+    let verify = async |task: VerificationTask, job: Job| {
+        let job = job.for_thread();
+        let work = on_thread(&target.access, async move |archive: Archive| {
+            let job = job(&archive.runtime);
+            task.run(archive, job).await.map_err(of_archive)
+        });
+        work.await.map_err(|error| error.message)
+    };
+    let places = Rc::new(Semaphore::new(FLUSHES_MAX));
+    let obey = async {
+        while let Some(order) = orders.recv().await {
+            let Order::Flush { table, stopped } = order else {
+                if let Err(error) = pump.flush(None, STOP_FLUSH).await {
+                    tracing::warn!("{error}; the rest stays in the partitions' feeds");
+                }
+                break;
+            };
+            let (target, archive, places) =
+                (Arc::clone(&target), archive.clone(), Rc::clone(&places));
+            tokio::task::spawn_local(async move {
+                select(pin!(keep_flushing(&target, &archive, table, &places)), stopped).await;
+            });
+        }
+    };
+    tokio::select! {
+        () = pump.run() => {}
+        () = every_interval(|| report.set_pump(pump.stats())) => {}
+        () = verifier.run(verify) => {}
+        () = every_interval(|| report.set_problem("verification", verifier.last_error())) => {}
+        () = obey => {}
+    }
+    report.set_problem("verification", None);
+    report.set_pump(Default::default());
+    Ok(())
+}
+
+/// Tries until the archive has the table's last writes.
+async fn keep_flushing(target: &Target, archive: &Archive, table: u64, places: &Semaphore) {
+    for attempt in 0_u64.. {
+        let place = places.acquire().await;
+        let cluster = target.all_nodes().await;
+        match flush_deleted(archive, &cluster, target.pump_options(), table).await {
+            Ok(()) => return,
+            Err(error) if attempt == 0 => tracing::warn!(
+                "a table is being deleted, but {error}; to give up its unarchived writes, delete the table {}",
+                retired_name(table)
+            ),
+            Err(_) => {}
+        }
+        drop(place);
+        tokio::time::sleep(FLUSH_PAUSE).await;
+    }
+}
+
+async fn maintain(
+    target: &Target,
+    report: &Report,
+    stop: &mut oneshot::Receiver<()>,
+) -> Result<(), Failure> {
+    let options = target.maintenance_options();
+    let adopted = target.archive.ancestors.iter().filter(|it| it.is_adopted);
+    let maintenance = Maintenance::new(target.open(), target.all_nodes().await, options)
+        .adopting(adopted.map(|it| ClusterId(it.cluster_id)).collect());
+    tokio::select! {
+        () = maintenance.run() => {}
+        () = every_interval(|| report.set_maintenance(Some(&maintenance))) => {}
+        () = access_keys::keep(target, target.open(), report), if target.access.keys.active.is_some() => {}
+        _ = stop => {}
+    }
+    report.set_problem(access_keys::SOURCE, None);
+    report.set_maintenance(None);
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! Has glibc back this process's heap with huge pages.
+//!
+//! A shard's tables lie all over its heap, and translating their addresses by 4 KiB pages cost 4 %
+//! of a Put and 5 % of a Get (100 B items, depth 16, alternated runs of one binary, Xeon virtual
+//! machine). glibc asks the kernel for huge pages only if its environment says so before the
+//! program starts, so the program starts itself once more with that said. The block arena and the
+//! overlay's chunks ask for theirs directly and need none of this.
+//!
+//! With little memory configured it is the other way round: buffers of large requests are then most of the
+//! heap, and huge pages that each hold a piece of one are never given back. Four clients that wrote items of
+//! 400 KB took 124 MiB of a node with 32 MiB configured, and 69 MiB with mappings of their own for buffers.
+//!
+//! Nothing is lost where it does not work: with another C library, with huge pages forbidden, or
+//! when the operator has set these tunables, which then stand.
+
+/// What glibc reads as it starts.
+const VARIABLE: &str = "GLIBC_TUNABLES";
+/// Marks the second exec. glibc hides the variable above from a binary with file capabilities,
+/// which would otherwise exec itself forever.
+const STARTED_AGAIN: &str = "FOREBAY_STARTED_AGAIN";
+/// Huge pages, and a heap that grows by steps of many of them, as address space that costs nothing until it is
+/// touched: with steps of 4 or 16 MiB twice as much of the process lay in 4 KiB pages. Buffers of large requests get
+/// mappings of their own, which go when they are freed: in the heap, batches of the largest items took 110 MiB
+/// beyond 512 MiB configured.
+const TUNABLES: &str = "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=262144:\
+                        glibc.malloc.top_pad=33554432";
+
+/// Less configured memory than this is little.
+const LITTLE_BYTES: u64 = 128 << 20;
+/// What is larger gets a mapping of its own, which goes when it is freed.
+const TUNABLES_LITTLE: &str = "glibc.malloc.mmap_threshold=262144";
+
+/// The tunables to start again with; None if there is nothing to add, or it was tried.
+fn wanted(present: Option<&str>, has_tried: bool, memory_bytes: u64) -> Option<String> {
+    if has_tried {
+        return None;
+    }
+    let tunables = if memory_bytes < LITTLE_BYTES { TUNABLES_LITTLE } else { TUNABLES };
+    match present {
+        None | Some("") => Some(tunables.to_owned()),
+        Some(set) if set.contains("glibc.malloc.") => None,
+        Some(set) => Some(format!("{set}:{tunables}")),
+    }
+}
+
+/// Starts the program again, in the same process, unless it already has its tunables. To be called
+/// before there are threads or open files, with the memory that is configured.
+#[cfg(target_env = "gnu")]
+pub fn prefer(memory_bytes: u64) {
+    use std::os::unix::process::CommandExt;
+
+    let present = std::env::var_os(VARIABLE);
+    let present = present.as_ref().map(|set| set.to_str().unwrap_or("glibc.malloc."));
+    let has_tried = std::env::var_os(STARTED_AGAIN).is_some();
+    let Some(tunables) = wanted(present, has_tried, memory_bytes) else { return };
+    let Ok(program) = std::env::current_exe() else { return };
+    let mut arguments = std::env::args_os();
+    let mut again = std::process::Command::new(program);
+    if let Some(name) = arguments.next() {
+        again.arg0(name);
+    }
+    // Returns only if it failed: then this process serves as it is.
+    let _ = again.args(arguments).env(VARIABLE, tunables).env(STARTED_AGAIN, "1").exec();
+}
+
+/// Other C libraries have no such setting.
+#[cfg(not(target_env = "gnu"))]
+pub fn prefer(_memory_bytes: u64) {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_operator_set_stands() {
+        let wanted = |present| wanted(present, false, 512 << 20);
+        assert_eq!(wanted(None).as_deref(), Some(TUNABLES));
+        assert_eq!(wanted(Some("")).as_deref(), Some(TUNABLES));
+        assert_eq!(wanted(Some("glibc.malloc.hugetlb=0")), None);
+        assert_eq!(wanted(Some(TUNABLES)), None, "so that it starts again once");
+        let both = wanted(Some("glibc.cpu.x86_shstk=off")).unwrap();
+        assert_eq!(both, format!("glibc.cpu.x86_shstk=off:{TUNABLES}"));
+    }
+
+    #[test]
+    fn little_memory_is_given_back() {
+        assert_eq!(wanted(None, false, 32 << 20).as_deref(), Some(TUNABLES_LITTLE));
+        assert_eq!(
+            wanted(Some(TUNABLES_LITTLE), false, 32 << 20),
+            None,
+            "so that it starts again once"
+        );
+    }
+
+    #[test]
+    fn a_variable_that_never_arrives_is_set_once() {
+        assert_eq!(wanted(None, true, 512 << 20), None);
+        assert_eq!(wanted(Some(""), true, 512 << 20), None);
+    }
+}

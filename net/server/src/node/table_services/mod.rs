@@ -1,0 +1,144 @@
+//! Each node's *table services*: the threads that run the [services](forebay_services) of indexes, streams, TTL, global
+//! tables and transaction recovery, off the shards' cores. Metrics, `/status` and the threads' names call them `indexer`.
+//!
+//! Each thread works for a few shards, and the first one also runs the coordinator.
+//! Pump and coordinator start when one of these shards first holds a change queue, or leads a system group whose tables have features.
+//! Recovery starts when it first leads a partition that has served transactions. The thread keeps no state that a
+//! restart needs, so a shutdown does not wait for it.
+//!
+//! | module | job |
+//! |---|---|
+//! | `shards` | the services' transport |
+//! | `regions` | its clients of other regions |
+//! | `report` | health, status and metrics |
+
+mod regions;
+mod report;
+mod shards;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use forebay_net::metrics::ShardMetrics;
+use forebay_net::node::config::NodeConfig;
+use forebay_net::node::{Node, cores, log_span};
+use forebay_net::ring;
+use forebay_services::host::runtime;
+use forebay_services::{
+    Coordinator, CoordinatorOptions, Pump, PumpOptions, Recovery, RecoveryOptions,
+};
+use tokio::sync::oneshot;
+
+use crate::address::local;
+use crate::archive::block_on;
+use crate::node::background;
+use report::Report;
+use shards::Shards;
+
+const SHARDS_PER_THREAD: usize = 4;
+/// Backfills sort in at most this fraction of the node's `memory`.
+const BACKFILL_MEMORY_DIVISOR: u64 = 8;
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a task that has not started looks for work.
+const START_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The table services of a process's nodes; the default is for a process without nodes.
+#[derive(Default)]
+pub(crate) struct TableServices {
+    /// Of the first node.
+    config: Option<NodeConfig>,
+    /// By the address of the node's first shard. Dropping a sender ends its thread.
+    running: BTreeMap<SocketAddr, Vec<oneshot::Sender<()>>>,
+}
+
+impl TableServices {
+    pub(crate) fn new(config: &NodeConfig) -> TableServices {
+        TableServices { config: Some(config.clone()), running: BTreeMap::new() }
+    }
+
+    /// Starts the threads of each node that needs them. It is cheap to call often.
+    pub(crate) fn step(&mut self, nodes: &[&Node]) {
+        let Some(config) = &self.config else { return };
+        self.running.retain(|at, _| nodes.iter().any(|node| node.native_addrs()[0] == *at));
+        let has_work = |shard: &Arc<ShardMetrics>| has_features(shard) || has_transactions(shard);
+        for node in nodes.iter().filter(|node| node.metrics().iter().any(has_work)) {
+            self.running.entry(node.native_addrs()[0]).or_insert_with(|| start(config, node));
+        }
+    }
+}
+
+fn has_features(shard: &ShardMetrics) -> bool {
+    shard.feature_tables.get() + shard.change_queues.get() > 0
+}
+
+fn has_transactions(shard: &ShardMetrics) -> bool {
+    shard.transaction_partitions.get() > 0
+}
+
+fn start(config: &NodeConfig, node: &Node) -> Vec<oneshot::Sender<()>> {
+    let natives = Vec::from_iter(node.native_addrs().iter().copied().map(local));
+    let spare_cores = cores::spare(config, natives.len());
+    let threads_max = spare_cores.as_ref().map_or(usize::MAX, |cores| cores.len().max(1));
+    let count = natives.len().div_ceil(threads_max).max(SHARDS_PER_THREAD);
+    let mut options = PumpOptions::default();
+    let shard_bytes = config.memory_bytes / natives.len() as u64;
+    options.backfill_bytes = options.backfill_bytes.min(shard_bytes / BACKFILL_MEMORY_DIVISOR);
+    let report = Arc::<Report>::default();
+    node.show_roles(vec![report.clone()]);
+    let _span = log_span(node.native_addrs()[0]).entered();
+    let mut stops = Vec::new();
+    for (worker, (own, metrics)) in
+        natives.chunks(count).zip(node.metrics().chunks(count)).enumerate()
+    {
+        let (natives, own, metrics) = (natives.clone(), own.to_vec(), metrics.to_vec());
+        let (spare_cores, (stop, mut stopped)) = (spare_cores.clone(), oneshot::channel());
+        let (report, failed) = (Arc::clone(&report), Arc::clone(&report));
+        let work = move || {
+            spare_cores.as_deref().map_or(Ok(()), ring::confine_to_cores)?;
+            block_on(async {
+                let shards = Shards::new(natives.clone(), own.clone(), Arc::clone(&metrics[0]));
+                tokio::select! {
+                    () = run(shards, options, &metrics, (&report, worker)) => {}
+                    _ = &mut stopped => {}
+                }
+                Ok(())
+            })
+        };
+        background::spawn("indexer", move |problem| failed.set_failure(worker, problem), work);
+        stops.push(stop);
+    }
+    stops
+}
+
+async fn run(
+    shards: Shards,
+    options: PumpOptions,
+    metrics: &[Arc<ShardMetrics>],
+    (report, worker): (&Report, usize),
+) {
+    let (shards, runtime) = (Rc::new(shards), runtime());
+    shards.refresh().await;
+    let pump = Pump::new(shards.clone(), Rc::clone(&runtime), options);
+    let recovery = Recovery::new(shards.clone(), Rc::clone(&runtime), RecoveryOptions::default());
+    let coordinator = Coordinator::new(shards.clone(), runtime, CoordinatorOptions::default());
+    let once = async |has_work: fn(&ShardMetrics) -> bool| {
+        while !metrics.iter().any(|shard| has_work(shard)) {
+            tokio::time::sleep(START_INTERVAL).await;
+        }
+    };
+    let publish = async {
+        loop {
+            report.set_stats(worker, pump.stats(), coordinator.stats(), recovery.stats());
+            tokio::time::sleep(REPORT_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = async { once(has_features).await; tokio::join!(pump.run(), coordinator.run()); } => {}
+        () = async { once(has_transactions).await; recovery.run().await } => {}
+        () = shards.keep_fresh() => {}
+        () = publish => {}
+    }
+}

@@ -1,0 +1,98 @@
+//! Opens a real archive on any thread, and runs long work on it in a thread of its own.
+
+use std::rc::Rc;
+
+use forebay_archive::{Archive, Bucket, Keys, Location, ObjectError, RenewableKey};
+use forebay_core::archive::ArchiveSettings;
+use forebay_dynamodb::backup::{BackupError, BackupFault};
+use tokio::sync::oneshot;
+
+use super::Result;
+use crate::host::{block_on, runtime};
+use crate::scheduler::Job;
+
+/// What any thread needs to open an archive.
+#[derive(Clone)]
+pub struct Access {
+    /// As the cluster stores them.
+    pub settings: ArchiveSettings,
+    /// The `AWS_*` variables, with the key.
+    pub variables: Vec<(String, String)>,
+    /// A node's current key, which replaces that one.
+    pub s3_key: RenewableKey,
+    /// See [`Bucket::requiring`].
+    pub marker: Option<String>,
+    /// The cluster keys.
+    pub keys: Keys,
+}
+
+impl Access {
+    /// Opens the store without sending a request.
+    pub fn bucket(&self) -> std::result::Result<Bucket, ObjectError> {
+        let bucket = Bucket::open_renewable(
+            &location(&self.settings),
+            self.variables.clone(),
+            &self.s3_key,
+        )?;
+        Ok(bucket.requiring(self.marker.as_deref()))
+    }
+
+    /// The archive, for use on this thread.
+    pub fn open(&self) -> Result<Archive> {
+        let unavailable =
+            |error: ObjectError| BackupError::new(BackupFault::Unavailable, error.to_string());
+        let bucket = Rc::new(self.bucket().map_err(unavailable)?);
+        Ok(Archive::new(bucket, runtime()).with_keys(self.keys.clone()))
+    }
+}
+
+/// [`on_thread`] for a scheduled job, which pays for what the work reads from the archive and writes to it.
+pub(super) fn on_job_thread<T: Send + 'static, W>(
+    access: &Access,
+    job: &Job,
+    work: W,
+) -> impl Future<Output = Result<T>> + use<T, W>
+where
+    W: AsyncFnOnce(Archive, Job) -> Result<T> + Send + 'static,
+{
+    let job = job.for_thread();
+    on_thread(access, async move |archive: Archive| {
+        let job = job(&archive.runtime);
+        work(archive.metered(Rc::new(job.clone())), job).await
+    })
+}
+
+/// Starts `work` on a thread of its own, because a replay sorts for a long time without yielding. Dropping the
+/// returned future cancels the work.
+pub fn on_thread<T: Send + 'static, W>(
+    access: &Access,
+    work: W,
+) -> impl Future<Output = Result<T>> + use<T, W>
+where
+    W: AsyncFnOnce(Archive) -> Result<T> + Send + 'static,
+{
+    let (access, (mut sender, receiver)) = (access.clone(), oneshot::channel());
+    // If the thread or its runtime cannot start, the sender is dropped.
+    let _ = std::thread::Builder::new().name("archive-job".to_owned()).spawn(move || {
+        block_on(async {
+            tokio::select! {
+                result = async { work(access.open()?).await } => drop(sender.send(result)),
+                () = sender.closed() => {}
+            }
+        })
+    });
+    let failed = |_| {
+        Err(BackupError::new(
+            BackupFault::Unavailable,
+            "the job's thread did not start, or panicked",
+        ))
+    };
+    async move { receiver.await.unwrap_or_else(failed) }
+}
+
+/// Where the archive with these settings is.
+pub fn location(settings: &ArchiveSettings) -> Location {
+    let ArchiveSettings { url, endpoint, region, path_style, instance_credentials, .. } =
+        settings.clone();
+    Location { url, endpoint, region, path_style, instance_credentials }
+}

@@ -1,0 +1,212 @@
+//! Loads items into a closed table with pipelined batches, and reads the digest of what it then holds.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use forebay_core::digest::Digest;
+use forebay_core::key::KeyRef;
+use forebay_core::message::{
+    BatchOperation, BatchWriteRequest, ErrorCode, RestoreRequest, ScanRequest,
+};
+use forebay_core::table::{TableDescription, split_evenly};
+use forebay_dynamodb::restore::{LOAD_ITEMS_MAX, RestoreCommand};
+use futures_util::future::try_join_all;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+
+use super::job::{Lease, Prefix};
+use crate::backup::system::{Backoff, unexpected};
+use crate::backup::{Result, SystemClient};
+use crate::runtime::{CallError, Reply, Request};
+
+/// A batch ends with the item that reaches this size.
+const BATCH_BYTES: usize = 128 * 1024;
+/// With items of the largest size they are half of what a shard may hold for waiting requests.
+const BATCHES_IN_FLIGHT: usize = 32;
+/// The ranges of a restore share that limit, because they may load the same shard. Each keeps at least so many.
+const RANGE_BATCHES_MIN: usize = 4;
+/// Hash ranges whose digests are read at the same time.
+const DIGEST_SEGMENTS: u64 = 16;
+
+/// Consecutive items.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    bytes: Vec<u8>,
+    /// Each item's hash, and where it is in `bytes`.
+    items: Vec<(u64, std::ops::Range<usize>)>,
+    /// All items of the table up to the last one here.
+    prefix: Prefix,
+}
+
+impl Batch {
+    pub(crate) fn after(prefix: Prefix) -> Batch {
+        Batch { prefix, ..Batch::default() }
+    }
+
+    /// The same items, with the progress that storing them makes.
+    pub(crate) fn reaching(self, prefix: Prefix) -> Batch {
+        Batch { prefix, ..self }
+    }
+
+    /// Returns the batch if it is full, and begins the next one.
+    pub(crate) fn add(&mut self, key: KeyRef<'_>, item: &[u8]) -> Option<Batch> {
+        self.items.push((key.hash(), self.bytes.len()..self.bytes.len() + item.len()));
+        self.bytes.extend_from_slice(item);
+        key.as_bytes().clone_into(&mut self.prefix.last_key);
+        self.prefix.items += 1;
+        let is_full = self.items.len() == LOAD_ITEMS_MAX || self.bytes.len() >= BATCH_BYTES;
+        is_full.then(|| std::mem::replace(self, Batch::after(self.prefix.clone())))
+    }
+}
+
+/// A closed table.
+pub(crate) struct Loader<'a> {
+    cluster: &'a SystemClient,
+    lease: &'a Lease<'a>,
+    description: RefCell<Rc<TableDescription>>,
+}
+
+impl<'a> Loader<'a> {
+    pub(crate) async fn new(cluster: &'a SystemClient, lease: &'a Lease<'a>) -> Result<Loader<'a>> {
+        let description = cluster.describe(RestoreCommand::Describe { table: lease.table }).await?;
+        Ok(Loader { cluster, lease, description: RefCell::new(description.into()) })
+    }
+
+    /// Stores the batches, and advances the job's progress in their order.
+    pub(crate) async fn load(
+        &self,
+        batches: impl Stream<Item = Result<Batch>>,
+        show: impl Fn(u64),
+    ) -> Result<()> {
+        let in_flight = (BATCHES_IN_FLIGHT / self.lease.range_count()).max(RANGE_BATCHES_MIN);
+        let stored = batches.map(async |batch| self.store(batch?).await).buffered(in_flight);
+        let mut stored = std::pin::pin!(stored);
+        while let Some(prefix) = stored.try_next().await? {
+            show(prefix.items);
+            self.lease.job.borrow_mut().loaded = prefix;
+        }
+        Ok(())
+    }
+
+    async fn store(&self, Batch { bytes, mut items, prefix }: Batch) -> Result<Prefix> {
+        let mut backoff = Backoff::default();
+        while let Some(&(hash, _)) = items.first() {
+            let description = self.description.borrow().clone();
+            let partition = description.partition_of(hash);
+            let count = items.partition_point(|(hash, _)| *hash <= partition.hash_last);
+            let put = |(_, at): &(u64, std::ops::Range<usize>)| BatchOperation {
+                delete: false,
+                bytes: &bytes[at.clone()],
+            };
+            let operations = items[..count].iter().map(put).collect();
+            let batch = BatchWriteRequest { table: self.lease.table, epoch: 0, operations };
+            let deadline_unix_millis = self.lease.until_unix_millis();
+            let request = RestoreRequest::Load { deadline_unix_millis, batch };
+            let note = |error: &CallError| {
+                if error.is_outcome_unknown() {
+                    self.lease.doubt(deadline_unix_millis);
+                }
+            };
+            let group = (partition.group, partition.shard);
+            let error =
+                match self.cluster.0.call_group(group, Request::Restore(&request), &note).await {
+                    Ok(Reply::Outcomes(outcomes)) if outcomes.len() == count => {
+                        let mut is_stored = outcomes.iter().map(|outcome| *outcome == 0);
+                        items.retain(|_| is_stored.next() != Some(true));
+                        if outcomes.contains(&0) {
+                            backoff = Backoff::default();
+                        }
+                        let mut first = None;
+                        for code in outcomes.into_iter().filter(|code| *code != 0) {
+                            let code = ErrorCode::from_wire(code).ok_or_else(unexpected)?;
+                            let error = CallError::new(
+                                code,
+                                format!("a node did not store an item: {}", code.name()),
+                            );
+                            note(&error);
+                            first.get_or_insert(error);
+                        }
+                        let Some(error) = first else { continue };
+                        self.cluster.0.note_failure(partition.group, &error);
+                        error
+                    }
+                    Ok(_) => return Err(unexpected()),
+                    Err(error) => error,
+                };
+            self.recover(error, &description, &mut backoff).await?;
+        }
+        Ok(prefix)
+    }
+
+    /// Pauses after an error. Unless that was a throttle, it reads the description again, since partitions split.
+    async fn recover(
+        &self,
+        error: CallError,
+        used: &Rc<TableDescription>,
+        backoff: &mut Backoff,
+    ) -> Result<()> {
+        let keeps_route = error.class().keeps_route();
+        backoff.wait(self.cluster.runtime(), error).await?;
+        if !keeps_route && Rc::ptr_eq(used, &self.description.borrow()) {
+            let describe = RestoreCommand::Describe { table: self.lease.table };
+            self.description.replace(self.cluster.describe(describe).await?.into());
+        }
+        Ok(())
+    }
+
+    /// Has the leaders read every item of the lease's range, and returns their count and digest.
+    pub(crate) async fn read_digest(&self, show: impl Fn(u64)) -> Result<(u64, Digest)> {
+        let read = RefCell::new((0, Digest::EMPTY));
+        let add = |items: u64, digest: Digest| {
+            let mut read = read.borrow_mut();
+            *read = (read.0 + items, read.1 + digest);
+            show(read.0);
+        };
+        let (first, last) = self.lease.hashes();
+        let segments = split_evenly(DIGEST_SEGMENTS).into_iter();
+        let segments =
+            segments.map(|it| (it.0.max(first), it.1.min(last))).filter(|it| it.0 <= it.1);
+        try_join_all(segments.map(|hashes| self.read_segment(hashes, &add))).await?;
+        Ok(read.into_inner())
+    }
+
+    async fn read_segment(
+        &self,
+        (mut hash_first, hash_last): (u64, u64),
+        add: impl Fn(u64, Digest),
+    ) -> Result<()> {
+        let (mut resume, mut backoff) = (None::<Vec<u8>>, Backoff::default());
+        loop {
+            let description = self.description.borrow().clone();
+            let request = RestoreRequest::Digest(ScanRequest {
+                table: self.lease.table,
+                epoch: 0,
+                hash_first,
+                hash_last,
+                limit: 0,
+                filter: None,
+                projection: None,
+                resume: resume.as_deref(),
+            });
+            let partition = description.partition_of(hash_first);
+            let group = (partition.group, partition.shard);
+            let reply =
+                match self.cluster.0.call_group(group, Request::Restore(&request), &|_| {}).await {
+                    Ok(reply) => reply,
+                    Err(error) => {
+                        self.recover(error, &description, &mut backoff).await?;
+                        continue;
+                    }
+                };
+            let Reply::Page { count, bytes, resume: last_key, next_hash } = reply else {
+                return Err(unexpected());
+            };
+            add(count.into(), Digest::from_bytes(bytes.try_into().map_err(|_| unexpected())?));
+            (resume, backoff) = (last_key, Backoff::default());
+            hash_first = match (&resume, next_hash) {
+                (Some(key), _) => KeyRef::validate(key).map_err(|_| unexpected())?.hash(),
+                (None, Some(hash)) => hash,
+                (None, None) => return Ok(()),
+            };
+        }
+    }
+}

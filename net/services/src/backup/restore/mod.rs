@@ -1,0 +1,230 @@
+//! The steps of a restore. [`create_closed`] stores the job, and any process may then [`complete`] it.
+//!
+//! ```text
+//!   archive ─► Feeder's thread ─► batches in key order ─► Loader ─► closed table ─► digest compared ─► opened
+//!                                                           └─ progress ─► Lease ─► the table's settings
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `runner` | on every node: takes the restores that the DynamoDB API has begun |
+//! | `job`, `load` | a restore's stored progress and lease; its requests to the new table |
+//! | `all`, `common_time` | restores all tables of a cluster; chooses their time |
+
+mod all;
+mod common_time;
+pub(super) mod job;
+pub(super) mod load;
+mod runner;
+
+use std::pin::pin;
+use std::task::Poll;
+
+use forebay_archive::{ALL_HASHES, Archive, Definition, SnapshotShare, Totals};
+use forebay_core::key::KeyRef;
+use forebay_core::table::{Restore, TableRecord, TableSettings};
+use forebay_dynamodb::backup::{BackupError, BackupFault};
+use forebay_dynamodb::restore::RestoreCommand;
+use futures_util::future::{Either, FutureExt as _, LocalBoxFuture, Shared, select};
+use futures_util::{Stream, StreamExt as _, stream};
+use tokio::sync::{mpsc, oneshot};
+
+use super::{Access, Found, Result, Source, SystemClient, of_archive, on_thread};
+use job::Lease;
+use load::{Batch, Loader};
+
+pub use all::{Plan, Planned, Selection, When};
+pub use job::{Job, Occupant, Prefix};
+pub use runner::{run_restores, serve_restores};
+
+/// Batches that wait for the loader.
+const QUEUED_BATCHES: usize = 32;
+
+/// What a restore is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// It writes the items.
+    Loading,
+    /// The nodes read them back.
+    Verifying,
+}
+
+/// Creates the closed table `name`, with the source's definition but without its TTL, which could delete what is
+/// restored.
+pub async fn create_closed(
+    cluster: &SystemClient,
+    found: Found,
+    name: &str,
+    is_for_nodes: bool,
+) -> Result<()> {
+    let Found { source, table, estimated_bytes: bytes } = found;
+    let Definition { record, mut settings } = table.definition;
+    settings.features.ttl_attribute = None;
+    settings.history.deleted_unix_millis = None;
+    let ranges = if is_for_nodes { cluster.range_count(bytes) } else { 1 };
+    let restore = Restore {
+        source_table: source.name.clone(),
+        backup: source.backup.clone(),
+        unix_millis: source.time_micros / 1000,
+        job: Some(Job::new(source.clone(), is_for_nodes, ranges).to_json()),
+    };
+    let settings = TableSettings { revision: 0, restore: Some(restore), ..settings };
+    let table = settings.add_to(TableRecord { name: name.to_owned(), ..record }.to_item());
+    let table = table.to_bytes().expect("the source's item held the same");
+    match cluster.describe(RestoreCommand::Create { table, bytes }).await {
+        // The request may have been sent again after a lost response.
+        Err(error) if error.fault == BackupFault::TableExists && !is_for_nodes => {
+            match cluster.occupant(name).await? {
+                Occupant::Unfinished(job) if job.source == source => Ok(()),
+                _ => Err(error),
+            }
+        }
+        created => created.map(drop),
+    }
+}
+
+/// A source's items, which a [`Feeder`] has prepared.
+pub struct Reader {
+    /// Of all items.
+    pub totals: Totals,
+    share: SnapshotShare,
+    /// Tells the feeder which items to skip.
+    start: oneshot::Sender<Prefix>,
+    batches: mpsc::Receiver<Batch>,
+    feeding: Shared<LocalBoxFuture<'static, Result<()>>>,
+}
+
+/// The end of a [`Reader`] that replays the archive. It sorts for a long time without yielding, so a node or a command
+/// runs it on another thread than the restore's lease.
+pub struct Feeder {
+    hashes: (u64, u64),
+    prepared: oneshot::Sender<(Totals, SnapshotShare)>,
+    started: oneshot::Receiver<Prefix>,
+    batches: mpsc::Sender<Batch>,
+}
+
+impl Feeder {
+    /// The same feeder for one hash range.
+    #[must_use]
+    pub fn within(self, hashes: (u64, u64)) -> Feeder {
+        Feeder { hashes, ..self }
+    }
+
+    /// Sends the source's items to the reader. For `show`, see [`Source::replay`].
+    pub async fn run(self, archive: Archive, source: Source, show: impl FnMut(u64)) -> Result<()> {
+        let replay = source.replay_range(&archive, self.hashes, show).await?;
+        let _ = self.prepared.send((replay.totals(), replay.snapshot_share()));
+        let Ok(loaded) = self.started.await else { return Ok(()) };
+        let mut items = replay.items(Some(&loaded.last_key)).await.map_err(of_archive)?;
+        let mut batch = Batch::after(loaded);
+        while let Some(items) = items.next_batch().await.map_err(of_archive)? {
+            for (key, item) in items.iter() {
+                if let Some(full) = batch.add(KeyRef::trusted(key), item) {
+                    // An error means that the work is about to be cancelled.
+                    let _ = self.batches.send(full).await;
+                }
+            }
+        }
+        let _ = self.batches.send(batch).await;
+        Ok(())
+    }
+}
+
+impl Reader {
+    /// Replays all of `source` on a thread of its own, and waits until the totals are known.
+    pub async fn open(
+        access: &Access,
+        source: Source,
+        show: impl FnMut(u64) + Send + 'static,
+    ) -> Result<Reader> {
+        Reader::prepare(|feeder| {
+            on_thread(access, async move |archive| feeder.run(archive, source, show).await)
+        })
+        .await
+    }
+
+    /// Waits until the totals are known. `run` calls [`Feeder::run`], on any thread.
+    pub async fn prepare<F: Future<Output = Result<()>> + 'static>(
+        run: impl FnOnce(Feeder) -> F,
+    ) -> Result<Reader> {
+        let ((prepared, totals), (start, started)) = (oneshot::channel(), oneshot::channel());
+        let (sender, batches) = mpsc::channel(QUEUED_BATCHES);
+        let feeder = Feeder { hashes: ALL_HASHES, prepared, started, batches: sender };
+        let feeding = run(feeder).boxed_local().shared();
+        match select(totals, feeding.clone()).await {
+            Either::Left((Ok((totals, share)), _)) => {
+                Ok(Reader { totals, share, start, batches, feeding })
+            }
+            _ => Err(feeding.await.expect_err("only an error ends it before the totals")),
+        }
+    }
+
+    /// The items after `loaded`. If the feeder fails, its error comes last.
+    fn into_batches(self, loaded: Prefix) -> impl Stream<Item = Result<Batch>> {
+        let Reader { start, mut batches, feeding, .. } = self;
+        let _ = start.send(loaded);
+        let end = stream::once(feeding.clone()).filter_map(async |ended| ended.err().map(Err));
+        let mut feeding = feeding.fuse();
+        let batches = stream::poll_fn(move |context| {
+            let _: Poll<_> = feeding.poll_unpin(context);
+            batches.poll_recv(context)
+        });
+        batches.map(Ok).chain(end)
+    }
+}
+
+/// Takes over the job of the closed table `name`, loads what is missing, verifies the table and opens it. `reader`
+/// is awaited under the lease. `show` gets the items that the current step has done.
+pub async fn complete(
+    cluster: &SystemClient,
+    name: &str,
+    source: &Source,
+    reader: impl Future<Output = Result<Reader>>,
+    show: impl Fn(Step, u64),
+) -> Result<()> {
+    complete_under(Lease::take(cluster, name, source).await?, cluster, reader, show).await.map(drop)
+}
+
+/// Returns whether the table is open, or awaits other ranges.
+async fn complete_under(
+    lease: Lease<'_>,
+    cluster: &SystemClient,
+    reader: impl Future<Output = Result<Reader>>,
+    show: impl Fn(Step, u64),
+) -> Result<bool> {
+    let work = async {
+        let reader = reader.await?;
+        let (totals, share, loaded) =
+            (reader.totals, reader.share, lease.job.borrow().loaded.clone());
+        let loader = Loader::new(cluster, &lease).await?;
+        loader.load(reader.into_batches(loaded), |items| show(Step::Loading, items)).await?;
+        let (items, digest) = loader.read_digest(|items| show(Step::Verifying, items)).await?;
+        if (items, digest) != (totals.items, totals.digest) {
+            // The next run loads every item again.
+            lease.job.borrow_mut().loaded = Prefix::default();
+            let message = format!(
+                "the new table has {items} item(s) with digest {digest}, but the archive has {} with digest {}",
+                totals.items, totals.digest
+            );
+            return Err(BackupError::new(BackupFault::Corrupt, message));
+        }
+        lease.outlast_doubts().await;
+        Ok(share)
+    };
+    let result = match select(pin!(work), pin!(lease.keep())).await {
+        Either::Left((result, _)) => result,
+        Either::Right((error, _)) => return Err(error),
+    };
+    match result {
+        Ok(share) => lease.complete(share).await,
+        Err(error) if matches!(error.fault, BackupFault::Unavailable | BackupFault::DiskFull) => {
+            Err(error)
+        }
+        Err(error) => {
+            lease.job.borrow_mut().failure = Some(error.message.chars().take(1000).collect());
+            // Without the record, the next run fails in the same way.
+            let _ = lease.renew().await;
+            Err(error)
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Serves the calls about exports and imports, and keeps their records in the archive, as for backups.
+
+use std::future::ready;
+use std::time::Duration;
+
+use forebay_archive::{ArchivedTable, ClusterId, Definition, JobRecords};
+use forebay_core::digest::Digest;
+use forebay_dynamodb::backup::{BackupError, BackupFault, RestorePoint};
+use forebay_dynamodb::transfer::{Direction, Outcome, Transfer, TransferRequest};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use crate::backup::system::unexpected;
+use crate::backup::{Catalog, Result, Source, SystemClient, of_archive, time};
+
+/// These three are DynamoDB's.
+const TOKEN_MILLIS: u64 = 8 * 3_600_000;
+const KEPT_MILLIS: u64 = 90 * 86_400_000;
+const UNFINISHED_MAX: usize = 300;
+const READS_MAX: usize = 16;
+/// How long one attempt waits for the archive to reach the present.
+const PATIENCE: Duration = Duration::from_secs(600);
+
+/// A cluster's exports, or its imports.
+pub(super) struct Transfers {
+    /// The cluster and its archive.
+    pub(super) catalog: Catalog,
+    /// The stored [`Transfer`]s, and their steps.
+    pub(super) records: JobRecords,
+    pub(super) cluster: SystemClient,
+    pub(super) cluster_id: ClusterId,
+    direction: Direction,
+}
+
+impl Transfers {
+    /// `catalog` must have its own cluster.
+    pub(super) fn new(catalog: Catalog, direction: Direction) -> Transfers {
+        let (cluster, cluster_id) = catalog.own.clone().expect("only a node runs transfers");
+        let records = JobRecords::new(&catalog.archive, cluster_id, direction.name());
+        Transfers { catalog, records, cluster, cluster_id, direction }
+    }
+
+    fn now_millis(&self) -> u64 {
+        self.cluster.runtime().now_micros() / 1000
+    }
+
+    /// Stores a new transfer, unless one has the request's token. An import creates the table `definition`, for items of
+    /// about so many bytes. No other `begin` or [`Transfers::unfinished`] may run meanwhile.
+    pub(super) async fn begin(
+        &self,
+        table: String,
+        request: TransferRequest,
+        (definition, bytes): (&[u8], u64),
+    ) -> Result<Transfer> {
+        let (token, now) = (request.parameters["ClientToken"].as_str(), self.now_millis());
+        let hash = match token {
+            Some(token) => Digest::of(table.as_bytes(), token.as_bytes()).0 as u32,
+            None => self.cluster.runtime().random() as u32,
+        };
+        let (suffix, ids) =
+            (format!("-{hash:08x}"), self.records.list().await.map_err(of_archive)?);
+        for id in ids.keys().filter(|id| token.is_some() && id.ends_with(&suffix)) {
+            let earlier = self.get(id).await?;
+            let is_recent = earlier.ended_unix_millis.is_none_or(|at| now < at + TOKEN_MILLIS);
+            if is_recent
+                && earlier.table == table
+                && earlier.request.parameters["ClientToken"].as_str() == token
+            {
+                let words = "the ClientToken was used with other parameters";
+                let conflict = BackupError::new(BackupFault::BackupInUse, words);
+                return if earlier.request == request { Ok(earlier) } else { Err(conflict) };
+            }
+        }
+        if ids.values().filter(|has_ended| !**has_ended).count() >= UNFINISHED_MAX {
+            let message = format!("{UNFINISHED_MAX} {}s are unfinished", self.direction.name());
+            return Err(BackupError::new(BackupFault::TooMany, message));
+        }
+        let mut transfer = Transfer {
+            id: format!("{now:014}{suffix}"),
+            table,
+            record: Vec::new(),
+            request,
+            begun_unix_millis: now,
+            ended_unix_millis: None,
+            outcome: Outcome::default(),
+        };
+        if self.direction == Direction::Import {
+            let definition = Definition::from_bytes(definition).ok_or_else(unexpected)?;
+            return self.begin_import(transfer, definition, bytes).await;
+        }
+        let table = self.archived(&transfer.table).await?;
+        if let Some(unix_millis) = transfer.request.unix_millis {
+            self.check_time(&table, unix_millis).await?;
+        }
+        transfer.record = record_of(table.definition);
+        self.records.begin(&transfer.id, &transfer).await.map_err(of_archive)?;
+        Ok(transfer)
+    }
+
+    async fn archived(&self, name: &str) -> Result<ArchivedTable> {
+        let table = self.catalog.existing(name).await?;
+        if !table.definition.settings.is_archived() {
+            let message = format!("point-in-time recovery is not enabled for table {name}");
+            return Err(BackupError::new(BackupFault::NotArchived, message));
+        }
+        Ok(table)
+    }
+
+    /// A past time that the archive has yet to reach is valid.
+    async fn check_time(&self, table: &ArchivedTable, unix_millis: u64) -> Result<()> {
+        let created = table.definition.record.created_unix_millis;
+        if !(created..=self.now_millis()).contains(&unix_millis) {
+            let message = format!("the time must be from {} until now", time(created * 1000));
+            return Err(BackupError::new(BackupFault::InvalidTime, message));
+        }
+        let timeline = self.catalog.archive.timeline(table.key).await.map_err(of_archive)?;
+        if timeline.latest_micros() >= Some(unix_millis * 1000) {
+            let point = RestorePoint::UnixMillis(unix_millis);
+            self.catalog.find(table.name(), Some(table.key.id), &point).await?;
+        }
+        Ok(())
+    }
+
+    /// The state that an export writes. It waits for the archive to have that.
+    pub(super) async fn source(&self, export: &Transfer) -> Result<Source> {
+        let id = Definition::from_bytes(&export.record).ok_or_else(unexpected)?.record.id.0;
+        let find = async |millis| {
+            let point = RestorePoint::UnixMillis(millis);
+            Ok(self.catalog.find(&export.table, Some(id), &point).await?.source)
+        };
+        let live = self.catalog.live(&export.table).await?;
+        let live = live.filter(|it| it.key.id == id && it.definition.settings.is_archived());
+        match (live, export.request.unix_millis) {
+            (Some(live), None) => Ok(self.catalog.find_present(live, PATIENCE).await?.source),
+            (Some(live), Some(millis)) => match find(millis).await {
+                Err(_) => {
+                    self.catalog.find_present(live, PATIENCE).await?;
+                    find(millis).await
+                }
+                found => found,
+            },
+            (None, millis) => find(millis.unwrap_or(export.begun_unix_millis)).await,
+        }
+    }
+
+    /// The transfer with this id, as it was stored last.
+    pub(super) async fn get(&self, id: &str) -> Result<Transfer> {
+        self.records.get(id).await.map_err(of_archive)?.ok_or_else(|| self.unknown(id))
+    }
+
+    fn unknown(&self, id: &str) -> BackupError {
+        BackupError::new(
+            BackupFault::NoBackup,
+            format!("there is no {} {id}", self.direction.name()),
+        )
+    }
+
+    /// The same with an import's progress, if it is of this table: the caller has a right only to that.
+    pub(super) async fn describe(&self, table: &str, id: &str) -> Result<Transfer> {
+        match self.get(id).await? {
+            other if other.table != table => Err(self.unknown(id)),
+            import if self.direction == Direction::Import && import.ended_unix_millis.is_none() => {
+                self.with_progress(import).await
+            }
+            transfer => Ok(transfer),
+        }
+    }
+
+    /// The newest transfers before an id, of the tables that `is_wanted` accepts.
+    pub(super) async fn list(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+        before: Option<&String>,
+        limit: usize,
+    ) -> Result<Vec<Transfer>> {
+        let ids = self.records.list().await.map_err(of_archive)?;
+        let ids = ids.keys().rev().filter(|id| before.is_none_or(|before| *id < before));
+        let read = stream::iter(ids).map(|id| self.records.get::<Transfer>(id)).buffered(READS_MAX);
+        let wanted = read.try_filter_map(|it| ready(Ok(it.filter(|it| is_wanted(&it.table)))));
+        wanted.take(limit).try_collect().await.map_err(of_archive)
+    }
+
+    /// The ids of the transfers that have not ended. It also deletes a few expired records.
+    pub(super) async fn unfinished(&self) -> Result<Vec<String>> {
+        let mut ids = self.records.list().await.map_err(of_archive)?;
+        let oldest = format!("{:014}", self.now_millis().saturating_sub(KEPT_MILLIS));
+        for (id, _) in ids.range(..oldest).filter(|(_, has_ended)| **has_ended).take(READS_MAX) {
+            self.records.delete(id).await.map_err(of_archive)?;
+        }
+        ids.retain(|_, has_ended| !*has_ended);
+        Ok(ids.into_keys().collect())
+    }
+
+    /// Stores a transfer's outcome, unless another node has done so.
+    pub(super) async fn end(&self, mut transfer: Transfer) -> Result<()> {
+        if self.get(&transfer.id).await?.ended_unix_millis.is_some() {
+            return Ok(());
+        }
+        transfer.ended_unix_millis = Some(self.now_millis());
+        self.records.end(&transfer.id, &transfer).await.map_err(of_archive)
+    }
+}
+
+/// See [`Transfer::record`].
+pub(super) fn record_of(definition: Definition) -> Vec<u8> {
+    Definition { settings: Default::default(), ..definition }.to_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_transfer_is_read() {
+        let golden = r#"{"id":"00000000000005-0000000a","table":"orders","record":[1],"request":{"table_arn":"arn","bucket":"b","prefix":"p/","unix_millis":null,"parameters":{"ClientToken":"t"}},"begun_unix_millis":5,"ended_unix_millis":6,"outcome":{"items":1,"read_items":2,"errors":1,"bytes":9,"unix_millis":4,"failure":["Code","why"]}}"#;
+        let transfer: Transfer = serde_json::from_str(golden).unwrap();
+        assert_eq!(serde_json::to_string(&transfer).unwrap(), golden);
+        assert_eq!(transfer.folder(), "p/AWSDynamoDB/00000000000005-0000000a");
+    }
+}

@@ -1,0 +1,162 @@
+//! Serves backup calls, and runs the backups that they begin, on the node that leads the system group.
+//! An incomplete backup is stored in the archive, so the next leader's node completes it.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use forebay_archive::{Archive, ClusterId};
+use forebay_dynamodb::backup::{BackupAction, BackupCall, BackupFault};
+use forebay_dynamodb::restore::RestoreCommand;
+use futures_util::TryStreamExt as _;
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+use super::access::on_job_thread;
+use super::transfer::Runner;
+use super::{Access, Catalog, Result, SystemClient, of_archive};
+use crate::archiver::{claiming, finish_backup};
+use crate::scheduler::{Job, JobKind, JobSet};
+
+/// How long a backup first waits for the archive to reach its time. For a table that has opted out, that includes
+/// copying all its items, so it doubles with each attempt.
+const BACKUP_PATIENCE: Duration = Duration::from_secs(600);
+const DOUBLINGS_MAX: u32 = 8;
+const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+const CLUSTER_RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Makes a client of the cluster for the calling thread.
+type Connect = Arc<dyn Fn() -> SystemClient + Send + Sync>;
+
+struct Worker {
+    access: Access,
+    cluster: SystemClient,
+    id: ClusterId,
+    connect: Connect,
+    /// The backups that this node is completing, each with its table's name and its id.
+    backups: JobSet<(String, String)>,
+    /// Their last errors, by id.
+    errors: RefCell<BTreeMap<String, String>>,
+    transfers: Runner,
+}
+
+/// Never returns. Its tasks end with the thread's runtime, at any point.
+pub async fn serve_calls(
+    connect: Connect,
+    id: ClusterId,
+    access: Access,
+    allowed_buckets: Vec<String>,
+) {
+    let cluster = connect();
+    let worker = Rc::new(Worker {
+        transfers: Runner::new((cluster.clone(), id), access.clone(), allowed_buckets),
+        access,
+        cluster,
+        id,
+        connect,
+        backups: JobSet::default(),
+        errors: RefCell::default(),
+    });
+    let serve = async {
+        loop {
+            match worker.cluster.ask(RestoreCommand::Poll).await.map(|state| state.call) {
+                Ok(Some((id, call))) => drop(spawn_local(Rc::clone(&worker).serve(id, call))),
+                Ok(None) => {}
+                Err(_) => sleep(CLUSTER_RETRY_PAUSE).await,
+            }
+        }
+    };
+    let backups = worker.backups.run(|(table, id)| worker.finish_backup(table, id));
+    tokio::join!(serve, worker.resume_backups(), backups, worker.transfers.run());
+}
+
+impl Worker {
+    fn catalog(&self) -> Result<Catalog> {
+        let archive = claiming(self.access.open()?, Rc::new(self.cluster.shards(self.id)));
+        Ok(Catalog { archive, own: Some((self.cluster.clone(), self.id)), only: None })
+    }
+
+    async fn serve(self: Rc<Worker>, id: u64, call: BackupCall) {
+        let (creates, table) = (matches!(call.action, BackupAction::Create(_)), call.table.clone());
+        let mut result = match call.action {
+            BackupAction::Transfer(direction, action) => {
+                self.transfers.serve(call.table, direction, action).await
+            }
+            _ => async { self.catalog()?.serve(call).await }.await,
+        };
+        if let Ok(reply) = &mut result {
+            reply.retention_days = self.access.settings.retention_days;
+            for backup in &mut reply.backups {
+                backup.error = self.errors.borrow().get(&backup.id).cloned();
+                if creates {
+                    self.backups.start((table.clone(), backup.id.clone()));
+                }
+            }
+        }
+        // The router's wait ends by itself if this fails.
+        let _ = self.cluster.ask(RestoreCommand::Respond { id, result }).await;
+    }
+
+    /// Completes the backups that other nodes, or earlier runs of this one, have begun. It keeps looking, because the
+    /// previous leader may begin one after this node has started.
+    async fn resume_backups(&self) {
+        let mut seen = BTreeSet::new();
+        loop {
+            let find = async {
+                let catalog = self.catalog()?;
+                catalog.backups(|id| !seen.contains(id)).await?.try_collect::<Vec<_>>().await
+            };
+            // The pump reports a failing store.
+            for backup in find.await.unwrap_or_default() {
+                seen.insert(backup.id.clone());
+                if !backup.is_complete() {
+                    self.backups.start((backup.table.name().to_owned(), backup.id));
+                }
+            }
+            sleep(SEARCH_INTERVAL).await;
+        }
+    }
+
+    /// Tries until the backup is complete or deleted.
+    async fn finish_backup(&self, table: String, id: String) {
+        let job = self.cluster.job(JobKind::Backup, &table, &id);
+        for attempt in 0.. {
+            let patience = BACKUP_PATIENCE * (1 << attempt.min(DOUBLINGS_MAX));
+            let error = match job.step(self.attempt_backup(&id, patience, &job)).await {
+                Err(error) if error.fault != BackupFault::NoBackup => error.message,
+                _ => break,
+            };
+            if self.errors.borrow_mut().insert(id.clone(), error.clone()).as_ref() != Some(&error) {
+                tracing::warn!(
+                    "backup {id} failed, and will be retried until it is deleted: {error}"
+                );
+            }
+        }
+        self.errors.borrow_mut().remove(&id);
+    }
+
+    async fn attempt_backup(&self, id: &str, patience: Duration, job: &Job) -> Result<()> {
+        let catalog = self.catalog()?;
+        let backup = catalog.archive.backup(Some(self.id), id).await.map_err(of_archive)?;
+        if backup.is_complete() {
+            return Ok(());
+        }
+        // The archive gets nothing more of a deleted table, and other backups need the place.
+        let live = catalog.live(backup.table.name()).await?;
+        let patience = match live.is_some_and(|live| live.key == backup.table.key) {
+            true => patience + 2 * Duration::from_millis(self.access.settings.interval_millis),
+            false => Duration::ZERO,
+        };
+        let (connect, cluster_id) = (Arc::clone(&self.connect), self.id);
+        let finish = async move |archive: Archive, _: Job| {
+            let cluster = Rc::new(connect().shards(cluster_id));
+            let archive = claiming(archive, Rc::clone(&cluster));
+            finish_backup(&archive, &cluster, &backup, patience).await.map_err(of_archive)
+        };
+        let backup = on_job_thread(&self.access, job, finish).await?;
+        tracing::info!("backup {} of table {} is complete", backup.name, backup.table.name());
+        Ok(())
+    }
+}

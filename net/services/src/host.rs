@@ -1,0 +1,53 @@
+//! The [`Runtime`] of real processes: tokio's timers, the system's clocks, and temporary files.
+
+use std::io;
+use std::rc::Rc;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant, SystemTime};
+
+use forebay_archive::{LocalBoxFuture, Runtime, Scratch};
+
+/// The clocks and timers of the thread that runs [`block_on`].
+pub fn runtime() -> Rc<dyn Runtime> {
+    // A node's threads compare their times in its scheduler.
+    static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Rc::new(Tokio { started: *STARTED })
+}
+
+/// Runs `work`, and the tasks that it passes to `spawn_local`, on this thread.
+pub fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = tokio::task::LocalSet::new().block_on(&runtime, work);
+    // An abandoned request may hang in a dead mount or connection.
+    runtime.shutdown_background();
+    Ok(result)
+}
+
+struct Tokio {
+    started: Instant,
+}
+
+impl Runtime for Tokio {
+    fn now_micros(&self) -> u64 {
+        SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn random(&self) -> u64 {
+        rand::random()
+    }
+
+    fn scratch(&self) -> io::Result<Box<dyn Scratch>> {
+        // `/tmp` is often in memory, which a large file would exhaust.
+        let on_disk =
+            std::env::var_os("TMPDIR").is_none().then(|| tempfile::tempfile_in("/var/tmp"));
+        Ok(Box::new(on_disk.and_then(Result::ok).map_or_else(tempfile::tempfile, Ok)?))
+    }
+}
