@@ -49,7 +49,7 @@ use crate::operator::outages::{self, Outage};
 use crate::operator::{
     ControlConfig, ControlError, ControlServer, NodeSource, RoleSource, boottime_nanos,
 };
-use crate::replication::snapshot::CopyBudget;
+use crate::replication::state_transfer::CopyBudget;
 use crate::replication::{Joined, Topology, TopologyNode};
 use crate::ring::{RingConfig, RingError, listen};
 use crate::shard::{METRIC_NAMES, ShardMessage, Unreadable};

@@ -30,7 +30,7 @@ use crate::machine::{CloseReason, ConnId, Effects, Machine, SendBuf};
 use crate::metrics::{ShardMetrics, ShardPhase};
 use crate::operator::boottime_nanos;
 use crate::replication::Joined;
-use crate::replication::snapshot::CopyBudget;
+use crate::replication::state_transfer::CopyBudget;
 use crate::ring::{self, Driver, RingConfig};
 use crate::shard::{
     Clock, ClusterContext, Envelope, PEER_LISTENER, Shard, ShardContext, ShardMessage,

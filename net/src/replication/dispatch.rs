@@ -14,7 +14,7 @@ use super::compare::Comparisons;
 use super::member::Members;
 use super::mesh::Mesh;
 use super::shutdown::Shutdown;
-use super::snapshot::Snapshots;
+use super::state_transfer::Snapshots;
 use super::{Event, Replication};
 use crate::link::{Links, Sink};
 use crate::machine::ConnId;

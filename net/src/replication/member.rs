@@ -34,10 +34,10 @@ use super::outbox::Outbox;
 use super::partners::Partners;
 use super::reachability::Reachability;
 use super::risks::{ChosenEarlier, Risk};
-use super::snapshot::{Progress, Want};
 use super::staleness::Staleness;
+use super::state_transfer::{Progress, Want};
 use super::trim::Trimming;
-use super::witness::Witnesses;
+use super::wal_check::Witnesses;
 use super::{Event, TURN_STEPS_MAX};
 
 /// How many senders outside the known configurations are remembered, so that they can be answered.

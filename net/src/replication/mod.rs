@@ -16,10 +16,10 @@
 //! | a Put, an election | `member` steps the replicas, `outbox` sends, `dispatch` and `arrivals` receive |
 //! | which shards have links | `partners`, `mesh`, `roster` |
 //! | slow followers | `flow`, `followers`, `full_disks` |
-//! | a lost or corrupt replica | `membership`, `repair`, [`snapshot`], `compare`, `quorum_loss` |
+//! | a lost or corrupt replica | `membership`, `repair`, [`state_transfer`], `compare`, `quorum_loss` |
 //! | a move between a node's shards | `within_node` |
 //! | a leader that routers cannot reach | `reachability` |
-//! | restarts | `witness`, `shutdown` |
+//! | restarts | `wal_check`, `shutdown` |
 //! | splits | `splitting`, `halves` |
 //!
 //! # The order of a turn
@@ -50,7 +50,7 @@
 //! # Trimming
 //! A group's entries may leave the WAL when two storage replicas' checkpoints contain them. They stay, for
 //! followers that fall behind, until they take too much space ([`Store::may_keep`]) or would need compaction
-//! ([`Store::old_slots`]). A member that needs trimmed entries gets a rebuild or a snapshot ([`snapshot`]).
+//! ([`Store::old_slots`]). A member that needs trimmed entries gets a rebuild or a snapshot ([`state_transfer`]).
 //!
 //! # Diverged replicas
 //! Leaders periodically compare their replicas' contents, and replace a replica that differs (module
@@ -81,15 +81,15 @@ mod repair;
 mod risks;
 mod roster;
 mod shutdown;
-pub mod snapshot;
 mod splitting;
 mod staleness;
+pub mod state_transfer;
 mod status;
 #[cfg(test)]
 mod tests;
 mod trim;
+mod wal_check;
 mod within_node;
-mod witness;
 
 use std::sync::Arc;
 
@@ -118,7 +118,7 @@ use compare::{Comparisons, SPOKEN_SINCE};
 use flow::Flow;
 use member::Members;
 use shutdown::Shutdown;
-use snapshot::Snapshots;
+use state_transfer::Snapshots;
 
 pub use crate::cluster::archive::protocol::*;
 pub use crate::cluster::regions::pairings::{
@@ -136,8 +136,8 @@ pub use proposal::Proposal;
 pub(crate) use reachability::REPORTED_SHARDS_MAX;
 pub use risks::{Cause, Risk};
 pub use shutdown::Leave;
-pub use snapshot::{CopyStatus, Promotion, SnapshotSettings};
 pub use splitting::{NotDivided, SplitOrder};
+pub use state_transfer::{CopyStatus, Promotion, SnapshotSettings};
 pub use status::MemberStatus;
 
 // Who is in the cluster: what operators and nodes say to each other is made of it.
@@ -450,7 +450,7 @@ impl Replication {
     }
 
     /// Lets a log replica of a group that this member leads become one that keeps state. See
-    /// [`snapshot`].
+    /// [`state_transfer`].
     ///
     /// # Errors
     /// Why not, for people.

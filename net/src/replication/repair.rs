@@ -7,7 +7,7 @@
 //!                     follows a leader ─► its state is stopped ─► requests a copy ─► complete
 //! ```
 //!
-//! [`forebay_storage::store::Repair`] detects the corruption, and [`super::snapshot`] makes the copy. A state
+//! [`forebay_storage::store::Repair`] detects the corruption, and [`super::state_transfer`] makes the copy. A state
 //! is stopped only while the group has a leader and another storage replica, because a partly readable last
 //! replica is better than none. A removed member's corrupt state is stopped when it would block the drop.
 //!
@@ -21,7 +21,7 @@ use forebay_storage::store::{GroupOrdinal, Store};
 
 use super::Replication;
 use super::member::Members;
-use super::snapshot::Want;
+use super::state_transfer::Want;
 
 /// A member that cannot be stopped yet is looked at again after this.
 const AGAIN_NANOS: u64 = 100 * Nanos::PER_MILLI;

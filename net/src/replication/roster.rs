@@ -32,7 +32,7 @@ struct Report {
     incarnation: u64,
     /// The partners that it does not reach, and since when.
     unreached: Vec<(Peer, Nanos)>,
-    /// The shards that it is a [witness](super::witness) of. Known only within its node.
+    /// The shards that it is a [witness](super::wal_check) of. Known only within its node.
     witnessed: Vec<u32>,
 }
 

@@ -13,7 +13,7 @@ use forebay_storage::store::{ChosenEntry, GroupOrdinal, Store};
 
 use super::{Envelope, Shard, ShardMessage, Siblings, Unreadable};
 use crate::machine::ConnId;
-use crate::replication::snapshot::CopyBudget;
+use crate::replication::state_transfer::CopyBudget;
 use crate::replication::{Joined, NodeDescription, NotDivided, Replication, TopologyNode};
 use crate::rights::Policy;
 

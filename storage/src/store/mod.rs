@@ -56,8 +56,8 @@ mod recovery;
 mod repair;
 mod reports;
 mod scrubber;
-mod snapshot;
 pub mod sole;
+mod state_transfer;
 mod stats;
 mod transfer;
 mod wal;
@@ -100,7 +100,7 @@ pub use recovery::{
 pub use repair::Repair;
 pub use reports::{ChosenEntry, Reports};
 pub use scrubber::{ScrubStats, Scrubber};
-pub use snapshot::{
+pub use state_transfer::{
     InstallError, InstallProgress, InstallStage, Installed, NewPass, NotPinned, RangeRead,
     RangeReader, RebuildNeed, RebuildPurpose, SnapshotPin, SnapshotRead, SnapshotReceiver,
     SnapshotSender,

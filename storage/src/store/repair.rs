@@ -18,7 +18,7 @@
 //! The [page store](super::page_store) reads a failed page again after a pause, because the error may be
 //! transient. After a second failure the member's state counts as corrupt. The shell moves leadership away
 //! ([`Repair::take_damaged`]) and stops the state ([`Store::stop_state`](crate::store::Store::stop_state)). The member still votes and logs,
-//! like a log replica, until a rebuild or a snapshot replaces the state ([`super::snapshot`]).
+//! like a log replica, until a rebuild or a snapshot replaces the state ([`super::state_transfer`]).
 //!
 //! Checkpoints skip a stopped member. A leader that finds no successor is not stopped, and serves what it can
 //! read. Its shard's checkpoint then blocks, and eventually so do its writes.

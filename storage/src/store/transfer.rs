@@ -1,6 +1,6 @@
 //! The store's entry points for state transfer: serving and installing snapshots, and rebuilding replicas.
 //!
-//! [`super::snapshot`] describes the mechanisms. Calls that need no other part of the store go directly to
+//! [`super::state_transfer`] describes the mechanisms. Calls that need no other part of the store go directly to
 //! [`Store::receiver`].
 
 use forebay_core::ids::Slot;

@@ -2,7 +2,7 @@
 
 use forebay_core::message::peer::snapshot::PART_BYTES;
 
-use super::super::snapshot::Want;
+use super::super::state_transfer::Want;
 use super::*;
 
 const NEW: MemberId = MemberId(999);

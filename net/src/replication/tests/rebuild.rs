@@ -2,7 +2,7 @@
 
 use forebay_storage::store::InstallStage;
 
-use super::super::snapshot::{CopyBudget, Want};
+use super::super::state_transfer::{CopyBudget, Want};
 use super::*;
 
 /// The copy of the 1.2 MB that a world holds takes about four seconds, and its logs reach back a fraction of one.

@@ -1,6 +1,6 @@
 //! The node's settings for replication, which starts only when the shard knows the topology.
 
-use crate::replication::snapshot::CopyBudget;
+use crate::replication::state_transfer::CopyBudget;
 use crate::replication::{CompareSettings, Instance, Replication, SnapshotSettings};
 
 /// See the module's docs.

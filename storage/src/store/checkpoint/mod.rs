@@ -25,7 +25,7 @@
 //!
 //! **Snapshots.** A checkpoint includes a received snapshot that is ready. It adopts the new tree's pages and
 //! frees the old tree's instead of merging that group, and keeps the frozen generation until the superblock is
-//! durable ([`super::snapshot`]).
+//! durable ([`super::state_transfer`]).
 //!
 //! **Replicated groups.** An entry is applied when a quorum has it, and the quorum need not include this WAL. A
 //! checkpoint allows peers to trim the entries that it contains, and the catalog names this WAL's last slot. So
