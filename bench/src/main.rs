@@ -6,8 +6,9 @@
 //! | layer | modules |
 //! |---|---|
 //! | command line | `cli` |
-//! | one module per command | `compare`, `diff`, `engines`, `failover`, `figures`, `floor`, `gameday`, `heal`, `idle`, `memds`, `selftest`, `spawn` (`run --spawn`) |
-//! | `load`, `run`, `verify-ledger` and `transfers`, which other commands reuse | `run` (with remote `workers`), `transfers` |
+//! | one module per command | `compare`, `diff`, `engines`, `failover`, `figures`, `floor`, `gameday`, `heal`, `idle`, `memds`, `replication`, `selftest`, `spawn` (`run --spawn`), `transfers` |
+//! | the steps of a measurement on a cluster | `runner` |
+//! | `load`, `run` and `verify-ledger`, which other commands reuse | `run` (with remote `workers`) |
 //! | results, and the stores under test | `report`, `environment`, `fleet` (starts and stops stores) |
 //! | load generation | `args`, `generator` (a thread and an io_uring per core) |
 //! | what to send, and in which protocol | `workload`, `protocols` |
@@ -41,6 +42,7 @@ mod protocols;
 mod replication;
 mod report;
 mod run;
+mod runner;
 mod selftest;
 mod spawn;
 mod sys;

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::amount::{count, seconds};
 use crate::error::BenchError;
 use crate::fleet::{Member, Place, Store, process};
+use crate::runner;
 use crate::transfers::percentiles;
 
 const TABLE: &str = "replication";
@@ -51,8 +52,7 @@ pub(crate) struct ReplicationArgs {
 pub(crate) fn replication(args: &ReplicationArgs) -> Result<(), BenchError> {
     process::end_all_on_interrupt()?;
     let io = |what| move |source| BenchError::Io { what, source };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(io("starting the client"))?;
+    let runtime = runner::runtime(0)?;
     let place = Place::at(&args.data_dir, None).with(["--no-pin"]);
     let members = [
         Member::start(&Store::Forebay, NAMES[0], &place)?,

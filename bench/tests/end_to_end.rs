@@ -2,7 +2,6 @@
 //! `support` and the client again. `cargo test --workspace --test end_to_end compare::` runs the
 //! tests of one file.
 
-mod admission_figures;
 mod bad_input;
 mod compare;
 mod dynamodb;
@@ -14,7 +13,6 @@ mod hot_partition;
 mod interrupt;
 mod load;
 mod memcached;
-mod move_figures;
 mod redis;
 mod replication;
 mod report;

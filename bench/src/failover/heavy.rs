@@ -24,16 +24,17 @@ use tokio::runtime::Runtime;
 
 use super::cost::{LoadCost, LoadTimeline, Mark};
 use super::report::{Results, Trial};
-use super::trial::{connect, name_in, refused};
-use super::{CATCH_UP_MAX, FailoverArgs, How, RECOVERY_MAX, gap, observe};
+use super::trial::name_in;
+use super::{CATCH_UP_MAX, FailoverArgs, How, RECOVERY_MAX};
 use crate::args::{self, LoadArgs, TrustArgs, VerifyArgs};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::Metrics;
+use crate::fleet::metrics::{Metrics, total};
 use crate::generator::ledger;
 use crate::run::loading::LoadProgress;
 use crate::run::{self, Loaded};
+use crate::runner::{gap, observe, tables};
 
 /// What a node takes that is not told otherwise.
 const MEMORY_MIB: u64 = 512;
@@ -84,15 +85,10 @@ pub(super) fn run(
         let mut courses = Vec::new();
         for place in places {
             let mut heavy = Heavy::start(args, records, place, runtime)?;
-            if results.commands.is_empty() {
-                results.commands = heavy.cluster.commands().to_vec();
-            }
             let (mut trial, course) = heavy.trial(how, moment)?;
             trial.other = place.program.is_some();
             let verdict = heavy.verify(how)?;
-            if !results.take(trial, &verdict, (number, count)) {
-                let kept = heavy.cluster.keep().display();
-                eprintln!("the nodes' data and logs are kept in {kept}");
+            if !results.take(trial, &verdict, &heavy.cluster, (number, count)) {
                 return Ok(());
             }
             courses.push(course);
@@ -189,10 +185,7 @@ impl Heavy<'_> {
 
     /// The group that loses its leader.
     fn group(&self, moment: Moment) -> Result<u64, BenchError> {
-        let table = self.runtime.block_on(async {
-            let table = connect(&self.cluster).await?.table(TABLE).await;
-            table.map_err(|error| refused("finding the table", error))
-        })?;
+        let table = self.runtime.block_on(tables::open(&self.cluster, TABLE))?;
         let partitions = &table.description().partitions;
         Ok(partitions[moment.group % partitions.len()].group.0)
     }
@@ -208,11 +201,8 @@ impl Heavy<'_> {
 
     /// Members that wait for another one's state because they fell behind, and those that have got it.
     fn copies(&self) -> f64 {
-        let nodes = self.cluster.https().into_iter();
-        let copies = nodes.filter_map(|node| Metrics::read(node).ok()).map(|metrics| {
-            metrics.shard("members_awaiting_snapshot") + metrics.shard("snapshots_installed_total")
-        });
-        copies.sum()
+        let nodes = self.cluster.available_metrics();
+        total(&nodes, "members_awaiting_snapshot") + total(&nodes, "snapshots_installed_total")
     }
 
     /// Reads back what was acknowledged.

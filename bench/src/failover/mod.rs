@@ -24,11 +24,8 @@
 //! `--against`, every trial also runs on a cluster of another binary.
 
 mod cost;
-pub(crate) mod gap;
 mod gray;
 mod heavy;
-pub(crate) mod load;
-pub(crate) mod observe;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -46,6 +43,7 @@ use crate::error::BenchError;
 use crate::fleet::process::end_all_on_interrupt;
 use crate::fleet::{self, Place, share_cores};
 use crate::report::json::{write_json, write_text};
+use crate::runner;
 use crate::sys::{self, Hardware};
 use report::Results;
 use trial::Bench;
@@ -234,11 +232,7 @@ pub(crate) fn failover(args: &FailoverArgs) -> Result<(), BenchError> {
     end_all_on_interrupt()?;
     let core = args.server_core.and_then(|core| share_cores(Some(core), None).0);
     let place = Place::at(&args.data_dir, core);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .map_err(|source| BenchError::Io { what: "starting the client's threads", source })?;
+    let runtime = runner::runtime(2)?;
     let mut results = Results {
         hardware: Hardware::here().line(),
         disk: sys::device_of(&args.data_dir),
@@ -261,17 +255,10 @@ pub(crate) fn failover(args: &FailoverArgs) -> Result<(), BenchError> {
     if !results.trials.is_empty() {
         let page = results.markdown();
         println!("{page}");
-        if let Some(dir) = &args.report {
-            write_text(dir, "failover.md", &page)?;
-            write_json(dir, "failover.json", &results)?;
-            println!("report       {}", dir.join("failover.md").display());
-        }
+        runner::publish(args.report.as_deref(), "failover", &page, &results)?;
     }
     ended?;
-    match results.verdict.violations() {
-        0 => Ok(()),
-        violations => Err(BenchError::LedgerViolated { violations, keys: results.verdict.keys }),
-    }
+    runner::require_no_loss(&results.verdict)
 }
 
 fn run(
@@ -290,17 +277,10 @@ fn run(
                 *slot = Some(Bench::start(args, place, runtime)?);
             }
             let bench = slot.as_mut().expect("just started");
-            if results.commands.is_empty() {
-                results.commands = bench.cluster.commands().to_vec();
-            }
             let mut trial = runtime.block_on(bench.trial(how, number / hows.len()))?;
             trial.other = place.program.is_some();
             let verdict = runtime.block_on(bench.load.verify(&bench.table));
-            if !results.take(trial, &verdict, (number, count)) {
-                eprintln!(
-                    "the nodes' data and logs are kept in {}",
-                    bench.cluster.keep().display()
-                );
+            if !results.take(trial, &verdict, &bench.cluster, (number, count)) {
                 return Ok(());
             }
             if how == How::Full {

@@ -9,6 +9,8 @@ use super::How;
 use super::cost::{self, LoadCost};
 use crate::compare::statistics::Spread;
 use crate::compare::table::{Table, whole};
+use crate::fleet::cluster::Cluster;
+use crate::runner;
 
 /// One trial.
 #[derive(Clone, Debug, Serialize)]
@@ -115,13 +117,21 @@ pub(super) struct Results {
 
 impl Results {
     /// Tells of a trial, which has this number of so many, and takes it; no if something was lost in it.
-    pub(super) fn take(&mut self, trial: Trial, verdict: &Verdict, place: (usize, usize)) -> bool {
+    pub(super) fn take(
+        &mut self,
+        trial: Trial,
+        verdict: &Verdict,
+        cluster: &Cluster,
+        place: (usize, usize),
+    ) -> bool {
         let (number, count) = place;
         eprintln!("trial {:>3} of {count}: {}, {}", number + 1, trial.line(), verdict.line());
-        verdict.examples.iter().for_each(|example| eprintln!("VIOLATION: {example}"));
+        if self.commands.is_empty() {
+            self.commands = cluster.commands().to_vec();
+        }
         self.verdict.take(verdict);
         self.trials.push(trial);
-        verdict.violations() == 0
+        !runner::keep_evidence(verdict, cluster)
     }
 
     /// A page for people.

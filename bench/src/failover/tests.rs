@@ -1,8 +1,8 @@
 //! Tests of gap tracking and the report.
 
-use super::gap::Gaps;
 use super::report::{Results, Trial};
 use super::*;
+use crate::runner::gap::Gaps;
 
 #[test]
 fn a_gap_is_the_longest_time_between_neighbours_the_ends_included() {

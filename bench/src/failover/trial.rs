@@ -7,14 +7,16 @@ use forebay_net::client::{Client, ClientConfig, ClientError, Table};
 use forebay_net::tls::ClientTls;
 use tokio::runtime::Runtime;
 
-use super::gap::{self, Gaps};
-use super::load::Load;
 use super::report::Trial;
-use super::{CATCH_UP_MAX, FailoverArgs, How, RECOVERY_MAX, gray, observe};
+use super::{CATCH_UP_MAX, FailoverArgs, How, RECOVERY_MAX, gray};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::Metrics;
+use crate::fleet::metrics::{Metrics, total};
+use crate::runner::gap::{self, Gaps};
+use crate::runner::load::Load;
+use crate::runner::observe;
+use crate::runner::tables::{connect, create};
 
 /// The table's name.
 const TABLE: &str = "failover";
@@ -54,7 +56,8 @@ impl Bench<'_> {
             ..Shape::default()
         };
         let cluster = Cluster::start_of(name_in(place), place, &shape)?;
-        let table = runtime.block_on(make_table(&cluster))?;
+        let table =
+            runtime.block_on(async { create(&connect(&cluster).await?, TABLE, 1).await })?;
         let group = table.description().partitions[0].group.0;
         let load = Load::new(args.keys, args.value_bytes());
         Ok(Bench { args, cluster, table, group, load })
@@ -66,12 +69,11 @@ impl Bench<'_> {
 
     /// How often a member of any group has become leader, on all nodes.
     fn elections(&self) -> Result<f64, BenchError> {
-        let nodes = self.cluster.https().into_iter().map(Metrics::read);
-        nodes.map(|node| Ok(node?.shard("leads_won_total"))).sum()
+        Ok(total(&self.cluster.metrics()?, "leads_won_total"))
     }
 
     pub(super) async fn trial(&mut self, how: How, number: usize) -> Result<Trial, BenchError> {
-        // All three hold everything: who is in a majority is not for chance to decide.
+        // Start from equal replicas, so that any two of them make the same majority.
         observe::until_equal(&self.cluster, self.group, CATCH_UP_MAX).await?;
         let leader = observe::leader(&self.cluster, self.group, RECOVERY_MAX).await?;
         let cut = gray::Cut::of_trial(number);
@@ -79,7 +81,7 @@ impl Bench<'_> {
             How::Gray => Some(self.elections()?),
             _ => None,
         };
-        // A disk that is full keeps nobody from writing the same again.
+        // Overwrites would succeed on a full disk.
         self.load.grow(how == How::Full);
         let load = self.load.begin(&self.table, self.args.rate());
         tokio::time::sleep(BEFORE).await;
@@ -91,7 +93,7 @@ impl Bench<'_> {
             How::Stop => self.cluster.pause(leader),
             How::HandOver => {
                 let to = (leader + 1) % self.nodes();
-                observe::hand_over(&self.cluster, self.group, to).await?;
+                observe::hand_over(&self.cluster, self.group, to)?;
             }
             How::Gray => {
                 cut.begin(self.cluster.relay().expect("gray trials have one"), leader);
@@ -130,7 +132,7 @@ impl Bench<'_> {
         let caught_up = match how {
             How::Nothing | How::HandOver => Ok(Duration::ZERO),
             How::Gray => {
-                // Who was cut off has been a follower all along.
+                // The disconnected node has been a follower all along.
                 let cut_off = (leader + 1) % self.nodes();
                 observe::until_caught_up(&self.cluster, self.group, cut_off, CATCH_UP_MAX).await
             }
@@ -150,11 +152,8 @@ impl Bench<'_> {
             How::HandOver => recovered_at + HANDED_OVER,
             _ => back_at,
         };
-        let [before, fault, over, back, end] =
-            [fault_at - BEFORE, fault_at, over_at, back_at, log.ended_at]
-                .map(|at| log.nanos_at(at));
-        // A slow moment of the disk before the fault is not the fault's.
-        let last = gaps.last_before(fault).max(before);
+        let [calm_ms, gap_ms] = log.gaps_around(BEFORE, fault_at, over_at);
+        let [back, end] = [back_at, log.ended_at].map(|at| log.nanos_at(at));
         Ok(Trial {
             how,
             other: false,
@@ -164,8 +163,8 @@ impl Bench<'_> {
             elections,
             stayed,
             recovered,
-            calm_ms: gap::millis(gaps.longest(before, last)),
-            gap_ms: gap::millis(gaps.longest(last, over)),
+            calm_ms,
+            gap_ms,
             return_gap_ms: how.has_return().then(|| gap::millis(gaps.longest(back, end))),
             caught_up_ms: caught_up.as_secs_f64() * 1e3,
             asked: log.asked,
@@ -181,24 +180,4 @@ impl Bench<'_> {
 /// What the cluster is called in messages, and in the names of its directories.
 pub(super) fn name_in(place: &Place) -> &'static str {
     if place.program.is_some() { "forebay3-other" } else { "forebay3" }
-}
-
-async fn make_table(cluster: &Cluster) -> Result<Table, BenchError> {
-    let client = connect(cluster).await?;
-    let schema = KeySchema::partition_only("id", KeyType::S);
-    let table = client.create_table(TABLE, schema).partitions(1).send();
-    table.await.map_err(|error| refused("creating a table", error))
-}
-
-/// A client of all nodes, with default settings.
-pub(super) async fn connect(cluster: &Cluster) -> Result<Client, BenchError> {
-    let tls = cluster.certificates().map(ClientTls::in_directory).transpose();
-    let tls = tls.map_err(|error| BenchError::Usage(error.to_string()))?;
-    let addresses = cluster.natives();
-    let client = Client::connect(&addresses[..], ClientConfig { tls, ..ClientConfig::default() });
-    client.await.map_err(|error| refused("connecting", error))
-}
-
-pub(super) fn refused(what: &'static str, error: ClientError) -> BenchError {
-    BenchError::Refused { what, words: error.to_string() }
 }

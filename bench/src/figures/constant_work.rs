@@ -15,7 +15,6 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use super::clusters::{create_first, runtime};
 use super::{Bench, contest};
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, micros, whole};
@@ -25,6 +24,8 @@ use crate::fleet::front::{Front, MEMDS, RouterKind};
 use crate::report::json::write_text;
 use crate::report::plots::{count_axis, seconds_axis};
 use crate::report::svg::{Chart, Mark};
+use crate::runner;
+use crate::runner::tables::create_first;
 use crate::sys::{self, Hardware};
 
 const TABLE: &str = "constant-work";
@@ -99,7 +100,7 @@ pub(super) fn constant_work(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     );
     let place = bench.cluster_place();
     let cluster = Cluster::start_of("forebay3", &place, &Shape::default())?;
-    runtime()?.block_on(create_first(&cluster, TABLE, partitions))?;
+    runner::runtime(2)?.block_on(create_first(&cluster, TABLE, partitions))?;
     let load = format!("load --target {} {}", cluster.url()?, bench.cluster_data(TABLE));
     contest::load(&load)?;
     let mut front = Front::start(&cluster, &place)?;

@@ -7,7 +7,6 @@ use forebay_net::node::hardware::Hardware;
 use forebay_net::ring::{confine_to_cores, cores_allowed};
 
 use super::Bench;
-use super::clusters::{create, refused, runtime};
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, whole};
 use crate::compare::{BenchArgs, contest};
@@ -16,6 +15,8 @@ use crate::fleet::{Member, Store};
 use crate::report::json::write_text;
 use crate::report::plots::count_axis;
 use crate::report::svg::{Chart, Mark};
+use crate::runner;
+use crate::runner::tables::{create, refused};
 
 const WORKLOADS: [&str; 2] = ["gets", "puts"];
 /// Requests in flight for each connection and shard.
@@ -119,7 +120,7 @@ fn measure(
     let node = on_cpus(&own, || Member::start(&Store::Forebay, "forebay", &place))?;
     let list: Vec<String> = own.iter().map(usize::to_string).collect();
     commands.push(format!("taskset -c {} {}", list.join(","), node.command));
-    runtime()?.block_on(async {
+    runner::runtime(2)?.block_on(async {
         let client = Client::connect(node.native(), ClientConfig::default()).await;
         create(&client.map_err(refused("connecting"))?, "usertable", count as u32).await.map(drop)
     })?;

@@ -20,10 +20,8 @@ use rand::{Rng, SeedableRng};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::generator::KEY_BYTES;
+use crate::runner::schedule::Schedule;
 use crate::workload::KeySpelling;
-
-/// How often the schedule looks at the clock; what is due by then begins together.
-const TICK: Duration = Duration::from_micros(500);
 
 /// The numbers of so many records, in the order of their keys in a table with this seed.
 pub(super) fn in_key_order(records: u64, hash_seed: &[u8; 16]) -> Arc<[u64]> {
@@ -54,10 +52,7 @@ struct Shared {
     records: Arc<[u64]>,
     value: Vec<u8>,
     began: Instant,
-    /// Writes a second.
-    rate: u64,
     stretch: Mutex<Range<usize>>,
-    is_over: AtomicBool,
     answers: Mutex<Answers>,
 }
 
@@ -69,7 +64,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Debug)]
 pub(super) struct FixedRatePuts {
     shared: Arc<Shared>,
-    schedule: JoinHandle<()>,
+    schedule: Schedule,
 }
 
 impl FixedRatePuts {
@@ -86,11 +81,14 @@ impl FixedRatePuts {
             records,
             value: vec![7; value_bytes as usize],
             began: Instant::now(),
-            rate,
-            is_over: AtomicBool::new(false),
             answers: Mutex::default(),
         });
-        FixedRatePuts { schedule: tokio::spawn(beat(Arc::clone(&shared))), shared }
+        let (writer, mut random) = (Arc::clone(&shared), SmallRng::seed_from_u64(1));
+        let schedule = Schedule::begin(rate, move || {
+            let place = random.random_range(lock(&writer.stretch).clone());
+            Some(put(Arc::clone(&writer), place))
+        });
+        FixedRatePuts { shared, schedule }
     }
 
     /// Writes elsewhere from now on.
@@ -110,28 +108,8 @@ impl FixedRatePuts {
 
     /// Begins no more writes, and waits for those under way.
     pub(super) async fn end(self) {
-        self.shared.is_over.store(true, Relaxed);
-        self.schedule.await.expect("the schedule does not panic");
+        self.schedule.end().await;
     }
-}
-
-async fn beat(shared: Arc<Shared>) {
-    let (mut last, mut owed, mut under_way) = (Instant::now(), 0.0, JoinSet::new());
-    let mut random = SmallRng::seed_from_u64(1);
-    while !shared.is_over.load(Relaxed) {
-        let now = Instant::now();
-        owed += now.duration_since(last).as_secs_f64() * shared.rate as f64;
-        last = now;
-        let stretch = lock(&shared.stretch).clone();
-        while owed >= 1.0 {
-            owed -= 1.0;
-            let place = random.random_range(stretch.clone());
-            under_way.spawn(put(Arc::clone(&shared), place));
-        }
-        while under_way.try_join_next().is_some() {}
-        tokio::time::sleep(TICK).await;
-    }
-    under_way.join_all().await;
 }
 
 async fn put(shared: Arc<Shared>, place: usize) {

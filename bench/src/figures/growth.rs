@@ -13,18 +13,19 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use super::clusters::{create_first, runtime};
 use super::{Bench, contest};
 use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, bytes, whole};
 use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::front::{Front, RouterKind};
-use crate::fleet::metrics::Metrics;
+use crate::fleet::metrics::{Metrics, total};
 use crate::generator::KEY_BYTES;
 use crate::report::json::{Report, write_text};
 use crate::report::plots::{count_axis, seconds_axis};
 use crate::report::svg::{Chart, Mark};
+use crate::runner;
+use crate::runner::tables::create_first;
 use crate::sys::Hardware;
 
 const TABLE: &str = "growth";
@@ -108,7 +109,7 @@ fn grow(bench: &mut Bench<'_>, lines: &str, words: &str) -> Result<Grown, BenchE
     let lines = format!("checkpoint_seconds = 1\n{lines}");
     let shape = Shape { lines: lines.clone(), ..Shape::default() };
     let cluster = Cluster::start_of("forebay3", &bench.cluster_place(), &shape)?;
-    runtime()?.block_on(create_first(&cluster, TABLE, 1))?;
+    runner::runtime(2)?.block_on(create_first(&cluster, TABLE, 1))?;
     let mut front = Front::start(&cluster, &bench.cluster_place())?;
     front.route(1, RouterKind::PLAIN)?;
     let run = format!("run --target {} {words}", front.url());
@@ -130,9 +131,7 @@ fn grow(bench: &mut Bench<'_>, lines: &str, words: &str) -> Result<Grown, BenchE
 fn count(cluster: &Cluster, is_over: &AtomicBool) -> Result<Vec<(f64, u64)>, BenchError> {
     let (began, mut counted) = (Instant::now(), Vec::new());
     while !is_over.load(Relaxed) {
-        let nodes: Result<Vec<Metrics>, _> =
-            cluster.https().into_iter().map(Metrics::read).collect();
-        let divided: f64 = nodes?.iter().map(|node| node.shard("partitions_divided_total")).sum();
+        let divided = total(&cluster.metrics()?, "partitions_divided_total");
         counted.push((began.elapsed().as_secs_f64(), 1 + divided as u64));
         std::thread::sleep(LOOK);
     }

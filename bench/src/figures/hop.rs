@@ -19,7 +19,6 @@ use forebay_launcher::relay;
 use forebay_net::ring::pin_to_core;
 use hdrhistogram::Histogram;
 
-use super::clusters::{create_first, runtime};
 use super::{Bench, contest};
 use crate::compare::BenchArgs;
 use crate::compare::statistics::{Spread, quotient};
@@ -32,6 +31,8 @@ use crate::generator::KEY_BYTES;
 use crate::protocols::forebay::Forebay;
 use crate::protocols::session::{Dial, Session};
 use crate::protocols::{CONNECT_TIMEOUT, Outcome, Request, Setup, Target as _, TargetUrl, dial};
+use crate::runner;
+use crate::runner::tables::create_first;
 use crate::sys;
 use crate::workload::KeySpelling;
 
@@ -146,7 +147,7 @@ fn start(
     kind: RouterKind,
 ) -> Result<(Cluster, Front), BenchError> {
     let cluster = Cluster::start_of("forebay3", of_nodes, &Shape::default())?;
-    runtime()?.block_on(create_first(&cluster, TABLE, 1))?;
+    runner::runtime(2)?.block_on(create_first(&cluster, TABLE, 1))?;
     let load = format!("load --target {} {}", cluster.url()?, bench.cluster_data(TABLE));
     contest::load(&load)?;
     let mut front = Front::start(&cluster, of_front)?;

@@ -8,7 +8,7 @@
 //!   end        both servers restart     continues                        served again
 //! ```
 //!
-//! The writers keep a ledger ([`crate::failover::load`]), and every key is read back at the end.
+//! The writers keep a ledger ([`crate::runner::load`]), and every key is read back at the end.
 
 use std::time::{Duration, Instant};
 
@@ -17,14 +17,16 @@ use forebay_launcher::ledger::Verdict;
 use forebay_net::client::{Client, ClientConfig, Table};
 
 use super::Bench;
-use super::clusters::{connect, create, refused, runtime};
 use crate::compare::statistics::Spread;
 use crate::compare::table::{Table as Rows, whole};
 use crate::error::BenchError;
-use crate::failover::gap::{Gaps, millis};
-use crate::failover::load::{Load, Log};
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::front::{Front, RouterKind};
+use crate::runner;
+use crate::runner::gap::{Gaps, millis};
+use crate::runner::load::{Load, Log};
+use crate::runner::observe::poll;
+use crate::runner::tables::{connect, create, refused};
 
 const ROUTERS: usize = 2;
 /// Puts a second.
@@ -71,7 +73,7 @@ pub(super) fn memds_loss(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let mut front = Front::start(&cluster, &place)?;
     front.route(ROUTERS, RouterKind::PLAIN)?;
     bench.say_commands(cluster.commands().iter().chain(front.commands()));
-    let runtime = runtime()?;
+    let runtime = runner::runtime(2)?;
     let mut losses = Vec::new();
     for round in 1..=bench.args.bench.rounds {
         let loss = runtime.block_on(lose(&cluster, &mut front, round, away))?;
@@ -86,10 +88,7 @@ pub(super) fn memds_loss(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     bench.say(&page(&losses));
     let mut all = Verdict::default();
     losses.iter().for_each(|loss| all.take(&loss.verdict));
-    match all.violations() {
-        0 => Ok(()),
-        violations => Err(BenchError::LedgerViolated { violations, keys: all.keys }),
-    }
+    runner::require_no_loss(&all)
 }
 
 async fn lose(
@@ -133,35 +132,23 @@ async fn lose(
 
     let back_at = Instant::now();
     let complete_s = front.run_memds()?.as_secs_f64();
-    let served_s = until_served(&unknown, &item, back_at).await?;
+    let get = async || {
+        Ok(unknown.get(&item).timeout(UNKNOWN_MAX).send().await.map_err(|it| it.to_string()))
+    };
+    poll("waiting for MemDS", back_at + SERVED_MAX, Duration::from_millis(5), get).await?;
+    let served_s = back_at.elapsed().as_secs_f64();
     tokio::time::sleep(CALM).await;
     let log = running.end().await;
-    let gaps = Gaps::of(&log.successes);
-    let [before, lost, end] = [lost_at - CALM, lost_at, log.ended_at].map(|at| log.nanos_at(at));
-    let last = gaps.last_before(lost).max(before);
+    let [calm_ms, gap_ms] = log.gaps_around(CALM, lost_at, log.ended_at);
     Ok(Loss {
-        calm_ms: millis(gaps.longest(before, last)),
-        gap_ms: millis(gaps.longest(last, end)),
+        calm_ms,
+        gap_ms,
         log,
         named,
         complete_s,
         served_s,
         verdict: load.verify(&known).await,
     })
-}
-
-/// Asks until there is an answer; how long after `back_at` that was.
-async fn until_served(table: &Table, item: &Item, back_at: Instant) -> Result<f64, BenchError> {
-    loop {
-        match table.get(item).timeout(UNKNOWN_MAX).send().await {
-            Ok(_) => return Ok(back_at.elapsed().as_secs_f64()),
-            Err(error) if back_at.elapsed() > SERVED_MAX => {
-                let words = error.to_string();
-                return Err(BenchError::NotInTime { what: "waiting for MemDS", words });
-            }
-            Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
-        }
-    }
 }
 
 fn page(losses: &[Loss]) -> String {

@@ -70,6 +70,7 @@ use crate::fleet::Member;
 use crate::fleet::metrics::Metrics;
 use crate::fleet::process::end_all_on_interrupt;
 use crate::report::json::{write_json, write_text};
+use crate::runner;
 
 /// What can be measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -289,11 +290,7 @@ pub(crate) fn figures(args: &FiguresArgs) -> Result<(), BenchError> {
     }
     bench.summarise();
     bench.say(&format!("Measured in {:.0} s.\n", began.elapsed().as_secs_f64()));
-    if let Some(dir) = &args.bench.report {
-        write_text(dir, "figures.md", &bench.page)?;
-        write_json(dir, "figures.json", &bench.contests)?;
-        println!("report       {}", dir.join("figures.md").display());
-    }
+    runner::publish(args.bench.report.as_deref(), "figures", &bench.page, &bench.contests)?;
     failed.map_or(Ok(()), Err)
 }
 

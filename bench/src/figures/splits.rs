@@ -23,19 +23,20 @@ use std::time::{Duration, Instant};
 use forebay_core::key::partition_hash;
 
 use super::Bench;
-use super::clusters::{connect, create, create_first, refused, routes, runtime};
 use super::fixed_rate::{Answers, FixedRatePuts, in_key_order, key_of};
 use crate::compare::statistics::Spread;
 use crate::compare::table::{Table as Rows, bytes, whole};
 use crate::error::BenchError;
-use crate::failover::gap::{Gaps, millis};
-use crate::failover::observe;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::metrics::Metrics;
 use crate::generator::{KEY_BYTES, Plan};
 use crate::protocols::Setup;
 use crate::protocols::forebay::Forebay;
 use crate::run::loading::{self, LoadJob};
+use crate::runner;
+use crate::runner::gap::{Gaps, millis};
+use crate::runner::observe;
+use crate::runner::tables::{connect, create, create_first, refused, routes, target};
 use crate::workload::Sizes;
 
 const TABLE: &str = "splits";
@@ -96,7 +97,7 @@ pub(super) fn splits(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let shape = Shape { memory_mib, ..Shape::default() };
     let cluster = Cluster::start_of("forebay3", &bench.cluster_place(), &shape)?;
     bench.say_commands(cluster.commands());
-    let runtime = runtime()?;
+    let runtime = runner::runtime(2)?;
     let table = runtime.block_on(create_first(&cluster, TABLE, 1))?;
     let seed = table.description().hash_seed;
     let records = in_key_order((size / RECORD_BYTES).max(1 << 10), &seed);
@@ -112,9 +113,6 @@ pub(super) fn splits(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 }
 
 fn load(cluster: &Cluster, records: &Arc<[u64]>) -> Result<f64, BenchError> {
-    let url = cluster.url()?;
-    let target =
-        Arc::new(Forebay::setup(&url, &Setup::plain(TABLE)).map_err(|error| error.of(&url))?);
     let order = LoadJob {
         plan: Plan::plain(LOAD_CONNECTIONS, LOAD_DEPTH),
         records: records.len() as u64,
@@ -124,7 +122,7 @@ fn load(cluster: &Cluster, records: &Arc<[u64]>) -> Result<f64, BenchError> {
         sequence: Some(Arc::clone(records)),
     };
     eprintln!("loading {} records", order.records);
-    loading::load_told(&target, &order)
+    loading::load_told(&target(cluster, TABLE)?, &order)
 }
 
 /// What is measured on.
@@ -190,11 +188,11 @@ impl Trial<'_> {
     ) -> Result<SplitResult, BenchError> {
         self.pulses[0].aim(whole.clone());
         let leader = self.leader_of(whole.start)?;
-        self.lead_other(leader).await?;
+        observe::make_leader(self.cluster, self.other_group, leader, PATIENCE).await?;
         self.fill(leader).await?;
         self.take();
         tokio::time::sleep(CALM).await;
-        let nodes = self.nodes()?;
+        let nodes = self.cluster.metrics()?;
         let full = full(&nodes[leader]);
         // Each node begins one when it has passed the split.
         self.due = nodes.iter().map(next_checkpoint).collect();
@@ -236,10 +234,6 @@ impl Trial<'_> {
         answers
     }
 
-    fn nodes(&self) -> Result<Vec<Metrics>, BenchError> {
-        self.cluster.https().into_iter().map(Metrics::read).collect()
-    }
-
     /// The node that leads the partition with this record.
     fn leader_of(&self, place: usize) -> Result<usize, BenchError> {
         let hash = partition_hash(self.seed, key_of(self.records[place]).as_bytes());
@@ -255,42 +249,21 @@ impl Trial<'_> {
         })
     }
 
-    /// Has the other table led by the same node.
-    async fn lead_other(&self, node: usize) -> Result<(), BenchError> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let leads = observe::leader(self.cluster, self.other_group, PATIENCE).await?;
-            if leads == node {
-                return Ok(());
-            }
-            if let Err(error) = observe::hand_over(self.cluster, self.other_group, node).await
-                && Instant::now() > deadline
-            {
-                return Err(error);
-            }
-            tokio::time::sleep(LOOK).await;
-        }
-    }
-
     /// Waits until every node has the checkpoint that a split waits for, and the leader's memory for new writes is half
     /// full.
     async fn fill(&self, leader: usize) -> Result<(), BenchError> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let nodes = self.nodes()?;
+        observe::poll("waiting for checkpoints", Instant::now() + PATIENCE, LOOK, async || {
+            let nodes = self.cluster.metrics()?;
             let number = |node: &Metrics| node.shard("checkpoint_number");
             let waits = nodes.iter().zip(&self.due).any(|(node, due)| number(node) < *due);
             let full = full(&nodes[leader]);
             if !waits && full >= 0.5 {
-                return Ok(());
+                return Ok(Ok(()));
             }
-            if Instant::now() > deadline {
-                let numbers: Vec<f64> = nodes.iter().map(number).collect();
-                let words = format!("checkpoints {numbers:?}, memory {:.0} % full", full * 100.0);
-                return Err(BenchError::NotInTime { what: "waiting for checkpoints", words });
-            }
-            tokio::time::sleep(LOOK).await;
-        }
+            let numbers: Vec<f64> = nodes.iter().map(number).collect();
+            Ok(Err(format!("checkpoints {numbers:?}, memory {:.0} % full", full * 100.0)))
+        })
+        .await
     }
 }
 

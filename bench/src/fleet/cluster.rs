@@ -15,6 +15,7 @@ use forebay_launcher::relay::Relay;
 
 use super::disk::SmallDisk;
 use super::forebay::{Starting, begin, certificates_part, forebay, has_small_wal};
+use super::metrics::Metrics;
 use super::ports::{attempts, free_port};
 use super::process::{OwnedDir, OwnedProcess};
 use super::spawn::shown;
@@ -179,18 +180,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three nodes and makes a cluster of them; returns when it has a leader. With `tls`, links and clients speak TLS with certificates made for the occasion; with so
-    /// much memory for each node.
-    pub(crate) fn start_with(
-        name: &str,
-        place: &Place,
-        tls: bool,
-        memory_mib: u64,
-    ) -> Result<Cluster, BenchError> {
-        Cluster::start_of(name, place, &Shape { tls, memory_mib, ..Shape::default() })
-    }
-
-    /// The same, of this shape.
+    /// Starts the nodes and forms a cluster of them. Returns when it has a leader.
     pub(crate) fn start_of(
         name: &str,
         place: &Place,
@@ -294,6 +284,16 @@ impl Cluster {
         self.plan.https.clone()
     }
 
+    /// The metrics of every node, in order.
+    pub(crate) fn metrics(&self) -> Result<Vec<Metrics>, BenchError> {
+        self.https().into_iter().map(Metrics::read).collect()
+    }
+
+    /// The metrics of the nodes that respond.
+    pub(crate) fn available_metrics(&self) -> Vec<Metrics> {
+        self.https().into_iter().filter_map(|at| Metrics::read(at).ok()).collect()
+    }
+
     /// Of its processes.
     pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
         self.nodes.iter().filter_map(|node| node.process.as_ref()).map(OwnedProcess::pid)
@@ -386,7 +386,7 @@ impl Cluster {
 }
 
 pub(super) fn start_forebay3(name: &str, place: &Place, tls: bool) -> Result<Member, BenchError> {
-    Cluster::start_with(name, place, tls, MEMORY_MIB)?.into_member()
+    Cluster::start_of(name, place, &Shape { tls, ..Shape::default() })?.into_member()
 }
 
 /// What the `forebay` binary `program` prints for these words; it must succeed. `name` is for errors.

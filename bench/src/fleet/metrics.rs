@@ -49,6 +49,11 @@ impl Metrics {
     }
 }
 
+/// The sum of `forebay_shard_NAME` over the nodes.
+pub(crate) fn total(nodes: &[Metrics], name: &str) -> f64 {
+    nodes.iter().map(|node| node.shard(name)).sum()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -34,6 +34,7 @@ use crate::fleet::site::{self, Site, ZONES};
 use crate::fleet::{self, process};
 use crate::interrupt;
 use crate::report::json::{write_json, write_text};
+use crate::runner;
 use crate::transfers::Load;
 use results::{Injected, Results, counted};
 use schedule::{Fault, Kind};
@@ -121,11 +122,7 @@ pub(crate) fn gameday(args: &GamedayArgs) -> Result<(), BenchError> {
     }
     site::isolate()?;
     process::end_all_on_interrupt()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .map_err(|source| BenchError::Io { what: "starting the client's threads", source })?;
+    let runtime = runner::runtime(1)?;
     if args.regions {
         return regions::run(&runtime, &args.data_dir, seed);
     }

@@ -36,8 +36,6 @@ use forebay_net::client::{Client, ClientConfig, Table};
 
 use crate::amount::{bytes, count, count32, gigabytes, mib, seconds};
 use crate::error::BenchError;
-use crate::failover::load::Load;
-use crate::failover::observe;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::process::end_all_on_interrupt;
 use crate::fleet::{Place, share_cores};
@@ -45,6 +43,8 @@ use crate::protocols::Setup;
 use crate::protocols::forebay::Forebay;
 use crate::report::json::{write_json, write_text};
 use crate::run::loading::{self, LOAD_INTERVAL_MILLIS, LoadJob};
+use crate::runner::load::Load;
+use crate::runner::{self, observe, tables};
 use crate::sys::{self, Hardware};
 use crate::workload::{Distribution, Sizes};
 use foreground::{Foreground, Window, plan};
@@ -232,12 +232,8 @@ pub(crate) fn heal(args: &HealArgs) -> Result<(), BenchError> {
         ..Shape::default()
     };
     let cluster = Cluster::start_of(NAME, &place, &shape)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .map_err(|source| BenchError::Io { what: "starting the client's threads", source })?;
-    let target = Arc::new(set_up(&cluster)?);
+    let runtime = runner::runtime(2)?;
+    let target = tables::target(&cluster, TABLE)?;
     let loaded_seconds = fill(args, &target)?;
     let mut results = Results {
         hardware: Hardware::here().line(),
@@ -256,24 +252,9 @@ pub(crate) fn heal(args: &HealArgs) -> Result<(), BenchError> {
     // What was measured before an error is worth seeing.
     let page = results.markdown();
     println!("{page}");
-    if let Some(dir) = &args.report {
-        write_text(dir, "heal.md", &page)?;
-        write_json(dir, "heal.json", &results)?;
-        println!("report       {}", dir.join("heal.md").display());
-    }
+    runner::publish(args.report.as_deref(), "heal", &page, &results)?;
     ended?;
-    match results.ledger.verdict.violations() {
-        0 => Ok(()),
-        violations => {
-            Err(BenchError::LedgerViolated { violations, keys: results.ledger.verdict.keys })
-        }
-    }
-}
-
-/// The cluster with one table of one partition, as the generator sees it.
-fn set_up(cluster: &Cluster) -> Result<Forebay, BenchError> {
-    let url = cluster.url()?;
-    Forebay::setup(&url, &Setup::plain(TABLE)).map_err(|error| error.of(&url))
+    runner::require_no_loss(&results.ledger.verdict)
 }
 
 /// Writes every record once; how many seconds that took.
@@ -308,16 +289,7 @@ async fn run(
     target: &Arc<Forebay>,
     results: &mut Results,
 ) -> Result<(), BenchError> {
-    let refused = |what: &'static str| {
-        move |error: forebay_net::client::ClientError| BenchError::Refused {
-            what,
-            words: error.to_string(),
-        }
-    };
-    let addresses = cluster.natives();
-    let client = Client::connect(&addresses[..], ClientConfig::default());
-    let client = client.await.map_err(refused("connecting"))?;
-    let table = client.table(TABLE).await.map_err(refused("finding the table"))?;
+    let table = tables::open(&cluster, TABLE).await?;
     let group = table.description().partitions[0].group.0;
     observe::until_equal(&cluster, group, SETTLE_MAX).await?;
     let mut bench = Bench { args, cluster, group, table, began: Instant::now() };
@@ -335,7 +307,7 @@ async fn run(
     results.first_error = ended.first_error;
     measured?;
     if let Some(rebuilt) = results.rebuilt {
-        rebuild::let_lead(&bench, rebuilt).await?;
+        observe::make_leader(&bench.cluster, group, rebuilt.node - 1, LEADER_MAX).await?;
     }
     results.ledger = LedgerResult {
         acknowledged: log.successes.len() as u64,
@@ -345,11 +317,7 @@ async fn run(
         first_refusal: log.first_refusal,
         verdict: load.verify(&bench.table).await,
     };
-    let examples = &results.ledger.verdict.examples;
-    examples.iter().for_each(|example| eprintln!("VIOLATION: {example}"));
-    if results.ledger.verdict.violations() > 0 {
-        eprintln!("the nodes' data and logs are kept in {}", bench.cluster.keep().display());
-    }
+    runner::keep_evidence(&results.ledger.verdict, &bench.cluster);
     Ok(())
 }
 

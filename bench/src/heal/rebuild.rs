@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::foreground::{Foreground, Window};
 use super::{Bench, LEADER_MAX};
 use crate::error::BenchError;
-use crate::failover::observe::{self, Seen};
+use crate::runner::observe::{self, Seen};
 
 const LOOK: Duration = Duration::from_millis(250);
 /// Between two lines of progress.
@@ -84,18 +84,4 @@ pub(super) fn drain(
     let words = "no other node has taken the replica".to_owned();
     let new = new.ok_or(BenchError::Refused { what: "the drain", words })?;
     Ok(Rebuilt { node: new + 1, seconds })
-}
-
-/// Transfers the leadership to the new replica.
-pub(super) async fn let_lead(bench: &Bench<'_>, rebuilt: Rebuilt) -> Result<(), BenchError> {
-    let (cluster, node, began) = (&bench.cluster, rebuilt.node - 1, Instant::now());
-    while observe::leader(cluster, bench.group, LEADER_MAX).await? != node {
-        let transfer = observe::hand_over(cluster, bench.group, node).await;
-        if began.elapsed() > LEADER_MAX {
-            let words = transfer.err().map_or_else(String::new, |error| error.to_string());
-            return Err(BenchError::NotInTime { what: "making the new replica the leader", words });
-        }
-        tokio::time::sleep(LOOK).await;
-    }
-    Ok(())
 }

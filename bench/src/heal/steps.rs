@@ -7,8 +7,8 @@ use serde::Serialize;
 use super::Bench;
 use super::foreground::{Foreground, Window};
 use crate::error::BenchError;
-use crate::failover::observe::{self, Seen};
-use crate::fleet::metrics::Metrics;
+use crate::fleet::metrics::{Metrics, total};
+use crate::runner::observe::{self, Seen};
 
 /// Between two looks, until the log replica is in place.
 const LOOK: Duration = Duration::from_millis(50);
@@ -108,11 +108,6 @@ impl Steps {
     }
 }
 
-fn counted(bench: &Bench<'_>, name: &str) -> f64 {
-    let nodes = bench.cluster.https().into_iter();
-    nodes.filter_map(|at| Metrics::read(at).ok()).map(|metrics| metrics.shard(name)).sum()
-}
-
 /// Watches until the group is whole again.
 pub(super) async fn follow(
     bench: &Bench<'_>,
@@ -121,8 +116,11 @@ pub(super) async fn follow(
     foreground: &Foreground,
 ) -> Result<Steps, BenchError> {
     let mut steps = Steps { victim: victim + 1, ..Steps::default() };
-    let before = ["snapshot_served_bytes_total", "snapshots_given_up_total"]
-        .map(|name| counted(bench, name));
+    let counters = || {
+        let nodes = bench.cluster.available_metrics();
+        ["snapshot_served_bytes_total", "snapshots_given_up_total"].map(|name| total(&nodes, name))
+    };
+    let before = counters();
     let mut said = 0;
     loop {
         let seen = observe::members(&bench.cluster, bench.group)?;
@@ -147,8 +145,7 @@ pub(super) async fn follow(
             bench.say(&format!("{percent} % of {total} bytes copied"));
         }
         if whole {
-            let after = ["snapshot_served_bytes_total", "snapshots_given_up_total"]
-                .map(|name| counted(bench, name));
+            let after = counters();
             steps.served_bytes = (after[0] - before[0]).max(0.0) as u64;
             steps.given_up = (after[1] - before[1]).max(0.0) as u64;
             bench.say(&format!("fully replicated again {:.1} s after the kill", at.as_secs_f64()));

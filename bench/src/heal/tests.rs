@@ -5,8 +5,8 @@ use forebay_launcher::ledger::Verdict;
 use super::report::{Results, WindowResult};
 use super::steps::Steps;
 use super::*;
-use crate::failover::observe::Seen;
 use crate::generator::Interval;
+use crate::runner::observe::Seen;
 use crate::workload::OpKind;
 
 fn seen(text: &str) -> Vec<(usize, Seen)> {

@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::{IdleArgs, leased, read};
+use super::IdleArgs;
 use crate::compare::table::{Table, whole};
 use crate::error::BenchError;
 use crate::fleet::cluster::Cluster;
-use crate::fleet::metrics::Metrics;
+use crate::fleet::metrics::{Metrics, total};
 
 /// How long all three are stopped.
 const PAUSED: Duration = Duration::from_secs(2);
@@ -60,7 +60,7 @@ pub(super) struct Recovery {
 pub(super) fn all(args: &IdleArgs, cluster: &mut Cluster) -> Result<Vec<Recovery>, BenchError> {
     let mut steps = Vec::new();
     if args.kill {
-        let nodes = read(cluster)?;
+        let nodes = cluster.metrics()?;
         let led = |node: &Metrics| node.shard("groups_leased") as u64;
         let most = (0..nodes.len()).max_by_key(|at| led(&nodes[*at])).expect("there are three");
         let others: Vec<usize> = (0..nodes.len()).filter(|at| *at != most).collect();
@@ -107,15 +107,15 @@ fn step_of(
     let (mut half, mut most, mut all, mut followed) = (None, None, None, None);
     let (mut least, mut said) = (groups, began);
     let after = loop {
-        let nodes = answering(cluster);
-        let (led, at) = (leased(&nodes), began.elapsed().as_secs_f64());
+        let nodes = cluster.available_metrics();
+        let (led, at) = (total(&nodes, "groups_leased"), began.elapsed().as_secs_f64());
         least = least.min(led);
         for (part, seen) in [(0.5, &mut half), (0.99, &mut most), (1.0, &mut all)] {
             if led >= (part * groups).floor() && seen.is_none() {
                 *seen = Some(at);
             }
         }
-        let without: f64 = nodes.iter().map(|one| one.shard("members_without_leader")).sum();
+        let without = total(&nodes, "members_without_leader");
         if all.is_some() && without == 0.0 {
             followed.get_or_insert(at);
             break of(cluster, throughout)?;
@@ -131,9 +131,7 @@ fn step_of(
         }
         std::thread::sleep(LOOK);
     };
-    let grown = |later: &[Metrics], before: &[Metrics], name: &str| -> f64 {
-        later.iter().zip(before).map(|(later, before)| later.grown(before, name)).sum()
-    };
+    let grown = |later, before, name| total(later, name) - total(before, name);
     std::thread::sleep(WATCHED);
     let later = of(cluster, throughout)?;
     let known = |seen: Option<f64>| seen.expect("all groups have a leader");
@@ -162,10 +160,6 @@ fn step_of(
 fn of(cluster: &Cluster, nodes: &[usize]) -> Result<Vec<Metrics>, BenchError> {
     let https = cluster.https();
     nodes.iter().map(|node| Metrics::read(https[*node])).collect()
-}
-
-fn answering(cluster: &Cluster) -> Vec<Metrics> {
-    cluster.https().into_iter().filter_map(|at| Metrics::read(at).ok()).collect()
 }
 
 pub(super) fn markdown(steps: &[Recovery]) -> String {

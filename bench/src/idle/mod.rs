@@ -24,22 +24,20 @@ use crate::amount::{count32, mib, seconds};
 use crate::compare::table::{Table, whole};
 use crate::error::BenchError;
 use crate::fleet::Place;
-use crate::fleet::cluster::Cluster;
-use crate::fleet::metrics::Metrics;
+use crate::fleet::cluster::{Cluster, Shape};
+use crate::fleet::metrics::{Metrics, total};
 use crate::fleet::process::end_all_on_interrupt;
 use crate::report::json::{write_json, write_text};
+use crate::runner::observe::{ELECTIONS_MAX, until_led};
+use crate::runner::{self, tables};
 use crate::sys::{self, Hardware};
 use disturb::Recovery;
 
 /// Partitions of one table. Each table is made when the groups of those before it have leaders: what is
 /// measured are idle groups, not the making of many.
 const PARTITIONS_PER_TABLE: u32 = 100;
-/// Between two looks at whether they have.
-const LOOK: Duration = Duration::from_millis(100);
 /// Groups between two lines of progress.
 const SAID_EVERY: u32 = 1000;
-/// How long groups may take to be made and to be led.
-const SETTLE_MAX: Duration = Duration::from_secs(600);
 /// After the last group has a leader: what is left of the making ends.
 const CALM: Duration = Duration::from_secs(3);
 /// It takes no longer than this, or belongs to what idle groups cost.
@@ -109,12 +107,9 @@ struct Results {
 pub(crate) fn idle(args: &IdleArgs) -> Result<(), BenchError> {
     end_all_on_interrupt()?;
     let place = Place::at(&args.data_dir, None);
-    let mut cluster = Cluster::start_with("forebay3", &place, false, args.memory_mib)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .map_err(|source| BenchError::Io { what: "starting the client's threads", source })?;
+    let shape = Shape { memory_mib: args.memory_mib, ..Shape::default() };
+    let mut cluster = Cluster::start_of("forebay3", &place, &shape)?;
+    let runtime = runner::runtime(1)?;
     std::thread::sleep(CALM);
     let none = count(&cluster, args.duration)?;
     let began = Instant::now();
@@ -134,33 +129,21 @@ pub(crate) fn idle(args: &IdleArgs) -> Result<(), BenchError> {
     };
     let page = markdown(&results);
     println!("{page}");
-    if let Some(dir) = &args.report {
-        write_text(dir, "idle.md", &page)?;
-        write_json(dir, "idle.json", &results)?;
-        println!("report       {}", dir.join("idle.md").display());
-    }
-    Ok(())
+    runner::publish(args.report.as_deref(), "idle", &page, &results)
 }
 
 /// Makes tables until there are so many groups, and waits until each has a leader.
 async fn make(cluster: &Cluster, groups: u32) -> Result<(), BenchError> {
-    let addresses = cluster.natives();
-    let refused = |what, error: ClientError| BenchError::Refused { what, words: error.to_string() };
-    let config = ClientConfig { request_timeout: SETTLE_MAX, ..ClientConfig::default() };
-    let client = Client::connect(&addresses[..], config);
-    let client = client.await.map_err(|error| refused("connecting", error))?;
+    let client = tables::connect(cluster).await?.with_request_timeout(ELECTIONS_MAX);
     let (mut made, began) = (0, Instant::now());
     while made < groups {
         let partitions = (groups - made).min(PARTITIONS_PER_TABLE);
         let name = format!("idle{made}");
         let mut attempts = 0;
         loop {
-            let schema = KeySchema::partition_only("id", KeyType::S);
-            match client.create_table(&name, schema).partitions(partitions).send().await {
+            match tables::create(&client, &name, partitions).await {
                 Ok(_) => break,
-                Err(error) if attempts == ATTEMPTS_MAX => {
-                    return Err(refused("creating a table", error));
-                }
+                Err(error) if attempts == ATTEMPTS_MAX => return Err(error),
                 // The node may not have room for so many at once; and what exists is as good.
                 Err(_) if client.table(&name).await.is_ok() => break,
                 Err(_) => tokio::time::sleep(Duration::from_millis(500)).await,
@@ -178,25 +161,6 @@ async fn make(cluster: &Cluster, groups: u32) -> Result<(), BenchError> {
         until_led(cluster, made + 1, began).await?;
     }
     Ok(())
-}
-
-/// Waits until so many groups have leaders with leases.
-pub(crate) async fn until_led(
-    cluster: &Cluster,
-    wanted: u32,
-    began: Instant,
-) -> Result<(), BenchError> {
-    loop {
-        let led = leased(&read(cluster)?);
-        if led >= f64::from(wanted) {
-            return Ok(());
-        }
-        if began.elapsed() > SETTLE_MAX {
-            let words = format!("{led} of {wanted} groups have a leader");
-            return Err(BenchError::NotInTime { what: "waiting for leaders", words });
-        }
-        tokio::time::sleep(LOOK).await;
-    }
 }
 
 /// Waits until what is left of the making has ended: reports to the system group's leader, and what
@@ -218,31 +182,20 @@ fn calm(cluster: &Cluster) -> Result<(), BenchError> {
 
 /// Messages between nodes so far.
 fn sent(cluster: &Cluster) -> Result<f64, BenchError> {
-    Ok(read(cluster)?.iter().map(|one| one.shard("link_sent_messages_total")).sum())
-}
-
-fn read(cluster: &Cluster) -> Result<Vec<Metrics>, BenchError> {
-    cluster.https().into_iter().map(|at: SocketAddr| Metrics::read(at)).collect()
-}
-
-/// Groups whose leader holds its lease.
-fn leased(nodes: &[Metrics]) -> f64 {
-    nodes.iter().map(|one| one.shard("groups_leased")).sum()
+    Ok(total(&cluster.metrics()?, "link_sent_messages_total"))
 }
 
 fn count(cluster: &Cluster, seconds: u64) -> Result<Counted, BenchError> {
     std::thread::sleep(PUBLISHED_AFTER);
-    let (before, cpu_before, began) = (read(cluster)?, cluster.cpu_micros(), Instant::now());
+    let (before, cpu_before, began) = (cluster.metrics()?, cluster.cpu_micros(), Instant::now());
     std::thread::sleep(Duration::from_secs(seconds));
-    let (after, cpu_after) = (read(cluster)?, cluster.cpu_micros());
+    let (after, cpu_after) = (cluster.metrics()?, cluster.cpu_micros());
     let elapsed = began.elapsed().as_secs_f64();
-    let grown = |name: &str| -> f64 {
-        after.iter().zip(&before).map(|(after, before)| after.grown(before, name)).sum()
-    };
+    let grown = |name| total(&after, name) - total(&before, name);
     let nodes = after.len() as f64;
     let pairs = nodes * (nodes - 1.0) / 2.0;
     Ok(Counted {
-        groups: leased(&after) as u64,
+        groups: total(&after, "groups_leased") as u64,
         messages_per_pair_s: grown("link_sent_messages_total") / pairs / elapsed,
         bytes_per_pair_s: grown("link_sent_bytes_total") / pairs / elapsed,
         cpu_percent: (cpu_after - cpu_before) as f64 / 1e4 / nodes / elapsed,

@@ -28,6 +28,7 @@ use crate::interrupt;
 use crate::protocols::etcd::{Etcd, Transactions};
 use crate::protocols::{Scheme, Setup, Target as _, TargetUrl};
 use crate::report::plots::human_time;
+use crate::runner;
 use books::{Account, Books, ID};
 pub(crate) use load::{Load, Shape};
 pub(crate) use teller::Teller;
@@ -74,10 +75,7 @@ pub(crate) struct TransfersArgs {
 /// `forebay-bench transfers`.
 pub(crate) fn transfers(args: &TransfersArgs) -> Result<(), BenchError> {
     process::end_all_on_interrupt()?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|source| BenchError::Io { what: "starting the client's runtime", source })?;
+    let runtime = runner::runtime(0)?;
     let (place, mut rates) = (Place::at(&args.data_dir, args.server_core), Vec::new());
     for store in &args.target {
         let member = Member::start(store, &store.to_string(), &place)?;

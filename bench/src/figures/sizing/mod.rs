@@ -8,7 +8,6 @@ mod ceilings;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Instant;
 
-use super::clusters::{connect, create, runtime};
 use super::{Bench, PUBLISHED_AFTER};
 use crate::compare::BenchArgs;
 use crate::compare::statistics::{Spread, quotient};
@@ -18,8 +17,10 @@ use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::metrics::Metrics;
 use crate::fleet::ports::free_port;
 use crate::fleet::{Place, client};
-use crate::idle::until_led;
 use crate::report::json::Report;
+use crate::runner;
+use crate::runner::observe::until_led;
+use crate::runner::tables::{connect, create};
 use crate::sys;
 
 const GROUPS_PER_SHARD: u32 = 16;
@@ -115,7 +116,7 @@ impl Rig<'_> {
         let memory_mib = 128 * u64::from(shards);
         let shape = Shape { shards, api: Some(api), memory_mib, lines, ..Shape::default() };
         let cluster = Cluster::start_of("sizing", &place, &shape)?;
-        runtime()?.block_on(async {
+        runner::runtime(2)?.block_on(async {
             let partitions = GROUPS_PER_SHARD * u32::from(shards);
             create_patiently(&cluster, "metered", 1).await?;
             create_patiently(&cluster, "usertable", partitions).await?;
@@ -201,8 +202,7 @@ impl Rig<'_> {
 
     /// Messages between shards, and bytes written to disk.
     fn published(&self) -> Result<[f64; 2], BenchError> {
-        let nodes =
-            self.cluster.https().into_iter().map(Metrics::read).collect::<Result<Vec<_>, _>>()?;
+        let nodes = self.cluster.metrics()?;
         let sum = |name| nodes.iter().map(|node| node.shard(name)).sum::<f64>();
         let disk_bytes = sum("log_written_bytes_total") + sum("checkpoint_written_bytes_total");
         Ok([sum("link_sent_messages_total"), disk_bytes])

@@ -5,23 +5,21 @@
 //! each key once.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_launcher::ledger::{self, Key, Verdict};
 use forebay_net::client::{ClientError, Table};
-use tokio::task::{JoinHandle, JoinSet};
 
-/// How often the schedule looks at the clock; what is due by then begins together, and counts from
-/// then.
-const TICK: Duration = Duration::from_micros(500);
+use super::gap::{Gaps, millis};
+use super::schedule::Schedule;
 
-/// What one trial's load came to.
+/// The outcomes of one trial's writes.
 #[derive(Debug, Default)]
 struct Counts {
-    /// Since the load's first beginning.
+    /// Their times, in nanoseconds since the load was created.
     successes: Vec<u64>,
     asked: u64,
     unknown: u64,
@@ -119,8 +117,7 @@ pub(crate) struct Load {
 #[derive(Debug)]
 pub(crate) struct Running {
     shared: Arc<Shared>,
-    stop: Arc<AtomicBool>,
-    schedule: JoinHandle<JoinSet<()>>,
+    schedule: Schedule,
 }
 
 /// A load that has ended: nothing of it is under way.
@@ -140,6 +137,14 @@ impl Log {
     /// In the unit of the successes.
     pub(crate) fn nanos_at(&self, at: Instant) -> u64 {
         at.saturating_duration_since(self.began).as_nanos() as u64
+    }
+
+    /// The longest gaps in milliseconds: during `calm` before a fault, and from the last success before it until `end`.
+    pub(crate) fn gaps_around(&self, calm: Duration, fault: Instant, end: Instant) -> [f64; 2] {
+        let gaps = Gaps::of(&self.successes);
+        let [before, fault, end] = [fault - calm, fault, end].map(|at| self.nanos_at(at));
+        let last = gaps.last_before(fault).max(before);
+        [gaps.longest(before, last), gaps.longest(last, end)].map(millis)
     }
 }
 
@@ -164,7 +169,7 @@ impl Load {
         Load { shared: Arc::new(shared) }
     }
 
-    /// From now on writes take more and more room, or not.
+    /// Sets whether each write goes to a new key.
     pub(crate) fn grow(&self, grows: bool) {
         self.shared.state().grows = grows;
     }
@@ -172,39 +177,18 @@ impl Load {
     /// Begins to write, `rate` times a second.
     pub(crate) fn begin(&self, table: &Table, rate: u64) -> Running {
         let (shared, table) = (self.shared.clone(), table.clone());
-        let stop = Arc::new(AtomicBool::new(false));
         shared.state().counts = Counts::default();
-        let schedule = {
-            let (shared, stop) = (shared.clone(), stop.clone());
-            async move {
-                let (began, mut begun, mut under_way) = (Instant::now(), 0u64, JoinSet::new());
-                while !stop.load(Relaxed) {
-                    let due = (began.elapsed().as_secs_f64() * rate as f64) as u64;
-                    for _ in begun..due {
-                        let key = {
-                            let mut state = shared.state();
-                            let key = state.free.pop_front();
-                            match key {
-                                Some(_) => state.counts.asked += 1,
-                                None => state.counts.not_asked += 1,
-                            }
-                            key
-                        };
-                        if let Some(key) = key {
-                            under_way.spawn(shared.clone().put(table.clone(), key));
-                        }
-                    }
-                    begun = due;
-                    while under_way.try_join_next().is_some() {}
-                    tokio::time::sleep(TICK).await;
-                }
-                under_way
-            }
-        };
-        Running { shared, stop, schedule: tokio::spawn(schedule) }
+        let schedule = Schedule::begin(rate, move || {
+            let mut state = shared.state();
+            let key = state.free.pop_front();
+            state.counts.asked += u64::from(key.is_some());
+            state.counts.not_asked += u64::from(key.is_none());
+            Some(shared.clone().put(table.clone(), key?))
+        });
+        Running { shared: self.shared.clone(), schedule }
     }
 
-    /// Reads every key, and says what is not as it must be. Nothing may be under way.
+    /// Compares every key with the ledger. No write may be in flight.
     pub(crate) async fn verify(&self, table: &Table) -> Verdict {
         let keys = {
             let state = self.shared.state();
@@ -229,10 +213,8 @@ impl Running {
 
     /// Begins no more writes, and waits for those under way.
     pub(crate) async fn end(self) -> Log {
-        self.stop.store(true, Relaxed);
         let ended_at = Instant::now();
-        let under_way = self.schedule.await.expect("the schedule does not panic");
-        under_way.join_all().await;
+        self.schedule.end().await;
         let Counts { successes, asked, unknown, refused, not_asked, first_refusal } =
             std::mem::take(&mut self.shared.state().counts);
         let began = self.shared.began;

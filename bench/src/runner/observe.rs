@@ -7,8 +7,12 @@ use serde::Deserialize;
 
 use crate::error::BenchError;
 use crate::fleet::cluster::Cluster;
+use crate::fleet::metrics::total;
 
-/// Between two looks.
+/// How long many new groups may take to elect leaders, and how often their metrics are read meanwhile.
+pub(crate) const ELECTIONS_MAX: Duration = Duration::from_secs(600);
+const METRICS_PAUSE: Duration = Duration::from_millis(100);
+/// Between two polls of a group's members.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Shards of a node that have numbers in the cluster.
 const SHARDS_PER_NODE: usize = 256;
@@ -69,7 +73,25 @@ fn parse(text: &str, natives: &[SocketAddr], group: u64) -> Vec<(usize, Seen)> {
     by_node.collect()
 }
 
-/// Looks until `check` finds what it looks for in what it is shown.
+/// Repeats `check` until it returns a value. Its inner error describes the state for a timeout's message.
+pub(crate) async fn poll<T>(
+    what: &'static str,
+    deadline: Instant,
+    pause: Duration,
+    mut check: impl AsyncFnMut() -> Result<Result<T, String>, BenchError>,
+) -> Result<T, BenchError> {
+    loop {
+        match check().await? {
+            Ok(found) => return Ok(found),
+            Err(words) if Instant::now() > deadline => {
+                return Err(BenchError::NotInTime { what, words });
+            }
+            Err(_) => tokio::time::sleep(pause).await,
+        }
+    }
+}
+
+/// Polls the group's members until `check` returns a value.
 async fn until<T>(
     cluster: &Cluster,
     group: u64,
@@ -77,20 +99,14 @@ async fn until<T>(
     what: &'static str,
     mut check: impl FnMut(&[(usize, Seen)]) -> Option<T>,
 ) -> Result<T, BenchError> {
-    let deadline = Instant::now() + patience;
-    loop {
+    poll(what, Instant::now() + patience, PAUSE, async || {
         let seen = members(cluster, group)?;
-        if let Some(found) = check(&seen) {
-            return Ok(found);
-        }
-        if Instant::now() > deadline {
-            return Err(BenchError::NotInTime { what, words: in_words(&seen) });
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
+        Ok(check(&seen).ok_or_else(|| in_words(&seen)))
+    })
+    .await
 }
 
-/// What the members say, for whoever wants to know why it took too long.
+/// The members' states, for progress and error messages.
 pub(crate) fn in_words(seen: &[(usize, Seen)]) -> String {
     let one = |(node, seen): &(usize, Seen)| {
         let Seen { role, lease, chosen_slot, applied_slot, snapshot_bytes, .. } = seen;
@@ -154,16 +170,44 @@ pub(crate) async fn until_caught_up(
     .await
 }
 
-/// Has the lead moved to the member on `node`.
-pub(crate) async fn hand_over(
-    cluster: &Cluster,
-    group: u64,
-    node: usize,
-) -> Result<(), BenchError> {
+/// Requests a leader transfer to the member on `node`.
+pub(crate) fn hand_over(cluster: &Cluster, group: u64, node: usize) -> Result<(), BenchError> {
     let asked = cluster.natives()[0].to_string();
     let to = (node * SHARDS_PER_NODE).to_string();
     let group = group.to_string();
     cluster.admin(["move-leader", &asked, "--group", &group, "--to", &to]).map(drop)
+}
+
+/// Repeats the leader transfer until the member on `node` leads.
+pub(crate) async fn make_leader(
+    cluster: &Cluster,
+    group: u64,
+    node: usize,
+    patience: Duration,
+) -> Result<(), BenchError> {
+    poll("transferring leadership", Instant::now() + patience, PAUSE, async || {
+        let leads = leader(cluster, group, patience).await?;
+        if leads == node {
+            return Ok(Ok(()));
+        }
+        let error = hand_over(cluster, group, node).err();
+        Ok(Err(error.map_or(format!("node {} leads", leads + 1), |it| it.to_string())))
+    })
+    .await
+}
+
+/// Waits until so many groups have leaders with leases.
+pub(crate) async fn until_led(
+    cluster: &Cluster,
+    wanted: u32,
+    began: Instant,
+) -> Result<(), BenchError> {
+    poll("waiting for leaders", began + ELECTIONS_MAX, METRICS_PAUSE, async || {
+        let led = total(&cluster.metrics()?, "groups_leased");
+        let words = format!("{led} of {wanted} groups have a leader");
+        Ok(if led >= f64::from(wanted) { Ok(()) } else { Err(words) })
+    })
+    .await
 }
 
 #[cfg(test)]

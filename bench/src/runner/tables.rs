@@ -1,0 +1,74 @@
+//! Connects to a cluster, and creates and finds its tables.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use forebay_core::table::{KeySchema, KeyType};
+use forebay_net::client::{Client, ClientConfig, ClientError, ClientTls, Table};
+use forebay_net::replication::RouteDescription;
+
+use super::observe::until_led;
+use crate::error::BenchError;
+use crate::fleet::cluster::Cluster;
+use crate::protocols::Setup;
+use crate::protocols::forebay::Forebay;
+
+/// The timeout for creating a table of many partitions.
+const CREATE_MAX: Duration = Duration::from_secs(120);
+
+/// Converts a client's error.
+pub(crate) fn refused(what: &'static str) -> impl FnOnce(ClientError) -> BenchError {
+    move |error| BenchError::Refused { what, words: error.to_string() }
+}
+
+/// A client of all nodes, with default settings.
+pub(crate) async fn connect(cluster: &Cluster) -> Result<Client, BenchError> {
+    let tls = cluster.certificates().map(ClientTls::in_directory).transpose();
+    let tls = tls.map_err(|error| BenchError::Usage(error.to_string()))?;
+    let addresses = cluster.natives();
+    let client = Client::connect(&addresses[..], ClientConfig { tls, ..ClientConfig::default() });
+    client.await.map_err(refused("connecting"))
+}
+
+/// Opens an existing table.
+pub(crate) async fn open(cluster: &Cluster, name: &str) -> Result<Table, BenchError> {
+    connect(cluster).await?.table(name).await.map_err(refused("finding the table"))
+}
+
+/// Creates a table with the load generator's key schema.
+pub(crate) async fn create(
+    client: &Client,
+    name: &str,
+    partitions: u32,
+) -> Result<Table, BenchError> {
+    let schema = KeySchema::partition_only("id", KeyType::S);
+    let made = client.create_table(name, schema).partitions(partitions).send().await;
+    made.map_err(refused("creating a table"))
+}
+
+/// Creates a cluster's first table, and waits until each partition has a leader.
+pub(crate) async fn create_first(
+    cluster: &Cluster,
+    name: &str,
+    partitions: u32,
+) -> Result<Table, BenchError> {
+    let client = connect(cluster).await?.with_request_timeout(CREATE_MAX);
+    let table = create(&client, name, partitions).await?;
+    // The system group is one more.
+    until_led(cluster, partitions + 1, Instant::now()).await?;
+    Ok(table)
+}
+
+/// The partitions of a table, in the order of their keys, according to their leaders.
+pub(crate) fn routes(cluster: &Cluster, table: &str) -> Result<Vec<RouteDescription>, BenchError> {
+    let node = cluster.natives()[0].to_string();
+    let text = cluster.admin(["routes", &node, "--table", table, "--json"])?;
+    serde_json::from_str(&text)
+        .map_err(|error| BenchError::Refused { what: "its partitions", words: error.to_string() })
+}
+
+/// The load generator's target for a table, which is created with one partition if it is missing.
+pub(crate) fn target(cluster: &Cluster, table: &str) -> Result<Arc<Forebay>, BenchError> {
+    let url = cluster.url()?;
+    Forebay::setup(&url, &Setup::plain(table)).map(Arc::new).map_err(|error| error.of(&url))
+}
