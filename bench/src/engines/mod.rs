@@ -41,7 +41,7 @@ use crate::environment::processes::{self, Busy};
 use crate::error::BenchError;
 use crate::fleet::process::{OwnedDir, end_all_on_interrupt};
 use crate::report::build;
-use crate::report::json::{write_json, write_text};
+use crate::runner;
 use crate::sys::Hardware;
 
 use engine::EngineName;
@@ -211,12 +211,7 @@ pub(crate) fn engines(args: &EnginesArgs) -> Result<(), BenchError> {
     };
     let page = page(&report, &rounds, began.elapsed());
     println!("{page}");
-    if let Some(dir) = &args.report {
-        write_text(dir, "engines.md", &page)?;
-        write_json(dir, "engines.json", &report)?;
-        println!("report       {}", dir.join("engines.md").display());
-    }
-    Ok(())
+    runner::publish(args.report.as_deref(), "engines", &page, &report)
 }
 
 /// One engine in one round.

@@ -30,7 +30,7 @@ use crate::args::{self, LoadArgs, TrustArgs, VerifyArgs};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::{Metrics, total};
+use crate::fleet::metrics::total;
 use crate::generator::ledger;
 use crate::run::loading::LoadProgress;
 use crate::run::{self, Loaded};

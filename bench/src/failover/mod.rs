@@ -42,7 +42,6 @@ use crate::compare::table::whole;
 use crate::error::BenchError;
 use crate::fleet::process::end_all_on_interrupt;
 use crate::fleet::{self, Place, share_cores};
-use crate::report::json::{write_json, write_text};
 use crate::runner;
 use crate::sys::{self, Hardware};
 use report::Results;

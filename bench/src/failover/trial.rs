@@ -2,9 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use forebay_core::table::{KeySchema, KeyType};
-use forebay_net::client::{Client, ClientConfig, ClientError, Table};
-use forebay_net::tls::ClientTls;
+use forebay_net::client::Table;
 use tokio::runtime::Runtime;
 
 use super::report::Trial;
@@ -12,7 +10,7 @@ use super::{CATCH_UP_MAX, FailoverArgs, How, RECOVERY_MAX, gray};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::{Metrics, total};
+use crate::fleet::metrics::total;
 use crate::runner::gap::{self, Gaps};
 use crate::runner::load::Load;
 use crate::runner::observe;

@@ -8,16 +8,14 @@
 //! Writes start on schedule regardless of earlier writes, so requests are always pending.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use forebay_core::item::Item;
 use forebay_core::key::partition_hash;
 use forebay_net::client::Table;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use tokio::task::{JoinHandle, JoinSet};
 
 use crate::generator::KEY_BYTES;
 use crate::runner::schedule::Schedule;
@@ -60,7 +58,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// See the module's docs.
+/// A running open loop of Puts on a range of records.
 #[derive(Debug)]
 pub(super) struct FixedRatePuts {
     shared: Arc<Shared>,

@@ -19,7 +19,7 @@ use crate::compare::table::{Table, bytes, whole};
 use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::front::{Front, RouterKind};
-use crate::fleet::metrics::{Metrics, total};
+use crate::fleet::metrics::total;
 use crate::generator::KEY_BYTES;
 use crate::report::json::{Report, write_text};
 use crate::report::plots::{count_axis, seconds_axis};

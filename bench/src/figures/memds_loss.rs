@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use forebay_core::item::Item;
 use forebay_launcher::ledger::Verdict;
-use forebay_net::client::{Client, ClientConfig, Table};
+use forebay_net::client::{Client, ClientConfig};
 
 use super::Bench;
 use crate::compare::statistics::Spread;
@@ -23,7 +23,6 @@ use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::front::{Front, RouterKind};
 use crate::runner;
-use crate::runner::gap::{Gaps, millis};
 use crate::runner::load::{Load, Log};
 use crate::runner::observe::poll;
 use crate::runner::tables::{connect, create, refused};

@@ -69,7 +69,6 @@ use crate::error::BenchError;
 use crate::fleet::Member;
 use crate::fleet::metrics::Metrics;
 use crate::fleet::process::end_all_on_interrupt;
-use crate::report::json::{write_json, write_text};
 use crate::runner;
 
 /// What can be measured.

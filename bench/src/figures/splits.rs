@@ -30,8 +30,6 @@ use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::metrics::Metrics;
 use crate::generator::{KEY_BYTES, Plan};
-use crate::protocols::Setup;
-use crate::protocols::forebay::Forebay;
 use crate::run::loading::{self, LoadJob};
 use crate::runner;
 use crate::runner::gap::{Gaps, millis};

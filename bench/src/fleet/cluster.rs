@@ -164,7 +164,7 @@ pub(super) fn free_addresses() -> Result<[SocketAddr; 2], BenchError> {
     Ok([free_port()?, free_port()?].map(loopback))
 }
 
-/// See the module's docs.
+/// The processes and directories of a running cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     name: String,

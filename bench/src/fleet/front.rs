@@ -54,7 +54,7 @@ impl RouterKind {
     }
 }
 
-/// See the module's docs.
+/// The running routers and MemDS servers of a cluster.
 #[derive(Debug)]
 pub(crate) struct Front {
     program: String,

@@ -61,7 +61,7 @@ fn number_in(id: &str, found: Option<&Item>) -> Option<u64> {
     number_of(found).filter(|number| found.is_none_or(|found| *found == item(id, *number)))
 }
 
-/// See the module's docs.
+/// What each key may hold, given the responses so far.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     idle: Vec<Key>,

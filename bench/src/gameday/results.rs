@@ -68,7 +68,7 @@ pub(super) fn latency(micros: Option<u32>) -> String {
     micros.map_or("–".to_owned(), |micros| human_time(micros.into()))
 }
 
-/// See the module's docs.
+/// The faults, traffic and checks of one game day.
 #[derive(Debug, Serialize)]
 pub(super) struct Results {
     pub(super) passed: bool,

@@ -32,16 +32,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use forebay_net::client::{Client, ClientConfig, Table};
+use forebay_net::client::Table;
 
 use crate::amount::{bytes, count, count32, gigabytes, mib, seconds};
 use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
 use crate::fleet::process::end_all_on_interrupt;
 use crate::fleet::{Place, share_cores};
-use crate::protocols::Setup;
 use crate::protocols::forebay::Forebay;
-use crate::report::json::{write_json, write_text};
 use crate::run::loading::{self, LOAD_INTERVAL_MILLIS, LoadJob};
 use crate::runner::load::Load;
 use crate::runner::{self, observe, tables};

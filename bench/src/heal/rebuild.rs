@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use super::Bench;
 use super::foreground::{Foreground, Window};
-use super::{Bench, LEADER_MAX};
 use crate::error::BenchError;
 use crate::runner::observe::{self, Seen};
 

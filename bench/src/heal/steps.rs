@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::Bench;
 use super::foreground::{Foreground, Window};
 use crate::error::BenchError;
-use crate::fleet::metrics::{Metrics, total};
+use crate::fleet::metrics::total;
 use crate::runner::observe::{self, Seen};
 
 /// Between two looks, until the log replica is in place.

@@ -12,12 +12,9 @@
 
 mod disturb;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use forebay_core::table::{KeySchema, KeyType};
-use forebay_net::client::{Client, ClientConfig, ClientError};
 use serde::Serialize;
 
 use crate::amount::{count32, mib, seconds};
@@ -25,9 +22,8 @@ use crate::compare::table::{Table, whole};
 use crate::error::BenchError;
 use crate::fleet::Place;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::{Metrics, total};
+use crate::fleet::metrics::total;
 use crate::fleet::process::end_all_on_interrupt;
-use crate::report::json::{write_json, write_text};
 use crate::runner::observe::{ELECTIONS_MAX, until_led};
 use crate::runner::{self, tables};
 use crate::sys::{self, Hardware};

@@ -107,7 +107,7 @@ fn fresh(number: u64) -> Key {
     Key::holding(format!("k{number}"), 0)
 }
 
-/// See the module's docs.
+/// The keys of an open loop of Puts, each with its last acknowledged write.
 #[derive(Debug)]
 pub(crate) struct Load {
     shared: Arc<Shared>,

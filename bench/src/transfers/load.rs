@@ -79,7 +79,7 @@ struct Shared {
     record: Mutex<Record>,
 }
 
-/// See the module's docs. Dropping it aborts the clients.
+/// The running clients of a transfer workload. Dropping it aborts the clients.
 #[derive(Debug)]
 pub(crate) struct Load {
     shared: Arc<Shared>,

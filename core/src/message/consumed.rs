@@ -24,7 +24,7 @@ use crate::table::{from_json, to_json};
 
 /// What is added to a layout's version where the answer says what was consumed.
 const SAYS_CONSUMED: u16 = 2;
-/// See the module's docs. Every node of a cluster that has an index supports it, but for transactions only one that
+/// The version that reports the units of indexes. Every node of a cluster that has an index supports it, but for transactions only one that
 /// knows cluster version 13.
 pub const INDEX_UNITS_VERSION: u16 = 7;
 

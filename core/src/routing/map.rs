@@ -55,7 +55,7 @@ impl Entry {
     }
 }
 
-/// See the module's docs.
+/// The newest known record of each partition, by table and key.
 #[derive(Debug, Default)]
 pub struct RouteMap {
     /// For each table, the indexes of its entries, by the first key of each partition.

@@ -266,7 +266,7 @@ impl KeyRange {
     }
 }
 
-/// See the module's docs.
+/// A partition's key range, members and leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionRecord {
     /// The table.

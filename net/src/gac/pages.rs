@@ -5,7 +5,7 @@ use forebay_core::message::{GrantEntry, GrantsRequest};
 
 const PAGE_ENTRIES: usize = 2 * GrantsRequest::PAGE_TABLES;
 
-/// See the module's docs.
+/// How far the exchange of pages with one shard has come.
 #[derive(Debug, Default)]
 pub(super) struct Exchange {
     /// The next one.

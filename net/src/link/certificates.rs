@@ -19,7 +19,7 @@ use crate::machine::ConnId;
 /// The node id for a certificate whose name matches no node of the cluster. Real ids are random.
 pub const NOBODY: [u8; 16] = [0; 16];
 
-/// See the module's docs.
+/// Which peers must present a certificate.
 #[derive(Debug, Default)]
 pub(super) struct CertificatePolicy {
     accepts_plain_text: bool,

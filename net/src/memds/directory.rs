@@ -48,7 +48,7 @@ struct Lists {
     tables: List,
 }
 
-/// See the module's docs.
+/// All tables and routes that a MemDS server knows.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     map: RouteMap,

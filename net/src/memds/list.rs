@@ -8,7 +8,7 @@ use forebay_core::message::{ArchivedRoutesReply, RoutesRequest, entry_digest};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Differs;
 
-/// See the module's docs.
+/// The routes that one shard has reported.
 #[derive(Debug, Default)]
 pub(super) struct List {
     name: u64,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::replication::ClusterArchive;
 
-/// See the module's docs.
+/// The content of the file `definitions`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definitions {
     /// None if the cluster never had one.

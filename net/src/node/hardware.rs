@@ -25,7 +25,7 @@ pub struct Drive {
     pub free_bytes: Option<u64>,
 }
 
-/// See the module's docs.
+/// The CPUs, memory and drives that this process may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hardware {
     /// The cores in the affinity mask.

@@ -21,7 +21,7 @@ pub(super) const VERIFY_JOBS: usize = 8;
 /// A segment that was not read by then is left.
 const PIN: Duration = Duration::from_secs(60);
 
-/// See the module's docs.
+/// One shard's queues to and from the maintenance lane.
 pub(super) struct Maintenance {
     verifier: Verifier,
     /// The first segment not yet handed out.

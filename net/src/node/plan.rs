@@ -97,7 +97,7 @@ pub enum Limit {
     Ports,
 }
 
-/// See the module's docs.
+/// The assignment of a machine's resources to a node's threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The number of shards.
@@ -120,7 +120,7 @@ pub struct Plan {
     pub cpus: Vec<usize>,
 }
 
-/// See the module's docs.
+/// Divides the hardware among the threads that the settings ask for.
 #[must_use]
 pub fn plan(hardware: &Hardware, settings: &Settings) -> Plan {
     let cpus = hardware.quota_cpus.unwrap_or(hardware.cpus()).max(1);

@@ -89,8 +89,8 @@ fn after(message: &Message, taken: usize) -> Message {
 }
 
 impl Members {
-    /// See [`Replication::taken_in`](super::Replication::taken_in).
-    pub(super) fn taken_in(&mut self) -> Units {
+    /// The write units of the entries that followers here have staged since the last call.
+    pub fn taken_in(&mut self) -> Units {
         std::mem::take(&mut self.arrivals.taken_in)
     }
 

@@ -35,7 +35,6 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{DigestMessage, DigestStep, Route};
 use forebay_core::paxos::{MemberId, MemberRole};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{DigestAt, GroupOrdinal, Store};
 
 use serde::{Deserialize, Serialize};
@@ -44,9 +43,7 @@ use super::Event;
 use super::member::Members;
 use crate::link::Links;
 
-/// What earlier versions do not know is not said to them.
-pub(super) const SPOKEN_SINCE: ClusterVersion = ClusterVersion(2);
-/// How often groups are looked for whose time has come.
+/// Between two searches for groups that are due.
 const LOOK_NANOS: u64 = Nanos::PER_SECOND;
 /// Members looked at in one look.
 const LOOKED_AT_MAX: usize = 1024;
@@ -54,9 +51,9 @@ const LOOKED_AT_MAX: usize = 1024;
 const BEGUN_MAX: usize = 16;
 /// Comparisons under way.
 const ROUNDS_MAX: usize = 64;
-/// Who has not told is asked again.
+/// Between two requests to a member that has not responded.
 const ASK_AGAIN_NANOS: u64 = 5 * Nanos::PER_SECOND;
-/// Who has not told by then is left out: longer than checkpoints are apart, unless an operator says so.
+/// The timeout for a digest. It exceeds the default checkpoint interval.
 const ROUND_NANOS_MAX: u64 = 300 * Nanos::PER_SECOND;
 /// From a comparison that came to nothing, or was not decided, to the next of the group.
 const AGAIN_NANOS: u64 = 10 * Nanos::PER_SECOND;
@@ -140,7 +137,7 @@ pub struct Difference {
     pub slot: Slot,
     /// Whose state will be replaced: this shard's own member's where it says so of itself.
     pub wrong: Vec<Peer>,
-    /// Who told what.
+    /// Each member's digest.
     pub told: Vec<(Peer, Digest)>,
 }
 
@@ -184,9 +181,9 @@ struct Round {
     members: Vec<(MemberId, Peer, Told)>,
 }
 
-/// See the module's docs.
+/// The comparisons that this shard runs or responds to.
 #[derive(Debug)]
-pub(super) struct Comparisons {
+pub struct Comparisons {
     settings: CompareSettings,
     rounds: Vec<Round>,
     look_at: Nanos,
@@ -195,9 +192,8 @@ pub(super) struct Comparisons {
     digests: Vec<DigestAt>,
     /// A digest has arrived since the rounds were checked.
     has_news: bool,
-    /// Ever, here: comparisons that came to something, and those that found a difference.
-    pub(super) ended: u64,
-    pub(super) different: u64,
+    ended: u64,
+    different: u64,
 }
 
 impl Comparisons {
@@ -214,8 +210,14 @@ impl Comparisons {
         }
     }
 
-    pub(super) fn set_settings(&mut self, settings: CompareSettings) {
+    /// Sets how often replicas are compared.
+    pub fn set_settings(&mut self, settings: CompareSettings) {
         self.settings = settings;
+    }
+
+    /// The numbers of completed comparisons, and of those that found a difference.
+    pub fn compared(&self) -> (u64, u64) {
+        (self.ended, self.different)
     }
 
     pub(super) fn next_due(&self) -> Option<Nanos> {
@@ -261,7 +263,7 @@ impl Comparisons {
                 };
             }
             DigestMessage::Differs(others) => {
-                return members.is_wrong(store, group, slot, (from, others));
+                return accept_verdict(members, store, group, slot, (from, others));
             }
             DigestMessage::Tells(digest) => Told::Digest(digest),
             DigestMessage::CannotTell => Told::CannotTell,
@@ -404,7 +406,7 @@ impl Comparisons {
         true
     }
 
-    /// Everybody has told who will.
+    /// Judges the digests that have arrived.
     fn end(
         &mut self,
         members: &mut Members,
@@ -457,7 +459,7 @@ impl Comparisons {
         let me = members.liveness.me();
         for (id, peer, _) in wrong {
             if peer == me {
-                members.distrust(store, *group);
+                distrust(members, store, *group);
             } else if let Some((route, peer)) = members.route_to(*group, id) {
                 let message = DigestMessage::Differs(right);
                 links.send_large(peer, &DigestStep::new(route, *slot, message));
@@ -473,31 +475,29 @@ fn majority(told: &[(MemberId, Peer, Digest)], replicas: usize) -> Option<Digest
     digests.find(|digest| 2 * count(*digest) > replicas.max(told.len()))
 }
 
-impl Members {
-    /// A leader says that others agree on another content than this member told of its state.
-    fn is_wrong(
-        &mut self,
-        store: &mut Store,
-        group: GroupOrdinal,
-        slot: Slot,
-        (from, others): (Peer, Digest),
-    ) {
-        let me = self.liveness.me();
-        let Some(member) = self.find(group) else { return };
-        let told = member.compared.told.filter(|(at, digest)| *at == slot && *digest != others);
-        let Some((_, own)) = told else { return };
-        let told = vec![(me, own), (from, others)];
-        if self.distrust(store, group) {
-            let difference = Difference { slot, wrong: vec![me], told };
-            self.events.push(Event::Differs(group, difference));
-        }
+/// A leader says that others agree on another content than this member told of its state.
+fn accept_verdict(
+    members: &mut Members,
+    store: &mut Store,
+    group: GroupOrdinal,
+    slot: Slot,
+    (from, others): (Peer, Digest),
+) {
+    let me = members.liveness.me();
+    let Some(member) = members.find(group) else { return };
+    let told = member.compared.told.filter(|(at, digest)| *at == slot && *digest != others);
+    let Some((_, own)) = told else { return };
+    let told = vec![(me, own), (from, others)];
+    if distrust(members, store, group) {
+        let difference = Difference { slot, wrong: vec![me], told };
+        members.events.push(Event::Differs(group, difference));
     }
+}
 
-    /// The member's state is wrong, and what its log had until now may be.
-    fn distrust(&mut self, store: &mut Store, group: GroupOrdinal) -> bool {
-        let Some(member) = self.find(group) else { return false };
-        member.compared.told = None;
-        member.compared.distrusted = member.replica.figures().last_slot;
-        store.found_different(group)
-    }
+/// The member's state is wrong, and what its log had until now may be.
+fn distrust(members: &mut Members, store: &mut Store, group: GroupOrdinal) -> bool {
+    let Some(member) = members.find(group) else { return false };
+    member.compared.told = None;
+    member.compared.distrusted = member.replica.figures().last_slot;
+    store.found_different(group)
 }

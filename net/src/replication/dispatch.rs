@@ -13,8 +13,10 @@ use forebay_storage::store::Store;
 use super::compare::Comparisons;
 use super::member::Members;
 use super::mesh::Mesh;
+use super::roster::Report;
 use super::shutdown::Shutdown;
-use super::state_transfer::Snapshots;
+use super::state_transfer::StateTransfers;
+use super::wal_check::WalCheck;
 use super::{Event, Replication};
 use crate::link::{Links, Sink};
 use crate::machine::ConnId;
@@ -33,18 +35,50 @@ impl Replication {
     }
 
     fn arrival<'a>(&'a mut self, store: &'a mut Store, now: Nanos) -> (&'a mut Links, Arrival<'a>) {
-        let Replication { links, members, snapshots, comparisons, leaving, mesh, .. } = self;
-        (links, Arrival { members, snapshots, comparisons, leaving, mesh, store, now })
+        let Replication { members, transfers, comparisons, leaving, wal_check, mesh, .. } = self;
+        let Mesh { links, inbox, .. } = mesh;
+        (links, Arrival { members, transfers, comparisons, leaving, wal_check, inbox, store, now })
+    }
+
+    /// Handles the received mesh messages, and sends those that are due.
+    pub(super) fn run_mesh(&mut self, store: &Store, now: Nanos) {
+        let Replication { members, mesh, wal_check, .. } = self;
+        for (from, step) in std::mem::take(&mut mesh.inbox) {
+            match step {
+                MeshStep::Wanted => _ = mesh.want(members, from, now),
+                MeshStep::AskWitnesses => {
+                    if let Some(witnesses) = mesh.roster.local_witnesses_of(from, now) {
+                        mesh.links.send_routed(from, &MeshStep::Witnesses(witnesses));
+                    }
+                }
+                MeshStep::Witnesses(named) => {
+                    wal_check.add_witnesses(members, mesh, from, &named, now)
+                }
+                MeshStep::AskPosition => {
+                    let marks::Seen { incarnation, durable_lsn: Lsn(durable_lsn) } =
+                        store.marks.remembered(from);
+                    mesh.links.send_routed(from, &MeshStep::Position { incarnation, durable_lsn });
+                }
+                news => mesh.roster.update(from, news, now),
+            }
+        }
+        if let Some(repeats) = mesh.check(members, now) {
+            let report = Report::new(members, mesh, store, &self.broken_links.unreached);
+            let all_leave = self.leaving.all_leave;
+            mesh.roster.send(&mut mesh.links, &members.liveness, report, all_leave, repeats, now);
+            wal_check.ask_missing_witnesses(members, mesh, repeats, now);
+        }
     }
 }
 
 /// Receives the peers' messages while the links parse them.
 struct Arrival<'a> {
     members: &'a mut Members,
-    snapshots: &'a mut Snapshots,
+    transfers: &'a mut StateTransfers,
     comparisons: &'a mut Comparisons,
     leaving: &'a mut Shutdown,
-    mesh: &'a mut Mesh,
+    wal_check: &'a mut WalCheck,
+    inbox: &'a mut Vec<(Peer, MeshStep)>,
     store: &'a mut Store,
     now: Nanos,
 }
@@ -57,8 +91,8 @@ impl Sink for Arrival<'_> {
     }
 
     fn group(&mut self, from: Peer, message: &GroupMessage<'_>) {
-        if self.members.witnesses.waits()
-            || !self.members.witnesses.knows(from)
+        if self.wal_check.waits()
+            || !self.members.may_exchange_with(from)
             || self.store.failure().is_some()
         {
             // Drop it: the protocol tolerates lost messages.
@@ -69,14 +103,14 @@ impl Sink for Arrival<'_> {
 
     fn snapshot(&mut self, from: Peer, route: Route, transfer: u64, message: SnapshotMessage<'_>) {
         let (members, store) = (&mut *self.members, &mut *self.store);
-        self.snapshots.receive(members, store, from, (route, transfer), message, self.now);
+        self.transfers.receive(members, store, from, (route, transfer), message, self.now);
     }
 
     fn digest(&mut self, from: Peer, route: Route, slot: Slot, message: DigestMessage) {
         let (members, store) = (&mut *self.members, &mut *self.store);
         let Some(group) = members.addressee(route, from) else { return };
         self.comparisons.receive(members, store, (group, from, route), slot, message);
-        self.snapshots.receive_digest(
+        self.transfers.receive_digest(
             members,
             store,
             (group, route.from),
@@ -106,9 +140,9 @@ impl Sink for Arrival<'_> {
         // A stale store fails before any further message is handled.
         if let MeshStep::Position { incarnation, durable_lsn } = step {
             let remembered = Remembered { incarnation, durable_lsn };
-            return self.members.witnesses.compare(self.store, from, remembered);
+            return self.wal_check.compare(self.store, from, remembered);
         }
-        self.mesh.inbox.push((from, step));
+        self.inbox.push((from, step));
     }
 
     fn greeted(&mut self, from: Peer, incarnation: u64) {
@@ -122,7 +156,7 @@ impl Sink for Arrival<'_> {
     }
 
     fn remembered(&mut self, from: Peer, remembered: Remembered) {
-        self.members.witnesses.compare(self.store, from, remembered);
-        self.members.witnesses.has_heard(from);
+        self.wal_check.compare(self.store, from, remembered);
+        self.wal_check.accept_peer(self.members, from);
     }
 }

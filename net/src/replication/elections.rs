@@ -25,7 +25,7 @@ const CROWD_MEMBERS_MIN: usize = 1_024;
 const STRETCH: u8 = 5;
 const CROWDED_NANOS: u64 = 5 * Nanos::PER_SECOND;
 
-/// See the module's docs.
+/// The running elections, and the queue of deferred ones.
 #[derive(Debug, Default)]
 pub(super) struct Elections {
     /// By ordinal.

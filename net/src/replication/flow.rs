@@ -96,7 +96,7 @@ struct Probe {
     behind_bytes: u64,
 }
 
-/// See the module's docs.
+/// Each WAL's lag, and the bytes that writes may still add.
 #[derive(Debug)]
 pub(super) struct Flow {
     me: Peer,

@@ -2,7 +2,7 @@
 //! disk.
 
 use forebay_core::ids::Slot;
-use forebay_core::paxos::{At, MemberId, MemberRole};
+use forebay_core::paxos::{MemberId, MemberRole};
 use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
@@ -126,15 +126,11 @@ impl Members {
             member.hand_over_at = now + OFFER_AGAIN_NANOS;
             let ordinal = GroupOrdinal(index as u32);
             let Some(to) = self.successors(ordinal, now).first().copied() else { continue };
-            let Members { liveness, list, effects, .. } = self;
-            let replica = &mut list[index].as_deref_mut().expect("just looked").replica;
-            let at = At { now, liveness, random: 0 };
             // A failed transfer is retried later.
-            let _ = match trouble {
+            let _ = self.command(store, ordinal, now, |replica, at, effects| match trouble {
                 Trouble::Stuck => replica.step_aside(to, at, effects),
                 Trouble::Slow => replica.hand_over(to, at, effects),
-            };
-            self.carry_out(store, ordinal);
+            });
         }
     }
 
@@ -166,14 +162,12 @@ impl Members {
         ahead.full_nanos = (2 * ahead.full_nanos).clamp(first_nanos, FULL_AGAIN_NANOS_MAX);
         member.hand_over_at = now + member.ahead.full_nanos;
         for to in self.successors(ordinal, now) {
-            let Members { liveness, list, effects, full_disks, .. } = self;
-            let member = list[ordinal.0 as usize].as_deref_mut().expect("just looked");
+            let member = self.get(ordinal);
             let successor = member.replica.configuration().and_then(|it| it.configuration.find(to));
-            if successor.is_some_and(|it| full_disks.rejects(it.peer, claim)) {
+            if successor.is_some_and(|it| self.full_disks.rejects(it.peer, claim)) {
                 continue;
             }
-            let begun = member.replica.hand_over(to, At { now, liveness, random: 0 }, effects);
-            self.carry_out(store, ordinal);
+            let begun = self.command(store, ordinal, now, |it, at, fx| it.hand_over(to, at, fx));
             if begun.is_ok() {
                 return true;
             }

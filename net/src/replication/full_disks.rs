@@ -12,17 +12,17 @@
 use std::collections::BTreeMap;
 
 use forebay_core::ids::Slot;
-use forebay_core::liveness::Peer;
+use forebay_core::liveness::{Liveness, Peer};
 use forebay_core::message::peer::MemberStep;
 use forebay_core::paxos::{At, MemberId, MemberRole, RoleName, Settings};
 use forebay_core::planted::{self, Bug};
 use forebay_core::space::Claim;
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Store};
 
+use super::Proposal;
 use super::member::{A_MEMBER, Members};
-use super::{Proposal, Replication};
+use super::mesh::Mesh;
 
 /// How often a shard with a full disk repeats its notice.
 const REPEAT_NANOS: u64 = 200 * Nanos::PER_MILLI;
@@ -41,9 +41,9 @@ struct Notice {
     at: Nanos,
 }
 
-/// See the module's docs.
+/// The peers' notices of full disks, and this shard's own.
 #[derive(Debug, Default)]
-pub(super) struct FullDisks {
+pub struct FullDisks {
     peers: BTreeMap<Peer, Notice>,
     /// This shard's last one.
     sent: Option<Notice>,
@@ -82,15 +82,17 @@ impl FullDisks {
         }
         self.run_blocks_max.filter(|_| store.pages.is_disk_full())
     }
-}
 
-impl Replication {
-    /// Notifies the peers if this shard's disk is full, and expires their notices. Call it in every turn.
-    pub fn exchange_full_disks(&mut self, store: &mut Store, now: Nanos) {
-        let is_known = self.version() >= ClusterVersion::COMPLETENESS && self.topology().is_some();
-        let run_blocks_max =
-            is_known.then(|| self.members.full_disks.measure_runs(store, now)).flatten();
-        let FullDisks { peers, sent, .. } = &mut self.members.full_disks;
+    pub(super) fn exchange(
+        &mut self,
+        mesh: &mut Mesh,
+        liveness: &Liveness,
+        store: &mut Store,
+        now: Nanos,
+    ) {
+        let is_known = mesh.features.full_disk_notices;
+        let run_blocks_max = is_known.then(|| self.measure_runs(store, now)).flatten();
+        let FullDisks { peers, sent, .. } = self;
         peers.retain(|_, notice| now.since(notice.at) < VALID_NANOS);
         let rejected = store.rejected_claim();
         if !is_known || rejected.is_none() && !store.pages.is_short_of_space(now) {
@@ -103,9 +105,7 @@ impl Replication {
         };
         if sent.is_none_or(is_outdated) {
             *sent = Some(Notice { rejected, run_blocks_max, at: now });
-            for peer in Vec::from_iter(self.linked()) {
-                self.send_member(peer, &MemberStep::DiskFull { rejected, run_blocks_max });
-            }
+            mesh.broadcast(liveness, &MemberStep::DiskFull { rejected, run_blocks_max });
         }
     }
 
@@ -118,82 +118,32 @@ impl Replication {
         now: Nanos,
     ) {
         if !planted::has(Bug::IgnoreFullFollowers) {
-            self.members
-                .full_disks
-                .peers
-                .insert(peer, Notice { rejected, run_blocks_max, at: now });
+            self.peers.insert(peer, Notice { rejected, run_blocks_max, at: now });
         }
     }
 
     /// Whether any peer has a full disk.
     #[must_use]
     pub fn knows_full_peer(&self) -> bool {
-        !self.members.full_disks.peers.is_empty()
+        !self.peers.is_empty()
     }
 
-    /// Whether another member of the group has a full disk. The shard may ask about a group that this turn has dropped.
-    #[must_use]
-    pub fn has_full_peer(&self, group: GroupOrdinal) -> bool {
-        let full = &self.members.full_disks.peers;
-        !full.is_empty()
-            && self.has_member(group)
-            && self.members_of(group).any(|member| full.contains_key(&member.peer))
+    pub(super) fn is_full(&self, peer: Peer) -> bool {
+        self.peers.contains_key(&peer)
     }
 
-    /// Whether the group is led here, and its majority needs a follower that has no space for the entry.
-    #[inline]
-    pub fn followers_reject(
+    /// Selects the peers that have no space for the entry.
+    pub(super) fn rejecting(
         &self,
         store: &Store,
         group: GroupOrdinal,
         proposal: Proposal<'_>,
-        now: Nanos,
-    ) -> bool {
-        let full_disks = &self.members.full_disks;
-        if full_disks.peers.is_empty() || self.lead(group).is_none() {
-            return false;
-        }
+    ) -> impl Fn(Peer) -> bool {
         let claim = proposal.claim(store);
         let needs_run = claim == Claim::Growth
-            || claim < Claim::Replication && full_disks.withdrawn_at.contains_key(&group);
+            || claim < Claim::Replication && self.withdrawn_at.contains_key(&group);
         let blocks = if needs_run { proposal.run_blocks() } else { 0 };
-        self.members.majority_needs(
-            group,
-            |peer| full_disks.rejects(peer, claim) || full_disks.lacks_run(peer, blocks),
-            |peer| !self.members.liveness.reaches(peer, now),
-        )
-    }
-
-    /// Whether the group is led here, and its majority needs a member whose disk is full. A member that has been absent
-    /// for less than `patience_nanos` counts as one with space.
-    #[must_use]
-    pub fn lacks_space(
-        &self,
-        store: &Store,
-        group: GroupOrdinal,
-        patience_nanos: u64,
-        now: Nanos,
-    ) -> bool {
-        let is_full = |peer: Peer| match peer == self.me.peer {
-            true => store.pages.is_short_of_space(now),
-            false => self.members.full_disks.peers.contains_key(&peer),
-        };
-        let is_absent = |peer| {
-            !self.members.liveness.reaches(peer, now)
-                && self.missed_nanos(peer, now) >= patience_nanos
-        };
-        self.lead(group).is_some() && self.members.majority_needs(group, is_full, is_absent)
-    }
-
-    /// Whether the group is led here, and its other members are known to form a majority with free space.
-    pub(super) fn others_have_space(&self, group: GroupOrdinal, now: Nanos) -> bool {
-        let is_full =
-            |peer: Peer| peer == self.me.peer || self.members.full_disks.peers.contains_key(&peer);
-        self.version() >= ClusterVersion::COMPLETENESS
-            && self.lead(group).is_some()
-            && !self
-                .members
-                .majority_needs(group, is_full, |it| !self.members.liveness.reaches(it, now))
+        move |peer| self.rejects(peer, claim) || self.lacks_run(peer, blocks)
     }
 }
 
@@ -255,7 +205,7 @@ impl Members {
         configuration.has_quorum(|it| durable(it).is_some()).then_some(successor.id)
     }
 
-    fn majority_needs(
+    pub(super) fn majority_needs(
         &self,
         group: GroupOrdinal,
         is_full: impl Fn(Peer) -> bool,

@@ -21,8 +21,8 @@ use forebay_core::split::{Lineage, Origin};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
-use super::Replication;
 use super::member::Members;
+use super::mesh::Mesh;
 
 fn origin_of(store: &Store, group: GroupOrdinal) -> Option<Origin> {
     store.groups.lineage(group).and_then(Lineage::origin)
@@ -67,33 +67,8 @@ impl Members {
         let watched = |group| &self.get(group).watched;
         self.ordinal(group).is_some_and(|group| watched(group).has_ended())
     }
-}
 
-impl Replication {
-    /// A shard says that it has no such member; of a child, also whether it was asked if it will make it.
-    pub fn absent(
-        &mut self,
-        store: &Store,
-        from: Peer,
-        (group, member): (GroupId, MemberId),
-        split: Slot,
-        now: Nanos,
-    ) {
-        let Some(ordinal) = self.members.ordinal(group) else { return };
-        let Some(found) = self.members.find(ordinal) else { return };
-        let known = found.replica.configuration();
-        let listed = known.and_then(|known| known.configuration.find(member));
-        if listed.is_none_or(|listed| listed.peer != from) {
-            return;
-        }
-        if let Some(origin) = origin_of(store, ordinal).filter(|origin| origin.slot != split) {
-            return self.send_member(from, &MemberStep::Unborn { group, member, origin });
-        }
-        found.watched.is_absent(member, now);
-        self.members.is_news(ordinal);
-    }
-
-    /// A child's leader misses the member that this shard should have: the answer, if it never will.
+    /// The response to a child's leader that misses its member here. None if a split may still create it.
     #[must_use]
     pub fn unborn(
         &self,
@@ -101,16 +76,15 @@ impl Replication {
         (group, member): (GroupId, MemberId),
         origin: Origin,
     ) -> Option<MemberStep> {
-        let ended = self.members.has_ended(group) || self.members.has_ended(origin.parent);
+        let ended = self.has_ended(group) || self.has_ended(origin.parent);
         let may_have = !ended && store.groups.may_have_child(group, member, origin);
         (!may_have).then_some(MemberStep::Absent { group, member, split: origin.slot })
     }
 
-    /// Splits for which this shard keeps its groups' logs, though the children are elsewhere. To be asked now and
-    /// then.
+    /// Splits for which this shard keeps its groups' logs, though the children are elsewhere. Call it periodically.
     #[must_use]
     pub fn unsettled(&self, store: &Store) -> Vec<MemberStep> {
-        let caller = self.me.peer;
+        let caller = self.liveness.me();
         let storage = store.groups.members().filter(|(_, _, role)| *role == MemberRole::Storage);
         let splits = storage.flat_map(|(group, ..)| {
             let id = store.groups.id(group);
@@ -125,14 +99,38 @@ impl Replication {
     #[must_use]
     pub fn has_roots(&self, store: &Store, group: GroupOrdinal) -> bool {
         let origin = origin_of(store, group);
-        origin.is_none_or(|origin| self.members.get(group).may_trim > origin.slot)
+        origin.is_none_or(|origin| self.get(group).may_trim > origin.slot)
     }
 
-    /// They have, of what left the group at `slot`.
+    /// Records that the child of the group's split at `slot` has two durable roots.
     pub fn settled(&mut self, store: &mut Store, group: GroupId, slot: Slot) {
         store.groups.settle_split(group, slot);
         if let Some(group) = store.groups.ordinal(group) {
-            self.members.vouch(store, group);
+            self.vouch(store, group);
         }
     }
+}
+
+/// Records an absent member, or first asks its shard whether a split will still create it.
+pub(super) fn absent(
+    members: &mut Members,
+    mesh: &mut Mesh,
+    store: &Store,
+    from: Peer,
+    (group, member): (GroupId, MemberId),
+    split: Slot,
+    now: Nanos,
+) {
+    let Some(ordinal) = members.ordinal(group) else { return };
+    let Some(found) = members.find(ordinal) else { return };
+    let known = found.replica.configuration();
+    let listed = known.and_then(|known| known.configuration.find(member));
+    if listed.is_none_or(|listed| listed.peer != from) {
+        return;
+    }
+    if let Some(origin) = origin_of(store, ordinal).filter(|origin| origin.slot != split) {
+        return mesh.send_member(from, &MemberStep::Unborn { group, member, origin });
+    }
+    found.watched.is_absent(member, now);
+    members.is_news(ordinal);
 }

@@ -5,7 +5,8 @@ use forebay_core::ids::{GroupId, ShardId};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Az, Configuration, MemberId};
 
-use super::{NOBODY, peer_of};
+use super::peer_of;
+use crate::link::NOBODY;
 
 /// Which shard of which cluster this is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

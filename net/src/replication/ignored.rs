@@ -15,7 +15,7 @@ use forebay_core::paxos::MemberId;
 
 use crate::refusals::RefusalDetails;
 
-/// See the module's docs.
+/// Counts of misdirected and stale peer messages.
 #[derive(Debug, Default)]
 pub struct IgnoredMessages {
     misdirected: u64,
@@ -44,7 +44,7 @@ impl IgnoredMessages {
         self.stale_ballots
     }
 
-    /// Messages of liveness of what is over.
+    /// Liveness messages of an earlier incarnation or epoch.
     #[must_use]
     pub fn stale_epochs(&self) -> u64 {
         self.stale_epochs
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_of_the_past_is_counted_and_what_is_not_is_not() {
+    fn only_stale_liveness_messages_are_counted() {
         let (settings, now) = (LivenessSettings::DEFAULT, Nanos(1_000_000_000));
         let mut liveness = Liveness::new(Peer(0), 5, settings, true, now);
         liveness.add_peer(Peer(1), now);

@@ -7,7 +7,7 @@
 mod leadership;
 mod reads;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use forebay_core::ids::{GroupId, IdMap, Slot};
 use forebay_core::liveness::{Liveness, PairEffect, Peer};
@@ -33,11 +33,10 @@ use super::membership::Watched;
 use super::outbox::Outbox;
 use super::partners::Partners;
 use super::reachability::Reachability;
-use super::risks::{ChosenEarlier, Risk};
+use super::risks::ChosenEarlier;
 use super::staleness::Staleness;
 use super::state_transfer::{Progress, Want};
 use super::trim::Trimming;
-use super::wal_check::Witnesses;
 use super::{Event, TURN_STEPS_MAX};
 
 /// How many senders outside the known configurations are remembered, so that they can be answered.
@@ -105,9 +104,9 @@ struct Reported {
     unreadable: Vec<(GroupOrdinal, Slot)>,
 }
 
-/// See the module's docs.
+/// The Paxos replicas on this shard, with their timers, leases and message queues.
 #[derive(Debug)]
-pub(super) struct Members {
+pub struct Members {
     pub(super) liveness: Liveness,
     pub(super) partners: Partners,
     pub(super) pair_effects: Vec<PairEffect>,
@@ -119,8 +118,6 @@ pub(super) struct Members {
     pub(super) snapshot_needs: Vec<GroupOrdinal>,
     /// Storage replicas among them, also if they needed one before: their state may have become unnecessary.
     pub(super) outdated: Vec<GroupOrdinal>,
-    /// Members whose damaged state is to be stopped.
-    pub(super) damaged: Vec<GroupOrdinal>,
     /// Leaders that may have something to report.
     pub(super) news: Vec<GroupOrdinal>,
     /// Written to in this turn.
@@ -145,9 +142,10 @@ pub(super) struct Members {
     pub(super) ahead: Vec<GroupOrdinal>,
     pub(super) looked_at: Nanos,
     pub(super) yield_at: Nanos,
-    pub(super) full_disks: FullDisks,
-    pub(super) reachability: Reachability,
-    pub(super) risks: Vec<Risk>,
+    /// The peers with full disks.
+    pub full_disks: FullDisks,
+    /// The shards that routers cannot reach.
+    pub reachability: Reachability,
     /// Store reports that the replicas have yet to receive.
     persisted: VecDeque<(GroupOrdinal, PersistId)>,
     pub(super) checkpointed: VecDeque<(GroupOrdinal, Slot)>,
@@ -156,10 +154,12 @@ pub(super) struct Members {
     /// Of reports, in this turn.
     steps: usize,
     pub(super) trimming: Trimming,
-    pub(super) ignored: IgnoredMessages,
-    pub(super) witnesses: Witnesses,
+    /// Counts of the peers' messages that were ignored.
+    pub ignored: IgnoredMessages,
+    /// After a restart, the peers that have [checked the WAL](super::wal_check). None if there is nothing to check.
+    pub(super) checked_peers: Option<HashSet<Peer>>,
     /// How often members here have begun to serve.
-    pub(super) terms: u64,
+    pub terms: u64,
     /// Senders of messages to members that are not here.
     pub(super) absent: Vec<(Peer, GroupId, MemberId)>,
     /// The first one that is asked about next, though it has a leader.
@@ -190,7 +190,6 @@ impl Members {
             by_group: IdMap::default(),
             snapshot_needs: Vec::new(),
             outdated: Vec::new(),
-            damaged: Vec::new(),
             news: Vec::new(),
             touched: Vec::new(),
             woken: VecDeque::new(),
@@ -209,14 +208,13 @@ impl Members {
             yield_at: Nanos(0),
             full_disks: FullDisks::default(),
             reachability: Reachability::default(),
-            risks: Vec::new(),
             persisted: VecDeque::new(),
             checkpointed: VecDeque::new(),
             reported: Reported::default(),
             steps: 0,
             trimming: Trimming::default(),
             ignored: IgnoredMessages::default(),
-            witnesses: Witnesses::default(),
+            checked_peers: None,
             terms: 0,
             absent: Vec::new(),
             asked_next: 0,
@@ -281,7 +279,6 @@ impl Members {
         self.partners.remove(ordinal, &member.partners);
         self.elections.update(ordinal, Campaign::Idle);
         self.by_group.remove(&member.group);
-        self.damaged.retain(|damaged| *damaged != ordinal);
         self.ahead.retain(|ahead| *ahead != ordinal);
         // The ordinal may be reused soon.
         self.persisted.retain(|(of, _)| *of != ordinal);
@@ -298,6 +295,14 @@ impl Members {
         self.list.get_mut(ordinal.0 as usize)?.as_deref_mut()
     }
 
+    pub(super) fn may_exchange_with(&self, peer: Peer) -> bool {
+        self.checked_peers.as_ref().is_none_or(|it| it.contains(&peer))
+    }
+
+    pub(super) fn lookup(&self, ordinal: GroupOrdinal) -> Option<&Member> {
+        self.list.get(ordinal.0 as usize)?.as_deref()
+    }
+
     pub(super) fn get(&self, ordinal: GroupOrdinal) -> &Member {
         self.list[ordinal.0 as usize].as_deref().expect(A_MEMBER)
     }
@@ -312,10 +317,6 @@ impl Members {
         self.random >> 16
     }
 
-    pub(super) fn has_events(&self) -> bool {
-        !self.events.is_empty()
-    }
-
     pub(super) fn next_due(&self) -> Option<Nanos> {
         self.due.first().map(|(due, _)| *due)
     }
@@ -323,10 +324,6 @@ impl Members {
     pub(super) fn leader(&self, ordinal: GroupOrdinal, now: Nanos) -> Option<Peer> {
         let replica = &self.get(ordinal).replica;
         replica.peer_of(replica.leader().or_else(|| replica.successor(now))?)
-    }
-
-    pub(super) fn takes_over(&self, ordinal: GroupOrdinal, now: Nanos) -> bool {
-        self.get(ordinal).replica.takes_over(now)
     }
 
     /// Schedules a tick of the group before the turn ends.
@@ -615,6 +612,21 @@ impl Members {
         self.carry_out(store, ordinal);
     }
 
+    /// Gives the replica a command, such as a leader transfer, and executes the effects.
+    pub(super) fn command<T>(
+        &mut self,
+        store: &mut Store,
+        ordinal: GroupOrdinal,
+        now: Nanos,
+        command: impl FnOnce(&mut Replica, At<'_>, &mut Vec<Effect>) -> T,
+    ) -> T {
+        let Members { liveness, list, effects, .. } = self;
+        let member = list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER);
+        let result = command(&mut member.replica, At { now, liveness, random: 0 }, effects);
+        self.carry_out(store, ordinal);
+        result
+    }
+
     /// Executes the replica's effects in order, and reschedules its timer.
     pub(super) fn carry_out(&mut self, store: &mut Store, ordinal: GroupOrdinal) {
         let mut effects = std::mem::take(&mut self.effects);
@@ -645,7 +657,7 @@ impl Members {
     }
 
     fn carry_out_one(&mut self, store: &mut Store, ordinal: GroupOrdinal, effect: Effect) {
-        let Members { list, outbox, witnesses, .. } = self;
+        let Members { list, outbox, checked_peers, .. } = self;
         let member = list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER);
         match effect {
             Effect::PersistPromise { id, ballot } => store.persist_promise(ordinal, id, ballot),
@@ -669,7 +681,9 @@ impl Members {
                 if let Message::Refused { ballot, reason: Refusal::Promised, .. } = message {
                     self.ignored.note_stale_ballot(member.group, to, ballot);
                 }
-                let Some(peer) = member.peer_of(to).filter(|peer| witnesses.knows(*peer)) else {
+                let is_checked =
+                    |peer: &Peer| checked_peers.as_ref().is_none_or(|it| it.contains(peer));
+                let Some(peer) = member.peer_of(to).filter(is_checked) else {
                     return;
                 };
                 let route = Route { group: member.group, from: member.id, to };

@@ -5,8 +5,6 @@
 //!   leads a group ───────► reports it until acknowledged, and again after each change
 //!   receives an order ───► executes it only under the configuration that it was planned for, one at a time;
 //!                          never removes a reachable member unless three others have the state
-//!   cannot reach a ──────► transfers leadership to a member that reaches all
-//!   member for long
 //!   has a member that ───► was removed, was never added, or has long had no leader: asks whether to drop it
 //! ```
 //!
@@ -14,46 +12,34 @@
 
 use forebay_core::ids::{Ballot, GroupId, Slot};
 use forebay_core::liveness::{Liveness, Peer};
-use forebay_core::message::peer::{GroupReport, Marks, MemberStep};
+use forebay_core::message::peer::{GroupReport, Marks};
 use forebay_core::paxos::{
-    At, Change, Configuration, ConfigurationAt, Member as ConfiguredMember, MemberId, MemberRole,
-    Replica, Settings,
+    At, Change, Configuration, Member as ConfiguredMember, MemberId, MemberRole, Replica, Settings,
 };
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, MemberDescriptor, Refused, Store, Ticket};
 
-use super::Replication;
+use super::compat::Features;
 use super::member::{A_MEMBER, Member, Members};
-use crate::cluster::{APART_NANOS, DEAD_AFTER_NANOS, MEMBERS_WANTED, Seen, successor};
+use super::mesh::Mesh;
+use super::roster::Watcher;
+use crate::cluster::{DEAD_AFTER_NANOS, MEMBERS_WANTED};
 
-/// A report that was not noted is sent again after this.
+/// An unacknowledged report is sent again after this.
 const REPORT_AGAIN_NANOS: u64 = 300 * Nanos::PER_MILLI;
-/// Reports of one look, at most: the others follow with the next.
+/// The most reports per call.
 const REPORTS_MAX: usize = 256;
-/// "It is not here" that was not said again for so long is over.
+/// A notice that a member is absent expires after this.
 const ABSENT_FRESH_NANOS: u64 = Nanos::PER_SECOND;
-/// A member that has had no leader for so long, or was told nothing by one that it hears, may be of a
-/// group that is gone or does not list it any more. So may one that holds a change for so long that it does
-/// not know to be chosen: if the change removed it, the leader may have ended before it could say so.
+/// A member may be obsolete if it has had no leader, no message from its leader, or an unresolved membership change
+/// for so long. A leader that removes a member can fail before it notifies the member.
 const FORGOTTEN_NANOS: u64 = 3 * Nanos::PER_SECOND;
-/// Members that follow a leader are asked about in turn, so many at a time: one whose shard lives, and has
-/// dropped the group, never says so.
+/// So many followers at a time are checked with the system group, because a leader's shard that has dropped the
+/// group does not notify them.
 const FOLLOWERS_AT_ONCE: usize = 8;
-/// A lead that another member did not take is offered again after this.
-const YIELD_AGAIN_NANOS: u64 = 2 * Nanos::PER_SECOND;
-/// A shard that returns has reconnected to all its peers so long after the first.
-const RECONNECT_NANOS: u64 = 2 * Nanos::PER_SECOND;
 /// Messages to members that are not here, remembered for an answer at most.
 const ABSENT_MAX: usize = 512;
-
-/// The system group's leader, as far as this shard knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Watcher {
-    pub(super) peer: Peer,
-    pub(super) ballot: Ballot,
-}
 
 /// A member's membership bookkeeping.
 #[derive(Debug, Default)]
@@ -94,7 +80,7 @@ impl Watched {
         }
     }
 
-    /// A member spoke.
+    /// A message from the member has arrived.
     pub(super) fn heard(&mut self, member: MemberId) {
         if !self.absent.is_empty() {
             self.absent.retain(|(absent, _, _)| *absent != member);
@@ -124,7 +110,7 @@ impl Watched {
 impl Member {
     fn report(
         &self,
-        (me, version): (Peer, ClusterVersion),
+        (me, features): (Peer, Features),
         liveness: &Liveness,
         now: Nanos,
     ) -> Option<GroupReport> {
@@ -137,7 +123,7 @@ impl Member {
             if self.watched.is_lost(member.id, now) {
                 marks.set_lost(place);
             }
-            if version >= ClusterVersion::REBUILDS && self.is_incomplete(member) {
+            if features.rebuilds && self.is_incomplete(member) {
                 marks.set_incomplete();
             }
         }
@@ -157,7 +143,7 @@ impl Member {
     /// Reports if there is something to report. Whether to look again.
     fn tell_news(
         &mut self,
-        me: (Peer, ClusterVersion),
+        me: (Peer, Features),
         watcher: Watcher,
         liveness: &Liveness,
         now: Nanos,
@@ -168,7 +154,7 @@ impl Member {
         let told = self.watched.told;
         let known = told.filter(|(to, told, _, _)| (*to, *told) == (watcher, report));
         if let Some((_, _, _, true)) = known {
-            // Who is absent becomes lost by time alone.
+            // An absent member becomes lost without a further event.
             return !self.watched.absent.is_empty();
         }
         if known.is_none_or(|(_, _, sent_at, _)| now.since(sent_at) >= REPORT_AGAIN_NANOS) {
@@ -243,33 +229,27 @@ impl Member {
     }
 }
 
-/// How a member stands to its group.
+/// A member's state in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// It is one.
+    /// The configuration lists it.
     Listed,
-    /// It is one that keeps the log, and gets the rest.
+    /// It has the log, and is receiving the state.
     Filling,
     /// It was created, and was not added yet as far as it knows.
     Joining,
-    /// It is one no more.
+    /// It was removed.
     Removed,
     /// It has stopped: its log and its leader's contradict each other. It keeps what it has.
     Contradicted,
 }
 
 impl Members {
-    /// What a leader here reports of its group may be something else now.
+    /// Marks the group's report as possibly outdated, if it is led here.
     pub(super) fn is_news(&mut self, ordinal: GroupOrdinal) {
         let Some(member) = self.find(ordinal).filter(|member| member.serves) else { return };
         if !std::mem::replace(&mut member.watched.is_news, true) {
             self.news.push(ordinal);
-        }
-    }
-
-    fn all_are_news(&mut self) {
-        for index in 0..self.list.len() {
-            self.is_news(GroupOrdinal(index as u32));
         }
     }
 
@@ -293,9 +273,7 @@ impl Members {
             self.absent.push(absent);
         }
     }
-}
 
-impl Replication {
     /// Creates a log replica of a group here, which the group's leader will add: an empty one, or one with
     /// the state of an earlier member that was lost with the shard's log ([`Store::create_member`]).
     ///
@@ -315,19 +293,12 @@ impl Replication {
         if recovered.applied > Slot(0) {
             let (role, trimmed) = (MemberRole::Storage, recovered.trimmed);
             let replica = Replica::recover(member, Settings::DEFAULT, recovered);
-            self.members.insert(group, ordinal, role, replica, trimmed);
+            self.insert(group, ordinal, role, replica, trimmed);
         } else {
             let replica = Replica::joining(member, Settings::DEFAULT);
-            self.members.insert(group, ordinal, role, replica, Slot(0));
+            self.insert(group, ordinal, role, replica, Slot(0));
         }
         Ok((ordinal, ticket))
-    }
-
-    /// The identity of this shard's member, and how it stands to its group.
-    #[must_use]
-    pub fn member(&self, group: GroupOrdinal) -> (MemberId, MemberState) {
-        let member = self.members.get(group);
-        (member.id, member.state())
     }
 
     /// Whether the member can be dropped without loss: its group does not list it, it keeps no state, and it
@@ -335,29 +306,24 @@ impl Replication {
     /// for a plan that came to nothing, perhaps after its group's leader had written to it: the entry that
     /// should add it was lost with that leader.
     pub fn is_stray(&mut self, store: &Store, group: GroupOrdinal, now: Nanos) -> bool {
-        let member = self.members.get(group);
+        let member = self.get(group);
         let keeps_state = member.role == MemberRole::Storage || store.receiver.is_committing(group);
         if member.is_listed() || keeps_state {
             return false;
         }
-        store.may_be_recreated(group) || self.members.is_forgotten(group, now)
+        store.may_be_recreated(group) || self.is_forgotten(group, now)
     }
 
-    /// Begins a change of the members of a group that is led here. `slot` is that of the configuration
-    /// which it was planned with.
-    ///
-    /// # Errors
-    /// Nothing was begun, for this reason.
-    pub fn change(
+    pub(super) fn change(
         &mut self,
         store: &mut Store,
         group: GroupOrdinal,
         slot: Slot,
         change: Change,
+        azs: u16,
         now: Nanos,
     ) -> Result<(), String> {
-        let azs = self.topology.as_ref().map_or(1, |topology| topology.azs());
-        let Members { liveness, list, effects, .. } = &mut self.members;
+        let Members { liveness, list, effects, .. } = self;
         let member = list[group.0 as usize].as_deref_mut().expect(A_MEMBER);
         let at = At { now, liveness, random: 0 };
         let known = member.replica.configuration().filter(|known| known.slot == slot);
@@ -382,73 +348,39 @@ impl Replication {
             return Err("this member does not lead with a lease".to_owned());
         }
         let begun = member.replica.change(change, azs, at, effects);
-        self.members.carry_out(store, group);
+        self.carry_out(store, group);
         begun.map(drop).map_err(|error| error.to_string())
     }
 
-    /// A shard says that it leads the system group under this ballot.
-    pub fn watched_by(&mut self, peer: Peer, ballot: Ballot) {
-        if self.watcher.is_none_or(|known| known.ballot <= ballot) {
-            self.watcher = Some(Watcher { peer, ballot });
-        }
-    }
-
-    /// The shard that leads the system group, as far as this one has heard.
-    #[must_use]
-    pub fn watcher(&self) -> Option<Peer> {
-        self.watcher.map(|watcher| watcher.peer)
-    }
-
-    /// What is to be told to the leader of the system group, to whom. It costs what has changed since
-    /// the last look, not what is led: ten thousand idle groups are not looked at.
-    pub fn reports(&mut self, now: Nanos, reports: &mut Vec<(Peer, GroupReport)>) {
-        let (Some(watcher), me) = (self.watcher, (self.me.peer, self.version())) else { return };
-        let liveness = &self.members.liveness;
-        let reached = liveness.peers().filter(|peer| liveness.reaches(*peer, now)).collect();
-        let reporting = Reporting { watcher: self.watcher, reached };
-        if self.reporting != reporting {
-            self.reporting = reporting;
-            self.members.all_are_news();
-        }
-        let Members { liveness, list, news, .. } = &mut self.members;
-        news.retain(|ordinal| {
-            let Some(member) = list[ordinal.0 as usize].as_deref_mut() else { return false };
-            let waits = reports.len() >= REPORTS_MAX
-                || member.tell_news(me, watcher, liveness, now, reports);
-            member.watched.is_news = member.serves && waits;
-            member.watched.is_news
-        });
-    }
-
-    /// A report was taken in.
+    /// The system group's leader has acknowledged a report.
     pub fn noted(&mut self, from: Peer, group: GroupId, ballot: Ballot, slot: Slot, marks: Marks) {
-        let Some(ordinal) = self.members.ordinal(group) else { return };
-        let Some(member) = self.members.find(ordinal) else { return };
+        let Some(ordinal) = self.ordinal(group) else { return };
+        let Some(member) = self.find(ordinal) else { return };
         if let Some((to, told, _, noted)) = &mut member.watched.told {
             let same = (told.ballot, told.at.slot, told.marks) == (ballot, slot, marks);
             *noted |= same && to.peer == from;
         }
     }
 
-    /// Who wrote to members that are not here, since the last call.
+    /// The senders of messages to members that are not here, since the last call.
     pub fn take_absent(&mut self) -> Vec<(Peer, GroupId, MemberId)> {
-        std::mem::take(&mut self.members.absent)
+        std::mem::take(&mut self.absent)
     }
 
     /// The members that may be obsolete, each with the slot of its configuration. The system group decides
     /// whether to drop them.
     pub fn relics(&mut self, now: Nanos) -> Vec<(GroupId, MemberId, Slot)> {
         let mut relics = Vec::new();
-        let count = self.members.list.len();
-        let first = self.members.asked_next % count.max(1);
-        self.members.asked_next = first + FOLLOWERS_AT_ONCE;
+        let count = self.list.len();
+        let first = self.asked_next % count.max(1);
+        self.asked_next = first + FOLLOWERS_AT_ONCE;
         for index in 0..count {
             let in_turn = (index + count - first) % count < FOLLOWERS_AT_ONCE;
-            if self.members.list[index].is_none() {
+            if self.list[index].is_none() {
                 continue;
             }
-            let forgotten = self.members.is_forgotten(GroupOrdinal(index as u32), now);
-            let member = self.members.list[index].as_deref().expect("just looked");
+            let forgotten = self.is_forgotten(GroupOrdinal(index as u32), now);
+            let member = self.list[index].as_deref().expect("just looked");
             if member.watched.contradicted {
                 // What it has may be all that is left of acknowledged writes.
                 continue;
@@ -464,135 +396,40 @@ impl Replication {
     /// Members that have stopped because their logs and their leaders' contradict each other, and the
     /// shards of the others of their groups.
     pub fn contradicted(&self) -> impl Iterator<Item = (GroupId, MemberId, Vec<Peer>)> + '_ {
-        let members =
-            self.members.list.iter().take_while(|_| self.members.has_contradicted).flatten();
+        let members = self.list.iter().take_while(|_| self.has_contradicted).flatten();
         let stopped = members.filter(|member| member.watched.contradicted);
-        let me = self.me.peer;
+        let me = self.liveness.me();
         stopped.map(move |member| {
             let others = member.replica.peers().filter(|peer| *peer != me).collect();
             (member.group, member.id, others)
         })
     }
+}
 
-    /// Sends a step; it may be lost.
-    pub fn send_member(&mut self, to: Peer, step: &MemberStep) {
-        let frame = step.frame(&mut self.scratch);
-        match self.mesh.is_sparse {
-            true => self.links.send_routed(to, &frame),
-            false => _ = self.links.send_large(to, &frame),
+impl Reporting {
+    /// Visits only the groups that may have changed, so idle groups cost nothing.
+    pub(super) fn reports(
+        &mut self,
+        members: &mut Members,
+        mesh: &Mesh,
+        now: Nanos,
+        reports: &mut Vec<(Peer, GroupReport)>,
+    ) {
+        let (Some(watcher), me) = (mesh.roster.watcher, (mesh.me, mesh.features)) else { return };
+        let liveness = &members.liveness;
+        let reached = liveness.peers().filter(|peer| liveness.reaches(*peer, now)).collect();
+        let reporting = Reporting { watcher: Some(watcher), reached };
+        if *self != reporting {
+            *self = reporting;
+            (0..members.list.len() as u32).for_each(|it| members.is_news(GroupOrdinal(it)));
         }
-    }
-
-    /// The connected shards with heartbeats: the partners, and on shard 0, shard 0 of every node.
-    pub fn linked(&self) -> impl Iterator<Item = Peer> + '_ {
-        self.members.liveness.peers().filter(|peer| self.links.is_up(*peer))
-    }
-
-    /// What this shard knows of another one, or of itself, for [`crate::cluster`]. `reached` are the
-    /// shards that this one reaches.
-    #[must_use]
-    pub(crate) fn see<'a>(&'a self, peer: Peer, reached: &'a [Peer], now: Nanos) -> Seen<'a> {
-        let reaches = match peer == self.me.peer {
-            true => reached,
-            false => self.members.liveness.reached_by(peer, now),
-        };
-        let missed_nanos = self.missed_nanos(peer, now);
-        let unreached = if missed_nanos == 0 { self.roster.unreached_by(peer) } else { &[] };
-        Seen { missed_nanos, reaches, unreached: self.mesh.is_sparse.then_some(unreached) }
-    }
-
-    /// Whether that shard's log takes what is led here.
-    #[must_use]
-    pub fn keeps_up(&self, peer: Peer) -> bool {
-        self.members.flow.trouble(peer).is_none()
-    }
-
-    /// The shards that this one reaches.
-    #[must_use]
-    pub fn reached(&self, now: Nanos) -> Vec<Peer> {
-        let liveness = &self.members.liveness;
-        liveness.peers().filter(|peer| liveness.reaches(*peer, now)).collect()
-    }
-
-    /// Transfers the leadership of groups with a member that this shard has long been unable to reach, while
-    /// another member can. Call it periodically.
-    pub fn yield_leads(&mut self, store: &mut Store, now: Nanos) {
-        let liveness = &self.members.liveness;
-        self.unreached.retain(|(peer, _)| liveness.knows(*peer) && !liveness.reaches(*peer, now));
-        for peer in liveness.peers().filter(|peer| !liveness.reaches(*peer, now)) {
-            if self.unreached.iter().all(|(known, _)| *known != peer) {
-                self.unreached.push((peer, now));
-            }
-        }
-        let reaches = |from: Peer, to: Peer| liveness.reached_by(from, now).contains(&to);
-        let elsewhere = |peer: Peer| liveness.peers().any(|other| reaches(other, peer));
-        let before = std::mem::take(&mut self.reached_elsewhere);
-        let mut apart = Vec::new();
-        for (peer, since) in self.unreached.iter().filter(|(peer, _)| elsewhere(*peer)) {
-            let seen_at = before.iter().find(|it| it.0 == *peer).map_or(now, |it| it.1);
-            self.reached_elsewhere.push((*peer, seen_at));
-            if now.since(*since) >= APART_NANOS && now.since(seen_at) >= RECONNECT_NANOS {
-                apart.push(*peer);
-            }
-        }
-        if apart.is_empty() {
-            return;
-        }
-        let mut yields = Vec::new();
-        for (index, member) in self.members.list.iter().enumerate() {
-            let Some(member) = member.as_deref().filter(|member| member.serves) else { continue };
-            let Some(known) = member.replica.configuration() else { continue };
-            let members = known.configuration.members();
-            let waits = now < member.hand_over_at || member.replica.is_changing();
-            if waits || members.iter().all(|other| !apart.contains(&other.peer)) {
-                continue;
-            }
-            let able = |other: &ConfiguredMember| {
-                liveness.reaches(other.peer, now) && member.replica.may_promote(other.id)
-            };
-            if let Some(next) = successor(members, self.me.peer, reaches).find(able) {
-                yields.push((GroupOrdinal(index as u32), next.peer));
-            }
-        }
-        for (group, next) in yields {
-            let member = self.members.find(group).expect("just looked");
-            member.hand_over_at = now + YIELD_AGAIN_NANOS;
-            // A failed transfer is retried later.
-            let _ = self.members.hand_over(store, group, next, now);
-        }
-    }
-
-    /// The ballot of a group that is led here.
-    #[must_use]
-    pub fn ballot(&self, group: GroupOrdinal) -> Ballot {
-        self.members.get(group).replica.figures().promised
-    }
-
-    /// The group's route, if the member here is its serving leader: the group's id, the
-    /// ballot, and its members.
-    #[must_use]
-    pub fn lead(&self, group: GroupOrdinal) -> Option<(GroupId, Ballot, ConfigurationAt)> {
-        let member = self.members.list.get(group.0 as usize)?.as_deref()?;
-        let members = member.replica.configuration().filter(|_| member.serves)?;
-        Some((member.group, member.replica.figures().promised, *members))
-    }
-
-    /// The group's members as the one here knows them, whether it leads or not, and the ballot if it does.
-    #[must_use]
-    pub fn known(&self, group: GroupOrdinal) -> Option<(GroupId, Ballot, ConfigurationAt)> {
-        let member = self.members.list.get(group.0 as usize)?.as_deref()?;
-        let ballot = if member.serves { member.replica.figures().promised } else { Ballot(0) };
-        Some((member.group, ballot, *member.replica.configuration()?))
-    }
-
-    /// No member here has this place or a higher one.
-    #[must_use]
-    pub fn places(&self) -> u32 {
-        self.members.list.len() as u32
-    }
-
-    /// Peers whose links came up since the last call.
-    pub fn take_greeted(&mut self) -> Vec<Peer> {
-        std::mem::take(&mut self.greeted)
+        let Members { liveness, list, news, .. } = members;
+        news.retain(|ordinal| {
+            let Some(member) = list[ordinal.0 as usize].as_deref_mut() else { return false };
+            let waits = reports.len() >= REPORTS_MAX
+                || member.tell_news(me, watcher, liveness, now, reports);
+            member.watched.is_news = member.serves && waits;
+            member.watched.is_news
+        });
     }
 }

@@ -13,9 +13,6 @@
 //! The list also records the end of plain text ([`Topology::secured`]), so a node that was down or has an old
 //! configuration cannot enable it again.
 
-use forebay_core::time::Nanos;
-
-use super::Replication;
 use crate::cluster::{Topology, TopologyError, TopologyNode};
 
 /// Why a node's name is not listed.
@@ -88,33 +85,6 @@ impl Topology {
     pub(super) fn unnamed(&self) -> impl Iterator<Item = [u8; 16]> + '_ {
         let unnamed = |node: &&TopologyNode| !node.is_gone() && self.own_name(node).is_none();
         self.nodes.iter().filter(unnamed).map(|node| node.node_id)
-    }
-}
-
-impl Replication {
-    /// Peers must show certificates from here on.
-    pub fn demand_certificates(&mut self) {
-        self.links.demand_certificates();
-    }
-
-    /// The same, but those that have none are let in as well, until plain text has ended in the cluster.
-    pub fn accept_plain_text(&mut self) {
-        self.links.accept_plain_text();
-    }
-
-    /// The list of nodes is another one: who must show a certificate from here on.
-    pub(super) fn learn_names(&mut self, topology: &Topology, now: Nanos) {
-        self.links.set_unnamed(topology.unnamed().collect(), now);
-        if topology.secured {
-            self.links.end_plain_text(now);
-        }
-    }
-
-    /// Whether a shard of the node in this place is linked in plain text.
-    #[must_use]
-    pub fn speaks_plain_text(&self, place: usize) -> bool {
-        let mut shards = self.topology().into_iter().flat_map(|list| list.peers_of(place));
-        shards.any(|peer| self.links.is_plain(peer))
     }
 }
 

@@ -126,7 +126,7 @@ impl Line {
     }
 }
 
-/// See the module's docs.
+/// The encoded messages of this turn, and those that wait for a WAL read.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     messages: Vec<Outgoing>,

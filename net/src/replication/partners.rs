@@ -8,7 +8,7 @@ use forebay_storage::store::GroupOrdinal;
 
 use super::member::Member;
 
-/// See the module's docs. The shard is its own partner too.
+/// The groups that each shard shares with this one. The shard is its own partner too.
 #[derive(Debug, Default)]
 pub(super) struct Partners {
     groups: BTreeMap<Peer, BTreeSet<GroupOrdinal>>,

@@ -9,7 +9,7 @@ use forebay_core::space::Claim;
 use forebay_storage::space::Runs;
 use forebay_storage::store::{GroupOrdinal, Refused, Store};
 
-/// See the module's docs.
+/// A log entry that changes a group's rows.
 #[derive(Clone, Copy, Debug)]
 pub enum Proposal<'a> {
     /// A put or a delete.

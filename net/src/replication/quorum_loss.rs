@@ -15,14 +15,15 @@ use forebay_core::liveness::Peer;
 use forebay_core::time::Nanos;
 use forebay_storage::store::GroupOrdinal;
 
-use super::Replication;
+use super::member::Members;
+use super::mesh::Mesh;
 
 /// Between two looks at all groups.
 const LOOK_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
-/// See the module's docs.
+/// The shards whose data is lost, and the number of groups that this has stopped.
 #[derive(Debug, Default)]
-pub(super) struct QuorumLoss {
+pub struct QuorumLoss {
     /// Shards whose data is gone, because another node responds at their address.
     gone: BTreeSet<Peer>,
     /// The number of groups without a quorum at the last check.
@@ -30,54 +31,59 @@ pub(super) struct QuorumLoss {
     look_at: Nanos,
 }
 
-impl Replication {
+impl QuorumLoss {
     /// These shards, and no others, are known to have lost their data, because another node answers at their
     /// addresses.
     pub fn set_gone(&mut self, gone: BTreeSet<Peer>) {
-        self.quorum_loss.gone = gone;
+        self.gone = gone;
     }
 
     /// Whether another shard has lost its data, or its place in the cluster.
-    pub(super) fn is_gone(&self, peer: Peer, now: Nanos) -> bool {
-        let is_unlisted = self.topology.as_ref().is_some_and(|it| it.native(peer).is_none());
+    pub(super) fn is_gone(&self, members: &Members, mesh: &Mesh, peer: Peer, now: Nanos) -> bool {
+        let is_unlisted = mesh.topology.as_ref().is_some_and(|it| it.native(peer).is_none());
         // The original may have returned to its address since the last report.
-        let is_replaced =
-            self.quorum_loss.gone.contains(&peer) && !self.members.liveness.reaches(peer, now);
-        peer != self.me.peer && (is_unlisted || is_replaced)
+        let is_replaced = self.gone.contains(&peer) && !members.liveness.reaches(peer, now);
+        peer != mesh.me && (is_unlisted || is_replaced)
     }
 
-    /// Whether the group has no leader and, as far as this shard knows, can never elect one.
-    #[must_use]
-    pub fn has_lost_quorum(&self, group: GroupOrdinal, now: Nanos) -> bool {
-        let member = self.members.get(group);
-        let known = member.replica.configuration().filter(|_| self.leader(group, now).is_none());
+    pub(super) fn has_lost_quorum(
+        &self,
+        members: &Members,
+        mesh: &Mesh,
+        group: GroupOrdinal,
+        now: Nanos,
+    ) -> bool {
+        let member = members.get(group);
+        let is_leaderless =
+            members.leader(group, now).is_none_or(|it| self.is_gone(members, mesh, it, now));
+        let known = member.replica.configuration().filter(|_| is_leaderless);
         let Some(known) = known else { return false };
         let left = known.configuration.voters().filter(|other| {
-            other.peer == self.me.peer
-                || !(self.is_gone(other.peer, now) || member.watched.is_lost(other.id, now))
+            other.peer == mesh.me
+                || !(self.is_gone(members, mesh, other.peer, now)
+                    || member.watched.is_lost(other.id, now))
         });
         left.count() * 2 <= known.configuration.votes()
     }
 
-    /// Logs a warning when more groups have lost their quorum. Call it periodically.
-    pub fn log_quorum_loss(&mut self, now: Nanos) {
-        if now < self.quorum_loss.look_at {
+    pub(super) fn log(&mut self, members: &Members, mesh: &Mesh, now: Nanos) {
+        if now < self.look_at {
             return;
         }
         // The check reads every member.
-        self.quorum_loss.look_at =
-            now + LOOK_NANOS.max(u64::from(self.places()) * Nanos::PER_MILLI);
-        let here = self.members.statuses().filter(|status| !status.serves);
-        let groups = here.filter(|status| self.has_lost_quorum(status.ordinal, now)).count();
-        if groups > self.quorum_loss.groups {
+        self.look_at = now + LOOK_NANOS.max(members.list.len() as u64 * Nanos::PER_MILLI);
+        let here = members.statuses().filter(|status| !status.serves);
+        let groups =
+            here.filter(|status| self.has_lost_quorum(members, mesh, status.ordinal, now)).count();
+        if groups > self.groups {
             tracing::warn!(
                 "shard {}: {groups} group(s) have lost their quorum, because most of their members lost \
                  their data; they stop, since acknowledged writes may be missing. Start any node that \
                  still has its data; if only this node is left, `forebay recover` makes a new cluster \
                  from its directory; otherwise see docs/recovery.md",
-                self.me.shard
+                mesh.me.shard().0
             );
         }
-        self.quorum_loss.groups = groups;
+        self.groups = groups;
     }
 }

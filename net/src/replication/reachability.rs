@@ -8,16 +8,15 @@
 //! One router does not count, because the fault may be its own. Leadership moves only to a shard that fewer routers
 //! report, so it comes to rest even if every replica is reported. All of this state expires unless it is repeated.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::MemberStep;
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, Store};
 
-use super::Replication;
+use super::member::Members;
+use super::mesh::Mesh;
 
 /// The most shards in one report.
 pub(crate) const REPORTED_SHARDS_MAX: usize = 1024;
@@ -42,8 +41,9 @@ struct Reports {
     last_at: Nanos,
 }
 
+/// How many routers cannot reach this shard and its partners.
 #[derive(Debug, Default)]
-pub(super) struct Reachability {
+pub struct Reachability {
     /// By router.
     reports: BTreeMap<u64, Reports>,
     /// By shard, including this one: how many routers cannot reach it, and when it said so.
@@ -56,34 +56,10 @@ impl Reachability {
     pub(super) fn failing_routers(&self, peer: Peer) -> u16 {
         self.notices.get(&peer).map_or(0, |(routers, _)| *routers)
     }
-}
-
-impl Replication {
-    /// Passes a router's report on to those of the shards that are running, and returns them.
-    pub fn relay_unreachable(
-        &mut self,
-        router: u64,
-        shards: &[SocketAddr],
-        now: Nanos,
-    ) -> BTreeSet<SocketAddr> {
-        let reported = BTreeSet::from_iter(shards.iter().take(REPORTED_SHARDS_MAX));
-        let Some(topology) = self.topology.clone() else { return BTreeSet::new() };
-        let nodes = topology.nodes.iter().enumerate();
-        let mut running = BTreeSet::new();
-        for (peer, at) in nodes.flat_map(|(place, it)| topology.peers_of(place).zip(&it.native)) {
-            if reported.contains(at) && peer != self.me.peer && self.missed_nanos(peer, now) == 0 {
-                running.insert(*at);
-                if topology.version >= ClusterVersion::REACHABILITY {
-                    self.send_member(peer, &MemberStep::RouterFails { router });
-                }
-            }
-        }
-        running
-    }
 
     /// Counts a router's report about this shard.
     pub fn note_failing_router(&mut self, router: u64, now: Nanos) {
-        let reports = &mut self.members.reachability.reports;
+        let reports = &mut self.reports;
         if let Some(Reports { count, last_at: at, .. }) = reports.get_mut(&router) {
             if now.since(*at) >= REPORTS_APART_NANOS {
                 (*count, *at) = (count.saturating_add(1), now);
@@ -95,51 +71,47 @@ impl Replication {
 
     /// Records a shard's notice that so many routers cannot reach it.
     pub fn note_unreachable(&mut self, peer: Peer, routers: u16, now: Nanos) {
-        self.members.reachability.notices.insert(peer, (routers, now));
+        self.notices.insert(peer, (routers, now));
     }
+}
 
-    /// Whether several routers cannot reach this shard.
-    #[must_use]
-    pub fn is_unreachable(&self) -> bool {
-        self.members.reachability.failing_routers(self.me.peer) > 0
+pub(super) fn yield_if_unreachable(
+    members: &mut Members,
+    mesh: &mut Mesh,
+    store: &mut Store,
+    now: Nanos,
+) {
+    let Reachability { reports, notices, repeat_at } = &mut members.reachability;
+    reports.retain(|_, it| now.since(it.last_at) < REPORT_NANOS);
+    notices.retain(|_, (_, at)| now.since(*at) < NOTICE_NANOS);
+    // A restarted router has a new id, so only routers that report at the same time are different ones.
+    let steady = || reports.values().filter(|it| it.count >= REPORTS_MIN);
+    let newest_at = steady().map(|it| it.first_at).max();
+    let routers = steady().filter(|it| Some(it.last_at) > newest_at).count();
+    if routers < ROUTERS_MIN {
+        return;
     }
-
-    /// Notifies the partners and transfers leadership while routers cannot reach this shard. Call it periodically.
-    pub fn yield_if_unreachable(&mut self, store: &mut Store, now: Nanos) {
-        let Reachability { reports, notices, repeat_at } = &mut self.members.reachability;
-        reports.retain(|_, it| now.since(it.last_at) < REPORT_NANOS);
-        notices.retain(|_, (_, at)| now.since(*at) < NOTICE_NANOS);
-        // A restarted router has a new id, so only routers that report at the same time are different ones.
-        let steady = || reports.values().filter(|it| it.count >= REPORTS_MIN);
-        let newest_at = steady().map(|it| it.first_at).max();
-        let routers = steady().filter(|it| Some(it.last_at) > newest_at).count();
-        if routers < ROUTERS_MIN {
+    let routers = routers as u16;
+    notices.insert(mesh.me, (routers, now));
+    if now >= *repeat_at {
+        *repeat_at = now + REPEAT_NANOS;
+        mesh.broadcast(&members.liveness, &MemberStep::Unreachable { routers });
+    }
+    let mut transfers = 0;
+    for group in (0..members.list.len() as u32).map(GroupOrdinal) {
+        let member = members.find(group).filter(|it| it.serves && now >= it.hand_over_at);
+        let Some(member) = member else { continue };
+        member.hand_over_at = now + REPEAT_NANOS;
+        let successors = members.successors(group, now).into_iter();
+        let peers = successors.filter_map(|id| members.get(group).replica.peer_of(id));
+        let failing = |peer: &Peer| members.reachability.failing_routers(*peer);
+        if let Some(to) = peers.min_by_key(failing).filter(|it| failing(it) < routers) {
+            // A failed transfer is retried later.
+            let _ = members.hand_over(store, group, to, now);
+            transfers += 1;
+        }
+        if transfers == TRANSFERS_MAX {
             return;
-        }
-        let routers = routers as u16;
-        notices.insert(self.me.peer, (routers, now));
-        if now >= *repeat_at {
-            *repeat_at = now + REPEAT_NANOS;
-            for peer in Vec::from_iter(self.linked()) {
-                self.send_member(peer, &MemberStep::Unreachable { routers });
-            }
-        }
-        let mut transfers = 0;
-        for group in (0..self.places()).map(GroupOrdinal) {
-            let member = self.members.find(group).filter(|it| it.serves && now >= it.hand_over_at);
-            let Some(member) = member else { continue };
-            member.hand_over_at = now + REPEAT_NANOS;
-            let successors = self.members.successors(group, now).into_iter();
-            let peers = successors.filter_map(|id| self.members.get(group).replica.peer_of(id));
-            let failing = |peer: &Peer| self.members.reachability.failing_routers(*peer);
-            if let Some(to) = peers.min_by_key(failing).filter(|it| failing(it) < routers) {
-                // A failed transfer is retried later.
-                let _ = self.members.hand_over(store, group, to, now);
-                transfers += 1;
-            }
-            if transfers == TRANSFERS_MAX {
-                return;
-            }
         }
     }
 }

@@ -9,7 +9,6 @@ use forebay_core::ids::{GroupId, Slot};
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{Member as ConfiguredMember, MemberRole};
 use forebay_core::time::Nanos;
-use forebay_storage::store::GroupOrdinal;
 
 use super::flow::Trouble;
 use super::member::{Member, Members};
@@ -40,7 +39,7 @@ impl ChosenEarlier {
 /// What is wrong with a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// It is not heard, or does not hear.
+    /// Its heartbeats fail in at least one direction.
     Away,
     /// Its log takes nothing.
     Stuck,
@@ -68,18 +67,18 @@ impl Cause {
         Cause::Missing,
     ];
 
-    /// As the shards of a cluster tell it to each other.
+    /// Its number in messages.
     pub(super) fn number(self) -> u8 {
         1 + Cause::ALL.iter().position(|cause| *cause == self).expect("all of them") as u8
     }
 
-    /// The cause with this number; a newer program may have others, which come to the same.
+    /// The cause with this number; an unknown one counts as `Few`.
     pub(super) fn from_number(number: u8) -> Cause {
         let place = usize::from(number).checked_sub(1);
         place.and_then(|place| Cause::ALL.get(place)).copied().unwrap_or(Cause::Few)
     }
 
-    /// For people; `node` says who it is.
+    /// A description for operators. `node` names the member's node.
     #[must_use]
     pub fn words(self, node: &str) -> String {
         match self {
@@ -96,7 +95,7 @@ impl Cause {
     }
 }
 
-/// Groups that could not outlive a loss, for one cause.
+/// Groups that would not survive a loss, for one cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Risk {
     /// What is wrong.
@@ -111,121 +110,111 @@ pub struct Risk {
     pub named: Vec<GroupId>,
 }
 
-impl Members {
-    /// Looks at all groups that are led here. To be called now and then.
-    pub(super) fn look_for_risks(&mut self, now: Nanos) {
-        for member in self.list.iter_mut().flatten() {
+/// The risks of the last check.
+#[derive(Debug, Default)]
+pub(super) struct Risks(Vec<Risk>);
+
+impl Risks {
+    pub(super) fn update<'a>(
+        &'a mut self,
+        members: &mut Members,
+        now: Nanos,
+    ) -> impl Iterator<Item = &'a Risk> + use<'a> {
+        for member in members.list.iter_mut().flatten() {
             member.chosen_earlier.note(member.replica.figures().chosen_slot, now);
         }
         let mut found: Vec<Risk> = Vec::new();
-        for member in self.list.iter().filter_map(|member| member.as_deref()) {
+        for member in members.list.iter().filter_map(|member| member.as_deref()) {
             let known = member.replica.configuration().filter(|_| member.serves);
             // A group of one is not expected to survive a loss.
             if known.is_some_and(|known| known.configuration.votes() > 1) {
-                self.find_risks(member, None, now, &mut found);
+                find_risks(members, member, None, now, &mut found);
             }
         }
         for risk in &mut found {
             // A member that returns and catches up has been a risk all along.
             let same = |known: &&Risk| known.peer == risk.peer;
-            if let Some(known) = self.risks.iter().find(same) {
+            if let Some(known) = self.0.iter().find(same) {
                 risk.since = known.since;
             }
         }
-        self.risks = found;
-    }
-
-    /// Looks what is wrong with the group's members. Whether it has no majority that is well without the one on
-    /// `gone`; or, without `gone`, could not survive the loss of another one.
-    pub(super) fn find_risks(
-        &self,
-        member: &Member,
-        gone: Option<Peer>,
-        now: Nanos,
-        found: &mut Vec<Risk>,
-    ) -> bool {
-        let Some(known) = member.replica.configuration() else { return false };
-        let (voters, figures) = (known.configuration.voters(), member.replica.figures());
-        let (mut well, mut keep_state, mut causes) = (0, 0, Vec::new());
-        for other in voters.filter(|other| gone != Some(other.peer)) {
-            let cause = self.what_ails(member, other, figures.trimmed_slot, now);
-            let is_complete = other.role == MemberRole::Storage && !member.is_incomplete(other);
-            if cause.is_none() {
-                well += 1;
-                keep_state += usize::from(is_complete);
-            }
-            // A member that keeps the log only is on its way to more.
-            let cause = cause.or((!is_complete).then_some(Cause::Copying));
-            causes.extend(cause.map(|cause| (cause, Some(other.peer))));
-        }
-        let more = usize::from(gone.is_none());
-        if well >= known.configuration.quorum() + more && keep_state > more {
-            return false;
-        }
-        if causes.is_empty() {
-            causes.push((Cause::Few, None));
-        }
-        for (cause, peer) in causes {
-            let same = |risk: &&mut Risk| (risk.cause, risk.peer) == (cause, peer);
-            let risk = match found.iter_mut().find(same) {
-                Some(risk) => risk,
-                None => {
-                    found.push(Risk { cause, peer, since: now, groups: 0, named: Vec::new() });
-                    found.last_mut().expect("just added")
-                }
-            };
-            risk.groups += 1;
-            if risk.named.len() < NAMED_MAX {
-                risk.named.push(member.group);
-            }
-        }
-        true
-    }
-
-    /// What is wrong with another member of a group that is led here.
-    fn what_ails(
-        &self,
-        leader: &Member,
-        other: &ConfiguredMember,
-        trimmed: Slot,
-        now: Nanos,
-    ) -> Option<Cause> {
-        if other.id == leader.id {
-            return None;
-        }
-        if !self.liveness.reaches(other.peer, now) {
-            return Some(Cause::Away);
-        }
-        // In an idle group, its last progress still looks current.
-        if leader.watched.is_missing(other.id, now) {
-            return Some(Cause::Missing);
-        }
-        let progress = leader.replica.progress_of(other.id)?;
-        match self.flow.trouble(other.peer) {
-            _ if !progress.answered => Some(Cause::Behind),
-            _ if progress.durable < trimmed => Some(Cause::Copying),
-            Some((Trouble::Stuck, _)) => Some(Cause::Stuck),
-            Some((Trouble::Slow, _)) => Some(Cause::Slow),
-            None if progress.durable < leader.chosen_earlier.slot => Some(Cause::Behind),
-            None => self.flow.is_far_behind(other.peer).then_some(Cause::Behind),
-        }
+        self.0 = found;
+        self.0.iter().filter(move |risk| now.since(risk.since) >= NEWS_NANOS)
     }
 }
 
-impl super::Replication {
-    /// If the group is led here: the shards of the members that cannot acknowledge its entries.
-    pub fn unreached_members(&self, group: GroupOrdinal, now: Nanos) -> impl Iterator<Item = Peer> {
-        let leader = self.members.get(group);
-        let is_unreached = move |other: &&ConfiguredMember| {
-            let cause = self.members.what_ails(leader, other, Slot(0), now);
-            leader.serves && matches!(cause, Some(Cause::Away | Cause::Missing | Cause::Stuck))
-        };
-        self.members_of(group).filter(is_unreached).map(|other| other.peer)
+/// Looks what is wrong with the group's members. Whether it has no majority that is well without the one on
+/// `gone`; or, without `gone`, could not survive the loss of another one.
+pub(super) fn find_risks(
+    members: &Members,
+    member: &Member,
+    gone: Option<Peer>,
+    now: Nanos,
+    found: &mut Vec<Risk>,
+) -> bool {
+    let Some(known) = member.replica.configuration() else { return false };
+    let (voters, figures) = (known.configuration.voters(), member.replica.figures());
+    let (mut well, mut keep_state, mut causes) = (0, 0, Vec::new());
+    for other in voters.filter(|other| gone != Some(other.peer)) {
+        let cause = problem_of(members, member, other, figures.trimmed_slot, now);
+        let is_complete = other.role == MemberRole::Storage && !member.is_incomplete(other);
+        if cause.is_none() {
+            well += 1;
+            keep_state += usize::from(is_complete);
+        }
+        // A member that keeps the log only is on its way to more.
+        let cause = cause.or((!is_complete).then_some(Cause::Copying));
+        causes.extend(cause.map(|cause| (cause, Some(other.peer))));
     }
+    let more = usize::from(gone.is_none());
+    if well >= known.configuration.quorum() + more && keep_state > more {
+        return false;
+    }
+    if causes.is_empty() {
+        causes.push((Cause::Few, None));
+    }
+    for (cause, peer) in causes {
+        let same = |risk: &&mut Risk| (risk.cause, risk.peer) == (cause, peer);
+        let risk = match found.iter_mut().find(same) {
+            Some(risk) => risk,
+            None => {
+                found.push(Risk { cause, peer, since: now, groups: 0, named: Vec::new() });
+                found.last_mut().expect("just added")
+            }
+        };
+        risk.groups += 1;
+        if risk.named.len() < NAMED_MAX {
+            risk.named.push(member.group);
+        }
+    }
+    true
+}
 
-    /// What groups that are led here could not outlive another loss for, and since when.
-    pub fn risks(&mut self, now: Nanos) -> impl Iterator<Item = &Risk> {
-        self.members.look_for_risks(now);
-        self.members.risks.iter().filter(move |risk| now.since(risk.since) >= NEWS_NANOS)
+/// What is wrong with another member of a group that is led here.
+pub(super) fn problem_of(
+    members: &Members,
+    leader: &Member,
+    other: &ConfiguredMember,
+    trimmed: Slot,
+    now: Nanos,
+) -> Option<Cause> {
+    if other.id == leader.id {
+        return None;
+    }
+    if !members.liveness.reaches(other.peer, now) {
+        return Some(Cause::Away);
+    }
+    // In an idle group, its last progress still looks current.
+    if leader.watched.is_missing(other.id, now) {
+        return Some(Cause::Missing);
+    }
+    let progress = leader.replica.progress_of(other.id)?;
+    match members.flow.trouble(other.peer) {
+        _ if !progress.answered => Some(Cause::Behind),
+        _ if progress.durable < trimmed => Some(Cause::Copying),
+        Some((Trouble::Stuck, _)) => Some(Cause::Stuck),
+        Some((Trouble::Slow, _)) => Some(Cause::Slow),
+        None if progress.durable < leader.chosen_earlier.slot => Some(Cause::Behind),
+        None => members.flow.is_far_behind(other.peer).then_some(Cause::Behind),
     }
 }

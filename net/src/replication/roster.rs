@@ -12,23 +12,23 @@
 
 use std::collections::BTreeMap;
 
-use forebay_core::ids::{Ballot, ShardId};
-use forebay_core::liveness::{Peer, SHARDS_PER_NODE};
+use forebay_core::ids::Ballot;
+use forebay_core::liveness::{Liveness, Peer, SHARDS_PER_NODE};
 use forebay_core::message::peer::{Absence, MeshStep, ShardReport};
 use forebay_core::time::Nanos;
 use forebay_storage::store::Store;
 
-use super::Replication;
-use super::membership::Watcher;
-use crate::cluster::{node_of, peer_of};
-use crate::link::is_backbone;
+use super::member::Members;
+use super::mesh::Mesh;
+use crate::cluster::node_of;
+use crate::link::{Links, is_backbone};
 
 /// A node that is missed for less may only have stalled.
-const DOWN_NANOS: u64 = 2 * Nanos::PER_SECOND;
+pub(super) const DOWN_NANOS: u64 = 2 * Nanos::PER_SECOND;
 
 /// A shard's last report.
 #[derive(Debug, PartialEq, Eq)]
-struct Report {
+pub(super) struct Report {
     incarnation: u64,
     /// The partners that it does not reach, and since when.
     unreached: Vec<(Peer, Nanos)>,
@@ -37,6 +37,22 @@ struct Report {
 }
 
 impl Report {
+    /// This shard's own.
+    pub(super) fn new(
+        members: &Members,
+        mesh: &Mesh,
+        store: &Store,
+        unreached: &[(Peer, Nanos)],
+    ) -> Report {
+        let partners = &members.partners;
+        let former = store.marks.peers().filter(|it| !partners.contains(*it) && mesh.is_peer(*it));
+        Report {
+            incarnation: members.liveness.incarnation(),
+            unreached: unreached.iter().copied().filter(|it| partners.contains(it.0)).collect(),
+            witnessed: partners.iter().chain(former).map(|peer| peer.0).collect(),
+        }
+    }
+
     fn from_wire(report: &ShardReport, witnessed: Vec<u32>, now: Nanos) -> Report {
         let unreached = report.unreached.iter().map(|it| began(it, now)).collect();
         Report { incarnation: report.incarnation, unreached, witnessed }
@@ -57,9 +73,20 @@ fn lasted(peer: Peer, since: Nanos, now: Nanos) -> Absence {
     Absence { peer: peer.0, nanos: now.since(since) }
 }
 
-/// See the module's docs.
-#[derive(Debug, Default)]
-pub(super) struct Roster {
+/// The system group's leader, as far as this shard knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Watcher {
+    pub(super) peer: Peer,
+    ballot: Ballot,
+}
+
+/// The absent shards, the shards' reports, and the system group's leader.
+#[derive(Debug)]
+pub struct Roster {
+    me: Peer,
+    /// On shard 0, the node's other shards.
+    pub(super) represented: Vec<Peer>,
+    pub(super) watcher: Option<Watcher>,
     /// From when each shard counts as absent.
     absent: BTreeMap<Peer, Nanos>,
     /// This shard's own; on shard 0, its node's; on the system group's leader, all.
@@ -69,10 +96,23 @@ pub(super) struct Roster {
     /// The last [`MeshStep::Cluster`], without its durations.
     sent: (Vec<u32>, Option<Watcher>, bool),
     /// Shard 0 reports that all nodes are shutting down.
-    all_leave: bool,
+    pub(super) all_leave: bool,
 }
 
 impl Roster {
+    pub(super) fn new(me: Peer) -> Roster {
+        Roster {
+            me,
+            represented: Vec::new(),
+            watcher: None,
+            absent: BTreeMap::new(),
+            reports: BTreeMap::new(),
+            has_news: false,
+            sent: Default::default(),
+            all_leave: false,
+        }
+    }
+
     pub(super) fn forget(&mut self, peer: Peer) {
         self.absent.remove(&peer);
         self.reports.remove(&peer);
@@ -86,7 +126,7 @@ impl Roster {
         self.reports.get(&peer).map_or(&[], |report| &report.unreached)
     }
 
-    fn absent_nanos(&self, peer: Peer, now: Nanos) -> u64 {
+    pub(super) fn absent_nanos(&self, peer: Peer, now: Nanos) -> u64 {
         self.absent.get(&peer).map_or(0, |since| now.since(*since))
     }
 
@@ -95,70 +135,61 @@ impl Roster {
         self.absent
             .extend(absent.iter().map(|it| began(it, now)).filter(|(peer, _)| covers(*peer)));
     }
-}
 
-impl Replication {
-    /// How long a shard has been missed; 0 while it is heard. This one always is.
-    #[must_use]
-    pub fn missed_nanos(&self, peer: Peer, now: Nanos) -> u64 {
-        let liveness = &self.members.liveness;
-        let direct = |peer| if self.watches(peer) { liveness.missed_nanos(peer, now) } else { 0 };
-        if !self.mesh.is_sparse || !self.is_peer(peer) || liveness.supports(peer, now).is_some() {
-            return direct(peer);
+    /// Records that a shard leads the system group under this ballot.
+    pub fn watched_by(&mut self, peer: Peer, ballot: Ballot) {
+        if self.watcher.is_none_or(|known| known.ballot <= ballot) {
+            self.watcher = Some(Watcher { peer, ballot });
         }
-        let missed = |peer| direct(peer).max(self.roster.absent_nanos(peer, now));
-        missed(peer).max(missed(peer.first_shard()))
     }
 
-    /// The ids of the nodes that have been missed for [`DOWN_NANOS`].
-    pub(crate) fn nodes_down(&self, now: Nanos) -> Vec<[u8; 16]> {
-        let nodes = self.topology.iter().flat_map(|it| it.nodes.iter().enumerate());
-        let is_down = |place| self.missed_nanos(peer_of(place, ShardId(0)), now) >= DOWN_NANOS;
-        nodes.filter(|(place, _)| is_down(*place)).map(|(_, node)| node.node_id).collect()
+    /// The shard that leads the system group, as far as this one knows.
+    #[must_use]
+    pub fn watcher(&self) -> Option<Peer> {
+        self.watcher.map(|watcher| watcher.peer)
     }
 
     /// Whether this node's shard 0 has missed the node of `peer` for [`DOWN_NANOS`].
-    pub(super) fn backbone_misses(&self, peer: Peer, now: Nanos) -> bool {
-        let (own, theirs) = (self.me.peer.first_shard(), peer.first_shard());
-        match own == self.me.peer {
-            true => own != theirs && self.members.liveness.missed_nanos(theirs, now) >= DOWN_NANOS,
-            false => self.links.is_up(own) && self.roster.absent_nanos(theirs, now) >= DOWN_NANOS,
+    pub(super) fn backbone_misses(
+        &self,
+        links: &Links,
+        liveness: &Liveness,
+        peer: Peer,
+        now: Nanos,
+    ) -> bool {
+        let (own, theirs) = (self.me.first_shard(), peer.first_shard());
+        match own == self.me {
+            true => own != theirs && liveness.missed_nanos(theirs, now) >= DOWN_NANOS,
+            false => links.is_up(own) && self.absent_nanos(theirs, now) >= DOWN_NANOS,
         }
-    }
-
-    /// On shard 0, the node's other shards.
-    pub(super) fn represented(&self) -> impl Iterator<Item = Peer> + use<> {
-        let topology = self.topology.as_ref().filter(|_| self.me.peer.is_first_shard());
-        topology.map(|it| it.peers_of(node_of(self.me.peer))).into_iter().flatten().skip(1)
-    }
-
-    /// Whether shard 0 knows of a node that is not shutting down.
-    pub(super) fn other_nodes_stay(&self) -> bool {
-        self.mesh.is_sparse
-            && !self.roster.all_leave
-            && self.links.is_up(self.me.peer.first_shard())
     }
 
     /// Records the state of a link, if it is between shard 0 and another shard of this node.
-    pub(super) fn note_local_link(&mut self, peer: Peer, now: Nanos) {
-        if node_of(peer) != node_of(self.me.peer) || !is_backbone(self.me.peer, peer) {
+    pub(super) fn note_local_link(
+        &mut self,
+        links: &Links,
+        liveness: &Liveness,
+        peer: Peer,
+        now: Nanos,
+    ) {
+        if node_of(peer) != node_of(self.me) || !is_backbone(self.me, peer) {
             return;
         }
-        if self.links.is_up(peer) {
-            self.roster.absent.remove(&peer);
+        if links.is_up(peer) {
+            self.absent.remove(&peer);
         } else {
-            let from = now + self.members.liveness.settings().lease_nanos;
-            self.roster.absent.entry(peer).or_insert(from);
-            self.roster.reports.remove(&peer);
+            let from = now + liveness.settings().lease_nanos;
+            self.absent.entry(peer).or_insert(from);
+            self.reports.remove(&peer);
         }
     }
 
     /// The shards of this node that may be witnesses of `peer`. None while a shard has yet to report.
     pub(super) fn local_witnesses_of(&self, peer: Peer, now: Nanos) -> Option<Vec<u32>> {
         let mut witnesses = Vec::new();
-        for shard in self.represented().chain([self.me.peer]) {
-            let is_absent = self.roster.absent_nanos(shard, now) > 0;
-            if is_absent || self.roster.reports.get(&shard)?.witnessed.contains(&peer.0) {
+        for shard in self.represented.iter().copied().chain([self.me]) {
+            let is_absent = self.absent_nanos(shard, now) > 0;
+            if is_absent || self.reports.get(&shard)?.witnessed.contains(&peer.0) {
                 witnesses.push(shard.0);
             }
         }
@@ -166,32 +197,30 @@ impl Replication {
     }
 
     /// Takes in a message, as far as its sender is the source for it.
-    pub(super) fn update_roster(&mut self, from: Peer, step: MeshStep, now: Nanos) {
-        let (me, roster) = (self.me.peer, &mut self.roster);
+    pub(super) fn update(&mut self, from: Peer, step: MeshStep, now: Nanos) {
+        let me = self.me;
         match step {
             MeshStep::Shard { report, witnessed } if from.first_shard() == me => {
                 let report = Report::from_wire(&report, witnessed, now);
-                let (before, after) = (roster.unreached_by(from).iter(), report.unreached.iter());
+                let (before, after) = (self.unreached_by(from).iter(), report.unreached.iter());
                 let is_same = before.map(|it| it.0).eq(after.map(|it| it.0));
-                roster.has_news |= !is_same || roster.incarnation_of(from) != report.incarnation;
-                roster.reports.insert(from, report);
+                self.has_news |= !is_same || self.incarnation_of(from) != report.incarnation;
+                self.reports.insert(from, report);
             }
             MeshStep::Node { absent, reports } => {
                 let is_its = |peer: Peer| peer.first_shard() == from;
-                roster.replace_absent(is_its, &absent, now);
-                roster
-                    .reports
+                self.replace_absent(is_its, &absent, now);
+                self.reports
                     .extract_if(from..Peer(from.0 + SHARDS_PER_NODE), |peer, _| is_its(*peer))
                     .for_each(drop);
                 for report in reports.iter().filter(|it| is_its(Peer(it.peer))) {
-                    roster
-                        .reports
+                    self.reports
                         .insert(Peer(report.peer), Report::from_wire(report, Vec::new(), now));
                 }
             }
             MeshStep::Cluster { absent, watcher, all_leave } if from == me.first_shard() => {
-                roster.replace_absent(|peer| peer != from, &absent, now);
-                roster.all_leave = all_leave;
+                self.replace_absent(|peer| peer != from, &absent, now);
+                self.all_leave = all_leave;
                 if let Some((peer, ballot)) = watcher {
                     self.watched_by(Peer(peer), Ballot(ballot));
                 }
@@ -201,63 +230,66 @@ impl Replication {
     }
 
     /// Sends what has changed, or everything if it `repeats`.
-    pub(super) fn send_roster(&mut self, store: &Store, repeats: bool, now: Nanos) {
-        let (me, partners) = (self.me.peer, &self.members.partners);
-        let former = store.marks.peers().filter(|it| !partners.contains(*it) && self.is_peer(*it));
-        let report = Report {
-            incarnation: self.members.liveness.incarnation(),
-            unreached: self
-                .unreached
-                .iter()
-                .copied()
-                .filter(|it| partners.contains(it.0))
-                .collect(),
-            witnessed: partners.iter().chain(former).map(|peer| peer.0).collect(),
-        };
-        let is_new = self.roster.reports.get(&me) != Some(&report);
+    pub(super) fn send(
+        &mut self,
+        links: &mut Links,
+        liveness: &Liveness,
+        report: Report,
+        all_leave: bool,
+        repeats: bool,
+        now: Nanos,
+    ) {
+        let me = self.me;
+        let is_new = self.reports.get(&me) != Some(&report);
         if !me.is_first_shard() && (is_new || repeats) {
             let step = MeshStep::Shard {
                 report: report.to_wire(me, now),
                 witnessed: report.witnessed.clone(),
             };
-            self.links.send_routed(me.first_shard(), &step);
+            links.send_routed(me.first_shard(), &step);
         }
-        self.roster.reports.insert(me, report);
+        self.reports.insert(me, report);
         if me.is_first_shard() {
-            self.roster.has_news |= is_new;
-            self.represent_node(repeats, now);
+            self.has_news |= is_new;
+            self.represent_node(links, liveness, all_leave, repeats, now);
         }
     }
 
-    fn represent_node(&mut self, repeats: bool, now: Nanos) {
-        let (me, liveness) = (self.me.peer, &self.members.liveness);
+    fn represent_node(
+        &mut self,
+        links: &mut Links,
+        liveness: &Liveness,
+        all_leave: bool,
+        repeats: bool,
+        now: Nanos,
+    ) {
+        let me = self.me;
         let nodes: Vec<Peer> = liveness.peers().filter(|peer| peer.is_first_shard()).collect();
         let of_nodes =
             nodes.iter().map(|it| Absence { peer: it.0, nanos: liveness.missed_nanos(*it, now) });
-        let of_shards = self.roster.absent.iter().map(|(peer, since)| lasted(*peer, *since, now));
+        let of_shards = self.absent.iter().map(|(peer, since)| lasted(*peer, *since, now));
         let absent: Vec<Absence> = of_nodes.chain(of_shards).filter(|it| it.nanos > 0).collect();
-        let all_leave = self.leaving.all_leave;
         let state = (absent.iter().map(|it| it.peer).collect(), self.watcher, all_leave);
-        let tells_all = repeats || state != self.roster.sent;
-        let tells_watcher = std::mem::take(&mut self.roster.has_news) || tells_all;
-        self.roster.sent = state;
+        let tells_all = repeats || state != self.sent;
+        let tells_watcher = std::mem::take(&mut self.has_news) || tells_all;
+        self.sent = state;
 
         for node in nodes {
             let mut reports = Vec::new();
             if tells_watcher && Some(node) == self.watcher() {
-                let own = self.roster.reports.range(me..).take_while(|it| it.0.first_shard() == me);
+                let own = self.reports.range(me..).take_while(|it| it.0.first_shard() == me);
                 reports.extend(own.map(|(peer, report)| report.to_wire(*peer, now)));
             } else if !tells_all {
                 continue;
             }
             let absent =
                 absent.iter().copied().filter(|it| Peer(it.peer).first_shard() == me).collect();
-            self.links.send_routed(node, &MeshStep::Node { absent, reports });
+            links.send_routed(node, &MeshStep::Node { absent, reports });
         }
         if tells_all {
             let watcher = self.watcher.map(|it| (it.peer.0, it.ballot.0));
             let step = MeshStep::Cluster { absent, watcher, all_leave };
-            self.represented().for_each(|shard| self.links.send_routed(shard, &step));
+            self.represented.iter().copied().for_each(|shard| links.send_routed(shard, &step));
         }
     }
 }

@@ -14,22 +14,17 @@
 //!
 //! **If all nodes stop**, none waits: that is, if every reachable shard wants to stop too, or none is
 //! reachable. A node of a two-node cluster does not wait either, because its groups need both nodes.
-//!
-//! Cluster version 1 lacks this protocol, and there a node stops at once.
 
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{LeaveAnswer, LeaveMessage, LeaveStep, Leaves};
 use forebay_core::paxos::Configuration;
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 
 use super::member::Members;
-use super::risks::{Cause, Risk};
+use super::mesh::Mesh;
+use super::risks::{Cause, Risk, find_risks};
 use crate::cluster::{MEMBERS_WANTED, node_of};
-use crate::link::Links;
 
-/// The first cluster version with this protocol.
-const SPOKEN_SINCE: ClusterVersion = ClusterVersion(2);
 /// The interval between two requests.
 const ASK_NANOS: u64 = 100 * Nanos::PER_MILLI;
 /// How long a permission to stop lasts, so that the node can stop and its peers can notice.
@@ -64,16 +59,16 @@ struct Leaver {
     heard_at: Nanos,
 }
 
-/// See the module's docs.
+/// Which shards want to stop, and whether this one may.
 #[derive(Debug, Default)]
-pub(super) struct Shutdown {
+pub struct Shutdown {
     /// This shard wants to go.
     since: Option<Nanos>,
     look_at: Nanos,
     state: Leave,
     others: Vec<Leaver>,
     answers: Vec<(Peer, Nanos, LeaveAnswer)>,
-    /// Who is to be answered.
+    /// The peers that wait for a response.
     asked: Vec<Peer>,
     /// This shard and all that it reaches want to go.
     pub(super) all_leave: bool,
@@ -82,8 +77,8 @@ pub(super) struct Shutdown {
 }
 
 impl Shutdown {
-    /// From now on this shard wants to go.
-    pub(super) fn begin(&mut self, now: Nanos) {
+    /// Starts to ask the peers whether this shard may stop.
+    pub fn begin(&mut self, now: Nanos) {
         if self.since.is_none() {
             (self.since, self.look_at, self.state) = (Some(now), now, Leave::Asks);
             self.answers.clear();
@@ -95,7 +90,8 @@ impl Shutdown {
         self.since.is_some() || self.others.iter().any(|it| now.since(it.heard_at) < FRESH_NANOS)
     }
 
-    pub(super) fn state(&self) -> &Leave {
+    /// Whether this shard may stop.
+    pub fn state(&self) -> &Leave {
         &self.state
     }
 
@@ -147,39 +143,39 @@ impl Shutdown {
         }
     }
 
-    /// Answers who has asked, and looks again whether this one may go. `nodes` are in the cluster.
-    pub(super) fn turn(
-        &mut self,
-        members: &Members,
-        links: &mut Links,
-        (version, nodes): (ClusterVersion, usize),
-        now: Nanos,
-    ) {
+    /// Responds to the peers' requests, and decides again whether this shard may stop.
+    pub(super) fn turn(&mut self, members: &Members, mesh: &mut Mesh, now: Nanos) {
+        if self.since.is_none() && self.asked.is_empty() {
+            return;
+        }
+        self.others_stay = mesh.other_nodes_stay();
+        let nodes =
+            mesh.topology.iter().flat_map(|it| &it.nodes).filter(|it| !it.is_gone()).count();
         let me = members.liveness.me();
         for peer in std::mem::take(&mut self.asked) {
-            let (groups, worst) = members.stopped_without(peer, now);
+            let (groups, worst) = stopped_without(members, peer, now);
             let (why, of) = worst.map_or((0, None), |risk| (risk.cause.number(), risk.peer));
             let (groups, of) = (groups as u32, of.unwrap_or(me));
             let answer = LeaveAnswer { groups, why, of, leaves: self.leaves() };
-            links.send_large(peer, &LeaveStep::new(LeaveMessage::Answers(answer)));
+            mesh.links.send_large(peer, &LeaveStep::new(LeaveMessage::Answers(answer)));
         }
         let Some(since) = self.since.filter(|_| now >= self.look_at) else { return };
         let reached = members.liveness.peers().filter(|peer| members.liveness.reaches(*peer, now));
         let reached: Vec<Peer> = reached.collect();
         self.all_leave = reached.iter().all(|peer| self.leaver(*peer, now).is_some());
-        self.state = if version < SPOKEN_SINCE || nodes < MEMBERS_WANTED {
+        self.state = if !mesh.features.graceful_shutdown || nodes < MEMBERS_WANTED {
             Leave::Free
         } else {
             for peer in &reached {
-                links.send_large(*peer, &LeaveStep::new(LeaveMessage::Asks));
+                mesh.links.send_large(*peer, &LeaveStep::new(LeaveMessage::Asks));
             }
-            self.judge(me, &reached, || members.stopped_without(me, now), since, now)
+            self.judge(me, &reached, || stopped_without(members, me, now), since, now)
         };
         let pause = if self.state == Leave::Free { FREE_NANOS } else { ASK_NANOS };
         self.look_at = now + pause;
     }
 
-    /// What is to be said of the others, of their answers, and of the groups that are led here.
+    /// Decides from the peers' wishes and responses, and from the groups that are led here.
     fn judge(
         &self,
         me: Peer,
@@ -224,72 +220,42 @@ impl Shutdown {
     }
 }
 
-impl Members {
-    /// Groups that are led here, have a member on `peer`, and would have no majority that is well without it;
-    /// with what is wrong with most of them.
-    fn stopped_without(&self, peer: Peer, now: Nanos) -> (u64, Option<Risk>) {
-        let (mut stopped, mut found) = (0, Vec::new());
-        for member in self.list.iter().filter_map(|member| member.as_deref()) {
-            let known = member.replica.configuration().filter(|_| member.serves);
-            let Some(known) = known.map(|known| known.configuration) else { continue };
-            let is_in = known.voters().any(|other| other.peer == peer);
-            if !is_in || known.votes() == 1 {
-                continue;
-            }
-            if self.find_risks(member, Some(peer), now, &mut found) {
-                stopped += 1;
-            } else if !self.hold_together(&known, peer, now) {
-                stopped += 1;
-                let (cause, groups, named) = (Cause::Away, 1, Vec::new());
-                found.push(Risk { cause, peer: None, since: now, groups, named });
-            }
+/// Groups that are led here, have a member on `peer`, and would have no majority that is well without it;
+/// with what is wrong with most of them.
+fn stopped_without(members: &Members, peer: Peer, now: Nanos) -> (u64, Option<Risk>) {
+    let (mut stopped, mut found) = (0, Vec::new());
+    for member in members.list.iter().filter_map(|member| member.as_deref()) {
+        let known = member.replica.configuration().filter(|_| member.serves);
+        let Some(known) = known.map(|known| known.configuration) else { continue };
+        let is_in = known.voters().any(|other| other.peer == peer);
+        if !is_in || known.votes() == 1 {
+            continue;
         }
-        let worst = found.into_iter().max_by_key(|risk: &Risk| risk.groups);
-        (stopped, worst)
+        if find_risks(members, member, Some(peer), now, &mut found) {
+            stopped += 1;
+        } else if !hold_together(members, &known, peer, now) {
+            stopped += 1;
+            let (cause, groups, named) = (Cause::Away, 1, Vec::new());
+            found.push(Risk { cause, peer: None, since: now, groups, named });
+        }
     }
+    let worst = found.into_iter().max_by_key(|risk: &Risk| risk.groups);
+    (stopped, worst)
 }
 
-impl Members {
-    /// Whether enough of the others hear each other to go on without `gone`: this shard may hear both of two
-    /// that do not.
-    fn hold_together(&self, known: &Configuration, gone: Peer, now: Nanos) -> bool {
-        let others: Vec<Peer> =
-            known.voters().map(|member| member.peer).filter(|peer| *peer != gone).collect();
-        let me = self.liveness.me();
-        let hears = |at: Peer, other: Peer| match at == me {
-            _ if at == other => true,
-            true => self.liveness.reaches(other, now),
-            false => self.liveness.reached_by(at, now).contains(&other),
-        };
-        let heard = |at: &Peer| others.iter().filter(|other| hears(*at, **other)).count();
-        others.iter().any(|at| heard(at) >= known.quorum())
-    }
-}
-
-impl super::Replication {
-    /// The node is about to stop, and waits until others can go on without it.
-    pub fn leave(&mut self, now: Nanos) {
-        self.leaving.begin(now);
-    }
-
-    /// Whether the node can go.
-    #[must_use]
-    pub fn leaves(&self) -> &Leave {
-        self.leaving.state()
-    }
-
-    /// Looks whether this node, or another one that has asked, can go.
-    pub(super) fn look_at_leaving(&mut self, now: Nanos) {
-        if self.leaving.since.is_none() && self.leaving.asked.is_empty() {
-            return;
-        }
-        self.leaving.others_stay = self.other_nodes_stay();
-        let nodes = self
-            .topology()
-            .map_or(0, |topology| topology.nodes.iter().filter(|node| !node.is_gone()).count());
-        let known = (self.version(), nodes);
-        self.leaving.turn(&self.members, &mut self.links, known, now);
-    }
+/// Whether enough of the others hear each other to go on without `gone`: this shard may hear both of two
+/// that do not.
+fn hold_together(members: &Members, known: &Configuration, gone: Peer, now: Nanos) -> bool {
+    let others: Vec<Peer> =
+        known.voters().map(|member| member.peer).filter(|peer| *peer != gone).collect();
+    let me = members.liveness.me();
+    let hears = |at: Peer, other: Peer| match at == me {
+        _ if at == other => true,
+        true => members.liveness.reaches(other, now),
+        false => members.liveness.reached_by(at, now).contains(&other),
+    };
+    let heard = |at: &Peer| others.iter().filter(|other| hears(*at, **other)).count();
+    others.iter().any(|at| heard(at) >= known.quorum())
 }
 
 #[cfg(test)]
@@ -319,8 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_while_groups_would_stop_and_goes_when_all_that_are_reached_have_said_that_none_would()
-     {
+    fn a_shard_stops_only_when_no_reachable_peer_needs_it() {
         let (mut leaving, reached) = (Shutdown::default(), [node(1), node(2)]);
         leaving.begin(at(0));
         assert_eq!(judge(&leaving, &reached, 0), Leave::Asks);
@@ -333,12 +298,12 @@ mod tests {
         assert_eq!(judge(&leaving, &reached, 3_000), kept);
         leaving.receive(node(2), answer(0, Leaves::No), at(3_500));
         assert_eq!(judge(&leaving, &reached, 3_500), Leave::Free);
-        // Who never answers hangs.
+        // An unresponsive peer is not waited for.
         assert_eq!(judge(&leaving, &reached, 50_000), Leave::Free);
     }
 
     #[test]
-    fn of_several_that_want_to_go_one_goes_at_a_time_unless_all_do() {
+    fn nodes_stop_one_at_a_time_unless_all_stop() {
         let (mut leaving, reached) = (Shutdown::default(), [node(1), node(2), node(6)]);
         leaving.begin(at(0));
         for peer in reached {
@@ -348,12 +313,12 @@ mod tests {
         assert_eq!(judge(&leaving, &reached, 3), Leave::Free);
         leaving.receive(node(2), LeaveMessage::Asks, at(4));
         assert_eq!(judge(&leaving, &reached, 5), Leave::After(node(2)));
-        // Who is free already goes first in any case.
+        // A peer that already has permission goes first.
         leaving.receive(node(2), answer(0, Leaves::No), at(6));
         leaving.receive(node(6), answer(0, Leaves::Goes), at(7));
         leaving.receive(node(6), LeaveMessage::Asks, at(8));
         assert_eq!(judge(&leaving, &reached, 9), Leave::After(node(6)));
-        // Who says so no more has gone, or stays.
+        // A wish that is not repeated expires.
         assert_eq!(judge(&leaving, &reached, 2_000), Leave::Free);
         for peer in reached {
             leaving.receive(peer, LeaveMessage::Asks, at(2_000));

@@ -17,7 +17,6 @@ use forebay_core::changes::feed::Inheritance;
 use forebay_core::ids::Slot;
 use forebay_core::message::peer::{SLOT_MAX, SnapshotAsk};
 use forebay_core::paxos::{At, NotSplit, Replica, Settings, SplitEntry, SplitTerms};
-use forebay_core::planted::{self, Bug};
 use forebay_core::routing::{KeyRange, Separator};
 use forebay_core::split::{Lineage, SPLITS_MAX, Split};
 use forebay_core::time::Nanos;
@@ -26,10 +25,11 @@ use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{Divided, GroupOrdinal, Refused, Store};
 use thiserror::Error;
 
+use super::Event;
 use super::member::{Member, Members};
-use super::{Event, Replication};
+use crate::link::Links;
 
-/// Who was asked for a checkpoint is not asked again before: it may be at one that began too early.
+/// Between two requests for a checkpoint. The first may have met one that began too early.
 const CHECKPOINT_AGAIN_NANOS: u64 = 5 * Nanos::PER_SECOND;
 
 /// Where to divide a partition, and what its group was founded with.
@@ -85,86 +85,8 @@ pub enum NotDivided {
     Refused(#[from] Refused),
 }
 
-impl Replication {
-    /// Divides the partition of a group that is led here. It has happened when [`Event::Divided`] says so.
-    ///
-    /// # Errors
-    /// Nothing was begun; see [`NotDivided`].
-    pub fn split(
-        &mut self,
-        store: &mut Store,
-        group: GroupOrdinal,
-        order: SplitOrder,
-        now: Nanos,
-    ) -> Result<Slot, NotDivided> {
-        let begun = self.members.split(store, group, order, now);
-        if let Err(NotDivided::NotNow(NotSplit::NotDurable { since, .. })) = begun {
-            self.hasten_checkpoints(store, group, since, now);
-        }
-        begun
-    }
-
-    /// Has the group's replicas write the checkpoints that a split waits for.
-    fn hasten_checkpoints(
-        &mut self,
-        store: &mut Store,
-        group: GroupOrdinal,
-        since: Slot,
-        now: Nanos,
-    ) {
-        self.hastened.retain(|(_, at)| now < *at + CHECKPOINT_AGAIN_NANOS);
-        if self.hastened.iter().any(|(known, _)| *known == group) {
-            return;
-        }
-        self.hastened.push((group, now));
-        let Members { liveness, list, .. } = &self.members;
-        let member = list[group.0 as usize].as_deref().expect(super::member::A_MEMBER);
-        for id in member.replica.without_checkpoint(since, At { now, liveness, random: 0 }) {
-            if id == member.id {
-                store.checkpointer.want();
-                continue;
-            }
-            let Some((route, peer)) = self.members.route_to(group, id) else { continue };
-            // No checkpoint has this slot: so a new one begins there, and no transfer.
-            let ask = SnapshotAsk {
-                group: route.group.0,
-                from: route.from.0,
-                to: route.to.0,
-                transfer: 0,
-                at_least: SLOT_MAX,
-                part: 0,
-                after: &[],
-            };
-            self.links.send_large(peer, &ask);
-        }
-    }
-
-    /// The first key that the group's leader here has given away, or is about to: from there on nothing is
-    /// written or strongly read any more, also where that began before.
-    #[must_use]
-    pub fn fence(&self, group: GroupOrdinal) -> Option<&[u8]> {
-        self.replica(group)?.fence().filter(|_| !planted::has(Bug::ReadBehindFence))
-    }
-
-    /// Whether a split of the group was proposed here and is yet to be applied.
-    #[must_use]
-    pub fn is_dividing(&self, group: GroupOrdinal) -> bool {
-        self.replica(group).is_some_and(Replica::is_dividing)
-    }
-
-    /// Whether the group has a member here: what waited for it may outlive that.
-    #[must_use]
-    pub fn has_member(&self, group: GroupOrdinal) -> bool {
-        self.replica(group).is_some()
-    }
-
-    fn replica(&self, group: GroupOrdinal) -> Option<&Replica> {
-        Some(&self.members.list.get(group.0 as usize)?.as_deref()?.replica)
-    }
-}
-
 impl Members {
-    fn split(
+    pub(super) fn split(
         &mut self,
         store: &mut Store,
         group: GroupOrdinal,
@@ -243,8 +165,51 @@ impl Members {
             self.insert(store.groups.id(child), child, role, replica, may_trim);
             self.vouch(store, parent);
             if self.find(parent).is_some_and(|parent| parent.serves) {
-                self.stand(store, child, now);
+                self.command(store, child, now, Replica::stand);
             }
+        }
+    }
+}
+
+/// The groups whose replicas were recently asked for checkpoints, and when.
+#[derive(Debug, Default)]
+pub(super) struct CheckpointRequests(Vec<(GroupOrdinal, Nanos)>);
+
+impl CheckpointRequests {
+    /// Has the group's replicas write the checkpoints that a split waits for.
+    pub(super) fn send(
+        &mut self,
+        members: &Members,
+        links: &mut Links,
+        store: &mut Store,
+        group: GroupOrdinal,
+        since: Slot,
+        now: Nanos,
+    ) {
+        self.0.retain(|(_, at)| now < *at + CHECKPOINT_AGAIN_NANOS);
+        if self.0.iter().any(|(known, _)| *known == group) {
+            return;
+        }
+        self.0.push((group, now));
+        let Members { liveness, list, .. } = members;
+        let member = list[group.0 as usize].as_deref().expect(super::member::A_MEMBER);
+        for id in member.replica.without_checkpoint(since, At { now, liveness, random: 0 }) {
+            if id == member.id {
+                store.checkpointer.want();
+                continue;
+            }
+            let Some((route, peer)) = members.route_to(group, id) else { continue };
+            // No checkpoint has this slot: so a new one begins there, and no transfer.
+            let ask = SnapshotAsk {
+                group: route.group.0,
+                from: route.from.0,
+                to: route.to.0,
+                transfer: 0,
+                at_least: SLOT_MAX,
+                part: 0,
+                after: &[],
+            };
+            links.send_large(peer, &ask);
         }
     }
 }

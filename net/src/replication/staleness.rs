@@ -44,7 +44,7 @@ pub(super) struct Lead {
     pub(super) hears: Epoch,
 }
 
-/// See the module's docs.
+/// The last time at which a follower's state was known to be complete.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Staleness {
     lead: Option<Lead>,

@@ -6,7 +6,7 @@ use forebay_core::paxos::{Figures, MemberId, MemberRole};
 use forebay_storage::store::GroupOrdinal;
 
 use super::member::Members;
-use super::{Comparison, CopyStatus, MemberState, Replication};
+use super::{Comparison, MemberState};
 
 /// A member as operators see it.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,8 @@ pub struct MemberStatus {
 }
 
 impl Members {
-    pub(super) fn statuses(&self) -> impl Iterator<Item = MemberStatus> + '_ {
+    /// Every member here, for operators.
+    pub fn statuses(&self) -> impl Iterator<Item = MemberStatus> + '_ {
         let members = self.list.iter().enumerate();
         let members = members.filter_map(|(index, member)| Some((index, member.as_deref()?)));
         members.map(|(index, member)| MemberStatus {
@@ -55,23 +56,5 @@ impl Members {
             comparison: member.compared.last.filter(|_| member.serves),
             figures: member.replica.figures(),
         })
-    }
-}
-
-impl Replication {
-    /// Every member here, for operators.
-    pub fn statuses(&self) -> impl Iterator<Item = MemberStatus> + '_ {
-        self.members.statuses()
-    }
-
-    /// How far the member's copy is, if it needs one.
-    #[must_use]
-    pub fn copy_status(&self, group: GroupOrdinal) -> Option<CopyStatus> {
-        self.snapshots.status(self.members.get(group), group)
-    }
-
-    /// The copy that this shard receives, and then those that wait for it.
-    pub fn copies(&self) -> impl Iterator<Item = CopyStatus> + '_ {
-        self.snapshots.receivers().filter_map(|group| self.copy_status(group))
     }
 }

@@ -17,7 +17,9 @@ use std::ops::Bound;
 
 use forebay_core::entry::Write;
 use forebay_core::ids::{Ballot, ShardId};
-use forebay_core::paxos::{Az, Change, ConfigurationAt, Handle, Input, Message, Offered, Payload};
+use forebay_core::paxos::{
+    At, Az, Change, ConfigurationAt, Handle, Input, Message, Offered, Payload,
+};
 use forebay_core::version::ClusterVersion;
 use forebay_storage::block::{BLOCK_BYTES, BlockBuf, DiskDone, DiskOp, ShardFile};
 use forebay_storage::log::LogConfig;
@@ -25,6 +27,7 @@ use forebay_storage::sim_disk::{SimDisk, SimRandom};
 use forebay_storage::store::{self, BlockingDisk, RangeEnd, Read, StoreConfig, Visit};
 
 use super::*;
+use crate::machine::{CloseReason, SendBuf};
 
 const NODES: usize = 3;
 const GROUP: GroupId = GroupId(7);
@@ -171,8 +174,8 @@ impl Node {
                 replication.absent(store, from, (group, member), split, now);
             }
             MemberStep::Unborn { group, member, origin } => {
-                let answer = replication.unborn(store, (group, member), origin);
-                answer.iter().for_each(|answer| replication.send_member(from, answer));
+                let answer = replication.members.unborn(store, (group, member), origin);
+                answer.iter().for_each(|answer| replication.mesh.send_member(from, answer));
             }
             _ => {}
         }
@@ -242,7 +245,7 @@ impl World {
         let now = self.now;
         let node = &mut self.nodes[index];
         for (conn, buffer) in std::mem::take(&mut node.sent) {
-            node.replication.sent(conn, buffer);
+            node.replication.mesh.links.sent(conn, buffer);
         }
         while let Some((conn, bytes)) = node.inbox.pop_front() {
             node.replication.received(&mut node.store, conn, &bytes, now);
@@ -255,9 +258,9 @@ impl World {
         node.store.pages.take_loaded(&mut pages);
         node.replication.begin_turn(&mut node.store, now, &mut node.fx);
         // As shards do.
-        for (from, group, member) in node.replication.take_absent() {
+        for (from, group, member) in node.replication.members.take_absent() {
             let step = MemberStep::Absent { group, member, split: Slot(0) };
-            node.replication.send_member(from, &step);
+            node.replication.mesh.send_member(from, &step);
         }
         let mut events = Vec::new();
         node.replication.take_events(&mut events);
@@ -290,14 +293,14 @@ impl World {
         for (token, address) in fx.connect {
             let to = usize::from(address.port() - 2000);
             if self.nodes[to].away {
-                self.nodes[index].replication.connect_failed(token, now);
+                self.nodes[index].replication.mesh.links.connect_failed(token, now);
                 continue;
             }
             let (here, there) = (self.new_conn(index), self.new_conn(to));
             self.nodes[index].conns.insert(here, (to, there));
             self.nodes[to].conns.insert(there, (index, here));
-            self.nodes[index].replication.connected(here, Some(token), None, now);
-            self.nodes[to].replication.connected(there, None, None, now);
+            self.nodes[index].replication.mesh.connected(here, Some(token), None, now);
+            self.nodes[to].replication.mesh.connected(there, None, None, now);
         }
         for conn in fx.close {
             let Some((to, there)) = self.nodes[index].conns.remove(&conn) else { continue };
@@ -305,8 +308,8 @@ impl World {
             self.nodes[to].inbox.retain(|(other, _)| *other != there);
             self.nodes[to].sent.retain(|(other, _)| *other != there);
             self.nodes[index].sent.retain(|(other, _)| *other != conn);
-            self.nodes[index].replication.closed(conn, CloseReason::Asked, now);
-            self.nodes[to].replication.closed(there, CloseReason::Peer, now);
+            self.nodes[index].replication.mesh.links.closed(conn, CloseReason::Asked, now);
+            self.nodes[to].replication.mesh.links.closed(there, CloseReason::Peer, now);
         }
         proposed
     }
@@ -359,7 +362,7 @@ impl World {
             for (conn, _) in broken.collect::<Vec<_>>() {
                 node.inbox.retain(|(of, _)| *of != conn);
                 node.sent.retain(|(of, _)| *of != conn);
-                node.replication.closed(conn, CloseReason::Peer, self.now);
+                node.replication.mesh.links.closed(conn, CloseReason::Peer, self.now);
             }
         }
     }
@@ -368,12 +371,12 @@ impl World {
     fn cut_power(&mut self, index: usize) {
         (0..NODES).for_each(|other| self.disconnect(index, other));
         let (now, node) = (self.now, &mut self.nodes[index]);
-        let settings = node.replication.snapshots.settings;
+        let settings = node.replication.transfers.settings;
         node.disk = node.disk.after_power_cut(&mut self.random);
         node.store = open(index, store_config(), &mut node.disk, now);
         node.group = node.store.groups.ordinal(GROUP).expect("its creation was durable");
         node.replication = start(index, &node.store, self.random.bits() >> 1, now);
-        node.replication.set_snapshot_settings(settings);
+        node.replication.transfers.set_settings(settings);
     }
 
     fn set_version(&mut self, version: ClusterVersion) {
@@ -386,7 +389,7 @@ impl World {
     fn set_rate(&mut self, bytes_per_second: u64) {
         let bytes_per_second = Some(bytes_per_second);
         let settings = SnapshotSettings { bytes_per_second, ..SnapshotSettings::DEFAULT };
-        self.nodes.iter_mut().for_each(|node| node.replication.set_snapshot_settings(settings));
+        self.nodes.iter_mut().for_each(|node| node.replication.transfers.set_settings(settings));
     }
 
     fn served_bytes(&self, node: usize) -> u64 {
@@ -412,7 +415,7 @@ impl World {
     }
 
     fn status(&self, index: usize) -> MemberStatus {
-        self.nodes[index].replication.statuses().next().expect("one member")
+        self.nodes[index].replication.members.statuses().next().expect("one member")
     }
 
     /// What a node's state has.
@@ -490,7 +493,7 @@ fn a_state_that_changes_after_it_was_compared_is_found_although_nothing_is_writt
     let mut world = World::new([MemberRole::Storage; NODES], 13);
     let period_nanos = Some(Nanos::PER_SECOND);
     for node in &mut world.nodes {
-        node.replication.set_compare_settings(CompareSettings { period_nanos });
+        node.replication.comparisons.set_settings(CompareSettings { period_nanos });
     }
     let leader = world.await_leader(true);
     world.run(4_000, false);
@@ -563,7 +566,7 @@ fn a_member_that_holds_its_own_removal_asks_whether_it_is_one_still() {
         let now = world.now;
         let node = &mut world.nodes[removed];
         assert_eq!(node.replication.member(node.group).1, MemberState::Listed);
-        let relics = node.replication.relics(now);
+        let relics = node.replication.members.relics(now);
         asked |= relics.iter().any(|(group, id, _)| (*group, *id) == (GROUP, member(removed)));
     }
     assert!(asked, "its state would be kept for nobody");
@@ -578,7 +581,7 @@ fn followers_ask_in_their_turn_whether_they_are_members_still() {
     for (number, node) in world.nodes.iter_mut().enumerate() {
         // A leader that dropped the group, on a shard that lives, would never say so.
         let asked: Vec<MemberId> =
-            node.replication.relics(now).into_iter().map(|(_, member, _)| member).collect();
+            node.replication.members.relics(now).into_iter().map(|(_, member, _)| member).collect();
         let expected = if number == leader { vec![] } else { vec![member(number)] };
         assert_eq!(asked, expected);
     }
@@ -595,8 +598,8 @@ fn a_member_that_was_written_to_and_never_added_is_in_nobodys_way() {
     for (group, writes) in [(GroupId(8), false), (GroupId(9), true)] {
         let (now, Node { replication, store, .. }) = (world.now, &mut world.nodes[host]);
         let (id, ballot) = (MemberId(500 + group.0), Ballot((1 << 20) + 1));
-        let (ordinal, _) = replication.create_joining(store, group, id, b"").expect("room");
-        assert!(replication.is_stray(store, ordinal, now), "nobody has written to it yet");
+        let (ordinal, _) = replication.members.create_joining(store, group, id, b"").expect("room");
+        assert!(replication.members.is_stray(store, ordinal, now), "nobody has written to it yet");
         let at = ConfigurationAt { slot: Slot(0), configuration: configuration(roles) };
         let trimmed = Message::Trimmed {
             ballot,
@@ -621,7 +624,7 @@ fn a_member_that_was_written_to_and_never_added_is_in_nobodys_way() {
     world.run(100, false);
     let is_stray = |world: &mut World, at: usize| {
         let (now, Node { replication, store, .. }) = (world.now, &mut world.nodes[host]);
-        replication.is_stray(store, strays[at], now)
+        replication.members.is_stray(store, strays[at], now)
     };
     assert!(is_stray(&mut world, 0), "it has accepted nothing");
     assert!(!is_stray(&mut world, 1), "its leader may count on what it accepted");
@@ -645,7 +648,7 @@ fn a_leader_reports_until_it_was_noted_and_again_when_a_member_is_reached_no_mor
         reports.into_iter().map(|(_, report)| report).collect::<Vec<_>>()
     };
     assert_eq!(reports(&mut world), [], "nobody to report to is known");
-    world.nodes[leader].replication.watched_by(me, Ballot(1));
+    world.nodes[leader].replication.mesh.roster.watched_by(me, Ballot(1));
     let first = reports(&mut world);
     assert_eq!(first.len(), 1);
     assert_eq!(reports(&mut world), [], "it was told just now");
@@ -653,7 +656,7 @@ fn a_leader_reports_until_it_was_noted_and_again_when_a_member_is_reached_no_mor
     assert_eq!(reports(&mut world), first, "nobody took note");
     let told = first[0];
     let replication = &mut world.nodes[leader].replication;
-    replication.noted(me, told.group, told.ballot, told.at.slot, told.marks);
+    replication.members.noted(me, told.group, told.ballot, told.at.slot, told.marks);
     world.run(400, true);
     assert_eq!(reports(&mut world), []);
     assert!(world.nodes[leader].replication.members.news.is_empty(), "it costs nothing now");

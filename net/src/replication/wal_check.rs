@@ -17,7 +17,7 @@
 //! [`PATIENCE_NANOS`] for the remaining peers, because one may be gone and two of three must be able to
 //! continue. A late report still counts.
 //!
-//! A *witness* is a [partner](super::partners), or any shard that remembers a position. A former partner may be the only
+//! A *witness* holds no special replica: it is a [partner](super::partners), or any shard that remembers a position. A former partner may be the only
 //! one that knows of a membership change, without which the stale member and another outdated one would be a quorum. A
 //! stale directory does not know its witnesses, so shard 0 of every node names those on its node. They are asked through
 //! the relay until they respond, which needs no link.
@@ -37,25 +37,25 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{MeshStep, Remembered, Standing};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use forebay_storage::marks::Seen;
 use forebay_storage::store::Store;
 
-use super::Replication;
+use super::member::Members;
+use super::mesh::Mesh;
 
 /// How long a restarted shard waits for all peers' reports.
 pub(super) const PATIENCE_NANOS: u64 = Nanos::PER_SECOND;
 /// Shards that are named in a line.
 const NAMED_MAX: usize = 8;
 
-/// See the module's docs.
+/// The check of this shard's WAL after a restart, and the reports for its peers' checks.
 #[derive(Debug, Default)]
-pub(super) struct Witnesses {
+pub struct WalCheck {
     /// When this shard began to ask. None if it has no past to check.
     asks_since: Option<Nanos>,
-    /// The peers that have reported on a link.
-    heard: HashSet<Peer>,
-    /// Those among them that are not sent this shard's position yet.
+    /// Linked peers that have yet to be sent what this shard remembers of their WALs.
+    pub(super) untold: Vec<Peer>,
+    /// Peers that have reported on a link, and are not sent this shard's position yet.
     just_heard: Vec<Peer>,
     /// The witnesses that have yet to report.
     missing: BTreeSet<Peer>,
@@ -64,29 +64,24 @@ pub(super) struct Witnesses {
     /// The members may not act yet.
     waits: bool,
     /// The wait was logged.
-    said: bool,
+    is_logged: bool,
 }
 
-impl Witnesses {
-    /// Whether group messages may be exchanged with `peer`.
-    pub(super) fn knows(&self, peer: Peer) -> bool {
-        self.asks_since.is_none() || self.heard.contains(&peer)
-    }
-
+impl WalCheck {
     /// Whether members here must not act yet.
-    pub(super) fn waits(&self) -> bool {
+    pub fn waits(&self) -> bool {
         self.waits
     }
 
     /// When to look again.
     pub(super) fn next_due(&self) -> Option<Nanos> {
-        let since = self.asks_since.filter(|_| self.waits && !self.said)?;
+        let since = self.asks_since.filter(|_| self.waits && !self.is_logged)?;
         Some(since + PATIENCE_NANOS)
     }
 
-    pub(super) fn has_heard(&mut self, peer: Peer) {
-        if self.asks_since.is_some() {
-            self.heard.insert(peer);
+    pub(super) fn accept_peer(&mut self, members: &mut Members, peer: Peer) {
+        if let Some(checked) = &mut members.checked_peers {
+            checked.insert(peer);
             self.just_heard.push(peer);
         }
     }
@@ -99,138 +94,132 @@ impl Witnesses {
         }
         self.missing.remove(&witness);
     }
-}
 
-impl Replication {
     /// Starts the check after a restart, if the cluster version supports it.
-    pub fn ask_witnesses(&mut self, now: Nanos) {
-        if self.tells_witnesses() {
-            let (asks_since, waits) = (Some(now), true);
-            self.members.witnesses = Witnesses { asks_since, waits, ..Witnesses::default() };
-            self.links.hush();
-            self.list_witnesses();
+    pub(super) fn begin(&mut self, members: &mut Members, mesh: &mut Mesh, now: Nanos) {
+        if mesh.features.wal_check {
+            (self.asks_since, self.waits) = (Some(now), true);
+            members.checked_peers = Some(HashSet::new());
+            mesh.links.hush();
+            self.list_witnesses(members, mesh);
         }
     }
 
     /// Lists the shards and nodes to ask. A stale directory learns of some only from a later topology.
-    pub(super) fn list_witnesses(&mut self) {
-        let witnesses = &self.members.witnesses;
-        if witnesses.asks_since.is_none() {
+    pub(super) fn list_witnesses(&mut self, members: &Members, mesh: &Mesh) {
+        if self.asks_since.is_none() {
             return;
         }
-        let missing =
-            self.all_peers().filter(|it| self.watches(*it) && !witnesses.knows(*it)).collect();
-        let asks_nodes = self.mesh.is_sparse && !planted::has(Bug::AskOnlyKnownPeers);
-        let shards = self.all_peers().chain([self.me.peer]);
+        let missing = mesh
+            .all_peers()
+            .filter(|it| mesh.watches(members, *it) && !members.may_exchange_with(*it))
+            .collect();
+        let asks_nodes = mesh.is_sparse && !planted::has(Bug::AskOnlyKnownPeers);
+        let shards = mesh.all_peers().chain([mesh.me]);
         let nodes = shards.filter(|peer| asks_nodes && peer.is_first_shard()).collect();
-        (self.members.witnesses.missing, self.members.witnesses.missing_nodes) = (missing, nodes);
+        (self.missing, self.missing_nodes) = (missing, nodes);
     }
 
     /// Repeats the requests that have no response yet. Until [`PATIENCE_NANOS`], every call asks the nodes.
-    pub(super) fn ask_missing_witnesses(&mut self, repeats: bool, now: Nanos) {
+    pub(super) fn ask_missing_witnesses(
+        &mut self,
+        members: &Members,
+        mesh: &mut Mesh,
+        repeats: bool,
+        now: Nanos,
+    ) {
         if repeats {
-            for peer in self.members.witnesses.missing.clone() {
-                self.ask_position(peer, now);
+            for peer in self.missing.clone() {
+                self.ask_position(members, mesh, peer, now);
             }
-        } else if self.members.witnesses.next_due().is_none() {
+        } else if self.next_due().is_none() {
             return;
         }
-        for node in self.members.witnesses.missing_nodes.clone() {
-            if node != self.me.peer {
-                self.links.send_routed(node, &MeshStep::AskWitnesses);
-            } else if let Some(witnesses) = self.local_witnesses_of(node, now) {
-                self.add_witnesses(node, &witnesses, now);
+        for node in self.missing_nodes.clone() {
+            if node != mesh.me {
+                mesh.links.send_routed(node, &MeshStep::AskWitnesses);
+            } else if let Some(witnesses) = mesh.roster.local_witnesses_of(node, now) {
+                self.add_witnesses(members, mesh, node, &witnesses, now);
             }
         }
     }
 
-    fn ask_position(&mut self, witness: Peer, now: Nanos) {
-        if self.missed_nanos(witness, now) == 0 {
-            self.links.send_routed(witness, &MeshStep::AskPosition);
+    fn ask_position(&self, members: &Members, mesh: &mut Mesh, witness: Peer, now: Nanos) {
+        if mesh.missed_nanos(members, witness, now) == 0 {
+            mesh.links.send_routed(witness, &MeshStep::AskPosition);
         }
     }
 
     /// Asks the witnesses that a node's shard 0 has named.
-    pub(super) fn add_witnesses(&mut self, node: Peer, witnesses: &[u32], now: Nanos) {
-        if !self.members.witnesses.missing_nodes.remove(&node) {
+    pub(super) fn add_witnesses(
+        &mut self,
+        members: &Members,
+        mesh: &mut Mesh,
+        node: Peer,
+        witnesses: &[u32],
+        now: Nanos,
+    ) {
+        if !self.missing_nodes.remove(&node) {
             return;
         }
         for peer in witnesses.iter().copied().map(Peer) {
-            if self.is_peer(peer) && !self.members.witnesses.knows(peer) {
-                self.members.witnesses.missing.insert(peer);
-                self.ask_position(peer, now);
+            if mesh.is_peer(peer) && !members.may_exchange_with(peer) {
+                self.missing.insert(peer);
+                self.ask_position(members, mesh, peer, now);
             }
         }
-    }
-
-    /// Whether the members still wait for the peers' reports.
-    #[must_use]
-    pub fn waits_for_witnesses(&self) -> bool {
-        self.members.witnesses.waits()
-    }
-
-    /// A shard as operators know it: where it listens for clients.
-    #[must_use]
-    pub fn name_of(&self, peer: Peer) -> String {
-        let name = self.topology.as_ref().and_then(|known| known.name(peer));
-        name.unwrap_or_else(|| format!("shard {}", peer.0))
-    }
-
-    /// Whether the cluster knows the messages that this needs.
-    pub(super) fn tells_witnesses(&self) -> bool {
-        self.version() >= ClusterVersion(2)
     }
 
     /// Reports to newly linked peers what this shard has seen of their WALs, and updates the position that
     /// messages carry.
-    pub(super) fn tell_witnesses(&mut self, store: &Store) {
-        if !self.tells_witnesses() {
+    pub(super) fn report_positions(&mut self, mesh: &mut Mesh, store: &Store) {
+        if !mesh.features.wal_check {
             return self.untold.clear();
         }
-        self.members.witnesses.just_heard.drain(..).for_each(|peer| self.links.speak_again(peer));
+        self.just_heard.drain(..).for_each(|peer| mesh.links.speak_again(peer));
         let Seen { incarnation, durable_lsn } = store.wal.position();
         // **Rule (failed drive).** The peers must keep the position of the WAL on the drive, which may return.
         if !store.is_driveless || planted::has(Bug::ReportDrivelessWal) {
-            self.links.set_standing(Standing { incarnation, durable_lsn: durable_lsn.0 });
+            mesh.links.set_standing(Standing { incarnation, durable_lsn: durable_lsn.0 });
         }
         for peer in std::mem::take(&mut self.untold) {
             let Seen { incarnation, durable_lsn } = store.marks.remembered(peer);
             let remembered = Remembered { incarnation, durable_lsn: durable_lsn.0 };
-            self.links.send_urgent(peer, &remembered);
+            mesh.links.send_urgent(peer, &remembered);
         }
     }
 
     /// Lets the members act once all peers have reported, or the wait has ended.
-    pub(super) fn look_for_witnesses(&mut self, store: &mut Store, now: Nanos) {
-        let Some(since) =
-            self.members.witnesses.asks_since.filter(|_| self.members.witnesses.waits)
-        else {
+    pub(super) fn end_wait_if_due(&mut self, mesh: &Mesh, store: &mut Store, now: Nanos) {
+        let Some(since) = self.asks_since.filter(|_| self.waits) else {
             return;
         };
         // The peers of a held shard have had no chance to report.
-        let since = if self.links.is_held() { now } else { since };
+        let since = if mesh.links.is_held() { now } else { since };
         let is_late = now.since(since) >= PATIENCE_NANOS;
-        let witnesses = &mut self.members.witnesses;
-        witnesses.asks_since = Some(since);
-        let is_complete = witnesses.missing.is_empty() && witnesses.missing_nodes.is_empty();
+        self.asks_since = Some(since);
+        let is_complete = self.missing.is_empty() && self.missing_nodes.is_empty();
         if is_complete || (is_late && !store.marks.is_copy()) {
-            if witnesses.said {
-                tracing::info!("shard {}: its members have rejoined their groups", self.me.shard);
+            if self.is_logged {
+                tracing::info!(
+                    "shard {}: its members have rejoined their groups",
+                    mesh.me.shard().0
+                );
             }
-            witnesses.waits = false;
+            self.waits = false;
             store.marks.accept_files();
-        } else if is_late && !witnesses.said {
-            witnesses.said = true;
-            let missing = &witnesses.missing | &witnesses.missing_nodes;
+        } else if is_late && !self.is_logged {
+            self.is_logged = true;
+            let missing = &self.missing | &self.missing_nodes;
             let named: Vec<String> =
-                missing.iter().take(NAMED_MAX).map(|peer| self.name_of(*peer)).collect();
+                missing.iter().take(NAMED_MAX).map(|peer| mesh.name_of(*peer)).collect();
             tracing::warn!(
                 "shard {}: the data directory is a copy, and may be older than what this node has \
                  acknowledged; its members wait until all other nodes have confirmed that it is current. \
                  No response yet from: {}{}. Start those nodes; remove permanently lost ones with \
                  `forebay admin forget`; or, if this copy is the node's newest state, start it with \
                  --accept-copy",
-                self.me.shard,
+                mesh.me.shard().0,
                 named.join(", "),
                 if missing.len() > NAMED_MAX { ", …" } else { "" },
             );

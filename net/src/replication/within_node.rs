@@ -11,13 +11,16 @@
 
 use forebay_core::ids::{GroupId, Slot};
 use forebay_core::liveness::Liveness;
-use forebay_core::paxos::{At, Change, Configuration, Member as Configured, MemberId, MemberRole};
+use forebay_core::paxos::{
+    Change, Configuration, Member as Configured, MemberId, MemberRole, Replica,
+};
 use forebay_core::planted::{self, Bug};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{GroupOrdinal, Store};
 
-use super::Replication;
-use super::member::{A_MEMBER, Member, Members};
+use super::member::{Member, Members};
+use super::mesh::Mesh;
+use super::shutdown::Shutdown;
 use crate::cluster::MEMBERS_WANTED;
 
 /// After this long, the first acknowledgements of a probe are too old to count.
@@ -25,7 +28,7 @@ const PROBE_NANOS: u64 = 500 * Nanos::PER_MILLI;
 
 /// A move whose learner has the data.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Handoff {
+struct Handoff {
     group: GroupId,
     learner: MemberId,
     probe: Slot,
@@ -56,25 +59,29 @@ impl Member {
     }
 }
 
-impl Replication {
-    /// Starts to replace the voter on the learner's node. Returns false if there is none, so that the learner can be
-    /// promoted at once. The system group repeats its order until the group is healthy enough.
-    pub fn displace_voter(
+/// The moves that leaders on this shard are completing.
+#[derive(Debug, Default)]
+pub(super) struct Handoffs(Vec<Handoff>);
+
+impl Handoffs {
+    pub(super) fn displace_voter(
         &mut self,
+        members: &mut Members,
+        leaving: &Shutdown,
         store: &mut Store,
         ordinal: GroupOrdinal,
         learner: MemberId,
         now: Nanos,
     ) -> bool {
-        let member = self.members.get(ordinal);
+        let member = members.get(ordinal);
         let Some(known) = member.replica.configuration().map(|at| at.configuration) else {
             return false;
         };
         let Some(old) = known.displaced_by(learner) else { return false };
         let group = member.group;
-        if self.handoffs.iter().any(|it| it.group == group)
-            || !member.may_displace(&known, old.id, &self.members.liveness, now)
-            || !self.is_calm(&known, old.id, now)
+        if self.0.iter().any(|it| it.group == group)
+            || !member.may_displace(&known, old.id, &members.liveness, now)
+            || !Self::is_calm(members, leaving, &known, old.id, now)
         {
             return true;
         }
@@ -82,36 +89,53 @@ impl Replication {
             let others = Vec::from_iter(known.voters().filter(|it| it.id != old.id));
             // Ids are random, apart from their lowest bit.
             let next = others[(learner.0 >> 1) as usize % others.len()];
-            let _ = self.hand_over(store, ordinal, next.peer, now);
+            let _ = members.hand_over(store, ordinal, next.peer, now);
             return true;
         }
-        let Members { liveness, list, effects, .. } = &mut self.members;
-        let member = list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER);
-        if let Ok(probe) = member.replica.probe(At { now, liveness, random: 0 }, effects) {
-            self.handoffs.push(Handoff { group, learner, probe, probed_at: now });
+        if let Ok(probe) = members.command(store, ordinal, now, Replica::probe) {
+            self.0.push(Handoff { group, learner, probe, probed_at: now });
         }
-        self.members.carry_out(store, ordinal);
         true
     }
 
     /// Whether no remaining member's disk is in trouble, and no node is about to stop.
-    fn is_calm(&self, known: &Configuration, old: MemberId, now: Nanos) -> bool {
-        known.members().iter().all(|it| it.id == old || self.keeps_up(it.peer))
-            && !self.leaving.is_announced(now)
+    fn is_calm(
+        members: &Members,
+        leaving: &Shutdown,
+        known: &Configuration,
+        old: MemberId,
+        now: Nanos,
+    ) -> bool {
+        known.members().iter().all(|it| it.id == old || members.flow.trouble(it.peer).is_none())
+            && !leaving.is_announced(now)
     }
 
-    pub(super) fn continue_handoffs(&mut self, store: &mut Store, now: Nanos) {
-        let mut handoffs = std::mem::take(&mut self.handoffs);
-        handoffs.retain(|handoff| self.continue_handoff(store, *handoff, now).is_some());
-        self.handoffs = handoffs;
+    pub(super) fn turn(
+        &mut self,
+        members: &mut Members,
+        mesh: &Mesh,
+        leaving: &Shutdown,
+        store: &mut Store,
+        now: Nanos,
+    ) {
+        self.0
+            .retain(|it| Self::continue_handoff(members, mesh, leaving, store, *it, now).is_some());
     }
 
     /// Returns None when the move is complete or abandoned.
-    fn continue_handoff(&mut self, store: &mut Store, handoff: Handoff, now: Nanos) -> Option<()> {
+    fn continue_handoff(
+        members: &mut Members,
+        mesh: &Mesh,
+        leaving: &Shutdown,
+        store: &mut Store,
+        handoff: Handoff,
+        now: Nanos,
+    ) -> Option<()> {
         let Handoff { group, learner: id, probe, probed_at } = handoff;
-        let ordinal = self.members.ordinal(group)?;
-        let (_, _, at) = self.lead(ordinal)?;
-        let (member, known) = (self.members.get(ordinal), &at.configuration);
+        let ordinal = members.ordinal(group)?;
+        let member = members.get(ordinal);
+        let at = *member.replica.configuration().filter(|_| member.serves)?;
+        let known = &at.configuration;
         if member.replica.is_changing() {
             return Some(());
         }
@@ -122,10 +146,12 @@ impl Replication {
                 true => Change::Promote { id },
                 false => Change::AddLogReplica { id, peer, az },
             };
-            let _ = self.change(store, ordinal, at.slot, change, now);
+            let _ = members.change(store, ordinal, at.slot, change, mesh.azs(), now);
             return None;
         };
-        if now.since(probed_at) > PROBE_NANOS || !self.is_calm(known, old.id, now) {
+        if now.since(probed_at) > PROBE_NANOS
+            || !Self::is_calm(members, leaving, known, old.id, now)
+        {
             return None;
         }
         let has_accepted = |it: &Configured| member.replica.is_durable_at(it.id, probe);
@@ -133,6 +159,6 @@ impl Replication {
         if !staying.all(has_accepted) && !planted::has(Bug::MoveWhileUnhealthy) {
             return Some(());
         }
-        self.change(store, ordinal, at.slot, Change::Remove { id: old.id }, now).ok()
+        members.change(store, ordinal, at.slot, Change::Remove { id: old.id }, mesh.azs(), now).ok()
     }
 }

@@ -16,7 +16,7 @@ pub(super) const SPARE_CONNECTIONS: u32 = 256;
 pub(super) const FULL: &str = "this router takes no more connections: close some, or raise connections_max and the limit of open files";
 const LOG_NANOS: u64 = 60 * Nanos::PER_SECOND;
 
-/// See the module's docs.
+/// Enforces the maximum number of client connections.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionLimit {
     /// None without a ring.

@@ -35,7 +35,7 @@ struct Client {
     is_limited: bool,
 }
 
-/// See the module's docs.
+/// The identity behind each client connection.
 #[derive(Debug, Default)]
 pub(super) struct Senders {
     /// By slot.

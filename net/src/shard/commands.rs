@@ -233,7 +233,7 @@ impl Shard {
     /// turn would only check its timers.
     #[must_use]
     pub fn has_unsent(&self) -> bool {
-        let links = self.groups.replication.as_deref().is_some_and(Replication::has_unsent);
+        let links = self.groups.replication.as_deref().is_some_and(|it| it.mesh.links.has_unsent());
         links || self.requests.connections.has_ready() || self.groups.stopping
     }
 
@@ -275,7 +275,7 @@ impl Shard {
     pub fn set_compare_period(&mut self, nanos: Option<u64>) {
         self.control.settings.comparisons.period_nanos = nanos;
         if let Some(replication) = self.groups.replication.as_deref_mut() {
-            replication.set_compare_settings(self.control.settings.comparisons);
+            replication.comparisons.set_settings(self.control.settings.comparisons);
         }
     }
 
@@ -283,7 +283,7 @@ impl Shard {
     pub fn set_snapshot_bytes_per_second(&mut self, bytes_per_second: Option<u64>) {
         self.control.settings.snapshots.bytes_per_second = bytes_per_second;
         if let Some(replication) = self.groups.replication.as_deref_mut() {
-            replication.set_snapshot_settings(self.control.settings.snapshots);
+            replication.transfers.set_settings(self.control.settings.snapshots);
         }
     }
 

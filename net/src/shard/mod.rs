@@ -210,7 +210,7 @@ impl Machine for Shard {
 
     fn connect_failed(&mut self, token: u64, _errno: i32, now: Nanos) {
         let replication = self.groups.replication.as_deref_mut();
-        replication.expect("only links open connections").connect_failed(token, now);
+        replication.expect("only links open connections").mesh.links.connect_failed(token, now);
     }
 
     fn received(&mut self, conn: ConnId, bytes: &[u8], now: Nanos, _fx: &mut Effects) {
@@ -225,7 +225,8 @@ impl Machine for Shard {
 
     fn sent(&mut self, conn: ConnId, buf: SendBuf, _now: Nanos) {
         if self.groups.is_link(conn) {
-            return self.groups.replication.as_deref_mut().expect("it has links").sent(conn, buf);
+            let replication = self.groups.replication.as_deref_mut().expect("it has links");
+            return replication.mesh.links.sent(conn, buf);
         }
         self.groups.context.metrics.sent_bytes.add(buf.len() as u64);
         self.requests.connections.sent(conn, buf);
@@ -234,7 +235,7 @@ impl Machine for Shard {
     fn closed(&mut self, conn: ConnId, reason: CloseReason, now: Nanos) {
         if self.groups.is_link(conn) {
             let replication = self.groups.replication.as_deref_mut().expect("it has links");
-            return replication.closed(conn, reason, now);
+            return replication.mesh.links.closed(conn, reason, now);
         }
         self.requests.forget_connection(conn);
     }
@@ -261,7 +262,7 @@ impl Shard {
         let is_peer = token.is_some() || listener == PEER_LISTENER;
         if let Some(replication) = self.groups.replication.as_deref_mut().filter(|_| is_peer) {
             let name = shown.map(|shown| shown.name);
-            return replication.connected(conn, token, name, now);
+            return replication.mesh.connected(conn, token, name, now);
         }
         self.requests.connections.opened(conn);
         if let Some(shown) = shown {

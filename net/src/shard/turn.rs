@@ -73,11 +73,11 @@ impl Shard {
     fn begin_replicating(&mut self, now: Nanos, fx: &mut Effects) {
         let Some(replication) = self.groups.replication.as_deref_mut() else { return };
         replication.begin_turn(&mut self.groups.store, now, fx);
-        self.items.metering.admission.count_replicated(replication.taken_in());
+        self.items.metering.admission.count_replicated(replication.members.taken_in());
         observe_leave(&self.groups.context.metrics, replication);
         if self.groups.stopping {
             let until = *self.hand_over_until.get_or_insert(now + HAND_OVER_NANOS_MAX);
-            if now < until && replication.hand_over_all(&mut self.groups.store, now) == 0 {
+            if now < until && replication.members.hand_over_all(&mut self.groups.store, now) == 0 {
                 self.hand_over_until = Some(now);
             }
         }

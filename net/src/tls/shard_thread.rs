@@ -169,7 +169,7 @@ impl ShardTls {
     /// Counts what the links alone can see. Now and then.
     pub(crate) fn observe(&mut self, shard: &Shard) {
         let Some(replication) = shard.replication() else { return };
-        let refused = &replication.link_counters().refused;
+        let refused = &replication.mesh.links.counters().refused;
         let wrong = refused[HelloRefusal::WrongCertificate.index()];
         for _ in self.wrong_nodes..wrong {
             self.tls.refusals().count(Refusal::WrongNode, || {

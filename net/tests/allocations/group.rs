@@ -291,7 +291,7 @@ impl Bench {
     /// The member that leads the only table's group.
     fn leader(&self) -> Option<usize> {
         self.nodes.iter().position(|node| {
-            let mut members = node.shard.replication().expect("a cluster").statuses();
+            let mut members = node.shard.replication().expect("a cluster").members.statuses();
             members.any(|member| member.serves && member.group != GroupId::SYSTEM)
         })
     }

@@ -71,7 +71,7 @@ impl World {
                     shard.store().rejected_claim()
                 )
             });
-            for status in shard.replication().into_iter().flat_map(|r| r.statuses()) {
+            for status in shard.replication().into_iter().flat_map(|r| r.members.statuses()) {
                 let figures = status.figures;
                 self.trace.say(self.now, || {
                     format!(
@@ -194,7 +194,7 @@ impl World {
         let mut ended = 0;
         let alarm = self.nodes.iter().find_map(|node| {
             let replication = node.shard.as_ref()?.replication()?;
-            let (compared, different) = replication.compared();
+            let (compared, different) = replication.comparisons.compared();
             ended += compared;
             let number = node.number;
             if different > 0 && !expected {
@@ -206,7 +206,7 @@ impl World {
                     "node {number} has rebuilt a replica that is not its source's"
                 ));
             }
-            let (group, _, _) = replication.contradicted().next()?;
+            let (group, _, _) = replication.members.contradicted().next()?;
             Some(format!("node {number} finds the log of group {group} contradicted"))
         });
         self.stats.comparisons = self.stats.comparisons.max(ended);

@@ -331,7 +331,7 @@ impl World {
 fn led_by(shard: &Shard) -> Vec<(GroupId, Vec<Peer>)> {
     let Some(replication) = shard.replication() else { return Vec::new() };
     let me = replication.me().peer;
-    let led = replication.statuses().filter(|status| status.serves).map(|status| {
+    let led = replication.members.statuses().filter(|status| status.serves).map(|status| {
         let members = replication.members_of(status.ordinal);
         let others =
             members.filter(|member| member.peer != me && member.role == MemberRole::Storage);

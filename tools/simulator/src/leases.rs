@@ -33,7 +33,7 @@ impl Leases {
     /// Whether members of the node have begun to lead since this was last asked.
     pub(super) fn observe(&mut self, node: &Node) -> bool {
         let replication = node.shard.as_ref().and_then(|shard| shard.replication());
-        let terms = replication.map_or(0, |replication| replication.terms());
+        let terms = replication.map_or(0, |replication| replication.members.terms);
         if self.terms.len() <= node.number {
             self.terms.resize(node.number + 1, 0);
         }
@@ -84,7 +84,7 @@ pub(super) fn lapsed(nodes: &[Node], now: u64) -> u64 {
     let lapsed = running.filter_map(|node| {
         let replication = node.shard.as_ref()?.replication()?;
         let local = node.shell.clock.local(now);
-        let led = replication.statuses().filter(|status| status.serves);
+        let led = replication.members.statuses().filter(|status| status.serves);
         Some(led.filter(|status| !replication.holds_lease(status.ordinal, local)).count() as u64)
     });
     lapsed.sum()
@@ -98,7 +98,7 @@ pub(super) fn two_leaseholders(nodes: &[Node], now: u64) -> Option<String> {
             continue;
         };
         let local = node.shell.clock.local(now);
-        for status in replication.statuses() {
+        for status in replication.members.statuses() {
             if !replication.holds_lease(status.ordinal, local) {
                 continue;
             }

@@ -71,7 +71,7 @@ fn led(nodes: &[Node], group: GroupId, now: u64) -> Option<Led<'_>> {
         let shard = node.shard.as_ref().filter(|it| it.store().groups.ordinal(group).is_some())?;
         let replication = shard.replication()?;
         let local = node.shell.clock.local(now);
-        let mut statuses = replication.statuses();
+        let mut statuses = replication.members.statuses();
         let leads = statuses.find(|status| {
             status.group == group && status.serves && replication.holds_lease(status.ordinal, local)
         })?;
@@ -95,7 +95,7 @@ pub(super) fn holder<'a>(nodes: &'a [Node], topology: &Topology, peer: Peer) -> 
 pub(super) fn leads_system(node: &Node) -> bool {
     let replication = node.shard.as_ref().and_then(|shard| shard.replication());
     replication.is_some_and(|replication| {
-        replication.statuses().any(|one| one.group == GroupId::SYSTEM && one.serves)
+        replication.members.statuses().any(|one| one.group == GroupId::SYSTEM && one.serves)
     })
 }
 
@@ -103,7 +103,7 @@ pub(super) fn leads_system(node: &Node) -> bool {
 pub(super) fn groups(nodes: &[Node]) -> Vec<GroupId> {
     let shards = nodes.iter().filter_map(|node| node.shard.as_ref()?.replication());
     let mut groups: Vec<GroupId> =
-        shards.flat_map(|shard| shard.statuses().map(|status| status.group)).collect();
+        shards.flat_map(|shard| shard.members.statuses().map(|status| status.group)).collect();
     groups.sort_unstable();
     groups.dedup();
     groups

@@ -133,7 +133,7 @@ impl World {
         let shard = self.nodes[number].shard.as_ref();
         let Some(replication) = shard.and_then(|shard| shard.replication()) else { return };
         let (mut moments, mut failure) = (Vec::new(), None);
-        for status in replication.statuses() {
+        for status in replication.members.statuses() {
             match replication.member(status.ordinal).1 {
                 MemberState::Joining => moments.push((Moment::Created, number)),
                 MemberState::Removed => moments.push((Moment::Removed, number)),

@@ -524,7 +524,8 @@ impl Node {
     /// Whether it leads a group.
     pub(super) fn serves(&self) -> bool {
         let replication = self.shard.as_ref().and_then(|shard| shard.replication());
-        replication.is_some_and(|replication| replication.statuses().any(|status| status.serves))
+        replication
+            .is_some_and(|replication| replication.members.statuses().any(|status| status.serves))
     }
 
     /// The process is gone.

@@ -39,11 +39,12 @@ impl Plan {
 /// A link outside the backbone to a shard with which this one shares no group.
 fn needless_link(node: &Node) -> Option<String> {
     let replication = node.shard.as_ref()?.replication().filter(|_| node.part.0 > 0)?;
-    let members = replication.statuses().flat_map(|status| replication.members_of(status.ordinal));
+    let members =
+        replication.members.statuses().flat_map(|status| replication.members_of(status.ordinal));
     let needed: Vec<Peer> =
         members.map(|it| it.peer).chain([replication.me().peer.first_shard()]).collect();
     let mut peers = node.topology.as_ref()?.peers().map(|(info, _)| Peer(info.expected.peer));
-    let peer = peers.find(|peer| replication.links().is_up(*peer) && !needed.contains(peer))?;
+    let peer = peers.find(|peer| replication.mesh.links.is_up(*peer) && !needed.contains(peer))?;
     Some(format!("node {} keeps a link to peer {} without a common group", node.number, peer.0))
 }
 
@@ -57,7 +58,7 @@ impl World {
         for node in &self.nodes {
             let replication = node.shard.as_ref().and_then(|shard| shard.replication());
             for status in
-                replication.into_iter().flat_map(|it| it.statuses()).filter(|it| it.serves)
+                replication.into_iter().flat_map(|it| it.members.statuses()).filter(|it| it.serves)
             {
                 let leader = (node.number, node.shell.incarnation, status.figures.promised);
                 let before = self.leaders.0.insert(status.group, leader).filter(|it| *it != leader);

@@ -113,7 +113,9 @@ impl World {
         if self.spring_ambushes(moment) {
             let leads = |node: &super::node::Node| {
                 let replication = node.shard.as_ref().and_then(|shard| shard.replication());
-                replication.is_some_and(|it| it.statuses().any(|of| of.group == group && of.serves))
+                replication.is_some_and(|it| {
+                    it.members.statuses().any(|of| of.group == group && of.serves)
+                })
             };
             self.moves.concerned =
                 vec![number, self.nodes.iter().position(leads).unwrap_or(number)];

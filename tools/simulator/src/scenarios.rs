@@ -166,7 +166,7 @@ impl World {
         let mut leads = Vec::new();
         for node in self.nodes.iter().filter(|node| node.shell.paused_until <= self.now) {
             let replication = node.shard.as_ref().and_then(|shard| shard.replication());
-            for status in replication.into_iter().flat_map(|r| r.statuses()) {
+            for status in replication.into_iter().flat_map(|r| r.members.statuses()) {
                 if status.serves {
                     leads.push((status.group, node.number));
                 }
@@ -431,5 +431,5 @@ impl World {
 /// What a node's member of the group is doing.
 fn figures_of(node: &Node, group: GroupId) -> Option<Figures> {
     let replication = node.shard.as_ref()?.replication()?;
-    replication.statuses().find(|status| status.group == group).map(|status| status.figures)
+    replication.members.statuses().find(|status| status.group == group).map(|status| status.figures)
 }

@@ -137,7 +137,7 @@ impl World {
         let Some(topology) = replication.topology() else { return };
         let host = |peer: Peer| holder(&self.nodes, topology, peer);
         let (mut failure, mut victim) = (None, None);
-        for status in replication.statuses() {
+        for status in replication.members.statuses() {
             let Some((group, _, at)) = replication.lead(status.ordinal) else { continue };
             let (slot, known, all) = (at.slot.0, &at.configuration, &mut self.shard_moves.watched);
             if all.get(&group).is_some_and(|it| it.slot < slot)

@@ -286,7 +286,7 @@ fn servers<'a>(nodes: &'a [Node], table: &TableDescription, now: u64) -> Vec<Ser
         let Some(shard) = &node.shard else { continue };
         let Some(replication) = shard.replication() else { continue };
         let local = node.shell.clock.local(now);
-        for status in replication.statuses().filter(|status| status.serves) {
+        for status in replication.members.statuses().filter(|status| status.serves) {
             let (ordinal, group) = (status.ordinal, status.group);
             if let Some(range) = range_of(table, shard.store(), ordinal)
                 && replication.holds_lease(ordinal, local)
@@ -351,7 +351,7 @@ pub(super) fn may_answer(node: &Node, table: &TableDescription, key: &[u8], at: 
             || given.any(|range| range.contains(key))
     };
     let Some(replication) = shard.replication() else { return false };
-    let mut members = replication.statuses().map(|status| status.ordinal);
+    let mut members = replication.members.statuses().map(|status| status.ordinal);
     members.any(|group| has(group) && replication.holds_lease(group, local))
 }
 

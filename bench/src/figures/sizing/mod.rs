@@ -14,7 +14,6 @@ use crate::compare::statistics::{Spread, quotient};
 use crate::compare::table::{Table, micros};
 use crate::error::BenchError;
 use crate::fleet::cluster::{Cluster, Shape};
-use crate::fleet::metrics::Metrics;
 use crate::fleet::ports::free_port;
 use crate::fleet::{Place, client};
 use crate::report::json::Report;

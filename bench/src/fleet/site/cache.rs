@@ -17,7 +17,7 @@ use rand::Rng;
 
 const BLOCK_BYTES: u64 = 4096;
 
-/// See the module's docs.
+/// A disk image, and the writes that no flush has reached yet.
 #[derive(Debug)]
 pub(super) struct CachedDisk {
     image: File,

@@ -47,7 +47,7 @@ impl Shared {
     }
 }
 
-/// See the module's docs.
+/// A mounted file whose unflushed writes can be discarded.
 #[derive(Debug)]
 pub(super) struct Drive {
     shared: Arc<Shared>,

@@ -92,7 +92,7 @@ pub(crate) struct Region {
     pub(crate) is_generated: bool,
 }
 
-/// See the module's docs. Nodes are numbered from 0, and node `n` is in zone `n % ZONES`.
+/// A running cluster whose nodes can lose power. Nodes are numbered from 0, and node `n` is in zone `n % ZONES`.
 #[derive(Debug)]
 pub(crate) struct Site {
     /// The binary for operators' commands.

@@ -16,7 +16,7 @@ use crate::ids::GroupId;
 pub const LOADS_MAX: usize = 1024;
 const LOAD_BYTES: usize = 24;
 
-/// See the module's docs.
+/// One group's size and load, as its leader reports them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupLoad {
     /// Which group.

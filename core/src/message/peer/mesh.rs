@@ -26,7 +26,7 @@ pub struct ShardReport {
     pub unreached: Vec<Absence>,
 }
 
-/// See the module's docs. Every step may be lost, and is repeated.
+/// A message about links, absent shards or WAL positions. Every step may be lost, and is repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MeshStep {
     /// The sender needs a link and heartbeats with the recipient.

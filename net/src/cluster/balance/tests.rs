@@ -2,8 +2,6 @@
 
 mod numbers;
 
-use std::time::Instant;
-
 use forebay_core::ids::GroupId;
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::Az;
@@ -29,7 +27,6 @@ struct Cluster {
     shards: u16,
     groups: Vec<Held>,
     now: Nanos,
-    moved_bytes: u64,
     /// Every member that has moved: its group, and from where to where.
     moved: Vec<(GroupId, Peer, Peer)>,
 }
@@ -40,9 +37,8 @@ impl Cluster {
         let mut balance = Balance::default();
         balance.set_nodes(azs.iter().map(|az| (Az(*az), shards)));
         let (random, azs, now) = (SimRandom::new(seed), azs.to_vec(), Nanos(Nanos::PER_SECOND));
-        let (moved_bytes, moved, held) = (0, Vec::new(), Vec::with_capacity(groups));
-        let mut cluster =
-            Cluster { balance, random, azs, shards, groups: held, now, moved_bytes, moved };
+        let (moved, held) = (Vec::new(), Vec::with_capacity(groups));
+        let mut cluster = Cluster { balance, random, azs, shards, groups: held, now, moved };
         for index in 0..groups {
             cluster.add(index, first);
         }
@@ -102,7 +98,6 @@ impl Cluster {
             |place: &&Peer| number_of(**place) == group.0 as usize % usize::from(self.shards);
         let is_found = held.places.iter().filter(looked_at).count() >= 2;
         assert!(is_found || self.balance.changes_numbers, "where older releases look");
-        self.moved_bytes += held.load.bytes;
         self.moved.push((group, from, to));
     }
 
@@ -375,109 +370,4 @@ fn a_group_with_two_members_in_a_zone_is_spread_when_there_are_three() {
     assert_eq!(next(false), None);
     let Some(Move::Member { from, to, .. }) = next(true) else { panic!("it stays") };
     assert!([0, 3].contains(&node_of(from)) && to == shard_of(1, 0));
-}
-
-/// Bytes that must move at least until no shard has too much, whoever chooses.
-fn least_bytes(cluster: &Cluster) -> f64 {
-    let mut least = 0.0;
-    for shards in cluster.compared() {
-        let held: Vec<Vec<Load>> = shards
-            .iter()
-            .map(|at| {
-                let members = &cluster.balance.shard(*at).expect("it exists").members;
-                members.keys().map(|id| cluster.balance.load(*id)).collect()
-            })
-            .collect();
-        let sums = |of: fn(Load) -> u64| -> Vec<f64> {
-            held.iter().map(|all| all.iter().map(|load| of(*load)).sum::<u64>() as f64).collect()
-        };
-        let largest = |of: fn(Load) -> u64| -> Vec<f64> {
-            held.iter().map(|all| all.iter().map(|l| of(*l)).max().unwrap_or(0) as f64).collect()
-        };
-        // For each level that the lowest may be raised to: what has to leave the others, and to arrive there.
-        let best = |of: fn(Load) -> u64, floor: f64| {
-            let (sums, largest) = (sums(of), largest(of));
-            let lowest = sums.iter().copied().fold(f64::MAX, f64::min);
-            let mean = sums.iter().sum::<f64>() / sums.len() as f64;
-            let moved = |step: u32| {
-                let level = lowest + (mean - lowest) * f64::from(step) / 64.0;
-                let limit = |at: usize| (1.2 * level.max(floor)).max(level + largest[at]);
-                let leave: f64 =
-                    sums.iter().enumerate().map(|(at, sum)| (sum - limit(at)).max(0.0)).sum();
-                let arrive: f64 = sums.iter().map(|sum| (level - sum).max(0.0)).sum();
-                (leave.max(arrive), level)
-            };
-            let all = (0..=64).map(moved);
-            all.min_by(|one, other| one.0.total_cmp(&other.0)).expect("there are levels")
-        };
-        let (bytes, _) = best(bytes_of, 0.0);
-        let (_, level) = best(units_of, 1000.0);
-        let mut for_units = 0.0;
-        for (at, sum) in sums(units_of).into_iter().enumerate() {
-            let most = largest(units_of)[at];
-            let mut left = sum - (1.2 * level.max(1000.0)).max(level + most);
-            let mut loads = held[at].clone();
-            loads.sort_by_key(|load| load.bytes / load.units.max(1));
-            for load in loads {
-                if left <= 0.0 {
-                    break;
-                }
-                let part = (left / load.units.max(1) as f64).min(1.0);
-                for_units += part * load.bytes as f64;
-                left -= load.units as f64;
-            }
-        }
-        least += f64::max(bytes, for_units);
-    }
-    least
-}
-
-/// Figures for a cluster that is made up: `cargo test --release -p forebay-net --lib a_large_made_up_cluster --
-/// --ignored --nocapture`.
-#[test]
-#[ignore = "a minute and a gigabyte"]
-fn a_large_made_up_cluster_whose_heat_wanders() {
-    let (nodes, partitions, rounds) = (1_000, 1_000_000, 5);
-    let azs: Vec<u16> = (0..nodes).map(|node| node % 3).collect();
-    let mut cluster = Cluster::new(1, &azs, 1, partitions, azs.len());
-    println!(
-        "made up: {nodes} nodes in 3 zones, {partitions} partitions, each of 1 MiB to 1000 MiB"
-    );
-    let base: Vec<u64> = cluster.groups.iter().map(|held| held.load.units).collect();
-    let mut wander = vec![0.0_f64; partitions];
-    for round in 0..=rounds {
-        let least = least_bytes(&cluster);
-        (cluster.moved_bytes, cluster.moved) = (0, Vec::new());
-        let (mut looks, mut longest, mut all, mut calm) = (0, 0, 0, 0);
-        while calm < 7 {
-            let started = Instant::now();
-            let moves = cluster.next(true);
-            let nanos = started.elapsed().as_nanos();
-            (looks, longest, all) = (looks + 1, nanos.max(longest), all + nanos);
-            calm = if moves.is_empty() { calm + 1 } else { 0 };
-            moves.into_iter().for_each(|next| cluster.carry_out(next));
-        }
-        let (moved, ratio) =
-            (cluster.moved_bytes as f64, cluster.moved_bytes as f64 / least.max(1.0));
-        println!(
-            "round {round}: {} members moved, {:.1} GiB, {ratio:.2} times the least possible; {looks} looks of {} µs, \
-             {} µs at most; {} shards beyond the limits",
-            cluster.moved.len(),
-            moved / GIB as f64,
-            all / looks / 1000,
-            longest / 1000,
-            cluster.excessive(bytes_of, 0) + cluster.excessive(units_of, 1000)
-        );
-        for (index, wander) in wander.iter_mut().enumerate() {
-            let step = (cluster.random.below(2001) as f64 - 1000.0) / 1000.0;
-            *wander = 0.9 * *wander + 0.5 * step;
-            let units = (base[index] as f64 * wander.exp()) as u64;
-            let load = Load { units, ..cluster.groups[index].load };
-            // For so long that the average has followed.
-            cluster.groups[index].load = load;
-            cluster.balance.forget(GroupId(index as u64));
-            cluster.tell(index, None);
-            cluster.balance.weigh(GroupId(index as u64), load);
-        }
-    }
 }

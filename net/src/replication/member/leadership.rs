@@ -1,4 +1,4 @@
-//! Deliberate changes of leadership: leader transfers, and forced elections.
+//! Leader transfers.
 
 use forebay_core::liveness::Peer;
 use forebay_core::paxos::{At, Configuration, Member as ConfiguredMember, NotBegun};
@@ -9,7 +9,11 @@ use super::{A_MEMBER, Members};
 use crate::cluster::MEMBERS_WANTED;
 
 impl Members {
-    pub(in crate::replication) fn hand_over(
+    /// Transfers the group's leadership to the member on shard `to`.
+    ///
+    /// # Errors
+    /// The reason, for operators.
+    pub fn hand_over(
         &mut self,
         store: &mut Store,
         ordinal: GroupOrdinal,
@@ -31,7 +35,9 @@ impl Members {
         }
     }
 
-    pub(in crate::replication) fn hand_over_all(&mut self, store: &mut Store, now: Nanos) -> usize {
+    /// Transfers the leadership of every group to a live member, so that no group waits for a lease to expire.
+    /// Returns how many groups this shard still leads.
+    pub fn hand_over_all(&mut self, store: &mut Store, now: Nanos) -> usize {
         let mut led = 0;
         for index in 0..self.list.len() {
             let Some(member) = self.list[index].as_deref().filter(|member| member.serves) else {
@@ -70,18 +76,5 @@ impl Members {
         }
         self.carry_out(store, ordinal);
         begun
-    }
-
-    /// Starts an election.
-    pub(in crate::replication) fn stand(
-        &mut self,
-        store: &mut Store,
-        ordinal: GroupOrdinal,
-        now: Nanos,
-    ) {
-        let Members { liveness, list, effects, .. } = self;
-        let member = list[ordinal.0 as usize].as_deref_mut().expect(A_MEMBER);
-        member.replica.stand(At { now, liveness, random: 0 }, effects);
-        self.carry_out(store, ordinal);
     }
 }

@@ -50,7 +50,7 @@ impl Members {
 
     /// Updates a follower's staleness bound.
     pub(super) fn settle_fresh(&mut self, ordinal: GroupOrdinal, now: Nanos) {
-        let Some(member) = self.list.get(ordinal.0 as usize).and_then(Option::as_deref) else {
+        let Some(member) = self.lookup(ordinal) else {
             return;
         };
         let follows = member.replica.follows();

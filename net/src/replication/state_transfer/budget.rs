@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use forebay_core::message::peer::ranges::RESPONSE_BYTES;
 use forebay_core::time::Nanos;
 
-use super::super::Replication;
 use super::rate::nanos_of;
 
 /// Unused budget is kept for this long, which covers the round trip of a request.
@@ -47,14 +46,6 @@ impl CopyBudget {
         let nanos = nanos_of(bytes, bytes_per_second);
         self.paid_at.fetch_max(now.0.saturating_sub(SAVED_NANOS), Relaxed);
         self.next_at = Nanos(self.paid_at.fetch_add(nanos, Relaxed) + nanos);
-    }
-}
-
-impl Replication {
-    /// Makes the copies that this shard sends and receives count against the budget.
-    pub fn set_copy_budget(&mut self, budget: &CopyBudget) {
-        self.snapshots.budget = budget.clone();
-        self.snapshots.source.budget = budget.clone();
     }
 }
 

@@ -61,44 +61,46 @@ impl Vouchers {
     }
 }
 
-impl Members {
-    /// Makes a log replica of a storage replica that waits for a copy, if its group no longer needs its state. It votes
-    /// again from then on, also while it waits for its turn.
-    pub(super) fn demote(&mut self, store: &mut Store, group: GroupOrdinal, is_vouched: bool) {
-        let Some(member) = self.find(group) else { return };
-        let is_unneeded = is_vouched
-            || member.replica.is_state_superseded()
-            || planted::has(Bug::DropNeededState);
-        let follows = member.replica.figures().role == RoleName::Following
-            && member.replica.follows().is_some()
-            && !member.watched.has_ended();
-        let waits = member.role == MemberRole::Storage && member.want.is_some();
-        if waits && is_unneeded && follows && store.demote(group) {
-            member.replica.drop_state();
-            (member.role, member.checkpoint) = (MemberRole::Log, Slot(0));
-            member.compared.forget_told();
-            self.checkpointed.retain(|(of, _)| *of != group);
-            self.vouch_after_install(store, group);
-            self.touch(group);
-        }
+/// Makes a log replica of a storage replica that waits for a copy, if its group no longer needs its state. It votes
+/// again from then on, also while it waits for its turn.
+pub(super) fn demote(
+    members: &mut Members,
+    store: &mut Store,
+    group: GroupOrdinal,
+    is_vouched: bool,
+) {
+    let Some(member) = members.find(group) else { return };
+    let is_unneeded =
+        is_vouched || member.replica.is_state_superseded() || planted::has(Bug::DropNeededState);
+    let follows = member.replica.figures().role == RoleName::Following
+        && member.replica.follows().is_some()
+        && !member.watched.has_ended();
+    let waits = member.role == MemberRole::Storage && member.want.is_some();
+    if waits && is_unneeded && follows && store.demote(group) {
+        member.replica.drop_state();
+        (member.role, member.checkpoint) = (MemberRole::Log, Slot(0));
+        member.compared.forget_told();
+        members.checkpointed.retain(|(of, _)| *of != group);
+        members.vouch_after_install(store, group);
+        members.touch(group);
     }
+}
 
-    /// A source has applied `slot`.
-    pub(super) fn note_source_at(&mut self, group: GroupOrdinal, slot: Slot, now: Nanos) {
-        let chosen = self.get(group).replica.figures().chosen_slot;
-        let behind = &mut self.progress(group, now).behind;
-        if slot > chosen && behind.is_none_or(|(stood_at, _)| stood_at != chosen) {
-            *behind = Some((chosen, now));
-        }
+/// A source has applied `slot`.
+pub(super) fn note_source_at(members: &mut Members, group: GroupOrdinal, slot: Slot, now: Nanos) {
+    let chosen = members.get(group).replica.figures().chosen_slot;
+    let behind = &mut members.progress(group, now).behind;
+    if slot > chosen && behind.is_none_or(|(stood_at, _)| stood_at != chosen) {
+        *behind = Some((chosen, now));
     }
+}
 
-    /// Whether the member has no state to keep, and follows the log.
-    pub(super) fn can_rebuild(&self, group: GroupOrdinal, now: Nanos) -> bool {
-        let member = self.get(group);
-        let chosen = member.replica.figures().chosen_slot;
-        let behind = member.progress.as_ref().and_then(|progress| progress.behind);
-        let is_stalled =
-            behind.is_some_and(|(slot, since)| slot == chosen && now >= since + STALLED_NANOS);
-        member.role == MemberRole::Log && !is_stalled
-    }
+/// Whether the member has no state to keep, and follows the log.
+pub(super) fn can_rebuild(members: &Members, group: GroupOrdinal, now: Nanos) -> bool {
+    let member = members.get(group);
+    let chosen = member.replica.figures().chosen_slot;
+    let behind = member.progress.as_ref().and_then(|progress| progress.behind);
+    let is_stalled =
+        behind.is_some_and(|(slot, since)| slot == chosen && now >= since + STALLED_NANOS);
+    member.role == MemberRole::Log && !is_stalled
 }

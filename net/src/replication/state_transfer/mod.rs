@@ -13,7 +13,7 @@
 //! From cluster version 7 on a member without a complete state is *rebuilt* while it follows the log, which no
 //! amount of writes can overtake. A storage replica gives up its state for that only when its group no longer needs
 //! it (module `demotion`). Until then it fetches a *snapshot*, and so does a member that cannot follow the log. The
-//! store's module `snapshot` compares the two.
+//! store's module `state_transfer` compares the two.
 //!
 //! # Promoting a log replica
 //! A log replica becomes a storage replica in three steps, of which this module does the second:
@@ -22,8 +22,8 @@
 //!    again and again while it leads and until the member has begun to keep state. Calling it twice is
 //!    calling it once; a new leader must be told again.
 //! 2. The log replica gets the state from the leader or another storage replica, and goes on applying what is
-//!    chosen. `Replication::promotion` says how far that is: [`Promotion::Waiting`], `CatchingUp`, `Ready`.
-//! 3. At `Ready`, `Change::Promote` will be accepted. `Replication::end_promotion` forgets it.
+//!    chosen. `Members::promotion` says how far that is: [`Promotion::Waiting`], `CatchingUp`, `Ready`.
+//! 3. At `Ready`, `Change::Promote` will be accepted. [`StateTransfers::end_promotion`] forgets it.
 //!
 //! Nothing is lost if a node or the leader fails in between: begun again, a member that keeps state
 //! already is `CatchingUp` or `Ready` at once.
@@ -52,11 +52,12 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{DigestMessage, NoteKind, Route, SnapshotMessage, SnapshotNote};
 use forebay_core::paxos::{Input, MemberId};
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, InstallError, InstallProgress, InstallStage, Store};
 
 use super::Event;
+use super::compat::Features;
 use super::member::{Member, Members};
+use super::repair::Repairs;
 use crate::link::Links;
 pub use budget::CopyBudget;
 pub(super) use needs::Want;
@@ -124,11 +125,11 @@ impl Agenda {
     }
 }
 
-/// See the module's docs.
+/// The rebuilds and snapshots that this shard receives, serves or waits for.
 #[derive(Debug)]
-pub(super) struct Snapshots {
+pub struct StateTransfers {
     pub(super) settings: SnapshotSettings,
-    pub(super) version: ClusterVersion,
+    pub(super) features: Features,
     /// Each with the source that has just failed it.
     wanted: VecDeque<(GroupOrdinal, Option<MemberId>)>,
     transfer: Option<Transfer>,
@@ -139,6 +140,7 @@ pub(super) struct Snapshots {
     budget: CopyBudget,
     source: Source,
     pub(super) offers: Offers,
+    pub(super) repairs: Repairs,
     agenda: Agenda,
     random: u64,
     /// Of the store's copy, as of the last turn.
@@ -146,11 +148,11 @@ pub(super) struct Snapshots {
     lost: Vec<(GroupOrdinal, Slot)>,
 }
 
-impl Snapshots {
-    pub(super) fn new(settings: SnapshotSettings, seed: u64) -> Snapshots {
-        Snapshots {
+impl StateTransfers {
+    pub(super) fn new(settings: SnapshotSettings, seed: u64) -> StateTransfers {
+        StateTransfers {
             settings,
-            version: ClusterVersion::FIRST,
+            features: Features::default(),
             wanted: VecDeque::new(),
             transfer: None,
             begin_at: Nanos(0),
@@ -158,6 +160,7 @@ impl Snapshots {
             budget: CopyBudget::default(),
             source: Source::default(),
             offers: Offers::default(),
+            repairs: Repairs::default(),
             agenda: Agenda::default(),
             random: seed | 1,
             progress: None,
@@ -165,8 +168,8 @@ impl Snapshots {
         }
     }
 
-    /// What was sent at the former rate does not count against the new one.
-    pub(super) fn set_settings(&mut self, settings: SnapshotSettings) {
+    /// Sets the rate. What was sent at the former one does not count against it.
+    pub fn set_settings(&mut self, settings: SnapshotSettings) {
         if std::mem::replace(&mut self.settings, settings) != settings {
             (self.rate, self.source.rate) = Default::default();
         }
@@ -198,6 +201,7 @@ impl Snapshots {
         self.wanted.retain(|(other, _)| *other != group);
         self.source.forget(group);
         self.offers.forget(group);
+        self.repairs.damaged.retain(|other| *other != group);
         self.transfer.take_if(|transfer| transfer.group == group);
     }
 
@@ -216,7 +220,7 @@ impl Snapshots {
         let request = source::Request { group, back, number, now };
         match message {
             SnapshotMessage::Ask { at_least, part, after } => {
-                let tells_origin = self.version >= ClusterVersion::MOVES;
+                let tells_origin = self.features.snapshot_origin;
                 let refusal =
                     self.source.ask(store, request, (at_least, part, after), tells_origin);
                 refusal.into_iter().for_each(|note| self.agenda.note(back, number, note, Slot(0)));
@@ -232,7 +236,7 @@ impl Snapshots {
                 );
             }
             SnapshotMessage::Note { note: NoteKind::Offer, slot } => {
-                members.offered(store, group, (route.from, MemberId(number)), slot);
+                offers::accept(members, store, group, (route.from, MemberId(number)), slot);
             }
             SnapshotMessage::Note { note: NoteKind::Done, .. } => self.source.done(store, request),
             response => self.with_transfer(members, store, now, |transfer, shard| {
@@ -267,15 +271,14 @@ impl Snapshots {
     ) -> bool {
         self.agenda.due = None;
         self.take_done(members, store, now);
-        members.repair(store, now).into_iter().for_each(|again| self.agenda.wake_by(again));
-        let rebuilds = self.version >= ClusterVersion::REBUILDS;
+        self.repairs.turn(members, store, now).into_iter().for_each(|at| self.agenda.wake_by(at));
         while let Some(group) = members.outdated.pop() {
-            if rebuilds {
-                members.demote(store, group, false);
+            if self.features.rebuilds {
+                demotion::demote(members, store, group, false);
             }
         }
         let waited = self.wanted.len();
-        members.take_snapshot_needs(&mut self.wanted);
+        self.wanted.extend(members.snapshot_needs.drain(..).map(|group| (group, None)));
         // Lost replicas come first, and a move that gives way to writes may take long.
         if self.wanted.iter().skip(waited).any(|(group, _)| !members.moves_here(*group)) {
             self.with_transfer(members, store, now, |transfer, shard| {
@@ -326,7 +329,7 @@ impl Snapshots {
             self.begin_at = now + GIVEN_UP_NANOS;
             return self.wanted.push_back((group, failed));
         };
-        let rebuilds = self.version >= ClusterVersion::REBUILDS && members.can_rebuild(group, now);
+        let rebuilds = self.features.rebuilds && demotion::can_rebuild(members, group, now);
         self.transfer = Some(Transfer::new(group, source, rebuilds, self.draw()));
     }
 
@@ -338,11 +341,11 @@ impl Snapshots {
         now: Nanos,
         step: impl FnOnce(&mut Transfer, &mut Shard<'_>) -> Result<(), Interruption>,
     ) {
-        let Snapshots { settings, version, wanted, rate, budget, agenda, .. } = self;
+        let StateTransfers { settings, features, wanted, rate, budget, agenda, .. } = self;
         let Some(transfer) = &mut self.transfer else { return };
-        let (settings, version, waiting) = (*settings, *version, wanted.len());
+        let (settings, features, waiting) = (*settings, *features, wanted.len());
         let shard =
-            &mut Shard { members, store, settings, version, waiting, rate, budget, agenda, now };
+            &mut Shard { members, store, settings, features, waiting, rate, budget, agenda, now };
         let Err(reason) = step(transfer, shard) else { return };
         transfer.end(shard, reason);
         let (group, source) = (transfer.group, transfer.source);
@@ -391,5 +394,16 @@ impl Snapshots {
             members.vouch_after_install(store, group);
             members.events.push(Event::Applied(group, slot));
         }
+    }
+
+    /// Makes the copies that this shard sends and receives count against the budget.
+    pub fn set_copy_budget(&mut self, budget: &CopyBudget) {
+        self.budget = budget.clone();
+        self.source.budget = budget.clone();
+    }
+
+    /// Stops offering the member a copy. A copy that has begun continues.
+    pub fn end_promotion(&mut self, group: GroupOrdinal, member: MemberId) {
+        self.offers.withdraw(group, member);
     }
 }

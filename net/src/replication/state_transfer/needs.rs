@@ -1,13 +1,11 @@
 //! Tracks which members need a copy, their possible sources, and the progress of promotions.
 
-use std::collections::VecDeque;
-
 use forebay_core::ids::Slot;
 use forebay_core::liveness::Peer;
 use forebay_core::message::peer::Route;
 use forebay_core::paxos::{MemberId, MemberRole};
 use forebay_core::time::Nanos;
-use forebay_storage::store::{GroupOrdinal, Store};
+use forebay_storage::store::GroupOrdinal;
 
 use super::super::member::{A_MEMBER, Member, Members};
 use super::{Progress, Promotion};
@@ -40,22 +38,8 @@ impl Members {
 
     /// The same of the member here, as far as it knows.
     pub(in crate::replication) fn moves_here(&self, group: GroupOrdinal) -> bool {
-        let member = self.list.get(group.0 as usize).and_then(Option::as_deref);
+        let member = self.lookup(group);
         member.is_some_and(|member| self.is_move(group, member.id))
-    }
-
-    /// The only voter in the zone of a learner: the one that it replaces. A copy from there crosses no zones, and
-    /// copies in different zones share no source. The leader names it: the learner reads the group's log from the
-    /// beginning, and does not know for a while what it is itself.
-    pub(in crate::replication) fn neighbour(
-        &self,
-        group: GroupOrdinal,
-        learner: MemberId,
-    ) -> Option<MemberId> {
-        let known = &self.get(group).replica.configuration()?.configuration;
-        let az = known.find(learner).filter(|_| known.is_learner(learner))?.az;
-        let mut near = known.voters().filter(|other| other.az == az);
-        near.next().filter(|_| near.next().is_none()).map(|other| other.id)
     }
 
     /// The member that a message about a snapshot is for, if it is what it says to be.
@@ -81,13 +65,13 @@ impl Members {
         group: GroupOrdinal,
         to: MemberId,
     ) -> Option<(Route, Peer)> {
-        let member = self.list.get(group.0 as usize)?.as_deref()?;
+        let member = self.lookup(group)?;
         let peer = member.peer_of(to)?;
         Some((Route { group: member.group, from: member.id, to }, peer))
     }
 
     pub(in crate::replication) fn want(&self, group: GroupOrdinal) -> Option<Want> {
-        self.list.get(group.0 as usize)?.as_deref()?.want
+        self.lookup(group)?.want
     }
 
     /// The member needs a snapshot.
@@ -117,13 +101,6 @@ impl Members {
         }
     }
 
-    pub(in crate::replication) fn take_snapshot_needs(
-        &mut self,
-        wanted: &mut VecDeque<(GroupOrdinal, Option<MemberId>)>,
-    ) {
-        wanted.extend(self.snapshot_needs.drain(..).map(|group| (group, None)));
-    }
-
     pub(in crate::replication) fn installed(&mut self, group: GroupOrdinal, now: Nanos) {
         if let Some(member) = self.find(group) {
             (member.want, member.role) = (None, MemberRole::Storage);
@@ -133,26 +110,9 @@ impl Members {
         self.set_stopped(group, false);
     }
 
-    /// A leader wants this log replica to keep state, by a copy from `source` for choice.
-    pub(in crate::replication) fn offered(
-        &mut self,
-        store: &Store,
-        group: GroupOrdinal,
-        (leader, source): (MemberId, MemberId),
-        slot: Slot,
-    ) {
-        let Some(member) = self.find(group) else { return };
-        if member.role == MemberRole::Log && member.want.is_none() {
-            // What the log does not reach back to is of no use.
-            let at_least = slot.max(store.groups.trimmed_slot(group)).max(Slot(1));
-            let from = if self.sources(group).contains(&source) { source } else { leader };
-            self.wants(group, Want { from: Some(from), at_least });
-        }
-    }
-
     /// Other storage replicas of the group, by the newest configuration that is known.
     pub(in crate::replication) fn sources(&self, group: GroupOrdinal) -> Vec<MemberId> {
-        let Some(member) = self.list.get(group.0 as usize).and_then(Option::as_deref) else {
+        let Some(member) = self.lookup(group) else {
             return Vec::new();
         };
         let known = member.replica.configuration();
@@ -170,17 +130,9 @@ impl Members {
         ids
     }
 
-    /// Whether this member leads, and the other one is a log replica that keeps no state yet.
-    pub(in crate::replication) fn promotes(&self, group: GroupOrdinal, other: MemberId) -> bool {
-        matches!(self.promotion(group, other), Promotion::Waiting)
-    }
-
-    pub(in crate::replication) fn promotion(
-        &self,
-        group: GroupOrdinal,
-        other: MemberId,
-    ) -> Promotion {
-        let member = self.list.get(group.0 as usize).and_then(Option::as_deref);
+    /// How far a log replica of a group that is led here is from becoming a storage replica.
+    pub fn promotion(&self, group: GroupOrdinal, other: MemberId) -> Promotion {
+        let member = self.lookup(group);
         let Some(member) = member.filter(|member| member.serves) else { return Promotion::NotHere };
         let Some(progress) = member.replica.progress_of(other) else { return Promotion::NotHere };
         let chosen = member.replica.figures().chosen_slot;

@@ -48,7 +48,7 @@ pub(super) fn rest_nanos(bytes: usize, settings: SnapshotSettings) -> u64 {
     (GIVEN_WAY_PART * nanos_of(bytes, bytes_per_second)).min(REST_NANOS_MAX)
 }
 
-/// See the module's docs.
+/// The earliest time for the next part of a transfer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rate {
     /// When what has gone so far would have, at the rate, and in haste.

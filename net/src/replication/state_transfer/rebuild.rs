@@ -9,8 +9,8 @@ use forebay_core::message::peer::{DigestMessage, DigestStep, SnapshotMessage};
 use forebay_core::time::Nanos;
 use forebay_storage::store::{RebuildNeed, RebuildPurpose};
 
-use super::RETRY_NANOS;
 use super::transfer::{Ends, Interruption, Retries, Shard};
+use super::{RETRY_NANOS, demotion};
 use crate::link::Links;
 
 /// A response takes at most this part of a second at the copy's rate.
@@ -25,7 +25,7 @@ const LEAD_SLOTS_MAX: u64 = 1 << 18;
 const DIGEST_TIMEOUT_FACTOR: u64 = 60;
 const DIGEST_DOUBLINGS_MAX: u32 = 16;
 
-/// See the module's docs.
+/// A rebuild that this shard is receiving.
 #[derive(Debug)]
 pub(super) struct Rebuild {
     ends: Ends,
@@ -59,7 +59,7 @@ impl Rebuild {
         links: &mut Links,
     ) -> Result<(), Interruption> {
         let (group, now) = (self.ends.group, shard.now);
-        if !shard.members.can_rebuild(group, now) {
+        if !demotion::can_rebuild(shard.members, group, now) {
             shard.store.end_rebuild();
             return Err(Interruption::LogStalled);
         }
@@ -73,7 +73,7 @@ impl Rebuild {
             shard.members.progress(group, now).interrupted(&reason, true);
         }
         let source_slot = shard.store.receiver.progress().map_or(Slot(0), |progress| progress.slot);
-        shard.members.note_source_at(group, source_slot, now);
+        demotion::note_source_at(shard.members, group, source_slot, now);
         match shard.store.rebuild_need(0) {
             RebuildNeed::Nothing => self.verification = None,
             RebuildNeed::Ranges(number, _) => self.request_ranges(shard, links, number)?,
@@ -180,10 +180,10 @@ impl Rebuild {
             DigestMessage::Tells(digest) => {
                 shard.store.receiver.confirm_rebuild(slot, digest);
                 shard.members.progress(group, now).behind = None;
-                shard.members.note_source_at(group, slot, now);
+                demotion::note_source_at(shard.members, group, slot, now);
             }
             DigestMessage::CannotTell => {
-                shard.members.note_source_at(group, slot.next(), now);
+                demotion::note_source_at(shard.members, group, slot.next(), now);
                 (asking.slot, asking.poll_at) = (None, now);
                 asking.lead_slots = LEAD_FACTOR * asking.lead_slots.max(1);
                 if asking.lead_slots > LEAD_SLOTS_MAX {

@@ -68,7 +68,7 @@ struct Comparison {
     rests_until: Nanos,
 }
 
-/// See the module's docs.
+/// The snapshots and range requests that this shard is serving.
 #[derive(Debug, Default)]
 pub(super) struct Source {
     snapshots: Vec<Snapshot>,

@@ -5,11 +5,11 @@ use forebay_core::liveness::Peer;
 use forebay_core::message::peer::{DigestMessage, Route, SnapshotMessage};
 use forebay_core::paxos::MemberId;
 use forebay_core::time::Nanos;
-use forebay_core::version::ClusterVersion;
 use forebay_storage::store::{GroupOrdinal, InstallError, Store};
 
+use super::super::compat::Features;
 use super::super::member::Members;
-use super::demotion::Vouchers;
+use super::demotion::{self, Vouchers};
 use super::fetch::Fetch;
 use super::rate::{self, Rate};
 use super::rebuild::Rebuild;
@@ -61,7 +61,7 @@ pub(super) struct Shard<'a> {
     pub(super) members: &'a mut Members,
     pub(super) store: &'a mut Store,
     pub(super) settings: SnapshotSettings,
-    pub(super) version: ClusterVersion,
+    pub(super) features: Features,
     /// Other members that wait for a copy.
     pub(super) waiting: usize,
     pub(super) rate: &'a mut Rate,
@@ -139,7 +139,7 @@ enum Method {
     Rebuild(Rebuild),
 }
 
-/// See the module's docs.
+/// The one rebuild or snapshot that this shard is receiving.
 #[derive(Debug)]
 pub(super) struct Transfer {
     pub(super) group: GroupOrdinal,
@@ -175,9 +175,9 @@ impl Transfer {
         match &mut self.method {
             Method::Rebuild(rebuild) => rebuild.step(shard, links),
             Method::Snapshot(fetch, vouchers) => {
-                if shard.version >= ClusterVersion::REBUILDS {
-                    shard.members.demote(shard.store, group, vouchers.are_enough());
-                    if shard.members.can_rebuild(group, now) {
+                if shard.features.rebuilds {
+                    demotion::demote(shard.members, shard.store, group, vouchers.are_enough());
+                    if demotion::can_rebuild(shard.members, group, now) {
                         return Err(Interruption::OtherMethod);
                     }
                     vouchers.ask(shard, links, group);

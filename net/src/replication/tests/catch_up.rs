@@ -45,7 +45,7 @@ fn after_an_absence(groups: usize) -> World {
 }
 
 fn lagging_groups(world: &World) -> usize {
-    let [leader, follower] = [0, 2].map(|it| world.nodes[it].replication.statuses());
+    let [leader, follower] = [0, 2].map(|it| world.nodes[it].replication.members.statuses());
     leader.zip(follower).filter(|(a, b)| a.figures.last_slot != b.figures.last_slot).count()
 }
 

@@ -27,7 +27,7 @@ fn crowded_world() -> World {
 }
 
 fn messages(node: &Node) -> u64 {
-    let counters = node.replication.link_counters();
+    let counters = node.replication.mesh.links.counters();
     counters.messages_sent + counters.messages_received
 }
 
@@ -47,7 +47,7 @@ fn elect_all(world: &mut World, mut busy_until: [Nanos; NODES]) {
             }
         }
         let leased = |Node { replication, .. }: &Node| {
-            let led = replication.statuses().filter(|it| it.serves);
+            let led = replication.members.statuses().filter(|it| it.serves);
             led.filter(|it| replication.holds_lease(it.ordinal, world.now)).count() as u64
         };
         history.push(world.nodes.iter().map(leased).sum::<u64>());
@@ -70,7 +70,9 @@ fn a_crowded_shard_keeps_its_leaders_through_a_short_outage_but_not_a_long_one()
     let start = [world.now; NODES];
     elect_all(world, start);
     world.nodes[1..].iter_mut().for_each(|node| node.away = true);
-    let led = |world: &World| world.nodes[0].replication.statuses().filter(|it| it.serves).count();
+    let led = |world: &World| {
+        world.nodes[0].replication.members.statuses().filter(|it| it.serves).count()
+    };
     let before = led(world);
     world.run(3_000, false);
     assert!(before > 0 && led(world) == before);

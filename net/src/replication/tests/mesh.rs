@@ -60,7 +60,8 @@ impl World {
     fn idle_bytes(&mut self) -> u64 {
         let sent = |world: &World| {
             let running = || world.nodes.iter().filter(|node| !node.away);
-            let bytes: u64 = running().map(|it| it.replication.link_counters().bytes_sent).sum();
+            let bytes: u64 =
+                running().map(|it| it.replication.mesh.links.counters().bytes_sent).sum();
             bytes / running().count() as u64
         };
         self.idle(3_000);
@@ -70,7 +71,7 @@ impl World {
     }
 
     fn links_of(&self, index: usize) -> Vec<usize> {
-        let links = self.nodes[index].replication.links();
+        let links = &self.nodes[index].replication.mesh.links;
         (0..self.nodes.len()).filter(|other| links.is_up(peer(*other))).collect()
     }
 
@@ -97,7 +98,7 @@ fn start_shard(index: usize, store: &Store, topology: &Arc<Topology>, now: Nanos
     };
     let mut replication = Replication::new(me, store, 2 * index as u64, now);
     replication.set_topology(Arc::clone(topology), now);
-    replication.ask_witnesses(now);
+    replication.begin_wal_check(now);
     replication
 }
 
@@ -112,7 +113,8 @@ fn idle_traffic_grows_neither_with_the_shards_nor_with_a_dead_node() {
         (0..shards).for_each(|shard| world.stop(NODES * shard + 2));
         let degraded = world.idle_bytes();
         let running = world.nodes.iter().filter(|node| !node.away);
-        let leaders = running.flat_map(|node| node.replication.statuses()).filter(|it| it.serves);
+        let leaders =
+            running.flat_map(|node| node.replication.members.statuses()).filter(|it| it.serves);
         assert_eq!(leaders.count(), 16 * shards);
         (healthy, degraded)
     });
@@ -139,7 +141,8 @@ fn a_link_lasts_while_either_side_needs_it() {
 #[test]
 fn no_new_link_is_dialed_to_a_node_that_shard_0_does_not_reach() {
     let links = |world: &mut World, from: usize, to| {
-        world.nodes[from].replication.need(peer(to), world.now);
+        let Replication { mesh, members, .. } = &mut world.nodes[from].replication;
+        mesh.need(members, peer(to), world.now);
         world.idle(1_000);
         world.links_of(from).contains(&to)
     };
@@ -175,9 +178,10 @@ fn all_shards_have_links_until_the_upgrade_is_finished() {
 fn every_shard_learns_of_absences_and_of_the_system_groups_leader() {
     let mut world = World::of_shards(3, store_config());
     world.found(0, [3, 4, 5]);
-    (0..NODES).for_each(|it| world.nodes[it].replication.watched_by(peer(0), Ballot(9)));
+    (0..NODES)
+        .for_each(|it| world.nodes[it].replication.mesh.roster.watched_by(peer(0), Ballot(9)));
     world.idle(1_000);
-    assert!(world.nodes.iter().all(|it| it.replication.watcher() == Some(peer(0))));
+    assert!(world.nodes.iter().all(|it| it.replication.mesh.roster.watcher() == Some(peer(0))));
     assert_eq!(
         world.nodes[0].replication.incarnation_of(peer(8)),
         world.nodes[8].store.wal.incarnation()
@@ -203,13 +207,14 @@ fn a_relayed_message_arrives_unless_a_later_one_has_overtaken_it() {
     for is_overtaken in [false, true] {
         let mut world = World::of_shards(2, store_config());
         world.idle(1_000);
-        world.nodes[3].replication.send_table(peer(4), StepKind::Drop, TableId(1), &[]);
+        world.nodes[3].replication.mesh.send_table(peer(4), StepKind::Drop, TableId(1), &[]);
         world.turn(3, None);
         if is_overtaken {
             world.nodes[0].away = true;
-            world.nodes[3].replication.need(peer(4), world.now);
+            let Replication { mesh, members, .. } = &mut world.nodes[3].replication;
+            mesh.need(members, peer(4), world.now);
             world.idle(20);
-            world.nodes[3].replication.links.send_routed(peer(4), &MeshStep::Wanted);
+            world.nodes[3].replication.mesh.links.send_routed(peer(4), &MeshStep::Wanted);
             world.idle(20);
         }
         [0, 0, 0, 0, 1, 1, 1, 1].into_iter().for_each(|index| _ = world.turn(index, None));
@@ -236,14 +241,14 @@ fn a_restarted_shard_waits_for_partners_that_its_directory_does_not_know() {
     node.disk = node.disk.after_process_crash(&mut world.random);
     node.store = open(3, store_config(), &mut node.disk, world.now);
     (node.replication, node.away) = (start_shard(3, &node.store, &topology, world.now), false);
-    assert_eq!(node.replication.statuses().count(), 0);
+    assert_eq!(node.replication.members.statuses().count(), 0);
 
     world.nodes[7].away = true;
     world.idle(300);
-    assert!(world.nodes[3].replication.waits_for_witnesses());
+    assert!(world.nodes[3].replication.wal_check.waits());
     world.nodes[7].away = false;
     world.idle(500);
-    assert!(!world.nodes[3].replication.waits_for_witnesses(), "before its patience has ended");
+    assert!(!world.nodes[3].replication.wal_check.waits(), "before its patience has ended");
 }
 
 #[test]
@@ -270,7 +275,7 @@ fn a_former_partner_reveals_a_stale_restore_even_if_it_responds_late() {
             absent.iter().for_each(|index| world.nodes[*index].away = false);
         }
         let is_revealed = (0..3_000).any(|_| {
-            assert_eq!(world.nodes[3].replication.waits_for_witnesses(), absent.is_empty());
+            assert_eq!(world.nodes[3].replication.wal_check.waits(), absent.is_empty());
             world.idle(2);
             matches!(world.nodes[3].store.failure(), Some(StoreFailure::Forgotten { .. }))
         });
@@ -291,9 +296,9 @@ fn a_follower_whose_leader_and_majority_are_gone_reports_the_lost_quorum() {
     let group = GroupOrdinal(0);
     let survivor = world.nodes.iter().position(|it| !it.replication.leads(group)).unwrap();
     let replication = &mut world.nodes[survivor].replication;
-    replication.set_gone((0..NODES).map(peer).collect());
+    replication.quorum_loss.set_gone((0..NODES).map(peer).collect());
     assert!(replication.leader(group, world.now).is_some(), "heartbeats refute an old report");
-    replication.set_gone([].into());
+    replication.quorum_loss.set_gone([].into());
     let mut topology = topology();
     for lost in (0..NODES).filter(|it| *it != survivor) {
         world.stop(lost);
@@ -319,7 +324,7 @@ fn a_dropped_group_has_no_full_peer() {
     world.found(0, [0, 1, 2]);
     world.idle(2_000);
     let (group, replication) = (GroupOrdinal(0), &mut world.nodes[0].replication);
-    replication.note_full_disk(peer(1), None, None, world.now);
+    replication.members.full_disks.note_full_disk(peer(1), None, None, world.now);
     assert!(replication.has_full_peer(group));
     replication.members.remove(group);
     assert!(!replication.has_full_peer(group));

@@ -34,7 +34,7 @@ impl World {
     /// A new member on that node joins by `change`, and is offered a copy at once.
     fn join(&mut self, leader: usize, new: usize, change: Change) {
         let node = &mut self.nodes[new];
-        let created = node.replication.create_joining(&mut node.store, GROUP, NEW, b"");
+        let created = node.replication.members.create_joining(&mut node.store, GROUP, NEW, b"");
         node.group = created.expect("there is room").0;
         self.run(20, false);
         let known = |world: &World| {
@@ -119,7 +119,7 @@ fn a_move_is_put_off_once_for_a_member_that_lacks_its_state() {
     let node = &mut world.nodes[new];
     assert!(node.store.receiver.progress().is_some());
     // It will never find a source.
-    let created = node.replication.create_joining(&mut node.store, GroupId(8), NEW, b"");
+    let created = node.replication.members.create_joining(&mut node.store, GroupId(8), NEW, b"");
     let want = Want { from: None, at_least: Slot(1) };
     node.replication.members.wants(created.expect("there is room").0, want);
     world.run(1, false);

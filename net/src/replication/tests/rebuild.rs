@@ -95,7 +95,7 @@ fn a_source_that_waits_for_its_nodes_budget_is_not_given_up() {
     let (begun, before) = (world.now, world.copy(away).expect("it has begun").interruption);
     for index in 0..NODES {
         let mut budget = CopyBudget::new(Some(1 << 20), 62);
-        world.nodes[index].replication.set_copy_budget(&budget);
+        world.nodes[index].replication.transfers.set_copy_budget(&budget);
         if index != away {
             // The responses of the node's other shards.
             budget.spend(61 << 17, world.now);
@@ -160,7 +160,7 @@ fn each_response_may_come_from_another_source() {
         if is_new && stage == Some(InstallStage::Loading) {
             (responses, received) = (responses + 1, served);
             let from = Some(member((away + 1 + responses % 2) % NODES));
-            node.replication.snapshots.forget(node.group);
+            node.replication.transfers.forget(node.group);
             node.replication.members.satisfied(node.group);
             node.replication.members.wants(node.group, Want { from, at_least: Slot(1) });
         }
@@ -277,7 +277,7 @@ fn a_log_replica_that_cannot_follow_the_log_gets_a_snapshot() {
     world.run_until(false, |world| {
         let (now, node) = (world.now, &mut world.nodes[leader]);
         node.replication.begin_promotion(node.group, member(2), now).expect("it leads");
-        node.replication.promotion(node.group, member(2)) == Promotion::Ready
+        node.replication.members.promotion(node.group, member(2)) == Promotion::Ready
     });
     assert_eq!(world.nodes[2].store.stats().snapshots_given_up, 0);
     assert!(world.contents(2) == world.items);
@@ -323,7 +323,7 @@ fn a_rebuild_ends_although_checkpoints_take_longer_than_the_timeout_for_a_digest
     let (mut world, away) = World::with_returning_node(13);
     world.run_until(true, |world| world.copy(away).is_some_and(|copy| copy.stage == "verifying"));
     let impatient = SnapshotSettings { bytes_per_second: None, silent_nanos: 1_000 };
-    world.nodes[away].replication.set_snapshot_settings(impatient);
+    world.nodes[away].replication.transfers.set_settings(impatient);
     world.write_one_in = 1;
     let last = world.finish_rebuild(away, true);
     assert!(last.interruption.is_some(), "{last}");

@@ -59,7 +59,7 @@ fn a_log_replica_that_is_told_to_keeps_state_and_catches_up() {
             let now = world.now;
             let node = &mut world.nodes[leader];
             node.replication.begin_promotion(node.group, member(2), now).expect("it leads");
-            ready = node.replication.promotion(node.group, member(2)) == Promotion::Ready;
+            ready = node.replication.members.promotion(node.group, member(2)) == Promotion::Ready;
         }
         if ready {
             break;

@@ -253,7 +253,7 @@ fn who_has_yet_to_pass_a_split_is_not_lost_to_the_child() {
     }
     let took = world.now.since(returned_at);
     assert!(took > crate::replication::DEAD_AFTER_NANOS + Nanos::PER_SECOND, "{took} ns");
-    assert!(world.nodes[away].replication.ignored().misdirected() > 0, "nobody asked for it");
+    assert!(world.nodes[away].replication.members.ignored.misdirected() > 0, "nobody asked for it");
     world.set_rate(64 << 20);
     world.run(3_000, false);
     assert!(!world.is_lost(child));

@@ -16,7 +16,7 @@ const POLL_NANOS_FIRST: u64 = 50 * Nanos::PER_MILLI;
 /// Marks the correlation id of a poll. The other bits are the time at which it was sent.
 const POLL_BIT: u64 = 1 << 63;
 
-/// See the module's docs.
+/// The cached access keys, and the state of their polling.
 #[derive(Debug)]
 pub(in crate::router) struct Access {
     cache: KeyCache,

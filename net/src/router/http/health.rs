@@ -22,7 +22,7 @@ pub(in crate::router) const PROBE_NANOS: u64 = 800 * Nanos::PER_MILLI;
 const SILENCE_NANOS: u64 = 300 * Nanos::PER_MILLI;
 const PROBED_PARTITIONS_MAX: usize = 8;
 
-/// See the module's docs.
+/// The state of a router thread's health check.
 #[derive(Debug, Default)]
 pub(in crate::router) struct Health {
     /// When a leader last responded.

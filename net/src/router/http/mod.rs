@@ -47,7 +47,7 @@ const IGNORED_MEMBERS_MAX: usize = 100;
 /// How often the connections' deadlines are checked.
 const SWEEP_NANOS: u64 = Nanos::PER_SECOND;
 
-/// See the module's docs.
+/// A router thread's HTTP connections and their calls.
 #[derive(Debug, Default)]
 pub(super) struct Http {
     pub(super) options: Options,

@@ -209,7 +209,7 @@ impl Control {
             )),
             AdminCommand::Gone(shards) => {
                 if let Some(replication) = groups.replication.as_deref_mut() {
-                    replication.set_gone(shards.into_iter().map(Peer).collect());
+                    replication.quorum_loss.set_gone(shards.into_iter().map(Peer).collect());
                 }
                 AdminAnswer::Accepted
             }
@@ -329,7 +329,7 @@ impl Control {
     pub(in crate::shard) fn system_leader(&self, groups: &Groups) -> Option<Peer> {
         let replication = groups.replication.as_deref()?;
         let leader = self.system.group.and_then(|group| replication.leader(group, groups.now));
-        leader.or_else(|| replication.watcher())
+        leader.or_else(|| replication.mesh.roster.watcher())
     }
 
     /// Validates a topology from `init` or `join`. The node then persists it, and passes it to
@@ -451,7 +451,8 @@ impl Control {
             copy: copy(&status),
             compared: status.comparison.map(|comparison| comparison.status(groups.now)),
         };
-        let mut statuses = replication.statuses().skip_while(|status| status.ordinal.0 < from);
+        let mut statuses =
+            replication.members.statuses().skip_while(|status| status.ordinal.0 < from);
         let page = statuses.by_ref().take(count).map(describe).collect();
         (page, statuses.next().map(|status| status.ordinal.0))
     }
@@ -475,7 +476,7 @@ impl Groups {
             let shards = replication.topology().into_iter().flat_map(|list| list.peers_of(place));
             let missed = shards.map(|peer| replication.missed_nanos(peer, self.now)).max();
             let missed_millis = missed.unwrap_or(0) / Nanos::PER_MILLI;
-            NodeSeen { shown: replication.shown(place), missed_millis }
+            NodeSeen { shown: replication.mesh.shown(place), missed_millis }
         };
         (0..places).map(seen).collect()
     }
@@ -534,7 +535,7 @@ impl Groups {
         let Some(replication) = self.replication.as_deref_mut() else {
             return Err("this node is in no cluster".to_owned());
         };
-        replication.hand_over(&mut self.store, ordinal, to, now)
+        replication.members.hand_over(&mut self.store, ordinal, to, now)
     }
 }
 

@@ -57,7 +57,7 @@ impl Control {
         for (place, node) in known.nodes.iter().enumerate().filter(|(_, node)| !node.is_gone()) {
             let is_plain = match Some(place) == me {
                 true => self.settings.certified.is_none(),
-                false => replication.speaks_plain_text(place),
+                false => replication.mesh.speaks_plain_text(place),
             };
             let words = match node.certified {
                 None => "has presented no certificate",

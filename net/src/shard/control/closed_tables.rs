@@ -33,7 +33,7 @@ impl Control {
         if now >= self.ask_closed_at {
             self.ask_closed_at = now + ASK_NANOS;
             let leader = match groups.is_clustered() {
-                true => groups.cluster().and_then(|replication| replication.watcher()),
+                true => groups.cluster().and_then(|replication| replication.mesh.roster.watcher()),
                 false => Some(peer_of(0, ShardId(0))),
             };
             for table in groups.tables.closed.clone() {

@@ -145,7 +145,7 @@ impl Control {
             let seed = groups.context.random_seed;
             let mut replication = Replication::new(identity, &groups.store, seed, now);
             self.settings.apply(&mut replication);
-            replication.hold(self.settings.is_held, now);
+            replication.mesh.links.hold(self.settings.is_held, now);
             groups.replication = Some(Box::new(replication));
         }
         let Some(replication) = groups.replication.as_deref_mut() else { return };
@@ -164,7 +164,7 @@ impl Control {
         // Ask peers whether this shard has lost writes. Founders ask too, because the `bootstrap`
         // flag may itself come from a stale backup.
         if begins {
-            replication.ask_witnesses(now);
+            replication.begin_wal_check(now);
         }
         if is_news {
             self.nodes_changed(groups);
@@ -208,53 +208,58 @@ impl Control {
                     .with(FIRST_INCARNATION, first_incarnation)
                     .to_bytes();
                 let bytes = bytes.expect("a description has a bounded number of ranges");
-                replication.send_table(to, StepKind::Create, description.id, &bytes);
+                replication.mesh.send_table(to, StepKind::Create, description.id, &bytes);
             }
             ShardMessage::PartitionsCreated { table, part, .. } => {
-                replication.send_table(to, StepKind::Created, table, &part_bytes(part));
+                replication.mesh.send_table(to, StepKind::Created, table, &part_bytes(part));
             }
             ShardMessage::PartitionsDeclined { table, part, .. } => {
                 let is_known = replication.version() >= ClusterVersion::COMPLETENESS;
                 let step = if is_known { StepKind::Declined } else { StepKind::Created };
-                replication.send_table(to, step, table, &part_bytes(part));
+                replication.mesh.send_table(to, step, table, &part_bytes(part));
             }
             ShardMessage::StillClosed { table, .. } => {
-                replication.send_table(to, StepKind::StillClosed, table, &[]);
+                replication.mesh.send_table(to, StepKind::StillClosed, table, &[]);
             }
             ShardMessage::Opened { table } => {
-                replication.send_table(to, StepKind::Opened, table, &[])
+                replication.mesh.send_table(to, StepKind::Opened, table, &[])
             }
             ShardMessage::DropPartitions { table, .. } => {
-                replication.send_table(to, StepKind::Drop, table, &[]);
+                replication.mesh.send_table(to, StepKind::Drop, table, &[]);
             }
             ShardMessage::PartitionsDropped { table, .. } => {
-                replication.send_table(to, StepKind::Dropped, table, &[]);
+                replication.mesh.send_table(to, StepKind::Dropped, table, &[]);
             }
             ShardMessage::RetirePartitions { table, .. } => {
-                replication.send_table(to, StepKind::Retire, table, &[]);
+                replication.mesh.send_table(to, StepKind::Retire, table, &[]);
             }
             ShardMessage::PartitionsRetired { table, is_disk_full, .. } => {
                 let body: &[u8] = if is_disk_full { &[1] } else { &[] };
-                replication.send_table(to, StepKind::Retired, table, body);
+                replication.mesh.send_table(to, StepKind::Retired, table, body);
             }
             ShardMessage::HomeDrained(it) => {
-                replication.send_table(to, StepKind::HomeDrained, it.table, &it.to_bare_bytes());
+                replication.mesh.send_table(
+                    to,
+                    StepKind::HomeDrained,
+                    it.table,
+                    &it.to_bare_bytes(),
+                );
             }
             ShardMessage::Capacity { table, notice } => {
-                replication.send_table(to, StepKind::Capacity, table, &notice.to_bytes());
+                replication.mesh.send_table(to, StepKind::Capacity, table, &notice.to_bytes());
             }
             ShardMessage::Audit { id, records, .. } => {
                 let json = serde_json::to_vec(&records).expect("plain data serializes");
-                replication.send_table(to, StepKind::Audit, TableId(id), &json);
+                replication.mesh.send_table(to, StepKind::Audit, TableId(id), &json);
             }
             ShardMessage::Audited(id) => {
-                replication.send_table(to, StepKind::Audited, TableId(id), &[])
+                replication.mesh.send_table(to, StepKind::Audited, TableId(id), &[])
             }
             ShardMessage::AskPolicy { revision, .. } => {
-                replication.send_table(to, StepKind::AskPolicy, TableId(revision), &[]);
+                replication.mesh.send_table(to, StepKind::AskPolicy, TableId(revision), &[]);
             }
             ShardMessage::Policy(policy) => {
-                replication.send_table(to, StepKind::Policy, TableId(0), &policy.to_json());
+                replication.mesh.send_table(to, StepKind::Policy, TableId(0), &policy.to_json());
             }
             ShardMessage::Topology { .. } | ShardMessage::Hold(_) | ShardMessage::Leave => {
                 unreachable!("the node tells its shards itself")

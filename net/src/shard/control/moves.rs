@@ -60,7 +60,7 @@ impl Control {
         let room_bytes = Some(metrics.disk_available_bytes.get()).filter(|bytes| *bytes > 0);
         let is_of_use = self.system.balances || room_bytes.is_some();
         let tells = is_of_use && !groups.stopping && replication.version() >= ClusterVersion::MOVES;
-        let Some(watcher) = replication.watcher().filter(|_| tells) else { return };
+        let Some(watcher) = replication.mesh.roster.watcher().filter(|_| tells) else { return };
         let places = replication.places();
         let first = if self.loads.next < places { self.loads.next } else { 0 };
         let count = places.div_ceil(TURNS).clamp(PLACES_MIN, LOADS_MAX as u32);

@@ -52,7 +52,7 @@ impl Groups {
         let to = to.unwrap_or_else(|| replication.linked().collect());
         for peer in to.into_iter().filter(|peer| peer.is_first_shard()) {
             let json = Vec::new();
-            replication.send_member(peer, &MemberStep::Topology { nodes, mark, json });
+            replication.mesh.send_member(peer, &MemberStep::Topology { nodes, mark, json });
         }
     }
 
@@ -66,8 +66,8 @@ impl Control {
     /// removed.
     pub(super) fn handle_new_links(&mut self, groups: &mut Groups) {
         let Some(replication) = groups.replication.as_deref_mut() else { return };
-        let greeted = replication.take_greeted();
-        if replication.take_former()
+        let greeted = replication.mesh.take_greeted();
+        if replication.mesh.links.take_former()
             && let Some(known) = replication.topology()
             && let Some(place) = known.place_of(&groups.context.node_id)
             && let Ok(topology) = known.struck_out(place)
@@ -118,7 +118,7 @@ impl Control {
             None
         };
         if let (Some(answer), Some(replication)) = (answer, groups.replication.as_deref_mut()) {
-            replication.send_member(from, &answer);
+            replication.mesh.send_member(from, &answer);
         }
     }
 
@@ -239,7 +239,7 @@ impl Control {
         let known = self.nodes_to_change(groups)?;
         let replication = groups.replication.as_deref().expect("it knows its cluster");
         let missed = |peer| replication.missed_nanos(peer, groups.now);
-        let list = with_newest_version(&known, |place| replication.shown(place), missed);
+        let list = with_newest_version(&known, |place| replication.mesh.shown(place), missed);
         self.change_nodes(groups, requests, list)
     }
 

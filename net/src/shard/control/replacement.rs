@@ -117,10 +117,10 @@ impl Control {
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         let ballot = replication.ballot(self.system.group.expect("it is led here"));
         let me = replication.me().peer;
-        replication.watched_by(me, ballot);
+        replication.mesh.roster.watched_by(me, ballot);
         let linked: Vec<Peer> = replication.linked().collect();
         for peer in linked {
-            replication.send_member(peer, &MemberStep::Watch { ballot });
+            replication.mesh.send_member(peer, &MemberStep::Watch { ballot });
         }
         groups.send_list_digest(None);
     }
@@ -151,7 +151,7 @@ impl Control {
             return self.member_step(groups, requests, to, step, now);
         }
         if let Some(replication) = groups.replication.as_deref_mut() {
-            replication.send_member(to, &step);
+            replication.mesh.send_member(to, &step);
         }
     }
 
@@ -160,8 +160,8 @@ impl Control {
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         replication.reports(now, &mut reports);
         let split = Slot(0);
-        for (from, group, member) in replication.take_absent() {
-            replication.send_member(from, &MemberStep::Absent { group, member, split });
+        for (from, group, member) in replication.members.take_absent() {
+            replication.mesh.send_member(from, &MemberStep::Absent { group, member, split });
         }
         for (to, report) in reports {
             self.send_step(groups, requests, to, MemberStep::Report(report), now);
@@ -174,7 +174,7 @@ impl Control {
         }
         self.replacement.holds_at = now + HOLDS_NANOS.max(groups.walk_pause_nanos());
         let Some(replication) = groups.replication.as_deref_mut() else { return };
-        let mut relics = replication.relics(now);
+        let mut relics = replication.members.relics(now);
         // **Rule (unknown groups).** Do not ask about a group that the system group has not
         // recorded yet.
         let is_open = |id| {
@@ -185,8 +185,8 @@ impl Control {
             let slot = lost.configuration.map_or(Slot(0), |known| known.slot);
             (lost.group, lost.member, slot)
         }));
-        let Some(watcher) = replication.watcher() else { return };
-        let mut unsettled = replication.unsettled(&groups.store);
+        let Some(watcher) = replication.mesh.roster.watcher() else { return };
+        let mut unsettled = replication.members.unsettled(&groups.store);
         unsettled.truncate(HOLDS_MAX);
         let holds = |(group, member, slot)| MemberStep::Holds { group, member, slot };
         let holds = relics.into_iter().map(holds);
@@ -210,7 +210,7 @@ impl Control {
         let (group, slot) = split;
         let replication = groups.replication.as_deref().expect("the step came to it");
         if let Some(here) = groups.running(child) {
-            if replication.has_roots(&groups.store, here) {
+            if replication.members.has_roots(&groups.store, here) {
                 self.send_step(groups, requests, caller, MemberStep::Settled { group, slot }, now);
             }
             return;
@@ -239,9 +239,9 @@ impl Control {
         };
         if groups.store.is_driveless
             && replication.version() >= ClusterVersion::DRIVES
-            && let Some(watcher) = replication.watcher()
+            && let Some(watcher) = replication.mesh.roster.watcher()
         {
-            replication.send_member(watcher, &MemberStep::NoDrive);
+            replication.mesh.send_member(watcher, &MemberStep::NoDrive);
         }
         let split = Slot(0);
         for LostMember { group, member, configuration } in
@@ -249,13 +249,13 @@ impl Control {
         {
             let known = configuration.iter().flat_map(|known| known.configuration.members());
             for peer in known.map(|other| other.peer).filter(|peer| *peer != me) {
-                replication.send_member(peer, &MemberStep::Absent { group, member, split });
+                replication.mesh.send_member(peer, &MemberStep::Absent { group, member, split });
             }
         }
-        let stopped: Vec<_> = replication.contradicted().take(LOST_MAX).collect();
+        let stopped: Vec<_> = replication.members.contradicted().take(LOST_MAX).collect();
         for (group, member, others) in stopped {
             for peer in others {
-                replication.send_member(peer, &MemberStep::Absent { group, member, split });
+                replication.mesh.send_member(peer, &MemberStep::Absent { group, member, split });
             }
         }
     }
@@ -271,12 +271,16 @@ impl Control {
     ) {
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         match step {
-            MemberStep::Watch { ballot } => replication.watched_by(from, ballot),
+            MemberStep::Watch { ballot } => replication.mesh.roster.watched_by(from, ballot),
             MemberStep::DiskFull { rejected, run_blocks_max } => {
-                replication.note_full_disk(from, rejected, run_blocks_max, now)
+                replication.members.full_disks.note_full_disk(from, rejected, run_blocks_max, now)
             }
-            MemberStep::RouterFails { router } => replication.note_failing_router(router, now),
-            MemberStep::Unreachable { routers } => replication.note_unreachable(from, routers, now),
+            MemberStep::RouterFails { router } => {
+                replication.members.reachability.note_failing_router(router, now)
+            }
+            MemberStep::Unreachable { routers } => {
+                replication.members.reachability.note_unreachable(from, routers, now)
+            }
             MemberStep::NoDrive => {
                 if let Some(lead) = self.system.leader_mut() {
                     lead.placement.absences.note_driveless(from, now);
@@ -284,7 +288,7 @@ impl Control {
             }
             MemberStep::Report(report) => self.reported(groups, requests, from, report, now),
             MemberStep::Noted { group, ballot, slot, marks } => {
-                replication.noted(from, group, ballot, slot, marks);
+                replication.members.noted(from, group, ballot, slot, marks);
             }
             MemberStep::Create { group, member, payload } => {
                 self.create_spare(groups, requests, from, (group, member), &payload, now);
@@ -341,7 +345,9 @@ impl Control {
                 replication.absent(&groups.store, from, (group, member), split, now);
             }
             MemberStep::Unborn { group, member, origin } => {
-                if let Some(answer) = replication.unborn(&groups.store, (group, member), origin) {
+                if let Some(answer) =
+                    replication.members.unborn(&groups.store, (group, member), origin)
+                {
                     self.send_step(groups, requests, from, answer, now);
                 }
             }
@@ -349,7 +355,7 @@ impl Control {
                 self.unsettled(groups, requests, (group, slot), child, caller, now);
             }
             MemberStep::Settled { group, slot } => {
-                replication.settled(&mut groups.store, group, slot);
+                replication.members.settled(&mut groups.store, group, slot);
             }
             MemberStep::HandOver { group, slot, to } => {
                 groups.transfer_leadership(group, slot, to, now)
@@ -381,13 +387,13 @@ impl Control {
     ) {
         let Some(replication) = groups.replication.as_deref_mut() else { return };
         if let Change::Promote { id } = change {
-            if replication.promotion(group, id) != Promotion::Ready {
+            if replication.members.promotion(group, id) != Promotion::Ready {
                 // Start offering the member a snapshot. If this shard has no lease, the order goes
                 // to another leader later.
                 let _ = replication.begin_promotion(group, id, now);
                 return;
             }
-            replication.end_promotion(group, id);
+            replication.transfers.end_promotion(group, id);
             if replication.displace_voter(&mut groups.store, group, id, now) {
                 return;
             }
@@ -463,7 +469,7 @@ impl Control {
                 let mark = Mark::Ticket(groups.store.wal.last_ticket());
                 return requests.step_later(mark, Step::SpareCreated(group, member, from));
             }
-            if replication.is_stray(&groups.store, ordinal, now) {
+            if replication.members.is_stray(&groups.store, ordinal, now) {
                 // Drop the stray member now. Otherwise, if no other shard is free, there is a
                 // deadlock: relics are dropped only when the group is complete, and the group needs
                 // the new member for that.
@@ -490,7 +496,7 @@ impl Control {
                 now,
             );
         }
-        let created = replication.create_joining(&mut groups.store, group, member, payload);
+        let created = replication.members.create_joining(&mut groups.store, group, member, payload);
         match created {
             Ok((ordinal, ticket)) => {
                 if group == GroupId::SYSTEM {
@@ -563,7 +569,7 @@ impl Groups {
         // The target may lead few groups because its slow disk made it give them up.
         if known && replication.keeps_up(to) {
             // If the transfer cannot start now, the order will be repeated.
-            let _ = replication.hand_over(&mut self.store, group, to, now);
+            let _ = replication.members.hand_over(&mut self.store, group, to, now);
         }
     }
 }

@@ -34,14 +34,14 @@ impl Default for ReplicationSettings {
 
 impl ReplicationSettings {
     pub(super) fn apply(&self, replication: &mut Replication) {
-        replication.set_snapshot_settings(self.snapshots);
-        replication.set_copy_budget(&self.copy_budget);
-        replication.set_compare_settings(self.comparisons);
+        replication.transfers.set_settings(self.snapshots);
+        replication.transfers.set_copy_budget(&self.copy_budget);
+        replication.comparisons.set_settings(self.comparisons);
         if self.certified.is_some() {
-            replication.demand_certificates();
+            replication.mesh.links.demand_certificates();
         }
         if self.accepts_plain_text {
-            replication.accept_plain_text();
+            replication.mesh.links.accept_plain_text();
         }
     }
 }

@@ -142,7 +142,8 @@ impl Control {
             return Some(self.split_reports.tell_at);
         }
         self.split_reports.tell_at = now + AGAIN_NANOS;
-        let to = groups.replication.as_deref().and_then(|replication| replication.watcher());
+        let to =
+            groups.replication.as_deref().and_then(|replication| replication.mesh.roster.watcher());
         let Some(to) = to else { return Some(self.split_reports.tell_at) };
         let SplitReports { open, last, .. } = &self.split_reports;
         let behind = last.map_or(Bound::Unbounded, Bound::Excluded);

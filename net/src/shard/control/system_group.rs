@@ -684,8 +684,9 @@ impl Groups {
     /// address if it is known.
     fn no_system_member(&self) -> Refusal {
         let replication = self.replication.as_deref();
-        let leader = replication
-            .and_then(|replication| replication.topology()?.native(replication.watcher()?));
+        let leader = replication.and_then(|replication| {
+            replication.topology()?.native(replication.mesh.roster.watcher()?)
+        });
         let words = match self.is_clustered() && self.cluster().is_none() {
             true => NO_CLUSTER,
             false => "this shard has no member of the system group",

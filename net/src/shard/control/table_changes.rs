@@ -153,12 +153,12 @@ impl Control {
             }
             ShardMessage::Hold(is_held) => {
                 self.settings.is_held = is_held;
-                groups.cluster_mut().into_iter().for_each(|it| it.hold(is_held, now));
+                groups.cluster_mut().into_iter().for_each(|it| it.mesh.links.hold(is_held, now));
             }
             ShardMessage::Leave => {
                 self.settings.instance.is_stopping = true;
                 match groups.cluster_mut() {
-                    Some(replication) => replication.leave(now),
+                    Some(replication) => replication.leaving.begin(now),
                     None => groups.context.metrics.publish_leave(LeaveNote::Free),
                 }
             }

@@ -90,10 +90,10 @@ impl Groups {
         self.update_clock();
         let Some(wall) = &mut self.clock.wall else { return };
         match wall.receive(node_of(from), step, self.now).zip(self.cluster_mut()) {
-            Some((response, cluster)) => cluster.send_clock(from, response),
+            Some((response, cluster)) => cluster.mesh.send_clock(from, response),
             None => {
                 self.update_clock();
-                self.cluster_mut().into_iter().for_each(|it| it.share_clock(from, step));
+                self.cluster_mut().into_iter().for_each(|it| it.mesh.share_clock(from, step));
             }
         }
     }

@@ -156,7 +156,7 @@ impl Groups {
     /// The coordinator deletes disabled streams on a full disk, even if no client writes to them.
     fn full_streams(&self) -> Vec<GroupOrdinal> {
         if !self.store.pages.is_short_of_space(self.now)
-            && !self.cluster().is_some_and(|it| it.knows_full_peer())
+            && !self.cluster().is_some_and(|it| it.members.full_disks.knows_full_peer())
         {
             return Vec::new();
         }

@@ -151,7 +151,7 @@ impl Shard {
                 leaderless = Some(observe_members(metrics, replication, self.groups.now));
                 observe_risks(metrics, replication, &mut self.observer.risks_told, self.groups.now);
             }
-            observe_links(metrics, replication.links());
+            observe_links(metrics, &replication.mesh.links);
             if replication.me().peer.is_first_shard() {
                 metrics.publish_nodes_down(replication.nodes_down(self.groups.now));
             }
@@ -264,7 +264,7 @@ impl Observer {
                      directory was restored from an older backup, or the disk lost the end of the \
                      WAL. The shard's replicas are discarded and rebuilt from the other nodes",
                     groups.context.shard,
-                    replication.name_of(by),
+                    replication.mesh.name_of(by),
                 );
                 return;
             }
@@ -351,7 +351,7 @@ fn observe_members(
         (0, 0, 0, 0, 0, 0);
     let (mut lag_max, mut protocol_errors, mut undecided) = (0, 0, 0);
     let mut leaderless = Vec::new();
-    for member in replication.statuses() {
+    for member in replication.members.statuses() {
         members += 1;
         protocol_errors += member.figures.protocol_errors;
         if member.serves {
@@ -382,14 +382,14 @@ fn observe_members(
     metrics.publish_copies(replication.copies().take(COPIES_LISTED_MAX).collect());
     metrics.member_lag_slots_max.set(lag_max);
     metrics.protocol_errors.set_total(protocol_errors);
-    metrics.members_contradicted.set(replication.contradicted().count() as u64);
-    let held_back = if replication.waits_for_witnesses() { members } else { 0 };
+    metrics.members_contradicted.set(replication.members.contradicted().count() as u64);
+    let held_back = if replication.wal_check.waits() { members } else { 0 };
     metrics.members_held_back.set(held_back);
     metrics.groups_undecided.set(undecided);
-    let (compared, different) = replication.compared();
+    let (compared, different) = replication.comparisons.compared();
     metrics.digests_compared.set_total(compared);
     metrics.digests_different.set_total(different);
-    let ignored = replication.ignored();
+    let ignored = &replication.members.ignored;
     metrics.messages_false_sender.set_total(ignored.false_senders());
     metrics.messages_misdirected.set_total(ignored.misdirected());
     metrics.messages_stale_ballot.set_total(ignored.stale_ballots());
@@ -405,7 +405,7 @@ fn name_of(topology: Option<&Topology>, peer: Option<Peer>) -> String {
 /// Publishes whether the node can stop without costing any group its quorum.
 pub(super) fn observe_leave(metrics: &ShardMetrics, replication: &Replication) {
     let node = |peer| name_of(replication.topology().map(|topology| &**topology), peer);
-    let note = match replication.leaves() {
+    let note = match replication.leaving.state() {
         Leave::Stays => return,
         Leave::Asks => LeaveNote::Unknown,
         Leave::Free => LeaveNote::Free,

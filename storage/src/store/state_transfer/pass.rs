@@ -110,7 +110,7 @@ impl From<ScanEnd> for Pause {
     }
 }
 
-/// See the module's docs.
+/// How far a pass has come, and the response that it is applying.
 #[derive(Debug)]
 pub(super) struct Pass {
     after: Vec<u8>,

@@ -120,7 +120,7 @@ enum Stage {
 
 const UNVERIFIED: Stage = Stage::Verifying { slot: None, own: None, expected: None };
 
-/// See the module's docs. A shard has one at a time.
+/// The state of the rebuild that this shard is receiving. A shard has one at a time.
 #[derive(Debug)]
 pub(in crate::store) struct Rebuild {
     group: GroupOrdinal,

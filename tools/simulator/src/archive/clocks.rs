@@ -134,7 +134,8 @@ impl World {
         };
         let node = &self.nodes[number];
         let life = (number, u64::from(node.shell.incarnation));
-        let links = node.shard.as_ref().and_then(|it| Some(it.replication()?.links().peers_up()));
+        let links =
+            node.shard.as_ref().and_then(|it| Some(it.replication()?.mesh.links.peers_up()));
         if links.is_some_and(|(up, all)| up == all) {
             clocks.linked_at.entry(life).or_insert(self.now);
         }
